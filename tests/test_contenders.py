@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import random
+from pathlib import Path
 
 import pytest
 
-from ztransport_bench.contenders import frames, lines, rounds
+from ztransport_bench.contenders import change, frames, lines, rounds
+from ztransport_bench.contenders.__main__ import main
 from ztransport_bench.contenders.processes import CROSS, SAME, SPIN, Cell
 from ztransport_bench.contenders.protocol import ALL_WORKS, CALLS, IDLE, PING, WORKS, Sample
 
@@ -113,3 +115,26 @@ def test_lines_without_cells_are_left_out() -> None:
     assert lines.lines(results({})) == []
     one = Cell("zt-trio", PING, rounds.TLS, SAME)
     assert lines.lines(results({one: [1.0]})) == []
+
+
+def test_two_checkouts_take_turns_and_are_compared_in_pairs() -> None:
+    cells, before, ran = [Cell("zt-trio", CALLS, rounds.TLS, CROSS)], rounds.Results(), []
+
+    def checkout(count: int) -> change.Measure:
+        def measure(_: Cell) -> Sample:
+            ran.append(count)
+            return Sample(count, 0, 1.0, client_cpu_s=1.0, server_cpu_s=1.0)
+
+        return measure
+
+    both = change.paired(checkout(200), checkout(100), before)
+    after = rounds.run(cells, 2, 1, both, lambda *_: None)
+    assert ran == [100, 200, 200, 100]
+    assert "2.00 [2.00 – 2.00] | 0.50 [0.50 – 0.50]" in change.table(cells, after, before, 1)
+
+
+def test_the_checkout_before_must_be_built(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["--before", str(tmp_path)]) == 2
+    assert "run `make build` there" in capsys.readouterr().err

@@ -8,11 +8,12 @@ import statistics
 import sys
 import time
 from collections.abc import Callable, Collection
+from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 
 from ztransport_bench import record, report
-from ztransport_bench.contenders import lines
+from ztransport_bench.contenders import change, lines
 from ztransport_bench.contenders.processes import CROSS, SAME, SPIN, Cell, Stage
 from ztransport_bench.contenders.protocol import ALL_WORKS, WORKS, Sample
 from ztransport_bench.contenders.rounds import CONTENDERS, PLAIN, TLS, Results, plan, run
@@ -39,6 +40,9 @@ def _arguments(given: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--realtime", action="store_true", help="run the roles at SCHED_FIFO, before all others"
     )
+    parser.add_argument(
+        "--before", type=Path, metavar="CHECKOUT", help="compare with another, built checkout"
+    )
     parser.add_argument("--seed", type=int, default=None, help="order of the cells")
     parser.add_argument("--record", type=Path, default=None, help="where to write the JSON record")
     return parser.parse_args(given)
@@ -63,17 +67,23 @@ def _cells(options: argparse.Namespace) -> list[Cell]:
     ]
 
 
-def _measure(options: argparse.Namespace, seed: int) -> Results:
-    cells = _cells(options)
+def _measure(options: argparse.Namespace, seed: int) -> tuple[Results, Results]:
+    """The samples of this checkout, and of the one before if it is given."""
+    cells, before = _cells(options), Results()
+
+    def staged(checkout: Path | None) -> change.Measure:
+        stage = stages.enter_context(Stage(realtime=options.realtime, checkout=checkout))
+        return lambda cell: stage.measure(cell, options.seconds)
 
     def tell(number: int, index: int, cell: Cell) -> None:
         where = f"round {number + 1}/{options.rounds}, {index + 1}/{len(cells)}"
         progress(f"{where}: {cell.contender} {cell.work} {cell.security} {cell.placement}")
 
-    with Progress() as progress, Stage(realtime=options.realtime) as stage:
-        return run(
-            cells, options.rounds, seed, lambda cell: stage.measure(cell, options.seconds), tell
-        )
+    with Progress() as progress, ExitStack() as stages:
+        measure = staged(None)
+        if options.before is not None:
+            measure = change.paired(measure, staged(options.before), before)
+        return run(cells, options.rounds, seed, measure, tell), before
 
 
 def _figure(results: Results, cell: Cell) -> str:
@@ -128,17 +138,21 @@ def _print(results: Results, options: argparse.Namespace) -> None:
         print(report.table(lines.HEADERS, rows))
 
 
-def _body(results: Results, options: argparse.Namespace) -> dict[str, object]:
-    samples = [
+def _samples(results: Results) -> list[dict[str, object]]:
+    return [
         {**asdict(cell), "samples": [asdict(sample) for sample in found]}
         for cell, found in results.samples.items()
     ]
+
+
+def _body(results: Results, before: Results, options: argparse.Namespace) -> dict[str, object]:
     shown = [asdict(line) for line in lines.lines(results)]
     return {
         "seconds": options.seconds,
         "rounds": options.rounds,
         "realtime": options.realtime,
-        "cells": samples,
+        "cells": _samples(results),
+        "cells_before": _samples(before),
         "lines": shown,
     }
 
@@ -149,14 +163,15 @@ def main(given: list[str]) -> int:
     seed = options.seed if options.seed is not None else secrets.randbits(32)
     begin = time.monotonic()
     try:
-        results = _measure(options, seed)
+        results, before = _measure(options, seed)
         _print(results, options)
+        if before.samples:
+            print("\n" + change.table(_cells(options), results, before, seed))
         print(f"\nseed {seed}, {time.monotonic() - begin:.0f} s")
         if options.record is not None:
             command = ["python", "-m", "ztransport_bench.contenders", *given]
-            record.write(
-                options.record, record.create("contenders", command, seed, _body(results, options))
-            )
+            body = _body(results, before, options)
+            record.write(options.record, record.create("contenders", command, seed, body))
     except (BenchError, OSError) as error:
         print(f"ztransport_bench.contenders: {error}", file=sys.stderr)
         return 2

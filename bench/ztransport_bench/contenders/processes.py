@@ -17,6 +17,7 @@ from ztransport_bench import environment
 from ztransport_bench.contenders.protocol import IDLE, Config, Sample, write_trust
 from ztransport_bench.processes import BenchError, Role, port_of
 
+ROLE = "ztransport_bench.contenders.role"
 SERVER_CORE = 0
 FIFO_PRIORITY = 10
 CROSS, SAME, SPIN = "cross", "same", "spin"
@@ -34,9 +35,10 @@ class Cell:
 
 
 class Stage:
-    """All processes of one run; leaving it ends them."""
+    """All processes of one run; leaving it ends them. With `checkout` they run its code."""
 
-    def __init__(self, *, realtime: bool = False) -> None:
+    def __init__(self, *, realtime: bool = False, checkout: Path | None = None) -> None:
+        self._program = [sys.executable, "-m", ROLE] if checkout is None else _program_of(checkout)
         self._realtime = realtime
         self._directory = tempfile.TemporaryDirectory(prefix="ztransport-contenders-")
         self._path = Path(self._directory.name)
@@ -91,9 +93,18 @@ class Stage:
 
     def _start(self, role: str, contender: str, config: Config) -> Role:
         title = f"{contender} ({role})"
-        command = [sys.executable, "-m", "ztransport_bench.contenders.role", role, contender]
+        command = [*self._program, role, contender]
         errors = self._path / f"{contender}-{role}.err"
         return Role(title, [*command, json.dumps(asdict(config))], errors)
+
+
+def _program_of(checkout: Path) -> list[str]:
+    python = checkout.resolve() / ".venv/bin/python"
+    if not python.exists():
+        raise BenchError(f"{checkout} is not a built checkout: run `make build` there first")
+    # Before the benchmark became a package, it ran from the root of its checkout.
+    role = "bench.contenders.role" if (checkout / "bench/contenders/role.py").exists() else ROLE
+    return ["env", "-C", str(checkout), str(python), "-m", role]
 
 
 def _prefer(pid: int) -> None:
