@@ -129,7 +129,8 @@ class WrongCluster(Error, ConnectionError):
 class LimitExceeded(Error):
     """A named limit was reached, for example by a message larger than the peer takes.
 
-    The caller's fault. Nothing was started; the same call fails again.
+    If the call itself passed the limit, nothing was started and the same call fails again. If its
+    answer did, the handler has run.
     """
 
     fault_code = 10

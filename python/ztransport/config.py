@@ -104,9 +104,8 @@ class Limits:
     with 256 KiB, which grows to a sixth of it as its receiver reads.
 
     While a peer leaves more than a quarter of it unread as answers, its next requests wait. The
-    answers to requests that already run come on top: up to 64 if handlers answer at once. Of those
-    that wait for something, and of `Message.forward`, four times ``request_window_count`` may run.
-    Lower that if their answers are long and you do not trust your clients.
+    answers to requests that already run come on top, because their size is not known before. They
+    are kept up to nine times this limit; beyond that, their callers get an error.
     """
     request_window_count: int = 1_024
     """Requests of one peer on one subject that are not answered yet; four times as many in all."""

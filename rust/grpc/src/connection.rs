@@ -105,6 +105,8 @@ pub(crate) struct Connection {
     pub(crate) held: u64,
     /// Bytes of answers that wait for the client's windows.
     backlog: usize,
+    /// Bytes of answers that fit these windows, and wait in `h2` for the socket.
+    buffered: usize,
     /// Bytes that were unpacked beyond what the packed ones explain, less what time allows.
     pub(crate) swollen: u64,
     /// Whether calls may wait that there was no room for among the last events.
@@ -155,6 +157,7 @@ impl Connection {
             admitted: 0,
             held: 0,
             backlog: 0,
+            buffered: 0,
             swollen: 0,
             is_cut_short: false,
             names: Names::default(),
@@ -192,9 +195,9 @@ impl Connection {
     /// that does not read wait in `h2`.
     fn accept(&mut self, events: &mut Vec<Event>, max: usize) -> Result<(), Error> {
         let context = &mut Context::from_waker(Waker::noop());
-        let backlog_max = self.settings.limits.shares().messages() as usize;
+        let keeps_up = self.keeps_up();
         while let Http::Open(http) = &mut self.http {
-            let has_room = events.len() < max && self.backlog <= backlog_max;
+            let has_room = events.len() < max && keeps_up;
             let next = match has_room {
                 true => http.poll_accept(context),
                 false => http.poll_closed(context).map(|end| end.err().map(Err)),
@@ -211,6 +214,28 @@ impl Connection {
         }
         self.is_cut_short = events.len() >= max;
         Ok(())
+    }
+
+    /// Bytes of answers that the client has not read.
+    pub(crate) fn unread_bytes(&self) -> u64 {
+        (self.backlog + self.buffered) as u64
+    }
+
+    fn keeps_up(&self) -> bool {
+        self.unread_bytes() <= self.settings.limits.shares().messages()
+    }
+
+    /// Takes what `h2` has written. That may make room for calls that wait.
+    pub(crate) fn take_output(&mut self) -> BytesMut {
+        let was_behind = !self.keeps_up();
+        let output = self.pipe.ends().output.split();
+        self.buffered = match self.pipe.ends().is_blocked {
+            true => self.buffered.saturating_sub(output.len()),
+            // This also forgets what `h2` has dropped with cancelled calls.
+            false => 0,
+        };
+        self.is_cut_short |= was_behind && self.keeps_up();
+        output
     }
 
     fn greet(&mut self, events: &mut Vec<Event>) -> Result<(), Error> {
@@ -366,8 +391,10 @@ impl Connection {
             return;
         };
         self.is_stirred = true;
+        let before = call.answer.waiting_bytes();
         let left = call.answer.poll_left(&mut Context::from_waker(waker));
         let waiting = call.answer.waiting_bytes();
+        self.buffered += before - waiting;
         self.backlog = self.backlog + waiting - std::mem::replace(&mut call.backlog, waiting);
         if left.is_ready() && call.stage == Stage::Leaving {
             self.remove(id);

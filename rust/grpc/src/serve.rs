@@ -9,7 +9,7 @@ use ztransport_proto::event::{Body, Event, SendError};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::guest::Guest;
 use ztransport_proto::hello::Hello;
-use ztransport_proto::limits::LATE_MS;
+use ztransport_proto::limits::{LATE_MS, REQUESTS_AT_ONCE};
 use ztransport_proto::statistics::Statistics;
 use ztransport_proto::table::State;
 use ztransport_proto::time::Time;
@@ -27,9 +27,6 @@ const NO_HEADER: SendError = SendError::Unsupported(
 );
 const LATE_HEADER: SendError =
     SendError::Unsupported("the headers have left with the first message: use trailers");
-
-/// Events of one timeout at most, as of one input.
-const EVENTS_MAX: usize = 1_024;
 
 impl fmt::Debug for Connection {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -75,7 +72,7 @@ impl Guest for Connection {
         self.has_ended = true;
         self.pipe.ends().has_ended = true;
         // How the client's last frames ended tells nothing that its end does not.
-        let _ = self.drive(events, EVENTS_MAX);
+        let _ = self.drive(events, REQUESTS_AT_ONCE);
         match self.http {
             Http::Greeting(_) => Err(Error::new(Reason::NoHello, "no HTTP/2 preface came")),
             _ => Ok(()),
@@ -95,7 +92,7 @@ impl Guest for Connection {
         while let Some(id) = self.deadlines.pop_due(now) {
             self.due(id as u32, events);
         }
-        self.drive(events, EVENTS_MAX)
+        self.drive(events, REQUESTS_AT_ONCE)
     }
 
     fn poll_timeout(&self) -> Option<Time> {
@@ -113,7 +110,7 @@ impl Guest for Connection {
                 let context = &mut Context::from_waker(Waker::noop());
                 self.is_cut_short |= http.poll_closed(context).is_ready();
             }
-            self.lent = self.pipe.ends().output.split();
+            self.lent = self.take_output();
         }
         &self.lent
     }
@@ -131,6 +128,10 @@ impl Guest for Connection {
 
     fn is_full(&self) -> bool {
         !self.pipe.ends().input.is_empty()
+    }
+
+    fn is_overrun(&self) -> bool {
+        self.unread_bytes() > self.settings.limits.unread_bytes_max()
     }
 
     fn protocol(&self) -> &'static str {

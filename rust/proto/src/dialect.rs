@@ -9,6 +9,7 @@ use crate::event::{Asker, Body, Event, SendError};
 use crate::fault::{FaultCode, Retry};
 use crate::guest::{Guest, Host, ONLY_ANSWERS};
 use crate::hello::{Hello, Settings};
+use crate::limits::{REQUESTS_AT_ONCE, TEXT_BYTES_MAX};
 use crate::statistics::Statistics;
 use crate::table::{Role, State};
 use crate::time::Time;
@@ -17,6 +18,8 @@ use crate::zeebe::{self, Compression};
 const NO_STREAMS: SendError = SendError::Unsupported("Zeebe's protocol has no streams");
 const NO_ANSWER_METADATA: SendError =
     SendError::Unsupported("only the answers to gRPC clients carry headers and trailers");
+const TOO_MANY_UNREAD: &str = "the answer was dropped, because the caller has not read many earlier \
+    ones: ask for fewer long answers at a time, or raise connection_bytes_max at the peer";
 
 /// What a new connection may speak.
 #[derive(Clone, Debug)]
@@ -138,10 +141,12 @@ impl Dialect {
         if matches!(self, Self::Undecided(..)) {
             self.decide(input);
         }
+        // ZT/1 counts its requests itself. In the other protocols any message may be one (W-59).
+        let requests_max = events_max.min(REQUESTS_AT_ONCE);
         match self {
             Self::Zt(codec) => codec.handle_input(now, input, events, events_max),
-            Self::Zeebe(codec) => codec.handle_input(now, input, events, events_max),
-            Self::Guest(codec) => codec.handle_input(now, input, events, events_max),
+            Self::Zeebe(codec) => codec.handle_input(now, input, events, requests_max),
+            Self::Guest(codec) => codec.handle_input(now, input, events, requests_max),
             Self::Undecided(..) => Ok(0),
         }
     }
@@ -413,9 +418,13 @@ impl Dialect {
         which!(self, codec => codec.is_awaited(id), codec.state() != State::Closed, codec.is_awaited(id))
     }
 
-    /// Answers a request of the peer.
+    /// Answers a request of the peer. If the peer has left too much unread, it gets a fault in place
+    /// of a longer answer (W-59).
     #[inline]
     pub fn reply(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError> {
+        if body.as_slice().len() > TEXT_BYTES_MAX && each!(self, codec => codec.is_overrun()) {
+            return self.fault(id, FaultCode::Limit, Retry::Failed, TOO_MANY_UNREAD);
+        }
         which!(self, codec => codec.reply(id, body), codec.reply(id, &body), codec.reply(id, body))
     }
 

@@ -318,6 +318,14 @@ impl Limits {
         Shares(self.connection_bytes_max)
     }
 
+    /// Bytes that a peer may leave unread before it gets faults in place of answers (W-59). With
+    /// default limits, the longest answers to twice [`REQUESTS_AT_ONCE`] fit behind those that stop
+    /// new requests.
+    #[must_use]
+    pub const fn unread_bytes_max(&self) -> u64 {
+        self.connection_bytes_max.saturating_mul(9)
+    }
+
     /// The window for requests of all subjects, where the protocol tells the peer none.
     #[inline]
     #[must_use]

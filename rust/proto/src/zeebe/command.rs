@@ -216,6 +216,11 @@ impl Connection {
         }
     }
 
+    /// Whether so much waits for the peer to read that no further answer is kept for it.
+    pub(crate) fn is_overrun(&self) -> bool {
+        self.output.bytes() as u64 > self.settings.limits.unread_bytes_max()
+    }
+
     /// Bytes that wait to be sent.
     #[inline]
     #[must_use]
