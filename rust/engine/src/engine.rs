@@ -107,6 +107,11 @@ impl<O: Os> Engine<O> {
         self.turn.flush();
     }
 
+    /// Makes the descriptor readable: the host has work of its own for the next turn.
+    pub fn wake(&mut self) {
+        self.turn.links.reactor.wake();
+    }
+
     // Time.
 
     /// The engine's clock, as of this turn.
@@ -511,6 +516,11 @@ impl<O: Os> Engine<O> {
     /// Tells the peer what was consumed without waiting for half a window of it.
     pub fn flush_credit_stream(&mut self, on: ConnectionKey, id: u64) {
         self.tell(on, |codec| codec.flush_credit_stream(id));
+    }
+
+    /// The application waits for the stream's next message, which may then take the last room.
+    pub fn await_stream(&mut self, on: ConnectionKey, id: u64) {
+        self.tell(on, |codec| codec.await_stream(id));
     }
 
     // Protocols that the engine does not know: peers that only dial in and are answered.

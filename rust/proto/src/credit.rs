@@ -24,7 +24,12 @@ pub(crate) const fn leaves_room(own: u64, more: u64, held: u64, max: u64) -> boo
 /// message, however many nobody reads.
 #[inline]
 const fn part_for(own: u64, max: u64) -> u64 {
-    if own == 0 { max } else { max / 8 * 5 }
+    if own == 0 { max } else { unreserved(max) }
+}
+
+#[inline]
+const fn unreserved(max: u64) -> u64 {
+    max / 8 * 5
 }
 
 /// What the receiver holds of the sender's messages, in bytes, as either end knows it.
@@ -68,7 +73,13 @@ impl Held {
         leaves_room(own, more, self.messages, max) && self.has_request_room(own, more, shares)
     }
 
-    /// The same for a request.
+    /// Whether a sender may add a message without the part that is kept for first ones.
+    #[must_use]
+    pub(crate) const fn has_spare_room(&self, more: u64, shares: Shares) -> bool {
+        leaves_room(0, more, self.messages, unreserved(shares.messages()))
+    }
+
+    /// Whether a sender may add a request where `own` is held of its subject.
     #[inline]
     #[must_use]
     pub(crate) const fn has_request_room(&self, own: u64, more: u64, shares: Shares) -> bool {
@@ -191,6 +202,12 @@ impl Sender {
         !self.window.is_much(&self.sent, &self.consumed, max)
     }
 
+    /// Messages since the start.
+    #[must_use]
+    pub(crate) fn count(&self) -> u64 {
+        self.sent.count
+    }
+
     /// Messages that the peer has not consumed.
     #[must_use]
     pub(crate) fn unconsumed(&self) -> u64 {
@@ -262,6 +279,12 @@ impl Receiver {
         if self.released.count == self.received.count {
             self.released = self.received;
         }
+    }
+
+    /// What has come since the start.
+    #[must_use]
+    pub(crate) fn total(&self) -> Total {
+        self.received
     }
 
     /// Whether all that was received has been consumed.

@@ -534,6 +534,13 @@ impl Dialect {
             codec.release_stream(id, count, bytes));
     }
 
+    /// The application waits for the next message of a stream.
+    pub fn await_stream(&mut self, id: u64) {
+        if let Some(codec) = self.zt() {
+            codec.await_stream(id);
+        }
+    }
+
     /// Tells the peer now what has been consumed on a stream.
     pub fn flush_credit_stream(&mut self, id: u64) {
         if let Some(codec) = self.zt() {

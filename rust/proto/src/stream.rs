@@ -3,7 +3,8 @@
 //! Bit 0 of an id tells who opened the stream, bits 1 to 15 are a slot below the granted number
 //! of streams, the others count up (W-34).
 
-use crate::credit::{Held, Receiver, Sender};
+use crate::credit::{Held, Receiver, Sender, Total, cost};
+use crate::limits::{FRAGMENT_BYTES_MAX, Shares, Window};
 use crate::request::Admission;
 use crate::table::Role;
 
@@ -30,9 +31,38 @@ pub(crate) struct Stream {
     pub(crate) reset_sent: bool,
     /// The peer's END has come.
     pub(crate) peer_ended: bool,
+    /// After how many messages our reader last waited for the next, and which wait the peer knows of.
+    demand: Option<u64>,
+    demand_told: Option<u64>,
+    /// After how many messages the peer's reader last waited for the next.
+    pub(crate) peer_demand: Option<u64>,
 }
 
 impl Stream {
+    /// Whether a message of `bytes` may be sent. A long one gets the last room only if its reader
+    /// waits for it, so that unread streams leave that room to others (W-58).
+    #[inline]
+    #[must_use]
+    pub(crate) fn fits(&self, bytes: usize, max: Window, held: &Held, shares: Shares) -> bool {
+        self.sent.fits(bytes, max, held, shares)
+            && (bytes <= FRAGMENT_BYTES_MAX
+                || self.peer_demand == Some(self.sent.count())
+                || held.has_spare_room(cost(bytes), shares))
+    }
+
+    /// Our reader waits for the next message.
+    pub(crate) fn note_demand(&mut self) {
+        self.demand = Some(self.received.total().count);
+    }
+
+    /// The credit to repeat, once, if our reader has consumed everything and waits.
+    pub(crate) fn report_demand(&mut self) -> Option<Total> {
+        let total = self.received.total();
+        let is_open = !self.peer_ended && !self.reset_sent;
+        let waits = is_open && self.received.is_settled() && self.demand == Some(total.count);
+        (waits && self.demand_told.replace(total.count) != self.demand).then_some(total)
+    }
+
     /// Whether we may still send on it.
     #[must_use]
     pub(crate) fn is_sending(&self) -> bool {

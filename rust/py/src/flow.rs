@@ -125,7 +125,17 @@ impl StreamCore {
         self.engine().finish(py, core)
     }
 
-    /// Before the reader sleeps the peer learns of all that was consumed.
+    /// Before the reader sleeps the peer learns of all that was consumed, and that more is wanted.
+    pub(crate) fn report_demand(&self, py: Python<'_>) -> PyResult<()> {
+        let Some(id) = self.state().id else {
+            return Ok(());
+        };
+        let mut core = self.engine().lock(py)?;
+        core.engine.await_stream(self.connection(), id);
+        self.engine().finish(py, core)
+    }
+
+    /// The peer learns of all that was consumed.
     pub(crate) fn report_credit(&self, py: Python<'_>) -> PyResult<()> {
         let mut state = self.state();
         let unreported = std::mem::take(&mut state.unreported);

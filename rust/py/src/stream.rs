@@ -279,7 +279,7 @@ impl StreamCore {
 
     /// What to wait for until there is something to take.
     fn _readable(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
-        self.report_credit(py)?;
+        self.report_demand(py)?;
         self.park(py, |state, token| state.reader = Some(token))
     }
 

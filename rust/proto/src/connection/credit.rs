@@ -28,7 +28,8 @@ impl Connection {
             Header { subject: 0, id, .. } => self.take_stream_credit(id, credit, events),
             Header { subject, .. } => self.take_subject_credit(subject, credit),
         }?;
-        self.has_asked = false;
+        // Any credit answers BLOCKED: senders that still lack room have to ask again.
+        (self.has_asked, self.ours.is_less) = (false, true);
         Ok(())
     }
 
@@ -52,11 +53,16 @@ impl Connection {
     ) -> Result<(), Error> {
         let window = self.peer.stream_window();
         let Some(stream) = self.streams.get_mut(id) else {
-            return self.ignore();
+            return self.take_late(id);
         };
         let messages = stream.sent.advance(credit, window, &mut self.ours);
         if messages.ok_or_else(bad_credit)? == 0 {
-            return self.spend_overhead();
+            let is_news = stream.peer_demand.replace(credit.count) != Some(credit.count);
+            return if is_news {
+                Ok(())
+            } else {
+                self.spend_overhead()
+            };
         }
         if !stream.reset_sent {
             let count = credit.count;
@@ -80,7 +86,7 @@ impl Connection {
     pub(super) fn fits_stream(&mut self, id: u64, bytes: usize) -> bool {
         let (window, shares) = (self.peer.stream_window(), self.peer.shares());
         let stream = self.streams.get_mut(id);
-        stream.is_some_and(|stream| stream.sent.fits(bytes, window, &self.ours, shares))
+        stream.is_some_and(|stream| stream.fits(bytes, window, &self.ours, shares))
     }
 
     /// Whether the peer will not say by itself that there is room: it tells only what is half a
@@ -148,9 +154,7 @@ impl Connection {
         if self.is_asked {
             self.report_subjects();
             let streams = self.streams.ids().collect::<Vec<_>>();
-            streams
-                .into_iter()
-                .for_each(|id| self.flush_credit_stream(id));
+            streams.into_iter().for_each(|id| self.report_stream(id));
         }
     }
 

@@ -87,8 +87,8 @@ pub struct Connection {
     pending: Vec<Event>,
     statistics: Statistics,
     farewell: Farewell,
-    /// STREAM_RESET frames for streams that were gone.
-    late_resets: u64,
+    /// STREAM_RESET and CREDIT frames for streams that were gone.
+    late_frames: u64,
 }
 
 impl Connection {
@@ -140,7 +140,7 @@ impl Connection {
             pending: Vec::new(),
             statistics: Statistics::default(),
             farewell: Farewell::default(),
-            late_resets: 0,
+            late_frames: 0,
             settings,
         };
         if is_dialer {

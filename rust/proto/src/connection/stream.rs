@@ -16,6 +16,7 @@ use crate::lanes::{Item, message_fields};
 use crate::limits::FRAGMENT_BYTES_MAX;
 use crate::request::Admission;
 use crate::room::Refused;
+use crate::stream::Stream;
 use crate::time::Time;
 
 impl Connection {
@@ -106,7 +107,7 @@ impl Connection {
             self.spend_reset()?;
         }
         let Some(stream) = self.streams.get_mut(id) else {
-            return self.take_late_reset(id);
+            return self.take_late(id);
         };
         let told = !stream.reset_sent;
         if told {
@@ -123,13 +124,14 @@ impl Connection {
         Ok(())
     }
 
-    /// One reset may cross the end of its stream; more than one for each stream carry nothing.
-    fn take_late_reset(&mut self, id: u64) -> Result<(), Error> {
+    /// A reset or a repeated credit may cross the end of its stream; more than one for each stream
+    /// carry nothing.
+    pub(super) fn take_late(&mut self, id: u64) -> Result<(), Error> {
         if !self.streams.is_past(id) {
             return self.ignore();
         }
-        self.late_resets += 1;
-        if self.late_resets > self.streams.opened() {
+        self.late_frames += 1;
+        if self.late_frames > self.streams.opened() {
             return self.spend_overhead();
         }
         Ok(())
@@ -235,7 +237,7 @@ impl Connection {
             return Err(SendError::Oversize { limit });
         }
         let shares = self.peer.shares();
-        if !stream.sent.fits(size, window, &self.ours, shares) {
+        if !stream.fits(size, window, &self.ours, shares) {
             self.wait_for_credit(Refused::Stream(id), size);
             return Err(SendError::NoCredit);
         }
@@ -307,6 +309,26 @@ impl Connection {
             self.flush_credit_stream(id);
         } else {
             self.answer_blocked();
+        }
+    }
+
+    /// The application waits for the next message of a stream. The peer learns what has been
+    /// consumed and, if it lacks credit, that a reader waits.
+    pub fn await_stream(&mut self, id: u64) {
+        if let Some(stream) = self.streams.get_mut(id) {
+            stream.note_demand();
+        }
+        match self.is_asked {
+            true => self.report_stream(id),
+            false => self.flush_credit_stream(id),
+        }
+    }
+
+    /// Tells a peer that lacks credit all that is new about a stream.
+    pub(super) fn report_stream(&mut self, id: u64) {
+        self.flush_credit_stream(id);
+        if let Some(total) = self.streams.get_mut(id).and_then(Stream::report_demand) {
+            self.put_credit(0, id, total);
         }
     }
 

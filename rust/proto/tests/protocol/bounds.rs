@@ -202,12 +202,15 @@ fn w_54_all_that_a_peer_sends_is_bounded_together() {
     assert_eq!(refused.map(|error| error.reason()), Some("over_window"));
 }
 
-/// Opens a stream and sends on it until it is refused; the bytes that went.
-fn fill_stream(pair: &mut Pair, bytes: &[u8]) -> usize {
+fn open_stream(pair: &mut Pair) -> u64 {
     let connection = &mut pair.dialer.connection;
     let subject = connection.subject("upload").unwrap();
     let opened = connection.open_stream(pair.now, subject, Body::Borrowed(b""), &[]);
-    let id = opened.unwrap();
+    opened.unwrap()
+}
+
+/// Sends on a stream until it is refused; the bytes that went.
+fn fill_stream(pair: &mut Pair, id: u64, bytes: &[u8]) -> usize {
     let mut sent = 0;
     loop {
         match pair
@@ -227,15 +230,31 @@ fn fill_stream(pair: &mut Pair, bytes: &[u8]) -> usize {
 
 #[test]
 fn w_58_unread_streams_leave_room_for_others() {
-    for size in [1, 1_000, 60_000, 200_000] {
+    for size in [1, 1_000, 60_000, 200_000, 1 << 20, 4 << 20] {
         let mut pair = Pair::new(Limits::default());
-        let filled: Vec<usize> = (0..50)
-            .map(|_| fill_stream(&mut pair, &pattern(size)))
-            .collect();
-        assert!(filled[0] > 0, "{filled:?}");
-        pair.exchange();
-        assert!(fill_stream(&mut pair, &pattern(1 << 20)) > 0, "{filled:?}");
-        pair.exchange();
+        let (message, long) = (pattern(size), pattern(size.max(1 << 20)));
+        for _ in 0..50 {
+            let unread = open_stream(&mut pair);
+            fill_stream(&mut pair, unread, &message);
+        }
+        let read = open_stream(&mut pair);
+        for _ in 0..3 {
+            let mut sent = fill_stream(&mut pair, read, &long);
+            pair.exchange();
+            if sent == 0 {
+                pair.dialer.take_events();
+                pair.acceptor.connection.await_stream(read);
+                pair.exchange();
+                let events = pair.dialer.take_events();
+                assert!(events.contains(&Event::StreamRoom { id: read }), "{size}");
+                sent = fill_stream(&mut pair, read, &long);
+                pair.exchange();
+            }
+            assert_eq!(sent, long.len(), "{size}");
+            let acceptor = &mut pair.acceptor.connection;
+            acceptor.release_stream(read, 1, sent as u64);
+            pair.exchange();
+        }
         send(&mut pair, "log", &pattern(1 << 20)).unwrap();
         pair.exchange();
         request(&mut pair, "echo", &pattern(4 << 20)).unwrap();

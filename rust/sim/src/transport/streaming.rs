@@ -117,6 +117,7 @@ impl Process {
 
     fn stream_opened(&mut self, book: &mut Book, key: Key, opening: &[u8]) {
         let number = number_of(opening);
+        self.desk.await_stream(key);
         match self.trade {
             Trade::Broker => {
                 book.mark("a stream was opened");
