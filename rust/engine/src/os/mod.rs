@@ -166,6 +166,9 @@ pub trait Socket: io::Write + Sized {
     /// Closes our side for writing.
     fn finish_writing(&self);
 
+    /// Ends a listener, also where a forked child still has its descriptor.
+    fn stop_listening(&self) {}
+
     /// Our address; none on a Unix socket.
     fn local_ip(&self) -> Option<SocketAddr>;
 

@@ -257,6 +257,11 @@ impl Socket for SystemSocket {
         let _ = self.0.shutdown(Shutdown::Write);
     }
 
+    fn stop_listening(&self) {
+        // Only a socket that does not listen refuses this.
+        let _ = self.0.shutdown(Shutdown::Read);
+    }
+
     fn local_ip(&self) -> Option<SocketAddr> {
         self.0.local_addr().ok()?.as_socket()
     }

@@ -287,6 +287,7 @@ impl<O: Os> Nodes<O> {
         self.listeners.retain(|_, listener| {
             if listener.node == node {
                 reactor.os.remove(&listener.socket);
+                listener.socket.stop_listening();
                 remove_socket_file(listener.path.as_deref());
             }
             listener.node != node
