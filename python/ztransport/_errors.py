@@ -4,7 +4,7 @@ Every class says whose fault it is and whether calling again is safe. Where a bu
 means the same, the class is below it too, so that ``except TimeoutError`` works.
 """
 
-from typing import ClassVar, Final, Literal
+from typing import ClassVar, Final, Literal, Self
 
 RetryClass = Literal["not_started", "unknown", "failed"]
 
@@ -36,6 +36,8 @@ class Error(Exception):
     _call: tuple[str, str, str] | tuple[str, str, str, float | None] | None = None
     """The call that it ended: its kind, its subject, its peer and the time-out of a request."""
 
+    _is_passed_on = False
+
     def __init__(self, text: str = "", retry: RetryClass | None = None) -> None:
         super().__init__(text)
         self.text = text
@@ -65,6 +67,29 @@ class Error(Exception):
     def retry_safe(self) -> bool:
         """Whether the work was never started, so that calling again cannot do it twice."""
         return self.retry == "not_started"
+
+    def passed_on(self) -> Self:
+        """Make this error the answer of a handler that only relays: ``raise error.passed_on()``.
+
+        Otherwise, an error that escapes from a handler's own call is logged, and the handler's
+        caller never finds `retry_safe` true: the handler may have done work before that call.
+        `Rejected` is always passed on.
+        """
+        self._is_passed_on = True
+        return self
+
+    def _has_escaped(self) -> bool:
+        """Whether it ended a call that a handler made, and is not the handler's own choice."""
+        is_of_a_call = self._call[0] != "forward" if self._call else self.peer is not None
+        return is_of_a_call and not self._is_passed_on
+
+    def _is_regular(self, serves_stream: bool) -> bool:
+        """Whether a handler that raises it ends without a line in the log."""
+        is_end_of_stream = serves_stream and self._call is not None and self._call[0] == "stream"
+        if is_end_of_stream or self._is_passed_on:
+            return True
+        # The caller who gets `HandlerFailure` is told to look into the log.
+        return not self._has_escaped() and self.fault_code != HandlerFailure.fault_code
 
 
 class HandlerFailure(Error):
@@ -99,7 +124,7 @@ class DeadlineExceeded(Error, TimeoutError):
 
 
 class Overloaded(Error):
-    """The peer has no capacity now. Nothing was started: calling again later is safe."""
+    """The peer has no capacity now. Call again later if ``retry_safe`` is true, as is usual."""
 
     fault_code = 5
     retry_default: ClassVar[RetryClass] = "not_started"
@@ -145,9 +170,12 @@ class Rejected(Error):
     was refused: calling again gives the same answer unless the cause is gone.
     """
 
+    _is_passed_on = True
+
     def __init__(self, code: int, text: str = "", retry: RetryClass | None = None) -> None:
-        if not 0 <= code <= REJECTED_CODE_MAX:
-            raise ConfigurationError(f"a rejection's code is from 0 to {REJECTED_CODE_MAX}")
+        if not (isinstance(code, int) and 0 <= code <= REJECTED_CODE_MAX):
+            wrong = f"a rejection's code is from 0 to {REJECTED_CODE_MAX}, not {code!r}"
+            raise ConfigurationError(f'{wrong}: write Rejected(404, "no such order")')
         super().__init__(text, retry)
         self.code = code
         self.fault_code = REJECTED_WIRE_MIN + code

@@ -7,6 +7,7 @@ how many were left out when the interval ends.
 from __future__ import annotations
 
 import logging
+import traceback
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -40,7 +41,7 @@ class Log:
         """A handler raised something of its own."""
         kind = type(error)
         words = "the handler of %r failed: %s", subject, kind.__name__
-        place = subject, kind, _line(error)
+        place = subject, kind, _lines(error)
         self._handlers.write(logging.ERROR, words, place, exc_info=error)
 
     def slow(self, subject: str, milliseconds: int) -> None:
@@ -145,10 +146,7 @@ class _LeftOut:
         return count > 0
 
 
-def _line(error: BaseException) -> tuple[str, int] | None:
-    """Find where an exception was raised."""
-    traceback, place = error.__traceback__, None
-    while traceback is not None:
-        place = traceback.tb_frame.f_code.co_filename, traceback.tb_lineno
-        traceback = traceback.tb_next
-    return place
+def _lines(error: BaseException) -> tuple[tuple[str, int], ...]:
+    """Find the lines that an exception went through: two bugs may end in one line of a library."""
+    frames = traceback.walk_tb(error.__traceback__)
+    return tuple((frame.f_code.co_filename, line) for frame, line in frames)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Callable
 from typing import Any
@@ -163,3 +164,14 @@ def test_a_peer_that_is_waited_for_is_told(face: Face, caplog: pytest.LogCapture
 
     face.run(main)
     assert any(line.startswith("client: cannot reach 127.0.0.1:") for line in caplog.messages)
+
+
+def test_two_bugs_that_end_in_one_library_are_two(caplog: pytest.LogCaptureFixture) -> None:
+    log = Log(Later())
+    with pytest.raises(json.JSONDecodeError) as first:
+        json.loads("")
+    with pytest.raises(json.JSONDecodeError) as second:
+        json.loads("")
+    for raised in (first, second):
+        log.failed("orders", raised.value)
+    assert len(caplog.records) == 2

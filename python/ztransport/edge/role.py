@@ -99,12 +99,19 @@ class Edge:
         call = Call(
             message.subject, message.payload, message.metadata, message.peer, message.deadline
         )
-        return await self._proceed(call)
+        return await self._relay(call)
 
     async def _stream(self, stream: zt.Stream) -> None:
         payload = await anext(stream, b"")
         call = Call(stream.subject, payload, stream.metadata, stream.peer, stream.deadline, stream)
-        await self._proceed(call)
+        await self._relay(call)
+
+    async def _relay(self, call: Call) -> bytes:
+        try:
+            return await self._proceed(call)
+        except zt.Error as error:
+            error.passed_on()
+            raise
 
     async def _pass_on(self, call: Call) -> bytes:
         if call.method in {jobs.ACTIVATE, jobs.STREAM}:

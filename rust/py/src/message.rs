@@ -250,11 +250,11 @@ impl Message {
     pub(crate) fn refuse(&self, py: Python<'_>, error: PyErr) -> PyResult<()> {
         let value = error.value(py).as_any();
         if let Some(key) = self.is_mine_to_answer() {
-            let chosen = errors::to_fault(value, self.exposes_errors(py)?);
+            let chosen = errors::to_answer(value, self.exposes_errors(py)?)?;
             fault(py, self.link.get(), key, &chosen)?;
         }
-        // An error of the package's own is an answer. A one-way message has none: it would be lost.
-        if errors::is_ours(value)? && self.envelope.request.is_some() {
+        // A one-way message has no answer that would carry the error: it would be lost.
+        if errors::is_regular(value, false)? && self.envelope.request.is_some() {
             Ok(())
         } else {
             self.report(py, error)

@@ -242,7 +242,7 @@ impl StreamCore {
     /// A stream's handler raised: the peer is told as the caller of a request would be.
     fn handler_failed(&self, py: Python<'_>, error: &Bound<'_, PyAny>) -> PyResult<()> {
         self.reset(py, &errors::to_fault(error, false))?;
-        match errors::is_ours(error)? {
+        match errors::is_regular(error, true)? {
             true => Ok(()),
             false => report_failure(self.link(), self.name(py), error),
         }
