@@ -93,6 +93,8 @@ class Node(Rotating):
     _handlers_due: float
     """Until when calls wait for their handlers."""
 
+    _has_early_messages = False
+
     _log: Log
     _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
     """Starts a task that ends with the last node of the loop."""
@@ -113,6 +115,7 @@ class Node(Rotating):
 
         Raises `ConfigurationError` if this machine cannot listen there.
         """
+        check_text("address", address, "127.0.0.1:9000")
         places = await _names.places(address, self._driver.look_up)
         while True:
             try:
@@ -141,7 +144,8 @@ class Node(Rotating):
         function returns.
 
         Calls may arrive before the program has set its handlers. In the first second of a node they
-        wait for theirs, until none has been set for 0.1 seconds.
+        wait for theirs, until none has been set for 0.1 seconds. So do one-way messages, if they
+        begin to arrive before the first handler or subscription.
 
         Every call begins with the context variables that were set where the node was opened, and
         what it sets is gone with it. (`contextvars`)
@@ -239,15 +243,36 @@ class Node(Rotating):
         """Let calls wait for their handlers for so long, in the first second of the node."""
         now = self._driver.now()
         self._handlers_due = min(now + seconds, self._opened_at + FIRST_HANDLER_SECONDS)
+        self._end_keeping_if_unused()
+
+    def _end_keeping_if_unused(self) -> None:
+        if not self._has_early_messages:
+            self._keep_early(None)
+
+    async def _wait_for_handlers(self) -> bool:
+        """Wait until handlers change. Return `False` at once if no more are expected."""
+        left = self._handlers_due - self._driver.now()
+        if left <= 0 or (waiter := self._handlers_changed()) is None:
+            return False
+        await self._driver.wait_bounded(waiter, left, shield=False)
+        return True
+
+    def _note_early_message(self) -> None:
+        async def keep_while_handlers_come() -> None:
+            while await self._wait_for_handlers():
+                pass
+            self._keep_early(None)
+
+        if not self._has_early_messages:
+            self._has_early_messages = True
+            self._begin(keep_while_handlers_come)
 
     async def _answer_later(self, call: Message | Stream) -> Any:
         """Let a call wait for its handler: a program that starts may have to read its state."""
         is_stream = isinstance(call, Stream)
         while (handler := self._handler(call.subject, is_stream)) is None:
-            left = self._handlers_due - self._driver.now()
-            if left <= 0 or (waiter := self._handlers_changed()) is None:
+            if not await self._wait_for_handlers():
                 break
-            await self._driver.wait_bounded(waiter, left, shield=False)
         if handler is None:
             self._handle_early(None)
             if call.peer.protocol == "grpc" and self._handler(call.subject, not is_stream):
@@ -271,6 +296,7 @@ class Node(Rotating):
         check_range("buffer_bytes_max", buffer_bytes_max, 0, COUNT_MAX)
         subscription = Subscription(self, _subject(subject), buffer_bytes_max)
         self._subscribe(subject, subscription)
+        self._end_keeping_if_unused()
         return subscription
 
     async def connect(
@@ -304,6 +330,7 @@ class Node(Rotating):
 
         Raises `ConnectFailed`, `WrongCluster`, `HandshakeTimeout` or another `TLSError`.
         """
+        check_text("address", address, "127.0.0.1:9000")
         end = self._driver.now() + check_seconds("wait", wait)
         pause = REDIAL_SECONDS_MIN
         while True:
@@ -352,6 +379,7 @@ class Node(Rotating):
 
     async def _shut(self, timeout: float) -> None:
         """End the node: drain it, whatever is cancelled around, then cut what is left."""
+        self._keep_early(None)
         self._drain()
         try:
             if (waiter := self._drained()) is not None:
@@ -439,6 +467,7 @@ async def _opened(
             grpc.serve_health(node)
         node._expect_handlers(FIRST_HANDLER_SECONDS)
         node._handle_early(node._answer_later)
+        node._keep_early(node._note_early_message)
         try:
             with loop.block(node._rotate if rotation and rotation.files else None):
                 if address is not None:

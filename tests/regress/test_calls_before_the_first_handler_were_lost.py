@@ -96,3 +96,26 @@ def test_a_call_does_not_wait_longer_than_the_node(face: Face) -> None:
             await ended.wait()
 
     face.run(main)
+
+
+@every_face
+def test_one_way_messages_wait_in_order_and_outlive_their_sender(
+    face: Face, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_node, "FIRST_HANDLER_SECONDS", 3_600.0)
+    sent = [b"%d" % number for number in range(100)]
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            for subject in ("handled", "subscribed", "wrong"):
+                await peer.send_many(subject, sent)
+            await peer.aclose()
+            subscription = server.subscribe("subscribed")
+            assert [(await anext(subscription)).payload for _ in sent] == sent
+            handled = []
+            server.handle("handled", lambda message: handled.append(message.payload))
+            while server.statistics().unroutable < len(sent):
+                await face.checkpoint()
+            assert handled == sent
+
+    face.run(main)

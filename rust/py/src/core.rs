@@ -17,6 +17,7 @@ use crate::ending::{self, Busy};
 use crate::errors::{self, Fault};
 use crate::hooks::Host;
 use crate::message::Key;
+use crate::oneway::Early;
 use crate::peers::PeerEntry;
 use crate::pool::Workers;
 use crate::routes::{ConnectionEntry, NodeEntry};
@@ -41,6 +42,9 @@ pub(crate) struct Core {
     pub(crate) flusher: Option<u64>,
     /// What one task sends without a wait.
     pub(crate) streak: Streak,
+    /// One-way messages that wait for a handler, and whether the next turn offers them again.
+    pub(crate) early: Vec<Early>,
+    pub(crate) is_early_due: bool,
 }
 
 /// Something that ends with its last user. Objects are collected at any time and in any thread.
@@ -164,6 +168,7 @@ impl Engine {
             core.engine.take_values(),
             std::mem::take(&mut core.workers),
             std::mem::take(&mut core.waiters),
+            std::mem::take(&mut core.early),
         );
         drop(core);
         drop(held);
@@ -184,6 +189,8 @@ impl Engine {
             read_at,
             flusher: None,
             streak: Streak::new(),
+            early: Vec::new(),
+            is_early_due: false,
         };
         Engine {
             core: Mutex::new(core),

@@ -38,12 +38,14 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     core.streak.end();
     pool::begin_turn(&mut core);
     engine.get().end_forgotten(&mut core);
+    let early = std::mem::take(&mut core.is_early_due).then(|| std::mem::take(&mut core.early));
     drop(core);
     let host = engine.get().host(py);
     host.forget_scopes();
     host.set_in_turn(true);
     let mut turn = Turn::new(engine);
-    let more = turn.run(&mut batch);
+    let delivered = early.map_or(Ok(()), |early| turn.deliver_early(early));
+    let more = delivered.and_then(|()| turn.run(&mut batch));
     let more = pool::end_turn(engine).and_then(|left| Ok(more? || left));
     host.set_in_turn(false);
     let mut core = engine.get().lock(py)?;

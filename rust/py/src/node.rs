@@ -88,6 +88,7 @@ impl NodeCore {
             members_changed: None,
             draining: Vec::new(),
             early: None,
+            on_early_message: None,
             for_handlers: Vec::new(),
             watching: Vec::new(),
             peer_changes: 0,
@@ -104,9 +105,8 @@ impl NodeCore {
         if protocols.iter().any(|name| name == PROTOCOLS[2]) {
             core.engine.take_guests(key, Arc::clone(&grpc) as _);
         }
-        let engine = engine.clone().unbind();
         Ok(NodeCore {
-            engine,
+            engine: engine.clone().unbind(),
             key,
             cluster,
             node_id,
@@ -226,6 +226,14 @@ impl NodeCore {
         Ok(())
     }
 
+    /// Keeps one-way messages that have no handler yet, and calls `tell` for each; none ends that.
+    fn _keep_early(&self, py: Python<'_>, mut tell: Option<Py<PyAny>>) -> PyResult<()> {
+        if let Some(node) = self.engine.get().lock(py)?.node(self.key) {
+            std::mem::swap(&mut node.on_early_message, &mut tell);
+        }
+        self.tell_handlers(py)
+    }
+
     /// What to wait for until handlers come or go; none if the node takes nothing new.
     fn _handlers_changed(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
         self.park(py, |node| {
@@ -297,7 +305,7 @@ impl NodeCore {
         drop(core);
         self.engine.get().generation.fetch_add(1, Ordering::Relaxed);
         match added {
-            Some(true) => Ok(()),
+            Some(true) => self.tell_handlers(py),
             Some(false) => {
                 let text = format!("{subject:?} has a subscriber: close that one first");
                 Err(errors::configuration(py, &text))
@@ -387,6 +395,10 @@ impl NodeCore {
     fn tell_handlers(&self, py: Python<'_>) -> PyResult<()> {
         let mut guard = self.engine.get().lock(py)?;
         let core = &mut *guard;
+        if !core.early.is_empty() {
+            core.is_early_due = true;
+            core.engine.wake();
+        }
         let Some(node) = NodeEntry::of(&mut core.engine, self.key) else {
             return Ok(());
         };

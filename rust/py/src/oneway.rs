@@ -3,13 +3,27 @@
 use std::sync::atomic::Ordering;
 
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyString};
 use ztransport_engine::Batch;
 use ztransport_proto::event::Payload;
 
 use crate::dispatch::Turn;
+use crate::link::Link;
 use crate::message::Envelope;
 use crate::routes::Route;
+
+/// A message that came before its node had a handler. It holds its sender's credit.
+pub(crate) struct Early {
+    link: Py<Link>,
+    subject: Py<PyString>,
+    envelope: Envelope,
+    payload: Box<[u8]>,
+}
+
+#[inline]
+fn credit_bytes(envelope: &Envelope, payload: &[u8]) -> u64 {
+    (payload.len() + envelope.metadata.as_ref().map_or(0, |block| block.len())) as u64
+}
 
 impl<'py> Turn<'_, 'py> {
     /// A one-way message: to the subscriber, else to the handler, else it is counted.
@@ -19,17 +33,22 @@ impl<'py> Turn<'_, 'py> {
         envelope: Envelope,
         payload: &Payload,
     ) -> PyResult<()> {
-        let number = envelope.number;
-        let metadata_bytes = envelope.metadata.as_ref().map_or(0, |block| block.len());
-        let bytes = (payload.len() + metadata_bytes) as u64;
-        if self.run.takes_payloads_of(number) {
-            let payload = PyBytes::new(self.py, batch.bytes(payload));
+        let payload = batch.bytes(payload);
+        if self.run.takes_payloads_of(envelope.number) {
+            let bytes = credit_bytes(&envelope, payload);
+            let payload = PyBytes::new(self.py, payload);
             self.run.push(payload.into_any().unbind(), bytes);
             return Ok(());
         }
-        let Some(route) = self.route(number)? else {
-            return Ok(());
-        };
+        match self.route(envelope.number)? {
+            Some(route) => self.deliver(&route, envelope, payload),
+            None => Ok(()),
+        }
+    }
+
+    #[inline]
+    fn deliver(&mut self, route: &Route, envelope: Envelope, payload: &[u8]) -> PyResult<()> {
+        let (number, bytes) = (envelope.number, credit_bytes(&envelope, payload));
         let Some(link) = &self.link else {
             return Ok(());
         };
@@ -38,14 +57,14 @@ impl<'py> Turn<'_, 'py> {
                 self.end_run()?;
                 self.run.begin(self.py, inbox, number);
             }
-            let payload = PyBytes::new(self.py, batch.bytes(payload));
+            let payload = PyBytes::new(self.py, payload);
             let item = if self.run.payloads_only {
                 payload.into_any()
             } else {
                 let Some(link) = &self.link else {
                     return Ok(());
                 };
-                self.message(link, &route, envelope, payload.unbind())?
+                self.message(link, route, envelope, payload.unbind())?
                     .into_any()
             };
             self.run.push(item.unbind(), bytes);
@@ -54,12 +73,57 @@ impl<'py> Turn<'_, 'py> {
         let link = link.clone_ref(self.py);
         self.end_run()?;
         let Some(handler) = &route.handler else {
-            self.count_unroutable(&route)?;
-            return self.consume(number, bytes);
+            return self.keep_or_count(link, route, envelope, payload);
         };
-        let message = self.message(&link, &route, envelope, self.bytes(batch, payload))?;
-        if self.call(&route, handler, &message)? && !message.get().is_passed_on() {
+        let payload = PyBytes::new(self.py, payload).unbind();
+        let message = self.message(&link, route, envelope, payload)?;
+        if self.call(route, handler, &message)? && !message.get().is_passed_on() {
             self.consume(number, bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Nobody takes a message now. It is kept if its node waits for its first handlers.
+    #[cold]
+    fn keep_or_count(
+        &mut self,
+        link: Py<Link>,
+        route: &Route,
+        envelope: Envelope,
+        payload: &[u8],
+    ) -> PyResult<()> {
+        let mut core = self.engine.get().lock(self.py)?;
+        let node = core.node(link.get().node);
+        let Some(tell) = node.and_then(|node| node.on_early_message.as_ref()) else {
+            drop(core);
+            self.count_unroutable(route)?;
+            return self.consume(envelope.number, credit_bytes(&envelope, payload));
+        };
+        let tell = tell.clone_ref(self.py);
+        core.early.push(Early {
+            link,
+            subject: route.subject.clone_ref(self.py),
+            envelope,
+            payload: payload.into(),
+        });
+        drop(core);
+        tell.call0(self.py).map(drop)
+    }
+
+    /// Offers messages that were kept to the handlers of now. Their connections may be gone.
+    pub(crate) fn deliver_early(&mut self, messages: Vec<Early>) -> PyResult<()> {
+        for early in messages {
+            let name = early.subject.bind(self.py).to_str()?;
+            let mut core = self.engine.get().lock(self.py)?;
+            let node = core.node(early.link.get().node);
+            let route =
+                node.map(|node| node.routes.resolve(name, early.subject.clone_ref(self.py)));
+            drop(core);
+            let Some(route) = route else { continue };
+            (self.from, self.link) = (early.envelope.from, Some(early.link));
+            self.deliver(&route, early.envelope, &early.payload)?;
+            self.end_run()?;
+            self.release_consumed()?;
         }
         Ok(())
     }

@@ -255,6 +255,8 @@ pub(crate) struct NodeEntry {
     pub(crate) draining: Vec<u64>,
     /// Takes what is called before the node has its handlers.
     pub(crate) early: Option<Arc<Handler>>,
+    /// While it is set, one-way messages without a handler are kept, and it is called for each.
+    pub(crate) on_early_message: Option<Py<PyAny>>,
     /// Wait until handlers come or go.
     pub(crate) for_handlers: Vec<u64>,
     /// Wait until a peer comes or goes.
