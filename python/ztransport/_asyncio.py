@@ -31,8 +31,17 @@ sleep = asyncio.sleep
 
 
 def is_real_time() -> bool:
-    """Return `True`: the loops of tests are not told from others."""
-    return True
+    """Return `False` if a test has replaced the clock of the standard library's loop."""
+    loop = asyncio.get_running_loop()
+    clock = getattr(loop.time, "__func__", None)
+    return not isinstance(loop, asyncio.BaseEventLoop) or clock is asyncio.BaseEventLoop.time
+
+
+async def run_copies(task: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:
+    """Run ``count`` copies of a task side by side until all have ended."""
+    async with asyncio.TaskGroup() as group:
+        for _ in range(count):
+            group.create_task(task())
 
 
 def now() -> float:

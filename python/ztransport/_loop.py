@@ -91,6 +91,9 @@ class Driver(Protocol):
     async def sleep(self, seconds: float, /) -> None:
         """Let other tasks run for so long."""
 
+    async def run_copies(self, task: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:
+        """Run ``count`` copies of a task side by side until all have ended."""
+
     async def wait_bounded(self, waiter: Waiter, seconds: float, /, *, shield: bool) -> bool:
         """Wait for at most ``seconds``; return whether the waiter was resumed.
 

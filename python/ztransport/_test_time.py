@@ -5,14 +5,13 @@ Heartbeats and all else that the engine does stay in real time, as its sockets d
 
 from __future__ import annotations
 
-import math
+from collections import deque
 from typing import TYPE_CHECKING
 
-import trio
-
+from ztransport import _loop
 from ztransport._errors import DeadlineExceeded, Error
 from ztransport._peer import Peer
-from ztransport.config import REQUEST_TIMEOUT_SECONDS
+from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -35,9 +34,14 @@ class PeerInTestTime(Peer):
         metadata: Metadata | None = None,
     ) -> bytes:
         """Ask the peer and return its answer. The time-out is not told to the peer."""
+        if timeout is None:
+            return await super().request(subject, payload, timeout=None, metadata=metadata)
         try:
-            with trio.move_on_after(math.inf if timeout is None else max(timeout, 0)):
-                return await super().request(subject, payload, timeout=None, metadata=metadata)
+            seconds = check_seconds("timeout", timeout)
+            waiter = self._request(subject, payload, None, metadata)
+            if await _loop.running().wait_bounded(waiter, seconds, shield=False):
+                reply: bytes = waiter.unwrap()
+                return reply
             overdue = DeadlineExceeded("no answer before the deadline")
             overdue.remedy = "give it a longer timeout if the peer only needs more time"
             raise overdue
@@ -55,8 +59,10 @@ class PeerInTestTime(Peer):
     ) -> list[bytes | Error]:
         """Ask many things at once and return the answers in order, each `bytes` or an `Error`."""
         replies: dict[int, bytes | Error] = {}
+        unsent = deque(enumerate(payloads))
 
-        async def ask(number: int, payload: Payload) -> None:
+        async def ask() -> None:
+            number, payload = unsent.popleft()  # Tasks begin in any order.
             try:
                 replies[number] = await self.request(
                     subject, payload, timeout=timeout, metadata=metadata
@@ -64,7 +70,5 @@ class PeerInTestTime(Peer):
             except Error as error:
                 replies[number] = error
 
-        async with trio.open_nursery() as nursery:
-            for number, payload in enumerate(payloads):
-                nursery.start_soon(ask, number, payload)
+        await _loop.running().run_copies(ask, len(unsent))
         return [replies[number] for number in range(len(replies))]

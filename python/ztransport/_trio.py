@@ -47,6 +47,13 @@ def is_real_time() -> bool:
     return type(current_clock()).__name__ == "SystemClock"
 
 
+async def run_copies(task: Callable[[], Awaitable[None]], count: int) -> None:
+    """Run ``count`` copies of a task side by side until all have ended."""
+    async with trio.open_nursery() as nursery:
+        for _ in range(count):
+            nursery.start_soon(task)
+
+
 async def wait_bounded(waiter: Waiter, seconds: float, *, shield: bool) -> bool:
     """Wait for at most ``seconds``; return whether the waiter was resumed."""
     with trio.CancelScope(deadline=trio.current_time() + seconds, shield=shield) as scope:

@@ -1,7 +1,8 @@
-"""Under Trio's mock clock a request waited for its answer beyond its own time-out."""
+"""Under a test's clock a request waited for its answer beyond its own time-out."""
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -31,3 +32,30 @@ def test_a_call_times_out_on_the_clock_of_the_test() -> None:
                 await peer.request("nothing", b"", timeout=None)
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.02))
+
+
+class JumpingLoop(asyncio.SelectorEventLoop):
+    skipped = 0.0
+
+    def time(self) -> float:
+        return super().time() + self.skipped
+
+
+def test_a_call_times_out_on_the_clock_of_an_asyncio_loop() -> None:
+    loop = JumpingLoop()
+
+    async def slow(_: zt.Message) -> None:
+        loop.skipped += 301
+        await asyncio.sleep(10)
+
+    async def main() -> None:
+        async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as node:
+            node.handle("slow", slow)
+            node.handle("echo", lambda message: message.payload)
+            peer = await node.connect(node.address)
+            assert await peer.request_many("echo", [b"1", b"2"]) == [b"1", b"2"]
+            with pytest.raises(zt.DeadlineExceeded, match="timeout=300"):
+                await peer.request("slow", b"", timeout=300)
+
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        runner.run(main())
