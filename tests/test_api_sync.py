@@ -104,7 +104,7 @@ def test_a_late_answer_is_a_deadline_exceeded(node: zt.Node, peer: zt.Peer) -> N
     node.handle("late", lambda _: b"" if late.wait(HANG_SECONDS) else None)
     with pytest.raises(TimeoutError):
         peer.request("late", b"", timeout=0.05)
-    with pytest.raises(zt.DeadlineExceeded), zt.timeout(0.05):
+    with pytest.raises(zt.DeadlineExceeded, match="request 'late' to"), zt.timeout(0.05):
         peer.request("late", b"", timeout=None)
     late.set()
 
@@ -115,6 +115,17 @@ def test_a_timeout_block_ends_any_wait_and_loses_nothing(node: zt.Node, peer: zt
         next(subscription)
     peer.send("events", b"1")
     assert next(subscription).payload == b"1"
+
+
+def test_threads_wait_for_batches_of_one_subscription(node: zt.Node) -> None:
+    subscription = node.subscribe("events")
+
+    def wait_in_vain(_: int) -> None:
+        with pytest.raises(zt.DeadlineExceeded), zt.timeout(0.05):
+            next(subscription.batches())
+
+    with ThreadPoolExecutor(THREADS) as pool:
+        list(pool.map(wait_in_vain, range(THREADS)))
 
 
 def test_threads_call_at_the_same_time(node: zt.Node, peer: zt.Peer) -> None:

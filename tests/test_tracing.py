@@ -55,7 +55,7 @@ def test_a_handler_runs_in_the_trace_of_its_caller(
     async def main() -> None:
         async with pair(face) as (server, peer):
             server.handle("orders", waiting if is_async else plain)
-            assert await peer.request("orders", b"", metadata={"own": b"1"}) == b"done"
+            assert await peer.request("orders", payload=b"", metadata={"own": b"1"}) == b"done"
 
     face.run(main)
     spans = by_kind(recorded)

@@ -54,7 +54,7 @@ def timeout(seconds: float) -> Iterator[None]:
         with zt.timeout(5.0):
             message = next(subscription)
     """
-    if not seconds >= 0:
+    if not (isinstance(seconds, int | float) and seconds >= 0):
         raise ConfigurationError(f"a time-out is a number of seconds from 0, not {seconds!r}")
     outer, ends_at = _limit.ends_at, time.monotonic() + seconds
     _limit.ends_at = ends_at if outer is None else min(outer, ends_at)
@@ -64,12 +64,20 @@ def timeout(seconds: float) -> Iterator[None]:
         _limit.ends_at = outer
 
 
-def seconds_left(seconds: float | None) -> float | None:
-    """Return ``seconds``, or less if the block around the call ends earlier."""
-    if _limit.ends_at is None:
-        return seconds
-    left = max(0.0, _limit.ends_at - time.monotonic())
-    return left if seconds is None else min(seconds, left)
+@contextmanager
+def own_timeout(seconds: float | None) -> Iterator[float | None]:
+    """Give ``seconds``, or less if the block around ends earlier, to a call that ends by itself.
+
+    The block does not cancel that call, so its error names the subject and the peer.
+    """
+    ends_at, _limit.ends_at = _limit.ends_at, None
+    try:
+        if ends_at is not None:
+            left = max(0.0, ends_at - time.monotonic())
+            seconds = left if seconds is None else min(seconds, left)
+        yield seconds
+    finally:
+        _limit.ends_at = ends_at
 
 
 class BackgroundLoop:

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 import ztransport as awaited
-from ztransport._background_loop import seconds_left
+from ztransport._background_loop import own_timeout
 from ztransport._errors import UsedAfterFork
 from ztransport.config import REQUEST_TIMEOUT_SECONDS
 
@@ -82,12 +82,17 @@ class Opened(Block[Inner]):
 
 
 class Iterating(Generic[Item]):
-    """An iterator over what an asynchronous one yields. Several threads may share it."""
+    """An iterator over what an asynchronous one yields. Several threads may share it.
 
-    def __init__(self, loop: BackgroundLoop, items: AsyncIterator[Item]) -> None:
+    Iterators that read from one source share a ``turn``.
+    """
+
+    def __init__(
+        self, loop: BackgroundLoop, items: AsyncIterator[Item], turn: asyncio.Lock | None = None
+    ) -> None:
         self._loop = loop
         self._items = items
-        self._turn = asyncio.Lock()
+        self.turn = turn or asyncio.Lock()
 
     def __iter__(self) -> Self:
         """Iterate over the items."""
@@ -101,7 +106,7 @@ class Iterating(Generic[Item]):
             raise StopIteration from None
 
     async def _next(self) -> Item:
-        async with self._turn:
+        async with self.turn:
             return await anext(self._items)
 
 
@@ -306,7 +311,7 @@ class Subscription(Block[awaited.Subscription]):
 
     def batches(self) -> Iterator[list[Message]]:
         """Iterate over lists of all messages that have arrived, which is much cheaper."""
-        lists = Iterating(self._loop, self._inner.batches())
+        lists = Iterating(self._loop, self._inner.batches(), self._messages.turn)
         return map(self._wrapped, lists)
 
     def _wrapped(self, batch: list[awaited.Message]) -> list[Message]:
@@ -317,7 +322,7 @@ class Subscription(Block[awaited.Subscription]):
 
         From the first list on this subscription keeps nothing but payloads.
         """
-        return Iterating(self._loop, self._inner.payloads())
+        return Iterating(self._loop, self._inner.payloads(), self._messages.turn)
 
     @property
     def subject(self) -> str:
@@ -360,10 +365,10 @@ class Peer(Block[awaited.Peer]):
         `ConnectionLost`, or what the peer answered: `NoHandler`, `HandlerFailure`, `Rejected`,
         `NotAuthorized`, `Overloaded`, `ShuttingDown`.
         """
-        left = seconds_left(timeout)
-        return self._loop.run(
-            self._inner.request, subject, payload, timeout=left, metadata=metadata
-        )
+        with own_timeout(timeout) as left:
+            return self._loop.run(
+                self._inner.request, subject, payload, timeout=left, metadata=metadata
+            )
 
     def request_many(
         self,
@@ -374,10 +379,11 @@ class Peer(Block[awaited.Peer]):
         metadata: Metadata | None = None,
     ) -> list[bytes | Error]:
         """Ask many things at once and return the answers in order, each `bytes` or an `Error`."""
-        left, asked = seconds_left(timeout), list(payloads)
-        return self._loop.run(
-            self._inner.request_many, subject, asked, timeout=left, metadata=metadata
-        )
+        asked = list(payloads)
+        with own_timeout(timeout) as left:
+            return self._loop.run(
+                self._inner.request_many, subject, asked, timeout=left, metadata=metadata
+            )
 
     def send(self, subject: str, payload: Payload, *, metadata: Metadata | None = None) -> None:
         """Send a one-way message, waiting for room if there is none.

@@ -2,3 +2,4 @@
 
 from ztransport import *  # noqa: F403
 from ztransport import __all__ as __all__
+from ztransport import __version__ as __version__

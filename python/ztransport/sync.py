@@ -12,6 +12,7 @@ One background thread serves all nodes of the process, and any number of threads
 was opened before ``os.fork()`` works only in the parent: open a node in the child.
 """
 
+from ztransport import __version__ as __version__
 from ztransport._background_loop import timeout
 from ztransport._blocking import Message, Peer, Reply, Stream, Subscription
 from ztransport._blocking_cluster import Cluster, KeyRotation, MemberEvents, open_cluster

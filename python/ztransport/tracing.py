@@ -81,10 +81,10 @@ def _calling(
 ) -> Callable[..., Awaitable[Any]]:
     @functools.wraps(call)
     async def traced(
-        peer: Peer, subject: str, sent: Any, *, metadata: Metadata | None = None, **named: Any
+        peer: Peer, subject: str, *sent: Any, metadata: Metadata | None = None, **named: Any
     ) -> Any:
         with trace.use_span(_begin(tracer, peer, subject, kind), end_on_exit=True):
-            return await call(peer, subject, sent, metadata=_carried(peer, metadata), **named)
+            return await call(peer, subject, *sent, metadata=_carried(peer, metadata), **named)
 
     return traced
 
