@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use pyo3::call::PyCallArgs;
 use pyo3::exceptions::PyException;
+use pyo3::exceptions::asyncio::InvalidStateError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
@@ -318,9 +319,8 @@ impl Host {
 /// the future would hold the frames it goes through, and they hold the waiter and so the future.
 fn wake(future: &Bound<'_, PyAny>) -> PyResult<()> {
     let py = future.py();
-    if future.call_method0(intern!(py, "done"))?.is_truthy()? {
-        return Ok(());
+    match future.call_method1(intern!(py, "set_result"), (py.None(),)) {
+        Err(error) if error.is_instance_of::<InvalidStateError>(py) => Ok(()),
+        set => set.map(drop),
     }
-    let set = intern!(py, "set_result");
-    future.call_method1(set, (py.None(),)).map(drop)
 }

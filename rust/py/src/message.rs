@@ -36,7 +36,7 @@ pub(crate) struct Envelope {
 }
 
 /// A request or a one-way message.
-#[pyclass(frozen, freelist = 1024, module = "ztransport._ztransport")]
+#[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Message {
     pub(crate) link: Py<Link>,
     pub(crate) subject: Py<PyString>,

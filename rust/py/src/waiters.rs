@@ -20,7 +20,7 @@ const SERIAL_MASK: u32 = (1 << 31) - 1;
 /// value with `unwrap`: to return one from an `await` would cost an exception.
 ///
 /// Under Trio it is the abort function of the sleep.
-#[pyclass(frozen, freelist = 1024, module = "ztransport._ztransport")]
+#[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Waiter {
     engine: Py<Engine>,
     token: u64,
