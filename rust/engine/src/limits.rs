@@ -10,6 +10,8 @@ pub const TURN_MESSAGES_MAX: usize = 4_096;
 pub const TURN_TASKS_MAX: usize = 32;
 /// Messages handed out in one batch.
 pub const BATCH_MESSAGES_MAX: usize = 1_024;
+/// How long the only busy connection is read before the poller is asked about the others.
+pub const READ_AHEAD_NANOS: u64 = 500_000;
 /// Length of one turn.
 pub const TURN_NANOS_MAX: u64 = 2_000_000;
 /// Age at which output is written without waiting for the end of the turn: the peer works on the

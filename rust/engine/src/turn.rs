@@ -14,7 +14,8 @@ use crate::calls::Calls;
 use crate::error::{Failure, FailureKind};
 use crate::keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
 use crate::limits::{
-    ACCEPTS_PER_TURN, TURN_BYTES_MAX, TURN_MESSAGES_MAX, TURN_NANOS_MAX, TURN_TASKS_MAX,
+    ACCEPTS_PER_TURN, READ_AHEAD_NANOS, TURN_BYTES_MAX, TURN_MESSAGES_MAX, TURN_NANOS_MAX,
+    TURN_TASKS_MAX,
 };
 use crate::links::{Links, News, Used, Verdict};
 use crate::members::{GOSSIP_SUBJECT, Members};
@@ -34,9 +35,9 @@ pub(crate) struct Turn<O: Os> {
     found: Vec<Ready>,
     /// The connection whose messages the host has been given, to be confirmed when it comes back.
     delivering: Option<ConnectionKey>,
-    /// The only connection that was ready when the poller was asked last, and whether it was so the time
-    /// before, too: then the next message is likely to be its.
-    alone: (Option<ConnectionKey>, bool),
+    /// The only connection that was ready when the poller was asked last. If it was so the time
+    /// before, too, the next message is likely to be its: until the time here it is read at once.
+    alone: (Option<ConnectionKey>, Time),
     /// The present turn, or the last: when it began, whether it has asked the poller, its messages.
     began: Time,
     polled: bool,
@@ -58,7 +59,7 @@ impl<O: Os> Turn<O> {
             ready: VecDeque::new(),
             found: Vec::new(),
             delivering: None,
-            alone: (None, false),
+            alone: (None, Time::ZERO),
             polled: false,
             messages: 0,
             tasks: 0,
@@ -195,11 +196,10 @@ impl<O: Os> Turn<O> {
         Ok(ready.map(|ready| self.serve(ready, batch)).is_some())
     }
 
-    /// While one connection alone has messages, it is read without asking the poller first. If others are
-    /// ready, too, the descriptor stays readable, and the next turn finds them. Returns whether there was
-    /// something.
+    /// While one connection alone has messages, it is read without asking the poller first. That lasts
+    /// only for a moment, or a busy one would hide all others. Returns whether there was something.
     fn read_ahead(&mut self, batch: &mut Batch) -> bool {
-        let (Some(connection), true) = self.alone else {
+        let Some(connection) = self.alone.0.filter(|_| self.began < self.alone.1) else {
             return false;
         };
         let before = self.links.used.bytes;
@@ -212,7 +212,7 @@ impl<O: Os> Turn<O> {
         self.serve(ready, batch);
         let has_read = self.links.used.bytes > before;
         if !has_read {
-            self.alone = (None, false);
+            self.alone = (None, Time::ZERO);
         }
         has_read
     }
@@ -242,7 +242,8 @@ impl<O: Os> Turn<O> {
             ] => Some(ConnectionKey { slot, serial }),
             _ => None,
         };
-        self.alone = (alone, alone.is_some() && alone == self.alone.0);
+        let until = (alone == self.alone.0).then(|| self.began.after_nanos(READ_AHEAD_NANOS));
+        self.alone = (alone, until.unwrap_or(Time::ZERO));
         Ok(())
     }
 
