@@ -315,6 +315,8 @@ async def _work(worker: Worker, handler: Any, argument: Any) -> None:
             handler, argument = waiter.unwrap()
     finally:
         worker.end()
+        # A cancelled task holds its exception, which holds this frame and so the message.
+        del task
 
 
 _loops: WeakKeyDictionary[asyncio.AbstractEventLoop, Loop] = WeakKeyDictionary()

@@ -167,3 +167,20 @@ def test_a_request_that_failed_lets_go_of_its_payload(face: Face) -> None:
             assert sys.getrefcount(payload) == before
 
     face.run(main)
+
+
+@every_face
+def test_a_cancelled_handler_is_freed_without_the_collector(face: Face) -> None:
+    async def main() -> None:
+        marks: list[weakref.ref[Marker]] = []
+        async with pair(face) as (server, peer):
+            await given_up(face, server, peer, marks)
+            _, of_the_handler = marks
+            while of_the_handler() is not None:
+                await face.checkpoint()
+
+    gc.disable()
+    try:
+        face.run(main)
+    finally:
+        gc.enable()
