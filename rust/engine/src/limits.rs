@@ -82,7 +82,7 @@ pub struct LinkLimits {
     pub write_stall_ms: u64,
     /// How long a refused or closing peer is read so that it learns why.
     pub linger_ms: u64,
-    /// Age by which a connection is replaced, without a call noticing; 0 for none. DialOptions
+    /// Age by which a connection is replaced, without a call noticing; 0 for none. Dialled
     /// connections of pooled peers, and accepted ones whose protocol can tell the dialer.
     pub connection_age_max_ms: u64,
     /// How long what runs on a connection that is being replaced may take.

@@ -64,3 +64,11 @@ fn a_value_can_be_read_until_its_end_was_told() {
     assert_eq!(link.get_mut(), Some(&mut "link"));
     assert_eq!(server.engine.take_values().len(), 2);
 }
+
+#[test]
+fn a_default_is_made_once_and_replaces_no_other_value() {
+    let mut value = ztransport_engine::Value::default();
+    *value.get_or_default::<u32>().unwrap() += 7;
+    assert_eq!(value.get_or_default::<String>(), None);
+    assert_eq!(value.get_or_default::<u32>(), Some(&mut 7));
+}

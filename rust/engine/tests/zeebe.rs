@@ -8,6 +8,7 @@ use std::net::TcpStream;
 use std::sync::Arc;
 
 use pair::{Seen, Side, certificates_for, drive, raw};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use ztransport_engine::{
     DialOptions, Engine, EngineSettings, FailureKind, LinkLimits, NodeSettings, Notice, PeerKey,
     Protocol, ZeebeSettings,
@@ -22,11 +23,17 @@ const CLUSTER: &str = "test";
 fn side(tls: Option<Arc<tls::Material>>, limits: Limits, is_accepted: bool) -> Side {
     let mut side = Side::new("unused", None);
     side.engine = Engine::new(EngineSettings::default()).unwrap();
+    let opened = side.engine.open_node(settings(tls, limits, is_accepted));
+    side.node = opened.unwrap();
+    side
+}
+
+fn settings(tls: Option<Arc<tls::Material>>, limits: Limits, is_accepted: bool) -> NodeSettings {
     let zeebe = ZeebeSettings {
         is_accepted,
         ..ZeebeSettings::default()
     };
-    let settings = NodeSettings {
+    NodeSettings {
         cluster: CLUSTER.to_owned(),
         node_id: "node".to_owned(),
         advertise: String::new(),
@@ -37,9 +44,7 @@ fn side(tls: Option<Arc<tls::Material>>, limits: Limits, is_accepted: bool) -> S
         dial: None,
         links: LinkLimits::default(),
         zeebe,
-    };
-    side.node = side.engine.open_node(settings).unwrap();
-    side
+    }
 }
 
 fn listen(side: &mut Side) -> String {
@@ -324,5 +329,40 @@ fn metadata_that_waits_for_a_zeebe_node_is_refused_by_name() {
             });
         assert!(failed.is_none() || failed == Some(FailureKind::Unsupported));
         failed.is_some()
+    });
+}
+
+#[test]
+fn a_cluster_whose_preamble_looks_like_tls_is_refused() {
+    let mut settings = settings(None, Limits::default(), true);
+    settings.cluster = "8884-shop".to_owned();
+    assert!(preamble(&settings.cluster).starts_with(&[0x16, 0x03]));
+    let refused = Side::new("other", None).engine.open_node(settings);
+    assert_eq!(*refused.unwrap_err().kind(), FailureKind::Configuration);
+}
+
+#[test]
+fn an_engine_rests_while_a_window_is_full() {
+    let limits = Limits {
+        request_window_count: 64,
+        ..Limits::default()
+    };
+    let mut sides = [
+        side(None, limits, true),
+        side(None, Limits::default(), false),
+    ];
+    let address = listen(&mut sides[0]);
+    let peer = dial(&mut sides, &address, Protocol::Zeebe);
+    for token in 0..100 {
+        pair::ask(&mut sides[1], peer, token);
+        sides[1].turn();
+        sides[0].turn();
+    }
+    drive(&mut sides, |sides| {
+        let mut waited = [PollFd::from_borrowed_fd(
+            sides[0].engine.as_fd(),
+            PollFlags::IN,
+        )];
+        poll(&mut waited, Some(&Timespec::default())).unwrap() == 0
     });
 }

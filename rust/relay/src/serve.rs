@@ -29,7 +29,7 @@ const HUNG_UP: epoll::EventFlags = epoll::EventFlags::HUP.union(epoll::EventFlag
 pub struct Leg {
     /// Port 0 takes a free one.
     pub listen: SocketAddr,
-    /// DialOptions once for each accepted connection.
+    /// Dialled once for each accepted connection.
     pub upstream: SocketAddr,
     /// `None` passes bytes on as they are.
     pub material: Option<Arc<tls::Material>>,

@@ -4,7 +4,7 @@
 pub mod raw;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use ztransport_engine::{
@@ -15,7 +15,7 @@ use ztransport_proto::event::{Body, Event};
 use ztransport_proto::{Limits, Payload};
 use ztransport_tls as tls;
 
-/// A test that nothing wakes for this long has hung; it is no timing assertion.
+/// A test that waits this long for one thing has hung; it is no timing assertion.
 const HUNG_SECONDS: i64 = 20;
 
 const LONG: Duration = Duration::from_secs(30);
@@ -145,7 +145,9 @@ fn payload(event: &Event) -> Option<&Payload> {
 
 /// Drives every side until `done`, which also does the sides' work.
 pub fn drive(sides: &mut [Side], mut done: impl FnMut(&mut [Side]) -> bool) {
+    let hung_at = Instant::now() + Duration::from_secs(HUNG_SECONDS as u64);
     loop {
+        assert!(Instant::now() < hung_at, "not done in {HUNG_SECONDS} s");
         let mut idle = true;
         for side in sides.iter_mut() {
             idle &= side.turn();
