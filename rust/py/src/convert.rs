@@ -28,13 +28,13 @@ const TIMEOUT_SECONDS_MIN: f64 = 0.001;
 ///
 /// # Errors
 /// `TypeError` or `BufferError` if it is not bytes-like.
-#[inline]
+#[inline(always)]
 pub(crate) fn body<'a>(object: &'a Bound<'_, PyAny>) -> PyResult<Body<'a>> {
     body_under(object, None)
 }
 
 /// A message, or what the metadata has under a key.
-#[inline]
+#[inline(always)]
 fn body_under<'a>(object: &'a Bound<'_, PyAny>, key: Option<&str>) -> PyResult<Body<'a>> {
     match object.cast::<PyBytes>() {
         Ok(bytes) => Ok(body_of_bytes(bytes)),
@@ -42,7 +42,7 @@ fn body_under<'a>(object: &'a Bound<'_, PyAny>, key: Option<&str>) -> PyResult<B
     }
 }
 
-#[inline]
+#[inline(always)]
 pub(crate) fn body_of_bytes<'a>(bytes: &'a Bound<'_, PyBytes>) -> Body<'a> {
     let slice = bytes.as_bytes();
     if slice.len() <= BORROW_BYTES_MAX {

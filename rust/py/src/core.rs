@@ -289,7 +289,7 @@ impl Engine {
     }
 
     /// Gives the engine back after a call; what it queued outside of a turn is flushed soon.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn finish(&self, py: Python<'_>, mut core: MutexGuard<'_, Core>) -> PyResult<()> {
         match core.engine.wants_flush() {
             true => self.flush_soon(py, core),
@@ -297,6 +297,7 @@ impl Engine {
         }
     }
 
+    #[inline(never)]
     fn flush_soon(&self, py: Python<'_>, mut core: MutexGuard<'_, Core>) -> PyResult<()> {
         let parked = match core.flusher.take() {
             Some(token) => core.waiters.take_signal(token),

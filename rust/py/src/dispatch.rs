@@ -125,13 +125,20 @@ impl<'a, 'py> Turn<'a, 'py> {
         self.handler_began = Instant::now();
         self.begin(batch)?;
         let mut events = std::mem::take(&mut batch.events);
-        let mut result = Ok(());
-        for event in events.drain(..) {
-            result = self.handle(batch, event);
-            if result.is_err() {
-                break;
-            }
-        }
+        let result = events.iter_mut().try_for_each(|event| match event {
+            Event::Send {
+                subject,
+                metadata,
+                payload,
+            } if self.run.goes_on_with(*subject) => self.run.push(
+                self.py,
+                self.from,
+                self.link.as_ref(),
+                metadata.take(),
+                batch.bytes(payload),
+            ),
+            _ => self.handle(batch, std::mem::replace(event, Event::Greeted)),
+        });
         events.clear();
         batch.events = events;
         result

@@ -6,12 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use pyo3::exceptions::PyStopAsyncIteration;
 use pyo3::prelude::*;
-use pyo3::types::{PyList, PyString};
+use pyo3::types::{PyBytes, PyList, PyString};
 use ztransport_engine::{ConnectionKey, NodeKey};
+use ztransport_proto::event::Metadata;
 
 use crate::core::Engine;
 use crate::errors;
-use crate::message::Message;
+use crate::link::Link;
+use crate::message::{Envelope, Message};
 use crate::waiters::Waiter;
 
 /// Messages that are taken one by one before their sender gets credit for others.
@@ -274,7 +276,7 @@ pub(crate) struct Run {
     subject: u16,
     items: Vec<Py<PyAny>>,
     bytes: u64,
-    pub(crate) payloads_only: bool,
+    payloads_only: bool,
 }
 
 impl Run {
@@ -282,11 +284,11 @@ impl Run {
         self.items.is_empty()
     }
 
-    /// Whether the next payload of a subject goes where the last one did. Nothing of Python runs
+    /// Whether the next message of a subject goes where the last one did. Nothing of Python runs
     /// within a run, so nobody can have unsubscribed meanwhile.
     #[inline]
-    pub(crate) fn takes_payloads_of(&self, subject: u16) -> bool {
-        self.payloads_only && self.subject == subject && !self.items.is_empty()
+    pub(crate) fn goes_on_with(&self, subject: u16) -> bool {
+        self.subject == subject && !self.items.is_empty()
     }
 
     #[inline]
@@ -304,10 +306,33 @@ impl Run {
         self.subject = subject;
     }
 
-    #[inline]
-    pub(crate) fn push(&mut self, item: Py<PyAny>, bytes: u64) {
-        self.items.push(item);
-        self.bytes += bytes;
+    /// Adds a message in the form that the subscriber reads.
+    #[inline(always)]
+    pub(crate) fn push(
+        &mut self,
+        py: Python<'_>,
+        from: ConnectionKey,
+        link: Option<&Py<Link>>,
+        metadata: Option<Metadata>,
+        payload: &[u8],
+    ) -> PyResult<()> {
+        self.bytes += (payload.len() + metadata.as_ref().map_or(0, |block| block.len())) as u64;
+        let payload = PyBytes::new(py, payload).unbind();
+        if self.payloads_only {
+            self.items.push(payload.into_any());
+        } else if let (Some(link), Some(inbox)) = (link, &self.inbox) {
+            let envelope = Envelope {
+                from,
+                request: None,
+                number: self.subject,
+                deadline: None,
+                metadata,
+            };
+            let subject = inbox.get().subject(py);
+            let message = Message::new(link.clone_ref(py), subject, payload, envelope);
+            self.items.push(Py::new(py, message)?.into_any());
+        }
+        Ok(())
     }
 
     /// Moves the run into its buffer and wakes the reader.

@@ -33,15 +33,8 @@ impl<'py> Turn<'_, 'py> {
         envelope: Envelope,
         payload: &Payload,
     ) -> PyResult<()> {
-        let payload = batch.bytes(payload);
-        if self.run.takes_payloads_of(envelope.number) {
-            let bytes = credit_bytes(&envelope, payload);
-            let payload = PyBytes::new(self.py, payload);
-            self.run.push(payload.into_any().unbind(), bytes);
-            return Ok(());
-        }
         match self.route(envelope.number)? {
-            Some(route) => self.deliver(&route, envelope, payload),
+            Some(route) => self.deliver(&route, envelope, batch.bytes(payload)),
             None => Ok(()),
         }
     }
@@ -57,18 +50,10 @@ impl<'py> Turn<'_, 'py> {
                 self.end_run()?;
                 self.run.begin(self.py, inbox, number);
             }
-            let payload = PyBytes::new(self.py, payload);
-            let item = if self.run.payloads_only {
-                payload.into_any()
-            } else {
-                let Some(link) = &self.link else {
-                    return Ok(());
-                };
-                self.message(link, route, envelope, payload.unbind())?
-                    .into_any()
-            };
-            self.run.push(item.unbind(), bytes);
-            return Ok(());
+            let link = self.link.as_ref();
+            return self
+                .run
+                .push(self.py, self.from, link, envelope.metadata, payload);
         }
         let link = link.clone_ref(self.py);
         self.end_run()?;
