@@ -3,11 +3,12 @@
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use pyo3::intern;
 use pyo3::prelude::*;
+use try_lock::{Locked, TryLock};
 use ztransport_engine as engine;
 use ztransport_engine::{Batch, ConnectionKey, EngineSettings, IdleStrategy, NodeKey, PeerKey};
 use ztransport_proto::time::Time;
@@ -58,7 +59,7 @@ pub(crate) enum Forgotten {
 /// The engine of one loop. It belongs to the thread and the process it was made in.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Engine {
-    core: Mutex<Core>,
+    core: TryLock<Core>,
     host: Py<Host>,
     thread: usize,
     forks: u32,
@@ -193,7 +194,7 @@ impl Engine {
             is_early_due: false,
         };
         Engine {
-            core: Mutex::new(core),
+            core: TryLock::new(core),
             host,
             thread: this_thread(),
             forks: FORKS.load(Ordering::Relaxed),
@@ -220,15 +221,11 @@ impl Engine {
     /// # Errors
     /// `UsedAfterFork` in a child process, `WrongThread` in another thread.
     #[inline]
-    pub(crate) fn lock(&self, py: Python<'_>) -> PyResult<MutexGuard<'_, Core>> {
+    pub(crate) fn lock(&self, py: Python<'_>) -> PyResult<Locked<'_, Core>> {
         // Before the lock: another thread that held it while it makes its error would refuse the
         // engine to its own.
         self.check_caller(py)?;
-        match self.core.try_lock() {
-            Ok(core) => Ok(core),
-            Err(TryLockError::Poisoned(poisoned)) => Ok(poisoned.into_inner()),
-            Err(TryLockError::WouldBlock) => Err(wrong_thread(py)),
-        }
+        self.core.try_lock().ok_or_else(|| wrong_thread(py))
     }
 
     /// Refuses other threads, and the child of a fork.
@@ -262,7 +259,7 @@ impl Engine {
             return;
         }
         if own.thread == this_thread()
-            && let Ok(mut core) = own.core.try_lock()
+            && let Some(mut core) = own.core.try_lock()
         {
             own.end_forgotten(&mut core);
             // The loop may have ended already, and then nothing is left to be flushed.
@@ -290,7 +287,7 @@ impl Engine {
 
     /// Gives the engine back after a call; what it queued outside of a turn is flushed soon.
     #[inline(always)]
-    pub(crate) fn finish(&self, py: Python<'_>, mut core: MutexGuard<'_, Core>) -> PyResult<()> {
+    pub(crate) fn finish(&self, py: Python<'_>, mut core: Locked<'_, Core>) -> PyResult<()> {
         match core.engine.wants_flush() {
             true => self.flush_soon(py, core),
             false => Ok(()),
@@ -298,7 +295,7 @@ impl Engine {
     }
 
     #[inline(never)]
-    fn flush_soon(&self, py: Python<'_>, mut core: MutexGuard<'_, Core>) -> PyResult<()> {
+    fn flush_soon(&self, py: Python<'_>, mut core: Locked<'_, Core>) -> PyResult<()> {
         let parked = match core.flusher.take() {
             Some(token) => core.waiters.take_signal(token),
             None => None,

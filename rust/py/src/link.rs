@@ -7,6 +7,7 @@ use pyo3::exceptions::PyBaseException;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyString, PyTuple};
+use try_lock::Locked;
 use ztransport_engine::{Failure, NodeKey, PeerInfo, PeerKey, Refusal};
 use ztransport_proto::event::Body;
 use ztransport_proto::fault::Retry;
@@ -486,7 +487,7 @@ impl Link {
     pub(crate) fn refused_call(
         &self,
         py: Python<'_>,
-        core: std::sync::MutexGuard<'_, Core>,
+        core: Locked<'_, Core>,
         refusal: &Refusal,
         kind: &str,
         subject: &str,
@@ -499,7 +500,7 @@ impl Link {
     pub(crate) fn refused(
         &self,
         py: Python<'_>,
-        core: std::sync::MutexGuard<'_, Core>,
+        core: Locked<'_, Core>,
         refusal: &Refusal,
     ) -> PyErr {
         // The peer may have to hear that somebody waits for credit.
