@@ -21,6 +21,7 @@ from ztransport._errors import (
     UsedAfterFork,
     WrongThread,
 )
+from ztransport.config import check_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -54,7 +55,7 @@ def timeout(seconds: float) -> Iterator[None]:
         with zt.timeout(5.0):
             message = next(subscription)
     """
-    if not (isinstance(seconds, int | float) and seconds >= 0):
+    if check_seconds("a time-out", seconds) < 0:
         raise ConfigurationError(f"a time-out is a number of seconds from 0, not {seconds!r}")
     outer, ends_at = _limit.ends_at, time.monotonic() + seconds
     _limit.ends_at = ends_at if outer is None else min(outer, ends_at)

@@ -162,6 +162,10 @@ class LimitExceeded(Error):
     retry_default: ClassVar[RetryClass] = "not_started"
 
 
+def _is_code(code: object) -> bool:
+    return isinstance(code, int) and 0 <= code <= REJECTED_CODE_MAX
+
+
 class Rejected(Error):
     """A handler said no, with a code and a text of its own.
 
@@ -173,7 +177,7 @@ class Rejected(Error):
     _is_passed_on = True
 
     def __init__(self, code: int, text: str = "", retry: RetryClass | None = None) -> None:
-        if not (isinstance(code, int) and 0 <= code <= REJECTED_CODE_MAX):
+        if not _is_code(code):
             wrong = f"a rejection's code is from 0 to {REJECTED_CODE_MAX}, not {code!r}"
             raise ConfigurationError(f'{wrong}: write Rejected(404, "no such order")')
         super().__init__(text, retry)
