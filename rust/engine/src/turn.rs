@@ -214,7 +214,8 @@ impl<O: Os> Turn<O> {
         if !has_read {
             self.alone = (None, Time::ZERO);
         }
-        has_read
+        // Events may be due without input, and a batch belongs to one connection.
+        has_read || !batch.is_empty()
     }
 
     /// Asks the poller. Established links come before handshakes, which cost more and can wait.
