@@ -60,6 +60,11 @@ class Log:
         words = "one-way messages on %r from %s are dropped: nothing handles them", subject, sender
         self._peers.write(logging.WARNING, words, subject)
 
+    def unconfirmed(self, node: str, count: int) -> None:
+        """A node has closed before its peers confirmed its last one-way messages."""
+        text = "%s: %d one-way messages may be lost: no peer confirmed them within drain_timeout"
+        self._peers.write(logging.WARNING, (text, node, count), object())
+
     def came(self, node: str, peer: str | None, _: str | None) -> None:
         """A peer has connected, or is connected again."""
         self._connections.write(logging.INFO, ("%s: connected with %s", node, peer), object())

@@ -382,8 +382,10 @@ class Node(Rotating):
         self._keep_early(None)
         self._drain()
         try:
-            if (waiter := self._drained()) is not None:
-                await self._driver.wait_bounded(waiter, timeout, shield=True)
+            waiter = self._drained()
+            ended = waiter is None or await self._driver.wait_bounded(waiter, timeout, shield=True)
+            if not ended and timeout > 0 and (count := self.statistics().unconfirmed):
+                self._log.unconfirmed(self.node_id, count)
         finally:
             self._close()
             for membership in tuple(self._memberships):

@@ -146,7 +146,10 @@ class Limits:
     pooled peers and for accepted ones; for accepted ones of Zeebe's protocol it does not.
     """
     retire_timeout_ms: int = 60_000
-    """How long what runs on a connection that is being replaced may take."""
+    """How long what runs on a connection that is being replaced may take.
+
+    It also bounds the handlers of one-way messages whose sender of Zeebe's protocol has left.
+    """
     connections_max: int = 10_000
     """Accepted connections."""
     handshakes_max: int = 2_048

@@ -233,6 +233,13 @@ impl Dialect {
         }
     }
 
+    /// Whether one-way messages wait in the socket while this side is full. Zeebe's dialers know no
+    /// window, and may be gone before their messages are read (W-80).
+    #[must_use]
+    pub fn queues_in_socket(&self) -> bool {
+        matches!(self, Self::Zeebe(codec) if codec.role() == Role::Acceptor)
+    }
+
     /// Whether the protocol has ended by itself, in order: nothing more will be said.
     #[inline]
     #[must_use]
@@ -250,10 +257,15 @@ impl Dialect {
         !matches!(self, Self::Zeebe(_))
     }
 
-    /// Whether the peer may end its bytes and still read answers. Only ZT/1's nodes do.
+    /// Whether what runs for the peer goes on when its bytes end. A node of ZT/1 may still read answers,
+    /// and what a dialer of Zeebe's leaves behind in order are one-way messages.
     #[must_use]
     pub fn may_half_close(&self) -> bool {
-        !matches!(self, Self::Zeebe(_) | Self::Guest(_))
+        match self {
+            Self::Zeebe(codec) => codec.has_taken_leave(),
+            Self::Guest(_) => false,
+            Self::Zt(_) | Self::Undecided(..) => true,
+        }
     }
 
     /// The application has all one-way messages that were handed out so far.

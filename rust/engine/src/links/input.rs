@@ -24,7 +24,7 @@ impl<O: Os> Links<O> {
         if !is_here(&self.links) {
             return Verdict::GoesOn;
         }
-        if ready.writable && self.links[slot].watched.1 {
+        if ready.writable && matches!(self.links[slot].watched, Some((_, true))) {
             match self.links[slot].phase {
                 Phase::Connecting => self.connected(slot),
                 _ => self.flush(slot),
@@ -45,12 +45,21 @@ impl<O: Os> Links<O> {
             }
             Phase::Handshaking if self.is_handshake_deferred() => Verdict::GoesOn,
             _ if is_unwatched && !ready.broken => Verdict::GoesOn,
-            _ if is_unwatched => {
-                let text = "the peer went away while its answers were being made";
-                Verdict::Lost(Failure::new(FailureKind::ConnectionLost, text))
-            }
+            _ if is_unwatched => self.broke_unread(slot),
             _ => self.read(slot, ready.readable, batch),
         }
+    }
+
+    /// A socket has broken while it was not read.
+    fn broke_unread(&mut self, slot: usize) -> Verdict {
+        let text = "the peer went away while its answers were being made";
+        let failure = Failure::new(FailureKind::ConnectionLost, text);
+        let link = &mut self.links[slot];
+        if !link.queues_in_socket() {
+            return Verdict::Lost(failure);
+        }
+        link.stop_writing(self.reactor.now(), failure);
+        Verdict::GoesOn
     }
 
     /// Parses on what a connection has carried over from an earlier turn.
@@ -113,10 +122,12 @@ impl<O: Os> Links<O> {
         let Some(codec) = &mut link.codec else {
             return Verdict::GoesOn;
         };
+        assert!(batch.is_empty(), "a batch belongs to one connection");
         batch.base = batch.parsed;
         let input = &batch.input[batch.base..];
         let parsed = codec.handle_input(now, input, &mut batch.events, BATCH_MESSAGES_MAX);
         link.paused = codec.is_full();
+        link.note_progress(now);
         batch.parsed += *parsed.as_ref().unwrap_or(&input.len());
         let is_full = batch.events.len() >= REQUESTS_AT_ONCE;
         if !is_full || parsed.is_err() {
@@ -159,6 +170,7 @@ impl<O: Os> Links<O> {
         let now = self.reactor.now();
         let link = &mut self.links[slot];
         link.ended = true;
+        link.note_progress(now);
         let leftover = link.carry.len();
         let Some(codec) = &mut link.codec else {
             let text = "the peer closed the connection before it greeted";

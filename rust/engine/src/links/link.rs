@@ -84,8 +84,8 @@ pub(crate) struct Link<O: Os> {
     heard: bool,
     /// Whether it is on the list of those with output.
     pub(super) dirty: bool,
-    /// What the poller watches for: input, and room to write.
-    pub(super) watched: (bool, bool),
+    /// What the poller watches for: input, and room to write. None if it does not know the socket.
+    pub(super) watched: Option<(bool, bool)>,
     /// Since when the socket takes nothing.
     pub(super) blocked_since: Option<Time>,
     /// When the present phase must have ended.
@@ -160,7 +160,7 @@ impl<O: Os> Link<O> {
             carry: Vec::new(),
             heard: false,
             dirty: false,
-            watched: (true, phase == Phase::Connecting),
+            watched: Some((true, phase == Phase::Connecting)),
             blocked_since: None,
             phase_deadline: Some(now.after_millis(limit_ms)),
             wake_at: None,
@@ -366,6 +366,34 @@ impl<O: Os> Link<O> {
         self.failure = Some(failure);
         self.blocked_since = None;
         self.phase_deadline = Some(now.after_millis(self.limits.linger_ms));
+        self.note_progress(now);
+    }
+
+    /// Whether messages may wait in the socket for room. They are delivered also after it broke.
+    pub(super) fn queues_in_socket(&self) -> bool {
+        self.codec.as_ref().is_some_and(Dialect::queues_in_socket)
+    }
+
+    /// What such a peer has left behind is read and handled, while that makes progress (W-79, W-80).
+    #[inline]
+    pub(super) fn note_progress(&mut self, now: Time) {
+        if (self.finished || self.ended) && self.queues_in_socket() {
+            self.phase_deadline = Some(now.after_millis(match self.ended {
+                true => self.limits.retire_timeout_ms,
+                false => self.protocol.limits.liveness_timeout_ms.into(),
+            }));
+        }
+    }
+
+    /// Drops answers that cannot be written any more, so that they take no room from what has arrived.
+    #[cold]
+    pub(super) fn drop_answers(&mut self, now: Time) {
+        while let Some(codec) = self.codec.as_mut().filter(|codec| codec.queues_in_socket())
+            && !codec.poll_output(now).is_empty()
+        {
+            codec.consume_output();
+            self.note_progress(now);
+        }
     }
 
     // What it needs.
@@ -387,10 +415,13 @@ impl<O: Os> Link<O> {
         queued >= OUTPUT_BYTES_MID_TURN && self.blocked_since.is_none()
     }
 
-    /// What the poller should watch for: input, and room to write.
-    pub(super) fn interest(&self) -> (bool, bool) {
+    /// What the poller should watch for: input, and room to write. None for a broken socket that is not
+    /// read now, which the poller would report without end.
+    pub(super) fn interest(&self) -> Option<(bool, bool)> {
         let writes = self.phase == Phase::Connecting || self.blocked_since.is_some();
-        (!self.ended && !self.paused, writes)
+        let reads = !self.ended && !self.paused;
+        let is_set_aside = !reads && self.finished && self.queues_in_socket();
+        (!is_set_aside).then_some((reads, writes))
     }
 
     /// When this link must be looked at even if nothing arrives.
@@ -419,7 +450,8 @@ impl<O: Os> Link<O> {
 
     /// Whether everything that was begun here has ended.
     pub(crate) fn is_settled(&self) -> bool {
-        self.codec.as_ref().is_none_or(Dialect::is_drained) && !self.has_output()
+        self.codec.as_ref().is_none_or(Dialect::is_drained)
+            && (!self.has_output() || self.finished && self.ended)
     }
 
     /// Whether it can be closed without loss: one side wants no more of it, and everything that was

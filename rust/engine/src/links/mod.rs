@@ -247,6 +247,9 @@ impl<O: Os> Links<O> {
         let Some(link) = self.links.get_mut(slot) else {
             return;
         };
+        if link.finished && link.phase == Phase::Open {
+            link.drop_answers(self.reactor.now());
+        }
         if link.phase == Phase::Open && link.is_done() {
             return self.finish(slot);
         }
@@ -260,13 +263,19 @@ impl<O: Os> Links<O> {
 
     fn watch(&mut self, slot: usize) {
         let link = &mut self.links[slot];
-        let (reads, writes) = link.interest();
-        if (reads, writes) != link.watched {
-            link.watched = (reads, writes);
+        let interest = link.interest();
+        if interest != link.watched {
+            let (os, socket) = (&self.reactor.os, &link.socket);
             let source = Source::Link(link.key.slot, link.key.serial);
-            let watched = self.reactor.os.watch(&link.socket, source, reads, writes);
-            // The descriptor is registered for as long as the link exists.
-            debug_assert!(watched.is_ok(), "the descriptor is registered");
+            match (std::mem::replace(&mut link.watched, interest), interest) {
+                (_, None) => os.remove(socket),
+                // Only a broken socket comes back. If the poller is full, its deadline ends it.
+                (None, Some((_, writes))) => drop(os.add(socket, source, writes)),
+                (Some(_), Some((reads, writes))) => {
+                    let watched = os.watch(socket, source, reads, writes);
+                    debug_assert!(watched.is_ok(), "the descriptor is registered");
+                }
+            }
         }
         // One whose output waits to be written is scheduled then, once for all its messages.
         let deadline = if link.dirty { None } else { link.deadline() };
@@ -301,7 +310,7 @@ impl<O: Os> Links<O> {
         let now = self.reactor.now();
         let link = entry.insert(Link::new(key, made, now));
         let source = Source::Link(key.slot, key.serial);
-        let (_, writes) = link.watched;
+        let writes = link.phase == Phase::Connecting;
         if (self.reactor.os.add(&link.socket, source, writes)).is_err() {
             self.links.remove(slot);
             return None;

@@ -87,6 +87,7 @@ impl Connection {
     }
 
     fn answer_setup(&mut self, head: &Head, payload: &[u8]) {
+        self.has_taken_leave = self.statistics.received.requests.messages > 0;
         let answer = self.heartbeat.answer_setup(payload);
         self.answer_now(head, &answer, status::OK);
     }

@@ -92,6 +92,8 @@ pub struct Connection {
     sends_left: u64,
     /// Leaving: the request whose answer will say that all one-way messages were read.
     proof: Option<u64>,
+    /// Whether the peer has sent such a request.
+    has_taken_leave: bool,
 }
 
 impl Connection {
@@ -126,6 +128,7 @@ impl Connection {
             statistics: Statistics::default(),
             sends_left: 0,
             proof: None,
+            has_taken_leave: false,
             settings,
         };
         if role == Role::Dialer {
@@ -206,6 +209,12 @@ impl Connection {
         self.full
     }
 
+    /// Whether the peer leaves in order behind one-way messages, which may still run here (W-79).
+    #[must_use]
+    pub const fn has_taken_leave(&self) -> bool {
+        self.has_taken_leave
+    }
+
     /// Bytes of memory held for output.
     #[must_use]
     pub fn output_capacity(&self) -> usize {
@@ -229,7 +238,11 @@ impl Connection {
     pub fn statistics(&self) -> Statistics {
         let mut statistics = self.statistics;
         statistics.sent.wire_bytes = self.output.wire_bytes();
-        statistics.unconfirmed = self.unconfirmed();
+        statistics.unconfirmed = match self.proof {
+            // Until that is answered, nothing tells which of them were read.
+            Some(_) => statistics.sent.sends.messages,
+            None => self.unconfirmed(),
+        };
         statistics.requests_in_flight = self.asked.len() as u64;
         statistics.requests_running = self.served.running() as u64;
         statistics.assembly_bytes = self.partial.as_ref().map_or(0, Partial::announced);

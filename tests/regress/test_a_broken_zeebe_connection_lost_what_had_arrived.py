@@ -1,0 +1,140 @@
+"""Messages that waited in the socket for room were lost when their Zeebe sender went away."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from typing import Any
+
+import pytest
+
+import ztransport as zt
+from tests.abuse import zeebe_wire
+from tests.test_api_faces import CLUSTER, Face, every_face, open_node
+
+WINDOW = 256
+SENT = [b"%d" % number for number in range(1_500)]
+RESET_ON_CLOSE = struct.pack("ii", 1, 0)
+
+
+def _server(face: Face, **limits: int) -> Any:
+    narrow = zt.Limits(request_window_count=WINDOW, subject_window_count=WINDOW, **limits)
+    return open_node(face, protocols=("zt/1", "zeebe"), limits=narrow, drain_timeout=0)
+
+
+def _send(address: str) -> socket.socket:
+    host, port = address.rsplit(":", 1)
+    client = socket.create_connection((host, int(port)))
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
+    messages = b"".join(zeebe_wire.request(1, "events", payload) for payload in SENT)
+    client.sendall(zeebe_wire.handshake(CLUSTER) + zeebe_wire.ADDRESS + messages)
+    return client
+
+
+@every_face
+@pytest.mark.parametrize("taken_before", [0, 1])
+def test_a_subscription_gets_all_that_had_arrived(face: Face, taken_before: int) -> None:
+    async def main() -> None:
+        async with _server(face) as server, server.subscribe("events") as events:
+            with _send(server.address):
+                got = [await anext(events) for _ in range(taken_before)]
+            got += [await anext(events) for _ in SENT[taken_before:]]
+            assert [message.payload for message in got] == SENT
+
+    face.run(main)
+
+
+@every_face
+def test_answers_that_cannot_leave_do_not_stop_a_handler(face: Face) -> None:
+    got: list[bytes] = []
+
+    async def main() -> None:
+        async with _server(face) as server:
+            server.handle("events", lambda message: got.append(message.payload))
+            _send(server.address).close()
+            while not got or server.peers:
+                await face.checkpoint()
+            assert got == SENT
+
+    face.run(main)
+
+
+@every_face
+def test_handlers_that_make_no_room_do_not_keep_the_connection(face: Face) -> None:
+    async def main() -> None:
+        cancelled = face.Event()
+
+        async def stuck(_: zt.Message) -> None:
+            try:
+                await face.sleep_forever()
+            finally:
+                cancelled.set()
+
+        async with _server(face, ping_interval_ms=50, liveness_timeout_ms=200) as server:
+            server.handle("events", stuck)
+            with _send(server.address):
+                while not server.peers:
+                    await face.checkpoint()
+            await cancelled.wait()
+
+    face.run(main)
+
+
+@every_face
+def test_a_sender_that_cannot_wait_any_longer_says_so(
+    face: Face, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        async with (
+            _server(face) as server,
+            server.subscribe("events"),
+            open_node(face, None, drain_timeout=0.01) as client,
+        ):
+            peer = await client.connect(server.address, protocol="zeebe")
+            await peer.send_many("events", SENT)
+
+    face.run(main)
+    assert f"{len(SENT)} one-way messages may be lost" in caplog.text
+
+
+@every_face
+def test_async_handlers_finish_the_messages_of_a_sender_that_left_in_order(face: Face) -> None:
+    got: list[bytes] = []
+
+    async def main() -> None:
+        has_left = face.Event()
+
+        async def store(message: zt.Message) -> None:
+            await has_left.wait()
+            for _ in range(10 + 10 * int(message.payload)):
+                await face.checkpoint()
+            got.append(message.payload)
+
+        async with _server(face) as server:
+            server.handle("events", store)
+            async with open_node(face, None) as client:
+                peer = await client.connect(server.address, protocol="zeebe")
+                await peer.send_many("events", SENT[:20])
+            has_left.set()
+            while server.peers:
+                await face.checkpoint()
+        assert sorted(got) == sorted(SENT[:20])
+
+    face.run(main)
+
+
+@every_face
+def test_a_stuck_handler_does_not_keep_a_sender_that_left_in_order(face: Face) -> None:
+    async def stuck(_: zt.Message) -> None:
+        await face.sleep_forever()
+
+    async def main() -> None:
+        async with _server(face, retire_timeout_ms=100) as server:
+            server.handle("events", stuck)
+            async with open_node(face, None) as client:
+                peer = await client.connect(server.address, protocol="zeebe")
+                await peer.send("events", b"")
+            while server.peers:
+                await server.peers_changed()
+
+    face.run(main)
