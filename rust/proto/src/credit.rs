@@ -3,7 +3,9 @@
 //! Both numbers of a credit count from the start, so that a credit can be repeated or merged and
 //! means the same.
 
-use crate::limits::{MESSAGE_OVERHEAD_BYTES, Shares, WINDOW_BYTES_INITIAL, Window};
+use crate::limits::{
+    MESSAGE_OVERHEAD_BYTES, Shares, TRICKLE_BYTES_MAX, WINDOW_BYTES_INITIAL, Window,
+};
 
 /// What a message of `bytes` counts in what is held of all messages together.
 #[inline]
@@ -20,16 +22,22 @@ pub(crate) const fn leaves_room(own: u64, more: u64, held: u64, max: u64) -> boo
     held == 0 || own + more <= max.saturating_sub(held)
 }
 
-/// The part of `max` for those who have something there already. The rest lets all others add one
-/// message, however many nobody reads.
+/// The part of `max` for somebody who has `own` there and adds `more`. What is reserved lets everybody
+/// add one message, or a few short ones, however many nobody reads.
 #[inline]
-const fn part_for(own: u64, max: u64) -> u64 {
-    if own == 0 { max } else { unreserved(max) }
+const fn part_for(own: u64, more: u64, max: u64, shares: Shares) -> u64 {
+    match own {
+        0 => max,
+        _ if own + more <= TRICKLE_BYTES_MAX => unreserved(max, shares) + max / 16,
+        _ => unreserved(max, shares),
+    }
 }
 
+/// Three eighths are reserved, and at least the longest message and one eighth.
 #[inline]
-const fn unreserved(max: u64) -> u64 {
-    max / 8 * 5
+const fn unreserved(max: u64, shares: Shares) -> u64 {
+    let (eighth, longest) = (max / 8, shares.message_bytes as u64);
+    (5 * eighth).saturating_sub(longest.saturating_sub(2 * eighth))
 }
 
 /// What the receiver holds of the sender's messages, in bytes, as either end knows it.
@@ -69,21 +77,29 @@ impl Held {
     #[inline]
     #[must_use]
     pub(crate) const fn has_room(&self, own: u64, more: u64, shares: Shares) -> bool {
-        let max = part_for(own, shares.messages());
+        let max = part_for(own, more, shares.messages(), shares);
         leaves_room(own, more, self.messages, max) && self.has_request_room(own, more, shares)
     }
 
     /// Whether a sender may add a message without the part that is kept for first ones.
     #[must_use]
     pub(crate) const fn has_spare_room(&self, more: u64, shares: Shares) -> bool {
-        leaves_room(0, more, self.messages, unreserved(shares.messages()))
+        let max = unreserved(shares.messages(), shares);
+        leaves_room(0, more, self.messages, max)
+    }
+
+    /// Whether a sender may add a message and leave 1/32 of the room for short ones.
+    #[must_use]
+    pub(crate) const fn has_room_for_long(&self, more: u64, shares: Shares) -> bool {
+        leaves_room(0, more, self.messages, shares.messages() / 32 * 31)
     }
 
     /// Whether a sender may add a request where `own` is held of its subject.
     #[inline]
     #[must_use]
     pub(crate) const fn has_request_room(&self, own: u64, more: u64, shares: Shares) -> bool {
-        leaves_room(own, more, self.all(), part_for(own, shares.all()))
+        let max = part_for(own, more, shares.all(), shares);
+        leaves_room(own, more, self.all(), max)
     }
 
     /// Whether a receiver takes another message.
@@ -319,7 +335,10 @@ impl Receiver {
 mod tests {
     use super::*;
 
-    const SHARES: Shares = Shares(4 << 20);
+    const SHARES: Shares = Shares {
+        bytes: 4 << 20,
+        message_bytes: 512 << 10,
+    };
     const WINDOW: Window = Window {
         count: 4,
         bytes: SHARES.flow(),

@@ -104,7 +104,10 @@ impl Hello {
     #[inline]
     #[must_use]
     pub const fn shares(&self) -> Shares {
-        Shares(self.connection_bytes_max)
+        Shares {
+            bytes: self.connection_bytes_max,
+            message_bytes: self.message_bytes_max,
+        }
     }
 
     /// The greatest window of each subject.

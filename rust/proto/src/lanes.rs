@@ -6,9 +6,8 @@ use bytes::Bytes;
 
 use crate::assembly::Key;
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA};
-use crate::limits::{
-    CONNECTION_BYTES_INITIAL, FRAGMENT_BYTES_MAX, HEADER_BYTES, LANES_STARTED_MAX, Shares,
-};
+use crate::hello::Hello;
+use crate::limits::{FRAGMENT_BYTES_MAX, HEADER_BYTES, LANES_STARTED_MAX};
 
 /// A message in a lane.
 #[derive(Debug)]
@@ -148,7 +147,7 @@ impl Default for Lanes {
             bytes: 0,
             started: 0,
             answers: 0,
-            answers_max: Shares(CONNECTION_BYTES_INITIAL).answers(),
+            answers_max: Hello::initial().shares().answers(),
         }
     }
 }

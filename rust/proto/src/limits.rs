@@ -8,6 +8,13 @@ pub const PREFACE_BYTES: usize = 8;
 pub const HEADER_BYTES: usize = 16;
 /// Payload bytes of one fragment at most.
 pub const FRAGMENT_BYTES_MAX: usize = 64 * 1024;
+
+/// The longest message of a stream that may take reserved room before its reader waits (W-58). With the
+/// default limits that room holds one such message for each stream.
+pub const UNASKED_BYTES_MAX: usize = 4 * 1024;
+
+/// So much of one subject or stream may lie in the reserved room as several messages (W-58).
+pub const TRICKLE_BYTES_MAX: u64 = 16 * 1024;
 /// Payload bytes of a fragment that is not the last, at least: more frames would be noise.
 pub const FRAGMENT_BYTES_MIN: usize = 4 * 1024;
 /// Bytes of a metadata block at most.
@@ -144,35 +151,40 @@ pub const fn request_slots(window: u32) -> u32 {
 
 /// How `connection_bytes_max` is divided, so that nobody who fills it stops everybody.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shares(pub u64);
+pub struct Shares {
+    /// `connection_bytes_max`.
+    pub bytes: u64,
+    /// `message_bytes_max`.
+    pub message_bytes: u32,
+}
 
 impl Shares {
     /// Requests that are not answered and messages that are not consumed.
     #[inline]
     #[must_use]
     pub const fn all(self) -> u64 {
-        self.0 / 4 * 3
+        self.bytes / 4 * 3
     }
 
     /// The part of it that one-way and stream messages may take: the rest is for requests.
     #[inline]
     #[must_use]
     pub const fn messages(self) -> u64 {
-        self.0 / 2
+        self.bytes / 2
     }
 
     /// One-way messages of one subject, or messages of one stream.
     #[inline]
     #[must_use]
     pub const fn flow(self) -> u64 {
-        self.0 / 4
+        self.bytes / 4
     }
 
     /// Announced bytes of answers of which fragments are missing.
     #[inline]
     #[must_use]
     pub const fn answers(self) -> u64 {
-        self.0 / 4
+        self.bytes / 4
     }
 }
 
@@ -315,7 +327,10 @@ impl Limits {
     #[inline]
     #[must_use]
     pub const fn shares(&self) -> Shares {
-        Shares(self.connection_bytes_max)
+        Shares {
+            bytes: self.connection_bytes_max,
+            message_bytes: self.message_bytes_max,
+        }
     }
 
     /// Bytes that a peer may leave unread before it gets faults in place of answers (W-59). With

@@ -4,7 +4,7 @@
 //! of streams, the others count up (W-34).
 
 use crate::credit::{Held, Receiver, Sender, Total, cost};
-use crate::limits::{FRAGMENT_BYTES_MAX, Shares, Window};
+use crate::limits::{FRAGMENT_BYTES_MAX, Shares, UNASKED_BYTES_MAX, Window};
 use crate::request::Admission;
 use crate::table::Role;
 
@@ -23,6 +23,8 @@ pub(crate) struct Stream {
     pub(crate) received: Receiver,
     /// What the message counts with which it was opened, for as long as it is there.
     pub(crate) opening: u64,
+    /// Where our OPEN ends in the output. Control frames overtake it until it has left.
+    pub(crate) opening_end: u64,
     /// The application sends no more.
     pub(crate) finished: bool,
     /// Our END is in the output.
@@ -39,15 +41,17 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// Whether a message of `bytes` may be sent. A long one gets the last room only if its reader
-    /// waits for it, so that unread streams leave that room to others (W-58).
+    /// Whether a message of `bytes` may be sent. Only a short one gets the reserved room before its
+    /// reader waits for it, and one in fragments never gets the last of that room (W-58).
     #[inline]
     #[must_use]
     pub(crate) fn fits(&self, bytes: usize, max: Window, held: &Held, shares: Shares) -> bool {
         self.sent.fits(bytes, max, held, shares)
-            && (bytes <= FRAGMENT_BYTES_MAX
-                || self.peer_demand == Some(self.sent.count())
-                || held.has_spare_room(cost(bytes), shares))
+            && match (bytes, self.peer_demand == Some(self.sent.count())) {
+                (..=UNASKED_BYTES_MAX, _) | (..=FRAGMENT_BYTES_MAX, true) => true,
+                (_, true) => held.has_room_for_long(cost(bytes), shares),
+                (_, false) => held.has_spare_room(cost(bytes), shares),
+            }
     }
 
     /// Our reader waits for the next message.

@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 use ztransport_engine::{ConnectionKey, Refusal};
 use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::limits::UNASKED_BYTES_MAX;
 
 use crate::convert;
 use crate::core::Engine;
@@ -106,6 +107,25 @@ impl StreamCore {
         let waiter = core.waiters.park(engine, sleeper)?;
         note(&mut self.state(), waiter.get().token());
         Ok(waiter)
+    }
+
+    /// On a stream that it has opened, the user owns what it takes, as it owns an answer. So the bytes
+    /// are free before they are acknowledged, and the user may keep them while it sends (W-31).
+    #[inline]
+    pub(crate) fn hand_over(
+        &self,
+        py: Python<'_>,
+        mut state: MutexGuard<'_, State>,
+    ) -> PyResult<()> {
+        let is_much = state.is_own && state.taken.1 > UNASKED_BYTES_MAX as u64;
+        let Some(id) = state.id.filter(|_| is_much) else {
+            return Ok(());
+        };
+        let bytes = std::mem::take(&mut state.taken.1);
+        drop(state);
+        let mut core = self.engine().lock(py)?;
+        core.engine.release_stream(self.connection(), id, 0, bytes);
+        self.engine().finish(py, core)
     }
 
     /// What was handed out before is consumed now.

@@ -19,6 +19,8 @@ use crate::waiters::Waiter;
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) id: Option<u64>,
+    /// Whether this side has opened it.
+    pub(crate) is_own: bool,
     pub(crate) chunks: VecDeque<Py<PyBytes>>,
     /// Messages and bytes that were handed out and not given back as credit yet.
     pub(crate) taken: (u32, u64),
@@ -152,6 +154,7 @@ impl StreamCore {
         match core.engine.open_stream(peer, subject, body, &own.metadata) {
             Ok(key) => {
                 own.begin(key);
+                own.state().is_own = true;
                 core.keep_stream(key, slf);
                 link.engine.get().finish(py, core)
             }
@@ -225,6 +228,7 @@ impl StreamCore {
             return trouble.map_or(Ok(None), |trouble| Err(self.raised(py, &trouble)));
         };
         state.taken = (1, chunk.bind(py).as_bytes().len() as u64);
+        self.hand_over(py, state)?;
         Ok(Some(chunk))
     }
 
@@ -246,7 +250,7 @@ impl StreamCore {
         } else {
             state.taken = (chunks.len() as u32, lengths.sum::<usize>() as u64);
         }
-        drop(state);
+        self.hand_over(py, state)?;
         PyList::new(py, chunks).map(Some)
     }
 

@@ -442,6 +442,9 @@ impl Connection {
     /// The bytes that [`poll_output`](Self::poll_output) gave last are on their way.
     pub fn consume_output(&mut self) {
         self.output.consume();
+        if std::mem::take(&mut self.owes_report) {
+            self.answer_blocked();
+        }
     }
 
     /// Bytes that wait to be sent.

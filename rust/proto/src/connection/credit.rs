@@ -7,6 +7,7 @@ use crate::credit::{Total, cost};
 use crate::error::{Error, Reason};
 use crate::event::Event;
 use crate::frame::{Header, Kind, credit_body, read_credit};
+use crate::limits::UNASKED_BYTES_MAX;
 use crate::room::Refused;
 
 fn bad_credit() -> Error {
@@ -55,9 +56,13 @@ impl Connection {
         let Some(stream) = self.streams.get_mut(id) else {
             return self.take_late(id);
         };
+        let held = stream.sent.held();
         let messages = stream.sent.advance(credit, window, &mut self.ours);
         if messages.ok_or_else(bad_credit)? == 0 {
-            let is_news = stream.peer_demand.replace(credit.count) != Some(credit.count);
+            let is_news = match held - stream.sent.held() {
+                0 => stream.peer_demand.replace(credit.count) != Some(credit.count),
+                freed => freed > UNASKED_BYTES_MAX as u64,
+            };
             return if is_news {
                 Ok(())
             } else {

@@ -89,6 +89,8 @@ pub struct Connection {
     farewell: Farewell,
     /// STREAM_RESET and CREDIT frames for streams that were gone.
     late_frames: u64,
+    /// Whether the answer to BLOCKED left out a stream whose OPEN had not left yet.
+    owes_report: bool,
 }
 
 impl Connection {
@@ -141,6 +143,7 @@ impl Connection {
             statistics: Statistics::default(),
             farewell: Farewell::default(),
             late_frames: 0,
+            owes_report: false,
             settings,
         };
         if is_dialer {

@@ -16,7 +16,6 @@ use crate::lanes::{Item, message_fields};
 use crate::limits::FRAGMENT_BYTES_MAX;
 use crate::request::Admission;
 use crate::room::Refused;
-use crate::stream::Stream;
 use crate::time::Time;
 
 impl Connection {
@@ -207,6 +206,9 @@ impl Connection {
             &fields,
             payload,
         );
+        if let Some(stream) = self.streams.get_mut(id) {
+            stream.opening_end = self.output.written();
+        }
         Ok(id)
     }
 
@@ -298,14 +300,15 @@ impl Connection {
     }
 
     /// The application has consumed `count` messages of a stream with `bytes` of payload. The
-    /// peer is told when half the window is consumed, and when nothing is left to consume.
+    /// peer is told when half the window is consumed, and when nothing is left to consume. Bytes
+    /// may be released ahead of their messages, which the peer is told only if it asks (W-31).
     pub fn release_stream(&mut self, id: u64, count: u32, bytes: u64) {
         let window = self.settings.limits.stream_window();
         let Some(stream) = self.streams.get_mut(id) else {
             return;
         };
         stream.received.release(count.into(), bytes);
-        if stream.received.is_idle() || stream.received.is_due(window) {
+        if stream.received.is_idle() || count > 0 && stream.received.is_due(window) {
             self.flush_credit_stream(id);
         } else {
             self.answer_blocked();
@@ -327,7 +330,12 @@ impl Connection {
     /// Tells a peer that lacks credit all that is new about a stream.
     pub(super) fn report_stream(&mut self, id: u64) {
         self.flush_credit_stream(id);
-        if let Some(total) = self.streams.get_mut(id).and_then(Stream::report_demand) {
+        let Some(stream) = self.streams.get_mut(id) else {
+            return;
+        };
+        if stream.opening_end > self.output.taken() {
+            self.owes_report = true;
+        } else if let Some(total) = stream.report_demand() {
             self.put_credit(0, id, total);
         }
     }
