@@ -266,6 +266,48 @@ async def test_streams_beyond_what_is_relayed_are_shed() -> None:
         assert await roles.take(first, 5) == FIVE
 
 
+async def test_a_subscriber_publishes_while_the_broker_replaces_connections() -> None:
+    async with (
+        roles.broker(limits=zt.Limits(connection_age_max_ms=100), drain_timeout=0) as broker,
+        roles.gateway(broker.node.address) as gateway,
+        roles.client(gateway.node.address) as peer,
+        peer.open_stream("subscribe", b"jobs") as subscription,
+    ):
+        await roles.offset_of(subscription)
+        seen = set(broker.node.peers)
+        while len(seen) < 20:
+            await roles.publish(peer, b"jobs", FIVE)
+            assert await roles.take(subscription, 5) == FIVE
+            seen.update(broker.node.peers)
+
+
+async def test_the_connection_for_streams_is_closed_when_it_is_idle(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("ztransport.gateway.IDLE_SECONDS", 0)
+    async with (
+        roles.broker() as broker,
+        roles.gateway(broker.node.address) as gateway,
+        roles.client(gateway.node.address) as peer,
+    ):
+        for _ in range(2):
+            async with peer.open_stream("subscribe", b"jobs") as subscription:
+                await roles.offset_of(subscription)
+                assert len(broker.node.peers) == 2
+            await roles.until(lambda: len(broker.node.peers) == 1)
+
+
+async def test_the_connection_for_streams_ends_with_its_client(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("ztransport.gateway.IDLE_SECONDS", 3_600)
+    async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
+        async with roles.client(gateway.node.address) as peer:
+            await roles.publish(peer, b"jobs", FIVE)
+            assert len(broker.node.peers) == 2
+        await roles.until(lambda: len(broker.node.peers) == 1)
+
+
 async def test_a_client_that_is_lost_takes_its_subscription_with_it() -> None:
     topics = Topics()
     partition = topics.partition(b"jobs", {})

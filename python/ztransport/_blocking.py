@@ -431,6 +431,11 @@ class Peer(Block[awaited.Peer]):
         return self._inner.is_up
 
     @property
+    def is_away(self) -> bool:
+        """Whether it has no connection, and not only because one is being replaced by the next."""
+        return self._inner.is_away
+
+    @property
     def address(self) -> str | None:
         """The address that was dialled, or the one the peer came from."""
         return self._inner.address

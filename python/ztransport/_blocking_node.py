@@ -179,6 +179,7 @@ class Node(Opened[awaited.Node]):
         *,
         wait: float = 0.0,
         pooled: bool = True,
+        pool: str = "",
         protocol: Protocol = "zt/1",
         server_name: str | None = None,
     ) -> Peer:
@@ -197,6 +198,7 @@ class Node(Opened[awaited.Node]):
             address,
             wait=wait,
             pooled=pooled,
+            pool=pool,
             protocol=protocol,
             server_name=server_name,
         )

@@ -305,6 +305,7 @@ class Node(Rotating):
         *,
         wait: float = 0.0,
         pooled: bool = True,
+        pool: str = "",
         protocol: Protocol = "zt/1",
         server_name: str | None = None,
     ) -> Peer:
@@ -317,6 +318,9 @@ class Node(Rotating):
         connection is lost. It is returned at once then, and calls wait until their time-outs.
         Without, the peer has its own connection and is gone with it; the connection is closed once
         nothing refers to the peer, its messages or its streams.
+
+        Peers are shared only within a ``pool``. Another name gives a second connection to the same
+        address, with bounds of its own, which is dialled again like the first.
 
         ``protocol="zeebe"`` dials a Zeebe node, or a node that takes Zeebe's protocol. Such a peer
         can be asked and sent to, and knows no streams, metadata or cancelling: `NotSupported` is
@@ -331,11 +335,12 @@ class Node(Rotating):
         Raises `ConnectFailed`, `WrongCluster`, `HandshakeTimeout` or another `TLSError`.
         """
         check_text("address", address, "127.0.0.1:9000")
+        check_text("pool", pool, "uploads")
         end = self._driver.now() + check_seconds("wait", wait)
         pause = REDIAL_SECONDS_MIN
         while True:
             try:
-                return await self._connect(address, pooled, protocol, server_name)
+                return await self._connect(address, pooled, protocol, server_name, pool)
             except NOT_THERE as error:
                 left = end - self._driver.now()
                 if left <= 0 or isinstance(error, Closed):
@@ -349,9 +354,9 @@ class Node(Rotating):
             pause = min(2 * pause, REDIAL_SECONDS_MAX)
 
     async def _connect(
-        self, address: str, pooled: bool, protocol: Protocol, server_name: str | None
+        self, address: str, pooled: bool, protocol: Protocol, server_name: str | None, pool: str
     ) -> Peer:
-        peer = self._dial(address, pooled, protocol, server_name)
+        peer = self._dial(address, pooled, protocol, server_name, pool)
         try:
             if (waiter := peer._opening()) is not None:
                 await waiter

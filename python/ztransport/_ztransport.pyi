@@ -298,6 +298,9 @@ class Link:
     def is_up(self) -> bool:
         """Whether the peer is connected and has greeted."""
     @property
+    def is_away(self) -> bool:
+        """Whether it has no connection, and not only because one is being replaced by the next."""
+    @property
     def address(self) -> str | None:
         """The address that was dialled, or the one the peer came from."""
     @property
@@ -528,7 +531,12 @@ class NodeCore:
     def _advertised(self) -> tuple[str, bool]: ...
     def _listen(self, address: str) -> str: ...
     def _dial(
-        self, address: str, pooled: bool, protocol: str, server_name: str | None = None
+        self,
+        address: str,
+        pooled: bool,
+        protocol: str,
+        server_name: str | None = None,
+        pool: str = "",
     ) -> Peer: ...
     def _handle(self, subject: str, function: Callable[..., Any], is_async: bool) -> None: ...
     def _handle_prefix(self, prefix: str, function: Callable[..., Any], is_async: bool) -> None: ...

@@ -16,11 +16,12 @@ what clients ask:
 - **Streams** ``publish`` and ``subscribe`` are opened again at the broker. Messages are
   acknowledged to one side when the other side has acknowledged them, so that a gateway that dies
   loses nothing that was acknowledged, and credit reaches through it: a slow subscriber slows its
-  broker.
+  broker. The streams of each client have a connection of their own to the broker, so what a client
+  leaves unread holds up no other. That costs gateway and broker a descriptor each (``ulimit -n``).
 
 It sheds load instead of queueing without bound: with ``waiting_max`` requests waiting for one
 broker, or ``relays_max`` streams, the next is answered `Overloaded`. One client can use at most
-half of ``waiting_max``, so it cannot block the others.
+half of ``waiting_max``, and ``limits.streams_max`` streams, so it cannot block the others.
 
 Brokers are dialled all at once, and it serves as soon as each was tried: it may start before they
 do. One that is away is dialled again and again, is told of on the logger ``ztransport.gateway`` and
@@ -32,7 +33,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -71,8 +72,11 @@ WAITING_MAX: Final = 8_192
 NEGOTIATED: Final = ("version", "cipher_suite", "group")
 """What is said of a TLS session."""
 
-RELAYS_MAX: Final = 1_024
-"""Streams that are relayed at a time unless told otherwise."""
+RELAYS_MAX: Final = 4_096
+"""Streams that are relayed at a time unless told otherwise: four times what one client may open."""
+
+IDLE_SECONDS: Final = 1.0
+"""A client's own connection to a broker is closed after one to two such times without a stream."""
 
 
 class Gateway:
@@ -99,24 +103,13 @@ class Gateway:
         with trio.CancelScope() as scope:
             self._relays.add(scope)
             try:
-                await self._relay_to(self.brokers.of(stream.metadata), stream)
+                async with self.brokers.onward(stream) as onward, serving.tasks() as tasks:
+                    tasks.start_soon(_pass_on, stream, onward)
+                    tasks.start_soon(_pass_on, onward, stream)
             finally:
                 self._relays.remove(scope)
         if scope.cancelled_caught:
             raise zt.ShuttingDown("the gateway is stopping: use another")
-
-    async def _relay_to(self, broker: zt.Peer, stream: zt.Stream) -> None:
-        onward = broker.open_stream(stream.subject, stream.payload, metadata=stream.metadata)
-        with trio.move_on_after(OPEN_TIMEOUT_SECONDS) as opening:
-            await onward.__aenter__()
-        if opening.cancelled_caught:
-            raise zt.Overloaded("the broker takes no new stream")
-        try:
-            async with serving.tasks() as tasks:
-                tasks.start_soon(_pass_on, stream, onward)
-                tasks.start_soon(_pass_on, onward, stream)
-        finally:
-            await onward.aclose()
 
     def stop_relays(self) -> None:
         """End all streams: their clients learn that the gateway stops."""
@@ -141,16 +134,74 @@ async def _acknowledge(source: zt.Stream, sink: zt.Stream) -> None:
         source.acknowledge(count)
 
 
+class _Upstream:
+    """The connection to one broker for the streams of one client."""
+
+    def __init__(self, address: str) -> None:
+        self._address = address
+        self._dialled = trio.Event()
+        self._streams_count = 0
+        self._was_used = True
+        self._peer: zt.Peer | None = None
+
+    @asynccontextmanager
+    async def onward(self, stream: zt.Stream) -> AsyncIterator[zt.Stream]:
+        self._streams_count += 1
+        try:
+            async with aclosing(await self._open(stream)) as onward:
+                yield onward
+        finally:
+            self._streams_count -= 1
+            self._was_used = True
+
+    async def _open(self, stream: zt.Stream) -> zt.Stream:
+        with trio.move_on_after(OPEN_TIMEOUT_SECONDS):
+            await self._dialled.wait()
+            if self._peer is None:
+                raise zt.ConnectFailed(f"the broker at {self._address} is away")
+            onward = self._peer.open_stream(
+                stream.subject, stream.payload, metadata=stream.metadata
+            )
+            return await onward.__aenter__()
+        raise zt.Overloaded("the broker takes no new stream")
+
+    async def keep(self, node: zt.Node, client: zt.Peer) -> None:
+        """Dial, and return when that has failed, the connection is idle or the client is gone."""
+        try:
+            self._peer = await node.connect(
+                self._address, pool=str(id(self)), wait=OPEN_TIMEOUT_SECONDS
+            )
+        except zt.Error as error:
+            _logger.warning(
+                "the broker at %s takes no connection for streams: %s", self._address, error
+            )
+        self._dialled.set()
+        is_needed = True
+        while is_needed and client.is_up:
+            self._was_used = False
+            with trio.move_on_after(IDLE_SECONDS):
+                await client.wait_closed()
+            is_needed = self._peer is not None and (self._was_used or self._streams_count > 0)
+
+    async def aclose(self) -> None:
+        if self._peer is not None:
+            await self._peer.aclose()
+
+
 class Brokers:
     """The brokers behind a gateway: partition *p* is at number *p* modulo their count."""
 
-    def __init__(self, node: zt.Node, addresses: Sequence[str], partitions: int) -> None:
+    def __init__(
+        self, node: zt.Node, addresses: Sequence[str], partitions: int, tasks: trio.Nursery
+    ) -> None:
         if not addresses or partitions < 1:
             raise zt.ConfigurationError(
                 "give the address of at least one broker, and at least one partition"
             )
         self._node = node
         self._addresses = addresses
+        self._tasks = tasks
+        self._upstreams: dict[tuple[zt.Peer, str], _Upstream] = {}
         self.count = len(addresses)
         self.partitions = partitions
         self.peers: dict[int, zt.Peer] = {}
@@ -162,6 +213,22 @@ class Brokers:
         """Pass a request on to the broker of its partition. Raises as `of` does."""
         message.forward(self.of(message.metadata))
 
+    def onward(self, stream: zt.Stream) -> AbstractAsyncContextManager[zt.Stream]:
+        """Open a client's stream again at the broker of its partition, for an ``async with`` block.
+
+        Raises as `of` does, and `Overloaded` if the broker does not take it in time.
+        """
+        address = str(self.of(stream.metadata).address)
+        key = stream.peer, address
+        if key not in self._upstreams:
+            self._upstreams[key] = _Upstream(address)
+            self._tasks.start_soon(self._keep_upstream, *key)
+        return self._upstreams[key].onward(stream)
+
+    async def _keep_upstream(self, client: zt.Peer, address: str) -> None:
+        await self._upstreams[client, address].keep(self._node, client)
+        await self._upstreams.pop((client, address)).aclose()
+
     def of(self, metadata: dict[str, bytes]) -> zt.Peer:
         """Return the broker of a message's partition.
 
@@ -172,7 +239,7 @@ class Brokers:
     def at(self, partition: int) -> zt.Peer:
         """Return the broker of a partition. Raises `ConnectFailed` if it is away."""
         peer = self.peers.get(partition % self.count)
-        if peer is None or not peer.is_up:
+        if peer is None or peer.is_away:
             address = self._addresses[partition % self.count]
             raise zt.ConnectFailed(f"the broker at {address} is away")
         return peer
@@ -233,7 +300,7 @@ async def open_brokers(
     The block begins when each was tried once.
     """
     async with open_node(None) as dialler, serving.tasks() as tasks:
-        brokers = Brokers(dialler, addresses, partitions)
+        brokers = Brokers(dialler, addresses, partitions, tasks)
         async with serving.tasks() as tried:
             for number in range(len(addresses)):
                 tried.start_soon(tasks.start, partial(brokers.stay_connected, number))

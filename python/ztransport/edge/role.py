@@ -134,12 +134,12 @@ class Edge:
             return self.brokers.of(call.metadata)
         if call.partition:
             return self.brokers.at(call.partition - 1)
-        up = [broker for broker in self.brokers.peers.values() if broker.is_up]
+        up = [broker for broker in self.brokers.peers.values() if not broker.is_away]
         return up[next(self._turns) % len(up)] if up else self.brokers.at(0)
 
     def _is_there(self, broker: zt.Peer) -> bool:
         if self.membership is None:
-            return broker.is_up
+            return not broker.is_away
         return any(member.name == broker.node_id for member in self.membership.members)
 
     def _topology(self) -> bytes:

@@ -74,6 +74,8 @@ pub(crate) struct Link {
     known: Mutex<Known>,
     /// Whether the peer is connected and has greeted: asked for every message that is routed.
     up: AtomicBool,
+    /// Whether its connection ended while the next one was being dialled, which has not failed yet.
+    is_changing: AtomicBool,
     /// Whether it ever was.
     has_greeted: AtomicBool,
     /// Whether the connection is to end with this object.
@@ -102,6 +104,7 @@ impl Link {
             node: *node,
             known: Mutex::new(Known::default()),
             up: AtomicBool::new(false),
+            is_changing: AtomicBool::new(false),
             has_greeted: AtomicBool::new(false),
             is_users: AtomicBool::new(false),
         }
@@ -248,6 +251,12 @@ impl Link {
     #[getter]
     pub(crate) fn is_up(&self) -> bool {
         self.up.load(Ordering::Relaxed)
+    }
+
+    /// Whether it has no connection, and not only because one is being replaced by the next.
+    #[getter]
+    fn is_away(&self) -> bool {
+        !self.is_up() && !self.is_changing.load(Ordering::Relaxed)
     }
 
     #[getter]
@@ -427,7 +436,12 @@ impl Link {
     /// Notes that the peer has greeted, or that it has no connection; returns what held before.
     pub(crate) fn set_up(&self, up: bool) -> bool {
         self.has_greeted.fetch_or(up, Ordering::Relaxed);
+        self.set_changing(false);
         self.up.swap(up, Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_changing(&self, is_changing: bool) {
+        self.is_changing.store(is_changing, Ordering::Relaxed);
     }
 
     /// Notes that the peer is gone for good.

@@ -148,7 +148,7 @@ impl NodeCore {
     }
 
     /// Begins to dial and returns the peer; a pooled one may be up already.
-    #[pyo3(signature = (address, pooled, protocol, server_name=None))]
+    #[pyo3(signature = (address, pooled, protocol, server_name=None, pool=""))]
     fn _dial(
         &self,
         py: Python<'_>,
@@ -156,12 +156,14 @@ impl NodeCore {
         pooled: bool,
         protocol: &str,
         server_name: Option<&str>,
+        pool: &str,
     ) -> PyResult<Py<Link>> {
         let engine = self.engine.bind(py);
         let protocol = dialled_protocol(py, protocol)?;
         let mut core = engine.get().lock(py)?;
         let options = DialOptions {
             is_pooled: pooled,
+            pool,
             protocol,
             server_name,
         };

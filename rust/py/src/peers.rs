@@ -354,6 +354,7 @@ fn lost(
     };
     if let Some(link) = &link {
         link.get().set_up(false);
+        link.get().set_changing(next_ms.is_none());
     }
     if let Some((node_id, place)) = wake_watching(engine, node, link.as_ref())? {
         let words = (node_id, place, error.map(Failure::cause), next_ms);
@@ -373,6 +374,7 @@ fn unreached(
     let Some((Some(link), node)) = known(engine, peer)? else {
         return Ok(());
     };
+    link.get().set_changing(false);
     let words = (
         name_of(engine, node)?,
         link.get().place(),

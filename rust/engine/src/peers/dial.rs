@@ -37,6 +37,8 @@ pub struct DialOptions<'a> {
     /// Whether all who connect to the same address share the peer. It is dialled again when its
     /// connection is lost.
     pub is_pooled: bool,
+    /// Peers are shared only within a pool of this name.
+    pub pool: &'a str,
     /// What to speak.
     pub protocol: Protocol,
     /// The name that the listener's certificate must hold, in place of the address's host.
@@ -47,6 +49,7 @@ impl DialOptions<'_> {
     /// A shared peer that speaks ZT/1.
     pub const POOLED: DialOptions<'static> = DialOptions {
         is_pooled: true,
+        pool: "",
         protocol: Protocol::Zt,
         server_name: None,
     };
@@ -56,6 +59,7 @@ impl DialOptions<'_> {
 pub(super) struct Dial {
     pub(super) address: Address,
     pub(super) is_pooled: bool,
+    pool: String,
     pub(super) protocol: Protocol,
     pub(super) server_name: Option<String>,
     pub(super) attempt: Attempt,
@@ -94,6 +98,7 @@ impl Dial {
         Dial {
             address,
             is_pooled: options.is_pooled,
+            pool: options.pool.to_owned(),
             protocol: options.protocol,
             server_name: options.server_name.map(str::to_owned),
             attempt: Attempt::Idle,
@@ -110,9 +115,9 @@ impl Dial {
             Protocol::Zt => self.address.to_string(),
             Protocol::Zeebe => format!("zeebe {}", self.address),
         };
-        match &self.server_name {
-            Some(server_name) => format!("{name} {server_name}"),
-            None => name,
+        match (&self.server_name, self.pool.as_str()) {
+            (None, "") => name,
+            (server_name, pool) => format!("{name} {server_name:?} {pool}"),
         }
     }
 

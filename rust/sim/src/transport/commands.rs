@@ -19,7 +19,7 @@ impl Desk {
         let options = DialOptions {
             is_pooled: true,
             protocol,
-            server_name: None,
+            ..DialOptions::POOLED
         };
         let peer = self.engine.connect(node, address, &options)?;
         Ok(self.link_of(peer).unwrap_or_else(|| self.hold(peer)))
