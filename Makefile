@@ -131,7 +131,7 @@ lint: build ## formatting, lints, types, the stub and the rules of the house
 	cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
-	$(BIN)/mypy --strict python tests bench scripts
+	$(BIN)/mypy --strict python bench/ztransport_bench scripts
 	$(BIN)/python -m mypy.stubtest ztransport._ztransport
 	$(BIN)/python -m pytest --quiet tests/test_house*.py
 

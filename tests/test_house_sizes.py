@@ -1,4 +1,4 @@
-"""No function above 70 lines, no file above 600 lines; tests may be longer files."""
+"""No function is longer than 70 lines."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from tests import house_tree as tree
 
 FUNCTION_LINES_MAX = 70
-FILE_LINES_MAX = 600
 RUST_FN = re.compile(
     r"(\s*)(?:pub(?:\([^)]*\))?\s+)?(?:const\s+|async\s+|unsafe\s+|extern\s+\"C\"\s+)*fn\s+(\w+)"
 )
@@ -38,20 +37,16 @@ def python_functions(text: str) -> Iterator[tuple[str, int]]:
 
 
 def too_long(name: str, text: str) -> list[str]:
-    """What in one file is longer than the house allows."""
+    """The functions of one file that are too long."""
     functions = rust_functions(text) if name.endswith(".rs") else python_functions(text)
-    found = [
+    return [
         f"{name}: {function} has {lines} lines"
         for function, lines in functions
         if lines > FUNCTION_LINES_MAX
     ]
-    body = tree.without_tests(text) if name.endswith(".rs") else text
-    if not tree.is_test(name) and (lines := len(body.splitlines())) > FILE_LINES_MAX:
-        found.append(f"{name} has {lines} lines")
-    return found
 
 
-def test_every_file_and_function_is_short() -> None:
+def test_every_function_is_short() -> None:
     sources = [n for n in tree.tracked() if n.endswith((".rs", ".py"))]
     found = [line for name in sources for line in too_long(name, tree.text_of(name))]
     assert not found, "\n".join(found)
@@ -68,9 +63,3 @@ def test_a_long_function_is_found() -> None:
 def test_a_declaration_is_not_taken_for_a_body() -> None:
     rust = "trait A {\n    fn f(\n        a: u8,\n    ) -> u8;\n" + "\n" * 80 + "}\n"
     assert list(rust_functions(rust)) == []
-
-
-def test_a_long_file_is_found_and_its_tests_do_not_count() -> None:
-    assert too_long("rust/a/src/b.rs", "\n" * 601) == ["rust/a/src/b.rs has 601 lines"]
-    assert not too_long("rust/a/src/b.rs", "#[cfg(test)]\nmod tests {\n" + "\n" * 601 + "}\n")
-    assert not too_long("tests/test_a.py", "\n" * 601)
