@@ -27,7 +27,6 @@ than ``credit_timeout`` is cut off with `Overloaded`: it keeps the queue full fo
 
 from __future__ import annotations
 
-import sys
 from contextlib import asynccontextmanager, contextmanager
 from struct import Struct
 from typing import TYPE_CHECKING, Final
@@ -40,7 +39,6 @@ from ztransport.config import DRAIN_TIMEOUT_SECONDS
 from ztransport.topics import Topics
 
 if TYPE_CHECKING:
-    import argparse
     from collections.abc import AsyncIterator, Iterator, Sequence
     from typing import Unpack
 
@@ -215,37 +213,9 @@ async def open_broker(
                 await broker.drain(drain_timeout)
 
 
-async def _serve(arguments: argparse.Namespace) -> None:
-    topics = Topics(
-        partitions=arguments.partitions,
-        topics_max=arguments.topics_max,
-        queue_messages_max=arguments.queue_messages_max,
-        queue_bytes_max=arguments.queue_bytes_max,
-    )
-    async with open_broker(
-        arguments.listen,
-        cluster=arguments.cluster,
-        node_id=arguments.node_id,
-        tls=serving.tls_of(arguments),
-        topics=topics,
-        credit_timeout=arguments.credit_timeout,
-        drain_timeout=arguments.drain_timeout,
-    ) as broker:
-        broker.node.handle("echo", lambda message: message.payload)
-        await serving.ended(broker.node.address, with_stdin=arguments.end_with_stdin)
-    if left := sum(map(len, topics)):
-        sys.stderr.write(f"ztransport broker: nobody took {left} messages; they are lost now\n")
-
-
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run a broker that also answers ``echo``, until it is told to end."""
-    parser = serving.options("ztransport broker", "Queue and push messages, and answer requests.")
-    parser.add_argument("--partitions", type=int, default=1, help="of each topic")
-    parser.add_argument("--topics-max", type=int, default=256)
-    parser.add_argument("--queue-messages-max", type=int, default=131_072, help="per partition")
-    parser.add_argument("--queue-bytes-max", type=int, default=64 << 20, help="per partition")
-    parser.add_argument("--credit-timeout", type=float, default=CREDIT_TIMEOUT_SECONDS, help="s")
-    serving.run(_serve, parser, arguments)
+    """Run the command `ztransport broker` until it is stopped."""
+    serving.run_command("broker", arguments)
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ end by SIGTERM, SIGINT or (if asked to) the end of its standard input, drains, a
 from __future__ import annotations
 
 import argparse
+import importlib
 import json
 import logging
 import os
@@ -25,7 +26,7 @@ from ztransport.config import DRAIN_TIMEOUT_SECONDS, Accept, Dial
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
-__all__ = ["ended", "options", "run", "tasks", "tls_of"]
+__all__ = ["ended", "options", "run", "run_command", "tasks", "tls_of"]
 
 MISTAKE = 2
 STDIN = 0
@@ -150,3 +151,8 @@ def run(
     except (zt.Error, OSError) as error:
         sys.stderr.write(f"{parser.prog}: {error}\n")
         sys.exit(MISTAKE)
+
+
+def run_command(name: str, arguments: Sequence[str] | None) -> None:
+    """Run `ztransport NAME`. It is loaded by name, so that libraries do not import commands."""
+    importlib.import_module(f"ztransport.cli.{name}").main(arguments)

@@ -23,7 +23,7 @@ try:
     import typer
 
     import ztransport as zt
-    from ztransport import audit_commands, broker, gateway, members, tls_commands
+    from ztransport import audit_commands, members, serving, tls_commands
     from ztransport._terminal import printable
     from ztransport.users import users
 except ModuleNotFoundError as error:
@@ -68,13 +68,13 @@ PASSED_ON = {"allow_extra_args": True, "ignore_unknown_options": True, "help_opt
 @app.command("broker", context_settings=PASSED_ON)
 def broker_command(context: typer.Context) -> None:
     """Queue and push messages, and answer requests; --help shows the options."""
-    broker.main(context.args)
+    serving.run_command("broker", context.args)
 
 
 @app.command("gateway", context_settings=PASSED_ON)
 def gateway_command(context: typer.Context) -> None:
     """Pass requests and streams on to brokers; --help shows the options."""
-    gateway.main(context.args)
+    serving.run_command("gateway", context.args)
 
 
 @app.command("edge", context_settings=PASSED_ON)
@@ -159,7 +159,3 @@ def _misused(error: typer.TyperException) -> str:
         return said
     path = getattr(getattr(error, "ctx", None), "command_path", "ztransport")
     return f"ztransport: {' '.join(said.split()).rstrip('.')}: see {path} --help"
-
-
-if __name__ == "__main__":
-    main()

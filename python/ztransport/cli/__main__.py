@@ -1,0 +1,5 @@
+"""`python -m ztransport.cli`."""
+
+from ztransport.cli import main
+
+main()
