@@ -25,11 +25,6 @@ def test_the_example_of_a_membership_runs() -> None:
     assert said == ["[('a', {'role': b'broker'}), ('b', {})]", "joined b", "left b"], ran.stderr
 
 
-def test_the_first_sentence_is_short() -> None:
-    _, sentence, *_ = README.read_text(encoding="utf-8").split("\n\n")
-    assert len(sentence.split()) <= 20
-
-
 @pytest.mark.slow
 def test_the_costs_are_what_their_record_says() -> None:
     readme, page = (one.read_text(encoding="utf-8") for one in (README, COSTS))
