@@ -1,0 +1,120 @@
+"""Programs and scripts written for a release keep working.
+
+Each api-COMMIT.json lists that release's names, signatures, extras, commands and flags.
+"""
+
+import dataclasses
+import inspect
+import json
+import os
+import pkgutil
+import re
+import subprocess
+import sys
+from importlib import metadata
+from pathlib import Path
+
+import pytest
+
+RELEASED = [
+    entry
+    for path in sorted(Path(__file__).parent.glob("api-*.json"))
+    for entry in json.loads(path.read_text()).items()
+]
+COMMANDS = {name: facts for name, facts in RELEASED if facts["kind"] == "command"}
+MODULES = {name for name, facts in RELEASED if facts["kind"] == "module"}
+
+
+def resolve(name):
+    """The object behind a dotted name; None for an attribute that only instances have."""
+    if name in MODULES:
+        return pkgutil.resolve_name(f"{name}:")
+    path, _, member = name.rpartition(".")
+    owner = resolve(path)
+    if inspect.isclass(owner) and not hasattr(owner, member) and declares(owner, member):
+        return None
+    return getattr(owner, member)
+
+
+def declares(owner, member):
+    for base in owner.__mro__:
+        init = vars(base).get("__init__")
+        written = inspect.isfunction(init) and not dataclasses.is_dataclass(base)
+        if member in inspect.get_annotations(base) or (
+            written and member in init.__code__.co_names
+        ):
+            return True
+    return False
+
+
+def check_calls(function, released):
+    """Bind the shortest and the longest old call, by position and by keyword."""
+    now = inspect.signature(function)
+    now = now.replace(parameters=[p for p in now.parameters.values() if p.name != "self"])
+    kinds = {p.kind.name for p in now.parameters.values()}
+    assert {kind for _, kind, _ in released if kind.startswith("VAR_")} <= kinds
+    named = [one for one in released if not one[1].startswith("VAR_")]
+    for given in (named, [one for one in named if one[2] is None]):
+        for by_position in ("POSITIONAL_ONLY", "POSITIONAL"):
+            args = [name for name, kind, _ in given if kind.startswith(by_position)]
+            bound = now.bind(*args, **{name: name for name, _, _ in given if name not in args})
+            for name, kind, _ in given:
+                assert kind != "POSITIONAL_OR_KEYWORD" or bound.arguments[name] == name
+
+
+def check_name(name, facts):
+    found = resolve(name)
+    assert facts["kind"] != "callable" or callable(found)
+    if "parameters" in facts:
+        check_calls(found, facts["parameters"])
+    if "bases" in facts:
+        assert set(facts["bases"]) <= {base.__name__ for base in found.__mro__}
+    if "value" in facts:
+        assert repr(found.value) == facts["value"]
+    if facts.get("awaited") is False:
+        assert not inspect.iscoroutinefunction(found)
+
+
+def test_released_names_accept_released_calls():
+    broken = []
+    for name, facts in RELEASED:
+        if facts["kind"] in ("module", "callable", "value"):
+            try:
+                check_name(name, facts)
+            except (AssertionError, AttributeError, ImportError, KeyError, TypeError) as error:
+                broken.append(f"{name}: {error!r}")
+    assert MODULES
+    assert not broken, "\n".join(broken)
+
+
+@pytest.mark.parametrize(
+    "changed", [lambda a: a, lambda b, a=1: a + b, lambda a, b: a + b, lambda a, *, b=1: a + b]
+)
+def test_an_incompatible_signature_is_detected(changed):
+    released = [["a", "POSITIONAL_OR_KEYWORD", None], ["b", "POSITIONAL_OR_KEYWORD", "1"]]
+    check_calls(lambda a, b=1, c=2: a + b + c, released)
+    with pytest.raises((AssertionError, TypeError)):
+        check_calls(changed, released)
+
+
+@pytest.mark.parametrize("name", [name for name, facts in RELEASED if facts["kind"] == "extra"])
+def test_released_extras_exist(name):
+    package, extra = name.rstrip("]").split("[")
+    assert extra in metadata.metadata(package).get_all("Provides-Extra")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", COMMANDS)
+def test_released_commands_keep_their_flags(command):
+    words = command.split()[2:]
+    separators = ["--", "--"] if words == ["bench", "contenders"] else []
+    text = subprocess.check_output(
+        [Path(sys.executable).with_name("ztransport"), *words, *separators, "--help"],
+        env={**os.environ, "TYPER_USE_RICH": "0", "COLUMNS": "200"},
+        text=True,
+    )
+    offered = set(re.findall(r"[\w-]+", text))
+    for name, facts in RELEASED:
+        if name.startswith(f"{command} -"):
+            assert {name.split()[-1], *facts.get("choices", ())} <= offered
+    assert text.count("[required]") <= len(COMMANDS[command]["needs"])
