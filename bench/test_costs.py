@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import pytest
 
-from ztransport_bench import belief, record, verdict
+from ztransport_bench.analysis import coverage, record
 from ztransport_bench.pytest_plugin import Cost, Measurement
+from ztransport_bench.report import verdict
 
 pytestmark = pytest.mark.ztransport_benchmark
 
@@ -18,7 +19,7 @@ def test_cost(ztransport_cost: Cost) -> None:
     """A variant was measured in both loads, and its blocks say what it costs."""
     assert set(ztransport_cost.costs) == {"open", "closed"}
     for load, costs in ztransport_cost.costs.items():
-        assert belief.answers(costs), f"{load} loop: {belief.counted(costs)}: {costs.invalid}"
+        assert coverage.answers(costs), f"{load} loop: {coverage.counted(costs)}: {costs.invalid}"
         assert costs.cpu_us is not None
 
 

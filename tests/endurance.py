@@ -18,7 +18,7 @@ from dataclasses import dataclass
 import psutil
 
 import ztransport as zt
-from ztransport_bench import environment
+from ztransport_bench.host import environment
 
 TICK_S = 0.01
 PAYLOAD = bytes(200)

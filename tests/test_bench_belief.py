@@ -7,9 +7,11 @@ from pathlib import Path
 import pytest
 
 from tests.bench_runs import WORKLOADS, manifest, window
-from ztransport_bench import belief, report, statistics, verdict
-from ztransport_bench.record import Record, Run
-from ztransport_bench.statistics import Costs, Summary
+from ztransport_bench import report
+from ztransport_bench.analysis import coverage, statistics
+from ztransport_bench.analysis.record import Record, Run
+from ztransport_bench.analysis.statistics import Costs, Summary
+from ztransport_bench.report import verdict
 
 VARIANTS = ("plain", "plain-twin-1", "tls")
 FAILED = ("errors: ConnectionLost 3",)
@@ -47,7 +49,7 @@ def test_half_of_the_blocks_must_count(spoiled: dict[str, int], counted: int) ->
     tls = tls_of(summary)
     assert (tls.blocks_counted, tls.blocks) == (counted, BLOCKS)
     assert tls.is_thin == (counted < 6)
-    assert (belief.fault(summary) is None) == (counted >= 6)
+    assert (coverage.fault(summary) is None) == (counted >= 6)
 
 
 def test_repeats_that_were_lost_too_cost_no_block() -> None:
@@ -61,7 +63,7 @@ def test_repeats_that_were_lost_too_cost_no_block() -> None:
     tls = tls_of(summary)
     assert (tls.valid, tls.invalid_windows) == (12, 22)  # by windows it would be too few
     assert tls.blocks_counted == 12
-    assert belief.fault(summary) is None
+    assert coverage.fault(summary) is None
     assert not any("too thin" in line for line in verdict.caveats(summary))
 
 
@@ -74,7 +76,7 @@ def test_a_block_counts_only_with_plain_beside_it() -> None:
     tls = tls_of(summary_of(windows))
     assert (tls.valid, tls.blocks_counted) == (6, 0)
     assert tls.is_thin
-    assert not belief.answers(tls)
+    assert not coverage.answers(tls)
 
 
 def test_without_plain_a_row_stands_for_itself() -> None:
@@ -84,7 +86,7 @@ def test_without_plain_a_row_stands_for_itself() -> None:
 
 def test_the_exit_the_note_and_the_table_say_the_same() -> None:
     summary = run_of({"tls": 7})
-    said = belief.fault(summary)
+    said = coverage.fault(summary)
     assert said is not None
     assert said.startswith("tls, request-128-x1, open loop: only 5 of 12 blocks count; see the")
     assert "bench doctor" in said
@@ -96,7 +98,7 @@ def test_the_exit_the_note_and_the_table_say_the_same() -> None:
 
 
 def test_more_thin_rows_are_counted_in_one_line() -> None:
-    said = belief.fault(run_of({"plain": 7}))
+    said = coverage.fault(run_of({"plain": 7}))
     assert said is not None
     assert said.startswith("plain, request-128-x1, open loop: only 5 of 12 blocks count and 2 more")
     assert "\n" not in said
@@ -113,8 +115,8 @@ def test_on_a_busy_machine_one_block_is_an_answer(failed: int, counted: int) -> 
     )
     tls = tls_of(summary)
     assert (tls.blocks_counted, tls.rough) == (counted, counted > 0)
-    assert belief.answers(tls) == (counted > 0)
-    assert (belief.fault(summary) is None) == (counted > 0)
+    assert coverage.answers(tls) == (counted > 0)
+    assert (coverage.fault(summary) is None) == (counted > 0)
     assert any("too thin to believe" in line for line in verdict.caveats(summary)) == (counted < 6)
 
 
@@ -122,16 +124,16 @@ def test_half_of_the_blocks_valid_leaves_the_disturbed_ones_out() -> None:
     summary = run_of({"tls": 6}, DISTURBED)
     assert not summary.scenes[0].rough
     assert tls_of(summary).blocks_counted == 6
-    assert belief.ROUGH not in report.tables(summary)
+    assert coverage.ROUGH not in report.tables(summary)
 
 
 def test_what_is_not_finished_or_damaged_is_no_valid_run() -> None:
     windows = [window(variant, block) for block in range(6) for variant in VARIANTS]
-    assert belief.fault(summary_of(windows)) is None
-    begun = belief.fault(summary_of(windows, complete=False))
+    assert coverage.fault(summary_of(windows)) is None
+    begun = coverage.fault(summary_of(windows, complete=False))
     assert (
         begun == "the run is not finished: `ztransport bench run --profile quick` goes on with it"
     )
-    assert belief.fault(summary_of(windows, cut="line 9 is cut off: run again")) == (
+    assert coverage.fault(summary_of(windows, cut="line 9 is cut off: run again")) == (
         "line 9 is cut off: run again"
     )

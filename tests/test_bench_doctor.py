@@ -9,10 +9,12 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from ztransport_bench import doctor, listing, machine, placement, proxies, variants, workloads
-from ztransport_bench.doctor import Finding
+from ztransport_bench import proxies
+from ztransport_bench.host import doctor, machine, placement
+from ztransport_bench.host.doctor import Finding
+from ztransport_bench.plan import listing, variants, workloads
 
-DOCTOR = "ztransport_bench.doctor"
+DOCTOR = "ztransport_bench.host.doctor"
 
 
 def found(check: str, monkeypatch: pytest.MonkeyPatch) -> list[Finding]:

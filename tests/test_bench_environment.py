@@ -16,8 +16,10 @@ import pytest
 
 from tests.bench_runs import manifest
 from ztransport import _ztransport as extension
-from ztransport_bench import environment, fairness, interface, machine, proxies
-from ztransport_bench.record import open_run
+from ztransport_bench import proxies
+from ztransport_bench.analysis.record import open_run
+from ztransport_bench.host import environment, interface, machine
+from ztransport_bench.plan import tls_settings
 
 ROOT = Path(__file__).resolve().parent.parent
 KEPT = ROOT / "bench/records/standard-2026-11-29"
@@ -25,7 +27,9 @@ KEPT = ROOT / "bench/records/standard-2026-11-29"
 
 def schema() -> dict[str, object]:
     """The shipped schema of a manifest, which demands all it describes of an environment."""
-    text = resources.files("ztransport_bench").joinpath("schemas/manifest.json").read_text()
+    text = (
+        resources.files("ztransport_bench.analysis").joinpath("schemas/manifest.json").read_text()
+    )
     found: dict[str, object] = json.loads(text)
     strict = found["properties"]["environment"]  # type: ignore[index]
     strict["required"] = list(strict["properties"])
@@ -73,12 +77,12 @@ def test_the_roles_wait_as_the_record_says() -> None:
 
 def test_other_workloads_have_another_digest(monkeypatch: pytest.MonkeyPatch) -> None:
     before = environment.collect()["sha256"]
-    monkeypatch.setattr(environment, "DATA", ("schemas/window.json",))
+    monkeypatch.setattr(environment, "DATA", ("analysis/schemas/window.json",))
     assert set(environment.collect()["sha256"].values()).isdisjoint(before.values())  # type: ignore[attr-defined]
 
 
 def test_the_certificate_is_told_as_it_is_shown(tmp_path: Path) -> None:
-    told = fairness.certificate(fairness.issue(tmp_path))
+    told = tls_settings.certificate(tls_settings.issue(tmp_path))
     assert (told["key"], told["signature"]) == ("ECDSA secp256r1", "ecdsa_secp256r1_sha256")
     assert told["chain_certificates"] == 2  # the leaf and its authority
     assert 300 < int(str(told["chain_bytes"])) < 2_000

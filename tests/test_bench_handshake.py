@@ -6,7 +6,8 @@ import struct
 
 import pytest
 
-from ztransport_bench import fairness, handshake
+from ztransport_bench.plan import tls_settings
+from ztransport_bench.run.tap import handshake
 
 
 def hello(
@@ -21,7 +22,7 @@ def hello(
 
 
 def test_version_suite_and_group_are_read() -> None:
-    assert handshake.server_hello(hello() + b"more") == fairness.NEGOTIATED
+    assert handshake.server_hello(hello() + b"more") == tls_settings.NEGOTIATED
     other = handshake.server_hello(hello(0x1302, 0x11EC, 0x0303))
     assert other == {
         "version": "0x0303",

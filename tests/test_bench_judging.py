@@ -8,7 +8,9 @@ from typing import Any
 
 import pytest
 
-from ztransport_bench import fairness, judging, placement, readings, variants, workloads
+from ztransport_bench.analysis import validity
+from ztransport_bench.host import cpu, placement
+from ztransport_bench.plan import tls_settings, variants, workloads
 
 PLAIN, TLS = variants.VARIANTS["plain"], variants.VARIANTS["tls"]
 CALLS, EIGHT, DIALS = map(
@@ -37,10 +39,10 @@ def said(**changed: Any) -> dict[str, Any]:
 
 def spent(
     generator_s: float = 0.3, steal: float = 0.0, foreign: float = 0.0, *, broker_s: float = 0.4
-) -> readings.Spent:
-    cpu: dict[str, float | None] = dict.fromkeys(placement.ROLES)
-    cpu |= {"generator": generator_s, "broker": broker_s}
-    return readings.Spent(SECONDS, cpu, steal, foreign)
+) -> cpu.Spent:
+    used: dict[str, float | None] = dict.fromkeys(placement.ROLES)
+    used |= {"generator": generator_s, "broker": broker_s}
+    return cpu.Spent(SECONDS, used, steal, foreign)
 
 
 def judged(
@@ -49,15 +51,15 @@ def judged(
     variant: variants.Variant = PLAIN,
     rate: float | None = RATE,
     work: workloads.Workload = CALLS,
-    used: readings.Spent | None = None,
+    used: cpu.Spent | None = None,
     delay_ns: int = 0,
 ) -> list[str]:
-    return judging.faults(variant, rate, work, said(**changed), used or spent(), delay_ns)
+    return validity.faults(variant, rate, work, said(**changed), used or spent(), delay_ns)
 
 
 def test_a_good_window_is_valid() -> None:
     assert judged({}) == []
-    assert judged({"negotiated": fairness.NEGOTIATED}, variant=TLS) == []
+    assert judged({"negotiated": tls_settings.NEGOTIATED}, variant=TLS) == []
     assert judged({"completed": 80_000}, work=EIGHT) == []
     assert judged({"completed": 5}, rate=None, used=spent(0.85, 0.05, 0.10)) == []
 
@@ -72,7 +74,10 @@ def test_a_good_window_is_valid() -> None:
             "overload: 101 of 10000 sends met the bound on those in flight",
         ),
         ({"completed": 9_899}, "overload: 99 % of what was sent was completed"),
-        ({"negotiated": fairness.NEGOTIATED}, "cipher mismatch: TLSv1.3 .* instead of plaintext"),
+        (
+            {"negotiated": tls_settings.NEGOTIATED},
+            "cipher mismatch: TLSv1.3 .* instead of plaintext",
+        ),
     ],
 )
 def test_a_window_is_refused_with_its_reason(changed: dict[str, Any], reason: str) -> None:
@@ -84,13 +89,13 @@ def test_a_window_is_refused_with_its_reason(changed: dict[str, Any], reason: st
 def test_what_a_late_generator_did_not_send_is_no_error() -> None:
     unsent = {"errors": {"Unsent": 3}}
     assert judged(unsent) == ["errors: Unsent 3"]
-    assert judging.is_of_the_machine(judged(unsent, delay_ns=2_000_000_000))
+    assert validity.is_of_the_machine(judged(unsent, delay_ns=2_000_000_000))
     lost = {"errors": {"ConnectionLost": 1, "Unsent": 3}}
     assert judged(lost, delay_ns=2_000_000_000)[0] == "errors: ConnectionLost 1"
 
 
 def test_another_suite_is_a_mismatch() -> None:
-    other = {**fairness.NEGOTIATED, "cipher_suite": "TLS_AES_256_GCM_SHA384"}
+    other = {**tls_settings.NEGOTIATED, "cipher_suite": "TLS_AES_256_GCM_SHA384"}
     (reason,) = judged({"negotiated": other}, variant=TLS)
     assert reason.startswith("cipher mismatch: TLSv1.3 TLS_AES_256_GCM_SHA384 X25519 instead of")
     (reason,) = judged({"negotiated": None}, variant=TLS)
@@ -143,18 +148,18 @@ def test_a_hiccup_may_fill_the_receivers_credit() -> None:
 
 
 def test_clocks_are_read_by_role_and_shares_by_core() -> None:
-    tick = readings.TICK_S
+    tick = cpu.TICK_S
     stats = [
-        readings.ticks(STAT.format(user=100, idle=800, stolen=0), (0, 1)),
-        readings.ticks(STAT.format(user=160, idle=835, stolen=5), (0, 1)),
+        cpu.ticks(STAT.format(user=100, idle=800, stolen=0), (0, 1)),
+        cpu.ticks(STAT.format(user=160, idle=835, stolen=5), (0, 1)),
     ]
     assert stats[1].all - stats[0].all == 100
     assert stats[1].busy - stats[0].busy == 60
     begin, end = (
-        readings.Reading(at, {"generator": cpu, "broker": 7}, ticks)
-        for at, cpu, ticks in zip((0, 10**9), (0, int(20e9 * tick)), stats, strict=True)
+        cpu.Reading(at, {"generator": used, "broker": 7}, ticks)
+        for at, used, ticks in zip((0, 10**9), (0, int(20e9 * tick)), stats, strict=True)
     )
-    found = readings.spent(begin, end)
+    found = cpu.spent(begin, end)
     assert found.steal_share == 0.05
     assert found.foreign_share == pytest.approx(0.4)
     assert found.foreign_error == pytest.approx(3 * 0.5 / 10)
@@ -164,16 +169,16 @@ def test_clocks_are_read_by_role_and_shares_by_core() -> None:
 
 
 def test_a_process_that_has_ended_counts_nothing() -> None:
-    ticks = readings.Ticks(0, 0, 0)
-    begin = readings.Reading(0, {"broker": 5_000}, ticks)
-    found = readings.spent(begin, readings.Reading(1, {"broker": 0}, ticks))
+    ticks = cpu.Ticks(0, 0, 0)
+    begin = cpu.Reading(0, {"broker": 5_000}, ticks)
+    found = cpu.spent(begin, cpu.Reading(1, {"broker": 0}, ticks))
     assert found.cpu_s["broker"] == 0
 
 
 def test_only_what_the_machine_spoiled_is_asked_again() -> None:
     starved = judged({}, delay_ns=9_000_000, used=spent(generator_s=0.9, steal=0.3, foreign=0.3))
     assert len(starved) == 4
-    assert judging.is_of_the_machine(starved)
-    assert judging.is_of_the_machine(judged({"in_flight_capped": 300}))
-    for changed in ({"errors": {"ConnectionLost": 2}}, {"negotiated": fairness.NEGOTIATED}):
-        assert not judging.is_of_the_machine(judged(changed, used=spent(steal=0.3)))
+    assert validity.is_of_the_machine(starved)
+    assert validity.is_of_the_machine(judged({"in_flight_capped": 300}))
+    for changed in ({"errors": {"ConnectionLost": 2}}, {"negotiated": tls_settings.NEGOTIATED}):
+        assert not validity.is_of_the_machine(judged(changed, used=spent(steal=0.3)))

@@ -9,7 +9,8 @@ import nbformat
 import pytest
 from nbclient import NotebookClient
 
-from ztransport_bench import load, report, verdict
+from ztransport_bench import load, report
+from ztransport_bench.report import verdict
 
 NOTEBOOK = Path(__file__).resolve().parent.parent / "notebooks" / "tls_or_proxy.ipynb"
 RECORD = NOTEBOOK.parent / "record"

@@ -8,10 +8,12 @@ import socket
 import pytest
 
 from tests.test_bench_handshake import hello
-from ztransport_bench import fairness, overheard, session, variants
-from ztransport_bench.overheard import Records
-from ztransport_bench.processes import InvalidMeasurement
-from ztransport_bench.session import Session
+from ztransport_bench.host.processes import InvalidMeasurement
+from ztransport_bench.plan import tls_settings, variants
+from ztransport_bench.run import session
+from ztransport_bench.run.session import Session
+from ztransport_bench.run.tap import capture
+from ztransport_bench.run.tap.capture import Records
 
 SIZES = (900, 16_384, 1)
 
@@ -36,7 +38,7 @@ def test_the_longest_record_is_found_in_any_pieces(seed: int) -> None:
 def test_a_tap_carries_both_ways_and_tells_what_it_heard() -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as upstream,
-        overheard.tapped(upstream.getsockname()[1]) as tap,
+        capture.tapped(upstream.getsockname()[1]) as tap,
     ):
         with pytest.raises(InvalidMeasurement, match="no handshake"):
             tap.found()
@@ -51,7 +53,7 @@ def test_a_tap_carries_both_ways_and_tells_what_it_heard() -> None:
             assert accepted.recv(1) == b""
         found = tap.found()
     assert found == {
-        **fairness.NEGOTIATED,
+        **tls_settings.NEGOTIATED,
         "resumed": False,
         "record_bytes_max_sent": 40,
         "record_bytes_max_received": 70,
@@ -77,7 +79,7 @@ def test_every_encrypted_hop_of_a_session_is_overheard() -> None:
     assert isinstance(hops, dict)
     assert set(hops) == {"tls", "mtls", "proxy-tls:relay"}
     for hop in hops.values():
-        assert {name: hop[name] for name in fairness.NEGOTIATED} == fairness.NEGOTIATED
+        assert {name: hop[name] for name in tls_settings.NEGOTIATED} == tls_settings.NEGOTIATED
         assert hop["resumed"] is False
         assert 1_024 < hop["record_bytes_max_sent"] <= 16_384
         assert 1_024 < hop["record_bytes_max_received"] <= 16_384

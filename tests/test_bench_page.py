@@ -15,10 +15,12 @@ from matplotlib.figure import Figure
 from matplotlib.patches import Rectangle
 
 from tests.bench_runs import COSTS, WORKLOADS, manifest, window, write_run
-from ztransport_bench import figures, page, report, statistics, verdict
-from ztransport_bench.processes import BenchError
-from ztransport_bench.record import Run, open_run
-from ztransport_bench.statistics import Scene, Summary
+from ztransport_bench import report
+from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.record import Run, open_run
+from ztransport_bench.analysis.statistics import Scene, Summary
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.report import figures, page, verdict
 
 BLOCKS = 6
 

@@ -29,7 +29,9 @@ FAKE = f"""
 import json
 import os
 from tests.bench_runs import write_run
-from ztransport_bench import page, runner, verdict
+from ztransport_bench.report import page
+from ztransport_bench.run import runner
+from ztransport_bench.report import verdict
 
 def run(profile, directory, tell, *, seed, command):
     assert profile.name == "quick"

@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from ztransport_bench import processes
+from ztransport_bench.host import processes
 
 PARENT = "import subprocess, sys; print(subprocess.Popen(['sleep', '600']).pid, flush=True)"
 WAITS = "; sys.stdin.read()"
 RUN = """\
 import json, os, signal, sys
 from pathlib import Path
-from ztransport_bench import processes
+from ztransport_bench.host import processes
 with processes.scratch_folder("test") as folder:
     (folder / "kept").write_text("x")
     program = processes.Program("sleeper", ["sleep", "600"], folder / "errors")

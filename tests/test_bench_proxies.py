@@ -11,9 +11,11 @@ from typing import Self
 
 import pytest
 
-from ztransport_bench import fairness, handshake, proxies
-from ztransport_bench.processes import BenchError
+from ztransport_bench import proxies
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.plan import tls_settings
 from ztransport_bench.proxies import KINDS, Leg, Ports, Proxy, Tool
+from ztransport_bench.run.tap import handshake
 
 TOOLS, MISSING = proxies.found()
 HERE = [
@@ -35,8 +37,8 @@ ENVOY = "envoy  version: 9e55/1.40.0/Clean/RELEASE/BoringSSL\n"
 
 
 @pytest.fixture
-def files(tmp_path: Path) -> fairness.Files:
-    return fairness.issue(tmp_path)
+def files(tmp_path: Path) -> tls_settings.Files:
+    return tls_settings.issue(tmp_path)
 
 
 @pytest.fixture
@@ -131,25 +133,25 @@ def test_what_is_missing_is_told_with_the_remedy(pretend: Callable[[str, str], P
 
 @pytest.mark.parametrize("name", KINDS)
 def test_every_leg_that_ends_tls_names_suite_group_and_certificate(
-    name: str, files: fairness.Files
+    name: str, files: tls_settings.Files
 ) -> None:
     kind, tool = KINDS[name], Tool("x", "1", "", "")
     secured = "".join(kind.configure(tool, [Leg(1, 2, accepts_tls=True)], files).values())
     assert files.chain_path in secured or files.bundle_path in secured
-    assert fairness.GROUP in secured
+    assert tls_settings.GROUP in secured
     if name != "envoy":  # which has no setting for it, and is checked on the wire
-        assert fairness.CIPHER_SUITE in secured
+        assert tls_settings.CIPHER_SUITE in secured
     if kind.answers_alpn and name != "relay":
-        assert fairness.ALPN in secured
+        assert tls_settings.ALPN in secured
     if "plain" in kind.shapes:
         clear = "".join(kind.configure(tool, [Leg(1, 2)], files).values())
-        assert fairness.GROUP not in clear
-        assert fairness.ALPN not in clear
+        assert tls_settings.GROUP not in clear
+        assert tls_settings.ALPN not in clear
 
 
 @pytest.mark.parametrize("name", HERE)
 @pytest.mark.slow
-def test_a_proxy_relays_and_leaves_nothing_behind(name: str, files: fairness.Files) -> None:
+def test_a_proxy_relays_and_leaves_nothing_behind(name: str, files: tls_settings.Files) -> None:
     with socket.create_server(("127.0.0.1", 0)) as upstream:
         kind = KINDS[name]
         port = upstream.getsockname()[1]
@@ -176,19 +178,19 @@ def relayed(upstream: socket.socket) -> bytes:
 
 @pytest.mark.parametrize("name", MESHES)
 @pytest.mark.slow
-def test_what_two_proxies_agree_on_is_heard(name: str, files: fairness.Files) -> None:
+def test_what_two_proxies_agree_on_is_heard(name: str, files: tls_settings.Files) -> None:
     kind, tool, ports = KINDS[name], TOOLS[name], Ports()
     with socket.create_server(("127.0.0.1", 0)) as upstream:
         server = Leg(ports.take(), upstream.getsockname()[1], accepts_tls=True)
         heard = Leg(ports.take(), ports.take(), dials_tls=True)
         with Proxy(kind, tool, [server], files), Proxy(kind, tool, [heard], files):
             listener = handshake.Listener(heard.upstream_port)
-            assert listener.hear(heard.port, server.port) == fairness.NEGOTIATED
+            assert listener.hear(heard.port, server.port) == tls_settings.NEGOTIATED
 
 
 @pytest.mark.parametrize("name", HERE)
 @pytest.mark.slow
-def test_missing_certificates_are_one_line(name: str, files: fairness.Files) -> None:
+def test_missing_certificates_are_one_line(name: str, files: tls_settings.Files) -> None:
     kind = KINDS[name]
     for path in (files.chain_path, files.key_path, files.bundle_path):
         Path(path).unlink()

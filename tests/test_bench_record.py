@@ -12,9 +12,9 @@ import pytest
 
 from tests.bench_runs import manifest, window
 from tests.full_disk import full_disk
-from ztransport_bench import record
-from ztransport_bench.processes import BenchError
-from ztransport_bench.record import MANIFEST, WINDOWS, RunDirectory, open_run
+from ztransport_bench.analysis import record
+from ztransport_bench.analysis.record import MANIFEST, WINDOWS, RunDirectory, open_run
+from ztransport_bench.host.processes import BenchError
 
 ONE_LINE = r"^[^\n]*{}[^\n]*$"
 

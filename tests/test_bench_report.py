@@ -13,10 +13,12 @@ import numpy as np
 import pytest
 
 from tests.bench_runs import COSTS, WORKLOADS, manifest, window, write_run
-from ztransport_bench import load, report, statistics, verdict
-from ztransport_bench.processes import BenchError
-from ztransport_bench.record import WINDOWS, Run, RunDirectory, open_run
-from ztransport_bench.statistics import Summary
+from ztransport_bench import load, report
+from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.record import WINDOWS, Run, RunDirectory, open_run
+from ztransport_bench.analysis.statistics import Summary
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.report import verdict
 
 COMMAND = (sys.executable, "-c", "from ztransport.cli import main; main()")
 

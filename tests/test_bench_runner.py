@@ -24,20 +24,13 @@ from unittest.mock import MagicMock
 import pytest
 
 from tests.bench_runs import manifest
-from ztransport_bench import (
-    blocks,
-    choices,
-    fairness,
-    processes,
-    record,
-    runner,
-    session,
-    variants,
-    workloads,
-)
-from ztransport_bench.processes import BenchError
-from ztransport_bench.record import Record, RunDirectory
-from ztransport_bench.workloads import Profile
+from ztransport_bench.analysis import record
+from ztransport_bench.analysis.record import Record, RunDirectory
+from ztransport_bench.host import processes
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.plan import options, tls_settings, variants, workloads
+from ztransport_bench.plan.workloads import Profile
+from ztransport_bench.run import blocks, runner, session
 
 COMMAND = (sys.executable, "-c", "from ztransport.cli import main; main()")
 VARIANTS = ("plain", "tls", "proxy-tls:relay")
@@ -87,11 +80,11 @@ def test_a_run_is_stopped_gone_on_with_and_whole(
         run(TINY, place, tell)
     partial = record.open_run(place)
     assert (partial.cut, partial.manifest["complete"], len(partial.windows)) == (None, False, 7)
-    assert "7 windows are kept" in choices.interrupted(place)
-    assert choices.directory_for(TINY, None, tmp_path) == place
-    assert choices.directory_for(TINY, SEED + 1, tmp_path) != place
-    assert_whole(run(TINY, choices.directory_for(TINY, SEED, tmp_path)), partial)
-    assert choices.directory_for(TINY, SEED, tmp_path) != place
+    assert "7 windows are kept" in options.interrupted(place)
+    assert options.directory_for(TINY, None, tmp_path) == place
+    assert options.directory_for(TINY, SEED + 1, tmp_path) != place
+    assert_whole(run(TINY, options.directory_for(TINY, SEED, tmp_path)), partial)
+    assert options.directory_for(TINY, SEED, tmp_path) != place
     with pytest.raises(BenchError, match="this run is complete: .*or name another directory"):
         run(TINY, place)
 
@@ -294,13 +287,13 @@ def test_an_interrupt_before_the_record_leaves_nothing(
         raise KeyboardInterrupt
 
     place = tmp_path / "new"
-    for stopped in ("ztransport_bench.environment.collect", "pathlib.Path.replace"):
+    for stopped in ("ztransport_bench.host.environment.collect", "pathlib.Path.replace"):
         with monkeypatch.context() as patched:
             patched.setattr(stopped, interrupt)
             with pytest.raises(KeyboardInterrupt):
                 run(TINY, place)
         assert not place.exists()
-    assert choices.interrupted(place) == (
+    assert options.interrupted(place) == (
         "interrupted before anything was measured: run the same command again"
     )
 
@@ -308,7 +301,7 @@ def test_an_interrupt_before_the_record_leaves_nothing(
 @pytest.mark.parametrize("complete", [True, False])
 def test_an_interrupt_says_what_is_kept(complete: bool, tmp_path: Path) -> None:
     RunDirectory.create(tmp_path / "run", manifest()).update(complete=complete)
-    said = choices.interrupted(tmp_path / "run")
+    said = options.interrupted(tmp_path / "run")
     shown = f"see them with ztransport bench report {tmp_path / 'run'}"
     assert said == (
         f"interrupted: all 0 windows are kept; {shown}"
@@ -316,7 +309,7 @@ def test_an_interrupt_says_what_is_kept(complete: bool, tmp_path: Path) -> None:
         else f"interrupted: 0 windows are kept; run the same command again to go on, or {shown}"
     )
     (tmp_path / "run" / record.MANIFEST).write_text("{")
-    assert "it was cut off or changed; restore it" in choices.interrupted(tmp_path / "run")
+    assert "it was cut off or changed; restore it" in options.interrupted(tmp_path / "run")
 
 
 def test_a_full_scratch_folder_is_told_by_its_place(
@@ -325,7 +318,7 @@ def test_a_full_scratch_folder_is_told_by_its_place(
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(tmp_path / "bench.key.pem"))
 
-    monkeypatch.setattr(fairness, "issue", full)
+    monkeypatch.setattr(tls_settings, "issue", full)
     said = r"^\S+bench.key.pem: No space left on device; make room [^\n]* with TMPDIR$"
     with pytest.raises(BenchError, match=said), session.Session([], {"broker"}, {}):
         pass
@@ -346,7 +339,7 @@ def test_a_full_disk_is_one_line_and_what_was_measured_stays(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runner, "PEAK_S", 0.05)
-    small = choices.changed(
+    small = options.changed(
         workloads.profile("quick"), only=["plain"], works=["request-128-x1"], seconds=0.05
     )
     small = dataclasses.replace(small, spare_s=0.0)

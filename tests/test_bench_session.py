@@ -10,11 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from ztransport_bench import fairness, proxies, readings, session, variants, workloads
-from ztransport_bench.driving import Asked
-from ztransport_bench.processes import BenchError, InvalidMeasurement, Program
-from ztransport_bench.session import Outcome, Session
-from ztransport_bench.stack import Stack
+from ztransport_bench import proxies
+from ztransport_bench.host import cpu
+from ztransport_bench.host.processes import BenchError, InvalidMeasurement, Program
+from ztransport_bench.plan import tls_settings, variants, workloads
+from ztransport_bench.run import session
+from ztransport_bench.run.driver import Asked
+from ztransport_bench.run.session import Outcome, Session
+from ztransport_bench.run.stack import Stack
 
 pytestmark = pytest.mark.slow
 
@@ -40,24 +43,24 @@ def measured(running: Session, work: workloads.Workload = WORK) -> Outcome:
 def pids_of(running: Session) -> dict[str, list[int]]:
     """The processes of the one variant by role, as its windows see them."""
     seen: dict[str, list[int]] = {}
-    read = readings.read
+    read = cpu.read
 
-    def spy(pids: Mapping[str, list[int]], cores: Collection[int]) -> readings.Reading:
+    def spy(pids: Mapping[str, list[int]], cores: Collection[int]) -> cpu.Reading:
         seen.update(pids)
         return read(pids, cores)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(readings, "read", spy)
+        patch.setattr(cpu, "read", spy)
         outcome = measured(running, VIA_GATEWAY)
         assert outcome.measured is not None, outcome.mishaps
     return seen
 
 
-def killing(pid: int) -> Callable[[Mapping[str, list[int]], Collection[int]], readings.Reading]:
+def killing(pid: int) -> Callable[[Mapping[str, list[int]], Collection[int]], cpu.Reading]:
     """A reading of the clocks that kills a process first: the window has just begun."""
-    read = readings.read
+    read = cpu.read
 
-    def kill(pids: Mapping[str, list[int]], cores: Collection[int]) -> readings.Reading:
+    def kill(pids: Mapping[str, list[int]], cores: Collection[int]) -> cpu.Reading:
         # At the window's end it has been killed before.
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
@@ -70,7 +73,7 @@ def killing(pid: int) -> Callable[[Mapping[str, list[int]], Collection[int]], re
 def test_a_killed_process_spoils_its_window_and_no_other(role: str, running: Session) -> None:
     pids = pids_of(running)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(readings, "read", killing(pids[role][0]))
+        patch.setattr(cpu, "read", killing(pids[role][0]))
         spoilt = measured(running, VIA_GATEWAY)
     assert spoilt.mishaps
     if role == "generator":
@@ -117,7 +120,7 @@ def test_a_killed_worker_of_nginx_spoils_its_window_and_no_other() -> None:
         running.restart(0)
         worker = running.stack(nginx).pids["server_proxy"][1]
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(readings, "read", killing(worker))
+            patch.setattr(cpu, "read", killing(worker))
             spoilt = running.measure(asked)
         assert spoilt.mishaps
         assert spoilt.mishaps[0].startswith("server proxy nginx: 1 of its processes ended")
@@ -137,8 +140,8 @@ def test_leaving_ends_every_process() -> None:
 
 def test_another_negotiation_is_refused(running: Session, monkeypatch: pytest.MonkeyPatch) -> None:
     running.probe()
-    other = {**fairness.NEGOTIATED, "group": "secp256r1"}
-    monkeypatch.setattr(fairness, "NEGOTIATED", other)
+    other = {**tls_settings.NEGOTIATED, "group": "secp256r1"}
+    monkeypatch.setattr(tls_settings, "NEGOTIATED", other)
     with pytest.raises(InvalidMeasurement, match="proxy-tls:relay negotiated .* X25519, which"):
         running.probe()
 
@@ -147,7 +150,7 @@ def test_another_negotiation_behind_the_gateway_is_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     tls = variants.VARIANTS["tls"]
-    monkeypatch.setattr(fairness, "GROUP", "secp256r1")
+    monkeypatch.setattr(tls_settings, "GROUP", "secp256r1")
     with Session([tls], {"broker", "gateway"}, {}) as opened:
         said = (
             "^tls: gateway and broker negotiated TLSv1.3 .* SECP256R1 instead of .* X25519, which"

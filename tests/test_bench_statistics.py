@@ -13,12 +13,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.bench_runs import COSTS, WORKLOADS, manifest, window, write_run
-from ztransport_bench import bootstrap, histograms, statistics, verdict
-from ztransport_bench.bootstrap import Estimate
-from ztransport_bench.histograms import Histogram
-from ztransport_bench.processes import BenchError
-from ztransport_bench.record import Run, RunDirectory, open_run
-from ztransport_bench.statistics import Summary
+from ztransport_bench.analysis import bootstrap, histograms, statistics
+from ztransport_bench.analysis.bootstrap import Estimate
+from ztransport_bench.analysis.histograms import Histogram
+from ztransport_bench.analysis.record import Run, RunDirectory, open_run
+from ztransport_bench.analysis.statistics import Summary
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.report import verdict
 
 SPEEDS = st.floats(min_value=0.01, max_value=1e6)
 BLOCKS = st.dictionaries(st.integers(0, 40), SPEEDS, min_size=1, max_size=30)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import trio
 
-from ztransport_bench import environment, report, windows
+from ztransport_bench import report
+from ztransport_bench.host import environment
+from ztransport_bench.run import windows
 
 
 async def test_a_phase_is_closed_loop_and_counts_each_call() -> None:

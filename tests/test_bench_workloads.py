@@ -6,9 +6,10 @@ import math
 
 import pytest
 
-from ztransport_bench import blocks, choices, variants, workloads
-from ztransport_bench.processes import BenchError
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.plan import options, variants, workloads
 from ztransport_bench.proxies import KINDS, Ports
+from ztransport_bench.run import blocks
 
 QUICK = workloads.profile("quick")
 MEASURING_S_MAX = 360
@@ -56,50 +57,50 @@ def test_unknown_names_are_one_line_with_what_there_is() -> None:
         with pytest.raises(BenchError, match=r"^there is no \w+ nothing: choose among [^\n]+$"):
             call()
     with pytest.raises(BenchError, match="no nothing to leave out"):
-        choices.changed(QUICK, without=["nothing"])
+        options.changed(QUICK, without=["nothing"])
     with pytest.raises(BenchError, match="no variant is left"):
-        choices.changed(QUICK, only=["tls"], without=["tls"])
+        options.changed(QUICK, only=["tls"], without=["tls"])
 
 
 def test_a_profile_can_be_changed() -> None:
-    changed = choices.changed(
+    changed = options.changed(
         QUICK, without=["nginx", "mtls"], works=["connect-128"], blocks=2, seconds=0.5
     )
     direct = ("plain", "plain-twin-1", "plain-twin-2", "tls")
     assert changed.variants == (*direct, "proxy-plain:haproxy", "proxy-tls:haproxy")
     assert (changed.workloads, changed.blocks) == (("connect-128",), 2)
     assert (changed.open_s, changed.closed_s) == pytest.approx((0.35, 0.15))
-    assert choices.changed(QUICK) == QUICK
+    assert options.changed(QUICK) == QUICK
 
 
 def test_a_name_given_twice_counts_once() -> None:
-    twice = choices.changed(QUICK, only=["tls", "tls"], works=["connect-128", "connect-128"])
+    twice = options.changed(QUICK, only=["tls", "tls"], works=["connect-128", "connect-128"])
     assert (twice.variants, twice.workloads) == (("tls",), ("connect-128",))
 
 
 @pytest.mark.parametrize("seconds", [math.nan, math.inf, -1.0, 0.0, 0.049, 600.1, 1e300])
 def test_seconds_out_of_bounds_are_refused(seconds: float) -> None:
     with pytest.raises(BenchError, match=r"^--seconds \S+: give a number from 0.05 to 600.0$"):
-        choices.changed(QUICK, seconds=seconds)
+        options.changed(QUICK, seconds=seconds)
 
 
-@pytest.mark.parametrize("blocks", [-1, 0, choices.BLOCKS_MAX + 1, 10**30])
+@pytest.mark.parametrize("blocks", [-1, 0, options.BLOCKS_MAX + 1, 10**30])
 def test_blocks_out_of_bounds_are_refused(blocks: int) -> None:
     with pytest.raises(BenchError, match=r"^--blocks \S+: give a number from 1 to 1,000$"):
-        choices.changed(QUICK, blocks=blocks)
+        options.changed(QUICK, blocks=blocks)
 
 
 def test_the_bounds_themselves_are_taken() -> None:
-    for count in (1, choices.BLOCKS_MAX):
-        assert choices.changed(QUICK, blocks=count).blocks == count
-    for seconds in (choices.SECONDS_MIN, choices.SECONDS_MAX):
-        changed = choices.changed(QUICK, seconds=seconds)
+    for count in (1, options.BLOCKS_MAX):
+        assert options.changed(QUICK, blocks=count).blocks == count
+    for seconds in (options.SECONDS_MIN, options.SECONDS_MAX):
+        changed = options.changed(QUICK, seconds=seconds)
         assert changed.open_s + changed.closed_s == pytest.approx(seconds)
-    for seed in (None, 0, choices.SEED_MAX):
-        assert choices.sound_seed(seed) == seed
-    for seed in (-1, choices.SEED_MAX + 1):
+    for seed in (None, 0, options.SEED_MAX):
+        assert options.sound_seed(seed) == seed
+    for seed in (-1, options.SEED_MAX + 1):
         with pytest.raises(BenchError, match=f"^--seed {seed}: give a number from 0 to "):
-            choices.sound_seed(seed)
+            options.sound_seed(seed)
 
 
 def test_the_factorial_is_whole() -> None:

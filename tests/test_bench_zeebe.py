@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ztransport_bench import record
+from ztransport_bench.analysis import record
 from ztransport_bench.contenders.protocol import CALLS, CONNECT, EVERY_WORK
 from ztransport_bench.zeebe import plan, table
 

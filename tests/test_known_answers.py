@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.known_answers import burner, burning, refusing, waiting
-from ztransport_bench import statistics
-from ztransport_bench.record import Record
-from ztransport_bench.variants import TWINS
+from ztransport_bench.analysis import statistics
+from ztransport_bench.analysis.record import Record
+from ztransport_bench.plan.variants import TWINS
 
 START_NOISE, BLOCK_NOISE, SEED = 0.004, 0.01, 3
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ztransport_bench import headline
+from ztransport_bench.report import headline
 
 ROOT = Path(__file__).parents[1]
 README, COSTS, GOSSIP = (ROOT / name for name in ("README.md", "docs/COSTS.md", "docs/GOSSIP.md"))

@@ -15,17 +15,12 @@ from typing import Annotated
 
 import typer
 
-from ztransport_bench import (
-    choices,
-    doctor,
-    listing,
-    processes,
-    proxies,
-    record,
-    runner,
-    wiretap,
-    workloads,
-)
+from ztransport_bench import proxies
+from ztransport_bench.analysis import record
+from ztransport_bench.host import doctor, processes
+from ztransport_bench.plan import listing, options, workloads
+from ztransport_bench.run import runner
+from ztransport_bench.run.tap import wiretap
 
 __all__ = ["main"]
 
@@ -54,7 +49,7 @@ def run_command(
     """Measure what encryption costs, in the process and at proxies; run again to go on."""
     place = directory
     try:
-        chosen = choices.changed(
+        chosen = options.changed(
             workloads.profile(profile),
             only=variant or (),
             without=without or (),
@@ -62,20 +57,20 @@ def run_command(
             blocks=blocks,
             seconds=seconds,
         )
-        place = directory or choices.directory_for(chosen, choices.sound_seed(seed))
-        typer.echo(f"{choices.announced(chosen)}\nRecord: {place}", err=True)
+        place = directory or options.directory_for(chosen, options.sound_seed(seed))
+        typer.echo(f"{options.announced(chosen)}\nRecord: {place}", err=True)
         with processes.Progress() as progress:
             runner.run(
                 chosen,
                 place,
                 progress,
-                seed=choices.sound_seed(seed),
+                seed=options.sound_seed(seed),
                 command=shlex.join(["ztransport", *sys.argv[1:]]),
                 first_port=port,
             )
         report_command(place)
     except KeyboardInterrupt:
-        raise processes.InvalidMeasurement(choices.interrupted(place)) from None
+        raise processes.InvalidMeasurement(options.interrupted(place)) from None
 
 
 @app.command("list")
@@ -105,7 +100,12 @@ def report_command(
     as_json: Annotated[bool, typer.Option("--json", help="The numbers, nothing else.")] = False,
 ) -> None:
     """Rebuild the page of a run and print its tables, or its numbers as JSON."""
-    from ztransport_bench import belief, page, report, statistics  # they load numpy and matplotlib
+    from ztransport_bench import report
+    from ztransport_bench.analysis import (
+        coverage,
+        statistics,  # they load numpy and matplotlib
+    )
+    from ztransport_bench.report import page
 
     run = record.open_run(directory)
     summary = statistics.summarise(run)
@@ -114,7 +114,7 @@ def report_command(
     else:
         typer.echo(report.tables(summary))
         typer.echo(f"\nPage: {page.build(run, summary)}")
-    if fault := belief.fault(summary):
+    if fault := coverage.fault(summary):
         raise processes.InvalidMeasurement(fault)
 
 

@@ -32,8 +32,9 @@ import trio
 
 import ztransport as zt
 from ztransport import certs
-from ztransport_bench import environment, report
-from ztransport_bench.processes import Role
+from ztransport_bench import report
+from ztransport_bench.host import environment
+from ztransport_bench.host.processes import Role
 
 METHOD = "bench.Calls/Empty"
 MESSAGE = bytes(5)

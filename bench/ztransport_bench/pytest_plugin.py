@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pytest
 
 if TYPE_CHECKING:
-    from ztransport_bench.record import Run
-    from ztransport_bench.statistics import Costs, Scene, Summary
+    from ztransport_bench.analysis.record import Run
+    from ztransport_bench.analysis.statistics import Costs, Scene, Summary
 
 __all__ = ["Cell", "Cost", "Measurement"]
 
@@ -186,8 +186,8 @@ def pytest_benchmark_update_json(config: pytest.Config, output_json: dict[str, A
 
 
 def _profile(config: pytest.Config) -> Any:
-    from ztransport_bench import workloads
-    from ztransport_bench.processes import BenchError
+    from ztransport_bench.host.processes import BenchError
+    from ztransport_bench.plan import workloads
 
     try:
         return workloads.profile(config.getoption(DESTINATION) or DEFAULT_PROFILE)
@@ -216,8 +216,10 @@ def _hand_over(item: pytest.Item) -> None:
 
 
 def _measure(config: pytest.Config) -> Measurement:
-    from ztransport_bench import page, record, runner, statistics
-    from ztransport_bench.processes import BenchError
+    from ztransport_bench.analysis import record, statistics
+    from ztransport_bench.host.processes import BenchError
+    from ztransport_bench.report import page
+    from ztransport_bench.run import runner
 
     stamp = time.strftime("%Y%m%d-%H%M%S", time.gmtime())
     directory = config.rootpath / "results" / f"pytest-{stamp}"
@@ -260,7 +262,7 @@ def _cost(measured: Measurement, cell: Cell) -> Cost:
 
 def _cpu_seconds(measured: Measurement, cell: Cell) -> list[float]:
     """CPU per message in open loop of each window that counts."""
-    from ztransport_bench import statistics as st
+    from ztransport_bench.analysis import statistics as st
 
     return [
         cpu_us / 1e6

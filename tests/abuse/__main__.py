@@ -32,8 +32,8 @@ from tests.abuse import (
 from tests.abuse.cases import Row
 from tests.abuse.stage import ATTACKER_CORE, Stage
 from tests.abuse.standing import watched
-from ztransport_bench import record
-from ztransport_bench.processes import BenchError, Progress
+from ztransport_bench.analysis import record
+from ztransport_bench.host.processes import BenchError, Progress
 
 FAMILIES = (
     connections,

@@ -12,7 +12,7 @@ from tests.abuse import wire
 from tests.abuse.cases import Case, Row
 from tests.abuse.raw import Ended, Raw, Target, connected, greeted
 from tests.abuse.stage import cpu_s
-from ztransport_bench import environment
+from ztransport_bench.host import environment
 
 FORGERS = 1_000
 FORGED_EACH = 1_000

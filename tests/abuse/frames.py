@@ -17,7 +17,7 @@ from tests.abuse.cases import Case, Row
 from tests.abuse.crowd import Crowd
 from tests.abuse.raw import Ended, Raw, Target, greeted
 from tests.abuse.stage import cpu_s
-from ztransport_bench import environment
+from ztransport_bench.host import environment
 
 ATTEMPTS = 100
 HEADER_RISE_KIB_MAX = 64

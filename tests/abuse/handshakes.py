@@ -21,7 +21,7 @@ from tests.abuse.crowd import Crowd, source
 from tests.abuse.raw import ALPN, READ_BYTES, Ended, Raw, Target, connected, dial
 from tests.abuse.server import CLUSTER
 from tests.abuse.stage import Control
-from ztransport_bench import environment
+from ztransport_bench.host import environment
 
 HELD_KIB_MAX = 32
 DRIP_MEASURED_AT_S = 4

@@ -9,7 +9,7 @@ from dataclasses import replace
 from tests.abuse.cases import Case, Row
 from tests.abuse.raw import Target
 from tests.abuse.stage import Child
-from ztransport_bench import environment
+from ztransport_bench.host import environment
 
 WARM_UP = 1_000
 CONNECTIONS = 10_000

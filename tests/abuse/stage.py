@@ -16,8 +16,8 @@ import psutil
 from tests.abuse import client, member, server
 from tests.abuse.raw import HOST, Target
 from ztransport import certs
-from ztransport_bench import environment
-from ztransport_bench.processes import Role
+from ztransport_bench.host import environment
+from ztransport_bench.host.processes import Role
 
 SERVER_CORE = 0
 ATTACKER_CORE = 1

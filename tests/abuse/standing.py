@@ -13,7 +13,7 @@ from tests.abuse.cases import Bars, Case, Row
 from tests.abuse.crowd import Crowd, source
 from tests.abuse.raw import dial
 from tests.abuse.stage import Server, Stage
-from ztransport_bench import environment
+from ztransport_bench.host import environment
 
 QUIET_S = 1.0
 RISE_BYTES_MAX = 64 << 20

@@ -16,6 +16,8 @@ from pathlib import Path
 
 import pytest
 
+from ztransport_bench._moved import MOVED
+
 RELEASED = [
     entry
     for path in sorted(Path(__file__).parent.glob("api-*.json"))
@@ -118,3 +120,9 @@ def test_released_commands_keep_their_flags(command):
         if name.startswith(f"{command} -"):
             assert {name.split()[-1], *facts.get("choices", ())} <= offered
     assert text.count("[required]") <= len(COMMANDS[command]["needs"])
+
+
+def test_moved_benchmark_modules_import_under_their_released_names():
+    for old, new in MOVED.items():
+        modules = [pkgutil.resolve_name(f"ztransport_bench.{name}:") for name in (old, new)]
+        assert modules[0] is modules[1]

@@ -11,8 +11,9 @@ from pathlib import Path
 from tests.findings import table
 from tests.known_answers import burning, reaching, refusing, waiting
 from tests.known_answers.findings import Experiment, Finding, Told
-from ztransport_bench import doctor, record
-from ztransport_bench.processes import BenchError, Progress
+from ztransport_bench.analysis import record
+from ztransport_bench.host import doctor
+from ztransport_bench.host.processes import BenchError, Progress
 
 EXPERIMENTS: dict[str, Experiment] = {
     "stopped": waiting.stopped,

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 
-from ztransport_bench.processes import Program, scratch_folder
+from ztransport_bench.host.processes import Program, scratch_folder
 
 __all__ = ["HOG", "IDLER", "beside"]
 

@@ -13,13 +13,15 @@ from statistics import median
 
 from tests.known_answers import burner
 from tests.known_answers.findings import Finding, Told, cpu_us, measured
-from ztransport_bench import judging, runner, statistics, variants, workloads
-from ztransport_bench.blocks import OPEN, Cell, Place, plan, schedule_seed
-from ztransport_bench.bootstrap import TOO_FEW
-from ztransport_bench.driving import Asked
-from ztransport_bench.processes import InvalidMeasurement
-from ztransport_bench.record import Record, Run, timestamp
-from ztransport_bench.session import Session
+from ztransport_bench.analysis import statistics, validity
+from ztransport_bench.analysis.bootstrap import TOO_FEW
+from ztransport_bench.analysis.record import Record, Run, timestamp
+from ztransport_bench.host.processes import InvalidMeasurement
+from ztransport_bench.plan import variants, workloads
+from ztransport_bench.run import runner
+from ztransport_bench.run.blocks import OPEN, Cell, Place, plan, schedule_seed
+from ztransport_bench.run.driver import Asked
+from ztransport_bench.run.session import Session
 
 __all__ = ["burned", "ratio", "repeats"]
 
@@ -116,7 +118,7 @@ def _until_valid(session: Session, place: Place, asked: Asked) -> Iterator[Recor
     for _ in range(1 + runner.REPEATS_MAX):
         found = runner.window(place, asked, timestamp(), session.measure(asked))
         yield found
-        if found["valid"] or not judging.is_of_the_machine(found["reasons"]):
+        if found["valid"] or not validity.is_of_the_machine(found["reasons"]):
             return
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tests.findings import Finding
-from ztransport_bench.driving import Measured
-from ztransport_bench.histograms import decoded
-from ztransport_bench.processes import BenchError
-from ztransport_bench.session import Outcome
+from ztransport_bench.analysis.histograms import decoded
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.run.driver import Measured
+from ztransport_bench.run.session import Outcome
 
 __all__ = ["Experiment", "Finding", "Told", "cpu_us", "measured", "quantile_us", "rate"]
 

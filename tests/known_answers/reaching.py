@@ -10,13 +10,14 @@ from pathlib import Path
 from statistics import median
 
 from tests.known_answers.findings import Finding, Told, cpu_us, measured, rate
-from ztransport_bench import runner, variants, workloads
-from ztransport_bench.driving import Asked, Measured
-from ztransport_bench.generator import program
-from ztransport_bench.processes import Role, port_of
-from ztransport_bench.session import Session
-from ztransport_bench.variants import Variant
-from ztransport_bench.workloads import Workload
+from ztransport_bench.host.generator import program
+from ztransport_bench.host.processes import Role, port_of
+from ztransport_bench.plan import variants, workloads
+from ztransport_bench.plan.variants import Variant
+from ztransport_bench.plan.workloads import Workload
+from ztransport_bench.run import runner
+from ztransport_bench.run.driver import Asked, Measured
+from ztransport_bench.run.session import Session
 
 __all__ = ["gateway", "generator", "publishing"]
 

@@ -13,13 +13,14 @@ from unittest import mock
 
 from tests.known_answers.beside import HOG, beside
 from tests.known_answers.findings import Finding, Told, measured
-from ztransport_bench import choices, fairness, runner, variants, workloads
-from ztransport_bench.driving import Asked, Measured
-from ztransport_bench.fairness import Files
-from ztransport_bench.processes import BenchError, scratch_folder
+from ztransport_bench.analysis.record import Record
+from ztransport_bench.host.processes import BenchError, scratch_folder
+from ztransport_bench.plan import options, tls_settings, variants, workloads
+from ztransport_bench.plan.tls_settings import Files
 from ztransport_bench.proxies import KINDS, Leg, Tool, found
-from ztransport_bench.record import Record
-from ztransport_bench.session import Session
+from ztransport_bench.run import runner
+from ztransport_bench.run.driver import Asked, Measured
+from ztransport_bench.run.session import Session
 
 __all__ = ["killed", "mismatched", "starved"]
 
@@ -58,7 +59,7 @@ def mismatched(tell: Told) -> list[Finding]:
     """Negotiate another suite: generator and broker, and two proxies that do not tell."""
     tell("a cipher mismatch")
     with (
-        mock.patch.object(fairness, "CIPHER_SUITE", OTHER_SUITE),
+        mock.patch.object(tls_settings, "CIPHER_SUITE", OTHER_SUITE),
         Session([TLS], {"broker"}, {}) as session,
     ):
         session.restart(0)
@@ -90,7 +91,8 @@ def _refused_mesh(tool: Tool) -> str:
     def configure(tool: Tool, legs: Sequence[Leg], files: Files) -> dict[str, str]:
         texts = nginx.configure(tool, legs, files)
         return {
-            name: text.replace(fairness.CIPHER_SUITE, OTHER_SUITE) for name, text in texts.items()
+            name: text.replace(tls_settings.CIPHER_SUITE, OTHER_SUITE)
+            for name, text in texts.items()
         }
 
     mesh = variants.VARIANTS["proxy-mesh:nginx"]
@@ -138,7 +140,7 @@ def killed(tell: Told) -> list[Finding]:
     """Kill broker, gateway and proxy with SIGKILL during a run."""
     proxy = "nginx" if "nginx" in found()[0] else "relay"
     name = f"proxy-tls:{proxy}"
-    profile = choices.changed(
+    profile = options.changed(
         workloads.profile("quick"), only=["plain", name], works=["gateway-128-x64"], blocks=6
     )
     killer = Killer({1: "ztransport.broker", 2: "ztransport.gateway", 3: proxy})

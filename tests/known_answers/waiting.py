@@ -14,11 +14,12 @@ from unittest import mock
 
 from tests.known_answers.beside import IDLER, beside
 from tests.known_answers.findings import Finding, Told, measured, quantile_us
-from ztransport_bench import readings, variants, workloads
-from ztransport_bench.driving import Asked
-from ztransport_bench.fairness import Files
+from ztransport_bench.host import cpu
+from ztransport_bench.plan import variants, workloads
+from ztransport_bench.plan.tls_settings import Files
 from ztransport_bench.proxies import KINDS, Leg, Ports, Proxy, Tool
-from ztransport_bench.session import Session
+from ztransport_bench.run.driver import Asked
+from ztransport_bench.run.session import Session
 
 __all__ = ["slowed", "stopped", "theory_ms"]
 
@@ -41,9 +42,9 @@ class Stop:
         self.pid = pid
         self.lasted_s = 0.0
         self._thread = threading.Thread(target=self._stop)
-        self._read = readings.read
+        self._read = cpu.read
 
-    def read(self, pids: Mapping[str, Collection[int]], cores: Collection[int]) -> readings.Reading:
+    def read(self, pids: Mapping[str, Collection[int]], cores: Collection[int]) -> cpu.Reading:
         """Read the clocks; the first time, at the window's beginning, the stop is set going."""
         if self._thread.ident is None:
             self._thread.start()
@@ -73,7 +74,7 @@ def stopped(tell: Told) -> list[Finding]:
     with Session([PLAIN], {"broker"}, {}) as session:
         session.restart(0)
         stop = Stop(session.stack(PLAIN).pids["broker"][0])
-        with mock.patch.object(readings, "read", stop.read):
+        with mock.patch.object(cpu, "read", stop.read):
             one = measured(session.measure(asked))
     expected_ms = theory_ms(stop.lasted_s)
     response_ms, service_ms = (

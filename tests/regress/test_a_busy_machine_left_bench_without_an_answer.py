@@ -14,8 +14,9 @@ import pytest
 
 from tests.bench_runs import write_run
 from tests.test_bench_report import ztransport
-from ztransport_bench import load, page, report, verdict
-from ztransport_bench.record import WINDOWS
+from ztransport_bench import load, report
+from ztransport_bench.analysis.record import WINDOWS
+from ztransport_bench.report import page, verdict
 
 REASONS = [
     "load: other programs took 45 % of the cores, more than 10 %",

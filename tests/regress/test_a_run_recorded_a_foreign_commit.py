@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ztransport_bench import environment
+from ztransport_bench.host import environment
 
 GIT = ("git", "-c", "user.name=a", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=false")
 

@@ -10,7 +10,8 @@ import re
 import pytest
 
 from tests.test_bench_report import in_workloads
-from ztransport_bench import report, verdict
+from ztransport_bench import report
+from ztransport_bench.report import verdict
 
 PLAIN, SAME = 4.0, 4.001
 

@@ -15,8 +15,8 @@ from tests.rolling_updates.findings import Finding
 from tests.rolling_updates.revocation import revocation
 from tests.rolling_updates.rollout import rollout
 from tests.rolling_updates.rotation import rotation
-from ztransport_bench import record
-from ztransport_bench.processes import Progress
+from ztransport_bench.analysis import record
+from ztransport_bench.host.processes import Progress
 
 Experiment = Callable[[Callable[[str], None], Path], list[Finding]]
 EXPERIMENTS: dict[str, Experiment] = {

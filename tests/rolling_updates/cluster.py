@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.rolling_updates.mount import Mount
-from ztransport_bench.processes import Role
+from ztransport_bench.host.processes import Role
 
 __all__ = ["CALLS_PER_SECOND", "MEMBERS", "Cluster", "Mode"]
 

@@ -12,12 +12,13 @@ from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 
-from ztransport_bench import record, report
+from ztransport_bench import report
+from ztransport_bench.analysis import record
 from ztransport_bench.contenders import change, lines
 from ztransport_bench.contenders.processes import CROSS, SAME, SPIN, Cell, Stage
 from ztransport_bench.contenders.protocol import ALL_WORKS, WORKS, Sample
 from ztransport_bench.contenders.rounds import CONTENDERS, PLAIN, TLS, Results, plan, run
-from ztransport_bench.processes import BenchError, Progress
+from ztransport_bench.host.processes import BenchError, Progress
 
 NOTE = """\
 One-way contenders write 64 messages joined beforehand at a time; their receivers find each

@@ -18,7 +18,7 @@ from ztransport_bench.contenders.protocol import (
     measure_one_way,
     negotiated_by_ssl,
 )
-from ztransport_bench.windows import Phase, repeat
+from ztransport_bench.run.windows import Phase, repeat
 
 LoopFactory = Callable[[], asyncio.AbstractEventLoop] | None
 WRITE_BUFFER_BYTES_MAX = 262_144

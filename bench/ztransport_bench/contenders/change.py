@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ztransport_bench import bootstrap, report
+from ztransport_bench import report
+from ztransport_bench.analysis import bootstrap
 from ztransport_bench.contenders.processes import Cell
 from ztransport_bench.contenders.protocol import Sample
 from ztransport_bench.contenders.rounds import Results

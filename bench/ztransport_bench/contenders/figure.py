@@ -17,7 +17,7 @@ mpl.use("Agg")
 
 from matplotlib import pyplot as plt
 
-from ztransport_bench import record
+from ztransport_bench.analysis import record
 from ztransport_bench.contenders.processes import CROSS
 from ztransport_bench.contenders.protocol import ALL_WORKS, BULK_64K, CALLS, ONEWAY, PING
 from ztransport_bench.contenders.rounds import CONTENDERS, TLS

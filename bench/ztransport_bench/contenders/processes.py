@@ -13,9 +13,9 @@ from typing import Self
 import psutil
 
 from ztransport import certs
-from ztransport_bench import environment
 from ztransport_bench.contenders.protocol import IDLE, Config, Sample, write_trust
-from ztransport_bench.processes import BenchError, Role, port_of
+from ztransport_bench.host import environment
+from ztransport_bench.host.processes import BenchError, Role, port_of
 
 ROLE = "ztransport_bench.contenders.role"
 SERVER_CORE = 0

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol
 
-from ztransport_bench import windows
-from ztransport_bench.windows import WARM_UP_S, Phase
+from ztransport_bench.run import windows
+from ztransport_bench.run.windows import WARM_UP_S, Phase
 
 PING = "ping"
 CALLS = "calls64"

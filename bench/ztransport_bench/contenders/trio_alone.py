@@ -21,7 +21,7 @@ from trio.lowlevel import (
 )
 
 from ztransport_bench.contenders.protocol import CALLS, WORKS, Config, Sample, measure_calls
-from ztransport_bench.windows import Phase, repeat
+from ztransport_bench.run.windows import Phase, repeat
 
 
 class TrioAlone:

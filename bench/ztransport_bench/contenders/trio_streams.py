@@ -17,7 +17,7 @@ from ztransport_bench.contenders.protocol import (
     measure_calls,
     measure_one_way,
 )
-from ztransport_bench.windows import Phase, repeat
+from ztransport_bench.run.windows import Phase, repeat
 
 Stream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
 

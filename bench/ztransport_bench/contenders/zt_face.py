@@ -11,7 +11,6 @@ from functools import partial
 from typing import Any, Protocol
 
 import ztransport as zt
-from ztransport_bench import environment
 from ztransport_bench.contenders.protocol import (
     ALL_WORKS,
     CALLS,
@@ -25,7 +24,8 @@ from ztransport_bench.contenders.protocol import (
     measure_calls,
     measure_one_way,
 )
-from ztransport_bench.windows import Phase, repeat
+from ztransport_bench.host import environment
+from ztransport_bench.run.windows import Phase, repeat
 
 CLUSTER = "bench"
 BATCH = 64

@@ -8,8 +8,8 @@ import subprocess
 import sys
 from collections.abc import Callable
 
-from ztransport_bench import environment, generator
 from ztransport_bench.contenders.protocol import WORKS, Config, Sample
+from ztransport_bench.host import environment, generator
 
 
 class RustToRust:

@@ -16,10 +16,10 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from ztransport_bench import record
+from ztransport_bench.analysis import record
+from ztransport_bench.host.processes import BenchError, Role
 from ztransport_bench.membership import contenders, isolation, table
 from ztransport_bench.membership.cell import Cell
-from ztransport_bench.processes import BenchError, Role
 
 SIZES, LOSSES = (20, 50), (0.0, 1.0, 10.0)
 TRIAL_SECONDS_MAX = 300

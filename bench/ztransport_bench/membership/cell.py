@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from ztransport_bench.host.processes import BenchError
 from ztransport_bench.membership import isolation, loss
 from ztransport_bench.membership.group import SEEDS, Fact, Group, Process
-from ztransport_bench.processes import BenchError
 
 # So far apart that the rumours of one are over when the next begins, or nearly.
 KILLS, KILL_EVERY_SECONDS = 10, 8.5

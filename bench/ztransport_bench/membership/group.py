@@ -14,8 +14,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from ztransport_bench.host.processes import BenchError, Role
 from ztransport_bench.membership.talk import Spec
-from ztransport_bench.processes import BenchError, Role
 
 FIRST_PORT = 20_000
 SEEDS = 3

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ztransport_bench import record, report
+from ztransport_bench import report
+from ztransport_bench.analysis import record
 from ztransport_bench.membership.contenders import KINSHIP, OURS
 
 HEADERS = ("members, UDP loss", "figure", KINSHIP, OURS, "ours / kinship")

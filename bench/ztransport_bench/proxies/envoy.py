@@ -12,7 +12,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from ztransport_bench.fairness import ALPN, GROUP, SERVER_NAME, Files
+from ztransport_bench.plan.tls_settings import ALPN, GROUP, SERVER_NAME, Files
 from ztransport_bench.proxies.model import Kind, Leg, Tool, first_usable, on_path, said_by, scripted
 
 __all__ = ["ENVOY"]

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from ztransport_bench.fairness import Files
-from ztransport_bench.processes import BenchError
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.plan.tls_settings import Files
 
 __all__ = [
     "Kind",

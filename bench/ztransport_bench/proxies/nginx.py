@@ -8,7 +8,14 @@ from collections.abc import Sequence
 from itertools import chain
 from pathlib import Path
 
-from ztransport_bench.fairness import ALPN, CIPHER_SUITE, GROUP, SERVER_NAME, VERSION, Files
+from ztransport_bench.plan.tls_settings import (
+    ALPN,
+    CIPHER_SUITE,
+    GROUP,
+    SERVER_NAME,
+    VERSION,
+    Files,
+)
 from ztransport_bench.proxies.model import Kind, Leg, Tool, first_usable, on_path, said_by, scripted
 
 __all__ = ["NGINX"]

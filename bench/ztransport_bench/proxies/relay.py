@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from importlib import metadata
 from pathlib import Path
 
-from ztransport_bench import generator
-from ztransport_bench.environment import tls_library
-from ztransport_bench.fairness import CIPHER_SUITE, GROUP, Files
+from ztransport_bench.host import generator
+from ztransport_bench.host.environment import tls_library
+from ztransport_bench.plan.tls_settings import CIPHER_SUITE, GROUP, Files
 from ztransport_bench.proxies.model import Kind, Leg, Tool
 
 __all__ = ["RELAY"]

@@ -11,8 +11,8 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 from typing import Any
 
-from ztransport_bench import record
-from ztransport_bench.processes import BenchError
+from ztransport_bench.analysis import record
+from ztransport_bench.host.processes import BenchError
 from ztransport_bench.sim import curves, plan, table
 
 CELL_SECONDS_MAX = 7_200

@@ -11,7 +11,7 @@ mpl.use("Agg")
 from matplotlib import pyplot as plt
 from matplotlib.axes import Axes
 
-from ztransport_bench import record
+from ztransport_bench.analysis import record
 from ztransport_bench.sim.reference import reference
 from ztransport_bench.sim.table import grid, select
 

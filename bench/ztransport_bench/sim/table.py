@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from ztransport_bench import record, report
+from ztransport_bench import report
+from ztransport_bench.analysis import record
 from ztransport_bench.sim import plan
 from ztransport_bench.sim.reference import reference
 

@@ -14,9 +14,9 @@ from dataclasses import asdict
 from pathlib import Path
 
 from ztransport import certs
-from ztransport_bench import record
+from ztransport_bench.analysis import record
 from ztransport_bench.contenders.protocol import Config, Sample, write_trust
-from ztransport_bench.processes import BenchError, Progress, scratch_folder
+from ztransport_bench.host.processes import BenchError, Progress, scratch_folder
 from ztransport_bench.zeebe import table
 from ztransport_bench.zeebe.pairs import WARM_UP_OF_ZEEBE_S, OwnPair, Pair, RealPair, java, works_of
 from ztransport_bench.zeebe.plan import IDLE, IDLE_OF, OWN, REAL, SECURITIES, TLS, Cell, cells

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Protocol
 
 from ztransport_bench.contenders.protocol import CONNECT, EVERY_WORK, Config, Sample
-from ztransport_bench.processes import BenchError, Role, port_of
-from ztransport_bench.windows import WARM_UP_S
+from ztransport_bench.host.processes import BenchError, Role, port_of
+from ztransport_bench.run.windows import WARM_UP_S
 from ztransport_bench.zeebe.plan import WORKS, Own
 
 INTEROP = Path("target/interop")

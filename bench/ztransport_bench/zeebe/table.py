@@ -7,7 +7,7 @@ import statistics
 from collections.abc import Iterator
 from typing import Any
 
-from ztransport_bench.record import Record
+from ztransport_bench.analysis.record import Record
 from ztransport_bench.report import quantity, table
 from ztransport_bench.zeebe.plan import OWN, REAL, SECURITIES, TITLES, TLS, WORKS, Cell
 

@@ -1,0 +1,1 @@
+"""Records and the statistics computed from them."""

@@ -1,0 +1,1 @@
+"""What a run measures: workloads, variants and the options that choose them."""

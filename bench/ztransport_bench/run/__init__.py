@@ -1,0 +1,1 @@
+"""Measuring: start the processes, drive the load and record each window."""

@@ -1,0 +1,1 @@
+"""Relays that check what really crosses the wire."""
