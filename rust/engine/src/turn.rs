@@ -17,7 +17,7 @@ use crate::limits::{
     ACCEPTS_PER_TURN, READ_AHEAD_NANOS, TURN_BYTES_MAX, TURN_MESSAGES_MAX, TURN_NANOS_MAX,
     TURN_TASKS_MAX,
 };
-use crate::links::{Links, News, Used, Verdict};
+use crate::links::{Close, Graceful, Links, News, Used, Verdict};
 use crate::members::{GOSSIP_SUBJECT, Members};
 use crate::os::{Idle, IdleStrategy, Os, Owner, Reactor, Ready, Source};
 use crate::peers::{Nodes, Peers, check_claim, displace_unproven, down};
@@ -301,7 +301,7 @@ impl<O: Os> Turn<O> {
         }
         self.links.conclude(connection, verdict);
         let link = self.links.get(connection);
-        let replaced = link.filter(|link| link.retired.is_some());
+        let replaced = link.filter(|link| link.is_shutting_down());
         if let Some(peer) = replaced.and_then(|link| link.peer)
             && self.peers.may_follow(&self.links, peer)
         {
@@ -378,15 +378,12 @@ impl<O: Os> Turn<O> {
         let is_accepted = link.role == Role::Acceptor;
         let can_tell = link.codec.as_ref().is_some_and(Dialect::has_goaway);
         let peer = link.peer.filter(|_| !is_accepted);
-        let is_replaced = peer.is_some_and(|peer| self.peers.replace(links, nodes, peer));
+        let has_successor = peer.is_some_and(|peer| self.peers.replace(links, nodes, peer));
         if is_expired {
             // Nothing new is begun over an identity that has run out: calls wait for the next one.
-            links.with(connection, |link, _| link.is_closed_to_new = is_replaced);
-            let text = "the certificate has expired";
-            links.leave(connection, "certificate_expired", text);
+            links.shut_down(connection, Graceful::Expired { has_successor });
         } else if is_accepted && can_tell {
-            let text = "the connection has reached its greatest age";
-            links.leave(connection, "connection_age", text);
+            links.shut_down(connection, Graceful::Replaced);
         }
     }
 
@@ -442,7 +439,7 @@ impl<O: Os> Turn<O> {
                 let has_greeted = self.links.get(connection).is_some_and(|link| link.greeted);
                 if is_over || !has_greeted {
                     let failure = Failure::new(FailureKind::ShuttingDown, "this node was drained");
-                    self.links.finish_with(connection, failure);
+                    self.links.close(connection, Close::Finished(Some(failure)));
                 }
             }
             self.settle();
@@ -472,7 +469,7 @@ impl<O: Os> Turn<O> {
         self.members.close(&self.links.reactor, slot);
         self.nodes.close_listeners(&self.links.reactor, slot);
         for connection in self.links.of_node(slot) {
-            self.links.cut(connection);
+            self.links.close(connection, Close::Cancelled);
         }
         self.settle();
         for peer in self.peers.of_node(slot) {
@@ -528,7 +525,7 @@ impl<O: Os> Turn<O> {
     fn greeted(&mut self, connection: ConnectionKey, batch: &mut Batch) {
         if let Err(failure) = check_claim(&self.links, &self.nodes, connection) {
             let detail = "the node id or a role is not borne out by a certificate";
-            return self.links.turn_away(connection, detail, failure);
+            return self.links.refuse_identity(connection, detail, failure);
         }
         // Its handshake may have begun before the lists that are in force now.
         let (links, nodes) = (&mut self.links, &mut self.nodes);
@@ -546,7 +543,7 @@ impl<O: Os> Turn<O> {
         let Some(peer) = made else {
             let text = "as many peers as there may be are connected";
             let failure = Failure::new(FailureKind::Limit("peers_max"), text);
-            return links.drop_with(connection, failure);
+            return links.close(connection, Close::Lost(failure));
         };
         links.greet(connection, peer);
         displace_unproven(links, nodes, connection);

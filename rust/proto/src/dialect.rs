@@ -21,6 +21,17 @@ const NO_ANSWER_METADATA: SendError =
 const TOO_MANY_UNREAD: &str = "the answer was dropped, because the caller has not read many earlier \
     ones: ask for fewer long answers at a time, or raise connection_bytes_max at the peer";
 
+/// What becomes of a peer's running requests when it closes its sending side.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HalfClose {
+    /// The peer is gone: they are cancelled.
+    Cancel,
+    /// The peer may still read: they run for as long as replies can be written.
+    Reply,
+    /// The peer expects no replies: they run to their end (W-79).
+    Finish,
+}
+
 /// What a new connection may speak.
 #[derive(Clone, Debug)]
 pub enum Door {
@@ -233,13 +244,6 @@ impl Dialect {
         }
     }
 
-    /// Whether one-way messages wait in the socket while this side is full. Zeebe's dialers know no
-    /// window, and may be gone before their messages are read (W-80).
-    #[must_use]
-    pub fn queues_in_socket(&self) -> bool {
-        matches!(self, Self::Zeebe(codec) if codec.role() == Role::Acceptor)
-    }
-
     /// Whether the protocol has ended by itself, in order: nothing more will be said.
     #[inline]
     #[must_use]
@@ -257,14 +261,13 @@ impl Dialect {
         !matches!(self, Self::Zeebe(_))
     }
 
-    /// Whether what runs for the peer goes on when its bytes end. A node of ZT/1 may still read answers,
-    /// and what a dialer of Zeebe's leaves behind in order are one-way messages.
+    /// What becomes of the peer's running requests at the end of its input.
     #[must_use]
-    pub fn may_half_close(&self) -> bool {
+    pub fn half_close(&self) -> HalfClose {
         match self {
-            Self::Zeebe(codec) => codec.has_taken_leave(),
-            Self::Guest(_) => false,
-            Self::Zt(_) | Self::Undecided(..) => true,
+            Self::Zeebe(codec) if codec.has_taken_leave() => HalfClose::Finish,
+            Self::Zeebe(_) | Self::Guest(_) => HalfClose::Cancel,
+            Self::Zt(_) | Self::Undecided(..) => HalfClose::Reply,
         }
     }
 

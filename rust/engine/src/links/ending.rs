@@ -1,4 +1,4 @@
-//! How connections end: closed in order, refused with a reason, or lost.
+//! How connections end: gracefully by [`Links::shut_down`], or at once by [`Links::close`].
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use ztransport_proto::table::State;
 use ztransport_proto::time::Time;
 use ztransport_tls::Material;
 
-use super::link::{Flushed, Link, Phase};
+use super::link::{Flushed, Link};
+use super::state::{Close, CloseReason, Graceful, Phase, ReadHalf, Shutdown, WriteHalf};
 use super::{Ended, Filter, Links, News, Verdict};
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
@@ -17,100 +18,88 @@ use crate::limits::{LINGER_BYTES_MAX, READ_BYTES_PER_TURN};
 use crate::os::{Os, Socket};
 
 impl<O: Os> Links<O> {
-    /// Takes nothing new on a connection and tells its peer, which closes it when what runs has ended.
-    pub(crate) fn leave(&mut self, key: ConnectionKey, reason: &'static str, text: &str) {
-        self.with(key, |link, now| {
-            link.retired.get_or_insert(reason);
-            // The peer may have said so before; it closes when it has all.
-            if link.codec.as_ref().is_some_and(Dialect::is_left) {
-                return;
-            }
-            say_goaway(link, now, text);
-        });
+    /// Sends GOAWAY. The connection closes when what runs on it has ended, or after a timeout.
+    pub(crate) fn shut_down(&mut self, key: ConnectionKey, why: Graceful) {
+        self.with(key, |link, now| link.shut_down(now, why));
     }
 
-    /// The peer has said GOAWAY. Returns whether it leaves by its own wish, and not by ours.
+    /// The peer has sent GOAWAY. Returns whether it did so before us.
     pub(crate) fn note_goaway(&mut self, key: ConnectionKey) -> bool {
-        let is_new = self.with(key, |link, _| {
+        let is_first = self.with(key, |link, _| {
             let codec = link.codec.as_ref();
-            let drains = codec.is_some_and(|codec| codec.state() == State::Draining);
-            if drains && !link.leaving {
-                let text = "the peer is shutting down";
-                link.failure = Some(Failure::new(FailureKind::ShuttingDown, text));
+            let is_first = link.shutdown < Shutdown::Draining
+                && codec.is_some_and(|codec| codec.state() == State::Draining);
+            if is_first {
+                let failure = Failure::new(FailureKind::ShuttingDown, "the peer is shutting down");
+                link.close_reason = Some(CloseReason::Failed(failure));
             }
-            drains && !link.leaving
+            is_first
         });
-        is_new.unwrap_or_default()
+        is_first.unwrap_or_default()
     }
 
-    /// The user wants no more of a connection. It ends when the peer has the last one-way messages.
-    /// Returns the calls that have no answer, unless it has ended now.
-    pub(crate) fn close(&mut self, key: ConnectionKey) -> Vec<(u64, Retry)> {
-        let now = self.reactor.now();
-        let closed = self.with(key, |link, _| {
-            let codec = link.codec.as_mut().filter(|_| link.greeted)?;
-            if codec.unconfirmed() == 0 {
-                return None;
-            }
+    /// The user has closed the peer: the connection stays only to deliver one-way messages. If it
+    /// does, its calls are returned now and not with [`News::Ended`].
+    pub(crate) fn note_peer_closed(&mut self, key: ConnectionKey) -> Vec<(u64, Retry)> {
+        let cancelled = self.with(key, |link, now| {
+            let codec = link.codec.as_mut();
+            let codec = codec.filter(|codec| link.greeted && codec.unconfirmed() > 0)?;
             codec.cancel_all(now);
-            let unanswered = in_order(codec.take_outstanding());
-            link.failure.get_or_insert_with(Failure::closed);
-            (link.is_closed_to_new, link.is_abandoned) = (true, true);
-            say_goaway(link, now, "the peer was closed");
+            let unanswered = maybe_started(codec.take_outstanding());
+            link.shut_down(now, Graceful::Closed);
             Some(unanswered)
         });
-        let closed = closed.flatten();
-        if closed.is_none() {
-            self.cut(key);
-        }
-        closed.unwrap_or_default()
+        cancelled.flatten().unwrap_or_else(|| {
+            self.close(key, Close::Cancelled);
+            Vec::new()
+        })
     }
 
-    /// This side wants no more of a connection: the peer is told to stop what runs for us.
-    pub(crate) fn cut(&mut self, key: ConnectionKey) {
+    /// Closes a connection now.
+    pub(crate) fn close(&mut self, key: ConnectionKey, how: Close) {
         if let Some(slot) = self.slot_of(key) {
-            self.close_slot(slot);
+            self.close_slot(slot, how);
         }
     }
 
-    pub(super) fn close_slot(&mut self, slot: usize) {
+    pub(super) fn close_slot(&mut self, slot: usize, how: Close) {
         let (now, link) = (self.reactor.now(), &mut self.links[slot]);
-        link.failure.get_or_insert_with(Failure::closed);
-        if let Some(codec) = &mut link.codec {
-            codec.cancel_all(now);
-            codec.report();
-        }
-        self.finish(slot);
-    }
-
-    /// Has a peer finish what runs and leave, because of `failure`.
-    pub(crate) fn dismiss(&mut self, key: ConnectionKey, text: &str, failure: Failure) {
-        self.with(key, |link, now| {
-            if let Some(codec) = &mut link.codec {
-                codec.goaway(FaultCode::NotAuthorized, text);
+        let is_graceful = matches!(how, Close::Finished(_) | Close::Cancelled);
+        let lingers = link.write_half != WriteHalf::Closed && !matches!(how, Close::Lost(_));
+        let failure = match how {
+            Close::Unneeded => return self.drop_link(slot),
+            Close::Finished(failure) => link.take_failure().or(failure),
+            Close::Cancelled => {
+                if let Some(codec) = &mut link.codec {
+                    codec.cancel_all(now);
+                    codec.report();
+                }
+                link.take_failure().or_else(|| Some(Failure::closed()))
             }
-            link.leaving = true;
-            link.failure = Some(failure);
-            link.phase_deadline = Some(now.after_millis(link.limits.handshake_timeout_ms));
-        });
-    }
-
-    /// Drops an attempt to connect that is needed no more. Nobody is told.
-    pub(crate) fn forget(&mut self, key: ConnectionKey) {
-        if let Some(slot) = self.slot_of(key) {
-            self.drop_link(slot);
+            Close::Refused(failure) | Close::Lost(failure) => Some(failure),
+        };
+        let ended = link.ended(failure, is_graceful);
+        self.tell(News::Ended(Box::new(ended)));
+        match lingers {
+            true => self.linger(slot),
+            false => self.drop_link(slot),
         }
     }
 
-    /// Tells a peer by the protocol why it is turned away, and ends the connection.
-    pub(crate) fn turn_away(&mut self, key: ConnectionKey, detail: &'static str, failure: Failure) {
+    /// Closes a connection with a fault that tells the peer why its identity is not accepted.
+    pub(crate) fn refuse_identity(
+        &mut self,
+        key: ConnectionKey,
+        detail: &'static str,
+        failure: Failure,
+    ) {
         let Some(slot) = self.slot_of(key) else {
             return;
         };
         if let Some(codec) = &mut self.links[slot].codec {
             codec.refuse(&ProtocolError::new(Reason::IdentityNotAllowed, detail));
         }
-        self.refuse(slot, failure);
+        self.close_slot(slot, Close::Refused(failure));
     }
 
     /// Ends a connection whose peer's certificate is on the revocation lists of `material`, and tells
@@ -126,83 +115,18 @@ impl<O: Os> Links<O> {
             return false;
         };
         let detail = "the certificate was revoked";
-        self.turn_away(key, detail, Failure::tls(&error));
+        self.refuse_identity(key, detail, Failure::tls(&error));
         true
-    }
-
-    /// Ends a connection in order because of `failure`.
-    pub(crate) fn finish_with(&mut self, key: ConnectionKey, failure: Failure) {
-        if let Some(slot) = self.slot_of(key) {
-            self.links[slot].failure.get_or_insert(failure);
-            self.finish(slot);
-        }
-    }
-
-    /// Ends a connection at once.
-    pub(crate) fn drop_with(&mut self, key: ConnectionKey, failure: Failure) {
-        if let Some(slot) = self.slot_of(key) {
-            self.lose(slot, failure);
-        }
-    }
-
-    pub(super) fn finish(&mut self, slot: usize) {
-        self.part(slot, None);
-        self.linger(slot);
-    }
-
-    pub(super) fn refuse(&mut self, slot: usize, failure: Failure) {
-        self.part(slot, Some(failure));
-        self.linger(slot);
-    }
-
-    pub(super) fn lose(&mut self, slot: usize, failure: Failure) {
-        self.part(slot, Some(failure));
-        self.drop_link(slot);
-    }
-
-    /// Tells those above that a connection has ended.
-    fn part(&mut self, slot: usize, failure: Option<Failure>) {
-        let now = self.reactor.now();
-        let link = &mut self.links[slot];
-        let is_in_order = failure.is_none();
-        let failure = failure.or_else(|| link.failure.take());
-        let failure = failure.map(|failure| failure.at(|| link.place()));
-        let unanswered = link.codec.as_mut().map(Dialect::take_outstanding);
-        let unanswered = unanswered.unwrap_or_default();
-        let is_lost = |failure: &Failure| *failure.kind() == FailureKind::ConnectionLost;
-        let has_left = link.ended || failure.as_ref().is_some_and(is_lost);
-        let ended = Ended {
-            has_only_knocked: link.bytes_received == 0 && has_left,
-            connection: link.key,
-            node: link.node,
-            peer: link.peer.take(),
-            role: link.role,
-            greeted: link.greeted,
-            was_connecting: link.phase == Phase::Connecting,
-            source: link.source,
-            failure,
-            retired: link.retired,
-            unanswered: match is_in_order {
-                true => in_order(unanswered),
-                false => unanswered,
-            },
-            unconfirmed: link.unconfirmed(),
-            statistics: link.codec.as_ref().map(Dialect::statistics),
-            bytes_received: link.bytes_received,
-            bytes_sent: link.bytes_sent,
-            value: std::mem::take(&mut link.value),
-        };
-        link.phase = Phase::Lingering;
-        link.phase_deadline = Some(now.after_millis(link.limits.linger_ms));
-        link.carry = Vec::new();
-        link.paused = false;
-        self.tell(News::Ended(Box::new(ended)));
     }
 
     /// Sends what is queued and the end of our side, then reads until the peer is gone too.
     fn linger(&mut self, slot: usize) {
-        if self.links[slot].finished {
-            return self.drop_link(slot);
+        let (now, link) = (self.reactor.now(), &mut self.links[slot]);
+        link.phase = Phase::Lingering;
+        link.phase_deadline = Some(now.after_millis(link.limits.linger_ms));
+        link.carry = Vec::new();
+        if link.read_half == ReadHalf::Paused {
+            link.read_half = ReadHalf::Open;
         }
         self.write_last(slot);
         if self.links.contains(slot) {
@@ -216,14 +140,14 @@ impl<O: Os> Links<O> {
         let now = self.reactor.now();
         let link = &mut self.links[slot];
         let flushed = link.flush(now);
-        if flushed == Ok(Flushed::All) && !link.finished {
+        if flushed == Ok(Flushed::All) {
             link.filter.close();
             // One more write for close_notify; a socket that is full now closes without it.
             let _ = link.flush(now);
-            link.finished = true;
+            link.write_half = WriteHalf::Closed;
             link.socket.finish_writing();
         }
-        if flushed.is_err() || link.finished && link.ended {
+        if flushed.is_err() || link.is_closed_both_ways() {
             self.drop_link(slot);
         }
     }
@@ -275,18 +199,88 @@ impl<O: Os> Links<O> {
     }
 }
 
-fn say_goaway<O: Os>(link: &mut Link<O>, now: Time, text: &str) {
-    let until = now.after_millis(link.limits.retire_timeout_ms);
-    link.phase_deadline.get_or_insert(until);
-    if let Some(codec) = &mut link.codec {
-        codec.goaway(FaultCode::ShuttingDown, text);
+impl<O: Os> Link<O> {
+    fn shut_down(&mut self, now: Time, why: Graceful) {
+        let (mut code, mut timeout_ms) = (FaultCode::ShuttingDown, self.limits.retire_timeout_ms);
+        let (state, reason, text) = match why {
+            Graceful::Replaced => (
+                Shutdown::Draining,
+                CloseReason::Retired("connection_age"),
+                "the connection is being replaced",
+            ),
+            Graceful::Expired { has_successor } => (
+                if has_successor {
+                    Shutdown::Fenced
+                } else {
+                    Shutdown::Draining
+                },
+                CloseReason::Retired("certificate_expired"),
+                "the certificate has expired",
+            ),
+            Graceful::Displaced(failure) => {
+                (code, timeout_ms) = (FaultCode::NotAuthorized, self.limits.handshake_timeout_ms);
+                let text = "another peer has proven by certificate to be this node";
+                (Shutdown::Draining, CloseReason::Failed(failure), text)
+            }
+            Graceful::Closed => (
+                Shutdown::Flushing,
+                CloseReason::Failed(self.take_failure().unwrap_or_else(Failure::closed)),
+                "the peer was closed",
+            ),
+        };
+        let is_failure = matches!(reason, CloseReason::Failed(_));
+        if is_failure || self.close_reason.is_none() {
+            self.close_reason = Some(reason);
+        }
+        if !is_failure && self.codec.as_ref().is_some_and(Dialect::is_left) {
+            self.shutdown = self.shutdown.max(Shutdown::ByPeer);
+            return;
+        }
+        self.shutdown = self.shutdown.max(state);
+        let end = now.after_millis(timeout_ms);
+        self.phase_deadline = Some(self.phase_deadline.map_or(end, |earlier| earlier.min(end)));
+        if let Some(codec) = &mut self.codec {
+            codec.goaway(code, text);
+        }
     }
-    link.leaving = true;
+
+    /// Takes out what the layers above need of a connection that closes.
+    fn ended(&mut self, failure: Option<Failure>, is_graceful: bool) -> Ended {
+        let failure = failure.map(|failure| failure.at(|| self.place()));
+        let unanswered = self.codec.as_mut().map(Dialect::take_outstanding);
+        let unanswered = unanswered.unwrap_or_default();
+        let is_lost = |failure: &Failure| *failure.kind() == FailureKind::ConnectionLost;
+        let has_left = self.read_half == ReadHalf::Closed || failure.as_ref().is_some_and(is_lost);
+        Ended {
+            has_only_knocked: self.bytes_received == 0 && has_left,
+            connection: self.key,
+            node: self.node,
+            peer: self.peer.take(),
+            role: self.role,
+            greeted: self.greeted,
+            was_connecting: self.phase == Phase::Connecting,
+            source: self.source,
+            label: match (&failure, &self.close_reason) {
+                (Some(failure), _) => failure.reason(),
+                (None, Some(CloseReason::Retired(label))) => label,
+                (None, _) => "closed_in_order",
+            },
+            failure,
+            unanswered: match is_graceful {
+                true => maybe_started(unanswered),
+                false => unanswered,
+            },
+            unconfirmed: self.unconfirmed(),
+            statistics: self.codec.as_ref().map(Dialect::statistics),
+            bytes_received: self.bytes_received,
+            bytes_sent: self.bytes_sent,
+            value: std::mem::take(&mut self.value),
+        }
+    }
 }
 
-/// On a connection that ends in order what is queued still leaves: no call on it can be said not to have
-/// started.
-fn in_order(mut unanswered: Vec<(u64, Retry)>) -> Vec<(u64, Retry)> {
+/// A connection that closes gracefully still sends what is queued, so any call on it may start.
+fn maybe_started(mut unanswered: Vec<(u64, Retry)>) -> Vec<(u64, Retry)> {
     unanswered
         .iter_mut()
         .for_each(|(_, retry)| *retry = Retry::Unknown);

@@ -2,12 +2,14 @@
 
 use slab::Slab;
 use ztransport_proto::codec::append;
+use ztransport_proto::dialect::HalfClose;
 use ztransport_proto::error::{Error as ProtocolError, Reason};
 use ztransport_proto::limits::REQUESTS_AT_ONCE;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
-use super::link::{Arrived, Link, Phase};
+use super::link::{Arrived, Link};
+use super::state::{Close, CloseReason, Phase, ReadHalf};
 use super::{Links, News, Verdict};
 use crate::batch::Batch;
 use crate::error::{Failure, FailureKind};
@@ -34,7 +36,7 @@ impl<O: Os> Links<O> {
             }
         }
         let link = &self.links[slot];
-        let (phase, is_unwatched) = (link.phase, link.ended || link.paused);
+        let (phase, is_unwatched) = (link.phase, link.read_half != ReadHalf::Open);
         match phase {
             Phase::Connecting => Verdict::GoesOn,
             Phase::Lingering => {
@@ -54,18 +56,14 @@ impl<O: Os> Links<O> {
     fn broke_unread(&mut self, slot: usize) -> Verdict {
         let text = "the peer went away while its answers were being made";
         let failure = Failure::new(FailureKind::ConnectionLost, text);
-        let link = &mut self.links[slot];
-        if !link.queues_in_socket() {
-            return Verdict::Lost(failure);
-        }
-        link.stop_writing(self.reactor.now(), failure);
+        self.links[slot].break_write_half(self.reactor.now(), failure);
         Verdict::GoesOn
     }
 
     /// Parses on what a connection has carried over from an earlier turn.
     pub(crate) fn resume(&mut self, key: ConnectionKey, batch: &mut Batch) -> Verdict {
         let slot = self.slot_of(key);
-        match slot.filter(|slot| !self.links[*slot].paused) {
+        match slot.filter(|slot| self.links[*slot].read_half != ReadHalf::Paused) {
             Some(slot) => self.read(slot, false, batch),
             None => Verdict::GoesOn,
         }
@@ -102,7 +100,7 @@ impl<O: Os> Links<O> {
             (Verdict::GoesOn, Err(failure)) => self.failed(slot, failure),
             // Frames that are still to be parsed come first: the end will be read again after them.
             (Verdict::GoesOn, Ok(Arrived::End))
-                if batch.link.is_none() && !self.links[slot].paused =>
+                if batch.link.is_none() && self.links[slot].read_half != ReadHalf::Paused =>
             {
                 self.ended(slot, batch)
             }
@@ -126,7 +124,11 @@ impl<O: Os> Links<O> {
         batch.base = batch.parsed;
         let input = &batch.input[batch.base..];
         let parsed = codec.handle_input(now, input, &mut batch.events, BATCH_MESSAGES_MAX);
-        link.paused = codec.is_full();
+        link.read_half = match link.read_half {
+            ReadHalf::Closed => ReadHalf::Closed,
+            _ if codec.is_full() => ReadHalf::Paused,
+            _ => ReadHalf::Open,
+        };
         link.note_progress(now);
         batch.parsed += *parsed.as_ref().unwrap_or(&input.len());
         let is_full = batch.events.len() >= REQUESTS_AT_ONCE;
@@ -134,11 +136,11 @@ impl<O: Os> Links<O> {
             self.carry_rest(batch);
         }
         if let Err(error) = parsed {
-            return Verdict::Refused(Failure::protocol(&error));
+            return Verdict::Close(Close::Refused(Failure::protocol(&error)));
         }
         let link = &self.links[slot];
-        let is_all = batch.link.is_none() && !link.paused;
-        if is_all && link.filter.peer_has_closed() && !link.ended {
+        let is_all = batch.link.is_none() && link.read_half == ReadHalf::Open;
+        if is_all && link.filter.peer_has_closed() {
             return self.ended(slot, batch);
         }
         Verdict::GoesOn
@@ -169,37 +171,38 @@ impl<O: Os> Links<O> {
     fn ended(&mut self, slot: usize, batch: &mut Batch) -> Verdict {
         let now = self.reactor.now();
         let link = &mut self.links[slot];
-        link.ended = true;
+        link.read_half = ReadHalf::Closed;
         link.note_progress(now);
         let leftover = link.carry.len();
         let Some(codec) = &mut link.codec else {
             let text = "the peer closed the connection before it greeted";
             let early = || Failure::new(FailureKind::ConnectionLost, text);
-            return Verdict::Lost(link.failure.take().unwrap_or_else(early));
+            return Verdict::Close(Close::Lost(link.take_failure().unwrap_or_else(early)));
         };
         let result = codec.handle_end(now, leftover, &mut batch.events);
-        let is_awaited = codec.may_half_close() && codec.statistics().requests_running > 0;
+        let is_awaited =
+            codec.half_close() != HalfClose::Cancel && codec.statistics().requests_running > 0;
         match result {
-            Err(error) => Verdict::Refused(Failure::protocol(&error)),
+            Err(error) => Verdict::Close(Close::Refused(Failure::protocol(&error))),
             Ok(()) if is_awaited => Verdict::GoesOn,
-            Ok(()) => Verdict::Finished,
+            Ok(()) => Verdict::Close(Close::Finished(None)),
         }
     }
 
     fn failed(&mut self, slot: usize, failure: Failure) -> Verdict {
         let link = &mut self.links[slot];
-        let failure = link.failure.take().unwrap_or(failure);
+        let failure = link.take_failure().unwrap_or(failure);
         match failure.kind() {
-            FailureKind::ConnectionLost => Verdict::Lost(failure),
+            FailureKind::ConnectionLost => Verdict::Close(Close::Lost(failure)),
             FailureKind::TlsPeer if link.role == Role::Acceptor => {
                 // The answer is a ZT/1 fault in plaintext, by which the dialer knows what it met.
                 let detail = "TLS came to a plaintext listener";
                 if let Some(codec) = &mut link.codec {
                     codec.refuse(&ProtocolError::new(Reason::BadPreface, detail));
                 }
-                Verdict::Refused(failure)
+                Verdict::Close(Close::Refused(failure))
             }
-            _ => Verdict::Refused(failure),
+            _ => Verdict::Close(Close::Refused(failure)),
         }
     }
 
@@ -213,9 +216,7 @@ impl<O: Os> Links<O> {
                 self.note_output(slot);
                 self.tend(slot);
             }
-            Verdict::Finished => self.finish(slot),
-            Verdict::Refused(failure) => self.refuse(slot, failure),
-            Verdict::Lost(failure) => self.lose(slot, failure),
+            Verdict::Close(how) => self.close_slot(slot, how),
         }
     }
 
@@ -237,7 +238,7 @@ impl<O: Os> Links<O> {
         if has_passed(link.retire_at) || has_passed(link.expire_at) {
             link.retire_at = None;
             let is_expired = link.expire_at.take_if(|end| *end <= now).is_some();
-            if link.phase == Phase::Open && link.retired.is_none() {
+            if link.phase == Phase::Open && !link.is_shutting_down() {
                 let connection = key;
                 self.tell(News::Old {
                     connection,
@@ -250,7 +251,7 @@ impl<O: Os> Links<O> {
             let text =
                 "the peer did not read what was sent to it in time: it is overloaded or stuck";
             link.socket.abandon();
-            return Verdict::Lost(Failure::new(FailureKind::SlowConsumer, text));
+            return Verdict::Close(Close::Lost(Failure::new(FailureKind::SlowConsumer, text)));
         }
         let codec = link.codec.as_mut();
         let Some(codec) = codec.filter(|codec| has_passed(codec.poll_timeout())) else {
@@ -261,9 +262,9 @@ impl<O: Os> Links<O> {
             Ok(()) => Verdict::GoesOn,
             Err(error) if error.kind() == Reason::Silent => {
                 link.socket.abandon();
-                Verdict::Lost(Failure::protocol(&error))
+                Verdict::Close(Close::Lost(Failure::protocol(&error)))
             }
-            Err(error) => Verdict::Refused(Failure::protocol(&error)),
+            Err(error) => Verdict::Close(Close::Refused(Failure::protocol(&error))),
         }
     }
 
@@ -273,7 +274,7 @@ impl<O: Os> Links<O> {
         match link.phase {
             Phase::Connecting => {
                 let error = std::io::Error::from(std::io::ErrorKind::TimedOut);
-                Verdict::Lost(Failure::unreachable(&link.address(), &error))
+                Verdict::Close(Close::Lost(Failure::unreachable(&link.address(), &error)))
             }
             Phase::Handshaking => {
                 let text = "the TLS handshake did not finish in time";
@@ -281,18 +282,20 @@ impl<O: Os> Links<O> {
                 let failure = Failure::new(FailureKind::HandshakeTimeout, text).remedied(remedy);
                 // A dialer has no means to tell why it goes, before the listener has answered.
                 if link.role == Role::Dialer {
-                    return Verdict::Lost(failure);
+                    return Verdict::Close(Close::Lost(failure));
                 }
                 link.filter.give_up();
-                Verdict::Refused(failure)
+                Verdict::Close(Close::Refused(failure))
             }
-            Phase::Open if link.retired.is_some() && !link.finished => {
+            Phase::Open if matches!(link.close_reason, Some(CloseReason::Retired(_))) => {
                 let text = "the connection was replaced, and what ran on it did not end in time: raise retire_timeout_ms";
-                link.failure = Some(Failure::new(FailureKind::ConnectionLost, text));
-                self.close_slot(slot);
-                Verdict::GoesOn
+                let failure = Failure::new(FailureKind::ConnectionLost, text);
+                link.close_reason = Some(CloseReason::Failed(failure));
+                Verdict::Close(Close::Cancelled)
             }
-            _ => Verdict::Lost(link.failure.take().unwrap_or_else(Failure::closed)),
+            _ => Verdict::Close(Close::Lost(
+                link.take_failure().unwrap_or_else(Failure::closed),
+            )),
         }
     }
 }

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use ztransport_proto::Dialect;
 use ztransport_proto::codec::append;
-use ztransport_proto::dialect::Door;
+use ztransport_proto::dialect::{Door, HalfClose};
 use ztransport_proto::hello::{Hello, Settings};
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 use ztransport_tls::ErrorKind;
 
 use super::filter::Filter;
+use super::state::{CloseReason, Phase, ReadHalf, Shutdown, WriteHalf};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, PeerKey};
 use crate::limits::{
@@ -28,20 +29,6 @@ const CARRY_BYTES_KEPT: usize = 4 * 1024;
 
 /// Plaintext of so many bytes is written from where it lies; less is gathered, to be written at once.
 const DIRECT_BYTES_MIN: usize = 16 * 1024;
-
-/// Where a connection is in its life.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
-    /// The TCP handshake is under way.
-    Connecting,
-    /// The TLS handshake is under way.
-    Handshaking,
-    /// The protocol runs: greeting, open or draining.
-    Open,
-    /// Everything was said, and nobody above knows it any more: what still arrives is read and
-    /// discarded until the peer is gone too.
-    Lingering,
-}
 
 /// What a connection is made from.
 pub(crate) struct Made<O: Os> {
@@ -76,18 +63,18 @@ pub(crate) struct Link<O: Os> {
     pub(crate) source: Option<IpAddr>,
     protocol: Arc<Settings>,
     pub(super) limits: Arc<LinkLimits>,
-    pub(crate) phase: Phase,
+    pub(super) phase: Phase,
+    pub(super) read_half: ReadHalf,
+    pub(super) write_half: WriteHalf,
+    pub(super) shutdown: Shutdown,
+    pub(super) close_reason: Option<CloseReason>,
     pub(crate) greeted: bool,
     /// Opened bytes that do not make a whole frame yet.
     pub(super) carry: Vec<u8>,
-    /// Whether anything has arrived: the first bytes tell TLS from plaintext.
-    heard: bool,
     /// Whether it is on the list of those with output.
     pub(super) dirty: bool,
     /// What the poller watches for: input, and room to write. None if it does not know the socket.
     pub(super) watched: Option<(bool, bool)>,
-    /// Since when the socket takes nothing.
-    pub(super) blocked_since: Option<Time>,
     /// When the present phase must have ended.
     pub(super) phase_deadline: Option<Time>,
     /// The wake-up that is scheduled for this link.
@@ -96,22 +83,6 @@ pub(crate) struct Link<O: Os> {
     pub(super) retire_at: Option<Time>,
     /// When the peer's certificate ends, if the link should end with it.
     pub(super) expire_at: Option<Time>,
-    /// Why it is being replaced, as a reason to count.
-    pub(crate) retired: Option<&'static str>,
-    /// Whether what is new waits for the next connection.
-    pub(crate) is_closed_to_new: bool,
-    /// Whether its user has closed it: it ends when the peer has the last one-way messages.
-    pub(super) is_abandoned: bool,
-    /// Whether the codec has no room for more input: nothing is read until it has.
-    pub(super) paused: bool,
-    /// Whether the peer has ended its side: nothing more will be read.
-    pub(super) ended: bool,
-    /// Whether one side has said that it leaves: the link closes when what runs has ended.
-    pub(crate) leaving: bool,
-    /// Whether our side has been closed for writing.
-    pub(super) finished: bool,
-    /// What will be told when the link has ended.
-    pub(crate) failure: Option<Failure>,
     pub(super) lingered_bytes: usize,
     /// The number of the subject of sealed datagrams.
     pub(crate) sealed_subject: Option<u16>,
@@ -156,24 +127,18 @@ impl<O: Os> Link<O> {
             protocol: made.protocol,
             limits: made.limits,
             phase,
+            read_half: ReadHalf::Open,
+            write_half: WriteHalf::Open,
+            shutdown: Shutdown::None,
+            close_reason: None,
             greeted: false,
             carry: Vec::new(),
-            heard: false,
             dirty: false,
             watched: Some((true, phase == Phase::Connecting)),
-            blocked_since: None,
             phase_deadline: Some(now.after_millis(limit_ms)),
             wake_at: None,
             retire_at: None,
             expire_at: None,
-            retired: None,
-            is_closed_to_new: false,
-            is_abandoned: false,
-            paused: false,
-            ended: false,
-            leaving: false,
-            finished: false,
-            failure: None,
             lingered_bytes: 0,
             sealed_subject: None,
             bytes_received: 0,
@@ -273,19 +238,17 @@ impl<O: Os> Link<O> {
                 Filter::Tls(_) => {}
             }
         }
+        let is_first = self.bytes_received == input.len() as u64;
         if let Filter::Tls(tls) = &mut self.filter {
             let opened = tls.handle_input(cipher, input);
             if self.phase == Phase::Handshaking && !tls.is_handshaking() {
                 self.open_codec(now);
             }
             opened.map_err(|error| Failure::tls(&error))?;
-        } else if !self.heard
-            && let Err(failure) = check_first_bytes(self.role, input)
-        {
+        } else if is_first && let Err(failure) = check_first_bytes(self.role, input) {
             input.clear();
             return Err(failure);
         }
-        self.heard = true;
         Ok(())
     }
 
@@ -296,9 +259,10 @@ impl<O: Os> Link<O> {
     /// Sealing happens only when the socket has taken everything before, so what is sealed but not
     /// written stays bounded and a blocked connection gathers its small messages into few records.
     pub(super) fn flush(&mut self, now: Time) -> Result<Flushed, Failure> {
+        debug_assert_ne!(self.write_half, WriteHalf::Closed);
         loop {
             if self.filter.pending_bytes() == 0 && !self.seal(now)? {
-                self.blocked_since = None;
+                self.write_half = WriteHalf::Open;
                 return Ok(Flushed::All);
             }
             if self.write(now)? == Flushed::Blocked {
@@ -309,7 +273,7 @@ impl<O: Os> Link<O> {
 
     /// Returns whether anything was sealed.
     fn seal(&mut self, now: Time) -> Result<bool, Failure> {
-        if self.filter.is_handshaking() || self.finished {
+        if self.filter.is_handshaking() {
             return Ok(false);
         }
         let Some(codec) = &mut self.codec else {
@@ -327,7 +291,7 @@ impl<O: Os> Link<O> {
             };
             if written > 0 {
                 self.bytes_sent += written as u64;
-                self.blocked_since = None;
+                self.write_half = WriteHalf::Open;
             }
             let sealed = self.filter.seal(&output[written..]);
             sealed.map_err(|error| Failure::tls(&error))?;
@@ -341,7 +305,7 @@ impl<O: Os> Link<O> {
         match self.filter.write_to(&mut self.socket) {
             Ok(count) => {
                 self.bytes_sent += count as u64;
-                self.blocked_since = None;
+                self.write_half = WriteHalf::Open;
                 Ok(if count < waiting {
                     self.block(now)
                 } else {
@@ -355,45 +319,76 @@ impl<O: Os> Link<O> {
     }
 
     fn block(&mut self, now: Time) -> Flushed {
-        self.blocked_since.get_or_insert(now);
+        if self.write_half == WriteHalf::Open {
+            self.write_half = WriteHalf::Blocked(now);
+        }
         Flushed::Blocked
     }
 
-    /// Writing failed. What the peer said before it closed may still be there to read, and tells
-    /// more than the errno: so reading goes on for a moment.
-    pub(super) fn stop_writing(&mut self, now: Time, failure: Failure) {
-        self.finished = true;
-        self.failure = Some(failure);
-        self.blocked_since = None;
-        self.phase_deadline = Some(now.after_millis(self.limits.linger_ms));
+    // The two halves.
+
+    /// Writing has failed. What the peer sent before is still read and delivered: it may hold
+    /// messages, or a better reason than the errno.
+    pub(super) fn break_write_half(&mut self, now: Time, failure: Failure) {
+        self.write_half = WriteHalf::Closed;
+        self.close_reason = Some(CloseReason::Failed(failure));
         self.note_progress(now);
     }
 
-    /// Whether messages may wait in the socket for room. They are delivered also after it broke.
-    pub(super) fn queues_in_socket(&self) -> bool {
-        self.codec.as_ref().is_some_and(Dialect::queues_in_socket)
+    pub(super) fn half_close(&self) -> HalfClose {
+        self.codec
+            .as_ref()
+            .map_or(HalfClose::Cancel, Dialect::half_close)
     }
 
-    /// What such a peer has left behind is read and handled, while that makes progress (W-79, W-80).
+    /// What a peer has left behind is handled for as long as that makes progress (W-79, W-80).
     #[inline]
     pub(super) fn note_progress(&mut self, now: Time) {
-        if (self.finished || self.ended) && self.queues_in_socket() {
-            self.phase_deadline = Some(now.after_millis(match self.ended {
-                true => self.limits.retire_timeout_ms,
-                false => self.protocol.limits.liveness_timeout_ms.into(),
-            }));
-        }
+        let timeout_ms = match (self.read_half, self.write_half) {
+            (ReadHalf::Closed, _) if self.half_close() == HalfClose::Finish => {
+                self.limits.retire_timeout_ms
+            }
+            (_, WriteHalf::Closed) => self.protocol.limits.liveness_timeout_ms.into(),
+            _ => return,
+        };
+        self.phase_deadline = Some(now.after_millis(timeout_ms));
     }
 
-    /// Drops answers that cannot be written any more, so that they take no room from what has arrived.
+    pub(super) fn is_closed_both_ways(&self) -> bool {
+        (self.read_half, self.write_half) == (ReadHalf::Closed, WriteHalf::Closed)
+    }
+
+    /// Whether neither half uses the socket now: only the application can make progress.
+    #[inline]
+    pub(super) fn is_detached(&self) -> bool {
+        self.write_half == WriteHalf::Closed && self.read_half != ReadHalf::Open
+    }
+
+    /// Drops replies that can no longer be written, so that they do not hold up the input.
     #[cold]
-    pub(super) fn drop_answers(&mut self, now: Time) {
-        while let Some(codec) = self.codec.as_mut().filter(|codec| codec.queues_in_socket())
+    pub(super) fn discard_output(&mut self, now: Time) {
+        while let Some(codec) = &mut self.codec
             && !codec.poll_output(now).is_empty()
         {
             codec.consume_output();
             self.note_progress(now);
         }
+    }
+
+    /// Takes the close reason out if it is a failure.
+    pub(super) fn take_failure(&mut self) -> Option<Failure> {
+        match self.close_reason.take() {
+            Some(CloseReason::Failed(failure)) => Some(failure),
+            other => {
+                self.close_reason = other;
+                None
+            }
+        }
+    }
+
+    /// Whether a graceful shutdown has begun.
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.shutdown != Shutdown::None
     }
 
     // What it needs.
@@ -412,16 +407,15 @@ impl<O: Os> Link<O> {
     #[inline]
     pub(super) fn is_brimming(&self) -> bool {
         let queued = self.codec.as_ref().map_or(0, Dialect::output_bytes);
-        queued >= OUTPUT_BYTES_MID_TURN && self.blocked_since.is_none()
+        queued >= OUTPUT_BYTES_MID_TURN && self.write_half == WriteHalf::Open
     }
 
     /// What the poller should watch for: input, and room to write. None for a broken socket that is not
     /// read now, which the poller would report without end.
     pub(super) fn interest(&self) -> Option<(bool, bool)> {
-        let writes = self.phase == Phase::Connecting || self.blocked_since.is_some();
-        let reads = !self.ended && !self.paused;
-        let is_set_aside = !reads && self.finished && self.queues_in_socket();
-        (!is_set_aside).then_some((reads, writes))
+        let writes =
+            self.phase == Phase::Connecting || matches!(self.write_half, WriteHalf::Blocked(_));
+        (!self.is_detached()).then_some((self.read_half == ReadHalf::Open, writes))
     }
 
     /// When this link must be looked at even if nothing arrives.
@@ -437,7 +431,9 @@ impl<O: Os> Link<O> {
 
     /// When the peer will have left written bytes unread for too long.
     pub(super) fn stall_at(&self) -> Option<Time> {
-        let since = self.blocked_since?;
+        let WriteHalf::Blocked(since) = self.write_half else {
+            return None;
+        };
         Some(since.after_millis(self.limits.write_stall_ms))
     }
 
@@ -445,21 +441,25 @@ impl<O: Os> Link<O> {
     /// call that was given to a peer that never greets would end with the attempt to reach it.
     #[inline]
     pub(crate) fn takes_new(&self) -> bool {
-        self.greeted && !self.is_closed_to_new
+        self.greeted && self.shutdown < Shutdown::Fenced
     }
 
     /// Whether everything that was begun here has ended.
     pub(crate) fn is_settled(&self) -> bool {
         self.codec.as_ref().is_none_or(Dialect::is_drained)
-            && (!self.has_output() || self.finished && self.ended)
+            && (!self.has_output() || self.is_closed_both_ways())
     }
 
     /// Whether it can be closed without loss: one side wants no more of it, and everything that was
     /// begun on it, by either side, has ended.
     pub(super) fn is_done(&self) -> bool {
-        let is_over = self.codec.as_ref().is_some_and(Dialect::is_over);
-        (self.ended || self.leaving || is_over) && self.is_settled()
-            || self.is_abandoned && !self.has_output() && self.unconfirmed() == 0
+        match (self.shutdown, self.read_half) {
+            (Shutdown::Flushing, _) if !self.has_output() && self.unconfirmed() == 0 => true,
+            (Shutdown::None | Shutdown::ByPeer, ReadHalf::Open | ReadHalf::Paused) => {
+                self.codec.as_ref().is_some_and(Dialect::is_over) && self.is_settled()
+            }
+            _ => self.is_settled(),
+        }
     }
 
     /// One-way messages that the peer has not confirmed.

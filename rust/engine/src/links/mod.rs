@@ -7,11 +7,13 @@ mod ending;
 mod filter;
 mod input;
 mod link;
+mod state;
 
 use std::collections::VecDeque;
 
 use slab::Slab;
 use ztransport_proto::Dialect;
+use ztransport_proto::dialect::HalfClose;
 use ztransport_proto::event::SendError;
 use ztransport_proto::fault::Retry;
 use ztransport_proto::statistics::Statistics;
@@ -19,7 +21,9 @@ use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
 pub(crate) use filter::{Filter, TLS_HELLO};
-pub(crate) use link::{Link, Made, Phase};
+pub(crate) use link::{Link, Made};
+pub(crate) use state::{Close, Graceful};
+use state::{Phase, ReadHalf, WriteHalf};
 
 use crate::error::{Failure, Refusal};
 use crate::keys::{ConnectionKey, PeerKey};
@@ -54,8 +58,8 @@ pub(crate) struct Ended {
     pub(crate) source: Option<std::net::IpAddr>,
     /// Why; none after an orderly end.
     pub(crate) failure: Option<Failure>,
-    /// Why it was replaced, as a reason to count.
-    pub(crate) retired: Option<&'static str>,
+    /// The close reason, as it is counted.
+    pub(crate) label: &'static str,
     /// Calls that have no answer, by their tokens, and whether they may be sent again.
     pub(crate) unanswered: Vec<(u64, Retry)>,
     pub(crate) unconfirmed: u64,
@@ -69,13 +73,7 @@ pub(crate) struct Ended {
 #[derive(Debug)]
 pub(crate) enum Verdict {
     GoesOn,
-    /// Everything was said.
-    Finished,
-    /// It ends because of this. What is queued for the peer, such as an alert or a fault, is still
-    /// sent, and the peer gets time to read it.
-    Refused(Failure),
-    /// It broke: nothing can be sent any more.
-    Lost(Failure),
+    Close(Close),
 }
 
 /// What connections have used up of a turn.
@@ -226,11 +224,11 @@ impl<O: Os> Links<O> {
     #[inline]
     pub(super) fn note_output(&mut self, slot: usize) {
         let link = &mut self.links[slot];
-        if link.is_brimming() && !link.finished {
+        if link.is_brimming() {
             return self.write(slot);
         }
         // One whose socket is full is written when that has room.
-        if link.dirty || link.finished || link.blocked_since.is_some() || !link.has_output() {
+        if link.dirty || link.write_half != WriteHalf::Open || !link.has_output() {
             return;
         }
         link.dirty = true;
@@ -247,14 +245,19 @@ impl<O: Os> Links<O> {
         let Some(link) = self.links.get_mut(slot) else {
             return;
         };
-        if link.finished && link.phase == Phase::Open {
-            link.drop_answers(self.reactor.now());
+        if link.is_detached() {
+            if link.is_closed_both_ways() && link.half_close() != HalfClose::Finish {
+                let failure = link.take_failure().unwrap_or_else(Failure::closed);
+                return self.close_slot(slot, Close::Lost(failure));
+            }
+            link.discard_output(self.reactor.now());
         }
         if link.phase == Phase::Open && link.is_done() {
-            return self.finish(slot);
+            return self.close_slot(slot, Close::Finished(None));
         }
-        if link.paused && link.codec.as_ref().is_some_and(|codec| !codec.is_full()) {
-            link.paused = false;
+        if link.read_half == ReadHalf::Paused && !link.codec.as_ref().is_some_and(Dialect::is_full)
+        {
+            link.read_half = ReadHalf::Open;
             self.backlog.push_back(link.key);
             self.reactor.wake();
         }
@@ -339,7 +342,7 @@ impl<O: Os> Links<O> {
             }
             Err(error) => {
                 let failure = Failure::unreachable(&link.address(), &error);
-                self.lose(slot, failure);
+                self.close_slot(slot, Close::Lost(failure));
             }
         }
     }
@@ -372,11 +375,11 @@ impl<O: Os> Links<O> {
         link.dirty = false;
         match link.phase {
             Phase::Connecting => {}
+            _ if link.write_half == WriteHalf::Closed => {}
             Phase::Lingering => self.write_last(slot),
-            _ if link.finished => {}
             _ => {
                 if let Err(failure) = link.flush(now) {
-                    link.stop_writing(now, failure);
+                    link.break_write_half(now, failure);
                 }
             }
         }

@@ -13,7 +13,7 @@ use crate::batch::Notice;
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, PeerKey};
 use crate::limits::{ACCEPT_PAUSE_NANOS, UNPROVEN_STALE_MAX};
-use crate::links::{Filter, Link, Links, Made};
+use crate::links::{Close, Filter, Link, Links, Made};
 use crate::node::{Accept, NodeSettings};
 use crate::os::{Os, Owner, Reactor, Socket, Source};
 
@@ -133,7 +133,8 @@ impl<O: Os> Nodes<O> {
         };
         if let Some(oldest) = self.unproven.remove(index) {
             let text = "too many handshakes are under way: the oldest made room";
-            links.drop_with(oldest, Failure::new(FailureKind::Limit(name), text));
+            let failure = Failure::new(FailureKind::Limit(name), text);
+            links.close(oldest, Close::Lost(failure));
         }
     }
 

@@ -6,7 +6,7 @@ use ztransport_tls::ErrorKind;
 use super::Nodes;
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
-use crate::links::{Link, Links};
+use crate::links::{Graceful, Link, Links};
 use crate::node::{Accept, NodeSettings};
 use crate::os::Os;
 
@@ -72,11 +72,8 @@ pub(crate) fn displace_unproven<O: Os>(
     let found: Vec<ConnectionKey> = found.map(|other| other.key).collect();
     let text = "another peer has proven by certificate to be this node";
     for other in found {
-        links.dismiss(
-            other,
-            text,
-            not_allowed(text.to_owned(), "let it dial with TLS"),
-        );
+        let failure = not_allowed(text.to_owned(), "let it dial with TLS");
+        links.shut_down(other, Graceful::Displaced(failure));
     }
 }
 

@@ -17,7 +17,7 @@ use crate::batch::Notice;
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, PeerKey};
 use crate::limits::{LinkLimits, NEXT_ADDRESS_CONNECTED_NANOS, NEXT_ADDRESS_NANOS};
-use crate::links::{Filter, Links, Made};
+use crate::links::{Close, Filter, Links, Made};
 use crate::os::{Os, Owner};
 use crate::value::Value;
 
@@ -387,7 +387,7 @@ impl Peers {
         if let Attempt::Racing(race) = std::mem::replace(&mut dial.attempt, Attempt::Idle) {
             race.runners
                 .into_iter()
-                .for_each(|runner| links.forget(runner));
+                .for_each(|runner| links.close(runner, Close::Unneeded));
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::batch::Notice;
 use crate::error::{Failure, FailureKind, Refusal};
 use crate::keys::{ConnectionKey, PeerKey};
 use crate::limits::PEERS_MAX;
-use crate::links::{Ended, Link, Links};
+use crate::links::{Ended, Graceful, Link, Links};
 use crate::node::{PeerInfo, PeerStatistics};
 use crate::os::Os;
 use crate::value::Value;
@@ -252,7 +252,7 @@ impl Peers {
             return;
         };
         peer.former.push(former);
-        links.leave(former, "connection_age", "the connection is being replaced");
+        links.shut_down(former, Graceful::Replaced);
         peer.is_behind |= links.get(former).is_some_and(|link| !link.has_delivered());
     }
 
@@ -377,7 +377,7 @@ impl Peers {
         }
         let closed = open
             .into_iter()
-            .flat_map(|connection| links.close(connection));
+            .flat_map(|connection| links.note_peer_closed(connection));
         closed.collect()
     }
 

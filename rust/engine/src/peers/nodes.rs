@@ -325,8 +325,7 @@ impl<O: Os> Nodes<O> {
         if ended.was_connecting {
             return;
         }
-        let in_order = ended.retired.unwrap_or("closed_in_order");
-        node.count_closed(ended.failure.as_ref().map_or(in_order, Failure::reason));
+        node.count_closed(ended.label);
         node.counters.bytes_received += ended.bytes_received;
         node.counters.bytes_sent += ended.bytes_sent;
         if let Some(statistics) = &ended.statistics {
