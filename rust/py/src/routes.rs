@@ -1,6 +1,7 @@
 //! Which handler or subscription a subject belongs to.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -65,8 +66,7 @@ pub(crate) struct Route {
 pub(crate) struct Routes {
     ambient: Arc<Ambient>,
     exact: HashMap<String, Arc<Handler>>,
-    /// The longest first.
-    prefixes: Vec<(String, Arc<Handler>)>,
+    prefixes: BTreeMap<Vec<u8>, Arc<Handler>>,
     streams: HashMap<String, Arc<Handler>>,
     inboxes: HashMap<String, Arc<Py<Inbox>>>,
 }
@@ -77,7 +77,7 @@ impl Routes {
         Routes {
             ambient: Arc::new(ambient),
             exact: HashMap::new(),
-            prefixes: Vec::new(),
+            prefixes: BTreeMap::new(),
             streams: HashMap::new(),
             inboxes: HashMap::new(),
         }
@@ -111,10 +111,16 @@ impl Routes {
         if name.starts_with(RESERVED_PREFIX) {
             return None;
         }
-        self.prefixes
-            .iter()
-            .find(|(prefix, _)| name.starts_with(prefix))
-            .map(|(_, found)| found)
+        // The nearest key at or before the name is its longest prefix, or begins with that prefix.
+        let mut name = name.as_bytes();
+        loop {
+            let mut before = self.prefixes.range::<[u8], _>((Unbounded, Included(name)));
+            let (nearest, handler) = before.next_back()?;
+            if name.starts_with(nearest) {
+                return Some(handler);
+            }
+            name = &name[..name.iter().zip(nearest).take_while(|(a, b)| a == b).count()];
+        }
     }
 
     /// Sets a handler; returns the one it replaces.
@@ -144,12 +150,7 @@ impl Routes {
         is_async: bool,
     ) -> Option<Arc<Handler>> {
         let handler = self.handler(function, is_async);
-        let old = self.remove_prefix(&prefix);
-        let place = self
-            .prefixes
-            .partition_point(|(known, _)| known.len() >= prefix.len());
-        self.prefixes.insert(place, (prefix, handler));
-        old
+        self.prefixes.insert(prefix.into_bytes(), handler)
     }
 
     /// The function that answers on a subject, or serves streams there.
@@ -164,9 +165,8 @@ impl Routes {
     /// Whether any handler is for subjects that begin with `prefix`.
     pub(crate) fn serves(&self, prefix: &str) -> bool {
         let mut names = self.exact.keys().chain(self.streams.keys());
-        let is_part = |known: &str| known.starts_with(prefix) || prefix.starts_with(known);
-        names.any(|name| name.starts_with(prefix))
-            || self.prefixes.iter().any(|(known, _)| is_part(known))
+        let is_part = |known: &Vec<u8>| known.iter().zip(prefix.as_bytes()).all(|(a, b)| a == b);
+        names.any(|name| name.starts_with(prefix)) || self.prefixes.keys().any(is_part)
     }
 
     /// Takes a subject's handler away; none if it has none.
@@ -179,11 +179,7 @@ impl Routes {
     }
 
     pub(crate) fn remove_prefix(&mut self, prefix: &str) -> Option<Arc<Handler>> {
-        let index = self
-            .prefixes
-            .iter()
-            .position(|(known, _)| known == prefix)?;
-        Some(self.prefixes.remove(index).1)
+        self.prefixes.remove(prefix.as_bytes())
     }
 
     /// Adds a subscription unless the subject has one.
