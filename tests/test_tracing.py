@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from opentelemetry import trace
+from opentelemetry import baggage, context, trace
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -117,3 +117,24 @@ def test_nothing_is_traced_after_the_end() -> None:
     with zt.open_node("127.0.0.1:0", cluster="tests", node_id="n", tls=None) as node:
         node.handle("metadata", lambda message: b",".join(message.metadata.values()))
         assert node.connect(node.address).request("metadata", b"") == b""
+
+
+@every_face
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_handler_has_the_baggage_of_its_caller_alone(face, is_async, recorded):
+    def tenant(_):
+        return (baggage.get_baggage("tenant") or "").encode()
+
+    async def later(message):
+        await face.checkpoint()
+        return tenant(message)
+
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle("tenant", later if is_async else tenant)
+            token = context.attach(baggage.set_baggage("tenant", "blue"))
+            assert await peer.request("tenant", b"") == b"blue"
+            context.detach(token)
+            assert await peer.request("tenant", b"") == b""
+
+    face.run(main)

@@ -7,17 +7,18 @@ before handlers are set::
 
     tracing.instrument()
 
-The trace context travels in the metadata of each message, as ``traceparent`` and ``tracestate``
-unless OpenTelemetry is set up with other propagators.
+The trace context travels in the metadata of each message, as ``traceparent``, ``tracestate`` and
+``baggage``, unless OpenTelemetry is set up with other propagators.
 """
 
 from __future__ import annotations
 
 import functools
 import inspect
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from opentelemetry import propagate, trace
+from opentelemetry import context, propagate, trace
 from opentelemetry.trace import SpanKind, StatusCode
 
 import ztransport
@@ -26,7 +27,7 @@ from ztransport._peer import Peer
 from ztransport._stream import Stream
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterator
     from types import TracebackType
     from typing import Self
 
@@ -159,22 +160,33 @@ def _handling(register: Callable[..., None], tracer: Tracer) -> Callable[..., No
 
 def _handle(tracer: Tracer, handler: Callable[[Any], Any], message: Message | Stream) -> Any:
     carrier = {key: value.decode("latin-1") for key, value in message.metadata.items()}
+    callers = propagate.extract(carrier)
     span = tracer.start_span(
         message.subject,
-        propagate.extract(carrier),
+        callers,
         SpanKind.SERVER,
         {**SYSTEM, "rpc.method": message.subject, "client.address": message.peer.address or ""},
     )
     result = None
     try:
-        with trace.use_span(span):
+        with _attached(callers), trace.use_span(span):
             result = handler(message)
     finally:
         if not inspect.isawaitable(result):
             span.end()
-    return _finish(span, result) if inspect.isawaitable(result) else result
+    return _finish(callers, span, result) if inspect.isawaitable(result) else result
 
 
-async def _finish(span: Span, result: Awaitable[Any]) -> Any:
-    with trace.use_span(span, end_on_exit=True):
+async def _finish(callers: context.Context, span: Span, result: Awaitable[Any]) -> Any:
+    with _attached(callers), trace.use_span(span, end_on_exit=True):
         return await result
+
+
+@contextmanager
+def _attached(callers: context.Context) -> Iterator[None]:
+    """Make the caller's context, with its baggage, the current one."""
+    token = context.attach(callers)
+    try:
+        yield
+    finally:
+        context.detach(token)
