@@ -21,6 +21,10 @@ INTERVAL_SECONDS: Final = 1.0
 KINDS_MAX: Final = 256
 """Kinds of lines that a meter tells apart in an interval; all others share one."""
 
+OUTAGES_MAX: Final = 16_384
+REASONS_MAX: Final = 4
+"""Unreachable peers that are remembered, and warnings about each."""
+
 CLOSED: Final = "the peer closed the connection"
 """Without TLS, a peer that was killed ends like one that closes and says nothing."""
 
@@ -36,6 +40,7 @@ class Log:
         self._handlers = _Metered(_logger, call_later)
         self._peers = _Metered(_logger, call_later)
         self._connections = _Metered(_connections, call_later)
+        self._outages: dict[tuple[str, str | None], set[str]] = {}
 
     def failed(self, subject: str, error: BaseException) -> None:
         """A handler raised something of its own."""
@@ -48,6 +53,11 @@ class Log:
         """A sync handler kept everything else waiting."""
         words = "the sync handler of %r took %d ms", subject, milliseconds
         self._handlers.write(logging.WARNING, words, subject)
+
+    def threads_busy(self, node: str, setting: str, count: int) -> None:
+        """A call has waited long for a thread of `ztransport.sync`."""
+        words = "%s: calls wait because all %d threads are busy: raise %s", node, count, setting
+        self._handlers.write(logging.WARNING, words, (node, setting))
 
     def refused(self, node: str, error: Error) -> None:
         """A listener turned a dialer away, or was turned away; the record has the ``error``."""
@@ -67,6 +77,7 @@ class Log:
 
     def came(self, node: str, peer: str | None, _: str | None) -> None:
         """A peer has connected, or is connected again."""
+        self._outages.pop((node, peer), None)
         self._connections.write(logging.INFO, ("%s: connected with %s", node, peer), object())
 
     def lost(self, node: str, peer: str | None, reason: str | None, next_ms: int | None) -> None:
@@ -83,9 +94,23 @@ class Log:
         next_ms: int,
         level: int = logging.WARNING,
     ) -> None:
-        """A peer could not be reached, and is dialled again after so many milliseconds."""
+        """A peer could not be reached, and is dialled again after so many milliseconds.
+
+        It may be gone for good, so each reason is a warning only once until the peer is back.
+        """
+        if level == logging.WARNING and not self._is_new_reason((node, peer), reason):
+            level = logging.DEBUG
         words = "%s: cannot reach %s, and dials again in %d ms: %s", node, peer, next_ms, reason
-        self._connections.write(level, words, (node, peer))
+        self._connections.write(level, words, (node, peer, reason, level))
+
+    def _is_new_reason(self, outage: tuple[str, str | None], reason: str) -> bool:
+        reasons = self._outages.setdefault(outage, set())
+        if len(self._outages) > OUTAGES_MAX:
+            del self._outages[next(iter(self._outages))]
+        if reason in reasons or len(reasons) >= REASONS_MAX:
+            return False
+        reasons.add(reason)
+        return True
 
     def left(self, node: str, peer: str | None, reason: str | None) -> None:
         """A connection ended for good."""

@@ -175,3 +175,12 @@ def test_two_bugs_that_end_in_one_library_are_two(caplog: pytest.LogCaptureFixtu
     for raised in (first, second):
         log.failed("orders", raised.value)
     assert len(caplog.records) == 2
+
+
+def test_an_unreachable_peer_is_one_warning_for_each_reason_and_outage(caplog):
+    log = Log(lambda end_interval, kind: end_interval(kind))
+    for _ in range(2):
+        for reason in 100 * ["refused", "expired"]:
+            log.unreached("client", "server", reason, 1)
+        log.came("client", "server", None)
+    assert [line.split()[-1] for line in caplog.messages] == 2 * ["refused", "expired"]
