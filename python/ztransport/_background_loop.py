@@ -6,6 +6,7 @@ import asyncio
 import atexit
 import contextvars
 import functools
+import logging
 import os
 import queue
 import threading
@@ -21,6 +22,7 @@ from ztransport._errors import (
     UsedAfterFork,
     WrongThread,
 )
+from ztransport._log_thread import LogThread
 from ztransport.config import check_seconds
 
 if TYPE_CHECKING:
@@ -32,6 +34,11 @@ if TYPE_CHECKING:
 
 STOP_TIMEOUT_SECONDS: Final = 1.0
 """How long the end of the interpreter waits for a loop that a callback blocks."""
+
+LONG_WAIT_SECONDS: Final = 1.0
+"""A handler that waits longer for a thread is logged."""
+
+_logger = logging.getLogger("ztransport")
 
 Result = TypeVar("Result")
 Parameters = ParamSpec("Parameters")
@@ -93,6 +100,7 @@ class BackgroundLoop:
         self._is_forked = False
         self.open_things: set[AsyncExitStack] = set()
         self._thread = threading.Thread(target=self._serve, name="ztransport", daemon=True)
+        self.log = LogThread(self._thread)
         self._thread.start()
 
     def run(
@@ -136,6 +144,29 @@ class BackgroundLoop:
 
         return self.run(called)
 
+    def do(
+        self,
+        function: Callable[Parameters, object],
+        *arguments: Parameters.args,
+        **named: Parameters.kwargs,
+    ) -> None:
+        """Like `run` or `call`, for a function without a result.
+
+        The garbage collector may run a finalizer in the loop's thread, which cannot wait. There
+        the function is queued, and its failure is logged.
+        """
+        if threading.current_thread() is not self._thread:
+            self.run(_do, functools.partial(function, *arguments, **named))
+            return
+        called = functools.partial(function, *map(_copy, arguments), **_copy(named))
+        started = functools.partial(_do_or_log, called)
+        self._loop.call_soon_threadsafe(self._start, queue.SimpleQueue(), started, _limit.ends_at)
+
+    def soon(self, function: Callable[[], None]) -> None:
+        """Have the loop call a function, and do not wait for that."""
+        self._check_caller()
+        self._loop.call_soon_threadsafe(function)
+
     def forked(self) -> None:
         """Refuse every later call: this is the child of a fork, and the thread is not here."""
         self._is_forked = True
@@ -147,6 +178,7 @@ class BackgroundLoop:
         finally:
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join(STOP_TIMEOUT_SECONDS)
+            self.log.flush()
 
     def _serve(self) -> None:
         try:
@@ -184,12 +216,36 @@ class BackgroundLoop:
         if self._loop.is_closed():
             raise Closed("the interpreter is ending, and all nodes are closed")
         if threading.current_thread() is self._thread:
-            text = "a call in the loop's own thread would wait for itself: call from another thread"
+            text = (
+                "a call in the loop's own thread would wait for itself: a finalizer can send and "
+                "close, but must leave calls with a result to another thread"
+            )
             raise WrongThread(text)
 
 
 async def _await(started: Callable[[], Awaitable[Result]]) -> Result:
     return await started()
+
+
+async def _do(called: Callable[[], Any]) -> None:
+    if (awaitable := called()) is not None:
+        await awaitable
+
+
+async def _do_or_log(called: Callable[[], Any]) -> None:
+    try:
+        await _do(called)
+    except (Exception, asyncio.CancelledError):
+        _logger.exception("a call from a finalizer failed")
+
+
+def _copy(argument: Any) -> Any:
+    """Copy what the caller may change once its call has returned."""
+    if isinstance(argument, list):
+        return [_copy(item) for item in argument]
+    if isinstance(argument, dict):
+        return {key: _copy(value) for key, value in argument.items()}
+    return bytes(argument) if isinstance(argument, bytearray | memoryview) else argument
 
 
 class Threads:
@@ -198,7 +254,8 @@ class Threads:
     Unlike an executor's they do not keep the interpreter from ending.
     """
 
-    def __init__(self, count_max: int) -> None:
+    def __init__(self, count_max: int, on_long_wait: Callable[[], None]) -> None:
+        self._on_long_wait = on_long_wait
         self._loop = asyncio.get_running_loop()
         self._free = asyncio.Semaphore(count_max)
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
@@ -209,7 +266,7 @@ class Threads:
 
         Cancelled before a thread was free it is not called; cancelled later it goes on.
         """
-        await self._free.acquire()
+        await self._acquire()
         ended: asyncio.Future[Future[Result]] = self._loop.create_future()
         if self._idle == 0:
             self._begin()
@@ -227,8 +284,22 @@ class Threads:
         for _ in range(self._count):
             self._calls.put(None)
 
+    async def _acquire(self) -> None:
+        if not self._free.locked():
+            await self._free.acquire()
+            return
+        timer = self._loop.call_later(LONG_WAIT_SECONDS, self._on_long_wait)
+        try:
+            await self._free.acquire()
+        finally:
+            timer.cancel()
+
     def _begin(self) -> None:
-        threading.Thread(target=self._work, name="ztransport-handler", daemon=True).start()
+        try:
+            threading.Thread(target=self._work, name="ztransport-handler", daemon=True).start()
+        except RuntimeError:
+            self._free.release()
+            raise
         self._count += 1
         self._idle += 1
 

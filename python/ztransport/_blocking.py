@@ -14,6 +14,7 @@ from ztransport.config import REQUEST_TIMEOUT_SECONDS
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Iterator
     from datetime import datetime
+    from types import TracebackType
     from typing import Self
 
     from ztransport._background_loop import BackgroundLoop
@@ -54,12 +55,17 @@ class Block(Handle[Inner]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
         # The child of a fork leaves the blocks of its parent, where all stays open.
         with suppress(UsedAfterFork):
-            self._leave()
+            self._leave(error)
 
-    def _leave(self) -> None:
+    def _leave(self, _error: BaseException | None, /) -> None:
         self.close()
 
     def close(self) -> None:
@@ -78,7 +84,8 @@ class Opened(Block[Inner]):
 
     def close(self) -> None:
         """Close it in order and wait for that."""
-        self._loop.run(self._stack.aclose)
+        self._loop.do(self._stack.aclose)
+        self._loop.log.flush()
 
 
 class Iterating(Generic[Item]):
@@ -117,11 +124,11 @@ class Reply(Handle[awaited.Reply]):
 
     def send(self, payload: Payload) -> None:
         """Answer with a payload. Raises `AlreadyAnswered` the second time."""
-        self._loop.call(self._inner.send, payload)
+        self._loop.do(self._inner.send, payload)
 
     def fault(self, reason: Exception | int, text: str = "") -> None:
         """Answer with an `Error`, or with the code and text of a rejection."""
-        self._loop.call(self._inner.fault, reason, text)
+        self._loop.do(self._inner.fault, reason, text)
 
 
 class Message(Handle[awaited.Message]):
@@ -171,7 +178,7 @@ class Message(Handle[awaited.Message]):
 
     def forward(self, peer: Peer, subject: str | None = None) -> None:
         """Pass the message on to another peer, which answers in place of the handler."""
-        self._loop.call(self._inner.forward, peer._inner, subject)
+        self._loop.do(self._inner.forward, peer._inner, subject)
 
 
 class Stream(Block[awaited.Stream]):
@@ -188,6 +195,9 @@ class Stream(Block[awaited.Stream]):
         """Open the stream at the peer, waiting for a connection if there is none."""
         self._loop.run(self._inner.__aenter__)
         return self
+
+    def _leave(self, error: BaseException | None) -> None:
+        self._loop.do(self._inner.__aexit__, None if error is None else type(error), error, None)
 
     def __iter__(self) -> Self:
         """Iterate over the peer's messages."""
@@ -249,15 +259,15 @@ class Stream(Block[awaited.Stream]):
 
     def send(self, payload: Payload) -> None:
         """Send a message, waiting for room if there is none."""
-        self._loop.run(self._inner.send, payload)
+        self._loop.do(self._inner.send, payload)
 
     def send_many(self, payloads: Iterable[Payload]) -> None:
         """Send messages in order, waiting for room as often as needed."""
-        self._loop.run(self._inner.send_many, list(payloads))
+        self._loop.do(self._inner.send_many, list(payloads))
 
     def send_nowait(self, payload: Payload) -> None:
         """Send a message now. Raises `WouldBlock` when there is no room; nothing is sent then."""
-        self._loop.call(self._inner.send_nowait, payload)
+        self._loop.do(self._inner.send_nowait, payload)
 
     def send_many_nowait(self, payloads: list[Payload]) -> int:
         """Send messages in order while there is room; return how many were sent."""
@@ -269,7 +279,7 @@ class Stream(Block[awaited.Stream]):
 
     def acknowledge(self, count: int) -> None:
         """Acknowledge all messages up to and including number ``count``, from the first."""
-        self._loop.call(self._inner.acknowledge, count)
+        self._loop.do(self._inner.acknowledge, count)
 
     def acknowledged(self, count: int) -> None:
         """Wait until the peer has consumed ``count`` of the messages sent on this stream."""
@@ -281,11 +291,11 @@ class Stream(Block[awaited.Stream]):
 
     def finish(self) -> None:
         """Say that this side sends no more; the peer's side goes on."""
-        self._loop.call(self._inner.finish)
+        self._loop.do(self._inner.finish)
 
     def close(self) -> None:
         """Leave the stream as the end of its block does."""
-        self._loop.run(self._inner.aclose)
+        self._loop.do(self._inner.aclose)
 
 
 class Subscription(Block[awaited.Subscription]):
@@ -336,7 +346,7 @@ class Subscription(Block[awaited.Subscription]):
 
     def close(self) -> None:
         """End the subscription; iterating over it ends, in every thread."""
-        self._loop.run(self._inner.aclose)
+        self._loop.do(self._inner.aclose)
 
 
 class Peer(Block[awaited.Peer]):
@@ -348,8 +358,8 @@ class Peer(Block[awaited.Peer]):
 
     __slots__ = ()
 
-    def _leave(self) -> None:
-        self._loop.run(self._inner.__aexit__, None, None, None)
+    def _leave(self, _error: BaseException | None, /) -> None:
+        self._loop.do(self._inner.__aexit__, None, None, None)
 
     def request(
         self,
@@ -390,17 +400,17 @@ class Peer(Block[awaited.Peer]):
 
         Returns when the message is queued, not when it has arrived.
         """
-        self._loop.run(self._inner.send, subject, payload, metadata=metadata)
+        self._loop.do(self._inner.send, subject, payload, metadata=metadata)
 
     def send_nowait(self, subject: str, payload: Payload, metadata: Metadata | None = None) -> None:
         """Send a one-way message now. Raises `WouldBlock` when there is no room."""
-        self._loop.call(self._inner.send_nowait, subject, payload, metadata)
+        self._loop.do(self._inner.send_nowait, subject, payload, metadata)
 
     def send_many(
         self, subject: str, payloads: Iterable[Payload], *, metadata: Metadata | None = None
     ) -> None:
         """Send one-way messages in order, which is much cheaper than one by one."""
-        self._loop.run(self._inner.send_many, subject, list(payloads), metadata=metadata)
+        self._loop.do(self._inner.send_many, subject, list(payloads), metadata=metadata)
 
     def wait_room(self, subject: str) -> None:
         """Wait until a message on ``subject`` may be sent again after `WouldBlock`."""
@@ -419,7 +429,7 @@ class Peer(Block[awaited.Peer]):
 
     def close(self) -> None:
         """Close the connection in order and wait until it is gone."""
-        self._loop.run(self._inner.aclose)
+        self._loop.do(self._inner.aclose)
 
     def statistics(self) -> PeerStatistics:
         """Return the counters of the present connection."""

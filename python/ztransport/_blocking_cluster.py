@@ -77,11 +77,11 @@ class Cluster(Opened[membership.Cluster]):
 
     def update_properties(self, properties: Mapping[str, bytes | str]) -> None:
         """Tell all members other properties."""
-        self._loop.call(self._inner.update_properties, properties)
+        self._loop.do(self._inner.update_properties, properties)
 
     def leave(self) -> None:
         """Leave for good and wait until that was told."""
-        self._loop.run(self._inner.leave)
+        self._loop.do(self._inner.leave)
 
     def rotate_key(self, key: bytes) -> KeyRotation:
         """Begin to replace the cluster key here."""

@@ -39,7 +39,10 @@ if TYPE_CHECKING:
     from ztransport.statistics import NodeStatistics
 
 HANDLER_THREADS: Final = 16
-"""How many handlers of a node run at once unless told otherwise."""
+"""How many handlers of requests and one-way messages a node runs at once by default."""
+
+STREAM_THREADS: Final = 1_024
+"""The same for stream handlers, which keep their threads while their streams are idle."""
 
 LATER: Final[Any] = ...
 """Stands for a handler that a decorator brings."""
@@ -58,7 +61,11 @@ class Node(Opened[awaited.Node]):
     __slots__ = ("_seen", "_threads")
 
     def __init__(
-        self, inner: awaited.Node, loop: BackgroundLoop, stack: AsyncExitStack, threads: Threads
+        self,
+        inner: awaited.Node,
+        loop: BackgroundLoop,
+        stack: AsyncExitStack,
+        threads: dict[type, Threads],
     ) -> None:
         super().__init__(inner, loop, stack)
         self._threads = threads
@@ -142,7 +149,7 @@ class Node(Opened[awaited.Node]):
     def handle_stream(
         self, subject: str, handler: HandlingStreams = LATER
     ) -> HandlingStreams | Callable[[HandlingStreams], HandlingStreams]:
-        """Serve streams on ``subject``: ``def handler(stream)``, each in a thread.
+        """Serve streams on ``subject``: ``def handler(stream)``, each in one of ``stream_threads``.
 
         When it returns the stream is finished; when it raises the stream is reset.
         """
@@ -153,15 +160,15 @@ class Node(Opened[awaited.Node]):
 
     def remove_handler(self, subject: str) -> None:
         """Answer no more on ``subject``; callers get `NoHandler`."""
-        self._loop.call(self._inner.remove_handler, subject)
+        self._loop.do(self._inner.remove_handler, subject)
 
     def remove_prefix_handler(self, prefix: str) -> None:
         """Do the same for a prefix."""
-        self._loop.call(self._inner.remove_prefix_handler, prefix)
+        self._loop.do(self._inner.remove_prefix_handler, prefix)
 
     def remove_stream_handler(self, subject: str) -> None:
         """Serve no more streams on ``subject``."""
-        self._loop.call(self._inner.remove_stream_handler, subject)
+        self._loop.do(self._inner.remove_stream_handler, subject)
 
     def subscribe(
         self, subject: str, *, buffer_bytes_max: int = SUBSCRIPTION_BUFFER_BYTES
@@ -224,7 +231,7 @@ class Node(Opened[awaited.Node]):
         register: Callable[..., object],
         subject: str,
         handler: Any,
-        kind: Callable[[Any, BackgroundLoop], Message | Stream],
+        kind: type[Message | Stream],
     ) -> Any:
         if handler is LATER:
             register(subject)  # It refuses what is no subject.
@@ -233,8 +240,8 @@ class Node(Opened[awaited.Node]):
             text = f"a handler of ztransport.sync is a plain function, not {handler!r}"
             raise ConfigurationError(text)
 
-        async def serve(inner: object) -> Any:
-            return await self._threads.run(handler, kind(inner, self._loop))
+        async def serve(inner: Any) -> Any:
+            return await self._threads[kind].run(handler, kind(inner, self._loop))
 
         self._loop.call(register, subject, serve)
         return handler
@@ -258,13 +265,19 @@ def open_node(
     protocols: Sequence[ServedProtocol] = ("zt/1",),
     zeebe_compression: ZeebeCompression = "none",
     handler_threads: int = HANDLER_THREADS,
+    stream_threads: int | None = None,
 ) -> Node:
     """Open a node in the background loop of this process.
 
     Use it in a ``with`` block, or keep it for as long as the program runs. The parameters are those
-    of `ztransport.open_node`; ``handler_threads`` bounds how many handlers run at once, from 1.
+    of `ztransport.open_node`. ``handler_threads`` limits how many handlers of requests and one-way
+    messages run at once, and ``stream_threads`` how many stream handlers do (default: 1,024, or
+    ``handler_threads`` if that is more). Threads start when they are needed.
     """
     check_range("handler_threads", handler_threads, 1, COUNT_MAX)
+    if stream_threads is None:
+        stream_threads = max(STREAM_THREADS, handler_threads)
+    check_range("stream_threads", stream_threads, 1, COUNT_MAX)
     loop = shared_loop()
     opened = functools.partial(
         awaited.open_node,
@@ -284,17 +297,25 @@ def open_node(
         protocols=protocols,
         zeebe_compression=zeebe_compression,
     )
-    return loop.run(_open, loop, opened, handler_threads)
+    return loop.run(_open, loop, opened, handler_threads, stream_threads)
 
 
 async def _open(
     loop: BackgroundLoop,
     opened: Callable[[], AbstractAsyncContextManager[awaited.Node]],
     handler_threads: int,
+    stream_threads: int,
 ) -> Node:
+    def pool(setting: str, count: int) -> Threads:
+        made = Threads(count, lambda: inner._log.threads_busy(inner.node_id, setting, count))
+        stack.callback(made.close)
+        return made
+
     async with AsyncExitStack() as stack:
-        threads = Threads(handler_threads)
-        stack.callback(threads.close)
+        threads: dict[type, Threads] = {
+            Message: pool("handler_threads", handler_threads),
+            Stream: pool("stream_threads", stream_threads),
+        }
         inner = await stack.enter_async_context(opened())
         kept = stack.pop_all()
         loop.open_things.add(kept)
