@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import urllib.request
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import trio
@@ -69,3 +70,19 @@ def scrape(port: int) -> str:
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as answer:
         text: bytes = answer.read()
     return text.decode()
+
+
+@every_face
+def test_a_busy_loop_serves_its_last_values(face, monkeypatch):
+    monkeypatch.setattr("ztransport.metrics.SCRAPE_TIMEOUT_SECONDS", 0.05)
+
+    async def main():
+        async with pair(face) as (server, _):
+            registry = CollectorRegistry()
+            registry.register(Collector(server))
+            with ThreadPoolExecutor() as threads:
+                samples = parsed(threads.submit(generate_latest, registry).result().decode())
+            assert samples["ztransport_connections", "server"] == 1
+            assert samples["ztransport_statistics_age_seconds", "server"] >= 0.05
+
+    face.run(main)

@@ -14,10 +14,9 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections import defaultdict
-from concurrent.futures import Future
-from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import sniffio
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
@@ -40,13 +39,14 @@ if TYPE_CHECKING:
     Sample: TypeAlias = tuple[str, tuple[str, ...], float]
     """Name of the metric, its labels behind the node's, and its value."""
 
-SCRAPE_TIMEOUT_SECONDS: Final = 5.0
-"""How long a scrape waits for a loop that is busy."""
+SCRAPE_TIMEOUT_SECONDS: Final = 1.0
+"""How long a scrape waits for busy loops before it serves their last values."""
 
 PEERS_MAX: Final = 100
 """Peers of a node with metrics of their own: each adds time series to Prometheus."""
 
 GAUGES: Final = {
+    "statistics_age_seconds": ("Age of these values, which grows while the loop is busy", ()),
     "connections": ("Connections that are open, both ways", ()),
     "plaintext_connections": ("Open connections without TLS", ()),
     "unconfirmed_messages": ("One-way messages sent that their receiver has not confirmed", ()),
@@ -71,31 +71,30 @@ COUNTERS: Final = {
 }
 KINDS: Final = ("requests", "replies", "faults", "sends", "streams")
 
-Result = TypeVar("Result")
-
 
 class Collector(PrometheusCollector):
     """Gives Prometheus the statistics of nodes, as ``ztransport_…`` with the label ``node``.
 
     Make one for all nodes of a program, in their loop; nodes of `ztransport.sync` are taken
     anywhere. Prometheus may ask it from any thread. Nodes that are closed are left out.
+    If a loop does not respond within a second, its nodes' last values are served.
 
     Peers that are connected have metrics with the label ``peer``, the first 100 of each node by
     name.
     """
 
     def __init__(self, *nodes: Node | BlockingNode) -> None:
-        self._readers = [_reader(node) for node in nodes]
+        self._readers = [_Reader(node) for node in nodes]
 
     def collect(self) -> Iterable[Metric]:
         """Read the statistics."""
         families = _families()
-        for read in self._readers:
-            # The node or its loop has ended.
-            with suppress(Error, RuntimeError):
-                node_id, samples = read()
-                for name, labels, value in samples:
-                    families[name].add_metric([node_id, *labels], value)
+        deadline = time.monotonic() + SCRAPE_TIMEOUT_SECONDS
+        for reader in self._readers:
+            reader.refresh()
+        for reader in self._readers:
+            for name, labels, value in reader.samples(deadline):
+                families[name].add_metric([reader.node_id, *labels], value)
         return families.values()
 
 
@@ -145,37 +144,58 @@ def _peer_samples(peers: Iterable[Peer]) -> Iterator[Sample]:
         yield "peer_round_trip_seconds", (name,), max(each.rtt_ms for each in counted) / 1e3
 
 
-def _read(node: Node) -> tuple[str, list[Sample]]:
-    return node.node_id, [*_samples(node.statistics()), *_peer_samples(node.peers)]
+class _Reader:
+    """The latest samples of a node, which only its loop can read."""
+
+    def __init__(self, node: Node | BlockingNode) -> None:
+        self._soon: Callable[[Callable[[], None]], object]
+        if isinstance(node, BlockingNode):
+            self._node, self._soon, self._thread = node._inner, node._loop.soon, None
+        else:
+            check_type("node", node, Node)
+            self._node, self._soon, self._thread = node, _scheduler(), threading.get_ident()
+        self.node_id = node.node_id
+        self._latest: tuple[float, list[Sample]] | None = time.monotonic(), []
+        self._is_fresh = threading.Event()
+        self._is_fresh.set()
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Have the loop read the statistics, unless that is pending."""
+        if threading.get_ident() == self._thread:
+            self._read()
+        elif self._is_fresh.is_set():
+            self._is_fresh.clear()
+            try:
+                self._soon(self._read)
+            except (Error, RuntimeError):  # The loop has ended.
+                self._latest = None
+                self._is_fresh.set()
+
+    def samples(self, deadline: float) -> list[Sample]:
+        """Return fresh samples, or at the deadline the last ones; none of a closed node."""
+        self._is_fresh.wait(deadline - time.monotonic())
+        if (latest := self._latest) is None:
+            return []
+        read_at, samples = latest
+        return [*samples, ("statistics_age_seconds", (), time.monotonic() - read_at)]
+
+    def _read(self) -> None:
+        try:
+            samples = [*_samples(self._node.statistics()), *_peer_samples(self._node.peers)]
+            self._latest = time.monotonic(), samples
+        except Error:  # The node is closed.
+            self._latest = None
+        self._is_fresh.set()
 
 
-def _reader(node: Node | BlockingNode) -> Callable[[], tuple[str, list[Sample]]]:
-    if isinstance(node, BlockingNode):
-        return lambda: node._loop.call(_read, node._inner)
-    check_type("node", node, Node)
-    call = _caller()
-    return lambda: call(lambda: _read(node))
-
-
-def _caller() -> Callable[[Callable[[], Result]], Result]:
-    """Return what calls a function in the running loop, from any thread."""
-    soon: Callable[..., object]
+def _scheduler() -> Callable[[Callable[[], None]], object]:
+    """Return what schedules a call in the running loop, from any thread."""
     if _library() == "trio":
         import trio
 
-        soon = trio.lowlevel.current_trio_token().run_sync_soon
-    else:
-        soon = asyncio.get_running_loop().call_soon_threadsafe
-    thread = threading.get_ident()
-
-    def call(function: Callable[[], Result]) -> Result:
-        if threading.get_ident() == thread:
-            return function()
-        outcome: Future[Result] = Future()
-        soon(_settle, outcome, function)
-        return outcome.result(SCRAPE_TIMEOUT_SECONDS)
-
-    return call
+        return trio.lowlevel.current_trio_token().run_sync_soon
+    return asyncio.get_running_loop().call_soon_threadsafe
 
 
 def _library() -> str:
@@ -184,10 +204,3 @@ def _library() -> str:
     except sniffio.AsyncLibraryNotFoundError:
         text = "a Collector is made in the running loop of its nodes, and here is none"
         raise NotSupported(f"{text}: make it inside `async with open_node(…)`") from None
-
-
-def _settle(outcome: Future[Result], function: Callable[[], Result]) -> None:
-    try:
-        outcome.set_result(function())
-    except Exception as error:
-        outcome.set_exception(error)
