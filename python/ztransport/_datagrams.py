@@ -7,6 +7,7 @@ import socket
 import time
 from typing import TYPE_CHECKING, Any, Final
 
+from ztransport import _fork
 from ztransport._errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -95,6 +96,7 @@ class Datagrams:
 def _bound(host: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     bound = socket.socket(family, socket.SOCK_DGRAM)
+    _fork.sockets.add(bound)
     try:
         bound.setblocking(False)
         bound.bind((host, port))

@@ -73,6 +73,7 @@ class Error(Exception):
 
         Otherwise, an error that escapes from a handler's own call is logged, and the handler's
         caller never finds `retry_safe` true: the handler may have done work before that call.
+        Unless the node has ``expose_errors``, the caller gets its class but not its text.
         `Rejected` is always passed on.
         """
         self._is_passed_on = True
@@ -83,10 +84,9 @@ class Error(Exception):
         is_of_a_call = self._call[0] != "forward" if self._call else self.peer is not None
         return is_of_a_call and not self._is_passed_on
 
-    def _is_regular(self, serves_stream: bool) -> bool:
+    def _is_regular(self) -> bool:
         """Whether a handler that raises it ends without a line in the log."""
-        is_end_of_stream = serves_stream and self._call is not None and self._call[0] == "stream"
-        if is_end_of_stream or self._is_passed_on:
+        if self._is_passed_on:
             return True
         # The caller who gets `HandlerFailure` is told to look into the log.
         return not self._has_escaped() and self.fault_code != HandlerFailure.fault_code

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ipaddress
+import re
+import socket
 from typing import TYPE_CHECKING, Any
 
 from ztransport._errors import ConfigurationError
@@ -20,7 +22,7 @@ async def answer(seed: Seed, look_up: Callable[[], Awaitable[list[Any]]]) -> Non
     program may have a resolver of its own. That ends this one look-up and nothing else.
     """
     try:
-        seed.resolved([(str(entry[4][0]), int(entry[4][1])) for entry in await look_up()])
+        seed.resolved([_written(*entry[4]) for entry in await look_up()])
     except Exception as error:
         seed.resolved([], str(error) or type(error).__name__)
 
@@ -32,13 +34,37 @@ async def places(address: str, look_up: Callable[[str, int], Awaitable[list[Any]
     """
     host, _, port = address.rpartition(":")
     if not host or address.startswith("unix:") or not port.isdecimal() or _is_ip(host):
-        return [address]
+        return [with_zone_index(address)]
     try:
         found = [entry[4] for entry in await look_up(host, int(port))]
     except Exception as error:
         text = f"the name in {address} is not known: {error}; correct it, or give an IP address"
         raise ConfigurationError(text) from None
-    return [f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip, port, *_ in found]
+    return [_written(*place) for place in found]
+
+
+def with_zone_index(address: str) -> str:
+    """Replace the interface name in ``[fe80::1%eth0]:9000`` by its index, as the engine needs it.
+
+    Raises `ConfigurationError` if there is no such interface.
+    """
+    found = re.fullmatch(r"\[([^%]+)%(.+)\]:(\d+)", address)
+    if found is None or found[2].isdecimal():
+        return address
+    ip, zone, port = found.groups()
+    try:
+        return f"[{ip}%{socket.if_nametoindex(zone)}]:{port}"
+    except (OSError, ValueError):
+        known = ", ".join(name for _, name in socket.if_nameindex())
+        text = f"the zone in {address!r} is no network interface here: use one of {known}"
+        raise ConfigurationError(text) from None
+
+
+def _written(ip: str, port: int, _flow: int = 0, zone: int = 0) -> str:
+    """Write a socket address as text."""
+    if zone:
+        ip = f"{ip.partition('%')[0]}%{zone}"
+    return with_zone_index(f"[{ip}]:{port}") if ":" in ip else f"{ip}:{port}"
 
 
 def _is_ip(host: str) -> bool:

@@ -6,18 +6,18 @@ import atexit
 import functools
 import inspect
 import logging
-import os
 import random
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, get_args, overload
 from weakref import WeakSet
 
-from ztransport import _loop, _names, grpc
+from ztransport import _fork, _loop, _names, grpc
 from ztransport._errors import (
     Closed,
     ConfigurationError,
     ConnectFailed,
     ConnectionLost,
+    Error,
     HandshakeTimeout,
     NoHandler,
     ShuttingDown,
@@ -78,8 +78,6 @@ _Function = TypeVar("_Function")
 _LATER: Final[Any] = ...
 """Stands for the function that a decorator will get."""
 
-# Sequence numbers and nonces must not be shared by two processes: the child refuses to go on.
-os.register_at_fork(after_in_child=Engine.forked)
 atexit.register(Engine.end_threads)
 
 
@@ -311,6 +309,8 @@ class Node(Rotating):
     ) -> Peer:
         """Dial ``host:port``, ``[v6]:port`` or ``unix:path``; return when the peer has greeted.
 
+        A link-local address has its zone, by name or index: ``[fe80::1%eth0]:9000``.
+
         With ``wait=30`` a peer that is not there yet is dialled again for 30 seconds, so that
         programs can start in any order. Without, the first failure is raised.
 
@@ -356,11 +356,13 @@ class Node(Rotating):
     async def _connect(
         self, address: str, pooled: bool, protocol: Protocol, server_name: str | None, pool: str
     ) -> Peer:
-        peer = self._dial(address, pooled, protocol, server_name, pool)
+        peer = self._dial(_names.with_zone_index(address), pooled, protocol, server_name, pool)
         try:
             if (waiter := peer._opening()) is not None:
                 await waiter
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, Error) and error.peer is None:
+                error.peer = address
             if not pooled:
                 peer._close()
             raise
@@ -461,6 +463,7 @@ async def _opened(
     loader = driver.Loader()
     rotation, material = await begin(tls, loader)
     async with driver.serving(idle) as loop:
+        _fork.loops.add(loop)
         node = Node(
             loop.engine,
             peer_class=_peer_class(driver),
@@ -511,7 +514,8 @@ def open_node(
 
     Some programs need more:
 
-    - ``advertise``, behind NAT or a load balancer: the address that others dial.
+    - ``advertise``, behind NAT or a load balancer: the address that others dial. Port 0 stands
+      for the port that was bound.
     - ``drain_timeout``, with long calls: what runs at the end of the block has so many seconds,
       whatever is cancelled around it, and is cut then.
     - ``limits``, with large messages or many peers: see `Limits`.

@@ -139,6 +139,8 @@ class Engine:
     def __new__(cls, host: Host, spin_us: int | None) -> Self: ...
     def fileno(self) -> int:
         """Return the descriptor that is readable whenever `turn` has work."""
+    def sockets(self) -> list[int]:
+        """Return the descriptors of all sockets; it also works in the child of a fork."""
     def turn(self) -> bool:
         """Do everything that is ready; ``True``: call again soon, without waiting."""
     def flush(self) -> None:
@@ -246,7 +248,7 @@ class Worker:
 class Seed:
     """What a peer is made from; only the engine makes one."""
 
-    def resolved(self, addresses: list[tuple[str, int]], error: str | None = None) -> None:
+    def resolved(self, addresses: list[str], error: str | None = None) -> None:
         """Answer a look-up with addresses and ports, or with why there are none."""
 
 @final

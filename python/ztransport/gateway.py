@@ -105,6 +105,9 @@ class Gateway:
                 async with self.brokers.onward(stream) as onward, serving.tasks() as tasks:
                     tasks.start_soon(_pass_on, stream, onward)
                     tasks.start_soon(_pass_on, onward, stream)
+            except zt.Error as error:
+                error.passed_on()
+                raise
             finally:
                 self._relays.remove(scope)
         if scope.cancelled_caught:

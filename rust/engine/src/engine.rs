@@ -2,7 +2,7 @@
 //! have to say comes up with the next turn.
 
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,6 +60,14 @@ impl Engine {
     #[must_use]
     pub fn descriptor(&self) -> Arc<OwnedFd> {
         self.turn.links.reactor.os.descriptor()
+    }
+
+    /// The descriptors of all sockets, which the child of a fork must not keep open.
+    #[must_use]
+    pub fn sockets(&self) -> Vec<RawFd> {
+        let streams = self.turn.links.sockets().chain(self.turn.nodes.sockets());
+        let streams = streams.map(|socket| socket.as_fd().as_raw_fd());
+        streams.chain(self.turn.members.sockets()).collect()
     }
 
     /// The descriptor that is readable whenever [`poll`](Engine::poll) has work.

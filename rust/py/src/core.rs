@@ -90,6 +90,13 @@ impl Engine {
         self.descriptor.as_raw_fd()
     }
 
+    /// The descriptors of all sockets, for the child of a fork. The engine is locked only with the
+    /// GIL held, so no other thread had it then.
+    fn sockets(&self) -> Vec<RawFd> {
+        let core = self.core.try_lock();
+        core.map(|core| core.engine.sockets()).unwrap_or_default()
+    }
+
     /// Does everything that is ready. `True`: let others run, then call again without waiting.
     fn turn(slf: &Bound<'_, Self>) -> PyResult<bool> {
         dispatch::turn(slf)

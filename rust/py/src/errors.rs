@@ -251,20 +251,26 @@ pub(crate) fn to_fault(error: &Bound<'_, PyAny>, expose: bool) -> Fault {
     fault
 }
 
-/// What the caller of a request is told. If a call of the handler's own has failed, "not started"
-/// is true of that call alone: the handler may have done work before it.
+/// What a handler's caller gets. The error of a call that the handler made keeps only its code: its
+/// text may name inner services, and the handler may have done work before that call.
 pub(crate) fn to_answer(error: &Bound<'_, PyAny>, expose: bool) -> PyResult<Fault> {
     let mut fault = to_fault(error, expose);
-    if fault.retry == Retry::NotStarted && error.call_method0("_has_escaped")?.is_truthy()? {
-        fault.retry = Retry::Unknown;
+    if is_ours(error)? && error.call_method0("_has_escaped")?.is_truthy()? {
+        if fault.retry == Retry::NotStarted {
+            fault.retry = Retry::Unknown;
+        }
+        // `NotSupported` never comes from a peer: its text is about the handler's own code.
+        if !expose && !error.is_instance(&class(error.py(), "NotSupported")?)? {
+            "a call that the handler made has failed".clone_into(&mut fault.text);
+        }
     }
     Ok(fault)
 }
 
 /// Whether an exception is a regular end of a handler, and no failure to be logged.
-pub(crate) fn is_regular(error: &Bound<'_, PyAny>, serves_stream: bool) -> PyResult<bool> {
+pub(crate) fn is_regular(error: &Bound<'_, PyAny>) -> PyResult<bool> {
     let name = intern!(error.py(), "_is_regular");
-    Ok(is_ours(error)? && error.call_method1(name, (serves_stream,))?.is_truthy()?)
+    Ok(is_ours(error)? && error.call_method0(name)?.is_truthy()?)
 }
 
 /// Returns the status code that a gRPC client gets when a handler raises this exception.

@@ -36,12 +36,10 @@ impl Seed {
     fn resolved(
         &self,
         py: Python<'_>,
-        addresses: Vec<(String, u16)>,
+        addresses: Vec<String>,
         error: Option<String>,
     ) -> PyResult<()> {
-        let parsed = addresses
-            .iter()
-            .filter_map(|(host, port)| Some(std::net::SocketAddr::new(host.parse().ok()?, *port)));
+        let parsed = addresses.iter().filter_map(|address| address.parse().ok());
         let mut core = self.engine.get().lock(py)?;
         if let Some(name) = &self.name {
             let found: Vec<_> = parsed.collect();
@@ -495,6 +493,22 @@ impl Link {
             Ok(()) => error,
             Err(other) => other,
         }
+    }
+
+    /// Whether [`named`](Link::named) has given an exception this name.
+    pub(crate) fn has_named(
+        &self,
+        error: &Bound<'_, PyAny>,
+        kind: &str,
+        subject: &str,
+    ) -> PyResult<bool> {
+        let (shown, _) = self.words(error.py());
+        Ok(errors::is_ours(error)? && error.getattr("_call")?.eq((kind, subject, shown))?)
+    }
+
+    pub(crate) fn exposes_errors(&self, py: Python<'_>) -> PyResult<bool> {
+        let mut core = self.engine.get().lock(py)?;
+        Ok(core.node(self.node).is_some_and(|node| node.expose_errors))
     }
 
     /// The exception for a refused call, with the name of the call.

@@ -250,11 +250,11 @@ impl Message {
     pub(crate) fn refuse(&self, py: Python<'_>, error: PyErr) -> PyResult<()> {
         let value = error.value(py).as_any();
         if let Some(key) = self.is_mine_to_answer() {
-            let chosen = errors::to_answer(value, self.exposes_errors(py)?)?;
+            let chosen = errors::to_answer(value, self.link.get().exposes_errors(py)?)?;
             fault(py, self.link.get(), key, &chosen)?;
         }
         // A one-way message has no answer that would carry the error: it would be lost.
-        if errors::is_regular(value, false)? && self.envelope.request.is_some() {
+        if errors::is_regular(value)? && self.envelope.request.is_some() {
             Ok(())
         } else {
             self.report(py, error)
@@ -267,12 +267,6 @@ impl Message {
             Some(key) => fault(py, self.link.get(), key, chosen),
             None => Ok(()),
         }
-    }
-
-    fn exposes_errors(&self, py: Python<'_>) -> PyResult<bool> {
-        let mut core = self.engine().lock(py)?;
-        let node = core.node(self.link.get().node);
-        Ok(node.is_some_and(|node| node.expose_errors))
     }
 
     fn report(&self, py: Python<'_>, error: PyErr) -> PyResult<()> {

@@ -241,8 +241,13 @@ fn closed_fault() -> Fault {
 impl StreamCore {
     /// A stream's handler raised: the peer is told as the caller of a request would be.
     fn handler_failed(&self, py: Python<'_>, error: &Bound<'_, PyAny>) -> PyResult<()> {
-        self.reset(py, &errors::to_fault(error, false))?;
-        match errors::is_regular(error, true)? {
+        let link = self.link();
+        // An error of this very stream is no failure of the handler, and no secret from its peer.
+        if link.has_named(error, "stream", self.name(py).to_str()?)? {
+            return self.reset(py, &errors::to_fault(error, false));
+        }
+        self.reset(py, &errors::to_answer(error, link.exposes_errors(py)?)?)?;
+        match errors::is_regular(error)? {
             true => Ok(()),
             false => report_failure(self.link(), self.name(py), error),
         }

@@ -149,6 +149,10 @@ impl<O: Os> Links<O> {
         links.filter(|link| link.phase != Phase::Lingering)
     }
 
+    pub(crate) fn sockets(&self) -> impl Iterator<Item = &O::Socket> {
+        self.links.iter().map(|(_, link)| &link.socket)
+    }
+
     pub(crate) fn of_node(&self, node: u32) -> Vec<ConnectionKey> {
         let own = self.iter().filter(|link| link.node == node);
         own.map(|link| link.key).collect()

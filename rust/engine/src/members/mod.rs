@@ -5,7 +5,7 @@ mod streams;
 
 use std::collections::HashMap;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd, RawFd};
 
 use ztransport_gossip::Identity;
 use ztransport_gossip::limits::{KEY_BYTES, SEEDS_MAX};
@@ -151,6 +151,14 @@ impl Members {
         };
         reactor.os.remove_bell(member.runner.shared.bell.as_fd());
         member.streams.peers()
+    }
+
+    pub(crate) fn sockets(&self) -> impl Iterator<Item = RawFd> {
+        let open = self
+            .0
+            .values()
+            .filter_map(|member| member.runner.socket.upgrade());
+        open.map(|socket| socket.as_fd().as_raw_fd())
     }
 
     /// The host loop turns: that is a sign of life.

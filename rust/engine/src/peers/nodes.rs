@@ -271,6 +271,10 @@ impl<O: Os> Nodes<O> {
             .count())
     }
 
+    pub(crate) fn sockets(&self) -> impl Iterator<Item = &O::Socket> {
+        self.listeners.iter().map(|(_, listener)| &listener.socket)
+    }
+
     pub(crate) fn is_listening(&self, slot: u32) -> bool {
         let mut listeners = self.listeners.iter();
         listeners.any(|(_, listener)| listener.node == slot)
@@ -390,12 +394,17 @@ impl Node {
         (alpn, Door::Any(zeebe, self.guests.clone()))
     }
 
-    /// Tells later peers where this node can be dialled, unless its user has said so.
+    /// Fills in what the user has left open of the advertised address: all of it, or port 0.
     fn advertise(&mut self, bound: &str) {
-        if self.settings.advertise.is_empty() {
-            bound.clone_into(&mut self.settings.advertise);
-            self.protocol = Arc::new(protocol(&self.settings));
+        let advertised = &mut self.settings.advertise;
+        if advertised.is_empty() {
+            bound.clone_into(advertised);
+        } else if let Some(host) = advertised.strip_suffix(":0")
+            && let Ok(Address::Ip(bound)) = Address::parse(bound)
+        {
+            *advertised = format!("{host}:{}", bound.port());
         }
+        self.protocol = Arc::new(protocol(&self.settings));
     }
 
     /// Why another connection from `source` must be turned away before any cryptography.

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -22,6 +22,8 @@ const WAIT_NANOS_MAX: u64 = 60 * NANOS_PER_SECOND;
 /// The running thread. It ends when this is dropped, in the process that made it.
 pub(crate) struct Runner {
     pub(crate) shared: Arc<Shared>,
+    /// The UDP socket, for as long as the thread has one.
+    pub(crate) socket: Weak<Datagrams>,
     thread: Option<JoinHandle<()>>,
     process: u32,
 }
@@ -35,6 +37,8 @@ impl Runner {
     ) -> std::io::Result<Runner> {
         let shared = Arc::new(shared);
         let theirs = Arc::clone(&shared);
+        let socket = socket.map(Arc::new);
+        let weak = socket.as_ref().map(Arc::downgrade).unwrap_or_default();
         let builder = std::thread::Builder::new()
             .name("zt-gossip".to_owned())
             .stack_size(STACK_BYTES);
@@ -45,6 +49,7 @@ impl Runner {
         })?;
         Ok(Runner {
             shared,
+            socket: weak,
             thread: Some(thread),
             process: std::process::id(),
         })
@@ -81,7 +86,7 @@ impl Drop for Failing {
 
 struct Member {
     driver: Driver,
-    socket: Option<Datagrams>,
+    socket: Option<Arc<Datagrams>>,
     /// When the names of seeds are looked up next, if any seed has one.
     resolve_at: Option<Time>,
     pulse: Pulse,
@@ -122,7 +127,7 @@ impl Network for Outbox<'_> {
 impl Member {
     fn new(
         driver: Driver,
-        socket: Option<Datagrams>,
+        socket: Option<Arc<Datagrams>>,
         resolves: bool,
         shared: Arc<Shared>,
     ) -> Member {
@@ -164,7 +169,7 @@ impl Member {
             self.driver.command(now, command);
         }
         let mut outbox = Outbox {
-            socket: self.socket.as_ref(),
+            socket: self.socket.as_deref(),
             unsent: &mut self.unsent,
             streams: VecDeque::new(),
         };

@@ -1,0 +1,33 @@
+"""What the child of a fork gives up: it must neither use its parent's nodes nor keep them open."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+from weakref import WeakSet
+
+from ztransport._ztransport import Engine
+
+if TYPE_CHECKING:
+    import socket
+
+    from ztransport._loop import Loop
+
+loops: WeakSet[Loop] = WeakSet()
+sockets: WeakSet[socket.socket] = WeakSet()
+"""Those that no engine owns."""
+
+
+def _in_child() -> None:
+    # Two processes must not share sequence numbers and nonces.
+    Engine.forked()
+    while loops:
+        engine = loops.pop().engine
+        for descriptor in engine.sockets():
+            # Replaced, not closed: the engine closes the number when it is collected.
+            os.dup2(engine.fileno(), descriptor, inheritable=False)
+    while sockets:
+        sockets.pop().close()
+
+
+os.register_at_fork(after_in_child=_in_child)
