@@ -514,8 +514,7 @@ def open_node(
 
     Some programs need more:
 
-    - ``advertise``, behind NAT or a load balancer: the address that others dial. Port 0 stands
-      for the port that was bound.
+    - ``advertise``, behind NAT or a load balancer: what others dial; port 0 means the bound port.
     - ``drain_timeout``, with long calls: what runs at the end of the block has so many seconds,
       whatever is cancelled around it, and is cut then.
     - ``limits``, with large messages or many peers: see `Limits`.

@@ -16,7 +16,7 @@ import asyncio
 import threading
 import time
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import sniffio
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
@@ -70,6 +70,8 @@ COUNTERS: Final = {
     "tls_reloads": ("Times that certificates and keys were read again", ("result",)),
 }
 KINDS: Final = ("requests", "replies", "faults", "sends", "streams")
+
+Result = TypeVar("Result")  # Released under this name.
 
 
 class Collector(PrometheusCollector):
