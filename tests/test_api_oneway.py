@@ -229,7 +229,7 @@ def test_a_slow_reader_stops_its_sender_and_nobody_else(face: Face) -> None:
 
 
 @every_face
-def test_what_exceeds_the_buffer_is_dropped_and_counted(face: Face) -> None:
+def test_what_exceeds_the_buffer_is_kept_and_stops_the_senders(face: Face) -> None:
     async def main() -> None:
         limits = face.zt.Limits(message_bytes_max=65_536, connection_bytes_max=4 << 20)
         async with open_node(face, limits=limits) as server:
@@ -240,11 +240,13 @@ def test_what_exceeds_the_buffer_is_dropped_and_counted(face: Face) -> None:
                 for peer in peers:
                     await peer.send_many("log", [bytes(65_536)] * 4)
                     await peer.request("echo", b"")
-                assert subscription.buffered_bytes <= 1 << 20
-                dropped = server.statistics().overflowed
-                taken = await collect(subscription.payloads(), 24 - dropped)
-                assert dropped + len(taken) == 24
-                assert 0 < dropped < 24
+                for _ in range(4):
+                    await anext(subscription)
+                await peers[0].request("echo", b"")
+                with pytest.raises(face.zt.WouldBlock):
+                    peers[0].send_nowait("log", b"x")
+                assert len(await collect(subscription.payloads(), 20)) == 20
+                await peers[0].send("log", b"x")
 
     face.run(main)
 

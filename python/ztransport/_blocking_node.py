@@ -175,7 +175,7 @@ class Node(Opened[awaited.Node]):
     ) -> Subscription:
         """Take the one-way messages of a subject; a subject has one subscriber at a time.
 
-        What arrives beyond ``buffer_bytes_max`` is dropped and counted as ``overflowed``.
+        While ``buffer_bytes_max`` or more are unread, senders get no further credit.
         """
         inner = self._loop.call(self._inner.subscribe, subject, buffer_bytes_max=buffer_bytes_max)
         return Subscription(inner, self._loop)

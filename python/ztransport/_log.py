@@ -70,6 +70,11 @@ class Log:
         words = "one-way messages on %r from %s are dropped: nothing handles them", subject, sender
         self._peers.write(logging.WARNING, words, subject)
 
+    def long_wait(self, subject: str, peer: str | None, milliseconds: int, limit: str) -> None:
+        """A message, a request or a stream is held back by a limit."""
+        words = "%r with %s has waited %d ms for %s", subject, peer, milliseconds, limit
+        self._peers.write(logging.WARNING, words, limit)
+
     def unconfirmed(self, node: str, count: int) -> None:
         """A node has closed before its peers confirmed its last one-way messages."""
         text = "%s: %d one-way messages may be lost: no peer confirmed them within drain_timeout"

@@ -285,9 +285,8 @@ class Node(Rotating):
     ) -> Subscription:
         """Take the one-way messages of a subject; a subject has one subscriber at a time.
 
-        One sender may have a quarter of `Limits.connection_bytes_max` waiting here;
-        ``buffer_bytes_max`` bounds all senders together, and is never less than that. What
-        arrives beyond it is dropped and counted as ``overflowed``.
+        While ``buffer_bytes_max`` or more are unread, senders get no further credit. What they
+        send with earlier credit is kept as well: nothing is dropped.
 
         Raises `ConfigurationError` if the subject has a subscriber.
         """

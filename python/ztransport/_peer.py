@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from ztransport import security
 from ztransport._errors import Error
+from ztransport._sending import in_turn
 from ztransport._stream import Stream
 from ztransport._ztransport import Link
-from ztransport.config import REQUEST_TIMEOUT_SECONDS
+from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -110,17 +112,26 @@ class Peer(Link):
         return answers
 
     async def send(
-        self, subject: str, payload: Payload, *, metadata: Metadata | None = None
+        self,
+        subject: str,
+        payload: Payload,
+        *,
+        metadata: Metadata | None = None,
+        timeout: float | None = None,
     ) -> None:
-        """Send a one-way message, waiting for room if there is none.
+        """Send a one-way message, waiting for credit or a connection if necessary.
 
-        Returns when the message is queued, not when it has arrived. Cancelled, it has sent nothing.
+        Returns when the message is queued, not when it has arrived. After ``timeout`` seconds it
+        raises `DeadlineExceeded`. If it times out or is cancelled, it has sent nothing.
 
         Under Trio a task that sends on and on lets others run, and notices a cancellation, every
         0.1 ms. Under asyncio it does so only when it waits.
         """
-        while not self._send(subject, payload, metadata):
-            await self.wait_room(subject)
+        if timeout is not None:
+            check_seconds("timeout", timeout)
+        if not self._send(subject, payload, metadata):
+            attempt = partial(self._send, subject, payload, metadata)
+            await in_turn(self._ticket(subject), attempt, timeout)
 
     async def send_many(
         self,
@@ -135,24 +146,32 @@ class Peer(Link):
         """
         items, sent = list(payloads), 0
         while (sent := self._send_many(subject, items, sent, metadata)) < len(items):
-            await self.wait_room(subject)
+            attempt = partial(self._send, subject, items[sent], metadata)
+            await in_turn(self._ticket(subject), attempt)
+            sent += 1
 
     async def wait_room(self, subject: str) -> None:
         """Wait until a message on ``subject`` may be sent again after `WouldBlock`.
 
         Returns at once if none was refused since there last was room. Cancelling has no effect.
         """
-        if (waiter := self._room(subject)) is not None:
-            await waiter
+        await in_turn(self._ticket(subject))
 
     def open_stream(
-        self, subject: str, payload: Payload = b"", *, metadata: Metadata | None = None
+        self,
+        subject: str,
+        payload: Payload = b"",
+        *,
+        metadata: Metadata | None = None,
+        timeout: float | None = None,
     ) -> Stream:
         """Return a stream to be used as ``async with peer.open_stream(…) as stream``.
 
-        ``payload`` is what the peer's handler finds in ``stream.payload``.
+        ``payload`` is what the peer's handler finds in ``stream.payload``. Entering the block
+        waits for a connection and for credit, and raises `DeadlineExceeded` after ``timeout``
+        seconds. An open stream has no timeout.
         """
-        return Stream(self, subject, payload, metadata)
+        return Stream(self, subject, payload, metadata)._opened_within(timeout)
 
     async def wait_closed(self) -> None:
         """Wait until the peer is gone for good. Cancelling has no effect on the peer."""

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import functools
+import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from ztransport._errors import WouldBlock
+from ztransport._sending import in_turn
 from ztransport._ztransport import Inbox, StreamCore
+from ztransport.config import check_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable
@@ -32,22 +35,24 @@ class Stream(StreamCore):
     """Messages both ways on one subject, each way with its own credit and end.
 
     Iterating yields the peer's messages as `bytes` until the peer finishes. Asking for the next
-    message acknowledges the ones before. Leaving the block before both sides have finished resets
-    the stream: the peer's next use of it raises. A handler that returns finishes its side.
+    message acknowledges the ones before, so only one task may read. A handler that returns
+    finishes its side.
+
+    Leaving through an exception, with unread messages, or before either side has finished
+    acknowledges nothing more and resets the stream: the peer's next use of it raises.
     """
 
-    __slots__ = ()
+    __slots__ = ("_open_timeout",)
+
+    def _opened_within(self, timeout: float | None) -> Self:
+        self._open_timeout = None if timeout is None else check_seconds("timeout", timeout)
+        return self
 
     async def __aenter__(self) -> Self:
         """Open the stream at the peer, waiting for a connection if there is none."""
-        while True:
-            try:
-                self._open()
-            except WouldBlock:
-                if (waiter := self.peer._room("")) is not None:
-                    await waiter
-            else:
-                return self
+        if not self._open():
+            await in_turn(self._opening_ticket(), self._open, getattr(self, "_open_timeout", None))
+        return self
 
     async def __aexit__(
         self,
@@ -56,6 +61,8 @@ class Stream(StreamCore):
         traceback: TracebackType | None,
     ) -> None:
         """Leave the stream; what is not over yet is reset."""
+        if kind is not None:
+            self._abort()
         self._leave()
 
     def __aiter__(self) -> Self:
@@ -72,19 +79,22 @@ class Stream(StreamCore):
         """Iterate over lists of all messages that have arrived, which is cheaper.
 
         With ``hold`` asking for more acknowledges nothing: `acknowledge` does, once the messages
-        are where they are safe. The peer's window bounds what is held; a stream that is left with
-        messages held is reset.
+        are where they are safe. The sender goes on meanwhile. A stream that is left with messages
+        held is reset.
         """
         take = functools.partial(self._batch, hold)
         return Batches(take, self._readable)
 
-    async def send(self, payload: Payload) -> None:
-        """Send a message, waiting for room if there is none.
+    async def send(self, payload: Payload, *, timeout: float | None = None) -> None:
+        """Send a message, waiting for credit if necessary.
 
-        Cancelled, it has sent nothing. It lets others run as `Peer.send` does.
+        After ``timeout`` seconds it raises `DeadlineExceeded`, and the stream stays usable. If it
+        times out or is cancelled, it has sent nothing. It lets others run as `Peer.send` does.
         """
-        while not self._send(payload):
-            await self.wait_room()
+        if timeout is not None:
+            check_seconds("timeout", timeout)
+        if not self._send(payload):
+            await in_turn(self._ticket(), functools.partial(self._send, payload), timeout)
 
     async def send_many(self, payloads: Iterable[Payload]) -> None:
         """Send messages in order, waiting for room as often as needed.
@@ -93,12 +103,34 @@ class Stream(StreamCore):
         """
         items, sent = list(payloads), 0
         while (sent := self._send_many(items, sent)) < len(items):
-            await self.wait_room()
+            await in_turn(self._ticket(), functools.partial(self._send, items[sent]))
+            sent += 1
+
+    async def forward(self, sink: Stream) -> None:
+        """Send the peer's messages on another stream, until the peer finishes.
+
+        A message is taken only when ``sink`` accepts it, so a slow sink costs no extra memory. The
+        messages are held, as with ``batches(hold=True)``. ``sink`` is not finished.
+        """
+        with suppress(StopAsyncIteration):
+            while True:
+                if (is_accepted := self._forward(sink)) is None:
+                    await self._readable()
+                elif not is_accepted:
+                    await sink.wait_room()
+
+    async def wait_draining(self) -> None:
+        """Wait until this node begins its graceful shutdown.
+
+        A handler that would run forever can then return, instead of being cut off after
+        ``drain_timeout``.
+        """
+        while not self.is_draining:
+            await self._node_changed()
 
     async def wait_room(self) -> None:
         """Wait until a message may be sent again after a refusal. Cancelling has no effect."""
-        if (waiter := self._room()) is not None:
-            await waiter
+        await in_turn(self._ticket())
 
     def finish(self) -> Done:
         """Say that this side sends no more; the peer's side goes on.
@@ -121,7 +153,9 @@ class Stream(StreamCore):
         return Acknowledgements(self)
 
     async def aclose(self) -> None:
-        """Leave the stream as the end of its block does."""
+        """Leave the stream as the end of its block does, also while an exception is handled."""
+        if sys.exception() is not None:
+            self._abort()
         self._leave()
 
 

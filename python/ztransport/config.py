@@ -68,7 +68,7 @@ HANDLER_BUDGET_MILLISECONDS: Final = 50
 """A sync handler that takes longer is counted by subject and logged."""
 
 SUBSCRIPTION_BUFFER_BYTES: Final = 64 << 20
-"""What one subscription buffers for all senders together unless told otherwise."""
+"""Default for the unread bytes at which a subscription withholds credit."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -85,7 +85,7 @@ class Limits:
     - To keep less than the bytes allow: ``subject_window_count``, ``stream_window_count``.
     - To notice a dead peer sooner, or on a network that is slow: ``ping_interval_ms``,
       ``liveness_timeout_ms``, ``connect_timeout_ms``, ``handshake_timeout_ms``,
-      ``hello_timeout_ms``.
+      ``hello_timeout_ms``, ``write_stall_ms``.
     - Where certificates or load balancers ask for new connections: ``connection_age_max_ms``,
       ``retire_timeout_ms``.
     - On a port that strangers reach: ``connections_max``, ``handshakes_max``,
@@ -97,15 +97,15 @@ class Limits:
     message_bytes_max: int = 4 << 20
     """Bytes of one message: 64 KiB to 1 GiB."""
     connection_bytes_max: int = 32 << 20
-    """Bytes that one peer can make the node hold; at least four times ``message_bytes_max``.
+    """Bytes of one peer's unread messages and unanswered requests.
 
-    It counts messages that are not taken yet, requests that are not answered, and what has arrived
-    of others; for each message 256 bytes more. Nobody fills it alone: a subject or stream begins
-    with 256 KiB, which grows to a sixth of it as its receiver reads.
+    It is at least four times ``message_bytes_max``. When it is reached, the peer waits. Replies and
+    messages that the application has taken come on top.
+    """
+    handler_bytes_max: int = 256 << 20
+    """Bytes that the handlers of one peer's streams have taken and not acknowledged.
 
-    While a peer leaves more than a quarter of it unread as answers, its next requests wait. The
-    answers to requests that already run come on top, because their size is not known before. They
-    are kept up to nine times this limit; beyond that, their callers get an error.
+    Beyond it, the handlers of new streams wait. Running streams go on.
     """
     request_window_count: int = 1_024
     """Requests of one peer on one subject that are not answered yet; four times as many in all."""
@@ -120,7 +120,7 @@ class Limits:
     streams_max: int = 1_024
     """Streams one peer may have open."""
     stream_window_count: int = 65_536
-    """Messages of one stream that are not taken yet, if their bytes fit."""
+    """Messages of one stream that are not acknowledged yet, if their bytes fit."""
     metadata_bytes_max: int = 4_096
     """Bytes of metadata taken with one message."""
     hello_timeout_ms: int = 2_000
@@ -137,6 +137,8 @@ class Limits:
     """Time from the connection to the end of the TLS handshake."""
     connect_timeout_ms: int = 5_000
     """Time to connect, for each address tried."""
+    write_stall_ms: int = 10_000
+    """Time after which a peer that reads nothing from its socket is disconnected."""
     linger_ms: int = 1_000
     """How long a refused peer is read, so that it learns why."""
     connection_age_max_ms: int = 0

@@ -33,7 +33,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from contextlib import aclosing, asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -64,6 +64,9 @@ REDIAL_SECONDS: Final = 0.5
 
 OPEN_TIMEOUT_SECONDS: Final = 5.0
 """How long a stream may wait to be opened at a broker."""
+
+LINGER_SECONDS: Final = 4.0
+"""How long a reset waits behind messages that its receiver does not read."""
 
 WAITING_MAX: Final = 8_192
 """Requests that may wait for one broker's credit unless told otherwise."""
@@ -102,9 +105,8 @@ class Gateway:
         with trio.CancelScope() as scope:
             self._relays.add(scope)
             try:
-                async with self.brokers.onward(stream) as onward, serving.tasks() as tasks:
-                    tasks.start_soon(_pass_on, stream, onward)
-                    tasks.start_soon(_pass_on, onward, stream)
+                async with self.brokers.onward(stream) as onward:
+                    await _join(stream, onward)
             except zt.Error as error:
                 error.passed_on()
                 raise
@@ -119,16 +121,43 @@ class Gateway:
             relay.cancel()
 
 
-async def _pass_on(source: zt.Stream, sink: zt.Stream) -> None:
-    """Pass messages on, and the end; what the sink acknowledges is acknowledged to the source."""
-    async with serving.tasks() as tasks:
-        tasks.start_soon(_acknowledge, source, sink)
-        async for batch in source.batches(hold=True):
-            await sink.send_many(batch)
-        sink.finish()
-        await sink.acknowledged(sink.sent_count)
-        source.acknowledge(sink.sent_count)
-        tasks.cancel_scope.cancel()
+async def _join(client: zt.Stream, broker: zt.Stream) -> None:
+    """Forward both directions, so that each side sees what it would see without a gateway."""
+    directions = (client, broker), (broker, client)
+    try:
+        async with serving.tasks() as tasks:
+            for source, sink in directions:
+                tasks.start_soon(_forward, source, sink)
+    except zt.Error:
+        for source, sink in directions:
+            if source.is_peer_finished:
+                with suppress(zt.Error):
+                    await _forward_rest(source, sink)
+        raise
+
+
+async def _forward_rest(source: zt.Stream, sink: zt.Stream) -> None:
+    """Deliver what a side has finished before its reset, for as long as the other one reads."""
+    before = None
+    while before != (progress := (sink.sent_count, sink.acknowledged_count)):
+        before = progress
+        with trio.move_on_after(LINGER_SECONDS):
+            await source.forward(sink)
+            sink.finish()
+            return
+
+
+async def _forward(source: zt.Stream, sink: zt.Stream) -> None:
+    """Forward messages and the end; what the sink acknowledges is acknowledged to the source."""
+    try:
+        async with serving.tasks() as tasks:
+            tasks.start_soon(_acknowledge, source, sink)
+            await source.forward(sink)
+            sink.finish()
+            await sink.acknowledged(sink.sent_count)
+            tasks.cancel_scope.cancel()
+    finally:
+        source.acknowledge(sink.acknowledged_count)
 
 
 async def _acknowledge(source: zt.Stream, sink: zt.Stream) -> None:
@@ -150,7 +179,7 @@ class _Upstream:
     async def onward(self, stream: zt.Stream) -> AsyncIterator[zt.Stream]:
         self._streams_count += 1
         try:
-            async with aclosing(await self._open(stream)) as onward:
+            async with await self._open(stream) as onward:
                 yield onward
         finally:
             self._streams_count -= 1

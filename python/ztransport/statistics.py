@@ -182,10 +182,10 @@ class NodeStatistics(_Counters):
     """One-way messages passed on with `Message.forward` and lost with the next node."""
 
     unroutable: int = 0
-    """One-way messages that nobody takes."""
+    """One-way messages without a receiver, or unread when their subscription was closed."""
 
     overflowed: int = 0
-    """One-way messages that a subscription had no room for."""
+    """Always 0: a full subscription slows its senders down and drops nothing."""
 
     unanswered: int = 0
     """Deferred replies that were dropped."""
@@ -195,3 +195,6 @@ class NodeStatistics(_Counters):
 
     slow_handlers: dict[str, SlowHandler] = field(default_factory=dict)
     """Sync handlers that took longer than the budget, by subject."""
+
+    long_waits: dict[str, int] = field(default_factory=dict)
+    """Messages, requests and streams that waited for 2 seconds or more, by limit."""

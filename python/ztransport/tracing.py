@@ -137,13 +137,18 @@ class _TracedStream(Stream):
 def _opening(open_stream: Callable[..., Stream], tracer: Tracer) -> Callable[..., Stream]:
     @functools.wraps(open_stream)
     def traced(
-        peer: Peer, subject: str, payload: Payload = b"", *, metadata: Metadata | None = None
+        peer: Peer,
+        subject: str,
+        payload: Payload = b"",
+        *,
+        metadata: Metadata | None = None,
+        timeout: float | None = None,
     ) -> Stream:
         span = _begin(tracer, peer, subject, SpanKind.CLIENT)
         with trace.use_span(span):
             stream = _TracedStream(peer, subject, payload, _carried(peer, metadata))
         stream._span = span
-        return stream
+        return stream._opened_within(timeout)
 
     return traced
 

@@ -120,7 +120,7 @@ def test_requests_that_waited_for_a_reader_are_all_answered(protocol: str) -> No
 
 
 @pytest.mark.parametrize("protocol", SERVER["protocols"])
-def test_answers_that_come_together_fail_beyond_the_bound(protocol: str) -> None:
+def test_answers_that_come_together_all_reach_a_reader(protocol: str) -> None:
     replies: list[zt.Reply] = []
 
     def answer_all_with_the_last(message: zt.Message) -> None:
@@ -133,8 +133,20 @@ def test_answers_that_come_together_fail_beyond_the_bound(protocol: str) -> None
         async with open_node(AsyncioFace(), **SERVER) as server:
             server.handle(PAGE, answer_all_with_the_last)
             ends = await _ask_at_once(server.address, protocol)
-        failed = [end for end in ends if end != ANSWER]
-        assert 0 < len(failed) <= CALLS - 9 * LIMITS.connection_bytes_max // (len(ANSWER) + 32)
-        assert all("raise connection_bytes_max" in str(end) for end in failed)
+        assert set(ends) == {ANSWER}
+
+    AsyncioFace().run(main)
+
+
+def test_a_caller_that_reads_nothing_is_disconnected_after_write_stall_ms() -> None:
+    limits = zt.Limits(write_stall_ms=50)
+
+    async def main() -> None:
+        async with open_node(AsyncioFace(), limits=limits) as server, asyncio.timeout(8):
+            server.handle(PAGE, lambda _: ANSWER)
+            with _ask_without_reading(server.address, "zt/1"):
+                while not server.statistics().closed:
+                    await server.peers_changed()
+            assert server.statistics().closed == {"slow_consumer": 1}
 
     AsyncioFace().run(main)

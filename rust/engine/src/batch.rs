@@ -2,6 +2,7 @@
 
 use ztransport_proto::event::{Event, Payload};
 use ztransport_proto::fault::Retry;
+use ztransport_proto::flow_control::Limit;
 
 use crate::error::Failure;
 use crate::keys::{ConnectionKey, NodeKey, PeerKey};
@@ -34,6 +35,13 @@ pub enum Notice {
     },
     /// One-way messages may be sent again after a refusal.
     Room,
+    /// A request has been queued for long.
+    LongWait {
+        /// Its subject.
+        subject: String,
+        /// What it waits for.
+        limit: Limit,
+    },
     /// The first dial failed: the key is dead.
     ConnectFailed {
         /// Why.

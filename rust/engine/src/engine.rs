@@ -9,6 +9,7 @@ use std::time::Duration;
 use ztransport_proto::Dialect;
 use ztransport_proto::event::Body;
 use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::flow_control::{Blocked, Progress};
 use ztransport_proto::guest::Host;
 use ztransport_proto::time::Time;
 use ztransport_tls as tls;
@@ -20,7 +21,7 @@ use crate::keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
 use crate::links::Link;
 use crate::members::{Member, MembershipSettings};
 use crate::node::{NodeSettings, NodeStatistics, PeerInfo, PeerStatistics};
-use crate::os::{IdleStrategy, Os, Reactor, System};
+use crate::os::{IdleStrategy, Os, Owner, Reactor, System};
 use crate::peers::DialOptions;
 use crate::turn::Turn;
 use crate::value::Value;
@@ -118,6 +119,17 @@ impl<O: Os> Engine<O> {
     /// Makes the descriptor readable: the host has work of its own for the next turn.
     pub fn wake(&mut self) {
         self.turn.links.reactor.wake();
+    }
+
+    /// Makes the descriptor readable at a time of the engine's clock.
+    pub fn wake_at(&mut self, at: Time) {
+        self.turn.links.reactor.schedule(at, Owner::Wake);
+    }
+
+    /// Flushes for a host that may have been busy for long since the last turn.
+    pub fn flush_now(&mut self) {
+        self.turn.links.reactor.renew();
+        self.turn.flush();
     }
 
     // Time.
@@ -412,6 +424,16 @@ impl<O: Os> Engine<O> {
         peers.send(links, peer, subject, body, metadata)
     }
 
+    /// Why [`send`](Engine::send) or [`open_stream`](Engine::open_stream) has just returned
+    /// `WouldBlock`.
+    pub fn take_blocked(&mut self, peer: PeerKey) -> Blocked {
+        let Turn { links, peers, .. } = &mut self.turn;
+        let connection = peers.open_connection(links, peer);
+        let blocked =
+            connection.and_then(|key| links.command(key, |codec, _| Ok(codec.take_blocked())));
+        blocked.unwrap_or_default()
+    }
+
     /// The application has consumed one-way messages of a peer's subject.
     pub fn release(&mut self, from: ConnectionKey, subject: u16, count: u32, bytes: u64) {
         self.tell(from, |codec| codec.release_subject(subject, count, bytes));
@@ -516,7 +538,26 @@ impl<O: Os> Engine<O> {
         self.tell(on, |codec| codec.stream_reset(id, code, retry, text));
     }
 
-    /// The application has consumed messages of the stream: credit and acknowledgement.
+    /// Why [`stream_send`](Engine::stream_send) has just returned `WouldBlock`.
+    pub fn take_stream_blocked(&mut self, on: ConnectionKey) -> Blocked {
+        let blocked = self
+            .turn
+            .links
+            .command(on, |codec, _| Ok(codec.take_blocked()));
+        blocked.unwrap_or_default()
+    }
+
+    /// The reader of the stream has taken or finished messages.
+    pub fn advance_stream(&mut self, on: ConnectionKey, id: u64, progress: Progress) {
+        self.tell(on, |codec| codec.advance_stream(id, progress));
+    }
+
+    /// Sends the acknowledgements of all streams of a connection without delay.
+    pub fn flush_acknowledgements(&mut self, on: ConnectionKey) {
+        self.tell(on, Dialect::flush_acknowledgements);
+    }
+
+    /// Acknowledges `count` more messages of the stream, and credits `bytes` more.
     pub fn release_stream(&mut self, on: ConnectionKey, id: u64, count: u32, bytes: u64) {
         self.tell(on, |codec| codec.release_stream(id, count, bytes));
     }

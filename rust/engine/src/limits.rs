@@ -17,6 +17,8 @@ pub const TURN_NANOS_MAX: u64 = 2_000_000;
 /// Age at which output is written without waiting for the end of the turn: the peer works on the
 /// first messages while the next are made.
 pub const OUTPUT_AGE_NANOS_MAX: u64 = 80_000;
+/// A message that follows a pause of this length is written at once: its sender may compute next.
+pub const WRITE_PAUSE_NANOS: u64 = 1_000_000;
 /// Output of one connection at which it is written in mid-turn.
 pub const OUTPUT_BYTES_MID_TURN: usize = 128 * 1024;
 /// Bytes sealed ahead of the socket: what is sealed cannot be overtaken by a control frame.

@@ -41,6 +41,8 @@ pub(crate) enum Came {
 pub(crate) struct Call {
     pub(crate) stage: Stage,
     pub(crate) is_stream: bool,
+    /// Whether the client still waited when the application had it.
+    pub(crate) has_run: bool,
     pub(crate) subject: u16,
     pub(crate) deadline: Option<Time>,
     /// Since when its message could have come.
@@ -86,6 +88,7 @@ impl Call {
         Self {
             stage: Stage::Arriving,
             is_stream: false,
+            has_run: false,
             subject,
             deadline: None,
             began: Time::ZERO,

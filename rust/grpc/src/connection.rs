@@ -16,9 +16,10 @@ use ztransport_proto::deadlines::Deadlines;
 use ztransport_proto::error::{Error, Reason};
 use ztransport_proto::event::{Event, Payload};
 use ztransport_proto::fault::FaultCode;
+use ztransport_proto::flow_control::request_slots;
 use ztransport_proto::guest::{Guest, Host};
 use ztransport_proto::hello::{Hello, Settings};
-use ztransport_proto::limits::{Limits, SUBJECT_NAME_BYTES_MAX, request_slots};
+use ztransport_proto::limits::{Limits, SUBJECT_NAME_BYTES_MAX};
 use ztransport_proto::overhead::Overhead;
 use ztransport_proto::statistics::Statistics;
 use ztransport_proto::time::Time;
@@ -117,6 +118,8 @@ pub(crate) struct Connection {
     pub(crate) later: Vec<Event>,
     pub(crate) frames: Frames,
     pub(crate) overhead: Overhead,
+    /// Calls that ran and ended without a reply: like replies, they earn their frames back.
+    pub(crate) abandoned: u64,
     pub(crate) statistics: Statistics,
     /// When something of the client was heard last, and when it was last asked for a sign of life.
     pub(crate) heard: Time,
@@ -166,6 +169,7 @@ impl Connection {
             frames: Frames::new(),
             overhead: Overhead::new(burst, limits.overhead_per_second, now),
             statistics: Statistics::default(),
+            abandoned: 0,
             heard: now,
             pinged: now,
             ping: None,
@@ -217,7 +221,7 @@ impl Connection {
     }
 
     /// Bytes of answers that the client has not read.
-    pub(crate) fn unread_bytes(&self) -> u64 {
+    fn unread_bytes(&self) -> u64 {
         (self.backlog + self.buffered) as u64
     }
 
@@ -340,6 +344,8 @@ impl Connection {
         let context = &mut Context::from_waker(&waker);
         if call.is_some_and(|call| call.answer.poll_gone(context).is_ready()) {
             self.lose(id, events);
+        } else if let Some(call) = self.calls.get_mut(&id) {
+            call.has_run = call.is_awaited();
         }
     }
 
@@ -437,6 +443,7 @@ impl Connection {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
         };
+        self.abandoned += u64::from(std::mem::take(&mut call.has_run));
         match (call.stage, call.is_stream) {
             (Stage::Abandoned, _) => {}
             (Stage::Running, false) => {

@@ -130,10 +130,6 @@ impl Guest for Connection {
         !self.pipe.ends().input.is_empty()
     }
 
-    fn is_overrun(&self) -> bool {
-        self.unread_bytes() > self.settings.limits.unread_bytes_max()
-    }
-
     fn protocol(&self) -> &'static str {
         "grpc"
     }
@@ -361,7 +357,7 @@ impl Connection {
     /// Frames without content are free only beside messages, but for those that end all calls.
     fn check_overhead(&mut self, input: &[u8]) -> Result<(), Error> {
         let (sent, received) = (&self.statistics.sent, &self.statistics.received);
-        let answers = sent.replies.messages + sent.faults.messages;
+        let answers = sent.replies.messages + sent.faults.messages + self.abandoned;
         let messages = answers + sent.streams.messages + received.streams.messages;
         let explained = messages * u64::from(OVERHEAD_FRAMES_PER_MESSAGE)
             + sent.wire_bytes / BYTES_PER_OVERHEAD_FRAME;

@@ -7,9 +7,10 @@ use crate::connection::Connection;
 use crate::error::Error;
 use crate::event::{Asker, Body, Event, SendError};
 use crate::fault::{FaultCode, Retry};
+use crate::flow_control::{Blocked, Limit, Progress};
 use crate::guest::{Guest, Host, ONLY_ANSWERS};
 use crate::hello::{Hello, Settings};
-use crate::limits::{REQUESTS_AT_ONCE, TEXT_BYTES_MAX};
+use crate::limits::REQUESTS_AT_ONCE;
 use crate::statistics::Statistics;
 use crate::table::{Role, State};
 use crate::time::Time;
@@ -18,8 +19,6 @@ use crate::zeebe::{self, Compression};
 const NO_STREAMS: SendError = SendError::Unsupported("Zeebe's protocol has no streams");
 const NO_ANSWER_METADATA: SendError =
     SendError::Unsupported("only the answers to gRPC clients carry headers and trailers");
-const TOO_MANY_UNREAD: &str = "the answer was dropped, because the caller has not read many earlier \
-    ones: ask for fewer long answers at a time, or raise connection_bytes_max at the peer";
 
 /// What becomes of a peer's running requests when it closes its sending side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -433,13 +432,9 @@ impl Dialect {
         which!(self, codec => codec.is_awaited(id), codec.state() != State::Closed, codec.is_awaited(id))
     }
 
-    /// Answers a request of the peer. If the peer has left too much unread, it gets a fault in place
-    /// of a longer answer (W-59).
+    /// Answers a request of the peer.
     #[inline]
     pub fn reply(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError> {
-        if body.as_slice().len() > TEXT_BYTES_MAX && each!(self, codec => codec.is_overrun()) {
-            return self.fault(id, FaultCode::Limit, Retry::Failed, TOO_MANY_UNREAD);
-        }
         which!(self, codec => codec.reply(id, body), codec.reply(id, &body), codec.reply(id, body))
     }
 
@@ -547,6 +542,35 @@ impl Dialect {
             codec => codec.release_stream(id, count, bytes),
             (),
             codec.release_stream(id, count, bytes));
+    }
+
+    /// The reader of a stream has taken or finished messages. Guests have no acknowledgements.
+    #[inline]
+    pub fn advance_stream(&mut self, id: u64, progress: Progress) {
+        let count = which!(self, _codec => progress.finished, 0, progress.taken);
+        self.release_stream(id, count, progress.taken_bytes);
+    }
+
+    /// Sends the count of every stream on which it has advanced.
+    pub fn flush_acknowledgements(&mut self) {
+        if let Some(codec) = self.zt() {
+            codec.flush_acknowledgements();
+        }
+    }
+
+    /// Why the last message or opening of a stream was refused.
+    pub fn take_blocked(&mut self) -> Blocked {
+        let output = Blocked {
+            limit: Limit::SendBuffer,
+            subject: None,
+        };
+        which!(self, codec => codec.take_blocked(), output, output)
+    }
+
+    /// What a queued request on this subject waits for.
+    #[must_use]
+    pub fn request_limit(&self, caller: u64, subject: &str) -> Limit {
+        which!(self, codec => codec.request_limit(caller, subject), Limit::SendBuffer, Limit::SendBuffer)
     }
 
     /// The application waits for the next message of a stream.

@@ -134,9 +134,11 @@ impl Reason {
             Self::IdentityNotAllowed => {
                 "give the node a certificate with the names it must have, or another node id"
             }
-            Self::NoHello | Self::Silent => {
-                "check that the peer runs and that the network carries its bytes"
+            Self::Silent => {
+                "check that the peer runs and that the network carries its bytes; if its event loop \
+                 is blocked for that long, raise Limits.liveness_timeout_ms"
             }
+            Self::NoHello => "check that the peer runs and that the network carries its bytes",
             Self::Truncated => {
                 "the connection was cut: look for a crash or a middlebox at the peer"
             }

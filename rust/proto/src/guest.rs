@@ -62,9 +62,6 @@ pub trait Guest: fmt::Debug + Send {
     /// Whether reading must stop until output has left.
     fn is_full(&self) -> bool;
 
-    /// Whether so much waits for the peer to read that no further answer is kept for it.
-    fn is_overrun(&self) -> bool;
-
     /// The name of the protocol.
     fn protocol(&self) -> &'static str;
 

@@ -2,10 +2,14 @@
 
 use crate::codec::Reader;
 use crate::error::{Error, Reason};
+use crate::flow_control::{Shares, Window};
 use crate::limits::*;
 
 /// The version of ZT that is written here.
 pub const VERSION: u16 = 1;
+
+/// The capability of a node for which the credited bytes of a stream are independent of its count (W-31).
+pub const BYTE_CREDIT: u64 = 1;
 
 /// What a connection says of its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,6 +121,7 @@ impl Hello {
         Window {
             count: self.subject_window_count,
             bytes: self.shares().flow(),
+            has_byte_credit: self.has_byte_credit(),
         }
     }
 
@@ -127,7 +132,12 @@ impl Hello {
         Window {
             count: self.stream_window_count,
             bytes: self.shares().flow(),
+            has_byte_credit: self.has_byte_credit(),
         }
+    }
+
+    pub(crate) const fn has_byte_credit(&self) -> bool {
+        self.capabilities & BYTE_CREDIT != 0
     }
 
     /// Reads the body of HELLO. Unknown fields are skipped; known fields that are missing keep
@@ -286,7 +296,7 @@ fn put_limits(body: &mut Vec<u8>, limits: &Limits) {
     put(body, tag::CONNECTION, &[&eight(limits.connection_bytes_max)]);
     put(body, tag::METADATA, &[&four(limits.metadata_bytes_max)]);
     put(body, tag::LIVENESS, &[&four(limits.liveness_timeout_ms)]);
-    put(body, tag::CAPABILITIES, &[&eight(0)]);
+    put(body, tag::CAPABILITIES, &[&eight(BYTE_CREDIT)]);
 }
 
 fn put_roles(body: &mut Vec<u8>, roles: &[String]) {

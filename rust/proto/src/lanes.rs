@@ -64,7 +64,7 @@ impl Item {
     }
 
     fn flags(&self, first: bool, last: bool) -> u8 {
-        if self.header.kind == Kind::StreamEnd as u8 {
+        if [Kind::StreamEnd as u8, Kind::StreamReset as u8].contains(&self.header.kind) {
             return 0;
         }
         let metadata = if self.metadata.is_empty() {

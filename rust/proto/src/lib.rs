@@ -7,22 +7,21 @@
 
 // The order of imports, total: a module may name only modules before its own.
 //
-//   time, limits, fault, error, metadata, event, codec, frame, table, credit, callers, overhead, deadlines,
-//   hello, request, subjects, stream, assembly, lanes, output, liveness, room, statistics,
+//   time, limits, fault, error, metadata, event, codec, frame, table, flow_control, overhead, deadlines,
+//   hello, request, subjects, stream, assembly, lanes, output, liveness, statistics,
 //   connection (its parts are one room: each adds methods to one type), zeebe (another),
 //   guest, dialect
 //
 // `event` knows nothing of ZT/1, so that another codec can give the same events.
 mod assembly;
-mod callers;
 pub mod codec;
 pub mod connection;
-mod credit;
 pub mod deadlines;
 pub mod dialect;
 pub mod error;
 pub mod event;
 pub mod fault;
+pub mod flow_control;
 pub mod frame;
 pub mod guest;
 pub mod hello;
@@ -33,7 +32,6 @@ pub mod metadata;
 mod output;
 pub mod overhead;
 mod request;
-mod room;
 pub mod statistics;
 mod stream;
 mod subjects;

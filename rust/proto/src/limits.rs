@@ -8,13 +8,6 @@ pub const PREFACE_BYTES: usize = 8;
 pub const HEADER_BYTES: usize = 16;
 /// Payload bytes of one fragment at most.
 pub const FRAGMENT_BYTES_MAX: usize = 64 * 1024;
-
-/// The longest message of a stream that may take reserved room before its reader waits (W-58). With the
-/// default limits that room holds one such message for each stream.
-pub const UNASKED_BYTES_MAX: usize = 4 * 1024;
-
-/// So much of one subject or stream may lie in the reserved room as several messages (W-58).
-pub const TRICKLE_BYTES_MAX: u64 = 16 * 1024;
 /// Payload bytes of a fragment that is not the last, at least: more frames would be noise.
 pub const FRAGMENT_BYTES_MIN: usize = 4 * 1024;
 /// Bytes of a metadata block at most.
@@ -61,10 +54,6 @@ pub const STREAMS_INITIAL: u32 = 4;
 pub const STREAMS_CEILING: u32 = 1 << 15;
 /// Messages on a stream before HELLO, and the least window.
 pub const STREAM_WINDOW_COUNT_INITIAL: u32 = 64;
-/// Bytes with which the window of a subject or stream begins.
-pub const WINDOW_BYTES_INITIAL: u64 = 256 * 1024;
-/// What a message counts in a window beyond its payload and metadata: about what is kept with it.
-pub const MESSAGE_OVERHEAD_BYTES: u64 = 256;
 /// Bytes that a connection makes its node hold before HELLO, and the least limit.
 pub const CONNECTION_BYTES_INITIAL: u64 = 4 << 20;
 /// Messages of `message_bytes_max` that fit into `connection_bytes_max`, at least.
@@ -122,71 +111,9 @@ const _: () = {
     assert!(
         3 * (4 + NAME_BYTES_MAX) + 4 + ROLES_MAX * (1 + ROLE_BYTES_MAX) + 256 <= HELLO_BYTES_MAX
     );
-    assert!(MESSAGE_BYTES_INITIAL as u64 <= WINDOW_BYTES_INITIAL);
-    assert!(WINDOW_BYTES_INITIAL <= CONNECTION_BYTES_INITIAL / MESSAGES_PER_CONNECTION_MIN);
     assert!(MESSAGE_BYTES_CEILING as u64 <= CONNECTION_BYTES_CEILING / MESSAGES_PER_CONNECTION_MIN);
     assert!(OUTPUT_MARK_BYTES <= OUTPUT_LENT_BYTES_MAX);
 };
-
-/// How much may be on its way or unconsumed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Window {
-    /// Messages.
-    pub count: u32,
-    /// Their bytes, metadata included.
-    pub bytes: u64,
-}
-
-/// Requests of all subjects without an answer, where one subject may have `window` of them.
-#[inline]
-#[must_use]
-pub const fn request_slots(window: u32) -> u32 {
-    let slots = window.saturating_mul(4);
-    if slots < REQUEST_WINDOW_COUNT_CEILING {
-        slots
-    } else {
-        REQUEST_WINDOW_COUNT_CEILING
-    }
-}
-
-/// How `connection_bytes_max` is divided, so that nobody who fills it stops everybody.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shares {
-    /// `connection_bytes_max`.
-    pub bytes: u64,
-    /// `message_bytes_max`.
-    pub message_bytes: u32,
-}
-
-impl Shares {
-    /// Requests that are not answered and messages that are not consumed.
-    #[inline]
-    #[must_use]
-    pub const fn all(self) -> u64 {
-        self.bytes / 4 * 3
-    }
-
-    /// The part of it that one-way and stream messages may take: the rest is for requests.
-    #[inline]
-    #[must_use]
-    pub const fn messages(self) -> u64 {
-        self.bytes / 2
-    }
-
-    /// One-way messages of one subject, or messages of one stream.
-    #[inline]
-    #[must_use]
-    pub const fn flow(self) -> u64 {
-        self.bytes / 4
-    }
-
-    /// Announced bytes of answers of which fragments are missing.
-    #[inline]
-    #[must_use]
-    pub const fn answers(self) -> u64 {
-        self.bytes / 4
-    }
-}
 
 /// What one connection tolerates and how long it waits. Counts and bytes of windows are told to
 /// the peer in HELLO and bind what the peer sends.
@@ -198,6 +125,9 @@ pub struct Limits {
     /// requests that are not answered, and what has arrived of others. At least 4 MiB and four
     /// times `message_bytes_max`.
     pub connection_bytes_max: u64,
+    /// Bytes that the handlers of the peer's streams may have taken and not acknowledged before
+    /// further handlers wait.
+    pub handler_bytes_max: u64,
     /// Requests of the peer on one subject that are not answered yet: 64 to 65,536.
     pub request_window_count: u32,
     /// Subjects whose numbers the peer may use at a time: 16 to 65,535, of which
@@ -243,6 +173,7 @@ impl Default for Limits {
         Self {
             message_bytes_max: 4 << 20,
             connection_bytes_max: 32 << 20,
+            handler_bytes_max: 256 << 20,
             request_window_count: 1_024,
             subjects_max: 8_192,
             subject_window_count: 65_536,
@@ -323,54 +254,6 @@ impl Limits {
         self.subjects_max.min(SUBJECTS_TOLD_MAX)
     }
 
-    /// What the peer may make this side hold.
-    #[inline]
-    #[must_use]
-    pub const fn shares(&self) -> Shares {
-        Shares {
-            bytes: self.connection_bytes_max,
-            message_bytes: self.message_bytes_max,
-        }
-    }
-
-    /// Bytes that a peer may leave unread before it gets faults in place of answers (W-59). With
-    /// default limits, the longest answers to twice [`REQUESTS_AT_ONCE`] fit behind those that stop
-    /// new requests.
-    #[must_use]
-    pub const fn unread_bytes_max(&self) -> u64 {
-        self.connection_bytes_max.saturating_mul(9)
-    }
-
-    /// The window for requests of all subjects, where the protocol tells the peer none.
-    #[inline]
-    #[must_use]
-    pub const fn request_window(&self) -> Window {
-        Window {
-            count: self.request_window_count,
-            bytes: self.shares().messages(),
-        }
-    }
-
-    /// The greatest window of each subject.
-    #[inline]
-    #[must_use]
-    pub const fn subject_window(&self) -> Window {
-        Window {
-            count: self.subject_window_count,
-            bytes: self.shares().flow(),
-        }
-    }
-
-    /// The greatest window of each stream.
-    #[inline]
-    #[must_use]
-    pub const fn stream_window(&self) -> Window {
-        Window {
-            count: self.stream_window_count,
-            bytes: self.shares().flow(),
-        }
-    }
-
     /// Checks every limit and their relations; the first that is out of range is told.
     pub fn validate(&self) -> Result<(), LimitOutOfRange> {
         self.validate_windows()?;
@@ -396,7 +279,7 @@ impl Limits {
     /// The greatest message must fit into a share of what the connection may hold.
     fn validate_message(&self) -> Result<(), LimitOutOfRange> {
         let (name, value) = ("message_bytes_max", u64::from(self.message_bytes_max));
-        let max = self.shares().flow();
+        let max = self.connection_bytes_max / MESSAGES_PER_CONNECTION_MIN;
         let beside = Some(("connection_bytes_max", value * MESSAGES_PER_CONNECTION_MIN));
         let out = LimitOutOfRange {
             name,

@@ -3,12 +3,12 @@
 //! The low 16 bits of an id are a slot below the granted window, the others count up (W-20). So
 //! either side finds a request by its index, and the number of all needs no bookkeeping.
 
-use crate::callers::{Bounds, Callers, NOBODY};
-use crate::credit::{Held, cost, leaves_room};
 use crate::deadlines::Deadlines;
 use crate::event::Asker;
 use crate::fault::Retry;
-use crate::limits::{Shares, request_slots};
+use crate::flow_control::{
+    Bounds, Callers, Claim, Held, NOBODY, Shares, cost, is_fair, request_slots,
+};
 use crate::time::Time;
 
 const SLOT_BITS: u32 = 16;
@@ -71,8 +71,8 @@ impl Outgoing {
         let own = self.load(subject);
         let (count, all) = (u64::from(own.count), u64::from(self.in_flight));
         own.count < window
-            && leaves_room(count, 1, all, request_slots(window).into())
-            && held.has_request_room(own.cost, cost(bytes), shares)
+            && is_fair(count, 1, all, request_slots(window).into())
+            && held.allows_request(Claim::new(own.cost, bytes, own.count == 0), shares)
     }
 
     /// What the peer holds of requests, and may.
@@ -84,7 +84,7 @@ impl Outgoing {
     /// Whether there are so many that not even another subject may begin one.
     #[must_use]
     pub(crate) fn is_full(&self, window: u32) -> bool {
-        !leaves_room(0, 1, self.in_flight.into(), request_slots(window).into())
+        !is_fair(0, 1, self.in_flight.into(), request_slots(window).into())
     }
 
     #[inline]

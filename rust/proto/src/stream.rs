@@ -3,10 +3,10 @@
 //! Bit 0 of an id tells who opened the stream, bits 1 to 15 are a slot below the granted number
 //! of streams, the others count up (W-34).
 
-use crate::credit::{Held, Receiver, Sender, Total, cost};
-use crate::limits::{FRAGMENT_BYTES_MAX, Shares, UNASKED_BYTES_MAX, Window};
+use crate::flow_control::{Held, Receiver, Sender};
 use crate::request::Admission;
 use crate::table::Role;
+use crate::time::Time;
 
 const SLOT_BITS: u32 = 16;
 
@@ -33,38 +33,29 @@ pub(crate) struct Stream {
     pub(crate) reset_sent: bool,
     /// The peer's END has come.
     pub(crate) peer_ended: bool,
-    /// After how many messages our reader last waited for the next, and which wait the peer knows of.
-    demand: Option<u64>,
-    demand_told: Option<u64>,
-    /// After how many messages the peer's reader last waited for the next.
-    pub(crate) peer_demand: Option<u64>,
+    /// When it was opened.
+    pub(crate) opened_at: Option<Time>,
+    /// Whether our reader has taken everything and waits.
+    pub(crate) demand: Demand,
+    /// Whether the peer's reader does.
+    pub(crate) is_awaited: bool,
+    /// Credits of the peer that acknowledged nothing.
+    pub(crate) bare_credits: u64,
+}
+
+/// Whether a reader waits, and whether the sender knows (W-32).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Demand {
+    #[default]
+    None,
+    Unreported,
+    Reported,
 }
 
 impl Stream {
-    /// Whether a message of `bytes` may be sent. Only a short one gets the reserved room before its
-    /// reader waits for it, and one in fragments never gets the last of that room (W-58).
-    #[inline]
-    #[must_use]
-    pub(crate) fn fits(&self, bytes: usize, max: Window, held: &Held, shares: Shares) -> bool {
-        self.sent.fits(bytes, max, held, shares)
-            && match (bytes, self.peer_demand == Some(self.sent.count())) {
-                (..=UNASKED_BYTES_MAX, _) | (..=FRAGMENT_BYTES_MAX, true) => true,
-                (_, true) => held.has_room_for_long(cost(bytes), shares),
-                (_, false) => held.has_spare_room(cost(bytes), shares),
-            }
-    }
-
-    /// Our reader waits for the next message.
-    pub(crate) fn note_demand(&mut self) {
-        self.demand = Some(self.received.total().count);
-    }
-
-    /// The credit to repeat, once, if our reader has consumed everything and waits.
-    pub(crate) fn report_demand(&mut self) -> Option<Total> {
-        let total = self.received.total();
-        let is_open = !self.peer_ended && !self.reset_sent;
-        let waits = is_open && self.received.is_settled() && self.demand == Some(total.count);
-        (waits && self.demand_told.replace(total.count) != self.demand).then_some(total)
+    /// Whether the application has had the stream, so that a reset is no abuse (W-39).
+    pub(crate) fn was_served(&self, now: Time) -> bool {
+        self.opened_at < Some(now) || self.sent.count() > 0 || !self.is_sending()
     }
 
     /// Whether we may still send on it.
@@ -239,16 +230,6 @@ impl Streams {
     #[must_use]
     pub(crate) const fn opened(&self) -> u64 {
         self.ours.counter + self.theirs.counter
-    }
-
-    /// The ids of all streams.
-    pub(crate) fn ids(&self) -> impl Iterator<Item = u64> {
-        self.ours
-            .slots
-            .iter()
-            .chain(&self.theirs.slots)
-            .flatten()
-            .map(|slot| slot.id)
     }
 }
 

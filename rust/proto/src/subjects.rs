@@ -3,8 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::credit::{Held, Receiver, Sender, Total};
-use crate::limits::Window;
+use crate::flow_control::{Held, Receiver, Sender, Total, Window};
 
 /// Subjects below it are the package's own.
 const RESERVED_PREFIX: &str = "zt/";
@@ -69,6 +68,11 @@ impl Outgoing {
         let (name, number) = self.numbers.get_key_value(name)?;
         self.last = Some((Arc::clone(name), *number));
         Some(*number)
+    }
+
+    /// The same without remembering it; 0 for a name without a number.
+    pub(crate) fn number(&self, name: &str) -> u16 {
+        self.numbers.get(name).copied().unwrap_or_default()
     }
 
     /// Whether a new name may take the number of another one.
@@ -142,12 +146,12 @@ impl Outgoing {
         index_of(number) < self.subjects.len() || number == 0 && !self.unnumbered.is_empty()
     }
 
-    /// Whether a message may be sent on a subject without leaving too few numbers for new names: a
+    /// Whether one more subject may have messages without leaving too few numbers for new names: a
     /// quarter of them is kept for requests and streams.
     #[inline]
     #[must_use]
-    pub(crate) fn may_hold(&self, credit: &Sender, max: u32) -> bool {
-        !credit.is_settled() || self.unsettled < (max - max / 4) as usize
+    pub(crate) fn has_number(&self, max: u32) -> bool {
+        self.unsettled < (max - max / 4) as usize
     }
 
     /// Counts a message as sent.

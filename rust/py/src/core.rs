@@ -1,6 +1,7 @@
 //! The engine of one host loop, and what the binding keeps beside it and with its nodes, peers and
 //! connections.
 
+use std::collections::BTreeSet;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,11 +18,14 @@ use crate::dispatch;
 use crate::ending::{self, Busy};
 use crate::errors::{self, Fault};
 use crate::hooks::Host;
+use crate::long_waits::Waits;
 use crate::message::Key;
 use crate::oneway::Early;
+use crate::pacer::Pacer;
 use crate::peers::PeerEntry;
 use crate::pool::Workers;
 use crate::routes::{ConnectionEntry, NodeEntry};
+use crate::senders::Senders;
 use crate::streak::Streak;
 use crate::waiters::{Entry, Waiter, Waiters};
 
@@ -43,6 +47,13 @@ pub(crate) struct Core {
     pub(crate) flusher: Option<u64>,
     /// What one task sends without a wait.
     pub(crate) streak: Streak,
+    pub(crate) senders: Senders,
+    pub(crate) waits: Waits,
+    /// Separate, so that an acknowledgement does not delay the message that follows it.
+    send_pacer: Pacer,
+    pub(crate) acknowledgement_pacer: Pacer,
+    /// Connections on which queued stream handlers may be able to start.
+    pub(crate) handlers_due: BTreeSet<ConnectionKey>,
     /// One-way messages that wait for a handler, and whether the next turn offers them again.
     pub(crate) early: Vec<Early>,
     pub(crate) is_early_due: bool,
@@ -197,6 +208,11 @@ impl Engine {
             read_at,
             flusher: None,
             streak: Streak::new(),
+            senders: Senders::default(),
+            waits: Waits::default(),
+            send_pacer: Pacer::default(),
+            acknowledgement_pacer: Pacer::default(),
+            handlers_due: BTreeSet::new(),
             early: Vec::new(),
             is_early_due: false,
         };
@@ -301,6 +317,21 @@ impl Engine {
         }
     }
 
+    /// The same after a message. The last one of a call is written at once if it follows a pause.
+    #[inline(always)]
+    pub(crate) fn finish_send(
+        &self,
+        py: Python<'_>,
+        mut core: Locked<'_, Core>,
+        is_last: bool,
+    ) -> PyResult<()> {
+        if is_last && core.send_pacer.is_due() {
+            let core = &mut *core;
+            core.send_pacer.write(&mut core.engine);
+        }
+        self.finish(py, core)
+    }
+
     #[inline(never)]
     fn flush_soon(&self, py: Python<'_>, mut core: Locked<'_, Core>) -> PyResult<()> {
         let parked = match core.flusher.take() {
@@ -342,6 +373,37 @@ impl Engine {
         self.finish(py, core)?;
         drop(taken);
         Ok(())
+    }
+
+    /// Gives the engine back, and resumes the tasks that still sleep with these tokens.
+    pub(crate) fn resume_tokens(
+        &self,
+        py: Python<'_>,
+        mut core: Locked<'_, Core>,
+        mut tokens: Vec<u64>,
+    ) -> PyResult<()> {
+        let waiting = core.waiters.take_signals(&mut tokens);
+        self.finish(py, core)?;
+        self.resume_all(py, waiting)
+    }
+
+    /// Refuses a second reader of a stream or subscription while the first sleeps with this token.
+    pub(crate) fn check_one_reader(
+        &self,
+        py: Python<'_>,
+        token: Option<u64>,
+        text: &str,
+    ) -> PyResult<()> {
+        let Some(token) = token else { return Ok(()) };
+        let Some(first) = self.lock(py)?.waiters.waiter(py, token) else {
+            return Ok(());
+        };
+        // asyncio tells a cancelled task only when that runs next.
+        let sleeper = first.get().sleeper().bind(py);
+        if self.host(py).has_futures() && sleeper.call_method0("cancelled")?.is_truthy()? {
+            return Ok(());
+        }
+        Err(errors::configuration(py, text))
     }
 
     /// Resumes waiters that have left the table, each with `None`.

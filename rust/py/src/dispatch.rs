@@ -19,7 +19,7 @@ use crate::link::Link;
 use crate::message::{self, Envelope, Message};
 use crate::routes::{Handler, Route};
 use crate::streams::Opening;
-use crate::{convert, peers, pool, streams};
+use crate::{convert, long_waits, peers, pool, streams};
 
 /// How often, between handlers, the age of the output is looked at.
 const OVERDUE_CHECK: Duration = Duration::from_micros(40);
@@ -39,18 +39,26 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     pool::begin_turn(&mut core);
     engine.get().end_forgotten(&mut core);
     let early = std::mem::take(&mut core.is_early_due).then(|| std::mem::take(&mut core.early));
+    let mut senders = core.senders.release_backlog();
+    let senders = core.waiters.take_signals(&mut senders);
     drop(core);
     let host = engine.get().host(py);
     host.forget_scopes();
     host.set_in_turn(true);
     let mut turn = Turn::new(engine);
     let delivered = early.map_or(Ok(()), |early| turn.deliver_early(early));
-    let more = delivered.and_then(|()| turn.run(&mut batch));
+    let more = delivered.and_then(|()| {
+        engine.get().resume_all(py, senders)?;
+        let more = turn.run(&mut batch)?;
+        long_waits::report_due(engine)?;
+        streams::start_due(engine).map(|()| more)
+    });
     let more = pool::end_turn(engine).and_then(|left| Ok(more? || left));
     host.set_in_turn(false);
     let mut core = engine.get().lock(py)?;
     core.batch = Some(batch);
     core.engine.flush();
+    let more = more.map(|more| more || core.senders.has_backlog());
     drop(core);
     turn.fatal.map_or(more, Err)
 }
@@ -223,7 +231,11 @@ impl<'a, 'py> Turn<'a, 'py> {
                 peers::complete(self.engine, token, Err(errors::expired(self.py)))
             }
             Event::Cancelled { id } => pool::cancel(self.engine, (self.from, id)),
-            Event::Room { .. } => peers::wake_room(self.engine, batch.peer),
+            Event::Room { subject } => {
+                let mut core = self.engine.get().lock(self.py)?;
+                let tokens = core.senders.release_subject(batch.peer, subject);
+                self.engine.get().resume_tokens(self.py, core, tokens)
+            }
             Event::StreamOpened {
                 id,
                 subject,

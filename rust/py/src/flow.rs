@@ -6,16 +6,16 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 use ztransport_engine::{ConnectionKey, Refusal};
 use ztransport_proto::fault::{FaultCode, Retry};
-use ztransport_proto::limits::UNASKED_BYTES_MAX;
 
-use crate::convert;
 use crate::core::Engine;
 use crate::errors::{self, Fault};
 use crate::link::Link;
 use crate::message::Key;
+use crate::senders::Flow;
 use crate::stream::{State, StreamCore, Trouble};
 use crate::waiters::Waiter;
 use crate::workers::JobKey;
+use crate::{convert, streams};
 
 impl StreamCore {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -64,22 +64,27 @@ impl StreamCore {
         Ok(core.streak.goes_on(payload.len().unwrap_or_default()))
     }
 
-    /// Sends a message unless there is no room.
-    pub(crate) fn send(&self, payload: &Bound<'_, PyAny>) -> PyResult<bool> {
+    /// Sends a message unless it would have to wait. It `is_last` of those in one call.
+    pub(crate) fn send(&self, payload: &Bound<'_, PyAny>, is_last: bool) -> PyResult<bool> {
         let py = payload.py();
         let body = convert::body(payload)?;
         let Some(id) = self.state().id else {
             return Err(self.raised(py, &Trouble::NotOpen));
         };
         let mut core = self.engine().lock(py)?;
+        let flow = || Flow::Stream((self.connection(), id));
+        if core.senders.must_queue(flow) {
+            return Ok(false);
+        }
         match core.engine.stream_send(self.connection(), id, body) {
             Ok(()) => {
                 self.state().sent += 1;
-                self.engine().finish(py, core)?;
+                self.engine().finish_send(py, core, is_last)?;
                 Ok(true)
             }
             Err(Refusal::WouldBlock) => {
-                self.state().refused = true;
+                let blocked = core.engine.take_stream_blocked(self.connection());
+                core.senders.block(flow(), blocked);
                 self.engine().finish(py, core)?;
                 Ok(false)
             }
@@ -109,40 +114,32 @@ impl StreamCore {
         Ok(waiter)
     }
 
-    /// On a stream that it has opened, the user owns what it takes, as it owns an answer. So the bytes
-    /// are free before they are acknowledged, and the user may keep them while it sends (W-31).
+    /// Tells the engine what the reader has taken and finished.
     #[inline]
-    pub(crate) fn hand_over(
-        &self,
-        py: Python<'_>,
-        mut state: MutexGuard<'_, State>,
-    ) -> PyResult<()> {
-        let is_much = state.is_own && state.taken.1 > UNASKED_BYTES_MAX as u64;
-        let Some(id) = state.id.filter(|_| is_much) else {
+    pub(crate) fn advance(&self, py: Python<'_>, mut state: MutexGuard<'_, State>) -> PyResult<()> {
+        let Some((id, progress)) = state.id.zip(state.ledger.progress()) else {
             return Ok(());
         };
-        let bytes = std::mem::take(&mut state.taken.1);
         drop(state);
         let mut core = self.engine().lock(py)?;
-        core.engine.release_stream(self.connection(), id, 0, bytes);
+        core.advance_stream((self.connection(), id), progress);
         self.engine().finish(py, core)
     }
 
-    /// What was handed out before is consumed now.
-    pub(crate) fn give_back(&self, py: Python<'_>) -> PyResult<()> {
+    /// The reader asks for more, which finishes what it took before. `take` finds none if none is there.
+    #[inline]
+    pub(crate) fn read<T>(
+        &self,
+        py: Python<'_>,
+        take: impl FnOnce(&mut State) -> Option<T>,
+    ) -> PyResult<Option<T>> {
         self.engine().check_caller(py)?;
         let mut state = self.state();
-        let (count, bytes) = std::mem::take(&mut state.taken);
-        let Some(id) = state.id.filter(|_| count > 0) else {
-            return Ok(());
-        };
-        state.unreported = true;
-        state.consumed += u64::from(count);
-        drop(state);
-        let mut core = self.engine().lock(py)?;
-        core.engine
-            .release_stream(self.connection(), id, count, bytes);
-        self.engine().finish(py, core)
+        state.ledger.finish();
+        let taken = take(&mut state);
+        let trouble = taken.is_none().then(|| state.trouble_taking()).flatten();
+        self.advance(py, state)?;
+        trouble.map_or(Ok(taken), |trouble| Err(self.raised(py, &trouble)))
     }
 
     /// Before the reader sleeps the peer learns of all that was consumed, and that more is wanted.
@@ -155,34 +152,17 @@ impl StreamCore {
         self.engine().finish(py, core)
     }
 
-    /// The peer learns of all that was consumed.
-    pub(crate) fn report_credit(&self, py: Python<'_>) -> PyResult<()> {
-        let mut state = self.state();
-        let unreported = std::mem::take(&mut state.unreported);
-        let Some(id) = state.id.filter(|_| unreported) else {
-            return Ok(());
-        };
-        drop(state);
-        let mut core = self.engine().lock(py)?;
-        core.engine.flush_credit_stream(self.connection(), id);
-        self.engine().finish(py, core)
-    }
-
-    /// Gives the stream up, both ways.
+    /// Gives the stream up. The peer gets the true count, and all of our side if that was finished.
     pub(crate) fn reset(&self, py: Python<'_>, why: &Fault) -> PyResult<()> {
         let mut core = self.engine().lock(py)?;
         let mut state = self.state();
         state.failure.get_or_insert(Trouble::Closed);
         let Some(id) = state.id else { return Ok(()) };
         drop(state);
-        let connection = core.connection(self.connection());
-        let Some(own) = connection.and_then(|entry| entry.streams.remove(&id)) else {
-            return Ok(());
-        };
         core.engine
             .stream_reset(self.connection(), id, why.code, why.retry, &why.text);
-        self.engine().finish(py, core)?;
-        drop(own);
+        drop(core);
+        streams::forget(self.link().engine.bind(py), (self.connection(), id))?;
         self.wake_everyone(py)
     }
 
@@ -195,58 +175,52 @@ impl StreamCore {
             // A stream that was reset meanwhile needs no end.
             core.engine.stream_finish(self.connection(), id).ok();
         }
-        drop(state);
-        self.engine().finish(py, core)
+        drop((state, core));
+        self.wake_senders(py)
     }
 
     /// Ends a handler's stream in order: it has sent all it wants to.
     pub(crate) fn end_handler(&self, py: Python<'_>) -> PyResult<()> {
         self.finish_sending(py)?;
-        self.state().left = true;
-        self.drop_unread(py)
+        self.leave(py, false)
     }
 
-    pub(crate) fn drop_unread(&self, py: Python<'_>) -> PyResult<()> {
-        let mut state = self.state();
-        if !state.held.is_empty() {
-            drop(state);
-            let text = "messages were left without acknowledgement";
-            let why = Fault::new(FaultCode::Cancelled, Retry::Unknown, text);
-            return self.reset(py, &why);
+    /// The user is done with the stream. Only a graceful end finishes the last message that it took.
+    pub(crate) fn leave(&self, py: Python<'_>, has_failed: bool) -> PyResult<()> {
+        self.engine().check_caller(py)?;
+        if std::mem::replace(&mut self.state().left, true) {
+            return Ok(());
         }
-        let unread = std::mem::take(&mut state.chunks);
-        let bytes: u64 = unread
-            .iter()
-            .map(|chunk| chunk.bind(py).as_bytes().len() as u64)
-            .sum();
-        state.taken.0 += unread.len() as u32;
-        state.taken.1 += bytes;
+        if !has_failed && self.state().ended {
+            self.finish_sending(py)?;
+        }
+        let mut state = self.state();
+        let text = if has_failed || !state.finished {
+            "the peer has left the stream"
+        } else if !state.chunks.is_empty() || state.ledger.is_holding() {
+            "the peer has left the stream without processing all messages"
+        } else {
+            state.ledger.finish();
+            self.advance(py, state)?;
+            // A blocked sender learns that nobody reads only when its next message arrives.
+            return self.report_demand(py);
+        };
         drop(state);
-        self.give_back(py)?;
-        self.report_credit(py)
+        self.reset(py, &Fault::new(FaultCode::Cancelled, Retry::Unknown, text))
     }
 
     /// Wakes whoever waits for anything of this stream.
-    pub(crate) fn wake_everyone(&self, py: Python<'_>) -> PyResult<()> {
-        let mut core = self.engine().lock(py)?;
-        let mut state = self.state();
-        let mut tokens = std::mem::take(&mut state.room);
-        tokens.append(&mut state.acknowledgements);
-        tokens.extend(state.reader.take());
-        drop(state);
-        let waiting = core.waiters.take_signals(&mut tokens);
-        drop(core);
-        self.engine().resume_all(py, waiting)
+    fn wake_everyone(&self, py: Python<'_>) -> PyResult<()> {
+        self.wake_acknowledged(py, u64::MAX)?;
+        self.wake_senders(py)?;
+        self.wake_reader(py)
     }
 
-    pub(crate) fn wake_room(&self, py: Python<'_>) -> PyResult<()> {
+    pub(crate) fn wake_senders(&self, py: Python<'_>) -> PyResult<()> {
+        let flow = Flow::Stream((self.connection(), self.state().id.unwrap_or_default()));
         let mut core = self.engine().lock(py)?;
-        let mut state = self.state();
-        state.refused = false;
-        let waiting = core.waiters.take_signals(&mut state.room);
-        drop(state);
-        drop(core);
-        self.engine().resume_all(py, waiting)
+        let tokens = core.senders.release(&flow);
+        self.engine().resume_tokens(py, core, tokens)
     }
 
     pub(crate) fn wake_reader(&self, py: Python<'_>) -> PyResult<()> {
@@ -303,12 +277,24 @@ impl StreamCore {
     }
 
     pub(crate) fn acknowledge(&self, py: Python<'_>, count: u64) -> PyResult<()> {
-        let mut core = self.engine().lock(py)?;
         let mut state = self.state();
         state.acknowledged = state.acknowledged.max(count);
-        let waiting = core.waiters.take_signals(&mut state.acknowledgements);
         drop(state);
-        drop(core);
-        self.engine().resume_all(py, waiting)
+        self.wake_acknowledged(py, count)
+    }
+
+    /// Wakes the tasks that wait for a count up to this one.
+    fn wake_acknowledged(&self, py: Python<'_>, count: u64) -> PyResult<()> {
+        let core = self.engine().lock(py)?;
+        let (mut state, mut tokens) = (self.state(), Vec::new());
+        while state
+            .acknowledgements
+            .first()
+            .is_some_and(|first| first.0 <= count)
+        {
+            tokens.extend(state.acknowledgements.pop_first().map(|(_, token)| token));
+        }
+        drop(state);
+        self.engine().resume_tokens(py, core, tokens)
     }
 }

@@ -9,6 +9,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString};
 use ztransport_engine::{ConnectionKey, NodeKey};
 use ztransport_proto::event::Metadata;
+use ztransport_proto::flow_control::{Credit, SubscriptionLedger};
 
 use crate::core::Engine;
 use crate::errors;
@@ -16,26 +17,12 @@ use crate::link::Link;
 use crate::message::{Envelope, Message};
 use crate::waiters::Waiter;
 
-/// Messages that are taken one by one before their sender gets credit for others.
-const TAKEN_COUNT_MAX: u32 = 64;
+/// A connection, and its number for the subject.
+type Sender = (ConnectionKey, u16);
 
-/// Messages of one peer and subject that one credit gives back.
-#[derive(Clone, Copy)]
-struct Share {
-    from: ConnectionKey,
-    subject: u16,
-    count: u32,
-    bytes: u64,
-}
-
-#[derive(Default)]
 struct State {
     items: VecDeque<Py<PyAny>>,
-    /// What the items cost their senders, in order.
-    shares: VecDeque<Share>,
-    /// Messages and bytes of the first share that were taken one by one.
-    taken: (u32, u64),
-    bytes: u64,
+    ledger: SubscriptionLedger<Sender>,
     /// The consumer wants payloads and not messages.
     payloads_only: bool,
     reader: Option<u64>,
@@ -50,49 +37,14 @@ impl State {
             false => Ok(None),
         }
     }
-
-    /// Notes that the first message was taken; what its sender gets back, now and then.
-    fn note_taken(&mut self, py: Python<'_>, item: &Py<PyAny>) -> Option<Share> {
-        let message = item.bind(py).cast::<Message>().ok()?;
-        let bytes = message.get().credit_bytes(py);
-        self.bytes -= bytes;
-        self.taken.0 += 1;
-        self.taken.1 += bytes;
-        let share = self.shares.front_mut()?;
-        if self.taken.0 < share.count.min(TAKEN_COUNT_MAX) {
-            return None;
-        }
-        let (count, bytes) = std::mem::take(&mut self.taken);
-        let taken = Share {
-            count,
-            bytes,
-            ..*share
-        };
-        share.count -= count;
-        share.bytes -= bytes;
-        if share.count == 0 {
-            self.shares.pop_front();
-        }
-        Some(taken)
-    }
-
-    /// Takes all credit that is still to be given back.
-    fn take_shares(&mut self) -> VecDeque<Share> {
-        self.taken = (0, 0);
-        std::mem::take(&mut self.shares)
-    }
 }
 
 /// The buffer of one subscription; `Subscription` in Python is below it.
-///
-/// A sender gets its credit back when its messages are taken, so what is buffered for one sender
-/// never exceeds its window, and all together not more than `buffer_bytes_max`.
 #[pyclass(frozen, subclass, module = "ztransport._ztransport")]
 pub(crate) struct Inbox {
     engine: Py<Engine>,
     node: NodeKey,
     subject: Py<PyString>,
-    buffer_bytes_max: u64,
     state: Mutex<State>,
 }
 
@@ -105,13 +57,18 @@ impl Inbox {
         buffer_bytes_max: u64,
     ) -> Inbox {
         let engine = node.get().engine.clone_ref(node.py());
-        let buffer_bytes_max = buffer_bytes_max.max(node.get().subject_window_bytes);
+        let state = State {
+            items: VecDeque::new(),
+            ledger: SubscriptionLedger::new(buffer_bytes_max),
+            payloads_only: false,
+            reader: None,
+            closed: false,
+        };
         Inbox {
             engine,
             node: node.get().key,
             subject,
-            buffer_bytes_max,
-            state: Mutex::default(),
+            state: Mutex::new(state),
         }
     }
 
@@ -123,7 +80,7 @@ impl Inbox {
     /// Bytes that wait to be taken.
     #[getter]
     fn buffered_bytes(&self) -> u64 {
-        self.state().bytes
+        self.state().ledger.bytes()
     }
 
     /// The next message; none if there is none yet.
@@ -137,10 +94,11 @@ impl Inbox {
         let Some(item) = state.items.pop_front() else {
             return state.nothing();
         };
-        let taken = state.note_taken(py, &item);
+        let bytes = item.bind(py).cast::<Message>()?.get().credit_bytes(py);
+        let due = state.ledger.take(bytes);
         drop(state);
-        if taken.is_some() {
-            self.release(py, taken)?;
+        if !due.is_empty() {
+            self.release(py, due)?;
         }
         Ok(Some(item))
     }
@@ -160,36 +118,32 @@ impl Inbox {
     fn _readable(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
         let engine = self.engine.bind(py);
         let sleeper = engine.get().host(py).sleeper(py)?;
-        let mut core = engine.get().lock(py)?;
-        let mut state = self.state();
-        if state
-            .reader
-            .is_some_and(|token| core.waiters.get(token).is_some())
-        {
-            return Err(errors::configuration(
-                py,
-                "a subscription has one reader at a time",
-            ));
-        }
-        let waiter = core.waiters.park(engine, sleeper)?;
-        state.reader = Some(waiter.get().token());
+        let (reader, text) = (
+            self.state().reader,
+            "a subscription has one reader at a time",
+        );
+        engine.get().check_one_reader(py, reader, text)?;
+        let waiter = engine.get().lock(py)?.waiters.park(engine, sleeper)?;
+        self.state().reader = Some(waiter.get().token());
         Ok(waiter)
     }
 
-    /// Ends the subscription; what waits is dropped and its senders get their credit back.
+    /// Ends the subscription; unread messages are dropped and counted as `unroutable`.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         let mut core = self.engine.get().lock(py)?;
-        let node = core.node(self.node);
         let subject = self.subject.bind(py).to_str()?;
-        let own = node.and_then(|node| node.routes.unsubscribe(subject));
-        drop(core);
+        let mut state = self.state();
+        let (unread, due) = (std::mem::take(&mut state.items), state.ledger.take_all());
+        // After the first time, the subject may belong to a successor.
+        let node = core.node(self.node).filter(|_| !state.closed);
+        let own = node.and_then(|node| {
+            node.counters.unroutable += unread.len() as u64;
+            node.routes.unsubscribe(subject)
+        });
+        drop((state, core));
         drop(own);
         self.engine.get().generation.fetch_add(1, Ordering::Relaxed);
-        let mut state = self.state();
-        let unread = (std::mem::take(&mut state.items), state.take_shares());
-        state.bytes = 0;
-        drop(state);
-        self.release(py, unread.1)?;
+        self.release(py, due)?;
         self.end(py)
     }
 }
@@ -234,21 +188,24 @@ impl Inbox {
             return state.nothing();
         }
         let items = std::mem::take(&mut state.items);
-        let shares = state.take_shares();
-        state.bytes = 0;
+        let due = state.ledger.take_all();
         drop(state);
-        self.release(py, shares)?;
+        self.release(py, due)?;
         if as_payloads && was_messages {
             return payloads(py, items).map(Some);
         }
         PyList::new(py, items).map(Some)
     }
 
-    fn release(&self, py: Python<'_>, shares: impl IntoIterator<Item = Share>) -> PyResult<()> {
+    fn release(&self, py: Python<'_>, due: Vec<Credit<Sender>>) -> PyResult<()> {
         let mut core = self.engine.get().lock(py)?;
-        for share in shares {
-            core.engine
-                .release(share.from, share.subject, share.count, share.bytes);
+        for Credit {
+            sender,
+            count,
+            bytes,
+        } in due
+        {
+            core.engine.release(sender.0, sender.1, count, bytes);
         }
         self.engine.get().finish(py, core)
     }
@@ -345,42 +302,23 @@ impl Run {
         let Some(inbox) = self.inbox.take() else {
             return Ok(());
         };
-        let share = Share {
-            from,
-            subject: self.subject,
+        let credit = Credit {
+            sender: (from, self.subject),
             count: self.items.len() as u32,
             bytes: std::mem::take(&mut self.bytes),
         };
         let mut state = inbox.get().state();
-        if state.bytes + share.bytes > inbox.get().buffer_bytes_max || state.closed {
-            drop(state);
-            return self.overflow(engine, inbox.get(), share);
-        }
-        state.bytes += share.bytes;
-        state.shares.push_back(share);
+        state.ledger.push(credit);
         state.items.extend(self.items.drain(..));
+        if state.closed {
+            // A finalizer has closed it during the run.
+            drop(state);
+            return inbox.get().close(py);
+        }
         let reader = state.reader.take();
         drop(state);
         let Some(token) = reader else { return Ok(()) };
         let waiter = engine.get().lock(py)?.waiters.take_signal(token);
         engine.get().resume_all(py, waiter.into_iter().collect())
-    }
-
-    /// More senders than the buffer has room for: the run is dropped and counted.
-    #[cold]
-    fn overflow(
-        &mut self,
-        engine: &Bound<'_, Engine>,
-        inbox: &Inbox,
-        share: Share,
-    ) -> PyResult<()> {
-        self.items.clear();
-        let mut core = engine.get().lock(engine.py())?;
-        if let Some(node) = core.node(inbox.node) {
-            node.counters.overflowed += u64::from(share.count);
-        }
-        core.engine
-            .release(share.from, share.subject, share.count, share.bytes);
-        Ok(())
     }
 }

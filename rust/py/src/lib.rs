@@ -29,15 +29,19 @@ mod envelope;
 mod flow;
 mod inbox;
 mod link;
+mod long_waits;
 mod material;
 mod message;
 mod node;
 mod oneway;
+mod pacer;
 mod peers;
 mod pool;
+mod senders;
 mod streak;
 mod stream;
 mod streams;
+mod ticket;
 
 mod zeebe_members;
 
@@ -82,6 +86,8 @@ mod _ztransport {
     use crate::node::NodeCore;
     #[pymodule_export]
     use crate::stream::StreamCore;
+    #[pymodule_export]
+    use crate::ticket::Ticket;
     #[pymodule_export]
     use crate::waiters::Waiter;
     #[pymodule_export]

@@ -3,7 +3,7 @@
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use ztransport_engine::LinkLimits;
-use ztransport_proto::limits::Limits;
+use ztransport_proto::limits::{Limits, TIMEOUT_MS_CEILING};
 
 use crate::errors;
 
@@ -31,6 +31,7 @@ fields!(
     Limits,
     message_bytes_max,
     connection_bytes_max,
+    handler_bytes_max,
     request_window_count,
     subjects_max,
     subject_window_count,
@@ -50,6 +51,7 @@ fields!(
     LinkLimits,
     handshake_timeout_ms,
     connect_timeout_ms,
+    write_stall_ms,
     linger_ms,
     connection_age_max_ms,
     retire_timeout_ms,
@@ -83,6 +85,13 @@ pub(crate) fn from_dict(given: &Bound<'_, PyDict>) -> PyResult<(Limits, LinkLimi
             let text = format!("{name} cannot be {value}: see ztransport.Limits");
             return Err(errors::configuration(given.py(), &text));
         }
+    }
+    if !(1..=TIMEOUT_MS_CEILING.into()).contains(&links.write_stall_ms) {
+        let text = format!(
+            "write_stall_ms is {}: choose 1 to {TIMEOUT_MS_CEILING}",
+            links.write_stall_ms
+        );
+        return Err(errors::configuration(given.py(), &text));
     }
     Ok((protocol, links))
 }

@@ -15,7 +15,9 @@ use ztransport_proto::fault::Retry;
 use crate::convert;
 use crate::core::{Core, Engine, Forgotten, collected};
 use crate::errors;
+use crate::senders::Flow;
 use crate::statistics::PeerStatistics;
+use crate::ticket::Ticket;
 use crate::waiters::Waiter;
 
 /// What a link is made from. Only the engine makes one, so peers cannot be made up.
@@ -155,13 +157,10 @@ impl Link {
         convert::check_subject(py, subject)?;
         let body = convert::body(payload)?;
         let block = convert::metadata_block(metadata)?;
-        let mut core = self.engine.get().lock(py)?;
-        match core.engine.send(self.peer(), subject, body, &block) {
-            Ok(()) => self.engine.get().finish(py, core),
-            Err(refusal) => {
-                core.note_refusal(self.peer(), subject, &refusal);
-                Err(self.refused_call(py, core, &refusal, "send", subject))
-            }
+        let core = self.engine.get().lock(py)?;
+        match self.send_now(py, core, subject, body, &block, true)? {
+            true => Ok(()),
+            false => Err(self.named(py, errors::would_block(py, self.is_up()), "send", subject)),
         }
     }
 
@@ -175,7 +174,7 @@ impl Link {
     ) -> PyResult<bool> {
         convert::check_subject(py, subject)?;
         let block = convert::metadata_block(metadata)?;
-        self.try_send(subject, payload, &block)
+        self.try_send(subject, payload, &block, true)
     }
 
     /// Sends messages until there is no room or others have their turn; returns how many were sent.
@@ -191,30 +190,22 @@ impl Link {
         let block = convert::metadata_block(metadata)?;
         let mut sent = start;
         while let Ok(payload) = payloads.get_item(sent)
-            && self.try_send(subject, &payload, &block)?
+            && self.try_send(subject, &payload, &block, sent + 1 == payloads.len())?
         {
             sent += 1;
         }
         Ok(sent)
     }
 
-    /// What to wait for before sending again after a refusal; none if there was none.
-    fn _room(&self, py: Python<'_>, subject: &str) -> PyResult<Option<Py<PyAny>>> {
-        let mut core = self.engine.get().lock(py)?;
-        let known = core
-            .peer(self.peer())
-            .map(|entry| entry.refused.contains(subject));
-        drop(core);
-        match known {
-            // Opening the stream once more tells why it cannot be.
-            None if subject.is_empty() => Ok(None),
-            None => Err(self.named(py, self.gone_error(py), "send", subject)),
-            Some(false) => self.engine.get().pause(py),
-            Some(true) => {
-                let waiter = self.park(py, |core, peer| Some(&mut core.peer(peer)?.room))?;
-                Ok(waiter.map(Py::into_any))
-            }
+    /// A place among the tasks that wait to send on a subject.
+    fn _ticket(slf: &Bound<'_, Self>, subject: &str) -> PyResult<Ticket> {
+        let (py, own) = (slf.py(), slf.get());
+        let is_gone = own.engine.get().lock(py)?.peer(own.peer).is_none();
+        if is_gone {
+            return Err(own.named(py, own.gone_error(py), "send", subject));
         }
+        let flow = Flow::Subject(own.peer, subject.into());
+        Ok(Ticket::new(slf.clone().unbind(), subject, flow))
     }
 
     /// What to wait for until the peer has greeted for the first time; none if it has.
@@ -366,30 +357,46 @@ fn name<'py>(
     error.setattr(intern!(py, "_call"), call)
 }
 
-impl Core {
-    /// Remembers that a subject has to wait for room. The empty name stands for opening streams.
-    pub(crate) fn note_refusal(&mut self, peer: PeerKey, subject: &str, refusal: &Refusal) {
-        if *refusal == Refusal::WouldBlock
-            && let Some(entry) = self.peer(peer)
-        {
-            entry.refused.insert(subject.to_owned());
-        }
-    }
-}
-
 impl Link {
     #[inline]
-    fn try_send(&self, subject: &str, payload: &Bound<'_, PyAny>, block: &[u8]) -> PyResult<bool> {
+    fn try_send(
+        &self,
+        subject: &str,
+        payload: &Bound<'_, PyAny>,
+        block: &[u8],
+        is_last: bool,
+    ) -> PyResult<bool> {
         let (py, engine) = (payload.py(), self.engine.get());
         let body = convert::body(payload)?;
         let mut core = engine.lock(py)?;
         if engine.host(py).has_turns() && !core.streak.goes_on(body.as_slice().len()) {
             return Ok(false);
         }
-        match core.engine.send(self.peer(), subject, body, block) {
-            Ok(()) => engine.finish(py, core).map(|()| true),
-            Err(refusal @ Refusal::WouldBlock) => {
-                core.note_refusal(self.peer(), subject, &refusal);
+        self.send_now(py, core, subject, body, block, is_last)
+    }
+
+    /// Sends a message unless it would have to wait.
+    #[inline(always)]
+    fn send_now(
+        &self,
+        py: Python<'_>,
+        mut core: Locked<'_, Core>,
+        subject: &str,
+        body: Body<'_>,
+        block: &[u8],
+        is_last: bool,
+    ) -> PyResult<bool> {
+        let (engine, flow) = (self.engine.get(), || {
+            Flow::Subject(self.peer, subject.into())
+        });
+        if core.senders.must_queue(flow) {
+            return Ok(false);
+        }
+        match core.engine.send(self.peer, subject, body, block) {
+            Ok(()) => engine.finish_send(py, core, is_last).map(|()| true),
+            Err(Refusal::WouldBlock) => {
+                let blocked = core.engine.take_blocked(self.peer);
+                core.senders.block(flow(), blocked);
                 // The peer may have to hear that somebody waits for credit.
                 engine.finish(py, core).map(|()| false)
             }

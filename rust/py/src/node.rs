@@ -29,8 +29,6 @@ pub(crate) struct NodeCore {
     pub(crate) key: NodeKey,
     cluster: String,
     node_id: String,
-    /// What one sender may have waiting in a subscription.
-    pub(crate) subject_window_bytes: u64,
     /// Which methods gRPC clients call as streams.
     grpc: Arc<ztransport_grpc::Server>,
 }
@@ -63,7 +61,7 @@ impl NodeCore {
     ) -> PyResult<NodeCore> {
         let py = engine.py();
         let (protocol, links) = limits::from_dict(limits)?;
-        let subject_window_bytes = protocol.subject_window().bytes;
+        let handler_bytes_max = protocol.handler_bytes_max;
         let settings = NodeSettings {
             cluster: cluster.clone(),
             node_id: node_id.clone(),
@@ -84,6 +82,7 @@ impl NodeCore {
             stream_class,
             handler_budget_ns: handler_budget_ms.saturating_mul(1_000_000),
             node_id: node_id.clone(),
+            handler_bytes_max,
             expose_errors,
             members_changed: None,
             draining: Vec::new(),
@@ -110,7 +109,6 @@ impl NodeCore {
             key,
             cluster,
             node_id,
-            subject_window_bytes,
             grpc,
         })
     }

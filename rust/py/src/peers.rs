@@ -1,19 +1,20 @@
 //! What happens to a peer besides messages: it comes up, goes down, or cannot be reached.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyString, PyWeakrefMethods, PyWeakrefReference};
 use ztransport_engine::{Batch, ConnectionKey, Failure, NodeKey, Notice, PeerInfo, PeerKey, Value};
 use ztransport_proto::fault::Retry;
+use ztransport_proto::flow_control::Limit;
 
 use crate::core::{Core, Engine};
 use crate::errors;
 use crate::link::{Link, Seed};
 use crate::routes::{ConnectionEntry, NodeEntry, Route};
 use crate::waiters::{Entry, results_list};
-use crate::{cluster, pool, streams};
+use crate::{cluster, long_waits, pool, streams};
 
 /// Who keeps the link object of a peer.
 pub(crate) enum Held {
@@ -44,10 +45,8 @@ pub(crate) struct PeerEntry {
     pub(crate) node: NodeKey,
     /// Wait until the peer has greeted.
     pub(crate) opening: Vec<u64>,
-    /// Subjects on which a message was refused since there last was room.
-    pub(crate) refused: HashSet<String>,
-    /// Wait until something may be sent again.
-    pub(crate) room: Vec<u64>,
+    /// Limits for which a long wait was logged.
+    pub(crate) logged_limits: BTreeSet<Limit>,
     /// Wait until the peer is gone.
     pub(crate) closing: Vec<u64>,
 }
@@ -67,8 +66,7 @@ impl PeerEntry {
             held,
             node,
             opening: Vec::new(),
-            refused: HashSet::new(),
-            room: Vec::new(),
+            logged_limits: BTreeSet::new(),
             closing: Vec::new(),
         }
     }
@@ -185,8 +183,9 @@ pub(crate) fn handle(
             error,
             value,
         } => ended(engine, connection, error.as_ref(), value),
-        Notice::Room => wake_room(engine, peer),
-        Notice::ConnectFailed { error, value } => gone(engine, false, Some(&error), value),
+        Notice::LongWait { subject, limit } => long_waits::report(engine, peer, &subject, limit),
+        Notice::Room => wake_senders(engine, peer),
+        Notice::ConnectFailed { error, value } => gone(engine, peer, false, Some(&error), value),
         Notice::Failed {
             token,
             retry,
@@ -199,7 +198,7 @@ pub(crate) fn handle(
             error,
             gone: Some(value),
             ..
-        } => gone(engine, true, error.as_ref(), value),
+        } => gone(engine, peer, true, error.as_ref(), value),
         Notice::Down {
             error,
             gone: None,
@@ -313,7 +312,7 @@ fn up(engine: &Bound<'_, Engine>, peer: PeerKey, info: Option<Box<PeerInfo>>) ->
     if !was_up {
         tell(engine, node, link.as_ref(), "came", None)?;
     }
-    wake_room(engine, peer)
+    wake_senders(engine, peer)
 }
 
 /// A connection has ended, and with it its streams and the work for who asked over it.
@@ -324,8 +323,7 @@ fn ended(
     mut value: Value,
 ) -> PyResult<()> {
     if let Some(mut entry) = value.take::<ConnectionEntry>() {
-        let streams = std::mem::take(&mut entry.streams);
-        streams::lose_all(engine.py(), streams, error)?;
+        streams::lose_all(engine, &mut entry, error)?;
     }
     pool::cancel_all(engine, connection)
 }
@@ -360,7 +358,7 @@ fn lost(
         let words = (node_id, place, error.map(Failure::cause), next_ms);
         engine.get().host(py).log(py, "lost", words)?;
     }
-    wake_room(engine, peer)
+    wake_senders(engine, peer)
 }
 
 /// The peer was dialled again, in vain.
@@ -387,6 +385,7 @@ fn unreached(
 /// The peer is gone for good; it was up if it `left`.
 fn gone(
     engine: &Bound<'_, Engine>,
+    peer: PeerKey,
     left: bool,
     error: Option<&Failure>,
     mut value: Value,
@@ -397,7 +396,8 @@ fn gone(
     };
     let mut core = engine.get().lock(py)?;
     let opening = core.waiters.take_signals(&mut entry.opening);
-    let mut others = core.waiters.take_signals(&mut entry.room);
+    let mut senders = core.senders.release_peer(peer);
+    let mut others = core.waiters.take_signals(&mut senders);
     others.extend(core.waiters.take_signals(&mut entry.closing));
     drop(core);
     let link = entry.held.link(py);
@@ -415,17 +415,11 @@ fn gone(
     engine.get().resume_all(py, others)
 }
 
-/// Something may be sent again: whoever waits for room tries.
-pub(crate) fn wake_room(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
-    let mut guard = engine.get().lock(engine.py())?;
-    let core = &mut *guard;
-    let Some(entry) = PeerEntry::of(&mut core.engine, peer) else {
-        return Ok(());
-    };
-    entry.refused.clear();
-    let waiting = core.waiters.take_signals(&mut entry.room);
-    drop(guard);
-    engine.get().resume_all(engine.py(), waiting)
+/// The connection of a peer has changed: its waiting senders try again.
+fn wake_senders(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
+    let mut core = engine.get().lock(engine.py())?;
+    let tokens = core.senders.release_peer(peer);
+    engine.get().resume_tokens(engine.py(), core, tokens)
 }
 
 fn drained(engine: &Bound<'_, Engine>, node: NodeKey) -> PyResult<()> {

@@ -8,10 +8,12 @@ use std::sync::atomic::AtomicBool;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 use ztransport_engine::{Engine, NodeKey};
+use ztransport_proto::flow_control::HandlerQueue;
 
 use crate::ambient::Ambient;
 use crate::inbox::Inbox;
 use crate::stream::StreamCore;
+use crate::streams::QueuedHandler;
 use crate::workers::Worker;
 
 /// Subjects with slow handlers that are told apart; more are not counted by name.
@@ -211,7 +213,7 @@ pub(crate) struct Slow {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) unroutable: u64,
-    pub(crate) overflowed: u64,
+    pub(crate) long_waits: BTreeMap<&'static str, u64>,
     pub(crate) unanswered: u64,
     pub(crate) handler_failures: u64,
     pub(crate) tls_reload_failures: u64,
@@ -241,6 +243,7 @@ pub(crate) struct NodeEntry {
     pub(crate) stream_class: Py<PyAny>,
     /// Calls of a sync handler longer than this are counted and logged.
     pub(crate) handler_budget_ns: u64,
+    pub(crate) handler_bytes_max: u64,
     /// Its name in the log.
     pub(crate) node_id: String,
     /// Whether callers are told what a handler raised.
@@ -253,7 +256,7 @@ pub(crate) struct NodeEntry {
     pub(crate) early: Option<Arc<Handler>>,
     /// While it is set, one-way messages without a handler are kept, and it is called for each.
     pub(crate) on_early_message: Option<Py<PyAny>>,
-    /// Wait until handlers come or go.
+    /// Wait until handlers come or go, or a drain begins.
     pub(crate) for_handlers: Vec<u64>,
     /// Wait until a peer comes or goes.
     pub(crate) watching: Vec<u64>,
@@ -282,4 +285,5 @@ pub(crate) struct ConnectionEntry {
     pub(crate) generation: u64,
     /// Streams by their ids.
     pub(crate) streams: HashMap<u64, Py<StreamCore>>,
+    pub(crate) handlers: HandlerQueue<QueuedHandler>,
 }

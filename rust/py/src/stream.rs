@@ -1,6 +1,6 @@
 //! Streams: messages both ways on one subject, each way with its own credit and end.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, OnceLock};
 
 use pyo3::exceptions::PyStopAsyncIteration;
@@ -8,28 +8,23 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString};
 use ztransport_engine::{ConnectionKey, Failure, Refusal};
 use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::flow_control::StreamLedger;
 use ztransport_proto::time::Time;
 
 use crate::convert;
-use crate::errors::{self, Fault};
+use crate::errors;
 use crate::link::Link;
 use crate::message;
+use crate::routes::NodeEntry;
+use crate::senders::Flow;
+use crate::ticket::Ticket;
 use crate::waiters::Waiter;
 
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) id: Option<u64>,
-    /// Whether this side has opened it.
-    pub(crate) is_own: bool,
     pub(crate) chunks: VecDeque<Py<PyBytes>>,
-    /// Messages and bytes that were handed out and not given back as credit yet.
-    pub(crate) taken: (u32, u64),
-    /// Lengths of the messages that were handed out to be acknowledged by the user.
-    pub(crate) held: VecDeque<usize>,
-    /// Messages that were given back.
-    pub(crate) consumed: u64,
-    /// Whether the peer may not know yet of all that was given back.
-    pub(crate) unreported: bool,
+    pub(crate) ledger: StreamLedger,
     /// The peer sends no more.
     pub(crate) ended: bool,
     /// We send no more.
@@ -41,11 +36,9 @@ pub(crate) struct State {
     pub(crate) is_known: bool,
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
-    /// A message was refused since there last was room.
-    pub(crate) refused: bool,
     pub(crate) reader: Option<u64>,
-    pub(crate) room: Vec<u64>,
-    pub(crate) acknowledgements: Vec<u64>,
+    /// The count that each task waits for, and its token.
+    pub(crate) acknowledgements: BTreeSet<(u64, u64)>,
 }
 
 /// One stream; `Stream` in Python is below it.
@@ -138,11 +131,41 @@ impl StreamCore {
         self.state().acknowledged
     }
 
-    /// Opens the stream at the peer.
-    fn _open(slf: &Bound<'_, Self>) -> PyResult<()> {
+    /// Whether the peer has finished its side.
+    #[getter]
+    fn is_peer_finished(&self) -> bool {
+        self.state().ended
+    }
+
+    /// Whether this node is shutting down.
+    #[getter]
+    fn is_draining(&self, py: Python<'_>) -> PyResult<bool> {
+        let mut core = self.engine().lock(py)?;
+        Ok(core
+            .node(self.link().node)
+            .is_none_or(|node| node.is_leaving))
+    }
+
+    /// What to wait for until that may have changed.
+    fn _node_changed(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
+        let waiter = self.park(py, |_, _| ())?;
+        let core = &mut *self.engine().lock(py)?;
+        if let Some(node) = NodeEntry::of(&mut core.engine, self.link().node) {
+            let tokens = &mut node.for_handlers;
+            if tokens.len() == tokens.capacity() {
+                tokens.retain(|token| core.waiters.get(*token).is_some());
+                tokens.reserve(tokens.len());
+            }
+            tokens.push(waiter.get().token());
+        }
+        Ok(waiter)
+    }
+
+    /// Opens the stream at the peer, unless that would have to wait.
+    fn _open(slf: &Bound<'_, Self>) -> PyResult<bool> {
         let (py, own) = (slf.py(), slf.get());
         if own.state().id.is_some() {
-            return Ok(());
+            return Ok(true);
         }
         let link = own.link.get();
         let payload = own.payload.bind(py);
@@ -151,12 +174,20 @@ impl StreamCore {
         let body = convert::body_of_bytes(payload);
         let mut core = link.engine.get().lock(py)?;
         let peer = link.peer();
+        let flow = || Flow::Opening(peer, subject.into());
+        if core.senders.must_queue(flow) {
+            return Ok(false);
+        }
         match core.engine.open_stream(peer, subject, body, &own.metadata) {
             Ok(key) => {
                 own.begin(key);
-                own.state().is_own = true;
                 core.keep_stream(key, slf);
-                link.engine.get().finish(py, core)
+                link.engine.get().finish(py, core).map(|()| true)
+            }
+            Err(Refusal::WouldBlock) => {
+                let blocked = core.engine.take_blocked(peer);
+                core.senders.block(flow(), blocked);
+                link.engine.get().finish(py, core).map(|()| false)
             }
             Err(Refusal::Oversize { limit }) => {
                 drop(core);
@@ -165,10 +196,7 @@ impl StreamCore {
                 );
                 Err(own.named(py, errors::error(py, "LimitExceeded", &text, None)))
             }
-            Err(refusal) => {
-                core.note_refusal(peer, "", &refusal);
-                Err(link.refused_call(py, core, &refusal, "stream", subject))
-            }
+            Err(refusal) => Err(link.refused_call(py, core, &refusal, "stream", subject)),
         }
     }
 
@@ -177,7 +205,7 @@ impl StreamCore {
     /// # Errors
     /// `WouldBlock` when there is no room.
     fn send_nowait(&self, payload: &Bound<'_, PyAny>) -> PyResult<()> {
-        match self.send(payload)? {
+        match self.send(payload, true)? {
             true => Ok(()),
             false => {
                 let py = payload.py();
@@ -188,14 +216,15 @@ impl StreamCore {
 
     /// Sends a message unless there is no room or others have their turn.
     fn _send(&self, payload: &Bound<'_, PyAny>) -> PyResult<bool> {
-        Ok(self.goes_on(payload)? && self.send(payload)?)
+        Ok(self.goes_on(payload)? && self.send(payload, true)?)
     }
 
     /// Sends messages until there is no room or others have their turn; returns how many were sent.
     fn _send_many(&self, payloads: &Bound<'_, PyList>, start: usize) -> PyResult<usize> {
         let mut sent = start;
         while let Ok(payload) = payloads.get_item(sent)
-            && self._send(&payload)?
+            && self.goes_on(&payload)?
+            && self.send(&payload, sent + 1 == payloads.len())?
         {
             sent += 1;
         }
@@ -206,7 +235,7 @@ impl StreamCore {
     fn send_many_nowait(&self, payloads: &Bound<'_, PyList>) -> PyResult<usize> {
         let mut sent = 0;
         while let Ok(payload) = payloads.get_item(sent)
-            && self.send(&payload)?
+            && self.send(&payload, sent + 1 == payloads.len())?
         {
             sent += 1;
         }
@@ -220,38 +249,40 @@ impl StreamCore {
 
     /// The next message; none if there is none yet.
     fn _next(&self, py: Python<'_>) -> PyResult<Option<Py<PyBytes>>> {
-        self.give_back(py)?;
-        let mut state = self.state();
-        let Some(chunk) = state.chunks.pop_front() else {
-            let trouble = state.trouble_taking();
-            drop(state);
-            return trouble.map_or(Ok(None), |trouble| Err(self.raised(py, &trouble)));
-        };
-        state.taken = (1, chunk.bind(py).as_bytes().len() as u64);
-        self.hand_over(py, state)?;
-        Ok(Some(chunk))
+        self.read(py, |state| state.take(py, false))
     }
 
     /// All messages that wait; none if there are none yet. Those to `hold` are not acknowledged
     /// by taking more.
     #[pyo3(signature = (hold = false))]
     fn _batch<'py>(&self, py: Python<'py>, hold: bool) -> PyResult<Option<Bound<'py, PyList>>> {
-        self.give_back(py)?;
-        let mut state = self.state();
-        if state.chunks.is_empty() {
-            let trouble = state.trouble_taking();
-            drop(state);
-            return trouble.map_or(Ok(None), |trouble| Err(self.raised(py, &trouble)));
+        let chunks = self.read(py, |state| {
+            let chunks = std::mem::take(&mut state.chunks);
+            for chunk in &chunks {
+                state.ledger.take(chunk.bind(py).as_bytes().len(), hold);
+            }
+            (!chunks.is_empty()).then_some(chunks)
+        })?;
+        chunks.map(|chunks| PyList::new(py, chunks)).transpose()
+    }
+
+    /// Sends the messages that have arrived on `sink`, and takes those that it accepts, to hold.
+    /// Returns whether it accepted all; none if none had arrived.
+    fn _forward(&self, py: Python<'_>, sink: &StreamCore) -> PyResult<Option<bool>> {
+        let first = |state: &mut State| state.chunks.front().map(|chunk| chunk.clone_ref(py));
+        let mut next = self.read(py, first)?;
+        if next.is_none() {
+            return Ok(None);
         }
-        let chunks = std::mem::take(&mut state.chunks);
-        let lengths = chunks.iter().map(|chunk| chunk.bind(py).as_bytes().len());
-        if hold {
-            state.held.extend(lengths);
-        } else {
-            state.taken = (chunks.len() as u32, lengths.sum::<usize>() as u64);
+        while let Some(chunk) = &next
+            && sink.send(chunk.bind(py), false)?
+        {
+            let mut state = self.state();
+            state.take(py, true);
+            next = first(&mut state);
         }
-        self.hand_over(py, state)?;
-        PyList::new(py, chunks).map(Some)
+        self.advance(py, self.state())?;
+        Ok(Some(next.is_none()))
     }
 
     /// Acknowledges all messages up to and including number `count`, counted from the first of the
@@ -261,40 +292,41 @@ impl StreamCore {
     /// effect; one beyond what was taken raises `ConfigurationError`.
     #[pyo3(name = "acknowledge")]
     fn release(&self, py: Python<'_>, count: u64) -> PyResult<()> {
-        let mut state = self.state();
-        if state.id.is_none() {
-            drop(state);
-            return Err(self.raised(py, &Trouble::NotOpen));
-        }
-        let more = count.saturating_sub(state.consumed) as usize;
-        if more > state.held.len() {
-            let held = state.consumed + state.held.len() as u64;
-            drop(state);
-            let text = format!("cannot acknowledge {count} messages: {held} were taken to hold");
+        self.engine().check_caller(py)?;
+        let ((on, id), taken) = (self.key(py)?, self.state().ledger.taken());
+        if count > taken {
+            let text = format!("cannot acknowledge {count} messages: {taken} were taken");
             return Err(errors::configuration(py, &text));
         }
-        let bytes: usize = state.held.drain(..more).sum();
-        state.taken.0 += more as u32;
-        state.taken.1 += bytes as u64;
-        drop(state);
-        self.give_back(py)?;
-        self.report_credit(py)
+        self.state().ledger.acknowledge(count);
+        self.advance(py, self.state())?;
+        let mut core = self.engine().lock(py)?;
+        core.engine.flush_credit_stream(on, id);
+        self.engine().finish(py, core)
     }
 
     /// What to wait for until there is something to take.
     fn _readable(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
+        let text = "a stream has one reader at a time, because asking for a message acknowledges \
+            the one before: read in one task and hand the messages out";
+        let reader = self.state().reader;
+        self.engine().check_one_reader(py, reader, text)?;
         self.report_demand(py)?;
         self.park(py, |state, token| state.reader = Some(token))
     }
 
-    /// What to wait for before sending again after a refusal; none if there was none.
-    fn _room(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+    /// A place among the tasks that wait to send on this stream.
+    fn _ticket(&self, py: Python<'_>) -> PyResult<Ticket> {
         self.check_open(py)?;
-        if !self.state().refused {
-            return self.engine().pause(py);
-        }
-        let waiter = self.park(py, |state, token| state.room.push(token))?;
-        Ok(Some(waiter.into_any()))
+        let flow = Flow::Stream(self.key(py)?);
+        Ok(Ticket::new(self.peer(py), self.name(py).to_str()?, flow))
+    }
+
+    /// A place among the tasks that wait to open a stream on this subject.
+    fn _opening_ticket(&self, py: Python<'_>) -> PyResult<Ticket> {
+        let subject = self.name(py).to_str()?;
+        let flow = Flow::Opening(self.link().peer(), subject.into());
+        Ok(Ticket::new(self.peer(py), subject, flow))
     }
 
     /// What to wait for until the peer has consumed `count` messages; none if it has.
@@ -308,27 +340,21 @@ impl StreamCore {
         match failure {
             Some(trouble) => Err(self.raised(py, &trouble)),
             None => self
-                .park(py, |state, token| state.acknowledgements.push(token))
+                .park(py, |state, token| {
+                    state.acknowledgements.insert((count, token));
+                })
                 .map(Some),
         }
     }
 
-    /// The user leaves. A stream that is not over both ways is reset, unless the user has finished
-    /// it: then it goes on until the peer ends it or sends something that nobody will read.
+    /// The user leaves. A stream that it has finished goes on until the peer ends it or sends more.
     fn _leave(&self, py: Python<'_>) -> PyResult<()> {
-        let state = self.state();
-        let (ended, finished) = (state.ended, state.finished);
-        drop(state);
-        match (ended, finished) {
-            (true, _) => self.finish_sending(py)?,
-            (false, true) => {}
-            (false, false) => {
-                let left = Fault::new(FaultCode::Cancelled, Retry::Unknown, "the user has left");
-                return self.reset(py, &left);
-            }
-        }
-        self.state().left = true;
-        self.drop_unread(py)
+        self.leave(py, false)
+    }
+
+    /// The user leaves through an exception.
+    fn _abort(&self, py: Python<'_>) -> PyResult<()> {
+        self.leave(py, true)
     }
 
     fn __repr__(&self, py: Python<'_>) -> String {
@@ -389,8 +415,15 @@ impl StreamCore {
 }
 
 impl State {
+    #[inline]
+    fn take(&mut self, py: Python<'_>, hold: bool) -> Option<Py<PyBytes>> {
+        let chunk = self.chunks.pop_front()?;
+        self.ledger.take(chunk.bind(py).as_bytes().len(), hold);
+        Some(chunk)
+    }
+
     /// Why there is nothing more to take; none if there may be more later.
-    fn trouble_taking(&mut self) -> Option<Trouble> {
+    pub(crate) fn trouble_taking(&mut self) -> Option<Trouble> {
         match &self.failure {
             _ if self.ended => Some(Trouble::Ended),
             None if self.id.is_none() => Some(Trouble::NotOpen),
@@ -416,10 +449,7 @@ impl State {
     /// Whether a handler has something to do without the peer: it knows of the failure and cleans up,
     /// or it has all messages that the peer wanted to send.
     pub(crate) fn outlives_peer(&self) -> bool {
-        let has_messages = self.consumed > 0
-            || self.taken.0 > 0
-            || !self.held.is_empty()
-            || !self.chunks.is_empty();
+        let has_messages = self.ledger.taken() > 0 || !self.chunks.is_empty();
         self.is_known || (self.ended && has_messages)
     }
 }

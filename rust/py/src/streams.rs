@@ -1,18 +1,19 @@
 //! Streams by their ids: opened by a peer, fed with what arrives, lost with their connection.
 
-use std::collections::HashMap;
+use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use ztransport_engine::{Batch, Failure};
+use ztransport_engine::{Batch, ConnectionKey, Failure};
 use ztransport_proto::event::{Event, Metadata};
 use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::flow_control::Progress;
 use ztransport_proto::time::Time;
 
 use crate::core::{Core, Engine};
 use crate::link::Link;
 use crate::message::Key;
-use crate::routes::Route;
+use crate::routes::{ConnectionEntry, Handler, Route};
 use crate::stream::{StreamCore, Trouble};
 use crate::{convert, pool};
 
@@ -21,6 +22,20 @@ pub(crate) struct Opening {
     pub(crate) payload: Py<PyBytes>,
     pub(crate) metadata: Option<Metadata>,
     pub(crate) deadline: Option<Time>,
+}
+
+/// A stream whose handler has not started.
+pub(crate) struct QueuedHandler {
+    handler: Arc<Handler>,
+    stream: Py<StreamCore>,
+    ticket: u64,
+}
+
+impl QueuedHandler {
+    fn start(self, engine: &Bound<'_, Engine>) -> PyResult<()> {
+        engine.get().lock(engine.py())?.end_wait(self.ticket);
+        pool::begin_stream(engine, &self.handler, self.stream.bind(engine.py()))
+    }
 }
 
 /// A peer opened a stream: its handler gets it, or the peer is told that there is none.
@@ -57,8 +72,36 @@ pub(crate) fn accept(
     }
     let mut core = own.engine.get().lock(py)?;
     core.keep_stream(key, &stream);
+    let ticket = core.begin_wait(own.peer(), route.subject.bind(py).to_str()?.into(), None);
+    if let Some(connection) = core.connection(key.0) {
+        let stream = stream.unbind();
+        connection.handlers.push(
+            key.1,
+            QueuedHandler {
+                handler,
+                stream,
+                ticket,
+            },
+        );
+    }
     drop(core);
-    pool::begin_stream(own.engine.bind(py), &handler, &stream)
+    start_handlers(own.engine.bind(py), key.0)
+}
+
+/// Starts the queued handlers of a connection, as far as `handler_bytes_max` allows.
+fn start_handlers(engine: &Bound<'_, Engine>, on: ConnectionKey) -> PyResult<()> {
+    loop {
+        let next = engine.get().lock(engine.py())?.next_handler(on);
+        let Some(handler) = next else { return Ok(()) };
+        handler.start(engine)?;
+    }
+}
+
+/// Does so for each connection on which running handlers hold less than before.
+pub(crate) fn start_due(engine: &Bound<'_, Engine>) -> PyResult<()> {
+    let due = std::mem::take(&mut engine.get().lock(engine.py())?.handlers_due);
+    due.into_iter()
+        .try_for_each(|on| start_handlers(engine, on))
 }
 
 /// Acts on what happened to a stream; what belongs to none that is known is over.
@@ -72,7 +115,7 @@ pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) ->
             None => Ok(()),
         },
         Event::StreamEnd { id } => with(engine, (on, id), |stream| stream.end_received(py)),
-        Event::StreamRoom { id } => with(engine, (on, id), |stream| stream.wake_room(py)),
+        Event::StreamRoom { id } => with(engine, (on, id), |stream| stream.wake_senders(py)),
         Event::StreamAcknowledged { id, count } => {
             with(engine, (on, id), |stream| stream.acknowledge(py, count))
         }
@@ -102,13 +145,52 @@ fn with(
     find(engine, key)?.map_or(Ok(()), |stream| act(stream.get()))
 }
 
-fn forget(engine: &Bound<'_, Engine>, key: Key) -> PyResult<Option<Py<StreamCore>>> {
+/// A stream has ended. A queued handler starts now: it may have all that the peer wanted to send.
+pub(crate) fn forget(
+    engine: &Bound<'_, Engine>,
+    (on, id): Key,
+) -> PyResult<Option<Py<StreamCore>>> {
     let mut core = engine.get().lock(engine.py())?;
-    let connection = core.connection(key.0);
-    Ok(connection.and_then(|entry| entry.streams.remove(&key.1)))
+    let Some(entry) = core.connection(on) else {
+        return Ok(None);
+    };
+    let (stream, queued) = (entry.streams.remove(&id), entry.handlers.remove(id));
+    if entry.handlers.has_waiting() {
+        core.recheck_handlers(on);
+    }
+    drop(core);
+    queued.map_or(Ok(()), |queued| queued.start(engine))?;
+    Ok(stream)
 }
 
 impl Core {
+    fn next_handler(&mut self, on: ConnectionKey) -> Option<QueuedHandler> {
+        let node = self.connection(on)?.node;
+        let bytes_max = self.node(node)?.handler_bytes_max;
+        self.connection(on)?.handlers.pop(bytes_max)
+    }
+
+    fn recheck_handlers(&mut self, on: ConnectionKey) {
+        if self.handlers_due.insert(on) {
+            self.engine.wake();
+        }
+    }
+
+    /// The reader of a stream has taken or finished messages.
+    pub(crate) fn advance_stream(&mut self, (on, id): Key, progress: Progress) {
+        self.engine.advance_stream(on, id, progress);
+        if let Some(entry) = self.connection(on) {
+            entry.handlers.record(id, progress);
+            if entry.handlers.has_waiting() {
+                self.recheck_handlers(on);
+            }
+        }
+        if progress.finished > 0 && self.acknowledgement_pacer.is_due() {
+            self.engine.flush_acknowledgements(on);
+            self.acknowledgement_pacer.write(&mut self.engine);
+        }
+    }
+
     /// A stream is open: what happens to it is told until it ends.
     pub(crate) fn keep_stream(&mut self, (on, id): Key, stream: &Bound<'_, StreamCore>) {
         if let Some(connection) = self.connection(on) {
@@ -119,12 +201,17 @@ impl Core {
 
 /// A connection has ended, and with it all of its streams.
 pub(crate) fn lose_all(
-    py: Python<'_>,
-    streams: HashMap<u64, Py<StreamCore>>,
+    engine: &Bound<'_, Engine>,
+    entry: &mut ConnectionEntry,
     error: Option<&Failure>,
 ) -> PyResult<()> {
-    for stream in streams.into_values() {
-        stream.get().fail(py, Trouble::Lost(error.cloned()))?;
+    while let Some(queued) = entry.handlers.pop(u64::MAX) {
+        queued.start(engine)?;
+    }
+    for (_, stream) in entry.streams.drain() {
+        stream
+            .get()
+            .fail(engine.py(), Trouble::Lost(error.cloned()))?;
     }
     Ok(())
 }

@@ -187,7 +187,7 @@ impl Waiters {
             .ok_or_else(|| PyRuntimeError::new_err("a fresh waiter is in the table"))
     }
 
-    fn waiter(&self, py: Python<'_>, token: u64) -> Option<Py<Waiter>> {
+    pub(crate) fn waiter(&self, py: Python<'_>, token: u64) -> Option<Py<Waiter>> {
         match self.get(token)? {
             Entry::Call { waiter, .. } | Entry::Group { waiter, .. } | Entry::Signal { waiter } => {
                 Some(waiter.clone_ref(py))

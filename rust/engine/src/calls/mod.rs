@@ -6,12 +6,13 @@ mod lanes;
 mod passing;
 mod queue;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 use slab::Slab;
 use ztransport_proto::event::{self, Body, Event, SendError};
 use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::flow_control::{LONG_WAIT_MS, Limit};
 use ztransport_proto::time::Time;
 
 pub use passing::Forward;
@@ -66,12 +67,15 @@ impl Asker {
 
 /// Where a call is.
 enum Place {
-    Waiting(Unsent),
+    Waiting(Box<Unsent>),
     /// An answer counts only if it comes from there.
     Sent(ConnectionKey, u64),
 }
 
 struct Unsent {
+    subject: Box<str>,
+    /// When its wait counts as long.
+    long_at: Time,
     body: Bytes,
     metadata: Box<[u8]>,
 }
@@ -201,13 +205,13 @@ impl Calls {
         queue.check(&node.limits, caller, bytes)?;
         queue.count(caller, bytes);
         queue.calls.push(caller, request.subject, key);
-        if let Some(deadline) = request.deadline {
-            queue.deadlines.insert((deadline, key));
-            if queue.deadlines.first() == Some(&(deadline, key)) {
-                links.reactor.schedule(deadline, Owner::Peer(peer));
-            }
-        }
+        let long_at = links.reactor.now().after_millis(LONG_WAIT_MS);
+        queue.long_waits.insert((long_at, key));
+        queue.deadlines.extend(request.deadline.map(|at| (at, key)));
+        queue.schedule(links, peer);
         let unsent = Unsent {
+            subject: request.subject.into(),
+            long_at,
             body: request.body.into_bytes(),
             metadata: request.metadata.into(),
         };
@@ -217,7 +221,7 @@ impl Calls {
             peer,
             node: slot,
             deadline: request.deadline,
-            place: Place::Waiting(unsent),
+            place: Place::Waiting(Box::new(unsent)),
         });
         Ok(key)
     }
@@ -328,7 +332,7 @@ impl Calls {
         Offered::Taken
     }
 
-    /// Ends the calls to a peer whose deadlines have passed while they waited.
+    /// Ends the calls to a peer whose deadlines have passed while they waited, and reports long waits.
     pub(crate) fn expire<O: Os>(
         &mut self,
         links: &mut Links<O>,
@@ -337,16 +341,43 @@ impl Calls {
         peer: PeerKey,
     ) {
         let now = links.reactor.now();
-        let mut failure = None;
-        while let Some(queue) = self.waiting.get(&peer)
-            && let Some((deadline, key)) = queue.deadlines.first().copied()
-        {
-            if deadline > now {
-                return links.reactor.schedule(deadline, Owner::Peer(peer));
+        let due = |times: &mut BTreeSet<(Time, CallKey)>| {
+            times.first().filter(|(at, _)| *at <= now)?;
+            times.pop_first().map(|(_, key)| key)
+        };
+        while let Some(queue) = self.waiting.get_mut(&peer) {
+            if let Some(key) = due(&mut queue.deadlines) {
+                let limit = self.limit_of(links, peers, key).map(|(_, limit)| limit);
+                let failure = overdue(limit.unwrap_or_default(), peers.last_failure(peer));
+                self.fail(links, nodes, key, Retry::NotStarted, &failure);
+            } else if let Some(key) = due(&mut queue.long_waits) {
+                if let Some(((subject, limit), call)) =
+                    self.limit_of(links, peers, key).zip(self.get(key))
+                {
+                    let subject = subject.to_owned();
+                    nodes.tell(call.node, peer, Notice::LongWait { subject, limit });
+                }
+            } else {
+                return queue.schedule(links, peer);
             }
-            let failure = failure.get_or_insert_with(|| overdue(peers.last_failure(peer)));
-            self.fail(links, nodes, key, Retry::NotStarted, failure);
         }
+    }
+
+    /// The subject of a queued call, and what it waits for.
+    fn limit_of<O: Os>(
+        &self,
+        links: &Links<O>,
+        peers: &Peers,
+        key: CallKey,
+    ) -> Option<(&str, Limit)> {
+        let call = self.get(key)?;
+        let Place::Waiting(unsent) = &call.place else {
+            return None;
+        };
+        let connection = peers.open_connection(links, call.peer).ok();
+        let codec = connection.and_then(|key| links.get(key)?.codec.as_ref());
+        let limit = codec.map(|codec| codec.request_limit(call.asker.caller(), &unsent.subject));
+        Some((&unsent.subject, limit.unwrap_or_default()))
     }
 
     /// Ends all calls that wait for a peer.
@@ -542,12 +573,12 @@ fn find(calls: &Slab<Call>, key: CallKey) -> Option<&Call> {
 
 /// Why a call that waits ends with its deadline; `cause` is why the last attempt to reach the peer
 /// failed.
-fn overdue(cause: Option<&Failure>) -> Failure {
-    let text = match cause {
+fn overdue(limit: Limit, cause: Option<&Failure>) -> Failure {
+    let text = match cause.filter(|_| limit == Limit::Connection) {
         Some(cause) => format!(
             "the deadline passed while the peer was dialled again; the last attempt failed: {cause}"
         ),
-        None => "the deadline passed while the call waited for credit or a connection".to_owned(),
+        None => format!("the deadline passed while the call waited for {limit}"),
     };
     Failure::new(FailureKind::DeadlineExceeded, text)
 }

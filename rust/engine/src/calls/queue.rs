@@ -9,8 +9,10 @@ use super::lanes::Lanes;
 use super::passing::Passed;
 use super::{Call, Unsent};
 use crate::error::Refusal;
-use crate::keys::CallKey;
+use crate::keys::{CallKey, PeerKey};
 use crate::limits::LinkLimits;
+use crate::links::Links;
+use crate::os::{Os, Owner};
 
 /// What waits for one peer: for a connection, or for credit.
 #[derive(Default)]
@@ -20,6 +22,10 @@ pub(super) struct Queue {
     /// One-way messages that were passed on. The windows of their senders bound them.
     pub(super) messages: Lanes<Passed>,
     pub(super) deadlines: BTreeSet<(Time, CallKey)>,
+    /// When each call will have waited long, until that is reported.
+    pub(super) long_waits: BTreeSet<(Time, CallKey)>,
+    /// The earliest alarm that is set for either.
+    alarm: Option<Time>,
     /// Calls and their bytes.
     pub(super) all: (usize, usize),
     /// The same for each caller whose calls are passed on.
@@ -46,6 +52,23 @@ impl Queue {
         Ok(())
     }
 
+    /// Sets an alarm for the next deadline or long wait, unless one comes early enough.
+    pub(super) fn schedule<O: Os>(&mut self, links: &mut Links<O>, peer: PeerKey) {
+        let next = self
+            .deadlines
+            .first()
+            .into_iter()
+            .chain(self.long_waits.first())
+            .min();
+        let alarm = self.alarm.filter(|alarm| *alarm > links.reactor.now());
+        if let Some(&(at, _)) = next
+            && alarm.is_none_or(|alarm| alarm > at)
+        {
+            self.alarm = Some(at);
+            links.reactor.schedule(at, Owner::Peer(peer));
+        }
+    }
+
     /// A call waits from now on.
     pub(super) fn count(&mut self, caller: u64, bytes: usize) {
         self.all = (self.all.0 + 1, self.all.1 + bytes);
@@ -65,6 +88,7 @@ impl Queue {
                 self.passed.remove(&caller);
             }
         }
+        self.long_waits.remove(&(unsent.long_at, key));
         if let Some(deadline) = call.deadline {
             self.deadlines.remove(&(deadline, key));
         }

@@ -3,9 +3,10 @@
 use super::Connection;
 use super::message::{First, key_of};
 use crate::error::{Error, Reason};
+use crate::flow_control::request_slots;
 use crate::frame::{Header, Kind};
-use crate::limits::request_slots;
 use crate::request::Admission;
+use crate::stream::Demand;
 
 pub(super) fn over_window() -> Error {
     Error::new(Reason::OverWindow, "more than the window allows")
@@ -83,6 +84,7 @@ impl Connection {
         if !received.take(bytes, window, &mut self.theirs, shares) {
             return Err(over_window());
         }
+        stream.demand = Demand::None;
         Ok(!stream.reset_sent)
     }
 }

@@ -4,16 +4,14 @@ use bytes::Bytes;
 
 use super::Connection;
 use crate::assembly::Key;
-use crate::callers::{Bounds, NOBODY};
-use crate::credit::Held;
 use crate::event::{Asker, Body, Event, SendError};
 use crate::fault::{FaultCode, Retry};
+use crate::flow_control::{Bounds, Flow, Held, Limit, NOBODY, Shares};
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA, reason_body};
 use crate::lanes::{Item, message_fields};
 use crate::limits::{FRAGMENT_BYTES_MAX, REQUEST_OUTPUT_FACTOR, SUBJECT_NAME_BYTES_MAX};
 use crate::metadata;
 use crate::request::Work;
-use crate::room::Refused;
 use crate::table::Phase;
 use crate::time::Time;
 
@@ -60,7 +58,7 @@ impl Connection {
             .insert(name, self.peer.subjects_max, |number| asked.is_idle(number))
             .ok_or(SendError::Limit("subjects_max"))?;
         self.asked.rename(number);
-        if self.room.forget_subject(number) {
+        if self.unblock(Flow::Subject(number)) | self.unblock(Flow::Opening(number)) {
             self.pending.push(Event::Room { subject: number });
         }
         let header = Header::new(Kind::Subject, 0, number, 0);
@@ -89,7 +87,7 @@ impl Connection {
         Ok(())
     }
 
-    fn check_size(&self, size: usize) -> Result<(), SendError> {
+    pub(super) fn check_size(&self, size: usize) -> Result<(), SendError> {
         let limit = self.peer.message_bytes_max;
         if size > limit as usize {
             Err(SendError::Oversize { limit })
@@ -134,14 +132,14 @@ impl Connection {
         bytes: usize,
     ) -> Result<(), SendError> {
         if self.output.bytes() >= REQUEST_OUTPUT_FACTOR * self.settings.limits.output_bytes_high {
-            self.room.wait_for_output(Refused::Request);
+            self.blocking.requests.output = true;
             return Err(SendError::WouldBlock);
         }
-        if !self.fits_request(caller, subject, bytes, &self.ours) {
+        if !self.fits_request(caller, subject, bytes, &self.ours, self.peer.shares()) {
             return Err(self.refuse_request(caller, subject, bytes));
         }
         if size > FRAGMENT_BYTES_MAX && !self.output.lanes.can_start() {
-            self.room.waits_to_start = true;
+            self.blocking.requests.turn = true;
             return Err(SendError::WouldBlock);
         }
         Ok(())
@@ -149,20 +147,14 @@ impl Connection {
 
     /// Asks for credit if that can make room, and says who has to wait.
     fn refuse_request(&mut self, caller: u64, subject: u16, bytes: usize) -> SendError {
-        let can_help = if caller == NOBODY {
-            self.room.wait_for_answers(subject, bytes);
-            self.ours.messages > 0
-        } else {
-            // The caller tries again after every answer, so credit matters only if all else fits.
-            self.room.wait_for_credit(Refused::Request, bytes);
-            let held = Held {
-                messages: 0,
-                ..self.ours
-            };
-            self.fits_request(caller, subject, bytes, &held)
+        self.blocking.requests.credit = true;
+        // It is tried again after every reply, so credit matters only if all else fits.
+        let held = Held {
+            messages: 0,
+            ..self.ours
         };
-        if can_help {
-            self.ask_for_credit(Refused::Request);
+        if self.fits_request(caller, subject, bytes, &held, self.peer.shares()) {
+            self.ask_for_credit();
         }
         self.request_refusal(caller)
     }
@@ -171,32 +163,57 @@ impl Connection {
     fn request_refusal(&self, caller: u64) -> SendError {
         if self.asked.is_full(self.peer.request_window_count) {
             SendError::WouldBlock
-        } else if (self.asked.callers).is_held_back(caller, &self.request_bounds(&self.ours)) {
+        } else if (self.asked.callers).is_held_back(caller, &self.request_bounds()) {
             SendError::NoShare
         } else {
             SendError::NoCredit
         }
     }
 
-    fn request_bounds(&self, held: &Held) -> Bounds {
+    fn request_bounds(&self) -> Bounds {
         let (window, shares) = (self.peer.request_window_count, self.peer.shares());
-        self.asked.bounds(window, held, shares)
+        self.asked.bounds(window, &self.ours, shares)
     }
 
     #[inline]
-    pub(super) fn fits_request(
+    fn fits_request(
         &self,
         caller: u64,
         subject: u16,
         bytes: usize,
         held: &Held,
+        shares: Shares,
     ) -> bool {
+        let window = self.peer.request_window_count;
         if caller != NOBODY {
-            let (callers, bounds) = (&self.asked.callers, self.request_bounds(held));
-            return callers.fits(caller, subject, bytes, &bounds);
+            let bounds = self.asked.bounds(window, held, shares);
+            return self.asked.callers.fits(caller, subject, bytes, &bounds);
         }
-        let (window, shares) = (self.peer.request_window_count, self.peer.shares());
         self.asked.fits(subject, bytes, window, held, shares)
+    }
+
+    /// What a queued request on this subject waits for.
+    #[must_use]
+    pub fn request_limit(&self, caller: u64, subject: &str) -> Limit {
+        let unlimited = Shares {
+            bytes: u64::MAX,
+            ..self.peer.shares()
+        };
+        if self.refusal.is_some() {
+            Limit::Connection
+        } else if !self.fits_request(
+            caller,
+            self.subjects.number(subject),
+            0,
+            &self.ours,
+            unlimited,
+        ) {
+            Limit::RequestCount
+        } else if self.blocking.requests.output || self.blocking.requests.turn {
+            Limit::SendBuffer
+        } else {
+            Limit::ConnectionBytes
+        }
     }
 
     /// The first frame goes into the output at once, so that ids ascend on the wire.
@@ -326,25 +343,12 @@ impl Connection {
         let size = body.as_slice().len();
         self.check_message(subject, size, metadata)?;
         let bytes = size + metadata.len();
-        self.check_send_room(subject, bytes)?;
+        self.check_flow(Flow::Subject(subject), bytes)?;
         let subject = self.take_number(subject)?;
         self.subjects.spend(subject, bytes, &mut self.ours);
         self.statistics.sent.sends.add(bytes);
         let header = Header::new(Kind::Send, 0, subject, 0);
         self.put_message(Key::Send(subject), header, metadata, body);
-        Ok(())
-    }
-
-    #[inline]
-    fn check_send_room(&mut self, subject: u16, bytes: usize) -> Result<(), SendError> {
-        if !self.fits_subject(subject, bytes) {
-            self.wait_for_credit(Refused::Subject(subject), bytes);
-            return Err(SendError::NoCredit);
-        }
-        if self.output.bytes() >= self.settings.limits.output_bytes_high {
-            self.room.wait_for_output(Refused::Subject(subject));
-            return Err(SendError::WouldBlock);
-        }
         Ok(())
     }
 
@@ -384,7 +388,7 @@ impl Connection {
     }
 
     #[cold]
-    fn queue_message(&mut self, key: Key, header: Header, metadata: &[u8], body: Bytes) {
+    pub(super) fn queue_message(&mut self, key: Key, header: Header, metadata: &[u8], body: Bytes) {
         self.output.lanes.push(
             key,
             Item {
@@ -442,9 +446,8 @@ impl Connection {
     /// The bytes that [`poll_output`](Self::poll_output) gave last are on their way.
     pub fn consume_output(&mut self) {
         self.output.consume();
-        if std::mem::take(&mut self.owes_report) {
-            self.answer_blocked();
-        }
+        self.note_output_taken();
+        self.answer_blocked();
     }
 
     /// Bytes that wait to be sent.

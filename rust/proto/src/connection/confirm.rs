@@ -34,6 +34,7 @@ impl Connection {
     /// Tells the peer of everything that was consumed, because the connection is about to close.
     pub fn report(&mut self) {
         self.report_subjects();
+        self.flush_acknowledgements();
     }
 
     pub(super) fn is_parting(&self) -> bool {

@@ -36,7 +36,7 @@ impl Connection {
             self.put_goaway(&body);
         }
         events.push(Event::Greeted);
-        self.tell_room(events);
+        self.reconsider_all();
         Ok(())
     }
 

@@ -1,14 +1,30 @@
-//! Credit in both directions, and room for those who were refused.
+//! CREDIT frames in both directions.
+
+use std::collections::BTreeSet;
 
 use super::Connection;
 use super::input::Frame;
-use crate::callers::NOBODY;
-use crate::credit::{Total, cost};
 use crate::error::{Error, Reason};
 use crate::event::Event;
+use crate::flow_control::{ACKNOWLEDGEMENT_DELAY_MS, Flow, Total};
 use crate::frame::{Header, Kind, credit_body, read_credit};
-use crate::limits::UNASKED_BYTES_MAX;
-use crate::room::Refused;
+use crate::stream::Demand;
+use crate::time::Time;
+
+/// What the peer has not been sent yet.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    /// Flows with something to report after BLOCKED.
+    pub(super) flows: BTreeSet<Flow>,
+    /// Streams whose count has advanced, and when that is sent at the latest.
+    counts: Vec<u64>,
+    pub(super) due_at: Option<Time>,
+    /// Whether the peer has sent BLOCKED since our last credit.
+    is_asked: bool,
+    /// CREDIT frames sent and BLOCKED frames received: each credit entitles the peer to ask again.
+    credits: u64,
+    questions: u64,
+}
 
 fn bad_credit() -> Error {
     Error::new(
@@ -25,12 +41,19 @@ impl Connection {
     ) -> Result<(), Error> {
         let (count, bytes) = read_credit(frame.body())?;
         let credit = Total { count, bytes };
-        match frame.header {
-            Header { subject: 0, id, .. } => self.take_stream_credit(id, credit, events),
-            Header { subject, .. } => self.take_subject_credit(subject, credit),
-        }?;
-        // Any credit answers BLOCKED: senders that still lack room have to ask again.
-        (self.has_asked, self.ours.is_less) = (false, true);
+        let flow = match frame.header {
+            Header { subject: 0, id, .. } => {
+                self.take_stream_credit(id, credit, events)?;
+                Flow::Stream(id)
+            }
+            Header { subject, .. } => {
+                self.take_subject_credit(subject, credit)?;
+                Flow::Subject(subject)
+            }
+        };
+        // Any credit answers BLOCKED: flows that are still blocked have to ask again.
+        self.blocking.has_asked = false;
+        self.reconsider(flow);
         Ok(())
     }
 
@@ -59,14 +82,12 @@ impl Connection {
         let held = stream.sent.held();
         let messages = stream.sent.advance(credit, window, &mut self.ours);
         if messages.ok_or_else(bad_credit)? == 0 {
-            let is_news = match held - stream.sent.held() {
-                0 => stream.peer_demand.replace(credit.count) != Some(credit.count),
-                freed => freed > UNASKED_BYTES_MAX as u64,
-            };
-            return if is_news {
-                Ok(())
-            } else {
-                self.spend_overhead()
+            stream.is_awaited |= held == stream.sent.held() && stream.sent.is_taken();
+            stream.bare_credits += 1;
+            // A reader waits for each message and takes it, and waits for the end.
+            return match stream.bare_credits <= 2 * stream.sent.count() + 1 {
+                true => Ok(()),
+                false => self.spend_overhead(),
             };
         }
         if !stream.reset_sent {
@@ -77,90 +98,36 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether a one-way message may be sent.
-    #[inline]
-    pub(super) fn fits_subject(&self, subject: u16, bytes: usize) -> bool {
-        let (window, shares) = (self.peer.subject_window(), self.peer.shares());
-        let max = self.peer.subjects_max;
-        let credit = self.subjects.credit(subject);
-        credit.fits(bytes, window, &self.ours, shares) && self.subjects.may_hold(credit, max)
-    }
-
-    /// Whether a message may be sent on a stream.
-    #[inline]
-    pub(super) fn fits_stream(&mut self, id: u64, bytes: usize) -> bool {
-        let (window, shares) = (self.peer.stream_window(), self.peer.shares());
-        let stream = self.streams.get_mut(id);
-        stream.is_some_and(|stream| stream.fits(bytes, window, &self.ours, shares))
-    }
-
-    /// Whether the peer will not say by itself that there is room: it tells only what is half a
-    /// window.
-    fn must_ask(&mut self, refused: Refused) -> bool {
-        match refused {
-            Refused::Subject(subject) => {
-                let window = self.peer.subject_window();
-                self.subjects.credit(subject).must_ask(window)
-            }
-            Refused::Stream(id) => {
-                let window = self.peer.stream_window();
-                let stream = self.streams.get_mut(id);
-                stream.is_some_and(|stream| stream.sent.must_ask(window))
-            }
-            Refused::Opening(_) | Refused::Request => true,
+    /// The peer waits for credit: it gets all there is, now or as soon as there is some.
+    pub(super) fn take_blocked_frame(&mut self) -> Result<(), Error> {
+        if self.reports.questions > self.reports.credits {
+            self.spend_overhead()?;
+        } else {
+            self.reports.questions += 1;
         }
-    }
-
-    pub(super) fn wait_for_credit(&mut self, refused: Refused, bytes: usize) {
-        self.room.wait_for_credit(refused, bytes);
-        self.ask_for_credit(refused);
-    }
-
-    pub(super) fn ask_for_credit(&mut self, refused: Refused) {
-        if !self.has_asked && self.greeted && self.must_ask(refused) {
-            self.has_asked = true;
-            self.output
-                .put_control(Header::new(Kind::Blocked, 0, 0, 0), &[]);
-        }
-    }
-
-    /// The peer has given room: whoever was refused and fits into it is told.
-    pub(super) fn tell_room(&mut self, events: &mut Vec<Event>) {
-        for (refused, bytes) in std::mem::take(&mut self.room.credit) {
-            let fits = match refused {
-                Refused::Subject(subject) => self.fits_subject(subject, bytes),
-                Refused::Stream(id) => self.fits_stream(id, bytes),
-                Refused::Opening(_) => self.ours.has_room(0, cost(bytes), self.peer.shares()),
-                // Who was refused for the sake of other callers looks again after every answer.
-                Refused::Request => true,
-            };
-            if fits {
-                events.push(refused.event());
-            } else {
-                self.room.credit.push((refused, bytes));
-                self.ask_for_credit(refused);
-            }
-        }
-    }
-
-    /// The peer waits for credit: it is told all that has been consumed, or as soon as something is.
-    pub(super) fn take_blocked(&mut self) -> Result<(), Error> {
-        if self.is_asked {
-            return self.spend_overhead();
-        }
-        self.is_asked = true;
+        self.reports.is_asked = true;
         self.answer_blocked();
         Ok(())
     }
 
-    /// Tells all that has been consumed to a peer that waits for it.
     #[inline]
     pub(super) fn answer_blocked(&mut self) {
-        if self.is_asked {
-            self.report_subjects();
-            let streams = self.streams.ids().collect::<Vec<_>>();
-            streams.into_iter().for_each(|id| self.report_stream(id));
+        if self.reports.is_asked {
+            for flow in std::mem::take(&mut self.reports.flows) {
+                match flow {
+                    Flow::Subject(number) => self.report_subject(number),
+                    Flow::Stream(id) => self.report_stream(id),
+                    Flow::Opening(_) => {}
+                }
+            }
         }
+    }
+
+    fn report_subject(&mut self, number: u16) {
+        if let Some(subject) = self.announced.get_mut(number) {
+            subject.credit.is_listed = false;
+        }
+        self.put_subject_credit(number);
     }
 
     /// The application has consumed `count` messages of the peer on a subject, with `bytes` of
@@ -171,13 +138,17 @@ impl Connection {
         let Some(number) = self.announced.number_of(subject) else {
             return;
         };
+        let is_parting = self.is_parting();
         let Some(announced) = self.announced.get_mut(number) else {
             return;
         };
         announced.credit.release(count.into(), bytes);
-        if announced.credit.is_due(window) || self.is_parting() {
+        if announced.credit.is_due(window) || is_parting {
             self.put_subject_credit(number);
         } else {
+            if !std::mem::replace(&mut announced.credit.is_listed, true) {
+                self.reports.flows.insert(Flow::Subject(number));
+            }
             self.answer_blocked();
         }
     }
@@ -209,59 +180,107 @@ impl Connection {
         }
     }
 
-    pub(super) fn put_credit(&mut self, subject: u16, id: u64, total: Total) {
+    fn put_credit(&mut self, subject: u16, id: u64, total: Total) {
         if !self.is_closed() {
-            self.is_asked = false;
+            self.reports.is_asked = false;
+            self.reports.credits += 1;
             let body = credit_body(total.count, total.bytes);
             self.output
                 .put_control(Header::new(Kind::Credit, 0, subject, id), &body);
         }
     }
 
-    /// Gives the events that commands and the departure of output have caused. They make
-    /// [`poll_timeout`](Self::poll_timeout) say [`Time::ZERO`](crate::time::Time::ZERO).
-    pub fn poll_events(&mut self, events: &mut Vec<Event>) {
-        self.push_due(events);
+    /// The application has finished `count` more messages of a stream, and has taken `bytes` more.
+    /// The peer learns of it as W-32 and W-38 say.
+    pub fn release_stream(&mut self, id: u64, count: u32, bytes: u64) {
+        let window = self.settings.limits.stream_window();
+        let Some(stream) = self.streams.get_mut(id) else {
+            return;
+        };
+        let is_first = count > 0 && !stream.received.owes_count();
+        stream.received.release(count.into(), bytes);
+        if stream.received.is_idle() || stream.received.is_due(window) {
+            self.flush_credit_stream(id);
+        } else if is_first {
+            self.reports.counts.push(id);
+            let due_at = self.now.after_millis(ACKNOWLEDGEMENT_DELAY_MS);
+            self.reports.due_at.get_or_insert(due_at);
+        }
+        self.list_stream(id);
+        self.answer_blocked();
     }
 
-    /// Whether events wait that no input has caused.
-    pub(super) fn has_due(&self) -> bool {
-        !self.pending.is_empty()
-            || self.output_has_room()
-            || self.request_has_room()
-            || self.ours.is_less && !self.room.credit.is_empty()
-            || self.has_ready()
-    }
-
-    fn output_has_room(&self) -> bool {
-        let low = self.settings.limits.output_bytes_low;
-        self.room.waits_for_output() && self.output.bytes() <= low
-    }
-
-    fn request_has_room(&self) -> bool {
-        let waiting = self.room.requests.iter();
-        self.room.waits_to_start && self.output.lanes.can_start()
-            || waiting
-                .copied()
-                .any(|(subject, bytes)| self.fits_request(NOBODY, subject, bytes, &self.ours))
+    /// The application waits for the next message of a stream. The peer learns what it has finished
+    /// and, after BLOCKED, that it waits.
+    pub fn await_stream(&mut self, id: u64) {
+        let window = self.settings.limits.stream_window();
+        let Some(stream) = self.streams.get_mut(id) else {
+            return;
+        };
+        if stream.demand == Demand::None && stream.received.is_taken() {
+            stream.demand = Demand::Unreported;
+        }
+        if stream.received.owes_count() || stream.received.is_relied_on(window) {
+            self.flush_credit_stream(id);
+        }
+        self.list_stream(id);
+        self.answer_blocked();
     }
 
     #[inline]
-    pub(super) fn push_due(&mut self, events: &mut Vec<Event>) {
-        events.append(&mut self.pending);
-        if self.output_has_room() {
-            self.room.tell_output(events);
+    fn list_stream(&mut self, id: u64) {
+        if let Some(stream) = self.streams.get_mut(id)
+            && !std::mem::replace(&mut stream.received.is_listed, true)
+        {
+            self.reports.flows.insert(Flow::Stream(id));
         }
-        if std::mem::take(&mut self.ours.is_less) && !self.room.credit.is_empty() {
-            self.tell_room(events);
+    }
+
+    /// Sends the credit of a stream, and repeats it if the reader waits.
+    fn report_stream(&mut self, id: u64) {
+        self.flush_credit_stream(id);
+        let Some(stream) = self.streams.get_mut(id) else {
+            return;
+        };
+        stream.received.is_listed = false;
+        let is_open = !stream.peer_ended && !stream.reset_sent;
+        let is_understood = self.peer.has_byte_credit() || stream.received.is_settled();
+        if stream.demand != Demand::Unreported || !is_open || !is_understood {
+            return;
         }
-        if self.request_has_room() {
-            self.room.requests.clear();
-            self.room.waits_to_start = false;
-            events.push(Event::RequestRoom);
+        if stream.opening_end > self.output.taken() {
+            // A control frame would overtake the stream's OPEN.
+            return self.list_stream(id);
         }
-        if self.has_ready() {
-            self.start_postponed(events);
+        stream.demand = Demand::Reported;
+        let total = stream.received.reported();
+        self.put_credit(0, id, total);
+    }
+
+    /// Sends the credit of a stream now.
+    pub fn flush_credit_stream(&mut self, id: u64) {
+        let window = self.settings.limits.stream_window();
+        if let Some(stream) = self.streams.get_mut(id)
+            && !stream.reset_sent
+            && (self.peer.has_byte_credit() || stream.received.has_legacy_news())
+            && let Some(total) = stream.received.report(window, &mut self.theirs)
+        {
+            self.put_credit(0, id, total);
+            self.settle_stream(id);
+        }
+    }
+
+    pub(super) fn report_overdue(&mut self) {
+        if self.reports.due_at.is_some_and(|at| at <= self.now) {
+            self.flush_acknowledgements();
+        }
+    }
+
+    /// Sends the count of every stream on which it has advanced.
+    pub fn flush_acknowledgements(&mut self) {
+        self.reports.due_at = None;
+        for id in std::mem::take(&mut self.reports.counts) {
+            self.flush_credit_stream(id);
         }
     }
 }

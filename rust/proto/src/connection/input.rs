@@ -329,7 +329,7 @@ impl Connection {
             Kind::Pong => self.take_pong(frame),
             Kind::GoAway => self.take_goaway(frame, events),
             Kind::Confirm => self.take_confirm(frame),
-            Kind::Blocked => self.take_blocked(),
+            Kind::Blocked => self.take_blocked_frame(),
         }
     }
 }

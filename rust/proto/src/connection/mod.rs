@@ -4,26 +4,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::assembly::{Assembly, Pace};
-use crate::credit::Held;
 use crate::error::{Error, Reason};
 use crate::event::{Event, SendError};
 use crate::fault::Retry;
+use crate::flow_control::Held;
 use crate::frame::{Header, Kind, PREFACE, fault_body};
 use crate::hello::{self, Hello, Settings};
 use crate::liveness::Liveness;
 use crate::output::Output;
 use crate::overhead::Overhead;
-use crate::room::Room;
 use crate::statistics::Statistics;
 use crate::stream::Streams;
 use crate::table::{Phase, Role, State};
 use crate::time::Time;
 use crate::{request, subjects};
 
+use blocking::Blocking;
 use confirm::Farewell;
+use credit::Reports;
 use deliver::Arrived;
 
 mod admit;
+mod blocking;
 mod command;
 mod confirm;
 mod control;
@@ -75,22 +77,17 @@ pub struct Connection {
     ours: Held,
     /// What this side holds of the peer's messages.
     theirs: Held,
-    /// Whether the peer was told that we wait for credit, since it last gave some.
-    has_asked: bool,
-    /// Whether the peer waits for credit, and there was none when it said so.
-    is_asked: bool,
+    reports: Reports,
     /// How many streams the peer may reset.
     resets: Overhead,
     liveness: Liveness,
-    room: Room,
+    blocking: Blocking,
     /// Events that commands have caused.
     pending: Vec<Event>,
     statistics: Statistics,
     farewell: Farewell,
     /// STREAM_RESET and CREDIT frames for streams that were gone.
     late_frames: u64,
-    /// Whether the answer to BLOCKED left out a stream whose OPEN had not left yet.
-    owes_report: bool,
 }
 
 impl Connection {
@@ -129,8 +126,7 @@ impl Connection {
             assembly: Assembly::new(limits.shares().answers(), pace),
             ours: Held::default(),
             theirs: Held::default(),
-            has_asked: false,
-            is_asked: false,
+            reports: Reports::default(),
             overhead: Overhead::new(limits.overhead_burst, limits.overhead_per_second, now),
             resets: Overhead::new(
                 limits.overhead_burst.saturating_add(limits.streams_max),
@@ -138,12 +134,11 @@ impl Connection {
                 now,
             ),
             liveness: Liveness::new(limits, pace, now),
-            room: Room::default(),
+            blocking: Blocking::default(),
             pending: Vec::new(),
             statistics: Statistics::default(),
             farewell: Farewell::default(),
             late_frames: 0,
-            owes_report: false,
             settings,
         };
         if is_dialer {
@@ -292,7 +287,7 @@ impl Connection {
         self.refusal = Some(SendError::Closed);
         self.pending.clear();
         self.postponed.clear();
-        self.room = Room::default();
+        self.blocking = Blocking::default();
     }
 
     /// A frame for an id that is unknown, answered or foreign.

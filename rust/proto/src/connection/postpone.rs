@@ -10,11 +10,6 @@ impl Connection {
         self.output.bytes() as u64 > self.settings.limits.shares().answers()
     }
 
-    /// Whether so much waits for the peer to read that no further answer is kept for it.
-    pub(crate) fn is_overrun(&self) -> bool {
-        self.output.bytes() as u64 > self.settings.limits.unread_bytes_max()
-    }
-
     /// How many events one input may bring, of which so many requests were new.
     #[inline]
     pub(super) fn events_max(&self, requests: u64, events_max: usize) -> usize {

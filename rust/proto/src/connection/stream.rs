@@ -1,21 +1,18 @@
 //! Streams: the frames that open and end them, and the commands.
 
-use bytes::Bytes;
-
 use super::Connection;
 use super::admit::over_window;
 use super::deliver::Arrived;
 use super::input::Frame;
 use crate::assembly::Key;
-use crate::credit::cost;
 use crate::error::{Error, Reason};
 use crate::event::{Body, Event, SendError};
 use crate::fault::FaultCode;
+use crate::flow_control::{Flow, cost};
 use crate::frame::{Header, Kind, LAST, METADATA, read_reason, reason_body};
-use crate::lanes::{Item, message_fields};
+use crate::lanes::message_fields;
 use crate::limits::FRAGMENT_BYTES_MAX;
 use crate::request::Admission;
-use crate::room::Refused;
 use crate::time::Time;
 
 impl Connection {
@@ -51,7 +48,7 @@ impl Connection {
             &mut self.ours
         };
         if let Some(stream) = self.streams.get_mut(id) {
-            stream.opening = cost(bytes);
+            (stream.opening, stream.opened_at) = (cost(bytes), Some(self.now));
             held.messages += cost(bytes);
         }
     }
@@ -102,19 +99,21 @@ impl Connection {
     ) -> Result<(), Error> {
         let id = frame.header.id;
         let (code, _) = read_reason(frame.body())?;
-        if self.streams.is_theirs(id) {
-            self.spend_reset()?;
-        }
         let Some(stream) = self.streams.get_mut(id) else {
             return self.take_late(id);
         };
         let told = !stream.reset_sent;
-        if told {
+        if !stream.was_served(self.now) && self.streams.is_theirs(id) {
+            self.spend_reset()?;
+        }
+        // Our own reset may still wait in the lane that is dropped below.
+        if told || self.output.lanes.contains(Key::Stream(id)) {
             let body = reason_body(FaultCode::Cancelled, "");
             self.output
                 .put(Header::new(Kind::StreamReset, 0, 0, id), &[], &body);
         }
-        self.drop_stream_messages(id);
+        self.assembly.remove(Key::Stream(id));
+        self.output.lanes.remove(Key::Stream(id));
         self.remove_stream(id);
         if told {
             let text = frame.payload(2..frame.len());
@@ -136,14 +135,10 @@ impl Connection {
         Ok(())
     }
 
-    fn drop_stream_messages(&mut self, id: u64) {
-        self.assembly.remove(Key::Stream(id));
-        self.output.lanes.remove(Key::Stream(id));
-    }
-
     fn remove_stream(&mut self, id: u64) {
         self.streams.remove(id, &mut self.ours, &mut self.theirs);
-        self.room.forget_stream(id);
+        self.reports.flows.remove(&Flow::Stream(id));
+        self.unblock(Flow::Stream(id));
     }
 
     /// Frees the stream once neither side will say anything more of it.
@@ -190,10 +185,7 @@ impl Connection {
             });
         }
         let bytes = payload.len() + metadata.len();
-        if !self.ours.has_room(0, cost(bytes), self.peer.shares()) {
-            self.wait_for_credit(Refused::Opening(subject), bytes);
-            return Err(SendError::NoCredit);
-        }
+        self.check_flow(Flow::Opening(subject), bytes)?;
         let subject = self.take_number(subject)?;
         let Some(id) = self.streams.open(self.peer.streams_max) else {
             return Err(SendError::Limit("streams_max"));
@@ -218,35 +210,22 @@ impl Connection {
             return Err(SendError::Closed);
         }
         let size = body.as_slice().len();
-        self.check_stream_room(id, size)?;
+        if !self
+            .streams
+            .get_mut(id)
+            .is_some_and(|stream| stream.is_sending())
+        {
+            return Err(SendError::Unknown);
+        }
+        self.check_size(size)?;
+        self.check_flow(Flow::Stream(id), size)?;
         if let Some(stream) = self.streams.get_mut(id) {
             stream.sent.spend(size, &mut self.ours);
+            stream.is_awaited = false;
         }
         self.statistics.sent.streams.add(size);
         let header = Header::new(Kind::StreamData, 0, 0, id);
         self.put_message(Key::Stream(id), header, &[], body);
-        Ok(())
-    }
-
-    fn check_stream_room(&mut self, id: u64, size: usize) -> Result<(), SendError> {
-        let (limit, window) = (self.peer.message_bytes_max, self.peer.stream_window());
-        let stream = self
-            .streams
-            .get_mut(id)
-            .filter(|stream| stream.is_sending());
-        let stream = stream.ok_or(SendError::Unknown)?;
-        if size > limit as usize {
-            return Err(SendError::Oversize { limit });
-        }
-        let shares = self.peer.shares();
-        if !stream.fits(size, window, &self.ours, shares) {
-            self.wait_for_credit(Refused::Stream(id), size);
-            return Err(SendError::NoCredit);
-        }
-        if self.output.bytes() >= self.settings.limits.output_bytes_high {
-            self.room.wait_for_output(Refused::Stream(id));
-            return Err(SendError::WouldBlock);
-        }
         Ok(())
     }
 
@@ -261,94 +240,44 @@ impl Connection {
             .filter(|stream| stream.is_sending());
         let stream = stream.ok_or(SendError::Unknown)?;
         stream.finished = true;
-        self.room.forget_stream(id);
-        let header = Header::new(Kind::StreamEnd, 0, 0, id);
-        if self.output.lanes.contains(Key::Stream(id)) {
-            let body = Bytes::new();
-            let item = Item {
-                header,
-                metadata: Box::default(),
-                body,
-                sent: 0,
-            };
-            self.output.lanes.push(Key::Stream(id), item);
-        } else {
-            self.output.put(header, &[], &[]);
+        self.unblock(Flow::Stream(id));
+        self.flush_credit_stream(id);
+        if self.put_last(Kind::StreamEnd, id, Vec::new()) {
             self.note_end_written(id);
         }
         Ok(())
     }
 
-    /// Gives a stream up, both ways. Nothing more is said of it; a stream that is gone is left
-    /// alone.
+    /// Gives a stream up, and sends the count first. If our side was finished, all of it still arrives.
+    /// No more events follow; a stream that is gone is left alone.
     pub fn stream_reset(&mut self, id: u64, code: FaultCode, text: &str) {
+        self.flush_credit_stream(id);
         self.pending
             .retain(|event| *event != Event::StreamClosed { id });
         let Some(stream) = self.streams.get_mut(id).filter(|stream| !stream.reset_sent) else {
             return;
         };
         stream.reset_sent = true;
+        if !stream.finished {
+            self.output.lanes.remove(Key::Stream(id));
+        }
         if self.is_closed() {
             return;
         }
-        self.drop_stream_messages(id);
-        self.room.forget_stream(id);
-        let body = reason_body(code, text);
-        self.output
-            .put(Header::new(Kind::StreamReset, 0, 0, id), &[], &body);
+        self.assembly.remove(Key::Stream(id));
+        self.unblock(Flow::Stream(id));
+        self.put_last(Kind::StreamReset, id, reason_body(code, text));
         self.settle_stream(id);
     }
 
-    /// The application has consumed `count` messages of a stream with `bytes` of payload. The
-    /// peer is told when half the window is consumed, and when nothing is left to consume. Bytes
-    /// may be released ahead of their messages, which the peer is told only if it asks (W-31).
-    pub fn release_stream(&mut self, id: u64, count: u32, bytes: u64) {
-        let window = self.settings.limits.stream_window();
-        let Some(stream) = self.streams.get_mut(id) else {
-            return;
-        };
-        stream.received.release(count.into(), bytes);
-        if stream.received.is_idle() || count > 0 && stream.received.is_due(window) {
-            self.flush_credit_stream(id);
-        } else {
-            self.answer_blocked();
+    /// Sends END or RESET behind the messages of the stream. Returns whether none were waiting.
+    fn put_last(&mut self, kind: Kind, id: u64, body: Vec<u8>) -> bool {
+        let (key, header) = (Key::Stream(id), Header::new(kind, 0, 0, id));
+        let is_next = !self.output.lanes.contains(key);
+        match is_next {
+            true => self.output.put(header, &[], &body),
+            false => self.queue_message(key, header, &[], body.into()),
         }
-    }
-
-    /// The application waits for the next message of a stream. The peer learns what has been
-    /// consumed and, if it lacks credit, that a reader waits.
-    pub fn await_stream(&mut self, id: u64) {
-        if let Some(stream) = self.streams.get_mut(id) {
-            stream.note_demand();
-        }
-        match self.is_asked {
-            true => self.report_stream(id),
-            false => self.flush_credit_stream(id),
-        }
-    }
-
-    /// Tells a peer that lacks credit all that is new about a stream.
-    pub(super) fn report_stream(&mut self, id: u64) {
-        self.flush_credit_stream(id);
-        let Some(stream) = self.streams.get_mut(id) else {
-            return;
-        };
-        if stream.opening_end > self.output.taken() {
-            self.owes_report = true;
-        } else if let Some(total) = stream.report_demand() {
-            self.put_credit(0, id, total);
-        }
-    }
-
-    /// Tells the peer now what has been consumed on a stream.
-    pub fn flush_credit_stream(&mut self, id: u64) {
-        let window = self.settings.limits.stream_window();
-        let Some(stream) = self.streams.get_mut(id).filter(|stream| !stream.reset_sent) else {
-            return;
-        };
-        if let Some(total) = stream.received.report(window, &mut self.theirs) {
-            self.put_credit(0, id, total);
-            self.settle_stream(id);
-        }
+        is_next
     }
 }

@@ -56,6 +56,7 @@ impl Connection {
         if self.liveness.is_ping_due(self.now) {
             self.ping();
         }
+        self.report_overdue();
         self.push_due(events);
     }
 
@@ -84,7 +85,12 @@ impl Connection {
         if self.has_due() {
             Some(Time::ZERO)
         } else {
-            self.next_deadline()
+            let deadlines = [
+                self.next_deadline(),
+                self.reports.due_at,
+                self.blocking.retry_at,
+            ];
+            deadlines.into_iter().flatten().min()
         }
     }
 

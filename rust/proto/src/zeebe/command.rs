@@ -8,7 +8,6 @@ use crate::frame;
 use crate::limits::{
     REQUEST_OUTPUT_FACTOR, SUBJECT_NAME_BYTES_MAX, SUBJECTS_CEILING, ZEEBE_ASKED_COUNT_MAX,
 };
-use crate::room::Refused;
 use crate::time::Time;
 
 const NO_METADATA: &str = "Zeebe's protocol carries no metadata";
@@ -59,11 +58,11 @@ impl Connection {
         let length = body.as_slice().len();
         self.check_message(subject, length, metadata)?;
         if self.output.bytes() >= REQUEST_OUTPUT_FACTOR * self.settings.limits.output_bytes_high {
-            self.room.wait_for_output(Refused::Request);
+            self.blocked.insert(None);
             return Err(SendError::WouldBlock);
         }
         if self.asked.len() >= ZEEBE_ASKED_COUNT_MAX {
-            self.room.wait_for_answers(subject, length);
+            self.awaits_replies = true;
             return Err(SendError::NoCredit);
         }
         self.put_address();
@@ -126,7 +125,7 @@ impl Connection {
         let length = body.as_slice().len();
         self.check_message(subject, length, metadata)?;
         if self.output.bytes() >= self.settings.limits.output_bytes_high {
-            self.room.wait_for_output(Refused::Subject(subject));
+            self.blocked.insert(Some(subject));
             return Err(SendError::WouldBlock);
         }
         self.statistics.sent.sends.add(length);
@@ -214,11 +213,6 @@ impl Connection {
             self.served.decide();
             self.full = !self.served.fits(0, requests, sends);
         }
-    }
-
-    /// Whether so much waits for the peer to read that no further answer is kept for it.
-    pub(crate) fn is_overrun(&self) -> bool {
-        self.output.bytes() as u64 > self.settings.limits.unread_bytes_max()
     }
 
     /// Bytes that wait to be sent.

@@ -5,13 +5,13 @@
 //! window, no limit and no way to cancel; all bounds here are one's own. The rules stand in
 //! docs/WIRE.md from W-70 on.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::event::SendError;
 use crate::fault::Retry;
 use crate::hello::{Hello, Settings};
 use crate::limits::ZEEBE_HANDSHAKE_BYTES;
-use crate::room::Room;
 use crate::statistics::Statistics;
 use crate::table::{Role, State};
 use crate::time::Time;
@@ -86,7 +86,10 @@ pub struct Connection {
     peer_names: Names,
     heartbeat: Heartbeat,
     pulse: Pulse,
-    room: Room,
+    /// Subjects that wait for the output to drain; `None` stands for requests.
+    blocked: BTreeSet<Option<u16>>,
+    /// Whether a request waits for replies to earlier ones.
+    awaits_replies: bool,
     statistics: Statistics,
     /// One-way messages that had been sent when the output was last empty.
     sends_left: u64,
@@ -124,7 +127,8 @@ impl Connection {
             peer_names: Names::default(),
             heartbeat: Heartbeat::default(),
             pulse: Pulse::new(limits, now),
-            room: Room::default(),
+            blocked: BTreeSet::new(),
+            awaits_replies: false,
             statistics: Statistics::default(),
             sends_left: 0,
             proof: None,
@@ -261,7 +265,7 @@ impl Connection {
         self.output.clear();
         self.stage = Stage::Closed;
         (self.partial, self.unpacked, self.full) = (None, Vec::new(), false);
-        self.room = Room::default();
+        (self.blocked, self.awaits_replies) = (BTreeSet::new(), false);
     }
 
     /// Why nothing can be asked or sent here, if so.

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use crate::limits::Window;
+use crate::flow_control::Window;
 
 const SLOT_BITS: u32 = 16;
 
@@ -163,10 +163,12 @@ mod tests {
     use super::*;
 
     const WIDE: Window = Window {
+        has_byte_credit: true,
         count: 10,
         bytes: 1_000,
     };
     const NARROW: Window = Window {
+        has_byte_credit: true,
         count: 2,
         bytes: 100,
     };

@@ -62,20 +62,22 @@ impl Connection {
 
     fn output_has_room(&self) -> bool {
         let low = self.settings.limits.output_bytes_low;
-        self.room.waits_for_output() && self.output.bytes() <= low
+        !self.blocked.is_empty() && self.output.bytes() <= low
     }
 
     fn request_has_room(&self) -> bool {
-        !self.room.requests.is_empty() && self.asked.len() < ZEEBE_ASKED_COUNT_MAX
+        self.awaits_replies && self.asked.len() < ZEEBE_ASKED_COUNT_MAX
     }
 
     #[inline]
     pub(super) fn push_due(&mut self, events: &mut Vec<Event>) {
         if self.output_has_room() {
-            self.room.tell_output(events);
+            for subject in std::mem::take(&mut self.blocked) {
+                events.push(subject.map_or(Event::RequestRoom, |subject| Event::Room { subject }));
+            }
         }
         if self.request_has_room() {
-            self.room.requests.clear();
+            self.awaits_replies = false;
             events.push(Event::RequestRoom);
         }
     }

@@ -229,7 +229,7 @@ fn fill_stream(pair: &mut Pair, id: u64, bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn w_58_unread_streams_leave_room_for_others() {
+fn unread_streams_leave_room_for_others() {
     for size in [1, 1_000, 60_000, 200_000, 1 << 20, 4 << 20] {
         let mut pair = Pair::new(Limits::default());
         let (message, long) = (pattern(size), pattern(size.max(1 << 20)));

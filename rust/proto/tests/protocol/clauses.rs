@@ -6,8 +6,9 @@ macro_rules! sources {
     ($($path:literal,)*) => { [$(include_str!($path),)*] };
 }
 
-const SOURCES: [&str; 32] = sources![
+const SOURCES: [&str; 33] = sources![
     "abuse.rs",
+    "acknowledgements.rs",
     "bounds.rs",
     "credit.rs",
     "greeting.rs",
@@ -25,7 +26,7 @@ const SOURCES: [&str; 32] = sources![
     "../../../engine/tests/zeebe.rs",
     "../../src/assembly.rs",
     "../../src/codec.rs",
-    "../../src/credit.rs",
+    "../../src/flow_control/window.rs",
     "../../src/error.rs",
     "../../src/fault.rs",
     "../../src/frame.rs",

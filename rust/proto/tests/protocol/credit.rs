@@ -171,10 +171,10 @@ fn w_25_requests_are_refused_above_the_window_and_room_is_told() {
 
 #[test]
 fn w_25_bytes_of_requests_at_their_limit() {
-    // One subject takes half of five eighths of 3 MiB, and the next one half of the rest.
+    // One subject takes half of the 2.56 MiB below the reserve, and the next one half of the rest.
     let mut pair = Pair::with_subject(least_limits());
     let taken = [1, 2, 3].map(|subject| ask_all(&mut pair, subject, &pattern(65_536)));
-    assert_eq!(taken, [15, 7, 4]);
+    assert_eq!(taken, [20, 10, 5]);
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn w_25_requests_of_one_subject_leave_room_for_others() {
 }
 
 #[test]
-fn w_58_callers_leave_room_for_each_other() {
+fn callers_leave_room_for_each_other() {
     let mut pair = Pair::new(Limits::default());
     let mut pass = |caller, subject| pass_all(&mut pair, caller, subject, b"x");
     let same = [1, 2, 3, 4].map(|caller| pass(caller, 1).0);
@@ -200,7 +200,7 @@ fn w_58_callers_leave_room_for_each_other() {
 }
 
 #[test]
-fn w_58_callers_leave_each_other_room_for_bytes() {
+fn callers_leave_each_other_room_for_bytes() {
     let mut pair = Pair::new(Limits::default());
     for caller in 1..4 {
         for subject in 1..50 {
@@ -210,14 +210,14 @@ fn w_58_callers_leave_each_other_room_for_bytes() {
         }
     }
     assert!(pass_all(&mut pair, 4, 1, &pattern(1 << 20)).0 > 0);
-    // One caller on one subject gets what the node itself would: w_25_bytes_of_requests_at_their_limit.
+    // One caller on one subject gets a third of the 3 MiB.
     let mut pair = Pair::with_subject(least_limits());
-    assert_eq!(pass_all(&mut pair, 1, 1, &pattern(65_536)).0, 15);
+    assert_eq!(pass_all(&mut pair, 1, 1, &pattern(65_536)).0, 16);
 }
 
 /// Nobody waits for the answer that makes the room.
 #[test]
-fn w_58_a_caller_that_was_refused_is_told_of_late_answers() {
+fn a_caller_that_was_refused_is_told_of_late_answers() {
     let mut pair = Pair::new(least_limits());
     assert_eq!(pass_all(&mut pair, 1, 1, b"x"), (64, SendError::NoCredit));
     pair.exchange();

@@ -6,6 +6,7 @@
 )]
 
 mod abuse;
+mod acknowledgements;
 mod bounds;
 mod clauses;
 mod credit;

@@ -1,9 +1,8 @@
-//! What a peer holds of requests that are passed on for others, and how those share its room.
+//! Forwarded requests: the fair-share rule, applied to each caller of a gateway.
 
 use std::collections::BTreeMap;
 
-use crate::credit::{Held, cost, leaves_room};
-use crate::limits::{Shares, request_slots};
+use super::{Held, Priority, Shares, cost, is_fair, request_slots};
 
 /// No caller has this name: the node asks for itself.
 pub(crate) const NOBODY: u64 = 0;
@@ -17,9 +16,9 @@ struct Load {
 
 impl Load {
     /// Whether who has this much of all that is `held` may add a request.
-    fn leaves_room(self, cost: u64, held: Self, max: Self) -> bool {
-        leaves_room(self.count, 1, held.count, max.count)
-            && leaves_room(self.cost, cost, held.cost, max.cost)
+    fn is_fair(self, cost: u64, held: Self, max: Self) -> bool {
+        is_fair(self.count, 1, held.count, max.count)
+            && is_fair(self.cost, cost, held.cost, max.cost)
     }
 
     fn plus(self, other: Self) -> Self {
@@ -36,6 +35,8 @@ pub(crate) struct Bounds {
     window: u32,
     held: Load,
     max: Load,
+    /// What all callers may have on one subject.
+    subject_max: Load,
 }
 
 impl Bounds {
@@ -48,15 +49,10 @@ impl Bounds {
             window,
             held: load(in_flight, held.all()),
             max: load(request_slots(window), shares.all()),
-        }
-    }
-
-    /// What one subject may take, however many ask on it. One caller gets as much of it there as the node
-    /// itself would.
-    fn of_subject(&self) -> Load {
-        Load {
-            count: self.max.count / 2,
-            cost: self.max.cost / 8 * 5,
+            subject_max: load(
+                request_slots(window) / 2,
+                Priority::Bulk.ceiling(shares.all(), shares),
+            ),
         }
     }
 }
@@ -82,15 +78,15 @@ impl Callers {
         let (own, same) = (self.load(caller, subject), self.load(NOBODY, subject));
         let all = self.load(caller, None).plus(own);
         own.count < bounds.window.into()
-            && own.leaves_room(cost, same, bounds.of_subject())
-            && all.leaves_room(cost, bounds.held, bounds.max)
-            && (own.count == 0 || same.leaves_room(cost, bounds.held, bounds.max))
+            && own.is_fair(cost, same, bounds.subject_max)
+            && all.is_fair(cost, bounds.held, bounds.max)
+            && (own.count == 0 || same.is_fair(cost, bounds.held, bounds.max))
     }
 
     /// Whether a caller has so much that it may ask on no subject.
     pub(crate) fn is_held_back(&self, caller: u64, bounds: &Bounds) -> bool {
         let all = self.load(caller, None);
-        caller != NOBODY && !all.leaves_room(cost(0), bounds.held, bounds.max)
+        caller != NOBODY && !all.is_fair(cost(0), bounds.held, bounds.max)
     }
 
     /// Whether nothing is passed on under this number of a subject.

@@ -1,120 +1,57 @@
-//! Windows by count and by bytes, at both ends, and what they hold together.
+//! The window of one flow, by count and by bytes, at both ends.
 //!
 //! Both numbers of a credit count from the start, so that a credit can be repeated or merged and
 //! means the same.
 
-use crate::limits::{
-    MESSAGE_OVERHEAD_BYTES, Shares, TRICKLE_BYTES_MAX, WINDOW_BYTES_INITIAL, Window,
+use super::{
+    Claim, Held, LEGACY_CREDIT_BYTES, MESSAGE_OVERHEAD_BYTES, Need, Shares, WINDOW_BYTES_INITIAL,
+    cost,
 };
+use crate::limits::Limits;
 
-/// What a message of `bytes` counts in what is held of all messages together.
-#[inline]
-#[must_use]
-pub(crate) const fn cost(bytes: usize) -> u64 {
-    bytes as u64 + MESSAGE_OVERHEAD_BYTES
+/// How much of one flow may be in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Window {
+    /// Messages.
+    pub count: u32,
+    /// Their bytes, metadata included.
+    pub bytes: u64,
+    /// Whether the receiver has the capability `BYTE_CREDIT`.
+    pub has_byte_credit: bool,
 }
 
-/// Whether somebody who has `own` of all that is `held` may add `more`. As much stays free for others
-/// as this one has already, so that nobody fills the whole. The first always fits.
-#[inline]
-#[must_use]
-pub(crate) const fn leaves_room(own: u64, more: u64, held: u64, max: u64) -> bool {
-    held == 0 || own + more <= max.saturating_sub(held)
-}
-
-/// The part of `max` for somebody who has `own` there and adds `more`. What is reserved lets everybody
-/// add one message, or a few short ones, however many nobody reads.
-#[inline]
-const fn part_for(own: u64, more: u64, max: u64, shares: Shares) -> u64 {
-    match own {
-        0 => max,
-        _ if own + more <= TRICKLE_BYTES_MAX => unreserved(max, shares) + max / 16,
-        _ => unreserved(max, shares),
-    }
-}
-
-/// Three eighths are reserved, and at least the longest message and one eighth.
-#[inline]
-const fn unreserved(max: u64, shares: Shares) -> u64 {
-    let (eighth, longest) = (max / 8, shares.message_bytes as u64);
-    (5 * eighth).saturating_sub(longest.saturating_sub(2 * eighth))
-}
-
-/// What the receiver holds of the sender's messages, in bytes, as either end knows it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Held {
-    /// Of requests that are not answered.
-    pub(crate) requests: u64,
-    /// Of one-way and stream messages that are not consumed.
-    pub(crate) messages: u64,
-    /// Whether it has become less since somebody who waits for that last looked.
-    pub(crate) is_less: bool,
-}
-
-impl Held {
-    /// All of it.
+impl Limits {
+    /// The window for requests of all subjects, where the protocol tells the peer none.
     #[inline]
     #[must_use]
-    pub(crate) const fn all(&self) -> u64 {
-        self.requests + self.messages
+    pub const fn request_window(&self) -> Window {
+        Window {
+            count: self.request_window_count,
+            bytes: self.shares().messages(),
+            has_byte_credit: true,
+        }
     }
 
-    /// Requests were answered.
-    #[inline]
-    pub(crate) fn release_requests(&mut self, cost: u64) {
-        self.requests -= cost;
-        self.is_less = true;
-    }
-
-    /// Messages were consumed or dropped.
-    #[inline]
-    pub(crate) fn release_messages(&mut self, cost: u64) {
-        self.messages -= cost;
-        self.is_less = true;
-    }
-
-    /// Whether a sender may add a message where `own` is held of its subject or stream.
+    /// The greatest window of each subject.
     #[inline]
     #[must_use]
-    pub(crate) const fn has_room(&self, own: u64, more: u64, shares: Shares) -> bool {
-        let max = part_for(own, more, shares.messages(), shares);
-        leaves_room(own, more, self.messages, max) && self.has_request_room(own, more, shares)
+    pub const fn subject_window(&self) -> Window {
+        Window {
+            count: self.subject_window_count,
+            bytes: self.shares().flow(),
+            has_byte_credit: true,
+        }
     }
 
-    /// Whether a sender may add a message without the part that is kept for first ones.
-    #[must_use]
-    pub(crate) const fn has_spare_room(&self, more: u64, shares: Shares) -> bool {
-        let max = unreserved(shares.messages(), shares);
-        leaves_room(0, more, self.messages, max)
-    }
-
-    /// Whether a sender may add a message and leave 1/32 of the room for short ones.
-    #[must_use]
-    pub(crate) const fn has_room_for_long(&self, more: u64, shares: Shares) -> bool {
-        leaves_room(0, more, self.messages, shares.messages() / 32 * 31)
-    }
-
-    /// Whether a sender may add a request where `own` is held of its subject.
+    /// The greatest window of each stream.
     #[inline]
     #[must_use]
-    pub(crate) const fn has_request_room(&self, own: u64, more: u64, shares: Shares) -> bool {
-        let max = part_for(own, more, shares.all(), shares);
-        leaves_room(own, more, self.all(), max)
-    }
-
-    /// Whether a receiver takes another message.
-    #[inline]
-    #[must_use]
-    pub(crate) const fn takes(&self, more: u64, shares: Shares) -> bool {
-        (self.messages == 0 || self.messages + more <= shares.messages())
-            && self.takes_request(more, shares)
-    }
-
-    /// Whether a receiver takes another request.
-    #[inline]
-    #[must_use]
-    pub(crate) const fn takes_request(&self, more: u64, shares: Shares) -> bool {
-        self.all() == 0 || self.all() + more <= shares.all()
+    pub const fn stream_window(&self) -> Window {
+        Window {
+            count: self.stream_window_count,
+            bytes: self.shares().flow(),
+            has_byte_credit: true,
+        }
     }
 }
 
@@ -163,7 +100,8 @@ impl Growing {
     fn fits(&self, last: &Total, past: &Total, bytes: usize, max: Window) -> bool {
         let count = last.count - past.count;
         let held = last.bytes - past.bytes;
-        count == 0 || count < u64::from(max.count) && held + bytes as u64 <= self.bytes
+        let is_lone = count == 0 || held == 0 && max.has_byte_credit;
+        count < u64::from(max.count) && (held + bytes as u64 <= self.bytes || is_lone)
     }
 
     fn grow(&mut self, consumed: &Total, max: Window) {
@@ -190,12 +128,32 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    /// Whether a message of `bytes` may be sent.
+    /// What a message of `bytes` needs. It `is_awaited` if the receiver is expected to take it.
     #[inline]
     #[must_use]
-    pub(crate) fn fits(&self, bytes: usize, max: Window, held: &Held, shares: Shares) -> bool {
-        self.window.fits(&self.sent, &self.consumed, bytes, max)
-            && held.has_room(self.held(), cost(bytes), shares)
+    pub(crate) fn need(
+        &self,
+        bytes: usize,
+        max: Window,
+        is_awaited: bool,
+        takes_number: bool,
+    ) -> Need {
+        if !self.window.fits(&self.sent, &self.consumed, bytes, max) {
+            return Need::Window {
+                must_ask: self.must_ask(max),
+            };
+        }
+        let claim = Claim::new(self.held(), bytes, is_awaited);
+        Need::Budget {
+            claim,
+            takes_number,
+        }
+    }
+
+    /// Whether the peer has credited all bytes.
+    #[must_use]
+    pub(crate) fn is_taken(&self) -> bool {
+        self.sent.bytes == self.consumed.bytes
     }
 
     /// Counts a message as sent; it must fit.
@@ -215,7 +173,7 @@ impl Sender {
     /// Whether the peer may have consumed so little that it will not say so by itself.
     #[must_use]
     pub(crate) fn must_ask(&self, max: Window) -> bool {
-        !self.window.is_much(&self.sent, &self.consumed, max)
+        self.is_taken() || !self.window.is_much(&self.sent, &self.consumed, max)
     }
 
     /// Messages since the start.
@@ -258,6 +216,8 @@ pub(crate) struct Receiver {
     received: Total,
     released: Total,
     reported: Total,
+    /// Whether the flow is among those to report after BLOCKED.
+    pub(crate) is_listed: bool,
     window: Growing,
 }
 
@@ -297,10 +257,10 @@ impl Receiver {
         }
     }
 
-    /// What has come since the start.
+    /// The last credit that was sent.
     #[must_use]
-    pub(crate) fn total(&self) -> Total {
-        self.received
+    pub(crate) fn reported(&self) -> Total {
+        self.reported
     }
 
     /// Whether all that was received has been consumed.
@@ -319,6 +279,30 @@ impl Receiver {
     #[must_use]
     pub(crate) fn is_due(&self, max: Window) -> bool {
         self.window.is_much(&self.released, &self.reported, max)
+    }
+
+    /// Whether the application has taken all bytes.
+    #[must_use]
+    pub(crate) fn is_taken(&self) -> bool {
+        self.released.bytes == self.received.bytes
+    }
+
+    /// Whether messages are finished of which the peer does not know.
+    #[must_use]
+    pub(crate) fn owes_count(&self) -> bool {
+        self.released.count > self.reported.count
+    }
+
+    /// Whether so much is in flight that the peer would wait for credit without asking.
+    #[must_use]
+    pub(crate) fn is_relied_on(&self, max: Window) -> bool {
+        self.window.is_much(&self.received, &self.reported, max)
+    }
+
+    /// Whether a peer without the capability `BYTE_CREDIT` would take the next credit for news.
+    #[must_use]
+    pub(crate) fn has_legacy_news(&self) -> bool {
+        self.owes_count() || self.released.bytes - self.reported.bytes > LEGACY_CREDIT_BYTES
     }
 
     /// The credit to send, unless the peer knows it already.
@@ -342,6 +326,7 @@ mod tests {
     const WINDOW: Window = Window {
         count: 4,
         bytes: SHARES.flow(),
+        has_byte_credit: true,
     };
     const START: usize = WINDOW_BYTES_INITIAL as usize;
 
@@ -356,7 +341,10 @@ mod tests {
     impl Ends {
         /// Sends a message if it fits; both ends must agree on that.
         fn send(&mut self, bytes: usize) -> bool {
-            let fits = self.sender.fits(bytes, WINDOW, &self.held[0], SHARES);
+            let fits = matches!(
+                self.sender.need(bytes, WINDOW, false, false),
+                Need::Budget { .. }
+            );
             if fits {
                 self.sender.spend(bytes, &mut self.held[0]);
                 let received = &mut self.receiver;
@@ -414,19 +402,17 @@ mod tests {
     }
 
     #[test]
-    fn w_58_nobody_takes_the_room_of_all() {
-        let (mut held, max) = (0, 1_000);
-        let mut shares = Vec::new();
-        for _ in 0..50 {
-            let mut own = 0;
-            while leaves_room(own, 1, held, max) {
-                (own, held) = (own + 1, held + 1);
-            }
-            shares.push(own);
-        }
-        assert_eq!(shares[..3], [500, 250, 125]);
-        assert!(leaves_room(0, 1_000, 0, max) && leaves_room(0, 500, 500, max));
-        assert!(!leaves_room(1, 500, 500, max) && !leaves_room(0, 1, 1_000, max));
+    fn w_30_a_message_is_lone_behind_credited_bytes() {
+        let mut ends = Ends::default();
+        assert!(ends.send(1));
+        assert_eq!(ends.consume(0, 1), Some(0));
+        let legacy = Window {
+            has_byte_credit: false,
+            ..WINDOW
+        };
+        let need = ends.sender.need(4 * START, legacy, true, false);
+        assert_eq!(need, Need::Window { must_ask: true });
+        assert!(ends.send(4 * START));
     }
 
     #[test]

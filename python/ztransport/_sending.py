@@ -1,0 +1,36 @@
+"""Sending under back-pressure: tasks take turns in the order in which they began to wait."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ztransport import _loop
+from ztransport._ztransport import Waiter
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from ztransport._ztransport import Ticket
+
+
+async def in_turn(
+    ticket: Ticket, attempt: Callable[[], bool] | None = None, timeout: float | None = None
+) -> None:
+    """Wait for this task's turn, and keep its place until ``attempt`` returns `True`."""
+    deadline = 0.0 if timeout is None else _loop.running().now() + timeout
+    try:
+        while True:
+            waiter = ticket.wait()
+            if not isinstance(waiter, Waiter):
+                if waiter is not None:
+                    await waiter
+                if attempt is None or attempt():
+                    return
+            elif timeout is None:
+                await waiter
+            else:
+                driver = _loop.running()
+                if not await driver.wait_bounded(waiter, deadline - driver.now(), shield=False):
+                    raise ticket.timed_out(timeout)
+    finally:
+        ticket.leave()

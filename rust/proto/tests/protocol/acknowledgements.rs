@@ -1,0 +1,121 @@
+//! Credit and acknowledgement of streams are separate, and both survive a reset.
+
+use ztransport_proto::frame::{Kind, LAST, PREFACE, credit_body};
+use ztransport_proto::{Body, Event, FaultCode, Limits, Role, Time};
+
+use crate::support::{End, Pair, frame, hello_frame, pattern, settings};
+
+/// The dialer opens a stream and sends messages of these sizes.
+fn upload(pair: &mut Pair, sizes: &[usize]) -> u64 {
+    let dialer = &mut pair.dialer.connection;
+    let id = dialer
+        .open_stream(pair.now, 1, Body::Borrowed(b""), &[])
+        .unwrap();
+    for size in sizes {
+        dialer
+            .stream_send(id, Body::Owned(pattern(*size).into()))
+            .unwrap();
+    }
+    id
+}
+
+#[test]
+fn w_38_the_count_is_sent_soon_and_before_a_reset() {
+    let mut pair = Pair::with_subject(Limits::default());
+    let id = upload(&mut pair, &[1; 10]);
+    pair.exchange();
+    pair.acceptor.connection.release_stream(id, 1, 2);
+    pair.advance(50);
+    assert_eq!(
+        pair.dialer.event(),
+        Event::StreamAcknowledged { id, count: 1 }
+    );
+    pair.acceptor.connection.release_stream(id, 1, 1);
+    pair.acceptor
+        .connection
+        .stream_reset(id, FaultCode::Cancelled, "");
+    pair.exchange();
+    assert!(matches!(
+        pair.dialer.take_events()[..],
+        [
+            Event::StreamAcknowledged { count: 2, .. },
+            Event::StreamReset { .. }
+        ]
+    ));
+}
+
+#[test]
+fn w_37_a_reset_waits_behind_a_finished_direction() {
+    for do_resets_cross in [false, true] {
+        let mut pair = Pair::with_subject(Limits::default());
+        let id = upload(&mut pair, &[]);
+        pair.exchange();
+        pair.acceptor.take_events();
+        let acceptor = &mut pair.acceptor.connection;
+        acceptor
+            .stream_send(id, Body::Owned(pattern(1 << 20).into()))
+            .unwrap();
+        acceptor.stream_finish(id).unwrap();
+        acceptor.stream_reset(id, FaultCode::Cancelled, "unread");
+        if do_resets_cross {
+            pair.dialer
+                .connection
+                .stream_reset(id, FaultCode::Cancelled, "");
+        }
+        pair.exchange();
+        let has_all = matches!(
+            pair.dialer.take_events()[..],
+            [
+                Event::StreamData { .. },
+                Event::StreamEnd { .. },
+                Event::StreamReset { .. }
+            ]
+        );
+        assert_eq!(has_all, !do_resets_cross);
+        assert!(pair.dialer.connection.is_drained() && pair.acceptor.connection.is_drained());
+    }
+}
+
+#[test]
+fn w_39_streams_that_were_served_may_be_reset_at_any_rate() {
+    let mut pair = Pair::with_subject(Limits::default());
+    for _ in 0..5_000 {
+        let id = upload(&mut pair, &[]);
+        pair.exchange();
+        pair.now = pair.now.after_nanos(1_000);
+        pair.dialer
+            .connection
+            .stream_reset(id, FaultCode::Cancelled, "");
+        pair.exchange();
+    }
+    assert_eq!(pair.acceptor.take_events().len(), 10_000);
+}
+
+#[test]
+fn w_31_a_peer_without_the_capability_gets_no_small_credit_of_bytes_alone() {
+    let mut hello = hello_frame(&settings("old", Limits::default()));
+    let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 1]);
+    hello[field.unwrap() + 4] = 0;
+    let (mut end, id) = (
+        End::new(Role::Acceptor, settings("new", Limits::default())),
+        0x1_0001,
+    );
+    let input = [
+        PREFACE.to_vec(),
+        hello,
+        frame(Kind::Subject, 0, 1, 0, b"rows"),
+        frame(Kind::StreamOpen, LAST, 1, id, b""),
+        frame(Kind::StreamData, LAST, 0, id, &pattern(4_096)).repeat(2),
+        frame(Kind::Blocked, 0, 0, 0, b""),
+    ];
+    end.read(Time::ZERO, &input.concat()).unwrap();
+    end.write(Time::ZERO);
+    for expected in [
+        Vec::new(),
+        frame(Kind::Credit, 0, 0, id, &credit_body(0, 8_192)),
+    ] {
+        end.connection.release_stream(id, 0, 4_096);
+        end.connection.await_stream(id);
+        assert_eq!(end.write(Time::ZERO), expected);
+    }
+}

@@ -1,0 +1,41 @@
+//! Writing without the event loop, which does not run while a task computes.
+
+use std::time::{Duration, Instant};
+
+use rustix::time::{ClockId, Timespec, clock_gettime};
+use ztransport_engine::Engine;
+use ztransport_engine::limits::WRITE_PAUSE_NANOS;
+
+/// After so many messages without a write, the precise clock is read only when the coarse one has
+/// ticked: it costs a tenth of sending a message.
+const PRECISE_READS_MAX: u64 = 8;
+
+/// Allows one immediate write after each pause, so that bursts stay batched.
+#[derive(Default)]
+pub(crate) struct Pacer {
+    written_at: Option<Instant>,
+    messages: u64,
+    tick: Timespec,
+}
+
+impl Pacer {
+    /// Counts a message, and returns whether to write now.
+    #[inline]
+    pub(crate) fn is_due(&mut self) -> bool {
+        self.messages += 1;
+        if self.messages > PRECISE_READS_MAX {
+            let tick = clock_gettime(ClockId::MonotonicCoarse);
+            if std::mem::replace(&mut self.tick, tick) == tick {
+                return false;
+            }
+        }
+        let pause = Duration::from_nanos(WRITE_PAUSE_NANOS);
+        self.written_at.is_none_or(|at| at.elapsed() >= pause)
+    }
+
+    #[cold]
+    pub(crate) fn write(&mut self, engine: &mut Engine) {
+        engine.flush_now();
+        (self.written_at, self.messages) = (Some(Instant::now()), 0);
+    }
+}
