@@ -262,6 +262,43 @@ async def test_a_subscriber_without_credit_is_cut_off_and_the_others_go_on() -> 
         await roles.until(lambda: len(broker.topics.partition(b"jobs", {})) == 0)
 
 
+async def test_a_subscriber_that_holds_a_full_queue_is_cut_off() -> None:
+    async with (
+        roles.broker(credit_timeout=0, topics=Topics(queue_messages_max=3)) as broker,
+        roles.client(broker.node.address) as peer,
+        peer.open_stream("subscribe", b"jobs") as stream,
+    ):
+        await roles.offset_of(stream)
+        await roles.publish(peer, b"jobs", [b"m"] * 3)
+        batches = stream.batches(hold=True)
+        assert len(await anext(batches)) == 3
+        with pytest.raises(zt.Overloaded, match="queue is full"):
+            await roles.publish(peer, b"jobs", [b"m"])
+        with pytest.raises(zt.Overloaded, match="took nothing"):
+            await anext(batches)
+
+
+def test_a_slow_subscriber_stays_and_resumes_behind_what_it_finished() -> None:
+    clock = MockClock()
+
+    async def main() -> None:
+        async with roles.broker() as broker, roles.client(broker.node.address) as peer:
+            # The last message has no credit until all others are taken.
+            await roles.publish(peer, b"jobs", [b"m"] * 20 + [bytes(1 << 20)])
+            partition = broker.topics.partition(b"jobs", {})
+            async with peer.open_stream("subscribe", b"jobs") as stream:
+                await roles.offset_of(stream)
+                for finished in range(6):
+                    await anext(stream)
+                    await roles.until(lambda count=finished: partition.begin == count)
+                    clock.jump(3)
+                await anext(stream)
+            await roles.until(lambda: partition.subscribers_count == 0)
+            assert partition.begin == 6
+
+    trio.run(main, clock=clock)
+
+
 def test_a_subscriber_is_cut_off_when_its_time_is_over_and_not_before() -> None:
     clock = MockClock()
 

@@ -21,8 +21,9 @@ the acknowledged count is not in the queue.
 **Stream ``subscribe``**, opened with the name of a topic: the first message is the offset of the
 second (8 bytes, little-endian), and from then on each is one from the queue. The subscriber's
 acknowledgement releases them: without it the next subscriber gets them again, so after a lost
-connection a message may come twice and the offset tells. A subscriber without credit for longer
-than ``credit_timeout`` is cut off with `Overloaded`: it keeps the queue full for all others.
+connection a message may come twice and the offset tells. A subscriber that is behind and
+acknowledges nothing for ``credit_timeout`` is cut off with `Overloaded`: it would keep the queue
+full for all others.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ OFFSET: Final = Struct("<Q")
 """An offset as it is sent."""
 
 CREDIT_TIMEOUT_SECONDS: Final = 5.0
-"""How long a subscriber may give no credit unless told otherwise."""
+"""Default for how long a subscriber that is behind may acknowledge nothing."""
 
 PUSH_MESSAGES_MAX: Final = 4_096
 """Messages that are looked at in one go for one subscriber."""
@@ -101,6 +102,7 @@ class Broker:
             async with serving.tasks() as tasks:
                 tasks.start_soon(_until_finished, stream, tasks.cancel_scope)
                 tasks.start_soon(_release, stream, partition, subscription)
+                tasks.start_soon(self._watch, stream, partition, subscription)
                 await self._push(stream, partition, start)
 
     async def _push(self, stream: zt.Stream, partition: Partition, offset: int) -> None:
@@ -111,12 +113,24 @@ class Broker:
             sent = stream.send_many_nowait(messages)
             offset += sent
             if sent < len(messages):
-                await self._wait_credit(stream)
+                with self._expecting_progress(stream):
+                    await stream.wait_room()
 
-    async def _wait_credit(self, stream: zt.Stream) -> None:
+    async def _watch(self, stream: zt.Stream, partition: Partition, place: Subscription) -> None:
+        """Expect progress of a subscriber that has credit, too, once it keeps the queue full."""
+        while True:
+            await partition.wait_full()
+            if place.offset == partition.begin < partition.end:
+                with self._expecting_progress(stream):
+                    await stream.acknowledged(stream.acknowledged_count + 1)
+
+    @contextmanager
+    def _expecting_progress(self, stream: zt.Stream) -> Iterator[None]:
+        """Bound a wait, and cut the subscriber off if it acknowledges nothing in that time."""
+        before = stream.acknowledged_count
         with trio.move_on_after(self._credit_timeout) as scope:
-            await stream.wait_room()
-        if scope.cancelled_caught:
+            yield
+        if scope.cancelled_caught and stream.acknowledged_count == before:
             raise zt.Overloaded(f"the subscriber took nothing for {self._credit_timeout} s")
 
     def _refuse_when_draining(self) -> None:
@@ -153,8 +167,12 @@ async def _queue(stream: zt.Stream, partition: Partition) -> None:
 async def _release(stream: zt.Stream, partition: Partition, subscription: Subscription) -> None:
     """Release what the subscriber acknowledges; the first message was only the offset."""
     before = subscription.offset - 1
-    async for count in stream.acknowledgements():
-        partition.acknowledge(subscription, before + count)
+    try:
+        async for count in stream.acknowledgements():
+            partition.acknowledge(subscription, before + count)
+    finally:
+        # The last count arrives together with the end of the stream, which cancels this task.
+        partition.acknowledge(subscription, before + max(stream.acknowledged_count, 1))
 
 
 async def _until_finished(stream: zt.Stream, scope: trio.CancelScope) -> None:

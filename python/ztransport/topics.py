@@ -77,6 +77,7 @@ class Partition:
         self._subscriptions: set[Subscription] = set()
         self._appended = ParkingLot()
         self._released = ParkingLot()
+        self._refused = ParkingLot()
         self.begin = begin
         """The offset of the oldest message that is kept."""
 
@@ -104,6 +105,8 @@ class Partition:
         self._bytes += size
         if count:
             self._appended.unpark_all()
+        if count < len(batch):
+            self._refused.unpark_all()
         return count
 
     def read(self, offset: int, count_max: int) -> list[bytes]:
@@ -115,6 +118,10 @@ class Partition:
         """Wait until there is a message at ``offset``."""
         while self.end <= offset:
             await self._appended.park()
+
+    async def wait_full(self) -> None:
+        """Wait until the next message that does not fit."""
+        await self._refused.park()
 
     async def wait_delivered(self) -> None:
         """Wait until everything is acknowledged, or nobody is there to do so."""
