@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+import trio
 
 import ztransport as zt
 from tests import roles
@@ -144,6 +145,22 @@ def test_waiting_senders_go_in_order_and_cancelled_ones_send_nothing(face):
             assert [(await anext(messages)).payload[0] for _ in range(50)] == began[1::2]
 
     face.run(main)
+
+
+async def test_a_waiting_sender_is_woken_only_a_few_times():
+    class Steps(trio.abc.Instrument):
+        count = 0
+
+        def before_task_step(self, task):
+            self.count += task.name == "sender"
+
+    trio.lowlevel.add_instrument(steps := Steps())
+    async with pair(TrioFace()) as (server, peer), trio.open_nursery() as tasks:
+        server.handle("log", lambda _: None)
+        payload = bytes(65_536)
+        for _ in range(2_000):
+            tasks.start_soon(peer.send, "log", payload, name="sender")
+    assert steps.count < 10 * 2_000
 
 
 @every_face

@@ -1,7 +1,7 @@
 //! Tasks that wait to send: one FIFO queue for each blocked subject or stream.
 //!
 //! A task sends its own message, so a cancelled one has sent nothing. Credit wakes the first task of a
-//! queue. The number of woken tasks doubles while they succeed, so at most half wake in vain.
+//! queue. The number of woken tasks doubles while they succeed, so the work stays linear.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ struct Queue {
     tasks: BTreeMap<u64, Option<u64>>,
     is_blocked: bool,
     limit: Limit,
-    /// Tasks that have had their turn since the last refusal.
+    /// Tasks that have had their turn since the last refusal, or since one was woken in vain.
     served: usize,
     /// Its key in `Senders::signals`.
     signal: Option<(Signal, u64)>,
@@ -94,7 +94,11 @@ impl Senders {
     /// A task sleeps until its turn.
     pub(crate) fn sleep(&mut self, flow: &Flow, ticket: u64, token: u64) {
         if let Some(queue) = self.queues.get_mut(flow) {
-            self.tasks += usize::from(queue.tasks.insert(ticket, Some(token)).is_none());
+            match queue.tasks.insert(ticket, Some(token)) {
+                None => self.tasks += 1,
+                // Trio runs woken tasks in any order, and the first may have had to yield.
+                Some(_) => queue.served = queue.served.min(1),
+            }
         }
     }
 
