@@ -87,8 +87,7 @@ impl Connection {
     #[cold]
     fn block(&mut self, flow: Flow, bytes: usize, has_credit: bool) -> SendError {
         let bytes = bytes.min(self.blocking.flows.bytes(flow).unwrap_or(bytes));
-        let need = self.need(flow, bytes);
-        self.blocking.flows.insert(flow, bytes, need);
+        let need = self.enqueue(flow, bytes);
         self.blocking.last.subject = match flow {
             Flow::Subject(number) | Flow::Opening(number) => Some(number),
             Flow::Stream(_) => None,
@@ -110,6 +109,14 @@ impl Connection {
             self.ask_for_credit();
         }
         SendError::NoCredit
+    }
+
+    fn enqueue(&mut self, flow: Flow, bytes: usize) -> Need {
+        let is_counted = matches!(flow, Flow::Stream(_) | Flow::Subject(1..));
+        let sent = is_counted.then(|| self.window_of(flow).0.count());
+        let need = self.need(flow, bytes);
+        self.blocking.flows.insert(flow, sent, bytes, need);
+        need
     }
 
     fn window_of(&mut self, flow: Flow) -> (Sender, Window, Limit) {
@@ -148,8 +155,7 @@ impl Connection {
     pub(super) fn reconsider(&mut self, flow: Flow) {
         self.ours.is_less = true;
         if let Some(bytes) = self.blocking.flows.bytes(flow) {
-            let need = self.need(flow, bytes);
-            self.blocking.flows.insert(flow, bytes, need);
+            self.enqueue(flow, bytes);
         }
     }
 
@@ -163,7 +169,7 @@ impl Connection {
 
     /// A flow waits no more, so the one behind it may fit. Returns whether it was waiting.
     pub(super) fn unblock(&mut self, flow: Flow) -> bool {
-        let was_waiting = self.blocking.flows.remove(flow).is_some();
+        let was_waiting = self.blocking.flows.remove(flow);
         self.ours.is_less |= was_waiting;
         was_waiting
     }

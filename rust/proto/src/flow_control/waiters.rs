@@ -55,6 +55,8 @@ impl Class {
 struct Waiter {
     /// Its place in the order of arrival.
     ticket: u64,
+    /// Messages that the flow had sent when it began to wait, if it counts them.
+    sent: Option<u64>,
     bytes: usize,
     need: Need,
 }
@@ -67,6 +69,8 @@ pub(crate) struct Waiters {
     queues: BTreeMap<Class, BTreeMap<u64, (Flow, Claim)>>,
     /// Those that must ask for their own credit.
     asking: BTreeSet<Flow>,
+    /// Flows that were woken. One that is refused again before it has sent anything keeps its place.
+    woken: BTreeMap<Flow, Waiter>,
     tickets: u64,
 }
 
@@ -87,13 +91,21 @@ impl Waiters {
     }
 
     /// Adds a flow, or updates one, which keeps its place.
-    pub(crate) fn insert(&mut self, flow: Flow, bytes: usize, need: Need) {
+    pub(crate) fn insert(&mut self, flow: Flow, sent: Option<u64>, bytes: usize, need: Need) {
         self.tickets += 1;
-        let ticket = self.remove(flow).unwrap_or(self.tickets);
+        let unserved = self
+            .woken
+            .remove(&flow)
+            .filter(|woken| sent.is_some() && woken.sent == sent);
+        let ticket = self
+            .dequeue(flow)
+            .or(unserved)
+            .map_or(self.tickets, |former| former.ticket);
         self.flows.insert(
             flow,
             Waiter {
                 ticket,
+                sent,
                 bytes,
                 need,
             },
@@ -110,8 +122,13 @@ impl Waiters {
         }
     }
 
-    /// Removes a flow, and returns its ticket if it was waiting.
-    pub(crate) fn remove(&mut self, flow: Flow) -> Option<u64> {
+    /// Forgets a flow, and returns whether it was waiting.
+    pub(crate) fn remove(&mut self, flow: Flow) -> bool {
+        self.woken.remove(&flow);
+        self.dequeue(flow).is_some()
+    }
+
+    fn dequeue(&mut self, flow: Flow) -> Option<Waiter> {
         let waiter = self.flows.remove(&flow)?;
         self.asking.remove(&flow);
         if let Need::Budget {
@@ -126,7 +143,7 @@ impl Waiters {
                 self.queues.remove(&class);
             }
         }
-        Some(waiter.ticket)
+        Some(waiter)
     }
 
     /// The first flow of each queue with its ticket and cost, or `None` where it does not fit.
@@ -165,7 +182,9 @@ impl Waiters {
         while space > 0 {
             let oldest = self.heads(promised, shares, has_number).flatten().min();
             let Some((_, flow, cost)) = oldest else { break };
-            self.remove(flow);
+            if let Some(waiter) = self.dequeue(flow) {
+                self.woken.insert(flow, waiter);
+            }
             events.push(flow.event());
             promised.messages += cost;
             // A small message is seldom the only one.
@@ -190,6 +209,7 @@ mod tests {
             let (claim, takes_number) = (Claim::new(0, bytes, true), false);
             waiters.insert(
                 Flow::Stream(id),
+                None,
                 bytes,
                 Need::Budget {
                     claim,

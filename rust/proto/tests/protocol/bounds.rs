@@ -265,6 +265,39 @@ fn unread_streams_leave_room_for_others() {
     }
 }
 
+#[test]
+fn streams_that_each_fill_the_send_buffer_take_turns() {
+    let limits = Limits {
+        output_bytes_high: 30_000,
+        output_bytes_low: 0,
+        ..Limits::default()
+    };
+    let mut pair = Pair::new(limits);
+    let ids = [(); 3].map(|()| open_stream(&mut pair));
+    let (mut woken, mut served) = (ids.to_vec(), Vec::new());
+    // The first stream is also the first to wait, so it has the first two rounds.
+    for _ in 0..7 {
+        for id in woken.drain(..) {
+            while pair
+                .dialer
+                .connection
+                .stream_send(id, Body::Borrowed(&[0; 1_000]))
+                .is_ok()
+            {
+                served.push(id);
+            }
+        }
+        pair.exchange();
+        for event in pair.dialer.take_events() {
+            if let Event::StreamRoom { id } = event {
+                woken.push(id);
+            }
+        }
+    }
+    served.dedup();
+    assert_eq!(served, ids.repeat(2));
+}
+
 /// Asks so often that the answers are more than a peer may leave unread; the ids that the acceptor's
 /// application has got.
 fn ask_without_reading(pair: &mut Pair, times: usize) -> Vec<u64> {
