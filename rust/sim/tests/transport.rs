@@ -7,7 +7,7 @@ const STORMS: u64 = 24;
 /// Virtual seconds of faults in each.
 const SECONDS: u64 = 20;
 /// What storms must reach, or they prove nothing.
-const MARKS: [&str; 31] = [
+const MARKS: [&str; 36] = [
     "a call failed",
     "a call was answered",
     "a call was answered in Zeebe's protocol",
@@ -25,8 +25,13 @@ const MARKS: [&str; 31] = [
     "a peer made a node hold much",
     "a peer was closed",
     "a stream was acknowledged",
-    "a stream was closed",
-    "a stream was cut",
+    "an upload was closed",
+    "a download was closed",
+    "a two-way stream was closed",
+    "a reader stalled",
+    "a reader left",
+    "a stream had to wait",
+    "a stream was lost",
     "the core has answered",
     "an impostor was refused",
     "crash",

@@ -175,7 +175,6 @@ impl Desk {
         self.holdings.consume(key, bytes);
         self.engine
             .release_stream(key.connection, key.id, count, bytes);
-        self.await_stream(key);
     }
 
     pub(super) fn await_stream(&mut self, key: Asked) {

@@ -95,7 +95,7 @@ pub(super) enum StreamNews {
     Room,
     /// So many messages were consumed since the stream was opened.
     Acknowledged(u64),
-    Reset,
+    Reset(FaultCode),
     Closed,
 }
 
@@ -307,19 +307,19 @@ impl Desk {
             Event::StreamEnd { id } => (id, StreamNews::End),
             Event::StreamRoom { id } => (id, StreamNews::Room),
             Event::StreamAcknowledged { id, count } => (id, StreamNews::Acknowledged(count)),
-            Event::StreamReset { id, .. } => (id, StreamNews::Reset),
+            Event::StreamReset { id, code, .. } => (id, StreamNews::Reset(code)),
             Event::StreamClosed { id } => (id, StreamNews::Closed),
             _ => return,
         };
         let place = (batch.connection, id);
         let found = match said {
-            StreamNews::Reset | StreamNews::Closed => self.streams.remove(&place),
+            StreamNews::Reset(_) | StreamNews::Closed => self.streams.remove(&place),
             _ => self.streams.get(&place).copied(),
         };
         if let Some(stream) = found {
             match &said {
                 StreamNews::Data(payload) => self.holdings.add(stream, payload.len() as u64),
-                StreamNews::Reset | StreamNews::Closed => self.holdings.drop_all(stream),
+                StreamNews::Reset(_) | StreamNews::Closed => self.holdings.drop_all(stream),
                 _ => {}
             }
         }
@@ -364,7 +364,10 @@ impl Desk {
         self.subjects.remove(&connection);
         for stream in take_all(&mut self.streams, connection) {
             self.holdings.drop_all(stream);
-            news.push(News::Stream(stream, StreamNews::Reset));
+            news.push(News::Stream(
+                stream,
+                StreamNews::Reset(FaultCode::Unavailable),
+            ));
         }
         news.extend(take_all(&mut self.running, connection).map(News::Cancelled));
     }

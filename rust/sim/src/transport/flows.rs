@@ -29,7 +29,12 @@ impl Lane {
     }
 }
 
-/// Messages of one stream.
+/// The other direction of the same stream. Those from the opener have even numbers.
+pub(super) const fn opposite(direction: u64) -> u64 {
+    direction ^ 1
+}
+
+/// One direction of a stream.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stream {
     places: [u32; 2],
@@ -39,6 +44,7 @@ pub(super) struct Stream {
     sent: u64,
     read: u64,
     consumed: u64,
+    acknowledged: u64,
     has_ended: bool,
     /// Whether its writer knows that it is over.
     is_over: bool,
@@ -145,24 +151,28 @@ impl Book {
 
     // Streams.
 
-    /// Begins a stream. Returns its number.
-    pub(super) fn open_stream(&mut self, places: [u32; 2], planned: u64) -> u64 {
-        self.streams.push(Stream {
-            places,
-            began: self.now,
-            planned,
-            sent: 0,
-            read: 0,
-            consumed: 0,
-            has_ended: false,
-            is_over: false,
-        });
-        self.streams.len() as u64 - 1
+    /// Begins a stream with so many messages up and down. Returns the number of the upward direction.
+    pub(super) fn open_stream(&mut self, [from, to]: [u32; 2], planned: [u64; 2]) -> u64 {
+        for (places, planned) in [[from, to], [to, from]].into_iter().zip(planned) {
+            self.streams.push(Stream {
+                places,
+                began: self.now,
+                planned,
+                sent: 0,
+                read: 0,
+                consumed: 0,
+                acknowledged: 0,
+                has_ended: false,
+                is_over: false,
+            });
+        }
+        self.streams.len() as u64 - 2
     }
 
-    /// The number of the next message on a stream.
-    pub(super) fn next_in(&self, stream: u64) -> u64 {
-        self.streams[stream as usize].sent + 1
+    /// The number of the next message in a direction; none when all are sent.
+    pub(super) fn next_in(&self, direction: u64) -> Option<u64> {
+        let Stream { sent, planned, .. } = self.streams[direction as usize];
+        (sent < planned).then_some(sent + 1)
     }
 
     pub(super) fn wrote(&mut self, stream: u64) {
@@ -183,13 +193,14 @@ impl Book {
         }
     }
 
-    pub(super) fn consume(&mut self, stream: u64) {
-        self.streams[stream as usize].consumed += 1;
+    pub(super) fn consume(&mut self, stream: u64, count: u32) {
+        self.streams[stream as usize].consumed += u64::from(count);
     }
 
     /// The writer was told that so many messages are consumed.
     pub(super) fn acknowledged(&mut self, number: u64, count: u64) {
         let consumed = self.streams[number as usize].consumed;
+        self.streams[number as usize].acknowledged = count;
         self.mark("a stream was acknowledged");
         if count > consumed {
             let text = format!(
@@ -215,24 +226,43 @@ impl Book {
         self.mark("a stream was lost");
     }
 
+    /// The writer has learned that the reader left, and must know exactly what it had finished.
+    pub(super) fn reader_left(&mut self, number: u64) {
+        let stream = &mut self.streams[number as usize];
+        stream.is_over = true;
+        if stream.acknowledged != stream.consumed {
+            let text = format!("the reader of stream {number} left: {stream:?}");
+            self.accuse("streams", &text);
+        }
+        self.mark("a reader left");
+    }
+
     /// The writer was told that all is consumed.
     pub(super) fn close_stream(&mut self, number: u64) {
         let stream = &mut self.streams[number as usize];
         stream.is_over = true;
         let (consumed, planned) = (stream.consumed, stream.planned);
-        self.mark("a stream was closed");
+        if number.is_multiple_of(2) {
+            self.mark(
+                match (planned, self.streams[opposite(number) as usize].planned) {
+                    (_, 0) => "an upload was closed",
+                    (0, _) => "a download was closed",
+                    _ => "a two-way stream was closed",
+                },
+            );
+        }
         if consumed != planned {
             let text = format!("stream {number} closed, and {consumed} of {planned} are consumed");
             self.accuse("streams", &text);
         }
     }
 
-    /// A stream that no fault has touched has ended by now.
+    /// A stream that no fault has touched has ended for its opener by now.
     pub(super) fn check_streams(&mut self) {
         let stuck =
             |stream: &Stream| !stream.is_over && !self.is_harmed(&stream.places, stream.began);
-        if let Some(number) = self.streams.iter().position(stuck) {
-            let text = format!("stream {number} never ended: {:?}", self.streams[number]);
+        if let Some(both) = self.streams.chunks(2).find(|both| stuck(&both[0])) {
+            let text = format!("a stream never ended: {both:?}");
             self.accuse("streams", &text);
         }
     }

@@ -36,8 +36,8 @@ pub(super) enum Task {
     Register(usize),
     /// Open the next stream.
     Open(usize),
-    /// A slow reader has consumed a message of so many bytes.
-    Consume(Asked, u64),
+    /// A reader that has paused goes on.
+    Resume(Asked),
     /// Ask what must be answered.
     Try,
     Cut,
@@ -205,8 +205,8 @@ impl Process {
             Task::Abort(asked) => self.abort(book, asked),
             Task::Send(sender) => self.send(book, sender),
             Task::Register(index) => self.register(book, index),
-            Task::Open(writer) => self.write_stream(book, writer),
-            Task::Consume(key, bytes) => self.consume_stream(book, key, bytes),
+            Task::Open(writer) => self.open_stream(book, writer),
+            Task::Resume(key) => self.resume_stream(book, key),
             Task::Try => self.try_core(book),
             Task::Cut => self.cut(book),
             Task::Exit => self.stage = Stage::Over,

@@ -1,5 +1,5 @@
-//! Streams: clients write them, brokers read them, and a gateway between them passes on messages
-//! one way and acknowledgements the other.
+//! Streams between clients and brokers: uploads, downloads and both at once, with readers that are
+//! slow, stall or leave. A gateway forwards messages and acknowledgements in both directions.
 
 use std::collections::VecDeque;
 
@@ -7,264 +7,281 @@ use ztransport_proto::fault::FaultCode;
 
 use super::book::Book;
 use super::desk::{Asked, StreamNews};
-use super::plan::Trade;
+use super::flows::opposite;
+use super::plan::{Trade, one_of};
 use super::process::{Mood, Process, Stage, Task};
 use super::question::{Wish, number_of, question};
 
 const MILLI: u64 = 1_000_000;
 
+/// What a reader that leaves resets its stream with.
+const LEFT: FaultCode = FaultCode::Rejected(FaultCode::REJECTED_MIN);
+
 /// A stream at one side of a process, by the peer's key and its id.
 pub(super) type Key = Asked;
 
-/// What a process does with a stream.
+/// One side of a stream.
 #[derive(Debug)]
-pub(super) enum Part {
-    /// It writes: the number in the book, and messages that are left.
-    Writer {
-        writer: usize,
-        number: u64,
-        left: u64,
-    },
-    /// It reads: the number in the book.
-    Reader { number: u64 },
-    /// It passes on what comes here to another stream.
-    Inlet(Pipe),
-    /// The other end of that. What comes back are acknowledgements.
-    Outlet { inlet: Key, acknowledged: u64 },
+pub(super) struct Part {
+    /// Messages that have arrived and are not taken yet.
+    unread: VecDeque<Vec<u8>>,
+    has_ended: bool,
+    role: Role,
 }
 
-/// What waits to be passed on.
 #[derive(Debug)]
-pub(super) struct Pipe {
-    outlet: Key,
-    waiting: Vec<Vec<u8>>,
-    /// Bytes of each message that is not acknowledged.
-    held: VecDeque<u64>,
-    has_ended: bool,
+enum Role {
+    Endpoint(Endpoint),
+    /// Forwards to and from another stream. The peer has acknowledged so many messages.
+    Relay {
+        other: Key,
+        acknowledged: u64,
+    },
+}
+
+#[derive(Debug)]
+struct Endpoint {
+    /// The client's task that opened it; none at a broker.
+    opener: Option<usize>,
+    /// The direction that it writes, by its number in the book.
+    writes: u64,
+    /// Messages that are taken and not acknowledged, and how many are acknowledged at once.
+    held: u32,
+    commit_count: u32,
+    /// What the reader does after taking the message with this number.
+    mishap: Option<(u64, Mishap)>,
+    is_paused: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Mishap {
+    Stall,
+    Leave,
 }
 
 impl Process {
-    /// Opens a stream and begins to write.
-    pub(super) fn write_stream(&mut self, book: &mut Book, writer: usize) {
-        if !self.may_begin() {
+    pub(super) fn hire_writers(&mut self, now: u64) {
+        for opener in 0..self.plan.habits.writers {
+            self.later(now, 0, Task::Open(opener));
+        }
+    }
+
+    pub(super) fn open_stream(&mut self, book: &mut Book, opener: usize) {
+        if self.stage != Stage::Working || self.mood == Mood::Silent {
             return;
         }
         let pause = 300 * MILLI + self.random.below(2_000 * MILLI);
-        self.later(book.now, pause, Task::Open(writer));
-        let writes =
-            |part: &Part| matches!(part, Part::Writer { writer: other, .. } if *other == writer);
+        self.later(book.now, pause, Task::Open(opener));
+        let is_own =
+            |part: &Part| matches!(&part.role, Role::Endpoint(end) if end.opener == Some(opener));
         let dial = self.random.below(self.dials.len() as u64) as usize;
-        let Some(link) = self.dials[dial].1 else {
+        let (place, Some(link)) = self.dials[dial] else {
             return;
         };
-        if self.streams.values().any(writes) {
+        if self.streams.values().any(is_own) {
             return;
         }
-        let left = 1 + self.random.below(self.plan.habits.burst * 2);
-        let number = book.open_stream([self.place, self.dials[dial].0], left);
-        let opening = question(number, Wish::Now, 0);
-        match self.desk.open_stream(link, "publish", &opening) {
-            Ok(key) => {
-                self.streams.insert(
-                    key,
-                    Part::Writer {
-                        writer,
-                        number,
-                        left,
-                    },
-                );
-                self.write_on(book, key);
-            }
-            Err(_) => book.reset_stream(number),
+        let shape = one_of(&mut self.random, &[[1, 0], [0, 1], [1, 1]]);
+        let planned = shape.map(|used| used * (1 + self.random.below(self.plan.habits.burst * 2)));
+        let upload = book.open_stream([self.place, place], planned);
+        match self
+            .desk
+            .open_stream(link, "publish", &question(upload, Wish::Now, 0))
+        {
+            Ok(key) => self.begin_endpoint(book, key, Some(opener), upload),
+            Err(_) => book.reset_stream(upload),
         }
     }
 
-    /// Writes until there is no room or nothing left.
-    fn write_on(&mut self, book: &mut Book, key: Key) {
-        while let Some(Part::Writer { number, left, .. }) = self.streams.get(&key) {
-            let number = *number;
-            if *left == 0 {
-                return self.desk.finish_stream(key);
-            }
-            let bytes = self.length();
-            let payload = question(book.next_in(number), Wish::Now, bytes);
-            // Room is told of, and so is the loss of the stream.
-            if self.desk.stream_send(key, &payload).is_err() {
-                return;
-            }
-            book.wrote(number);
-            if let Some(Part::Writer { left, .. }) = self.streams.get_mut(&key) {
-                *left -= 1;
-            }
-        }
+    fn begin_endpoint(&mut self, book: &mut Book, key: Key, opener: Option<usize>, writes: u64) {
+        let mishaps = [None, None, None, Some(Mishap::Stall), Some(Mishap::Leave)];
+        let at = 1 + self.random.below(self.plan.habits.burst);
+        let endpoint = Endpoint {
+            opener,
+            writes,
+            held: 0,
+            commit_count: one_of(&mut self.random, &[1, 1, 32]),
+            mishap: one_of(&mut self.random, &mishaps).map(|mishap| (at, mishap)),
+            is_paused: false,
+        };
+        self.begin_part(key, Role::Endpoint(endpoint));
+        self.write_on(book, key, writes);
     }
 
-    pub(super) fn hear_stream(&mut self, book: &mut Book, key: Key, news: StreamNews) {
-        match news {
-            StreamNews::Opened(payload) => self.stream_opened(book, key, &payload),
-            StreamNews::Data(payload) => self.stream_data(book, key, payload),
-            StreamNews::End => self.stream_ended(book, key),
-            StreamNews::Room => match self.streams.get(&key) {
-                Some(Part::Writer { .. }) => self.write_on(book, key),
-                Some(Part::Outlet { inlet, .. }) => self.pass_on(*inlet),
-                _ => {}
-            },
-            StreamNews::Acknowledged(count) => self.stream_acknowledged(book, key, count),
-            StreamNews::Reset => self.stream_lost(book, key),
-            StreamNews::Closed => self.stream_closed(book, key),
-        }
+    fn begin_part(&mut self, key: Key, role: Role) {
+        let part = Part {
+            unread: VecDeque::new(),
+            has_ended: false,
+            role,
+        };
+        self.streams.insert(key, part);
+        self.desk.await_stream(key);
     }
 
     fn stream_opened(&mut self, book: &mut Book, key: Key, opening: &[u8]) {
-        let number = number_of(opening);
-        self.desk.await_stream(key);
         match self.trade {
             Trade::Broker => {
                 book.mark("a stream was opened");
-                self.streams.insert(key, Part::Reader { number });
-                // This side has nothing to say.
-                self.desk.finish_stream(key);
+                self.begin_endpoint(book, key, None, opposite(number_of(opening)));
             }
             Trade::Gateway => {
                 let broker = self.dials.first().and_then(|(_, link)| *link);
                 let opened = broker.map(|link| self.desk.open_stream(link, "publish", opening));
-                match opened {
-                    Some(Ok(outlet)) => self.join(key, outlet),
-                    _ => self.desk.reset_stream(key, FaultCode::Unavailable),
+                let Some(Ok(onward)) = opened else {
+                    return self.desk.reset_stream(key, FaultCode::Unavailable);
+                };
+                for (key, other) in [(key, onward), (onward, key)] {
+                    self.begin_part(
+                        key,
+                        Role::Relay {
+                            other,
+                            acknowledged: 0,
+                        },
+                    );
                 }
             }
             _ => self.desk.reset_stream(key, FaultCode::NoHandler),
         }
     }
 
-    fn join(&mut self, inlet: Key, outlet: Key) {
-        let pipe = Pipe {
-            outlet,
-            waiting: Vec::new(),
-            held: VecDeque::new(),
-            has_ended: false,
-        };
-        self.streams.insert(inlet, Part::Inlet(pipe));
-        let acknowledged = 0;
-        self.streams.insert(
-            outlet,
-            Part::Outlet {
-                inlet,
-                acknowledged,
-            },
-        );
-        self.desk.finish_stream(inlet);
-    }
-
-    fn stream_data(&mut self, book: &mut Book, key: Key, payload: Vec<u8>) {
-        match self.streams.get_mut(&key) {
-            Some(Part::Reader { number }) => {
-                let (number, bytes) = (*number, payload.len() as u64);
-                book.read(number, number_of(&payload));
-                match self.random.below(20) {
-                    // A slow reader.
-                    0 => {
-                        let pause = self.random.below(50 * MILLI);
-                        self.later(book.now, pause, Task::Consume(key, bytes));
-                    }
-                    _ => self.consume_stream(book, key, bytes),
-                }
+    pub(super) fn hear_stream(&mut self, book: &mut Book, key: Key, news: StreamNews) {
+        let Some(part) = self.streams.get_mut(&key) else {
+            if let StreamNews::Opened(opening) = news {
+                self.stream_opened(book, key, &opening);
             }
-            Some(Part::Inlet(pipe)) => {
-                pipe.held.push_back(payload.len() as u64);
-                pipe.waiting.push(payload);
-                self.pass_on(key);
-            }
-            _ => {}
-        }
-    }
-
-    pub(super) fn consume_stream(&mut self, book: &mut Book, key: Key, bytes: u64) {
-        if let Some(Part::Reader { number }) = self.streams.get(&key) {
-            book.consume(*number);
-            self.desk.release_stream(key, 1, bytes);
-        }
-    }
-
-    /// Passes on what waits, as far as there is room.
-    fn pass_on(&mut self, inlet: Key) {
-        let Some(Part::Inlet(pipe)) = self.streams.get_mut(&inlet) else {
             return;
         };
-        let outlet = pipe.outlet;
-        let sent = pipe.waiting.iter();
-        let sent = sent.take_while(|payload| self.desk.stream_send(outlet, payload).is_ok());
-        let sent = sent.count();
-        pipe.waiting.drain(..sent);
-        if pipe.waiting.is_empty() && pipe.has_ended {
-            self.desk.finish_stream(outlet);
-        }
-    }
-
-    fn stream_ended(&mut self, book: &mut Book, key: Key) {
-        match self.streams.get_mut(&key) {
-            Some(Part::Reader { number }) => book.end_stream(*number),
-            Some(Part::Inlet(pipe)) => {
-                pipe.has_ended = true;
-                self.pass_on(key);
+        match (news, &mut part.role) {
+            (StreamNews::Opened(_), _) => book.accuse("streams", "one was opened twice"),
+            (StreamNews::Data(payload), role) => {
+                if let Role::Endpoint(end) = role {
+                    book.read(opposite(end.writes), number_of(&payload));
+                }
+                part.unread.push_back(payload);
+                self.read_on(book, key);
             }
-            _ => {}
-        }
-    }
-
-    fn stream_acknowledged(&mut self, book: &mut Book, key: Key, count: u64) {
-        match self.streams.get_mut(&key) {
-            Some(Part::Writer { number, .. }) => book.acknowledged(*number, count),
-            Some(Part::Outlet {
-                inlet,
-                acknowledged,
-            }) => {
-                let (inlet, new) = (*inlet, count.saturating_sub(*acknowledged));
-                *acknowledged = count;
-                self.acknowledge(inlet, new);
+            (StreamNews::End, role) => {
+                if let Role::Endpoint(end) = role {
+                    book.end_stream(opposite(end.writes));
+                }
+                part.has_ended = true;
+                self.read_on(book, key);
             }
-            _ => {}
+            (StreamNews::Room, &mut Role::Endpoint(Endpoint { writes, .. })) => {
+                self.write_on(book, key, writes);
+            }
+            (StreamNews::Room, &mut Role::Relay { other, .. }) => self.read_on(book, other),
+            (StreamNews::Acknowledged(count), Role::Endpoint(end)) => {
+                book.acknowledged(end.writes, count);
+            }
+            (
+                StreamNews::Acknowledged(count),
+                Role::Relay {
+                    other,
+                    acknowledged,
+                },
+            ) => {
+                let more = count - std::mem::replace(acknowledged, count);
+                self.desk.release_stream(*other, more as u32, 0);
+            }
+            (StreamNews::Reset(code), _) => self.stream_lost(book, key, code),
+            (StreamNews::Closed, role) => {
+                if let Role::Endpoint(end) = role {
+                    book.close_stream(end.writes);
+                }
+                self.streams.remove(&key);
+            }
         }
     }
 
-    /// What the next hop has consumed is consumed here.
-    fn acknowledge(&mut self, inlet: Key, count: u64) {
-        if let Some(Part::Inlet(pipe)) = self.streams.get_mut(&inlet) {
-            let bytes = pipe.held.drain(..count as usize).sum();
-            self.desk.release_stream(inlet, count as u32, bytes);
+    /// Writes until there is no credit or nothing left.
+    fn write_on(&mut self, book: &mut Book, key: Key, direction: u64) {
+        while let Some(number) = book.next_in(direction) {
+            let payload = question(number, Wish::Now, self.length());
+            if self.desk.stream_send(key, &payload).is_err() {
+                return book.mark("a stream had to wait");
+            }
+            book.wrote(direction);
+        }
+        self.desk.finish_stream(key);
+    }
+
+    pub(super) fn resume_stream(&mut self, book: &mut Book, key: Key) {
+        if let Some(Role::Endpoint(end)) = self.streams.get_mut(&key).map(|part| &mut part.role) {
+            end.is_paused = false;
+            self.read_on(book, key);
         }
     }
 
-    /// A stream was given up by the peer, or its connection is gone.
-    pub(super) fn stream_lost(&mut self, book: &mut Book, key: Key) {
-        match self.streams.remove(&key) {
-            Some(Part::Writer { number, .. }) => book.reset_stream(number),
-            Some(Part::Reader { .. }) => book.mark("a stream was cut"),
-            Some(Part::Inlet(pipe)) => self.give_up_stream(pipe.outlet),
-            Some(Part::Outlet { inlet, .. }) => self.give_up_stream(inlet),
+    /// Takes messages until there are none, or the reader stops.
+    fn read_on(&mut self, book: &mut Book, key: Key) {
+        let Some(part) = self.streams.get_mut(&key) else {
+            return;
+        };
+        let end = match &mut part.role {
+            Role::Endpoint(end) => end,
+            &mut Role::Relay { other, .. } => return self.forward_stream(key, other),
+        };
+        while !end.is_paused {
+            if end.held == end.commit_count || (part.has_ended && part.unread.is_empty()) {
+                book.consume(opposite(end.writes), end.held);
+                self.desk
+                    .release_stream(key, std::mem::take(&mut end.held), 0);
+            }
+            let Some(payload) = part.unread.pop_front() else {
+                return self.desk.await_stream(key);
+            };
+            self.desk.release_stream(key, 0, payload.len() as u64);
+            end.held += 1;
+            let pause_max = match end.mishap.filter(|(at, _)| *at == number_of(&payload)) {
+                Some((_, Mishap::Leave)) => {
+                    book.reset_stream(end.writes);
+                    return self.give_up_stream(key, LEFT);
+                }
+                Some((_, Mishap::Stall)) => {
+                    book.mark("a reader stalled");
+                    3_000 * MILLI
+                }
+                None if self.random.below(20) == 0 => 5 * MILLI,
+                None => continue,
+            };
+            end.is_paused = true;
+            let pause = self.random.below(pause_max);
+            return self.later(book.now, pause, Task::Resume(key));
+        }
+    }
+
+    /// Takes only what the other stream has credit for.
+    fn forward_stream(&mut self, key: Key, other: Key) {
+        let Some(part) = self.streams.get_mut(&key) else {
+            return;
+        };
+        while let Some(payload) = part.unread.front() {
+            if self.desk.stream_send(other, payload).is_err() {
+                return;
+            }
+            self.desk.release_stream(key, 0, payload.len() as u64);
+            part.unread.pop_front();
+        }
+        match part.has_ended {
+            true => self.desk.finish_stream(other),
+            false => self.desk.await_stream(key),
+        }
+    }
+
+    /// The peer has reset a stream, or its connection is gone.
+    fn stream_lost(&mut self, book: &mut Book, key: Key, code: FaultCode) {
+        match self.streams.remove(&key).map(|part| part.role) {
+            Some(Role::Endpoint(end)) if code == LEFT => book.reader_left(end.writes),
+            Some(Role::Endpoint(end)) => book.reset_stream(end.writes),
+            Some(Role::Relay { other, .. }) => self.give_up_stream(other, code),
             None => {}
         }
     }
 
-    fn give_up_stream(&mut self, key: Key) {
+    fn give_up_stream(&mut self, key: Key, code: FaultCode) {
         if self.streams.remove(&key).is_some() {
-            self.desk.reset_stream(key, FaultCode::Unavailable);
-        }
-    }
-
-    fn stream_closed(&mut self, book: &mut Book, key: Key) {
-        if let Some(Part::Writer { number, .. }) = self.streams.remove(&key) {
-            book.close_stream(number);
-        }
-    }
-
-    fn may_begin(&self) -> bool {
-        self.stage == Stage::Working && self.mood != Mood::Silent
-    }
-
-    pub(super) fn hire_writers(&mut self, now: u64) {
-        for writer in 0..self.plan.habits.writers {
-            self.later(now, 0, Task::Open(writer));
+            self.desk.reset_stream(key, code);
         }
     }
 }

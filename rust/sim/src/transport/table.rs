@@ -23,9 +23,12 @@ pub(super) const RULES: [(&str, &[&str]); 9] = [
     (
         "streams",
         &[
-            "a stream was closed",
+            "an upload was closed",
+            "a download was closed",
+            "a two-way stream was closed",
+            "a reader stalled",
+            "a reader left",
             "a stream was lost",
-            "a stream was cut",
         ],
     ),
     ("recovery", &["the core has answered"]),
