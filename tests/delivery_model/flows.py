@@ -1,0 +1,255 @@
+"""The model: what was sent, taken, finished and acknowledged, checked against the real objects."""
+
+import functools
+import itertools
+from collections import deque
+from concurrent.futures import wait
+from contextlib import contextmanager, suppress
+
+import ztransport as zt
+from tests.delivery_model.backends import (
+    BRIEFLY,
+    END,
+    HANG_SECONDS,
+    Waiting,
+    WorkerFailed,
+    in_thread,
+)
+
+_serials = itertools.count()
+
+
+@contextmanager
+def must_end(finding):
+    try:
+        yield
+    except Waiting:
+        raise AssertionError(finding) from None
+
+
+def payload_of(name, size):
+    """Bytes that no other message has, and that begin with the name of their flow."""
+    label = b"%s/%d/" % (name, next(_serials))
+    return label * max(1, size // len(label))
+
+
+class Flow:
+    """The messages of one sender, which must arrive once each and in order."""
+
+    def __init__(self, backend, name, send, send_many):
+        self.backend = backend
+        self.expected = deque()
+        self._name = name
+        self._send, self._send_many = send, send_many
+        self._sending = None
+
+    @property
+    def is_sending(self):
+        return self._sending is not None and not self._sending.done()
+
+    def send(self, count, size):
+        """Send in the background, behind what is being sent already."""
+        payloads = [payload_of(self._name, size) for _ in range(count)]
+        self.expected.extend(payloads)
+        self._then(self._send_many, payloads)
+
+    def send_impatiently(self, count, size):
+        """Send until a call has to wait, and cancel that one: it must have sent nothing."""
+        if self.is_sending:
+            return
+        with suppress(Waiting):
+            for _ in range(count):
+                payload = payload_of(self._name, size)
+                self.backend.call(self._send, payload, within=BRIEFLY)
+                self.expected.append(payload)
+
+    def arrived(self, payload):
+        is_next = self.expected and self.expected.popleft() == payload
+        assert is_next, f"a message of sender {self._name.decode()} was lost, repeated or changed"
+
+    def wait_for_sender(self):
+        if self._sending:
+            assert wait([self._sending], HANG_SECONDS).done, "a sender was never woken"
+            self._sending.result()
+
+    def _then(self, function, *arguments):
+        before = self._sending
+
+        def call():
+            if before:
+                before.result()
+            self.backend.call(function, *arguments, within=None)
+
+        self._sending = in_thread(call)
+
+
+class Topic:
+    """One subscription and its senders."""
+
+    def __init__(self, backend, subscription, peers):
+        self._backend, self._subscription = backend, subscription
+        self.flows = [
+            Flow(
+                backend,
+                b"%d" % number,
+                functools.partial(peer.send, subscription.subject),
+                functools.partial(peer.send_many, subscription.subject),
+            )
+            for number, peer in enumerate(peers)
+        ]
+
+    @property
+    def outstanding(self):
+        return sum(len(flow.expected) for flow in self.flows)
+
+    def take(self, count, in_batches):
+        left = max(0, self.outstanding - count)
+        source = self._subscription.batches() if in_batches else self._subscription
+        while self.outstanding > left:
+            with must_end("a one-way message never arrived"):
+                taken = self._backend.next(source)
+            self._arrived(taken if in_batches else [taken])
+
+    def take_impatiently(self):
+        with suppress(Waiting):
+            self._arrived([self._backend.next(self._subscription, within=BRIEFLY)])
+
+    def _arrived(self, messages):
+        for message in messages:
+            self.flows[int(message.payload.partition(b"/")[0])].arrived(message.payload)
+
+
+class Direction(Flow):
+    """One direction of a stream. It is read ``"singly"``, in ``"batches"`` or with ``"hold"``."""
+
+    def __init__(self, backend, writer, reader, reading, window_count):
+        super().__init__(backend, b"stream", writer.send, writer.send_many)
+        self._writer, self._reader = writer, reader
+        self._holds = reading == "hold"
+        self._source = reader if reading == "singly" else reader.batches(hold=self._holds)
+        self._window_count = window_count
+        self.is_finished = False
+        self.taken = 0
+        self.done = 0
+        """Messages that the reader has finished: the sender must learn of them."""
+        self.perhaps_done = 0
+        """A reader that leaves without an exception may also have finished what it took last."""
+
+    def finish(self):
+        if not self.is_finished:
+            self.is_finished = True
+            self._then(self._writer.finish)
+
+    def take(self, count):
+        goal = self.taken + min(count, len(self.expected))
+        while self.taken < goal:
+            if self.taken - self.done >= self._window_count:
+                self.acknowledge()
+            with must_end("a stream that is being read made no progress"):
+                self._read()
+
+    def take_impatiently(self):
+        with suppress(Waiting):
+            self._read(within=BRIEFLY)
+
+    def take_to_end(self):
+        self.take(len(self.expected))
+        self.acknowledge()
+        with must_end("the end of a stream never arrived"):
+            self._read()
+
+    def acknowledge(self, but=0):
+        if self._holds:
+            self.done = max(self.done, self.taken - but)
+            self.backend.call(self._reader.acknowledge, self.done)
+
+    def check_count(self):
+        is_true = self._writer.acknowledged_count <= max(self.done, self.perhaps_done)
+        assert is_true, "messages were acknowledged that the reader has not finished"
+
+    def wait_for_count(self):
+        with suppress(Waiting, zt.Error):
+            self.backend.call(self._writer.acknowledged, self.done)
+        self.check_count()
+        is_known = self._writer.acknowledged_count >= self.done
+        assert is_known, "finished messages were never acknowledged"
+
+    def reader_left(self, has_failed):
+        if not (has_failed or self._holds):
+            self.perhaps_done = self.taken
+        self.wait_for_count()
+
+    def wait_for_reset(self):
+        with suppress(zt.Error):
+            self.wait_for_sender()
+        with must_end("a sender never learned that its reader left"), suppress(zt.Error):
+            self.backend.call(self._writer.acknowledged, self._writer.sent_count)
+        self.check_count()
+
+    def writer_left(self, has_failed, had_finished):
+        """The reader gets all that was sent and the end, or else a prefix and an error."""
+        errors = () if had_finished and not has_failed else (zt.Error,)
+        with suppress(zt.Error):
+            self.wait_for_sender()
+        if not has_failed:
+            self.is_finished = True
+            while self.taken + len(self.expected) > self._writer.sent_count:
+                self.expected.pop()
+        with must_end("a reader never learned that its sender left"), suppress(*errors):
+            while self._read():
+                self.acknowledge()
+
+    def _read(self, within=HANG_SECONDS):
+        """Ask for more, and return whether the stream goes on."""
+        if not self._holds:
+            self.done = self.taken
+        taken = self.backend.next(self._source, within)
+        if taken is END:
+            is_complete = self.is_finished and not self.expected
+            assert is_complete, "an incomplete stream ended without an error"
+            return False
+        for payload in [taken] if self._source is self._reader else taken:
+            self.arrived(payload)
+            self.taken += 1
+        return True
+
+
+class Stream:
+    """Both ends of a stream. Side 0 has opened it, and side *n* writes ``directions[n]``."""
+
+    def __init__(self, backend, peer, accepted, readings, window_count):
+        self._block = backend.entered(backend.call(peer.open_stream, "publish"))
+        opener = self._block.__enter__()
+        handler, end_handler = accepted.get(timeout=HANG_SECONDS)
+        self._exits = {0: self._leave_block, 1: end_handler}
+        self.directions = (
+            Direction(backend, opener, handler, readings[0], window_count),
+            Direction(backend, handler, opener, readings[1], window_count),
+        )
+
+    def complete(self):
+        for direction in self.directions:
+            direction.finish()
+            direction.take_to_end()
+            direction.wait_for_sender()
+            direction.wait_for_count()
+        self.close()
+
+    def leave(self, side, has_failed, is_direct):
+        written, read = self.directions[side], self.directions[1 - side]
+        had_finished = written.is_finished and not written.is_sending
+        self._exits.pop(side)(WorkerFailed() if has_failed else None)
+        read.reader_left(has_failed)
+        # At a gateway the reset waits behind the messages of a side that has finished.
+        if is_direct:
+            read.wait_for_reset()
+        written.writer_left(has_failed, had_finished)
+        read.wait_for_reset()
+        self.close()
+
+    def close(self):
+        while self._exits:
+            self._exits.popitem()[1](None)
+
+    def _leave_block(self, error):
+        self._block.__exit__(error and type(error), error, None)
