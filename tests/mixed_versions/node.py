@@ -1,0 +1,187 @@
+"""One server, gateway or client. Either build runs this file, so it uses only the released API."""
+
+import json
+import logging
+import sys
+from contextlib import AsyncExitStack
+from functools import partial
+
+import trio
+
+import ztransport as zt
+from ztransport.gateway import open_gateway
+
+KIB, MIB = 1 << 10, 1 << 20
+HANG_SECONDS = 20
+SETTINGS = {"cluster": "mixed", "tls": None, "drain_timeout": 0}
+
+
+def payloads(count, size):
+    return ((b"%d" % number).ljust(size) for number in range(count))
+
+
+async def write(send, count, size):
+    for payload in payloads(count, size):
+        await send(payload)
+
+
+async def read_slowly(source, count, size):
+    """Check each message, after a pause in which the sender uses up its credit."""
+    await trio.sleep(0.1)
+    for expected in payloads(count, size):
+        taken = await anext(source)
+        assert getattr(taken, "payload", taken) == expected, "a message is lost or changed"
+
+
+async def side_by_side(*tasks):
+    async with trio.open_nursery() as nursery:
+        for task in tasks:
+            nursery.start_soon(task)
+
+
+def serve(node):
+    events = node.subscribe("events")
+
+    @node.handle("echo")
+    async def echo(message):
+        await trio.sleep(0.01)
+        return message.payload
+
+    @node.handle("collect")
+    async def collect(message):
+        await read_slowly(events, *json.loads(message.payload))
+
+    @node.handle("run")
+    async def run(message):
+        await SCENARIOS[message.payload.decode()](message.peer)
+
+    node.handle_stream("publish", serve_stream)
+
+
+async def serve_stream(stream):
+    kind, count, size = json.loads(stream.payload)
+    if kind == "download":
+        await write(stream.send, count, size)
+    elif kind == "upload":
+        await read_slowly(stream, count, size)
+        assert await anext(stream, None) is None
+    elif kind == "hold":
+        taken = 0
+        async for batch in stream.batches(hold=True):
+            await trio.sleep(0.005)
+            stream.acknowledge(taken := taken + len(batch))
+    else:
+        async for payload in stream:
+            await stream.send(payload)
+
+
+def open_stream(peer, *order):
+    return peer.open_stream("publish", json.dumps(order).encode())
+
+
+async def requests(count, size, peer):
+    sent = list(payloads(count, size))
+    replies = await peer.request_many("echo", sent, timeout=None)
+    assert replies == sent, [reply for reply in replies if isinstance(reply, zt.Error)][:1]
+
+
+async def one_way(count, size, peer):
+    collect = partial(peer.request, "collect", b"[%d, %d]" % (count, size), timeout=None)
+    await side_by_side(collect, partial(write, partial(peer.send, "events"), count, size))
+
+
+async def transfer(kind, count, size, peer):
+    async def send():
+        if kind != "download":
+            await write(stream.send, count, size)
+        stream.finish()
+        await stream.acknowledged(stream.sent_count)
+
+    async def receive():
+        if kind in {"download", "echo"}:
+            await read_slowly(stream, count, size)
+        assert await anext(stream, None) is None
+
+    async with open_stream(peer, kind, count, size) as stream:
+        await side_by_side(send, receive)
+
+
+async def many(copies, kind, count, size, peer):
+    await side_by_side(*copies * [partial(transfer, kind, count, size, peer)])
+
+
+async def beside_unread(peer):
+    async with AsyncExitStack() as unread:
+        for _ in range(50):
+            await unread.enter_async_context(open_stream(peer, "download", 1_000, 64 * KIB))
+        await transfer("download", 5, 4 * MIB, peer)
+
+
+async def leaving_early(peer):
+    for _ in range(100):
+        async with open_stream(peer, "download", 1_000, 64 * KIB) as stream:
+            await anext(stream)
+    await transfer("download", 5, 4 * MIB, peer)
+
+
+SCENARIOS = {
+    "small requests": partial(requests, 3_000, 100),
+    "large requests": partial(requests, 40, MIB),
+    "small one-way messages": partial(one_way, 20_000, 100),
+    "large one-way messages": partial(one_way, 40, MIB),
+    **{
+        f"{kind} of {name} messages": partial(transfer, kind, count, size)
+        for kind in ("upload", "hold", "download", "echo")
+        for name, count, size in (("small", 20_000, 100), ("large", 10, 4 * MIB))
+    },
+    "200 uploads": partial(many, 200, "upload", 4, 64 * KIB),
+    "20 echoes": partial(many, 20, "echo", 3, MIB),
+    "a download beside 50 unread": beside_unread,
+    "readers that leave early": leaving_early,
+}
+
+
+async def server():
+    async with zt.open_node("127.0.0.1:0", node_id="server", **SETTINGS) as node:
+        serve(node)
+        await until_input_ends(node)
+
+
+async def gateway(broker):
+    async with open_gateway("127.0.0.1:0", brokers=[broker], node_id="gateway", **SETTINGS) as made:
+        await until_input_ends(made.node)
+
+
+async def until_input_ends(node):
+    print(node.address, flush=True)
+    await trio.to_thread.run_sync(sys.stdin.read)
+
+
+async def client(address, *callers):
+    """Print the error of each scenario, or null. The ``callers`` are "client" and "server"."""
+    errors = {
+        f"{name}, from the {caller}": await attempt(address, name, caller)
+        for name in SCENARIOS
+        for caller in callers
+    }
+    print(json.dumps(errors), flush=True)
+
+
+async def attempt(address, name, caller):
+    async with zt.open_node(None, node_id="client", **SETTINGS) as node:
+        serve(node)
+        peer = await node.connect(address, pooled=False)
+        try:
+            with trio.fail_after(HANG_SECONDS):
+                if caller == "client":
+                    await SCENARIOS[name](peer)
+                else:
+                    await peer.request("run", name.encode(), timeout=None)
+        except Exception as error:
+            return repr(error)
+    return None
+
+
+if __name__ == "__main__":
+    logging.disable(logging.WARNING)
+    trio.run({"server": server, "gateway": gateway, "client": client}[sys.argv[1]], *sys.argv[2:])
