@@ -251,7 +251,9 @@ impl<O: Os> Links<O> {
             let text =
                 "the peer did not read what was sent to it in time: it is overloaded or stuck";
             link.socket.abandon();
-            return Verdict::Close(Close::Lost(Failure::new(FailureKind::SlowConsumer, text)));
+            let failure = Failure::new(FailureKind::SlowConsumer, text)
+                .remedied("raise Limits.write_stall_ms if it only needs more time");
+            return Verdict::Close(Close::Lost(failure));
         }
         let codec = link.codec.as_mut();
         let Some(codec) = codec.filter(|codec| has_passed(codec.poll_timeout())) else {
