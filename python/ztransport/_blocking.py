@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, Generic, TypeVar
 
@@ -185,8 +186,8 @@ class Stream(Block[awaited.Stream]):
     """Messages both ways on one subject, each way with its own credit and end.
 
     Iterating yields the peer's messages as `bytes` until the peer finishes. Asking for the next
-    message acknowledges the ones before. Leaving the ``with`` block before both sides have finished
-    resets the stream.
+    message acknowledges the ones before, so only one thread may read. Leaving through an exception,
+    with unread messages, or before either side has finished resets the stream.
     """
 
     __slots__ = ()
@@ -257,9 +258,34 @@ class Stream(Block[awaited.Stream]):
         """Messages the peer has consumed, of those sent."""
         return self._inner.acknowledged_count
 
-    def send(self, payload: Payload) -> None:
-        """Send a message, waiting for room if there is none."""
-        self._loop.do(self._inner.send, payload)
+    @property
+    def is_peer_finished(self) -> bool:
+        """Whether the peer has finished its side; its last messages may still be unread."""
+        return self._inner.is_peer_finished
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether this node has begun its graceful shutdown."""
+        return self._loop.call(lambda: self._inner.is_draining)
+
+    def wait_draining(self) -> None:
+        """Wait until this node begins its graceful shutdown."""
+        self._loop.run(self._inner.wait_draining)
+
+    def forward(self, sink: Stream) -> None:
+        """Send the peer's messages on another stream, until the peer finishes.
+
+        The messages are held, as with ``batches(hold=True)``. ``sink`` is not finished.
+        """
+        self._loop.run(self._inner.forward, sink._inner)
+
+    def send(self, payload: Payload, *, timeout: float | None = None) -> None:
+        """Send a message, waiting for credit if necessary.
+
+        After ``timeout`` seconds it raises `DeadlineExceeded` and has sent nothing.
+        """
+        with own_timeout(timeout) as left:
+            self._loop.do(self._inner.send, payload, timeout=left)
 
     def send_many(self, payloads: Iterable[Payload]) -> None:
         """Send messages in order, waiting for room as often as needed."""
@@ -294,8 +320,8 @@ class Stream(Block[awaited.Stream]):
         self._loop.do(self._inner.finish)
 
     def close(self) -> None:
-        """Leave the stream as the end of its block does."""
-        self._loop.do(self._inner.aclose)
+        """Leave the stream as the end of its block does, also while an exception is handled."""
+        self._leave(sys.exception())
 
 
 class Subscription(Block[awaited.Subscription]):
@@ -395,12 +421,21 @@ class Peer(Block[awaited.Peer]):
                 self._inner.request_many, subject, asked, timeout=left, metadata=metadata
             )
 
-    def send(self, subject: str, payload: Payload, *, metadata: Metadata | None = None) -> None:
-        """Send a one-way message, waiting for room if there is none.
+    def send(
+        self,
+        subject: str,
+        payload: Payload,
+        *,
+        metadata: Metadata | None = None,
+        timeout: float | None = None,
+    ) -> None:
+        """Send a one-way message, waiting for a connection and for credit if necessary.
 
-        Returns when the message is queued, not when it has arrived.
+        Returns when the message is queued, not when it has arrived. After ``timeout`` seconds it
+        raises `DeadlineExceeded` and has sent nothing.
         """
-        self._loop.do(self._inner.send, subject, payload, metadata=metadata)
+        with own_timeout(timeout) as left:
+            self._loop.do(self._inner.send, subject, payload, metadata=metadata, timeout=left)
 
     def send_nowait(self, subject: str, payload: Payload, metadata: Metadata | None = None) -> None:
         """Send a one-way message now. Raises `WouldBlock` when there is no room."""
@@ -417,10 +452,19 @@ class Peer(Block[awaited.Peer]):
         self._loop.run(self._inner.wait_room, subject)
 
     def open_stream(
-        self, subject: str, payload: Payload = b"", *, metadata: Metadata | None = None
+        self,
+        subject: str,
+        payload: Payload = b"",
+        *,
+        metadata: Metadata | None = None,
+        timeout: float | None = None,
     ) -> Stream:
-        """Return a stream to be used as ``with peer.open_stream(…) as stream``."""
-        inner = self._inner.open_stream(subject, payload, metadata=metadata)
+        """Return a stream to be used as ``with peer.open_stream(…) as stream``.
+
+        Entering the block raises `DeadlineExceeded` if the stream is not open after ``timeout``
+        seconds. An open stream has no timeout.
+        """
+        inner = self._inner.open_stream(subject, payload, metadata=metadata, timeout=timeout)
         return Stream(inner, self._loop)
 
     def wait_closed(self) -> None:

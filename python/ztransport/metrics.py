@@ -66,6 +66,7 @@ COUNTERS: Final = {
     "messages_lost": ("One-way messages dropped, by reason", ("reason",)),
     "handler_failures": ("Handlers that raised something of their own", ()),
     "slow_handlers": ("Calls of plain handlers that took longer than the budget", ()),
+    "long_waits": ("Long waits for flow control, by the limit that was reached", ("limit",)),
     "unanswered": ("Deferred replies that were dropped", ()),
     "tls_reloads": ("Times that certificates and keys were read again", ("result",)),
 }
@@ -128,6 +129,8 @@ def _samples(counted: NodeStatistics) -> Iterator[Sample]:
         yield "messages_lost", (reason,), getattr(counted, reason)
     yield "handler_failures", (), counted.handler_failures
     yield "slow_handlers", (), sum(slow.count for slow in counted.slow_handlers.values())
+    for limit, count in counted.long_waits.items():
+        yield "long_waits", (limit,), count
     yield "unanswered", (), counted.unanswered
     yield "tls_reloads", ("done",), counted.tls_reloads
     yield "tls_reloads", ("failed",), counted.tls_reload_failures
