@@ -278,6 +278,13 @@ class Material:
         groups: list[str],
         close_at_expiry: bool,
     ) -> Self: ...
+    @staticmethod
+    def read_certificates(
+        given: str | PathLike[str] | bytes, password: bytes | None = None
+    ) -> list[bytes]:
+        """The certificates of a file or of bytes as DER, read as a node reads its chain."""
+    def verify_chain(self, chain: list[bytes]) -> None:
+        """Raise what a handshake with a peer that presents this chain would."""
     @property
     def warnings(self) -> list[str]:
         """What works, but should be mended; a sentence each."""

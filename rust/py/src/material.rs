@@ -77,6 +77,24 @@ impl Material {
             .map_err(|error| errors::tls(py, &error))
     }
 
+    /// The certificates of a file or of bytes as DER, read as a node reads its chain.
+    #[staticmethod]
+    #[pyo3(signature = (given, password=None))]
+    fn read_certificates(
+        given: &Bound<'_, PyAny>,
+        password: Option<Vec<u8>>,
+    ) -> PyResult<Vec<Vec<u8>>> {
+        ztransport_tls::read_certificates(&source(given)?, password.map(Password::new).as_ref())
+            .map_err(|error| errors::tls(given.py(), &error))
+    }
+
+    /// Raises what a handshake with a peer that presents this chain would.
+    #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
+    fn verify_chain(&self, py: Python<'_>, chain: Vec<Vec<u8>>) -> PyResult<()> {
+        let verified = self.inner.verify_chain(&chain);
+        verified.map_err(|error| errors::tls(py, &error))
+    }
+
     /// What works, but should be mended; a sentence each.
     #[getter]
     fn warnings(&self) -> Vec<String> {

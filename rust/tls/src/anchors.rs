@@ -242,7 +242,9 @@ fn collect(source: &TrustSource, options: &Options, own: &[Own]) -> Result<Colle
         TrustSource::System => Ok((system()?, "system".to_owned())),
         TrustSource::Source(source) => {
             let name = source::name(source, TRUST_OPTION);
-            Ok((certificates::read(source, TRUST_OPTION, None)?, name))
+            let has_lists = !options.revocation_lists.is_empty();
+            let trusted = certificates::read_trusted(source, TRUST_OPTION, has_lists)?;
+            Ok((trusted, name))
         }
     }
 }

@@ -21,6 +21,34 @@ pub(crate) fn read(
     parse(&content.bytes, password).map_err(|reason| content.error(reason))
 }
 
+/// The certificates of a source as DER, read as a node reads its chain.
+///
+/// # Errors
+/// [`ErrorKind::Configuration`](crate::ErrorKind::Configuration) if it is unreadable or has none.
+pub fn read_certificates(
+    source: &Source,
+    password: Option<&Password>,
+) -> Result<Vec<Vec<u8>>, Error> {
+    let certificates = read(source, "certificates", password)?;
+    Ok(certificates.iter().map(|der| der.to_vec()).collect())
+}
+
+/// The certificates of a trust source. A revocation list in it has no effect, so it is refused
+/// unless revocation lists are configured.
+pub(crate) fn read_trusted(
+    source: &Source,
+    option: &str,
+    has_lists: bool,
+) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let content = Content::read(source, option)?;
+    let sections = pem::sections(&content.bytes).unwrap_or_default();
+    if !has_lists && sections.iter().any(|section| section.label == LIST_LABEL) {
+        let reason = "holds a revocation list, which has no effect here; also name it in crl_paths";
+        return Err(content.error(reason));
+    }
+    parse(&content.bytes, None).map_err(|reason| content.error(reason))
+}
+
 fn parse(
     bytes: &[u8],
     password: Option<&Password>,

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use crate::certificate::{Name, listed};
 use crate::error::{Error, ErrorKind};
+use crate::pattern::is_uri;
 
 const IDENTITIES_OPTION: &str = "allowed_identities";
 const NODES_OPTION: &str = "node_identities";
@@ -152,7 +153,10 @@ impl Glob {
         if pattern.is_empty() {
             return Err(Error::configuration(option, "holds an empty pattern"));
         }
-        let is_uri = pattern.contains("://") || pattern.starts_with("urn:");
+        // An IPv6 address has many spellings, and names are compared in the canonical one.
+        let address = pattern.parse().map(|address: IpAddr| address.to_string());
+        let pattern = address.as_deref().unwrap_or(pattern);
+        let is_uri = is_uri(pattern);
         let literal = |byte: u8| match is_uri {
             true => Token::Byte(byte),
             false => Token::Byte(byte.to_ascii_lowercase()),

@@ -35,6 +35,8 @@ mod weakness;
 
 mod signed;
 
+mod pattern;
+
 mod identity;
 
 mod profile;
@@ -66,6 +68,7 @@ mod filter;
 
 mod standing;
 
+pub use certificates::read_certificates;
 pub use config::{
     ALPN_HTTP2, ALPN_PROTOCOL, Alpn, CHAIN_CERTIFICATES_MAX, CHAIN_NAMESAKES_MAX, ClientAuth,
     Options, Password, Profile, REKEY_RECORDS_DEFAULT, REKEY_RECORDS_MAX, SOURCE_BYTES_MAX, Source,

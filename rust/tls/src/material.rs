@@ -15,12 +15,13 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, NoKeyLog, ServerConfig, SupportedCipherSuite};
 
 use crate::anchors::Anchors;
-use crate::certificate::{Certificate, Name, Purpose};
+use crate::certificate::{Certificate, Name, Presented, Purpose, malformed};
 use crate::config::{ALPN_PROTOCOL, Options, REKEY_RECORDS_MAX};
 use crate::error::Error;
 use crate::identity::{Allowed, Claims};
 use crate::keys;
 use crate::path::{Issuers, Trust};
+use crate::pattern;
 use crate::revocation::Lists;
 use crate::session::{group_name, suite_name};
 use crate::verify::{PeerVerifier, is_for};
@@ -78,6 +79,7 @@ impl Material {
         let mut warnings = [&trust.anchors.warnings[..], &trust.lists.warnings].concat();
         let verifier = Arc::new(PeerVerifier::new(options, trust, &own)?);
         warnings.extend(own.iter().flat_map(|own| own.warnings.clone()));
+        warnings.extend(pattern::check(options)?);
         let shown = |purpose: Purpose| {
             let mut fit = own.iter().filter(|own| own.purposes.contains(&purpose));
             fit.next().map(|own| own.certified.clone())
@@ -117,6 +119,33 @@ impl Material {
     /// `allowed_identities`, `node_identities` or `role_identities`: it has none.
     pub fn admits_unproven(&self) -> bool {
         !self.allowed.are_compared() && !self.claims.are_compared()
+    }
+
+    /// Verifies a chain of DER certificates, leaf first, as a handshake does, but without a host
+    /// name. It must be good for a listener or for a dialer.
+    ///
+    /// # Errors
+    /// What a handshake with a listener that presents this chain would fail with.
+    pub fn verify_chain(&self, chain: &[Vec<u8>]) -> Result<(), Error> {
+        let chain: Vec<_> = chain
+            .iter()
+            .map(|der| CertificateDer::from(&der[..]))
+            .collect();
+        let (der, intermediates) = chain.split_first().ok_or_else(malformed)?;
+        let now = self.clock.current_time();
+        let now = now.ok_or(rustls::Error::FailedToGetCurrentTime)?;
+        let verify = |purpose| {
+            let leaf = Certificate::parse(der).ok_or_else(malformed)?;
+            let presented = Presented {
+                der,
+                leaf,
+                intermediates,
+                purpose,
+                now,
+            };
+            self.verifier.judge(&presented, None).map(drop)
+        };
+        verify(Purpose::Client).or_else(|_| verify(Purpose::Server))
     }
 
     /// Judges the certificates of a connection that stands against the lists of this material.

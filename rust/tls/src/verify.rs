@@ -51,7 +51,7 @@ impl PeerVerifier {
         })
     }
 
-    fn judge(
+    pub(crate) fn judge(
         &self,
         presented: &Presented<'_>,
         name: Option<&ServerName<'_>>,
