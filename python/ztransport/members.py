@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, Literal
 import trio
 
 import ztransport as zt
+from ztransport import _files
 from ztransport._terminal import printable
 
 if TYPE_CHECKING:
@@ -56,13 +57,12 @@ class Observer:
 
 def read_key(path: Path) -> bytes:
     """Return the cluster key in a file: 32 bytes as they are, or 64 hexadecimal digits."""
-    with path.open("rb") as file:
-        content = file.read(KEY_FILE_BYTES_MAX)
+    content = _files.read_bytes(path, "it should hold the cluster key", KEY_FILE_BYTES_MAX)
     if len(content) == 32:
         return content
     try:
-        return bytes.fromhex(content.decode().strip())
-    except ValueError:
+        return bytes.fromhex(_files.value_of(_files.decode(path, content)))
+    except (ValueError, zt.ConfigurationError):
         raise zt.ConfigurationError(
             f"{path}: holds no key: write 32 bytes or 64 hexadecimal digits"
         ) from None

@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import logging
 import os
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, get_args
 
+from ztransport._checks import as_names, check_flag
 from ztransport._errors import ConfigurationError
+from ztransport._files import check_path, read_bytes, without_mark
 from ztransport._ztransport import Material
-from ztransport.config import check_choice, check_several
+from ztransport.config import Accept, Dial, check_choice, check_several
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
     from os import PathLike
-
-    from ztransport.config import Accept, Dial
 
 ClientAuth = Literal["none", "optional", "required"]
 """Whether a listener asks dialers for a certificate."""
@@ -25,8 +26,8 @@ ClientAuth = Literal["none", "optional", "required"]
 Profile = Literal["standard", "strict", "zeebe", "spiffe"]
 """How much is asked of certificates; see `TLSConfig.profile`."""
 
-PEM: TypeAlias = "bytes | Callable[[], bytes]"
-"""Certificates or a key as bytes (PEM, DER or PKCS#12), or what fetches them when needed."""
+PEM: TypeAlias = "bytes | str | Callable[[], bytes | str]"
+"""Certificates or a key as bytes (PEM, DER or PKCS#12) or PEM text, or a function for them."""
 
 Password: TypeAlias = "str | bytes | PathLike[str] | Callable[[], str | bytes]"  # noqa: S105 a type
 """A password, or where it is: see `TLSConfig.private_key_password`."""
@@ -96,7 +97,8 @@ class TLSConfig:
 
     With a leading ``!`` it must have none that matches. ``*`` is any part of a DNS label or of a
     URI's path segment, ``**`` anything. They hold for dialers and listeners; a listener with any
-    of them insists on a certificate, whatever ``client_auth`` says.
+    of them insists on a certificate, whatever ``client_auth`` says. A denial that can never match
+    is refused, and such a grant is a warning.
     """
     node_identities: Mapping[str, str] = field(default_factory=dict, hash=False)
     """By node id, the glob one name of that node's certificate must match.
@@ -156,10 +158,31 @@ class TLSConfig:
         """Refuse what cannot be meant."""
         for name in ("certificate_chain", "private_key"):
             for option in (name, f"client_{name}"):
-                _at_most_one(option, getattr(self, f"{option}_path"), getattr(self, option))
-        check_choice("profile", self.profile, get_args(Profile))
-        for name in ("trust", "allowed_identities", "crl_paths"):
+                _check_source(option, getattr(self, f"{option}_path"), getattr(self, option))
+        for name, choices in (("profile", Profile), ("accept", Accept), ("dial", Dial)):
+            check_choice(name, getattr(self, name), get_args(choices))
+        for name in ("verify_hostname", "close_at_expiry", "require_alpn", "accept_absent_alpn"):
+            check_flag(name, getattr(self, name))
+        self._check_collections()
+
+    def _check_collections(self) -> None:
+        for name in ("trust", "allowed_identities", "crl_paths", "cipher_suites", "groups"):
             check_several(name, getattr(self, name))
+            # An iterator would be empty at the first reload.
+            object.__setattr__(self, name, tuple(getattr(self, name)))
+        for name in ("allowed_identities", "cipher_suites", "groups"):
+            as_names(name, getattr(self, name))
+        for name in ("node_identities", "role_identities"):
+            if not isinstance(patterns := getattr(self, name), Mapping):
+                raise ConfigurationError(f'{name} is a mapping, such as {{"*": "PATTERN"}}')
+            as_names(f"each key and value of {name}", [*patterns, *patterns.values()])
+        for path in self.crl_paths:
+            if isinstance(_source("crl_paths", path), bytes) and isinstance(path, str):
+                raise ConfigurationError("crl_paths holds PEM text: give the paths of files")
+
+    def _own(self, name: str) -> bytes | str | PathLike[str] | None:
+        given = getattr(self, name)
+        return getattr(self, f"{name}_path") if given is None else _source(name, given)
 
     def load(self) -> Material:
         """Fetch, read and check everything; warnings go to the logger ``ztransport``.
@@ -168,14 +191,12 @@ class TLSConfig:
         caller raises goes through.
         """
         material = Material(
-            certificate_chain=_content(self.certificate_chain, self.certificate_chain_path),
-            private_key=_content(self.private_key, self.private_key_path),
-            private_key_password=_password(self.private_key_password),
-            client_certificate_chain=_content(
-                self.client_certificate_chain, self.client_certificate_chain_path
-            ),
-            client_private_key=_content(self.client_private_key, self.client_private_key_path),
-            trust=[item() if callable(item) else item for item in self.trust],
+            certificate_chain=self._own("certificate_chain"),
+            private_key=self._own("private_key"),
+            private_key_password=read_password(self.private_key_password),
+            client_certificate_chain=self._own("client_certificate_chain"),
+            client_private_key=self._own("client_private_key"),
+            trust=[_source("trust", item) for item in self.trust],
             profile=self.profile,
             allowed_identities=list(self.allowed_identities),
             node_identities=list(self.node_identities.items()),
@@ -195,7 +216,9 @@ class TLSConfig:
 
     def files(self) -> tuple[Path, ...]:
         """Return the files it names, whether they are there or not."""
-        trusted = [item for item in self.trust if item not in {"chain", "system"}]
+        trusted = [
+            item for item in self.trust if item not in ("chain", "system") and not is_pem(item)
+        ]
         named = [
             self.certificate_chain_path,
             self.private_key_path,
@@ -208,20 +231,32 @@ class TLSConfig:
         return tuple(Path(one) for one in named if isinstance(one, str | os.PathLike))
 
 
-def _at_most_one(name: str, path: object, pem: object) -> None:
+def _check_source(name: str, path: object, pem: object) -> None:
     if path is not None and pem is not None:
         raise ConfigurationError(f"give {name}_path or {name}, not both")
+    if path is not None:
+        check_path(f"{name}_path", path)
 
 
-def _content(
-    given: PEM | None, path: str | PathLike[str] | None
-) -> bytes | str | PathLike[str] | None:
-    if given is None:
-        return path
-    return given() if callable(given) else given
+def is_pem(value: object) -> bool:
+    """Whether a value is PEM text, and so not a path."""
+    return isinstance(value, str) and "-----BEGIN" in value
 
 
-def _password(given: Password | None) -> bytes | None:
+def _source(name: str, given: PEM | PathLike[str]) -> bytes | str | PathLike[str]:
+    """Return content as bytes, or a path that errors may quote."""
+    found = given() if callable(given) else given
+    if isinstance(found, bytes):
+        return found
+    if is_pem(found):
+        return str(found).encode()
+    check_path(name, found)
+    if name.endswith("private_key") and not os.path.lexists(found):
+        raise ConfigurationError(f"{name} is neither PEM nor a file: give PEM text or bytes")
+    return found
+
+
+def read_password(given: Password | None) -> bytes | None:
     """Find the password where ``given`` says it is."""
     if callable(given):
         given = given()
@@ -229,7 +264,8 @@ def _password(given: Password | None) -> bytes | None:
         return given
     if (path := _password_file(given)) is not None:
         return _first_line(path)
-    assert isinstance(given, str)  # whatever else it may be is a file
+    if not isinstance(given, str):
+        raise ConfigurationError("private_key_password is a string, bytes, a path or a function")
     if given.startswith("env:"):
         return _variable(given.removeprefix("env:"))
     return given.encode()
@@ -250,12 +286,8 @@ def _variable(name: str) -> bytes:
 
 
 def _first_line(path: Path) -> bytes:
-    try:
-        with path.open("rb") as file:
-            line = file.readline(PASSWORD_BYTES_MAX + 1)
-    except OSError as error:
-        raise ConfigurationError(f"{path}: {error.strerror}; it should hold a password") from None
-    password = line.rstrip(b"\r\n")
+    content = without_mark(read_bytes(path, "it should hold a password"))
+    password = content.partition(b"\n")[0].removesuffix(b"\r")
     if not 0 < len(password) <= PASSWORD_BYTES_MAX:
         limit = f"1 to {PASSWORD_BYTES_MAX} bytes"
         raise ConfigurationError(f"{path}: its first line is the password and has {limit}")

@@ -1,12 +1,15 @@
 """The file of names and passwords that an edge accepts, and the commands `ztransport users`.
 
 Each line is ``name:hash``, where the hash is argon2id in its usual form (``$argon2id$v=19$…``).
+Blank lines and comments, which start with ``#``, are ignored and kept.
 """
 
 from __future__ import annotations
 
 import fcntl
+import logging
 import os
+import re
 import sys
 import tempfile
 from contextlib import contextmanager
@@ -15,6 +18,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from ztransport import _files
 from ztransport._errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -25,29 +29,42 @@ if TYPE_CHECKING:
 __all__ = ["read", "users"]
 
 OTHERS_MAY_WRITE = 0o022
+PASSWORD_LENGTH_MAX = 4_096
 
 users = typer.Typer(no_args_is_help=True, help="The file of names and passwords of an edge.")
 
+_logger = logging.getLogger("ztransport.edge")
+
+Name = Annotated[str, typer.Argument(help="The user's login name.")]
 File = Annotated[Path, typer.Argument(help="The file; `set` makes it.")]
 
 
 def read(path: Path) -> dict[str, str]:
     """Read the hashes by name. Raises `ConfigurationError` that says what to mend."""
-    try:
-        text, mode = path.read_text(encoding="utf-8"), path.stat().st_mode
-    except (OSError, UnicodeDecodeError) as error:
-        raise ConfigurationError(
-            f"{path} cannot be read: {getattr(error, 'strerror', error)}; "
-            f"make it with `ztransport users set {path} NAME`"
-        ) from None
-    if mode & OTHERS_MAY_WRITE:
+    return _parse(path, _lines(path))
+
+
+def _lines(path: Path) -> list[str]:
+    remedy = f"make it with `ztransport users set {path} NAME`"
+    text = _files.read_text(path, remedy, _files.TABLE_BYTES_MAX)
+    if path.stat().st_mode & OTHERS_MAY_WRITE:
         raise ConfigurationError(f"{path}: others can change it; run `chmod go-w {path}`")
+    return text.split("\n")[:-1]
+
+
+def _parse(path: Path, lines: list[str]) -> dict[str, str]:
     found: dict[str, str] = {}
-    for number, line in enumerate(text.splitlines(), 1):
-        if line:
-            name, _, hashed = line.partition(":")
-            _check_line(f"{path}:{number}", name, hashed)
-            found[name] = hashed
+    for number, line in enumerate(lines, 1):
+        if _files.is_comment(line):
+            continue
+        name, _, rest = line.partition(":")
+        place, hashed = f"{path}:{number}", _files.value_of(rest)
+        _check_line(place, name, hashed)
+        if name in found:
+            _logger.warning("%s: %r is listed twice; only the last line counts", place, name)
+        if name != name.strip():
+            _logger.warning("%s: the spaces in %r are part of the login name", place, name)
+        found[name] = hashed
     return found
 
 
@@ -58,7 +75,7 @@ def _check_line(place: str, name: str, hashed: str) -> None:
         kind = argon2.extract_parameters(hashed).type
     except argon2.exceptions.InvalidHashError:
         kind = None
-    if not name or kind is not argon2.Type.ID:
+    if not name or kind is not argon2.Type.ID or not re.fullmatch(r"\$[A-Za-z0-9$=,+/]+", hashed):
         raise ConfigurationError(
             f"{place}: this is no NAME:HASH with a hash of argon2id; use `ztransport users set`"
         )
@@ -76,21 +93,23 @@ def hasher() -> PasswordHasher:
 
 
 @users.command("set")
-def set_password(file: File, name: str) -> None:
+def set_password(file: File, name: Name) -> None:
     """Add NAME, or give it another password.
 
     It asks for the password. Without a terminal it reads the first line of standard input.
     """
-    if not name.isprintable() or not name.strip() or ":" in name:
-        raise ConfigurationError(f"{name!r} is no name: use printable characters without ':'")
+    if not name.isprintable() or _files.is_comment(name) or ":" in name:
+        raise ConfigurationError(
+            f"{name!r} is no name: use printable characters, without ':' or a leading '#'"
+        )
     hashed = hasher().hash(_ask_password(name))
     with _changing(file) as known:
         known[name] = hashed
 
 
 @users.command("remove")
-def remove(file: File, name: str) -> None:
-    """Remove NAME: an edge that uses the file refuses it within two seconds."""
+def remove(file: File, name: Name) -> None:
+    """Remove NAME: within two seconds an edge refuses its calls and ends its streams."""
     with _changing(file) as known:
         if known.pop(name, None) is None:
             raise ConfigurationError(f"{file} has no {name!r}: see `ztransport users list {file}`")
@@ -108,8 +127,14 @@ def _ask_password(name: str) -> str:
     if sys.stdin.isatty():
         asked: str = typer.prompt(f"Password of {name}", hide_input=True, confirmation_prompt=True)
         return asked
-    if not (line := sys.stdin.readline().rstrip("\r\n")):
+    try:
+        line = sys.stdin.buffer.readline(8 * PASSWORD_LENGTH_MAX).decode()
+    except UnicodeError:
+        raise ConfigurationError("the password on standard input is not UTF-8") from None
+    if not (line := line.removeprefix("\ufeff").removesuffix("\n").removesuffix("\r")):
         raise ConfigurationError("standard input has no password in its first line")
+    if len(line) > PASSWORD_LENGTH_MAX:
+        raise ConfigurationError(f"a password has at most {PASSWORD_LENGTH_MAX} characters")
     return line
 
 
@@ -120,16 +145,30 @@ def _changing(path: Path) -> Iterator[dict[str, str]]:
     Readers see the old file or the new one. Commands that run at the same time take turns.
     """
     hasher()
+    path = Path(os.path.realpath(path))  # replace the file, not a link to it
     if not path.parent.is_dir():
         raise ConfigurationError(f"{path}: there is no folder {path.parent}: make it first")
     folder = os.open(path.parent, os.O_RDONLY)
     try:
         fcntl.flock(folder, fcntl.LOCK_EX)
-        known = read(path) if path.exists() else {}
+        lines = _lines(path) if path.exists() else []
+        known = _parse(path, lines)
         yield known
-        _write(path, "".join(f"{name}:{hashed}\n" for name, hashed in known.items()))
+        _write(path, "".join(f"{line}\n" for line in _updated(lines, known)))
     finally:
         os.close(folder)
+
+
+def _updated(lines: list[str], known: dict[str, str]) -> Iterator[str]:
+    """Yield the lines for these users, with comments where they were."""
+    left = dict(known)
+    for line in lines:
+        name, _, rest = line.partition(":")
+        if _files.is_comment(line):
+            yield line
+        elif name in left:
+            yield f"{name}:{rest.replace(_files.value_of(rest), left.pop(name), 1)}"
+    yield from (f"{name}:{hashed}" for name, hashed in left.items())
 
 
 def _write(path: Path, text: str) -> None:

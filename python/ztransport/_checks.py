@@ -1,0 +1,30 @@
+"""Checks of security settings, where Python's truthiness and iteration would hide a mistake."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from ztransport._errors import ConfigurationError
+
+
+def check_flag(name: str, value: object) -> None:
+    """Refuse anything but `True` and `False`: `None` or ``""`` must not switch a check off."""
+    if not isinstance(value, bool):
+        raise ConfigurationError(f"{name} is True or False, not a {type(value).__name__}")
+
+
+def check_given(name: str, value: object) -> None:
+    """Refuse anything but a string with content, such as an unset environment variable."""
+    if not isinstance(value, str) or not value.strip():
+        raise ConfigurationError(f"{name} is missing: give a string that is not empty")
+
+
+def as_names(name: str, value: object) -> tuple[str, ...]:
+    """Return strings as a tuple. A lone string is one item, never its letters."""
+    items = [value]
+    if isinstance(value, Iterable) and not isinstance(value, str | bytes | Mapping):
+        items = list(value)
+    names = tuple(item for item in items if isinstance(item, str))
+    if len(names) != len(items):
+        raise ConfigurationError(f"{name} is a name or a list of names")
+    return names

@@ -1,0 +1,139 @@
+"""The one reader of text files: bounded in size and depth, and indifferent to editors.
+
+Every function raises `ConfigurationError` that names the file and never quotes a value in it.
+"""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+import tomllib
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from ztransport._errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+AnyPath: TypeAlias = "str | os.PathLike[str]"
+
+SETTINGS_BYTES_MAX: Final = 1 << 20
+"""Size limit of a file unless its reader names another."""
+
+TABLE_BYTES_MAX: Final = 16 << 20
+"""Size limit of files that grow with an installation: users and access rules."""
+
+DEPTH_MAX: Final = 64
+"""Levels of nesting in TOML and YAML."""
+
+_KEY_MATERIAL: Final = re.compile(
+    r"-----BEGIN.*"
+    r"|PRIVATE\+KEY\+\S*"  # an audit key
+    r"|\b(?:LS0tLS1|MI[GHI]|MHcC|MC4C)[A-Za-z0-9+/]{56,}.*",  # PEM or DER in base64
+    re.DOTALL,
+)
+_HEX_KEY: Final = re.compile(r"[0-9a-fA-F]{64}")
+_DEEP_KEY: Final = re.compile(
+    rf"""(?:\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+){{{DEPTH_MAX}}}"""
+)
+
+
+def redacted(text: str) -> str:
+    """Return a message without the keys that it quotes."""
+    return _KEY_MATERIAL.sub("(key material, not shown)", text)
+
+
+def check_path(name: str, path: object) -> None:
+    """Refuse a path that is empty, or that is a key itself: errors and logs quote paths."""
+    if not isinstance(path, str | os.PathLike):
+        raise ConfigurationError(f"{name} is the path of a file, not a {type(path).__name__}")
+    text = os.fspath(path)
+    if not text.strip():
+        raise ConfigurationError(f"{name} is empty: give a path")
+    is_content = "\n" in text or "\0" in text or redacted(text) != text or _HEX_KEY.fullmatch(text)
+    # Unlike Path.exists, this takes names that are too long.
+    if is_content and not os.path.lexists(text):
+        raise ConfigurationError(
+            f"{name} holds a key or a line break (not shown): give the path of a file"
+        )
+
+
+def read_bytes(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) -> bytes:
+    """Read a file or a pipe as it is. ``remedy`` ends the text of an error."""
+    check_path("the file name", path)
+    try:
+        # Opening a named pipe without a writer would block for ever.
+        with open(path, "rb", opener=lambda at, flags: os.open(at, flags | os.O_NONBLOCK)) as file:
+            os.set_blocking(file.fileno(), True)
+            content = file.read(bytes_max + 1)
+    except OSError as error:
+        raise ConfigurationError(f"{path}: {error.strerror}; {remedy}") from None
+    if len(content) > bytes_max:
+        raise ConfigurationError(f"{path}: is larger than {bytes_max} bytes; {remedy}")
+    return content
+
+
+def without_mark(content: bytes) -> bytes:
+    """Remove a byte order mark. Text that is marked as UTF-16 becomes UTF-8."""
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        try:
+            return content.decode("utf-16").encode()
+        except UnicodeError:
+            return content
+    return content.removeprefix(codecs.BOM_UTF8)
+
+
+def decode(path: AnyPath, content: bytes) -> str:
+    """Return text without byte order marks and trailing spaces, and with LF as its line ending."""
+    lines = []
+    for number, line in enumerate(without_mark(content).splitlines(), 1):
+        try:
+            # Files that were joined have marks in the middle, too.
+            lines.append(line.decode().removeprefix("\ufeff").rstrip() + "\n")
+        except UnicodeError:
+            raise ConfigurationError(f"{path}:{number}: is not UTF-8; save it as UTF-8") from None
+    return "".join(lines)
+
+
+def read_text(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) -> str:
+    """Read a file and `decode` it."""
+    return decode(path, read_bytes(path, remedy, bytes_max))
+
+
+def is_comment(line: str) -> bool:
+    """Whether a line is blank or starts with ``#``."""
+    return line.lstrip()[:1] in ("", "#")
+
+
+def value_of(text: str) -> str:
+    """Return the one value that a text holds, such as a key, without comments around it."""
+    return " ".join(re.sub(r"(?<!\S)#.*", "", text).split())
+
+
+def read_toml(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) -> dict[str, Any]:
+    """Read a TOML file."""
+    text = read_text(path, remedy, bytes_max)
+    if _DEEP_KEY.search(text):  # tomllib needs quadratic time and memory for these
+        raise too_deep(path)
+    try:
+        document = tomllib.loads(text)
+    except RecursionError:
+        raise too_deep(path) from None
+    except ValueError as error:
+        raise ConfigurationError(f"{path} is not valid TOML: {error}") from None
+    level: list[object] = [document]
+    for _ in range(DEPTH_MAX + 1):
+        level = [child for value in level for child in _children(value)]
+    if level:
+        raise too_deep(path)
+    return document
+
+
+def _children(value: object) -> Iterable[object]:
+    return value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+
+
+def too_deep(path: AnyPath) -> ConfigurationError:
+    """Return the error for a file with more than `DEPTH_MAX` levels."""
+    return ConfigurationError(f"{path}: is nested deeper than {DEPTH_MAX} levels; flatten it")
