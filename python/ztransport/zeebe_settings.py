@@ -1,29 +1,28 @@
 """Settings out of a Zeebe configuration: its YAML sections and its environment variables.
 
-Zeebe reads its file with Spring, whose rules hold here as far as these sections need them: keys in
-camel case, kebab case or dotted, ``${NAME:default}`` in values, the environment over the file, and
-several documents in one file, of which later ones win.
+A setting means what it means in Zeebe, or is refused. docs/reference/settings.md lists the forms.
 """
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from ztransport._errors import ConfigurationError
+from ztransport._files import SETTINGS_BYTES_MAX as SETTINGS_BYTES_MAX
+from ztransport._files import check_path
+from ztransport._spring import Properties, variable
 from ztransport.config import CLUSTER_RANGES, ClusterSettings
 from ztransport.security import TLSConfig
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Mapping
     from os import PathLike
 
 Role = Literal["broker", "gateway"]
-
-SETTINGS_BYTES_MAX: Final = 1 << 20
-"""The largest file of settings."""
 
 SECTIONS: Final = {
     "broker": "zeebe.broker.network.security",
@@ -34,6 +33,18 @@ MEMBERSHIP_SECTIONS: Final = {
     "broker": "zeebe.broker.cluster.membership",
     "gateway": "zeebe.gateway.cluster.membership",
 }
+
+UNIFIED_SECURITY: Final = "camunda.security.transport-layer-security.cluster"
+UNIFIED_CLUSTER: Final = "camunda.cluster"
+UNIFIED_KEYS: Final = {
+    "privateKeyPath": "certificatePrivateKeyPath",
+    "clusterName": "name",
+    "partitionsCount": "partitionCount",
+}
+"""Keys that have another name in the ``camunda.*`` sections of 8.8 and later."""
+
+CLIENT_TLS: Final = ("zeebe.gateway.security.enabled", "camunda.api.grpc.ssl.enabled")
+"""Where Zeebe enables TLS between clients and a gateway."""
 
 OPTIONS: Final = (
     "enabled",
@@ -55,6 +66,9 @@ OPTIONS: Final = (
 )
 """The keys of a section: Zeebe's five, then ours, named as the fields of `TLSConfig`."""
 
+MAY_BE_EMPTY: Final = OPTIONS[1:6]
+"""Paths and passwords, which Zeebe's templates leave empty. Nothing is weaker without them."""
+
 MEMBERSHIP_FLAGS: Final = {
     "broadcastUpdates": "broadcast_updates",
     "broadcastDisputes": "broadcast_disputes",
@@ -74,7 +88,7 @@ MILLISECONDS: Final = {"": 1, "ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, 
 """Spring's units of a duration; a bare number is in milliseconds."""
 
 TRUTHS: Final = {"true": True, "on": True, "yes": True, "1": True}
-FALSEHOODS: Final = {"false": False, "off": False, "no": False, "0": False, "": False}
+FALSEHOODS: Final = {"false": False, "off": False, "no": False, "0": False}
 
 # As many digits as any of these numbers may have, and more than enough to be out of its range.
 _COUNT = re.compile(r"[0-9]{1,18}")
@@ -84,7 +98,8 @@ _ISO_DURATION = re.compile(
     r"(?:(\d{1,18})(?:\.(\d{1,3})0*)?S)?)?",
     re.IGNORECASE,
 )
-_PLACEHOLDER = re.compile(r"\$\{([^}:]+)(?::([^}]*))?\}")
+
+_logger = logging.getLogger("ztransport")
 
 
 def zeebe_security(
@@ -104,11 +119,12 @@ def zeebe_security(
     ``nodeIdentities`` and ``roleIdentities`` with items such as ``*=spiffe://c/{node_id}``;
     without ``profile`` it is ``"zeebe"``.
 
-    Returns none unless ``enabled`` is true. Raises `ConfigurationError` that names the key at
-    fault; certificates and key themselves are judged when the node opens.
+    ``camunda.security.transport-layer-security.cluster`` of 8.8 and later is read as well.
+
+    Returns none, and logs why, unless ``enabled`` is true. Raises `ConfigurationError` that names
+    the key at fault; certificates and key themselves are verified when the node opens.
     """
-    settings = _opened(SECTIONS, OPTIONS, path, role, environ, Path(base_dir or Path.cwd()))
-    return settings.config() if settings.flag("enabled", default=False) else None
+    return ZeebeConfig(path, role, environ, base_dir).security()
 
 
 def zeebe_membership(
@@ -125,66 +141,110 @@ def zeebe_membership(
 
     Raises `ConfigurationError` that names the key at fault and what it may be.
     """
-    keys = (*MEMBERSHIP_FLAGS, *MEMBERSHIP_COUNTS, *MEMBERSHIP_TIMES)
-    settings = _opened(MEMBERSHIP_SECTIONS, keys, path, role, environ, Path.cwd())
-    return settings.membership()
+    return ZeebeConfig(path, role, environ).membership()
 
 
-def _opened(
-    sections: Mapping[str, str],
-    options: tuple[str, ...],
-    path: str | PathLike[str] | None,
-    role: Role,
-    environ: Mapping[str, str],
-    base: Path,
-) -> _Settings:
-    if role not in sections:
-        raise ConfigurationError(f"role is 'broker' or 'gateway', not {role!r}")
-    settings = _Settings(sections[role], options, environ, base)
-    if path is not None:
-        settings.read(Path(path))
-    return settings
-
-
-class _Settings:
-    """One section: values by key, from the file and the environment."""
+class ZeebeConfig:
+    """The configuration of a Zeebe broker or gateway. Methods raise `ConfigurationError`."""
 
     def __init__(
-        self, section: str, options: tuple[str, ...], environ: Mapping[str, str], base: Path
+        self,
+        path: str | PathLike[str] | None,
+        role: Role,
+        environ: Mapping[str, str] = os.environ,
+        base_dir: str | PathLike[str] | None = None,
     ) -> None:
-        self._section = section
-        self._options = options
+        if role not in SECTIONS:
+            raise ConfigurationError(f"role is 'broker' or 'gateway', not {role!r}")
+        if path is not None:
+            check_path("path", path)
+        self._role, self._environ, self._base = role, environ, Path(base_dir or Path.cwd())
+        self._places = "the environment" if path is None else f"{path} or the environment"
+        self.properties = Properties(None if path is None else Path(path), environ, self._base)
+        self._security = self._section(SECTIONS[role], UNIFIED_SECURITY)
+
+    def is_tls_enabled(self) -> bool | None:
+        """Return ``enabled`` of the security section; none if the section says nothing of it."""
+        section = self._security
+        section.check_keys(OPTIONS)
+        if not any(map(section.text, OPTIONS)):
+            return None
+        section.check_not_empty(["enabled"])
+        return section.flag("enabled", default=False) if section.text("enabled") else None
+
+    def security(self) -> TLSConfig | None:
+        """Return the TLS settings, or log why there are none."""
+        if enabled := self.is_tls_enabled():
+            return self._security.config()
+        reason = f"is not set in {self._places}" if enabled is None else "is false"
+        _logger.warning("TLS is off: %s %s", self._security.name_of("enabled"), reason)
+        return None
+
+    def client_tls_key(self) -> str | None:
+        """Return the key that enables TLS for the clients of a gateway, if one does."""
+        for key in CLIENT_TLS if self._role == "gateway" else ():
+            if any(word.lower() not in FALSEHOODS for word in self.properties.get(key)):
+                return key
+        return None
+
+    def membership(self) -> ClusterSettings:
+        """Return the settings of the membership protocol."""
+        section = self._section(MEMBERSHIP_SECTIONS[self._role], f"{UNIFIED_CLUSTER}.membership")
+        section.check_keys((*MEMBERSHIP_FLAGS, *MEMBERSHIP_COUNTS, *MEMBERSHIP_TIMES))
+        return section.membership()
+
+    def cluster(self, key: str) -> str:
+        """Return a value of the section ``cluster``, such as ``clusterName``; empty if not set."""
+        section = self._section(f"zeebe.{self._role}.cluster", UNIFIED_CLUSTER)
+        section.check_not_empty([key])
+        return section.text(key)
+
+    def _section(self, legacy: str, unified: str) -> _Section:
+        return _Section(self.properties, legacy, unified, self._environ, self._base)
+
+
+class _Section:
+    """One section, under its ``zeebe.*`` name and its ``camunda.*`` name."""
+
+    def __init__(
+        self,
+        properties: Properties,
+        legacy: str,
+        unified: str,
+        environ: Mapping[str, str],
+        base: Path,
+    ) -> None:
+        self._properties = properties
+        self._legacy, self._unified = legacy, unified
         self._environ = environ
         self._base = base
-        self._values: dict[str, Any] = {}
 
-    def read(self, path: Path) -> None:
-        """Take the section's keys out of a file."""
-        prefix = _canonical(self._section) + "."
-        known = {_canonical(key): key for key in self._options}
-        for document in _documents(path):
-            for name, value in _flat(document):
-                if not name.startswith(prefix):
-                    continue
-                if (key := known.get(name.removeprefix(prefix))) is None:
-                    text = f"{path}: {self._section} has no key {name.removeprefix(prefix)!r}"
-                    raise ConfigurationError(f"{text}; it has {', '.join(self._options)}")
-                self._values[key] = value
+    def check_keys(self, keys: tuple[str, ...]) -> None:
+        """Refuse any other key."""
+        self._properties.check_keys(self._legacy, keys)
+        self._properties.check_keys(self._unified, (UNIFIED_KEYS.get(key, key) for key in keys))
+
+    def check_not_empty(self, keys: Iterable[str]) -> None:
+        """Refuse keys that are there without a value, as a template may leave them."""
+        for key in keys:
+            if not all(item.strip(", \t\r\n") for item in self._values(key)):
+                raise self._error(key, "is empty: give it a value or remove it")
 
     def config(self) -> TLSConfig:
         """Make the settings, which are enabled."""
+        self.check_not_empty(key for key in OPTIONS if key not in MAY_BE_EMPTY)
         return TLSConfig(
             **self._own_certificate(),
             trust=tuple(map(self._trusted, self._items("trust"))) or ("chain",),
-            client_auth=self._text("clientAuth") or "none",  # type: ignore[arg-type]
+            client_auth=self.text("clientAuth") or "none",  # type: ignore[arg-type]
             verify_hostname=self.flag("verifyHostname", default=True),
             allowed_identities=self._items("allowedIdentities"),
             node_identities=self._pairs("nodeIdentities"),
             role_identities=self._pairs("roleIdentities"),
-            profile=self._text("profile") or "zeebe",  # type: ignore[arg-type]
+            profile=self.text("profile") or "zeebe",  # type: ignore[arg-type]
             crl_paths=tuple(map(self._below_base, self._items("crlPaths"))),
-            accept=self._text("accept") or "tls",  # type: ignore[arg-type]
-            dial=self._text("dial") or "tls",  # type: ignore[arg-type]
+            accept=self.text("accept") or "tls",  # type: ignore[arg-type]
+            dial=self.text("dial") or "tls",  # type: ignore[arg-type]
         )
 
     def membership(self) -> ClusterSettings:
@@ -202,7 +262,7 @@ class _Settings:
         self, key: str, name: str, parse: Callable[[str, str], int], unit: str
     ) -> dict[str, int]:
         """Return the field of that name, or nothing where the key is not set."""
-        if not (text := self._text(key).strip()):
+        if not (text := self.text(key).strip()):
             return {}
         least, greatest = CLUSTER_RANGES[name]
         if not least <= (value := parse(key, text)) <= greatest:
@@ -225,21 +285,20 @@ class _Settings:
 
     def flag(self, key: str, *, default: bool) -> bool:
         """Return whether ``key`` is set to what Spring takes for true."""
-        if (value := self._value(key)) is None:
+        if not (word := self.text(key).strip().lower()):
             return default
-        word = str(value).strip().lower()
         if word not in TRUTHS | FALSEHOODS:
             raise self._error(key, f"is true or false, not {word!r}")
         return word in TRUTHS
 
     def _own_certificate(self) -> dict[str, Any]:
-        chain, key = self._text("certificateChainPath"), self._text("privateKeyPath")
-        store = self._text("keyStore.filePath")
+        chain, key = self.text("certificateChainPath"), self.text("privateKeyPath")
+        store = self.text("keyStore.filePath")
         if store and (chain or key):
             other = "certificateChainPath and privateKeyPath"
             raise self._error("keyStore.filePath", f"cannot be given beside {other}; choose one")
         if store:
-            password = self._text("keyStore.password")
+            password = self.text("keyStore.password")
             return {
                 "private_key_path": self._file("keyStore.filePath", store),
                 "private_key_password": password.encode() if password else None,
@@ -251,36 +310,34 @@ class _Settings:
         }
 
     def _password(self) -> str | bytes | Path | None:
-        given = self._text("privateKeyPassword")
+        given = self.text("privateKeyPassword")
         if given and given.startswith("file:"):
             return self._below_base(given.removeprefix("file:"))
         if given and given.startswith("env:"):
             name = given.removeprefix("env:")
             if name not in self._environ:
                 raise self._error("privateKeyPassword", f"names {name}, which is not set")
-            return self._environ[name].encode()
+            return self._environ[name].rstrip("\r\n").encode()
         return given or None
 
     def _file(self, key: str, path: str) -> Path:
         if not path:
             raise self._error(key, "is not set, though TLS is enabled")
+        check_path(self.name_of(key), path)
         found = self._below_base(path)
-        if not found.is_file() or not os.access(found, os.R_OK):
+        if not os.access(found, os.R_OK) or not found.is_file():
             raise self._error(key, f"names {found}, where no readable file is")
         return found
 
     def _below_base(self, path: str) -> Path:
+        check_path(f"a path in {self._legacy}", path)
         return self._base / path
 
     def _trusted(self, item: str) -> str | Path:
         return item if item in ("chain", "system") else self._below_base(item)
 
     def _items(self, key: str) -> tuple[str, ...]:
-        value = self._value(key)
-        if value is None:
-            return ()
-        parts = value if isinstance(value, list) else str(value).split(",")
-        return tuple(text for part in parts if (text := self._filled(key, part).strip()))
+        return tuple(item.strip() for item in self.text(key).split(",") if item.strip())
 
     def _pairs(self, key: str) -> dict[str, str]:
         items = [item.partition("=") for item in self._items(key)]
@@ -288,61 +345,26 @@ class _Settings:
             raise self._error(key, "holds items of the form NAME=PATTERN")
         return {name.strip(): pattern.strip() for name, _, pattern in items}
 
-    def _text(self, key: str) -> str:
-        value = self._value(key)
-        return "" if value is None else self._filled(key, value)
+    def text(self, key: str) -> str:
+        """Return a value, or the items of a list between commas; empty if it is not set."""
+        return ",".join(self._values(key))
 
-    def _value(self, key: str) -> Any:
-        return self._environ.get(self._variable(key), self._values.get(key))
+    def _values(self, key: str) -> list[str]:
+        legacy, unified = map(self._properties.get, self._names(key))
+        if any(legacy) and any(unified) and legacy != unified:
+            both = " and ".join(self._names(key))
+            raise ConfigurationError(f"{both} differ, and Zeebe's version would decide: keep one")
+        return legacy if any(legacy) else unified or legacy
 
-    def _filled(self, key: str, value: object) -> str:
-        def fill(match: re.Match[str]) -> str:
-            name, default = match.groups()
-            found = self._environ.get(name, default)
-            if found is None:
-                raise self._error(key, f"refers to {name}, which is not set and has no default")
-            return found
+    def _names(self, key: str) -> tuple[str, str]:
+        return f"{self._legacy}.{key}", f"{self._unified}.{UNIFIED_KEYS.get(key, key)}"
 
-        return _PLACEHOLDER.sub(fill, str(value))
-
-    def _variable(self, key: str) -> str:
-        return f"{self._section}.{key}".replace(".", "_").upper()
+    def name_of(self, key: str) -> str:
+        """Return the full name and the variable of a key, in the section that is in use."""
+        legacy, unified = self._names(key)
+        is_unified = self._properties.has_section(self._unified)
+        name = unified if is_unified and not self._properties.get(legacy) else legacy
+        return f"{name} ({variable(name)})"
 
     def _error(self, key: str, reason: str) -> ConfigurationError:
-        return ConfigurationError(f"{self._section}.{key} ({self._variable(key)}) {reason}")
-
-
-def _documents(path: Path) -> list[Any]:
-    try:
-        import yaml  # type: ignore[import-untyped]
-    except ModuleNotFoundError:
-        text = "reading a Zeebe file needs PyYAML: pip install pyyaml"
-        raise ConfigurationError(text) from None
-    try:
-        with path.open("rb") as file:
-            content = file.read(SETTINGS_BYTES_MAX + 1)
-        if len(content) > SETTINGS_BYTES_MAX:
-            raise ConfigurationError(f"{path}: is larger than {SETTINGS_BYTES_MAX} bytes")
-        return list(yaml.safe_load_all(content))
-    except OSError as error:
-        raise ConfigurationError(f"{path}: {error.strerror}") from None
-    except (yaml.YAMLError, RecursionError) as error:
-        place = getattr(error, "problem_mark", None)
-        line = "" if place is None else f", line {place.line + 1}"
-        # The parser's own words quote the file, which may hold a password.
-        raise ConfigurationError(f"{path}{line}: is not YAML") from None
-
-
-def _flat(value: object, prefix: str = "") -> Iterator[tuple[str, Any]]:
-    """Yield every leaf with its dotted, canonical name."""
-    if not isinstance(value, dict):
-        yield prefix, value
-        return
-    for key, inner in value.items():
-        name = _canonical(str(key))
-        yield from _flat(inner, f"{prefix}.{name}" if prefix else name)
-
-
-def _canonical(key: str) -> str:
-    """Bring a key into the one form that Spring compares."""
-    return key.replace("-", "").replace("_", "").lower()
+        return ConfigurationError(f"{self.name_of(key)} {reason}")
