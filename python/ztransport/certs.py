@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import datetime
 import ipaddress
+import re
 import tempfile
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -18,10 +19,14 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from ztransport._errors import ConfigurationError
+from ztransport._files import check_path, read_bytes, without_mark
+from ztransport._ztransport import Material
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["Authority", "Leaf", "create_authority", "load_authority"]
+__all__ = ["Authority", "Leaf", "create_authority", "load_authority", "read_certificates"]
 
 KeyKind = Literal["ecdsa", "rsa"]
 Usage = Literal["server", "client"]
@@ -30,6 +35,7 @@ PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 RSA_KEY_BITS = 2048
 VALIDITY_DAYS = 30
 CLOCK_SKEW_MINUTES = 5
+COMMON_NAME_LENGTH_MAX = 64
 AUTHORITY_NAMES = ("ca.pem", "ca.key")
 
 
@@ -79,12 +85,13 @@ class Authority:
         """Issue a leaf for host names, IP addresses and URIs, usable in both roles or in one.
 
         Without bounds it is valid from five minutes ago for thirty days. Raises ValueError
-        when `names` is empty.
+        when `names` is empty, or has a name that nobody could dial.
         """
         if not names:
             raise ValueError("a leaf needs at least one host name or address")
-        leaf_key = _new_key(key)
-        builder = _builder(names[0], self._certificate.subject, leaf_key, not_before, not_after)
+        names = [names] if isinstance(names, str) else names
+        leaf_key, common_name = _new_key(key), names[0][:COMMON_NAME_LENGTH_MAX]
+        builder = _builder(common_name, self._certificate.subject, leaf_key, not_before, not_after)
         builder = _with_leaf_extensions(builder, names, self._certificate, usages)
         certificate = builder.sign(self._key, hashes.SHA256())
         pem = certificate.public_bytes(serialization.Encoding.PEM)
@@ -136,10 +143,30 @@ def create_authority(common_name: str, *, days: float = VALIDITY_DAYS) -> Author
 def load_authority(directory: Path) -> Authority:
     """Read what `Authority.write` wrote. Raises OSError or ValueError when it is not there."""
     certificate, key = (directory / name for name in AUTHORITY_NAMES)
-    loaded = serialization.load_pem_private_key(key.read_bytes(), None)
+    key.stat()  # a missing key is an OSError
+    try:
+        own = read_certificates(certificate)[0]
+        pem = without_mark(read_bytes(key, "it should hold the key of the CA"))
+        loaded = serialization.load_pem_private_key(pem, None)
+    except ConfigurationError as error:
+        raise ValueError(str(error)) from None
+    except TypeError:
+        raise ValueError(f"{key}: is encrypted; decrypt it with `openssl pkey`") from None
     if not isinstance(loaded, PrivateKey):
         raise ValueError(f"{key}: is neither an RSA nor an ECDSA key")  # noqa: TRY004
-    return Authority(x509.load_pem_x509_certificate(certificate.read_bytes()), loaded)
+    if loaded.public_key() != own.public_key():
+        raise ValueError(f"{key}: is not the key of {certificate}; restore the matching pair")
+    return Authority(own, loaded)
+
+
+def read_certificates(path: Path) -> list[x509.Certificate]:
+    """Read the certificates of a file as a node does. Raises `ConfigurationError`."""
+    check_path("the file name", path)
+    found = Material.read_certificates(path)
+    try:
+        return [x509.load_der_x509_certificate(der) for der in found]
+    except ValueError:
+        raise ConfigurationError(f"{path}: holds a malformed certificate") from None
 
 
 def _write_private(path: Path, content: bytes) -> None:
@@ -231,4 +258,7 @@ def _san(name: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(name))
     except ValueError:
+        if not re.fullmatch(r"(\*\.)?([\w-]{1,63}\.)*[\w-]{1,63}", name, re.ASCII):
+            text = "is not a host name, address or URI: leave out ports, spaces and prefixes"
+            raise ValueError(f"{name!r} {text}") from None
         return x509.DNSName(name)

@@ -13,7 +13,7 @@ import socket
 import ssl
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, get_args
 
 import trio
 from cryptography import x509
@@ -21,11 +21,15 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usages
 
 import ztransport as zt
+from ztransport._files import read_bytes
+from ztransport._ztransport import Material
+from ztransport.config import check_choice
+from ztransport.security import Profile, read_password
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from ztransport.security import Password, Profile
+    from ztransport.security import Password
 
 __all__ = ["Choices", "Finding", "check", "describe", "has_errors"]
 
@@ -79,6 +83,7 @@ class Choices:
 
 def check(targets: Sequence[str], choices: Choices) -> list[Finding]:
     """Check one listener, if the only target is ``host:port``, or else files."""
+    check_choice("profile", choices.profile, get_args(Profile))
     if len(targets) == 1 and _ADDRESS.fullmatch(targets[0]) and not Path(targets[0]).exists():
         return check_listener(targets[0], choices)
     return check_files([Path(target) for target in targets], choices)
@@ -99,7 +104,34 @@ def check_files(paths: Sequence[Path], choices: Choices) -> list[Finding]:
             found += _judge_chain(path, certificates)
         if not certificates or b"PRIVATE KEY-----" in content:
             keys.append(path)
-    return [*found, *_load(chains, keys, choices)] if keys else found
+    if keys:
+        found += _load(chains, keys, choices)
+    if not has_errors(found):
+        for path in chains or keys:
+            found += _verify(path, choices)
+    return found
+
+
+def _verify(path: Path, choices: Choices) -> Iterator[Finding]:
+    """Verify a chain as a peer does: against the given trust, or else against its own issuers."""
+    named = [item for item in choices.trust if item != "chain"]
+    try:
+        chain = Material.read_certificates(path, read_password(choices.password))
+        issuers = chain[1:] if not named or "chain" in choices.trust else []
+        if trust := (*named, *issuers):
+            anybody = ("spiffe://**",) if choices.profile == "spiffe" else ()
+            peer = zt.TLSConfig(trust=trust, profile=choices.profile, allowed_identities=anybody)
+            peer.load().verify_chain(chain)
+    except zt.ConfigurationError as error:
+        yield _split("error", str(error))
+    except zt.Error as error:
+        problem, _, remedy = str(error).partition("; ")
+        remedy = remedy or "use the chain and the CA that belong together"
+        # Nodes that share one certificate and trust "chain" accept it by its bytes.
+        who = "peers with this trust" if named else "peers with another certificate"
+        yield Finding(
+            "error" if named else "warning", str(path), f"{who} refuse it: {problem}", remedy
+        )
 
 
 def describe(found: x509.Certificate) -> dict[str, str]:
@@ -121,29 +153,19 @@ def describe(found: x509.Certificate) -> dict[str, str]:
 
 def _read(path: Path, found: list[Finding]) -> bytes | None:
     try:
-        if not path.is_file() and path.exists():
-            raise IsADirectoryError(None, "is not a regular file")
-        with path.open("rb") as file:
-            content = file.read(FILE_BYTES_MAX + 1)
-    except OSError as error:
-        remedy = "name a file that this user can read"
-        found.append(Finding("error", str(path), str(error.strerror), remedy))
+        return read_bytes(path, "name a file with certificates or a key", FILE_BYTES_MAX)
+    except zt.ConfigurationError as error:
+        found.append(_split("error", str(error)))
         return None
-    if not 0 < len(content) <= FILE_BYTES_MAX:
-        problem = f"has not 1 to {FILE_BYTES_MAX} bytes"
-        found.append(Finding("error", str(path), problem, "name another file"))
-        return None
-    return content
 
 
 def _certificates(content: bytes) -> list[x509.Certificate]:
-    """All certificates of PEM, or the one of DER; none of what is neither."""
+    """All certificates of PEM, or the one of DER; none of a key or a PKCS#12 file."""
     try:
-        if b"-----BEGIN" in content:
-            plain = content.replace(b"TRUSTED CERTIFICATE", b"CERTIFICATE")
-            return x509.load_pem_x509_certificates(plain)
-        return [x509.load_der_x509_certificate(content)]
-    except ValueError:
+        found = Material.read_certificates(content)
+        is_store = b"-----BEGIN" not in content and found != [content]
+        return [] if is_store else [x509.load_der_x509_certificate(der) for der in found]
+    except (zt.ConfigurationError, ValueError):
         return []
 
 

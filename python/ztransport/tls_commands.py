@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import json
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -23,12 +24,16 @@ __all__ = ["certs", "tls"]
 PROBLEMS = 1
 AUTHORITY_DAYS = 3650
 LEAF_DAYS = 365
+DAYS_MAX = 36_500
 
 certs = typer.Typer(no_args_is_help=True, help="Certificates for a cluster of your own.")
 tls = typer.Typer(no_args_is_help=True, help="What is wrong with certificates and listeners.")
 
+Folder = Annotated[Path, typer.Argument(help="Folder of the CA and its certificates.")]
 Json = Annotated[bool, typer.Option("--json", help="One JSON document instead of lines.")]
-Days = Annotated[int, typer.Option(min=1, help="How long the leaves are valid.")]
+Days = Annotated[
+    int, typer.Option(min=1, max=DAYS_MAX, help="Validity of the certificates in days.")
+]
 
 
 @tls.callback()
@@ -38,7 +43,7 @@ def _tls() -> None:
 
 @certs.command("init")
 def certs_init(
-    folder: Path,
+    folder: Folder,
     nodes: Annotated[list[str] | None, typer.Argument(metavar="NODE=NAME[,NAME]...")] = None,
     name: Annotated[str, typer.Option(help="The authority's common name.")] = "cluster.local",
     days: Days = LEAF_DAYS,
@@ -47,10 +52,14 @@ def certs_init(
 
     NAME is a host name, an address or a URI: ztransport certs init pki a=127.0.0.1 b=b.example
     """
-    from ztransport.certs import AUTHORITY_NAMES, create_authority
+    from ztransport.certs import AUTHORITY_NAMES, COMMON_NAME_LENGTH_MAX, create_authority
 
-    if (folder / AUTHORITY_NAMES[1]).exists():
-        raise ConfigurationError(f"{folder} has an authority; issue from it or choose another")
+    if "=" in folder.name and not folder.is_dir():
+        raise ConfigurationError(f"name the folder first: ztransport certs init pki {folder}")
+    if any(os.path.lexists(folder / file) for file in AUTHORITY_NAMES):
+        raise ConfigurationError(f"{folder} has a CA; use `certs issue`, or choose another folder")
+    if not 0 < len(name.encode()) <= COMMON_NAME_LENGTH_MAX:
+        raise ConfigurationError(f"--name must have 1 to {COMMON_NAME_LENGTH_MAX} bytes")
     authority = create_authority(name, days=AUTHORITY_DAYS)
     leaves: dict[str, Leaf] = {}
     for node in nodes or []:
@@ -58,7 +67,7 @@ def certs_init(
         if label in leaves:
             raise ConfigurationError(f"{label} is named twice: write {label}=NAME,NAME")
         _refuse_replacement(folder, label)
-        leaves[label] = _issue(authority, label, names.split(","), days)
+        leaves[label] = _issue(authority, label, [names], days)
     # Nothing is written before everything is known to be right.
     folder.mkdir(parents=True, exist_ok=True)
     _say(authority.write(folder))
@@ -68,9 +77,9 @@ def certs_init(
 
 @certs.command("issue")
 def certs_issue(
-    folder: Path,
-    node: str,
-    names: list[str],
+    folder: Folder,
+    node: Annotated[str, typer.Argument(help="Name of the two files.")],
+    names: Annotated[list[str], typer.Argument(help="Host names, addresses and URIs.")],
     days: Days = LEAF_DAYS,
     replace: Annotated[bool, typer.Option(help="Replace the node's chain and key.")] = False,
 ) -> None:
@@ -87,12 +96,14 @@ def certs_issue(
 
 
 def _refuse_replacement(folder: Path, node: str) -> None:
-    if (key := folder / f"{node}.key.pem").exists():
-        remedy = "choose another name, or replace it with `ztransport certs issue --replace`"
-        raise ConfigurationError(f"{key} exists already: {remedy}")
+    for path in (folder / f"{node}.key.pem", folder / f"{node}.chain.pem"):
+        if os.path.lexists(path):
+            remedy = "choose another name, or replace it with `ztransport certs issue --replace`"
+            raise ConfigurationError(f"{path} exists already: {remedy}")
 
 
 def _issue(authority: Authority, node: str, names: list[str], days: int) -> Leaf:
+    names = [name.strip() for several in names for name in several.split(",")]
     if not node or Path(node).name != node or not all(names):
         raise ConfigurationError(
             f"node {node!r} has no plain name or no host name: write NODE=NAME, as in a=127.0.0.1"
@@ -112,22 +123,15 @@ def _say(paths: tuple[Path, ...]) -> None:
 @certs.command("show")
 def certs_show(files: list[Path], as_json: Json = False) -> None:
     """Show every certificate of FILES."""
-    shown = [_facts(path, found) for path in files for found in _read(path)]
+    from ztransport.certs import read_certificates
+
+    shown = [_facts(path, found) for path in files for found in read_certificates(path)]
     if as_json:
         typer.echo(json.dumps(shown, indent=2))
         return
     for facts in shown:
         lines = (printable(f"{key:<10} {value}") for key, value in facts.items())
         typer.echo("\n".join(lines) + "\n")
-
-
-def _read(path: Path) -> list[x509.Certificate]:
-    from cryptography import x509
-
-    try:
-        return x509.load_pem_x509_certificates(path.read_bytes())
-    except ValueError:
-        raise ConfigurationError(f"{path}: holds no PEM section CERTIFICATE") from None
 
 
 def _facts(path: Path, found: x509.Certificate) -> dict[str, str]:
