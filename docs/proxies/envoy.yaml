@@ -19,12 +19,16 @@ static_resources:
                 "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
                 stat_prefix: edge
                 stream_idle_timeout: 0s # workers that wait for jobs are silent for hours
-                # Nobody but Envoy says who calls.
+                # An edge with --proxy trusts these headers, so no client may send them.
+                # Add any other header that you name to the edge.
                 early_header_mutation_extensions:
                   - name: envoy.http.early_header_mutation.header_mutation
                     typed_config:
                       "@type": type.googleapis.com/envoy.extensions.http.early_header_mutation.header_mutation.v3.HeaderMutation
-                      mutations: [{ remove: x-identity }]
+                      mutations:
+                        - remove: x-identity
+                        - remove: x-client-cert
+                        - remove: x-forwarded-client-cert
                 route_config:
                   virtual_hosts:
                     - name: all
