@@ -17,26 +17,38 @@ import hashlib
 import ipaddress
 import math
 import re
+import time
 from collections import OrderedDict
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Final,
+    Generic,
+    NamedTuple,
+    Protocol,
+    TypeVar,
+    get_args,
+    runtime_checkable,
+)
 from urllib.parse import unquote_to_bytes
 from weakref import WeakKeyDictionary
 
 import trio
 from cryptography import x509
 
+from ztransport._checks import as_names
 from ztransport._errors import ConfigurationError, Rejected
-from ztransport.config import check_several
-from ztransport.edge.calls import ANONYMOUS, Caller
+from ztransport.config import check_choice, check_several
+from ztransport.edge.calls import ANONYMOUS, Caller, Proof
+from ztransport.edge.revocation import Guard
 from ztransport.grpc import Status
 from ztransport.security import Identity
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     import ztransport as zt
-    from ztransport.edge.calls import Call, Proceed, Proof
+    from ztransport.edge.calls import Call, Proceed
 
 REMEMBERED_MAX: Final = 8_192
 """Headers that an authenticator remembers as proven."""
@@ -55,6 +67,8 @@ class ClientCertificate:
     """The names in it."""
     thumbprint: str
     """The SHA-256 of its DER form in base64url, as bound tokens hold it (RFC 8705 section 3.1)."""
+    not_after: float = math.inf
+    """When it expires, in seconds since 1970."""
 
 
 @dataclass(slots=True, eq=False)
@@ -67,6 +81,10 @@ class Shown:
     """The certificate of its connection, or the one that a trusted proxy forwards."""
     turn: trio.Lock = field(default_factory=trio.Lock, repr=False)
     """Its connection has one: what costs much is done for one of its calls at a time."""
+    host: str = ""
+    """The address that it connects from, without the port."""
+    claimed: str = ""
+    """Set by an authenticator: the known user whose password was wrong."""
 
 
 class Proven(NamedTuple):
@@ -75,6 +93,17 @@ class Proven(NamedTuple):
     caller: Caller
     until: float = math.inf
     """When the proof expires, on Trio's clock."""
+    renew_at: float = math.inf
+    """When an open stream has to be authenticated again, on Trio's clock."""
+    is_revoked: Callable[[], bool] = lambda: False
+    """Whether the proof is known to be withdrawn. It is called often and must not wait."""
+
+
+@runtime_checkable
+class _HasUsers(Protocol):
+    """An authenticator whose names no user of a directory may have."""
+
+    def has_user(self, name: str) -> bool: ...
 
 
 class Authenticator(Protocol):
@@ -106,13 +135,17 @@ class Authentication:
     alone, and its certificate does not name it.
 
     A stream ends with ``UNAVAILABLE`` when the token that opened it expires. Clients then open it
-    again with a new token.
+    again with a new token. It ends with ``UNAUTHENTICATED`` when its user is removed, its password
+    changed, its token's signing key withdrawn, or its client certificate has expired.
     """
 
     def __init__(
         self, authenticators: Iterable[Authenticator], *, proxies: Iterable[Proxy] = ()
     ) -> None:
+        check_several("authenticators", authenticators)
+        check_several("proxies", proxies)
         self._authenticators = tuple(authenticators)
+        self._files = [one for one in self._authenticators if isinstance(one, _HasUsers)]
         self._proxies = tuple(proxies)
         self._proxy_headers = {header for proxy in self._proxies for header in proxy.headers}
         self._connections: WeakKeyDictionary[zt.Peer, _Connection] = WeakKeyDictionary()
@@ -124,22 +157,56 @@ class Authentication:
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
         """Set the caller and let the call go on, or raise `Rejected`."""
-        call.caller, until = await self._prove(call)
-        if call.stream is None or until == math.inf:
+        if (connection := self._connections.get(call.peer)) is None:
+            connection = self._connections[call.peer] = self._connection(call.peer)
+        shown, proven = self._read(call, connection)
+        try:
+            _check_expiry(connection.certificate, shown.certificate)
+            proven = proven or await self._prove(shown)
+        except Rejected:
+            call.caller = Caller("", "anonymous", _attempted(shown))
+            call.details["login"] = "FAILED"
+            if shown.claimed:
+                call.details["claimed"] = shown.claimed
+            raise
+        call.caller = proven.caller
+        if call.stream is None:
             return await proceed(call)
-        with trio.CancelScope(deadline=until):
-            return await proceed(call)
+        with trio.CancelScope(deadline=proven.until):
+            return await self._guard(connection, shown, proven).run(call, proceed)
         raise Rejected(
             Status.UNAVAILABLE, "the token of this stream has expired: open it again with a new one"
         )
 
-    async def _prove(self, call: Call) -> Proven:
-        shown, proven = self._read(call)
-        if proven is not None:
-            return proven
+    def _guard(self, connection: _Connection, shown: Shown, proven: Proven) -> Guard:
+        def check() -> None:
+            _check_expiry(connection.certificate, shown.certificate)
+            if proven.is_revoked() or self._is_shadowed(proven.caller):
+                raise refused("the credentials of this stream were revoked: log in again")
+
+        async def renew() -> float:
+            return (await self._prove(shown)).renew_at
+
+        return Guard(check, renew, proven.renew_at)
+
+    def _is_shadowed(self, caller: Caller) -> bool:
+        """Whether a user of a directory has the name of a user in a file."""
+        is_foreign = caller.source == "directory"
+        return is_foreign and any(file.has_user(caller.name) for file in self._files)
+
+    async def _prove(self, shown: Shown) -> Proven:
+        throttled = None
         for authenticator in self._authenticators:
-            if (proven := await authenticator.authenticate(shown)) is not None:
+            try:
+                proven = await authenticator.authenticate(shown)
+            except Rejected as error:
+                if error.code != Status.RESOURCE_EXHAUSTED:
+                    raise
+                proven, throttled = None, error  # the caller may be the next one's
+            if proven is not None and not self._is_shadowed(proven.caller):
                 return proven
+        if throttled is not None:
+            raise throttled
         if shown.authorization:
             accepted = ", ".join(one.accepts for one in self._authenticators) or "none"
             raise refused(
@@ -148,25 +215,38 @@ class Authentication:
             )
         return _NOBODY
 
-    def _read(self, call: Call) -> tuple[Shown, Proven | None]:
+    def _read(self, call: Call, connection: _Connection) -> tuple[Shown, Proven | None]:
         """Take the proofs out of the metadata; a trusted proxy may have named the caller."""
         authorization = call.metadata.pop("authorization", b"")
         forwarded = {name: call.metadata.pop(name, b"") for name in self._proxy_headers}
-        if (connection := self._connections.get(call.peer)) is None:
-            connection = self._connections[call.peer] = self._connection(call.peer)
+        shown = Shown(authorization, connection.certificate, connection.turn, connection.host)
         if (proxy := connection.proxy) is None:
-            return Shown(authorization, connection.certificate, connection.turn), None
+            return shown, None
         # The connection's own certificate names the proxy and never its clients.
-        certificate = proxy.certificate(forwarded)
-        return Shown(authorization, certificate, connection.turn), proxy.caller(forwarded)
+        shown.certificate = proxy.certificate(forwarded)
+        return shown, proxy.caller(forwarded)
 
     def _connection(self, peer: zt.Peer) -> _Connection:
         tls = peer.tls
         certificate = None
         if tls is not None and tls.identity is not None and tls.certificate is not None:
-            certificate = ClientCertificate(tls.identity, _thumbprint(tls.certificate))
+            end = tls.certificate_not_after.timestamp() if tls.certificate_not_after else math.inf
+            certificate = ClientCertificate(tls.identity, _thumbprint(tls.certificate), end)
         proxies = (one for one in self._proxies if one.is_at(peer.address or "", certificate))
-        return _Connection(certificate, next(proxies, None), trio.Lock())
+        host = (peer.address or "").rpartition(":")[0]
+        return _Connection(certificate, next(proxies, None), trio.Lock(), host)
+
+
+def _check_expiry(*certificates: ClientCertificate | None) -> None:
+    """TLS checks the dates only during the handshake, and connections outlive certificates."""
+    for certificate in certificates:
+        if certificate is not None and certificate.not_after < int(time.time()):
+            raise refused("the client certificate has expired: connect again with a new one")
+
+
+def _attempted(shown: Shown) -> Proof:
+    schemes: dict[bytes, Proof] = {b"basic": "password", b"bearer": "token", b"": "certificate"}
+    return schemes.get(shown.authorization.partition(b" ")[0].lower(), "none")
 
 
 _NOBODY: Final = Proven(ANONYMOUS)
@@ -178,6 +258,7 @@ class _Connection(NamedTuple):
     certificate: ClientCertificate | None
     proxy: Proxy | None
     turn: trio.Lock
+    host: str
 
 
 class Certificates:
@@ -194,7 +275,7 @@ class Certificates:
         if shown.authorization or shown.certificate is None:
             return None
         names = shown.certificate.identity.uri or shown.certificate.identity.dns
-        return Proven(Caller(names[0], "client", "certificate")) if names else None
+        return Proven(Caller(names[0], "client", "certificate", "certificate")) if names else None
 
     async def check(self) -> None:
         """Nothing can be wrong here."""
@@ -225,12 +306,16 @@ class Proxy:
     def __post_init__(self) -> None:
         """Refuse what cannot be meant."""
         check_several("peers", self.peers)
+        object.__setattr__(self, "peers", as_names("peers", self.peers))
+        check_choice("proof", self.proof, get_args(Proof))
         if not self.peers or not self.headers:
             raise ConfigurationError(
                 "a Proxy needs peers, and identity_header or certificate_header or both"
             )
         if wrong := [name for name in self.headers if name != name.lower()]:
             raise ConfigurationError(f"gRPC headers are lower-case: write {wrong[0].lower()!r}")
+        if wrong := [name for name in self.headers if not re.fullmatch(r"[a-z0-9._-]+", name)]:
+            raise ConfigurationError(f"{wrong[0]!r} is not a header name, such as x-identity")
         for peer in self.peers:
             _network(peer)
 
@@ -254,7 +339,7 @@ class Proxy:
         name = forwarded.get(self.identity_header, b"").decode(errors="replace").strip()
         if "," in name or not name.isprintable():
             raise _misread(self.identity_header, "more than one name")
-        return Proven(Caller(name, "client", self.proof)) if name else None
+        return Proven(Caller(name, "client", self.proof, "proxy")) if name else None
 
     def certificate(self, forwarded: dict[str, bytes]) -> ClientCertificate | None:
         """Return the client's certificate that the proxy forwards."""
@@ -277,8 +362,9 @@ def _network(peer: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network | None:
     try:
         return ipaddress.ip_network(peer)
     except ValueError as error:
-        if "/" in peer and "://" not in peer:
-            raise ConfigurationError(f"peers of a Proxy: {error}") from None
+        if not re.fullmatch(r"(\*\.)?[\w.-]*[A-Za-z][\w.-]*|([\w+.-]+://|urn:)\S+", peer):
+            remedy = "give one address, network or certificate name at a time, without a port"
+            raise ConfigurationError(f"peers of a Proxy: {error}: {remedy}") from None
         return None
 
 
@@ -292,17 +378,18 @@ def _forwarded(header: bytes) -> ClientCertificate:
         (header,) = _ENVOY_CERTIFICATE.findall(header)
     text = re.sub(rb"-----[A-Z ]+-----|\s", b"", unquote_to_bytes(header)).strip(b":")
     der = base64.b64decode(text, validate=True)
-    extensions = x509.load_der_x509_certificate(der).extensions
+    found = x509.load_der_x509_certificate(der)
+    extensions, end = found.extensions, found.not_valid_after_utc.timestamp()
     try:
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
-        return ClientCertificate(Identity((), (), ()), _thumbprint(der))
+        return ClientCertificate(Identity((), (), ()), _thumbprint(der), end)
     identity = Identity(
         dns=tuple(names.get_values_for_type(x509.DNSName)),
         uri=tuple(names.get_values_for_type(x509.UniformResourceIdentifier)),
         ip=tuple(map(str, names.get_values_for_type(x509.IPAddress))),
     )
-    return ClientCertificate(identity, _thumbprint(der))
+    return ClientCertificate(identity, _thumbprint(der), end)
 
 
 def _thumbprint(der: bytes) -> str:
@@ -336,6 +423,10 @@ class Remembered(Generic[Value]):
         self._found[hashlib.sha256(header).digest()] = until, value
         if len(self._found) > self._count_max:
             self._found.popitem(last=False)
+
+    def forget(self, header: bytes) -> None:
+        """Forget a header."""
+        self._found.pop(hashlib.sha256(header).digest(), None)
 
 
 def refused(text: str) -> Rejected:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
     import ztransport as zt
 
@@ -17,6 +17,11 @@ CallerKind = Literal["client", "user", "anonymous"]
 Proof = Literal["token", "certificate", "password", "none"]
 """By what callers show who they are."""
 
+Source = Literal["token", "certificate", "file", "directory", "proxy"]
+"""Who vouches for a caller's name."""
+
+Event = Literal["STARTED", "ACTIVATED", "RETURNED"]
+"""What the edge is about to do: forward a call, deliver jobs, or give them back."""
 
 CALLER: Final = "caller"
 """The header by which brokers are told who calls. What clients send under this name is dropped."""
@@ -32,6 +37,12 @@ class Caller:
     """What has this name."""
     proof: Proof
     """How it was proven."""
+    source: Source | None = field(default=None, compare=False)
+    """Who vouches for the name. A rule with ``sources`` never matches a caller without one."""
+    subject: str = field(default="", compare=False)
+    """The claim ``sub`` of its token: the person for whom a client acts."""
+    client: str = field(default="", compare=False)
+    """The application to which its token was issued."""
 
     @property
     def header(self) -> dict[str, bytes]:
@@ -67,6 +78,17 @@ class Call:
     """The partition that has it, from 1 on; 0 if any will do."""
     is_idle: bool = False
     """Whether it only asked for work and got none: such a call is not worth a line of a log."""
+    details: dict[str, object] = field(default_factory=dict)
+    """More fields for its lines in the audit log, such as ``key`` and ``tenant``."""
+    checks: tuple[Callable[[], None], ...] = field(default=(), repr=False)
+    """Run before each batch of jobs; each raises `Rejected` if the caller has lost its right."""
+    recorder: Callable[[Call, Event, Sequence[int]], None] | None = field(default=None, repr=False)
+    """Set by the audit log."""
+
+    def record(self, event: Event, jobs: Sequence[int] = ()) -> None:
+        """Write an audit line before acting. Raises `Rejected` if the edge must not act."""
+        if self.recorder is not None:
+            self.recorder(self, event, jobs)
 
     @property
     def name(self) -> str:

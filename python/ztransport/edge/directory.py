@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import math
-import os
 import ssl
 import unicodedata
 from contextlib import suppress
@@ -17,8 +16,12 @@ from ldap3.core import results
 from ldap3.core.exceptions import LDAPException
 from ldap3.utils.dn import escape_rdn
 
+from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError, ConnectFailed, Rejected
+from ztransport._files import check_path
+from ztransport.edge.authentication import Remembered
 from ztransport.edge.passwords import Basic
+from ztransport.edge.trust import client_context
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
@@ -37,10 +40,12 @@ class Directory(Basic):
     """Knows callers by an LDAP directory, which takes their names and passwords (simple bind).
 
     Directories do not tell ``Ada`` from ``ada``: callers get their names in lower case. An answer
-    is remembered for a minute, so a changed password ends within that time.
+    is remembered for a minute, and open streams are checked again then. A user cannot log in under
+    a name that a file of users has.
     """
 
     accepts = "names and passwords of the directory (HTTP Basic)"
+    source = "directory"
 
     def __init__(self, url: str, user_dn: str, *, trust: str | PathLike[str] | None = None) -> None:
         """Describe the directory.
@@ -51,15 +56,17 @@ class Directory(Basic):
         authorities do.
         """
         super().__init__()
-        parts = urlsplit(url)
-        if parts.scheme not in {"ldap", "ldaps"} or not parts.hostname:
-            raise ConfigurationError(f"{url!r} is no directory: write ldaps://HOST or ldap://HOST")
+        check_given("url", url)
+        check_given("user_dn", user_dn)
+        if trust is not None:
+            check_path("trust", trust)
         if "{name}" not in user_dn:
             raise ConfigurationError(
                 f"user_dn={user_dn!r} has no {{name}}: write uid={{name}},ou=…"
             )
-        self._url, self._user_dn = url, user_dn
-        self._trust = None if trust is None else os.fspath(trust)
+        self._url, self._user_dn = _server_url(url), user_dn
+        self._trust = trust
+        self._names: Remembered[bool] = Remembered()
         self._told_at = -math.inf
 
     async def check(self) -> None:
@@ -77,6 +84,8 @@ class Directory(Basic):
         # To bind without a password is to be anonymous, which a directory may accept (RFC 4513).
         if not name.strip() or not name.isprintable() or not password:
             return None
+        # The caller gets the very name that the directory accepts, so two people never share one.
+        name = self._canonical(name)
         dn = self._user_dn.replace("{name}", escape_rdn(name))
         try:
             is_right = await trio.to_thread.run_sync(self._bind, dn, password)
@@ -87,8 +96,16 @@ class Directory(Basic):
             raise Rejected(
                 Status.UNAVAILABLE, "the directory cannot check passwords now: call again later"
             ) from None
-        canonical = " ".join(unicodedata.normalize("NFKC", name).casefold().split())
-        return (canonical, REMEMBERED_SECONDS) if is_right else None
+        if not is_right:
+            return None
+        self._names.put(name.encode(), True, math.inf)
+        return name, REMEMBERED_SECONDS
+
+    def _canonical(self, name: str) -> str:
+        return " ".join(unicodedata.normalize("NFC", name).lower().split())
+
+    def _is_known(self, name: str, /) -> bool:
+        return bool(self._names.get(name.encode()))
 
     def _bind(self, dn: str, password: str) -> bool:
         """Ask whether a password is right; without a name only connect.
@@ -131,6 +148,23 @@ class Directory(Basic):
         return ConnectFailed(f"cannot reach {self._url}: {said}. Its users are UNAVAILABLE")
 
 
+def _server_url(url: str) -> str:
+    """Return scheme, host and port. The error does not quote the URL, which may hold a password."""
+    with suppress(ValueError):
+        parts = urlsplit(url.strip())
+        has_more = parts.path.strip("/") or parts.query or parts.fragment or "@" in parts.netloc
+        if (
+            parts.scheme in {"ldap", "ldaps"}
+            and parts.hostname
+            and parts.port != 0
+            and not has_more
+        ):
+            return f"{parts.scheme}://{parts.netloc.removesuffix(':')}"
+    raise ConfigurationError(
+        "the directory's URL is not valid: write ldaps://HOST or ldap://HOST, perhaps with :PORT"
+    )
+
+
 WRONG: Final = {
     results.RESULT_NO_SUCH_OBJECT,
     results.RESULT_INVALID_DN_SYNTAX,
@@ -143,9 +177,9 @@ WRONG: Final = {
 class _VerifiedTLS(ldap3.Tls):
     """TLS as the standard library does it, which also compares the server's name."""
 
-    def __init__(self, trust: str | None) -> None:
+    def __init__(self, trust: str | PathLike[str] | None) -> None:
         super().__init__(validate=ssl.CERT_REQUIRED)
-        self._context = ssl.create_default_context(cafile=trust)
+        self._context = client_context(trust)
 
     def wrap_socket(self, connection: ldap3.Connection, do_handshake: bool = False) -> None:
         """Begin TLS on the connection's socket; the handshake is done at once."""

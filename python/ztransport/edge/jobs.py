@@ -24,7 +24,7 @@ from ztransport.grpc import Status
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from ztransport.edge.calls import Call, Caller
+    from ztransport.edge.calls import Call
     from ztransport.gateway import Brokers
 
 ACTIVATE: Final = f"{zeebe.SERVICE}/ActivateJobs"
@@ -57,13 +57,14 @@ LATER: Final = (
 """Answers of a broker that starts, ends, fails or has too much to do: it is asked again soon."""
 
 TYPES_MAX: Final = 65_536
-"""Jobs whose types are remembered."""
+"""Jobs of one broker whose types are remembered."""
 
 
 class _Worker:
     """A client that waits for jobs of one type."""
 
-    def __init__(self, request: Any, amount: int, caller: Caller) -> None:
+    def __init__(self, request: Any, amount: int, call: Call) -> None:
+        self.call, caller = call, call.caller
         request.requestTimeout, request.maxJobsToActivate = -1, amount
         self.type: str = request.type
         self.header = caller.header
@@ -71,6 +72,16 @@ class _Worker:
         """Workers of the same group would take the same jobs."""
         self.request: bytes = request.SerializeToString()
         self.jobs: list[bytes] = []
+        """Fetched and not delivered yet."""
+        self.keys: list[int] = []
+        """Of the last batch that was fetched."""
+
+    async def release(self) -> None:
+        """Raise unless the jobs may be delivered: rights may have ended while they were fetched."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        for check in self.call.checks:
+            check()
+        self.call.record("ACTIVATED", self.keys)
 
 
 class _Queue:
@@ -109,7 +120,8 @@ class Jobs:
         self._tasks = tasks
         self._brokers = brokers
         self._queues: dict[str, dict[tuple[str, ...], _Queue]] = {}
-        self._types: OrderedDict[int, str] = OrderedDict()
+        self._types: dict[int, OrderedDict[int, str]] = {}
+        """By broker, while its stream is open: one that starts again may reuse its keys."""
         self._waits: set[trio.CancelScope] = set()
         self._silent = [trio.Event() for _ in range(brokers.count)]
         """Set for each broker that has not answered."""
@@ -128,13 +140,14 @@ class Jobs:
         if amount < 1 or not request.type:
             text = "give the type of the jobs, and maxJobsToActivate of at least 1"
             raise zt.Rejected(Status.INVALID_ARGUMENT, text)
-        with self._handing_over(_Worker(request, amount, call.caller)) as worker:
+        with self._handing_over(_Worker(request, amount, call)) as worker:
             if wait > 0:
                 await self._wait(worker, wait)
             else:
                 await self._look(worker)
             call.is_idle = not worker.jobs
             if worker.jobs:
+                await worker.release()
                 answer = zeebe.ActivateJobsResponse(jobs=worker.jobs)
                 await stream.send(answer.SerializeToString())
                 worker.jobs = []
@@ -149,9 +162,12 @@ class Jobs:
             fetchVariable=asked.fetchVariable,
             tenantIds=asked.tenantIds,
         )
+        call.record("STARTED")
         while not self._is_closed:
-            with self._handing_over(_Worker(request, STREAM_JOBS, call.caller)) as worker:
+            with self._handing_over(_Worker(request, STREAM_JOBS, call)) as worker:
                 await self._wait(worker, math.inf)
+                if worker.jobs:
+                    await worker.release()
                 while worker.jobs:
                     await stream.send(worker.jobs[0])
                     del worker.jobs[0]
@@ -163,7 +179,7 @@ class Jobs:
 
         Raises `Rejected` with ``UNAVAILABLE`` if the broker cannot say it now.
         """
-        if (known := self._types.get(key)) is not None:
+        if (known := self._types_at(key).get(key)) is not None:
             return known
         asked = key.to_bytes(8, "little", signed=True)
         try:
@@ -188,6 +204,8 @@ class Jobs:
         try:
             yield worker
         finally:
+            if worker.jobs:
+                worker.call.record("RETURNED", worker.keys[-len(worker.jobs) :])
             for job in worker.jobs:
                 self._tasks.start_soon(self._give_back, job, worker.header)
 
@@ -267,7 +285,7 @@ class Jobs:
             keys = [zeebe.ActivatedJob.FromString(job).key for job in jobs]
         except DecodeError:
             raise zt.Rejected(Status.INTERNAL, "the broker's jobs cannot be read") from None
-        worker.jobs = list(jobs)
+        worker.jobs, worker.keys = list(jobs), keys
         for key in keys:
             self._remember(key, worker.type)
 
@@ -275,10 +293,15 @@ class Jobs:
         """Return the broker that has a job. Raises `ConnectFailed` if it is away."""
         return self._brokers.at((key >> zeebe.PARTITION_BITS) - 1)
 
+    def _types_at(self, key: int) -> OrderedDict[int, str]:
+        broker = ((key >> zeebe.PARTITION_BITS) - 1) % self._brokers.count
+        return self._types[broker] if broker in self._types else OrderedDict()
+
     def _remember(self, key: int, name: str) -> str:
-        self._types[key] = name
-        if len(self._types) > TYPES_MAX:
-            self._types.popitem(last=False)
+        types = self._types_at(key)
+        types[key] = name
+        if len(types) > TYPES_MAX:
+            types.popitem(last=False)
         return name
 
     async def _give_back(self, activated: bytes, header: dict[str, bytes]) -> None:
@@ -321,11 +344,13 @@ class Jobs:
         while True:
             try:
                 async with self._brokers.at(broker).open_stream(JOBS_AVAILABLE) as news:
+                    self._types[broker] = OrderedDict()
                     self._is_there(broker)
                     async for name in news:
                         self._notify(broker, [name.decode(errors="replace")])
             except zt.Error:
                 pass
+            self._types.pop(broker, None)
             await trio.sleep(REDIAL_SECONDS)
 
     def _notify(self, broker: int, names: dict[str, Any] | list[str]) -> None:

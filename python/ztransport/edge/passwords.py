@@ -8,27 +8,34 @@ from abc import ABC, abstractmethod
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
 
 import trio
 
 from ztransport import users
 from ztransport._errors import Rejected
+from ztransport._files import check_path
+from ztransport.edge.attempts import Attempts
 from ztransport.edge.authentication import Proven, Remembered, refused
 from ztransport.edge.calls import Caller
 from ztransport.edge.watched import Watched
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Callable
     from os import PathLike
 
     from ztransport.edge.authentication import Shown
+    from ztransport.edge.calls import Source
 
 CHECKS_MAX: Final = 2
 """Passwords that are checked at a time; each hash of the file takes 64 MiB."""
 
 WAITING_MAX: Final = 256
-"""Passwords of one connection that may wait, and connections; the next one is refused."""
+"""Passwords that may wait for one connection, one address and in all; the next one is refused."""
+
+WRONG_SECONDS: Final = 10.0
+"""How long a wrong password is remembered, so that a client that repeats it costs nothing."""
 
 
 @asynccontextmanager
@@ -43,31 +50,84 @@ async def _turn(queue: trio.Lock | trio.CapacityLimiter) -> AsyncIterator[None]:
 
 
 class Basic(ABC):
-    """Knows callers by name and password. What was proven once is remembered."""
+    """Knows callers by name and password. Results are remembered, and guesses rate-limited."""
+
+    source: Source | None = None
+    _wrong_seconds = WRONG_SECONDS
 
     def __init__(self) -> None:
-        self._remembered: Remembered[Proven] = Remembered()
+        self._right: Remembered[Proven] = Remembered()
+        self._wrong: Remembered[bool] = Remembered()
+        self._attempts = Attempts()
+        self._headers: WeakValueDictionary[bytes, trio.Lock] = WeakValueDictionary()
+        self._hosts: WeakValueDictionary[str, trio.CapacityLimiter] = WeakValueDictionary()
         self._turns = trio.CapacityLimiter(CHECKS_MAX)
 
     async def authenticate(self, shown: Shown) -> Proven | None:
         """Return the caller with this name and password; None if they are wrong."""
-        authorization = shown.authorization
-        if authorization[:6].lower() != b"basic ":
+        header = shown.authorization
+        if header[:6].lower() != b"basic ":
             return None
-        if (proven := self._remembered.get(authorization)) is not None:
+        if (proven := self._remembered(header)) is not None:
             return proven
-        name, password = _read(authorization[6:])
-        async with _turn(shown.turn), _turn(self._turns):
-            # Many calls come with the same header at once: the first is checked for all.
-            if (proven := self._remembered.get(authorization)) is not None:
-                return proven
-            remembered = self._remembered
-            if (found := await self.find(name, password)) is None:
+        name, password = _read(header[6:])
+        if self._is_known(name := self._canonical(name)):
+            shown.claimed = name
+        # Many calls come with the same header at once: the first is checked for all.
+        async with self._headers.setdefault(header, trio.Lock()):
+            if self._wrong.get(header):
                 return None
-            caller, seconds = found
-            proven = Proven(Caller(caller, "user", "password"))
-            remembered.put(authorization, proven, trio.current_time() + seconds)
+            return self._remembered(header) or await self._attempt(shown, name, password)
+
+    def _remembered(self, header: bytes) -> Proven | None:
+        proven = self._right.get(header)
+        if proven is None or proven.renew_at <= trio.current_time() or proven.is_revoked():
+            return None
         return proven
+
+    async def _attempt(self, shown: Shown, name: str, password: str) -> Proven | None:
+        if self._right.get(shown.authorization) is not None:
+            # It was right before, so it is no guess, and those of others do not block it.
+            return await self._verify(shown, name, password)
+        self._attempts.take(shown.host, name)
+        try:
+            proven = await self._verify(shown, name, password)
+        except Rejected:
+            self._attempts.refund(shown.host, name)
+            raise
+        if proven is not None:
+            self._attempts.refund(shown.host, name)
+        return proven
+
+    async def _verify(self, shown: Shown, name: str, password: str) -> Proven | None:
+        # Taken first: the users may change while the check runs.
+        wrong, is_revoked = self._wrong, self._revocation(name)
+        if (found := await self._find_in_turn(shown, name, password)) is None or is_revoked():
+            self._right.forget(shown.authorization)
+            wrong.put(shown.authorization, True, trio.current_time() + self._wrong_seconds)
+            return None
+        caller = Caller(found[0], "user", "password", self.source)
+        proven = Proven(caller, renew_at=trio.current_time() + found[1], is_revoked=is_revoked)
+        self._right.put(shown.authorization, proven, math.inf)
+        return proven
+
+    async def _find_in_turn(
+        self, shown: Shown, name: str, password: str
+    ) -> tuple[str, float] | None:
+        """Share the checks fairly among addresses, and among the connections of each."""
+        host = self._hosts.setdefault(shown.host, trio.CapacityLimiter(CHECKS_MAX))
+        async with _turn(shown.turn), _turn(host), _turn(self._turns):
+            return await self.find(name, password)
+
+    def _canonical(self, name: str) -> str:
+        return name
+
+    def _is_known(self, _name: str, /) -> bool:
+        """Whether a name is surely a user's, and so may be logged."""
+        return False
+
+    def _revocation(self, _name: str, /) -> Callable[[], bool]:
+        return lambda: False
 
     @abstractmethod
     async def find(self, name: str, password: str) -> tuple[str, float] | None:
@@ -84,28 +144,58 @@ class Passwords(Basic):
     """
 
     accepts = "names and passwords (HTTP Basic)"
+    source = "file"
+    _wrong_seconds = math.inf  # until the file changes
 
     def __init__(self, path: str | PathLike[str]) -> None:
         super().__init__()
+        check_path("path", path)
+        self._hash_seconds = 0.1
+        self._is_hashing_decoy = False
         self._hasher = users.hasher()
         self._users = Watched(Path(path), users.read)
 
     async def check(self) -> None:
         """Nothing can be wrong here: the file was read before."""
 
-    async def authenticate(self, shown: Shown) -> Proven | None:
-        """Return the caller with this name and password; None if they are wrong."""
+    def has_user(self, name: str) -> bool:
+        """Whether the file lists a name."""
+        return name in self._current()
+
+    _is_known = has_user
+
+    def _current(self) -> dict[str, str]:
         if self._users.look():
-            # Also takes away what checks that still run will find out.
-            self._remembered = Remembered()
-        return await super().authenticate(shown)
+            self._wrong = Remembered()
+        return self._users.content
+
+    def _revocation(self, name: str, /) -> Callable[[], bool]:
+        hashed = self._current().get(name)
+        return lambda: self._current().get(name) != hashed
+
+    async def _find_in_turn(
+        self, shown: Shown, name: str, password: str
+    ) -> tuple[str, float] | None:
+        """Let unknown names take as long as known ones, but only one of them a place in line."""
+        if self.has_user(name):
+            return await super()._find_in_turn(shown, name, password)
+        if self._is_hashing_decoy:
+            await trio.sleep(self._hash_seconds)
+            return None
+        self._is_hashing_decoy = True
+        try:
+            return await super()._find_in_turn(shown, name, password)
+        finally:
+            self._is_hashing_decoy = False
 
     async def find(self, name: str, password: str) -> tuple[str, float] | None:
         """Return the name if the password is right; that stays so until the file changes."""
         # An unknown name is checked as well, so that it takes as long as a known one.
         known = self._users.content
         hashed = known.get(name) or next(iter(known.values()), _NOBODYS_HASH)
+        start = trio.current_time()
         is_right = await trio.to_thread.run_sync(self._is_right, hashed, password)
+        self._hash_seconds = trio.current_time() - start
         return (name, math.inf) if is_right and name in known else None
 
     def _is_right(self, hashed: str, password: str) -> bool:

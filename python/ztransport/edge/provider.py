@@ -18,8 +18,11 @@ import trio
 from joserfc.errors import JoseError
 from joserfc.jwk import import_key
 
+from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError, ConnectFailed, Error, Rejected
+from ztransport._files import check_path
 from ztransport.edge.authentication import refused
+from ztransport.edge.trust import client_context
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
@@ -30,6 +33,9 @@ if TYPE_CHECKING:
 
 KEYS_SECONDS: Final = 300.0
 """After this time keys are fetched again."""
+
+FAILED_SECONDS: Final = 30.0
+"""The same after a fetch that failed."""
 
 RETRY_SECONDS: Final = 10.0
 """The least time between two fetches, whatever keys the tokens name."""
@@ -52,6 +58,7 @@ class _Known(NamedTuple):
     keys: Mapping[str, Key]
     at: float
     problem: Error | None
+    thumbprints: frozenset[str] = frozenset()
 
 
 class Provider:
@@ -70,14 +77,28 @@ class Provider:
         self._leeway, self._clock = leeway, clock
         self._known = _Known({}, -math.inf, None)
         self._fetching = trio.CapacityLimiter(1)
-        for url in (issuer, jwks_url or issuer):
+        for name, url in ("issuer", issuer), ("jwks_url", issuer if jwks_url is None else jwks_url):
+            check_given(name, url)
             _check_url(url)
+        if trust is not None:
+            check_path("trust", trust)
+
+    @property
+    def due_at(self) -> float:
+        """When the keys are to be fetched again, on Trio's clock."""
+        return self._known.at + (FAILED_SECONDS if self._known.problem else KEYS_SECONDS)
+
+    def has_withdrawn(self, thumbprint: str) -> bool:
+        """Whether the provider no longer lists a key (RFC 7638)."""
+        return thumbprint not in self._known.thumbprints
 
     async def check(self) -> None:
         """Fetch the keys. Raises `ConfigurationError`; a provider that is away is a warning."""
         await self._refresh(self._known)
         if isinstance(problem := self._known.problem, ConfigurationError):
             raise problem
+        if problem is None and not self._known.keys:
+            raise ConfigurationError(f"{self._issuer} has no key for signatures: check jwks_url")
 
     async def key(self, name: str, token_age: float) -> Key:
         """Return the key with a name (``kid``).
@@ -89,7 +110,7 @@ class Provider:
         age = arrived - before.at
         # Calls with a known key do not wait while another one already asks the provider.
         if name in before.keys:
-            is_due = age >= KEYS_SECONDS and not self._fetching.borrowed_tokens
+            is_due = arrived >= self.due_at and not self._fetching.borrowed_tokens
         else:
             is_due = age >= RETRY_SECONDS
         if is_due:
@@ -123,7 +144,9 @@ class Provider:
         if self._known is not before:
             return
         try:
-            self._known = _Known(self._ask(), now, None)
+            keys = self._ask()
+            thumbprints = frozenset(key.thumbprint() for key in keys.values())
+            self._known = _Known(keys, now, None, thumbprints)
         except Error as problem:
             # At the start the caller of `check` hears of a mistake in the configuration.
             if before.at > -math.inf or isinstance(problem, ConnectFailed):
@@ -135,13 +158,15 @@ class Provider:
         document = self._get(url)
         keys: dict[str, Key] = {}
         listed = document.get("keys")
-        for found in listed if isinstance(listed, list) else []:
+        if not isinstance(listed, list):
+            raise ConfigurationError(f"{url} has no key for signatures: check jwks_url")
+        for found in listed:
             # One key of a kind that nobody here knows must not hide the others.
             with suppress(JoseError, ValueError, TypeError, KeyError, AttributeError):
                 if found.get("use", "sig") == "sig":
                     keys[str(found.get("kid", ""))] = import_key(found)
-        if not keys:
-            raise ConfigurationError(f"{url} has no key for signatures: check jwks_url")
+        if self._known.keys and not keys:
+            _logger.warning("%s has withdrawn all signing keys: no token is accepted", url)
         if len(keys) == 1:
             keys.setdefault("", *keys.values())  # tokens need not name the only key
         return keys
@@ -167,12 +192,7 @@ class Provider:
         Raises `ConnectFailed` if the provider is away and `ConfigurationError` if it answers
         something else.
         """
-        try:
-            context = ssl.create_default_context(cafile=self._trust)
-        except (OSError, ValueError) as error:
-            raise ConfigurationError(
-                f"trust={str(self._trust)!r} is no file of certificates: {error}"
-            ) from None
+        context = client_context(self._trust)
         opener = urllib.request.build_opener(
             _NoRedirects, urllib.request.HTTPSHandler(context=context)
         )
@@ -213,7 +233,13 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
 
 def _check_url(url: str) -> None:
-    parts = urlsplit(url)
+    try:
+        parts = urlsplit(url)
+        is_valid = parts.port != 0 and "@" not in parts.netloc and url.split() == [url]
+    except ValueError:
+        is_valid = False
+    if not is_valid:
+        raise ConfigurationError("a provider's URL is not valid: write https://HOST[:PORT][/PATH]")
     is_local = parts.hostname in {"localhost", "127.0.0.1", "::1"}
     if not parts.hostname or parts.scheme not in ({"https", "http"} if is_local else {"https"}):
         raise ConfigurationError(

@@ -36,6 +36,7 @@ import ztransport as zt
 from ztransport import serving
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
 from ztransport.edge import jobs, zeebe
+from ztransport.edge.access import Access
 from ztransport.edge.calls import CALLER, Call, chained
 from ztransport.edge.jobs import Jobs
 from ztransport.gateway import open_brokers
@@ -78,6 +79,7 @@ class Edge:
 
     def serve(self, interceptors: Sequence[Interceptor]) -> None:
         """Begin to take calls, which pass ``interceptors`` in their order."""
+        self._tables = [step for step in interceptors if isinstance(step, Access)]
         self._proceed = chained(interceptors, self._pass_on)
         self.node.handle_prefix("", self._answer)
         for method in (jobs.ACTIVATE, jobs.STREAM):
@@ -88,7 +90,8 @@ class Edge:
         subject = zeebe.subject_of(call.method, call.payload)
         if subject is not None:
             call.resource, call.partition = subject.resource, subject.partition
-            if subject.job:
+            call.details |= subject.details
+            if subject.job and all(one.may_try(call.caller, call.method) for one in self._tables):
                 call.resource = await self._jobs.type_of(subject.job)
             elif subject.correlation is not None:
                 key = {"key": subject.correlation}
@@ -126,6 +129,7 @@ class Edge:
         if call.deadline is not None:
             left = max(0.0, call.deadline - trio.current_time())
         broker = self._broker(call)
+        call.record("STARTED")
         return await broker.request(call.method, call.payload, timeout=left, metadata=headers)
 
     def _broker(self, call: Call) -> zt.Peer:
@@ -190,6 +194,8 @@ async def open_edge(
     Leaving the block ends polls and job streams, whose clients come again, and lets other calls
     finish for at most ``drain_timeout`` seconds.
     """
+    if not callable(access):
+        raise zt.ConfigurationError('access is an interceptor, such as Access("access.toml")')
     settings.setdefault("protocols", ("zt/1", "grpc"))
     limits = limits or zt.Limits(streams_max=STREAMS_MAX)
     open_node = partial(

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import math
 import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import trio
@@ -12,10 +14,12 @@ from joserfc import jws
 from joserfc.errors import ClaimError, ExpiredTokenError, JoseError
 from joserfc.jwt import JWTClaimsRegistry
 
+from ztransport._checks import as_names, check_given
 from ztransport._errors import ConfigurationError, Rejected
+from ztransport.config import check_seconds
 from ztransport.edge.authentication import Proven, Remembered, refused
 from ztransport.edge.calls import Caller
-from ztransport.edge.provider import KEYS_SECONDS, Provider
+from ztransport.edge.provider import KEYS_SECONDS, RETRY_SECONDS, Provider
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
@@ -31,6 +35,9 @@ ALGORITHMS: Final = ("ES256", "RS256", "PS256")
 LEEWAY_SECONDS: Final = 30.0
 """How far clocks may differ unless told otherwise."""
 
+_MALFORMED: Final = (JoseError, ValueError, TypeError, LookupError, AttributeError, RecursionError)
+"""What joserfc raises for a token whose fields have the wrong types."""
+
 
 class _Token(NamedTuple):
     proven: Proven
@@ -41,9 +48,9 @@ class _Token(NamedTuple):
 class Tokens:
     """Knows callers by access tokens of one identity provider.
 
-    A token is verified once and then remembered, for five minutes at most. Thus a key that the
-    provider withdraws ends its tokens within ten minutes, as long as the provider answers. While
-    it does not, known keys stay good.
+    A token is verified once and then remembered. Keys are fetched every five minutes, so a key that
+    the provider withdraws ends its tokens and their open streams within six, as long as the
+    provider answers. While it does not, known keys stay good.
     """
 
     def __init__(
@@ -71,6 +78,13 @@ class Tokens:
 
         Raises `ConfigurationError` for what can never be safe, such as a shared secret.
         """
+        check_given("audience", audience)
+        algorithms = as_names("algorithms", algorithms)
+        types, names = as_names("types", types), as_names("names", names)
+        if not (algorithms and types and names and all(names)):
+            raise ConfigurationError("algorithms, types and names each need at least one item")
+        if not 0 <= check_seconds("leeway", leeway) < math.inf:
+            raise ConfigurationError("leeway is a finite number of seconds, 0 or more")
         if unsafe := set(algorithms) - _SIGNATURES.keys():
             offered = ", ".join(sorted(_SIGNATURES))
             raise ConfigurationError(f"algorithms: no {', '.join(unsafe)}; choose from {offered}")
@@ -101,11 +115,11 @@ class Tokens:
         authorization = shown.authorization
         if authorization[:7].lower() != b"bearer ":
             return None
-        if (token := self._remembered.get(authorization)) is None:
+        if (token := self._remembered.get(authorization)) is None or token.proven.is_revoked():
             token = await self._verify(authorization[7:].strip())
             if token is None:
                 return None
-            until = min(token.proven.until, trio.current_time() + KEYS_SECONDS)
+            until = min(token.proven.until, token.proven.renew_at)
             self._remembered.put(authorization, token, until)
         if token.thumbprint and (
             shown.certificate is None or shown.certificate.thumbprint != token.thumbprint
@@ -124,12 +138,15 @@ class Tokens:
         key = await self._provider.key(str(header.get("kid", "")), age)
         try:
             is_signed = jws.validate_compact(signed, key, registry=self._registry)
-        except (JoseError, ValueError):
+        except _MALFORMED:
             is_signed = False
         if not is_signed:
             raise refused("the token's signature is wrong: get a new token")
-        left = claims["exp"] + self._leeway - self._clock()
-        return _Token(Proven(self._caller(claims), trio.current_time() + left), _bound(claims))
+        now, left = trio.current_time(), claims["exp"] + self._leeway - self._clock()
+        fresh = min(KEYS_SECONDS, max(self._provider.due_at - now, RETRY_SECONDS))
+        is_revoked = partial(self._provider.has_withdrawn, key.thumbprint())
+        proven = Proven(self._caller(claims), now + left, now + fresh, is_revoked)
+        return _Token(proven, _bound(claims))
 
     def _check(self, header: dict[str, Any], claims: dict[str, Any]) -> None:
         """Refuse a token that is not for this edge, not for now, or not signed safely."""
@@ -161,7 +178,8 @@ class Tokens:
             # JSON may hold what breaks the lines of a log, or is no text at all.
             if isinstance(value := claims.get(name), str) and value and value.isprintable():
                 kind: CallerKind = "client" if name in {"client_id", "azp"} else "user"
-                return Caller(value, kind, "token")
+                client = str(claims.get("client_id") or claims.get("azp") or "")
+                return Caller(value, kind, "token", "token", str(claims.get("sub") or ""), client)
         raise refused(f"the token names nobody: it has none of the claims {', '.join(self._names)}")
 
 
@@ -175,7 +193,7 @@ _SIGNATURES: Final = {
 
 def _parse(text: bytes) -> tuple[jws.CompactSignature, dict[str, Any], dict[str, Any]]:
     """Read a token whose signature nobody has verified yet."""
-    with suppress(JoseError, ValueError, TypeError, AttributeError, RecursionError):
+    with suppress(*_MALFORMED):
         signed = jws.extract_compact(text)
         header: object = signed.protected
         # As floats, numbers of any length are safe to compute with.

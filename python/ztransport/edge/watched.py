@@ -14,11 +14,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-LOOK_SECONDS: Final = 1.0
+LOOK_SECONDS: Final = 0.25
 """Time between two looks at a file."""
 
-WRITTEN_SECONDS: Final = 1.0
+WRITTEN_SECONDS: Final = 0.5
 """How long ago a file must have changed to be read: who writes it in place empties it first."""
+
+RETRY_SECONDS: Final = 1.0
+"""Time until a file that could not be used is read again, even if it has not changed."""
 
 Content = TypeVar("Content")
 
@@ -36,6 +39,8 @@ class Watched(Generic[Content]):
         self._read = read
         self._seen = stamp(path)
         self._look_at = -math.inf
+        self._retry_at = self._overdue_at = math.inf
+        self._problem = ""
         self.content = read(path)
 
     def look(self) -> bool:
@@ -45,20 +50,26 @@ class Watched(Generic[Content]):
             return False
         self._look_at = now + LOOK_SECONDS
         seen = stamp(self._path)
-        if seen == self._seen or _may_be_unfinished(seen):
+        if (seen == self._seen and now < self._retry_at) or self._may_be_unfinished(seen, now):
             return False
         try:
             content = self._read(self._path)
-        except ConfigurationError as error:
-            self._seen = seen
-            _logger.error("%s; what it held before stays in force", error)  # noqa: TRY400
+        except (ConfigurationError, OSError) as error:
+            if (seen, str(error)) != (self._seen, self._problem):
+                _logger.error("%s; what it held before stays in force", error)  # noqa: TRY400
+            self._seen, self._problem, self._retry_at = seen, str(error), now + RETRY_SECONDS
             return False
         if stamp(self._path) != seen:
             return False  # somebody writes it now
-        self._seen, self.content = seen, content
+        self._seen, self.content, self._retry_at = seen, content, math.inf
         _logger.info("%s has changed and is in force", self._path)
         return True
 
-
-def _may_be_unfinished(seen: Stamp | None) -> bool:
-    return seen is not None and abs(time.time() - seen.written_ns / 1e9) < WRITTEN_SECONDS
+    def _may_be_unfinished(self, seen: Stamp | None, now: float) -> bool:
+        if seen is not None and abs(time.time() - seen.written_ns / 1e9) < WRITTEN_SECONDS:
+            # A script that keeps changing the file must not hold up a removal.
+            self._overdue_at = min(self._overdue_at, now + 2 * WRITTEN_SECONDS)
+            if now < self._overdue_at or not seen.size:
+                return True
+        self._overdue_at = math.inf
+        return False

@@ -8,7 +8,9 @@ Zeebe 8.5's ``gateway.proto``.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+import dataclasses
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
 try:
     from google.protobuf import descriptor_pb2, descriptor_pool, message, message_factory
@@ -30,6 +32,9 @@ GATEWAY_VERSION: Final = "8.5.0"
 
 PARTITION_BITS: Final = 51
 """A key begins with the number of its partition, from 1 on; so many bits follow."""
+
+NAMES_MAX: Final = 1_024
+"""Names of deployed files that an audit line lists."""
 
 _TEXT: Final = descriptor_pb2.FieldDescriptorProto.TYPE_STRING
 _NUMBER: Final = descriptor_pb2.FieldDescriptorProto.TYPE_INT64
@@ -91,8 +96,12 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, int | str]]]] = {
         "tenantId": (6, _TEXT),
     },
     "PublishMessageResponse": {"key": (1, _NUMBER), "tenantId": (2, _TEXT)},
-    "BroadcastSignalRequest": {"signalName": (1, _TEXT)},
-    "EvaluateDecisionRequest": {"decisionKey": (1, _NUMBER), "decisionId": (2, _TEXT)},
+    "BroadcastSignalRequest": {"signalName": (1, _TEXT), "tenantId": (3, _TEXT)},
+    "EvaluateDecisionRequest": {
+        "decisionKey": (1, _NUMBER),
+        "decisionId": (2, _TEXT),
+        "tenantId": (4, _TEXT),
+    },
     "ActivateJobsRequest": {
         "type": (1, _TEXT),
         "worker": (2, _TEXT),
@@ -191,7 +200,8 @@ def parsed(kind: Any, payload: bytes) -> Any:
         raise zt.Rejected(Status.INVALID_ARGUMENT, "the message cannot be read") from None
 
 
-class Subject(NamedTuple):
+@dataclasses.dataclass(slots=True)
+class Subject:
     """What a call is about."""
 
     resource: str = ""
@@ -202,68 +212,93 @@ class Subject(NamedTuple):
     """Where it is, from 1 on; 0 if any partition will do."""
     correlation: bytes | None = None
     """What chooses the partition, if that is not said; an empty one chooses, too."""
+    details: dict[str, object] = dataclasses.field(default_factory=dict, compare=False)
+    """What only the audit log needs."""
+
+
+def _details(key: int = 0, tenant: str = "") -> dict[str, object]:
+    # Keys are strings, because many JSON tools round numbers above 2^53.
+    found: dict[str, object] = {"key": str(key)} if key > 0 else {}
+    if tenant:
+        found["tenant"] = tenant
+    return found
 
 
 def _of_key(payload: bytes) -> Subject:
-    return Subject(partition=parsed(_KeyRequest, payload).key >> PARTITION_BITS)
+    key = parsed(_KeyRequest, payload).key
+    return Subject(partition=key >> PARTITION_BITS, details=_details(key))
 
 
 def _of_job(payload: bytes) -> Subject:
     key = parsed(_KeyRequest, payload).key
-    return Subject(job=key, partition=key >> PARTITION_BITS)
+    return Subject(job=key, partition=key >> PARTITION_BITS, details=_details(key))
 
 
 def _of_message(payload: bytes) -> Subject:
-    published = parsed(PublishMessageRequest, payload)
-    return Subject(published.name, correlation=published.correlationKey.encode())
+    request = parsed(PublishMessageRequest, payload)
+    details = _details(tenant=request.tenantId)
+    return Subject(request.name, correlation=request.correlationKey.encode(), details=details)
 
 
-def _named(kind: Any, field: str) -> Callable[[bytes], Subject]:
-    """Read a message that has the name of what it is about in one field."""
-    return lambda payload: Subject(getattr(parsed(kind, payload), field))
+def _of_worker(kind: Any, payload: bytes) -> Subject:
+    request = parsed(kind, payload)
+    return Subject(request.type, details=_details(tenant=",".join(request.tenantIds)))
 
 
-def _either(key: int, name: str) -> Subject:
+def _either(key: int, name: str, tenant: str) -> Subject:
     """Say what a request is about that may name it by key: nobody knows which name that has.
 
     A broker may heed the key alone. So a name beside it must not count for the rules.
     """
-    return Subject("" if key > 0 else name)
+    return Subject("" if key > 0 else name, details=_details(key, tenant))
 
 
 def _of_instance(payload: bytes) -> Subject:
     request = parsed(CreateProcessInstanceRequest, payload)
-    return _either(request.processDefinitionKey, request.bpmnProcessId)
+    return _either(request.processDefinitionKey, request.bpmnProcessId, request.tenantId)
 
 
 def _of_result(payload: bytes) -> Subject:
     request = parsed(_CreateWithResultRequest, payload).request
-    return _either(request.processDefinitionKey, request.bpmnProcessId)
+    return _either(request.processDefinitionKey, request.bpmnProcessId, request.tenantId)
 
 
 def _of_decision(payload: bytes) -> Subject:
     request = parsed(_EvaluateRequest, payload)
-    return _either(request.decisionKey, request.decisionId)
+    return _either(request.decisionKey, request.decisionId, request.tenantId)
 
 
 def _of_signal(payload: bytes) -> Subject:
-    return Subject(parsed(_SignalRequest, payload).signalName, partition=1)
+    request = parsed(_SignalRequest, payload)
+    return Subject(request.signalName, partition=1, details=_details(tenant=request.tenantId))
 
 
-def _of_cluster(_: bytes) -> Subject:
-    return Subject(partition=1)
+def _of_deletion(payload: bytes) -> Subject:
+    return Subject(partition=1, details=_details(parsed(_KeyRequest, payload).key))
+
+
+def _of_deployment(payload: bytes) -> Subject:
+    request = parsed(DeployResourceRequest, payload)  # DeployProcess has the same layout
+    details = _details(tenant=request.tenantId)
+    details["deployed"] = [resource.name for resource in request.resources[:NAMES_MAX]]
+    details["deployed_count"] = len(request.resources)
+    return Subject(partition=1, details=details)
+
+
+def _of_nothing(_: bytes) -> Subject:
+    return Subject()
 
 
 _SUBJECTS: Final[dict[str, Callable[[bytes], Subject]]] = {
-    "ActivateJobs": _named(ActivateJobsRequest, "type"),
+    "ActivateJobs": partial(_of_worker, ActivateJobsRequest),
     "BroadcastSignal": _of_signal,
     "CancelProcessInstance": _of_key,
     "CompleteJob": _of_job,
     "CreateProcessInstance": _of_instance,
     "CreateProcessInstanceWithResult": _of_result,
-    "DeleteResource": _of_cluster,
-    "DeployProcess": _of_cluster,
-    "DeployResource": _of_cluster,
+    "DeleteResource": _of_deletion,
+    "DeployProcess": _of_deployment,
+    "DeployResource": _of_deployment,
     "EvaluateDecision": _of_decision,
     "FailJob": _of_job,
     "MigrateProcessInstance": _of_key,
@@ -271,15 +306,22 @@ _SUBJECTS: Final[dict[str, Callable[[bytes], Subject]]] = {
     "PublishMessage": _of_message,
     "ResolveIncident": _of_key,
     "SetVariables": _of_key,
-    "StreamActivatedJobs": _named(StreamActivatedJobsRequest, "type"),
+    "StreamActivatedJobs": partial(_of_worker, StreamActivatedJobsRequest),
     "ThrowError": _of_job,
-    "Topology": lambda _: Subject(),
+    "Topology": _of_nothing,
     "UpdateJobRetries": _of_job,
     "UpdateJobTimeout": _of_job,
 }
 
 CALLS: Final = frozenset(_SUBJECTS)
 """The names of all calls of the protocol."""
+
+WITHOUT_RESOURCE: Final = frozenset(
+    name
+    for name, read in _SUBJECTS.items()
+    if read in (_of_key, _of_deletion, _of_deployment, _of_nothing)
+)
+"""Calls that a rule with ``resources`` cannot allow."""
 
 
 def subject_of(method: str, payload: bytes) -> Subject | None:

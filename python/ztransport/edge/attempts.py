@@ -1,0 +1,44 @@
+"""The rate limit for wrong passwords."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Final
+
+import trio
+
+from ztransport._errors import Rejected
+from ztransport.grpc import Status
+
+BURST: Final = 5
+"""Wrong passwords that one address may try for one name without waiting."""
+
+INTERVAL_SECONDS: Final = 2.0
+"""Time until it may try one more."""
+
+BUCKETS_MAX: Final = 65_536
+
+
+class Attempts:
+    """A token bucket for each address and name, so that nobody locks out others elsewhere."""
+
+    def __init__(self) -> None:
+        self._full_at: OrderedDict[int, float] = OrderedDict()
+        """By hash, because people type passwords as names."""
+
+    def take(self, host: str, name: str) -> None:
+        """Count an attempt. Raises `Rejected` if there were too many."""
+        key, now = hash((host, name)), trio.current_time()
+        full_at = max(self._full_at.get(key, now), now)
+        if full_at - now > (BURST - 1) * INTERVAL_SECONDS:
+            text = f"too many wrong passwords for this name: wait {INTERVAL_SECONDS:g} s"
+            raise Rejected(Status.RESOURCE_EXHAUSTED, text)
+        self._full_at[key] = full_at + INTERVAL_SECONDS
+        self._full_at.move_to_end(key)
+        if len(self._full_at) > BUCKETS_MAX:
+            self._full_at.popitem(last=False)
+
+    def refund(self, host: str, name: str) -> None:
+        """Take back an attempt that was not wrong."""
+        if (key := hash((host, name))) in self._full_at:
+            self._full_at[key] -= INTERVAL_SECONDS
