@@ -151,15 +151,18 @@ async def test_every_call_has_its_line(folder: Path, key: SigningKey) -> None:
         client.channel.close()
     found = lines_of(folder)
     assert [(one["operation"], one["actor"], one["result"], one["status"]) for one in found] == [
+        ("shop.Orders/Place", "payments", "STARTED", ""),
         ("shop.Orders/Place", "payments", "SUCCESS", "OK"),
+        ("shop.Orders/Place", "payments", "STARTED", ""),
         ("shop.Orders/Place", "payments", "FAILED", "FAILED_PRECONDITION"),
         ("shop.Orders/Place", "", "DENIED", "UNAUTHENTICATED"),
         ("shop.Orders/Burn", "payments", "DENIED", "PERMISSION_DENIED"),
     ]
-    assert [one["sequence"] for one in found] == [1, 2, 3, 4]
-    assert found[2]["actor_type"] == "ANONYMOUS"
+    assert [one["sequence"] for one in found] == [1, 2, 3, 4, 5, 6]
+    assert [one.get("call") for one in found] == [1, 1, 3, 3, None, None]
+    assert found[4]["actor_type"] == "ANONYMOUS"
     assert SECRET not in text_of(folder)
-    assert run("verify", folder, "--key", key.verifier).startswith("unchanged: 4 lines, from 2")
+    assert run("verify", folder, "--key", key.verifier).startswith("unchanged: 6 lines, from 2")
 
 
 async def test_a_line_says_who_did_what(folder: Path) -> None:

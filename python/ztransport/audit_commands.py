@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from pathlib import Path
 from typing import Annotated
@@ -9,6 +10,8 @@ from typing import Annotated
 import typer
 
 from ztransport._errors import ConfigurationError
+from ztransport._files import check_path
+from ztransport._terminal import printable
 
 # What needs the package cryptography is imported in the commands, so that all others run without.
 
@@ -19,7 +22,7 @@ audit = typer.Typer(no_args_is_help=True, help="Keys of audit logs, and whether 
 
 @audit.command("key")
 def audit_key(
-    file: Path,
+    file: Annotated[Path, typer.Argument(help="File of the private key.")],
     name: Annotated[
         str | None, typer.Option(help="The edge's own name; default: this machine's.")
     ] = None,
@@ -32,35 +35,49 @@ def audit_key(
 
     from ztransport.signed_log import SigningKey
 
+    check_path("FILE", file)
     if file.exists():
         key = SigningKey.load(file)
         if name not in (None, key.name):
             raise ConfigurationError(f"{file} is the key of {key.name}: choose another file")
     else:
-        key = SigningKey(name or socket.gethostname(), Ed25519PrivateKey.generate())
+        name = socket.gethostname() if name is None else name
+        key = SigningKey(name, Ed25519PrivateKey.generate())
         key.write(file)
     typer.echo(key.verifier)
 
 
 @audit.command("verify")
 def audit_verify(
-    log: Path,
+    log: Annotated[Path, typer.Argument(help="The folder of the log, or one file of it.")],
     key: Annotated[str, typer.Option(help="What `ztransport audit key` printed, or its FILE.")],
     checkpoint: Annotated[
         Path | None, typer.Option(help="A copy of a checkpoint that was kept elsewhere.")
+    ] = None,
+    first_file: Annotated[
+        int | None,
+        typer.Option(min=1, help="Oldest file that must be there; default with --checkpoint: 1."),
     ] = None,
 ) -> None:
     """Check that the lines of LOG, a folder or one file of it, are as they were written.
 
     The exit code is 2 if they are not.
     """
-    from ztransport.signed_log import SigningKey, VerifierKey, verify
+    from ztransport.signed_log import VerifierKey, verify
 
-    verifier = SigningKey.load(key).verifier if Path(key).is_file() else VerifierKey(key)
-    found = verify(log, verifier, checkpoint)
+    verifier = VerifierKey.load(key) if os.path.lexists(key) else VerifierKey(key)
+    found = verify(log, verifier, checkpoint, first_file=first_file)
     said = f"unchanged: {_counted(found.signed, 'line')}"
     if found.signed:
         said += f", from {found.first} to {found.last}"
+    if found.first_file > 1:
+        said += f"; files before number {found.first_file} were not checked"
+    if not found.is_closed:
+        said += "; the log is not marked as closed"
+    if found.torn_bytes:
+        said += f"; an incomplete last line, not signed: {_counted(found.torn_bytes, 'byte')}"
+    if found.others:
+        said += f"; not part of the log: {printable(', '.join(found.others))}"
     if found.unsigned:
         said += f"; after the last checkpoint, not signed yet: {_counted(found.unsigned, 'line')}"
     if found.lost:

@@ -7,6 +7,10 @@ logs can check it too.
 Some lines have a field ``signature``: that of the root of all lines before them in their file. It
 tells which part was changed. It signs the 32 bytes of the root and no text, so that nobody can make
 a checkpoint of it.
+
+A checkpoint has a second signature line, under the name ``KEY/state``, which other tools skip. It
+signs a `State`, which marks the end of a file and chains it to the one before. Checkpoints of
+version 0.1.0 have none; their files are joined by the lines' ``sequence`` alone.
 """
 
 from __future__ import annotations
@@ -15,24 +19,41 @@ import base64
 import itertools
 import json
 import os
+from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import reduce
+from functools import partial, reduce
 from hashlib import sha256
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from ztransport._errors import ConfigurationError, Error
+from ztransport._files import read_bytes, read_text, value_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 __all__ = ["Checkpoint", "Log", "LogChanged", "SigningKey", "Tree", "VerifierKey", "verify"]
 
 ED25519: Final = b"\x01"
 """The signature type of https://c2sp.org/signed-note."""
 
+NOTE_BYTES_MAX: Final = 64 << 10
+"""Size limit of a key file and of a checkpoint."""
+
+LINE_BYTES_MAX: Final = 32 << 20
+"""Longer than any line that an edge writes."""
+
 KEY_BYTES: Final = 32
+SIGNATURE_BYTES: Final = 64
 PRIVATE: Final = "PRIVATE+KEY+"
+STATE: Final = "/state"
+
+_NO_VERIFIER: Final = (
+    "this is no verifier key: give the line that `ztransport audit key` printed, or its file"
+)
 
 
 class LogChanged(Error):
@@ -85,23 +106,56 @@ class Checkpoint(NamedTuple):
         return f"{self.origin}\n{self.size}\n{base64.b64encode(self.root).decode()}\n"
 
 
+class State(NamedTuple):
+    """Where a file stands in its log."""
+
+    is_closed: bool = False
+    """Whether the edge has finished it or shut down, so that no line may follow."""
+    previous: bytes = b""
+    """The SHA-256 of the last checkpoint file of the file before; empty if there is none yet."""
+
+    def __bytes__(self) -> bytes:
+        return bytes([self.is_closed]) + self.previous
+
+    def text(self, checkpoint: Checkpoint) -> bytes:
+        """Return what is signed. No checkpoint starts with a zero byte."""
+        return b"\0state\n" + checkpoint.text.encode() + bytes(self)
+
+
+class Note(NamedTuple):
+    """A checkpoint file whose signatures are verified."""
+
+    checkpoint: Checkpoint
+    state: State | None
+    digest: bytes
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether no line may follow."""
+        return self.state is not None and self.state.is_closed
+
+
 class VerifierKey:
     """A public key with its name, as `ztransport audit key` prints it."""
 
     def __init__(self, text: str) -> None:
         """Read ``NAME+ID+KEY``. Raises `ConfigurationError`."""
-        name, _, rest = text.strip().partition("+")
         try:
-            public = _key_bytes(rest.partition("+")[2])
+            self.name, _, key = text.strip().split("+", 2)
+            public = _key_bytes(key)
             self._public = Ed25519PublicKey.from_public_bytes(public)
         except ValueError:
-            raise ConfigurationError(
-                f"{text!r} is no verifier key: give the line that `ztransport audit key` printed, "
-                "or its file"
-            ) from None
-        self.name = name
-        self._id = sha256(name.encode() + b"\n" + ED25519 + public).digest()[:4]
-        self._text = f"{name}+{self._id.hex()}+{base64.b64encode(ED25519 + public).decode()}"
+            raise ConfigurationError(_NO_VERIFIER) from None
+        self._text = _verifier_text(self.name, public)
+        if self._text != text.strip():
+            raise ConfigurationError(_NO_VERIFIER)
+        self._id = bytes.fromhex(self._text.split("+")[1])
+
+    @classmethod
+    def load(cls, path: str | os.PathLike[str]) -> VerifierKey:
+        """Read a file with a verifier key or a signing key. Raises `ConfigurationError`."""
+        text = value_of(read_text(path, "it should hold a verifier key", NOTE_BYTES_MAX))
+        return SigningKey.load(path).verifier if text.startswith(PRIVATE) else cls(text)
 
     def __str__(self) -> str:
         return self._text
@@ -114,60 +168,82 @@ class VerifierKey:
             return False
         return True
 
-    def signature_line(self, signature: bytes) -> str:
+    def signature_line(self, signature: bytes, suffix: str = "") -> str:
         """Return the line of a signed note that holds a signature."""
-        return f"— {self.name} {base64.b64encode(self._id + signature).decode()}\n"
+        return f"— {self.name}{suffix} {base64.b64encode(self._id + signature).decode()}\n"
 
     def read(self, path: Path) -> Checkpoint:
-        """Read a checkpoint. Raises `LogChanged` unless this key has signed it, or `OSError`."""
-        try:
-            text, _, signatures = path.read_text(encoding="utf-8").rpartition("\n\n")
-            origin, size, root = text.split("\n")
-            found = Checkpoint(origin, int(size), base64.b64decode(root, validate=True))
-            for line in signatures.splitlines():
-                _, name, signature = line.split(" ")
-                known, own = base64.b64decode(signature)[:4], (self.name, self._id)
-                if (name, known) == own and self._has_signed(found, signature):
-                    return found
-        except FileNotFoundError:
-            raise LogChanged(f"the checkpoint {path} is missing") from None
-        except ValueError:
-            raise LogChanged(f"{path} is no checkpoint, or was changed") from None
-        raise LogChanged(f"{path} was changed, or signed with another key than {self}")
+        """Read a checkpoint. Raises `LogChanged` unless this key has signed it."""
+        return self.read_note(path, cosigned=True).checkpoint
 
-    def _has_signed(self, checkpoint: Checkpoint, signature: str) -> bool:
-        return self.accepts(base64.b64decode(signature)[4:], checkpoint.text.encode())
+    def read_note(self, path: Path, *, cosigned: bool = False) -> Note:
+        """Read a checkpoint byte for byte; only if ``cosigned``, others may have signed it too."""
+        if not path.exists():
+            raise LogChanged(f"the checkpoint {path} is missing")
+        content = read_bytes(path, "it should hold a checkpoint", NOTE_BYTES_MAX)
+        changed = f"{path} is no checkpoint, or was changed (line endings and spaces count)"
+        try:
+            found, signatures = _parse_note(content)
+        except ValueError:
+            raise LogChanged(changed) from None
+        signature, state = signatures.get((self.name, self._id), b""), None
+        if not self.accepts(signature, found.text.encode()):
+            raise LogChanged(f"{path} was changed, or signed with another key than {self}")
+        expected = f"{found.text}\n{self.signature_line(signature)}"
+        if more := signatures.get((self.name + STATE, self._id)):
+            signature, rest = more[:SIGNATURE_BYTES], more[SIGNATURE_BYTES:]
+            state = State(rest[:1] == b"\1", rest[1:])
+            if not self.accepts(signature, state.text(found)):
+                raise LogChanged(changed)
+            expected += self.signature_line(signature + bytes(state), STATE)
+        if not cosigned and content != expected.encode():
+            raise LogChanged(changed)
+        return Note(found, state, sha256(content).digest())
+
+
+def _parse_note(content: bytes) -> tuple[Checkpoint, dict[tuple[str, bytes], bytes]]:
+    """Return a checkpoint, and its signatures by name and key id. Raises `ValueError`."""
+    text, _, lines = content.decode().rpartition("\n\n")
+    origin, size, root = text.split("\n")
+    signatures = {}
+    for line in lines.splitlines():
+        _, name, encoded = line.split(" ")
+        signature = base64.b64decode(encoded, validate=True)
+        signatures[name, signature[:4]] = signature[4:]
+    return Checkpoint(origin, int(size), base64.b64decode(root, validate=True)), signatures
+
+
+def _verifier_text(name: str, public: bytes) -> str:
+    identifier = sha256(name.encode() + b"\n" + ED25519 + public).digest()[:4]
+    return f"{name}+{identifier.hex()}+{base64.b64encode(ED25519 + public).decode()}"
 
 
 class SigningKey:
     """A private key (Ed25519) with its name."""
 
     def __init__(self, name: str, private: Ed25519PrivateKey) -> None:
-        if not name or "+" in name or len(name.split()) != 1 or not name.isprintable():
+        if not name or "+" in name or name.split() != [name] or not name.isprintable():
             raise ConfigurationError(f"{name!r} cannot name a key: leave out spaces and +")
         self.name = name
         """The name of whoever signs, such as an edge's ``node_id``."""
         self._private = private
-        public = base64.b64encode(ED25519 + private.public_key().public_bytes_raw()).decode()
-        self.verifier = VerifierKey(f"{name}+{0:08x}+{public}")
+        self.verifier = VerifierKey(_verifier_text(name, private.public_key().public_bytes_raw()))
         """The public key: give it to those who check the log."""
 
     @classmethod
     def load(cls, path: str | os.PathLike[str]) -> SigningKey:
         """Read a file that `write` made. Raises `ConfigurationError`."""
         remedy = "make one with `ztransport audit key`"
-        try:
-            text = Path(path).read_text(encoding="utf-8").strip()
-            name, _, key = text.removeprefix(PRIVATE).split("+", 2)
-            private = Ed25519PrivateKey.from_private_bytes(_key_bytes(key))
-        except OSError as error:
-            reason = error.strerror
-            raise ConfigurationError(
-                f"no key can be read from {path}: {reason}: {remedy}"
-            ) from None
-        except ValueError:
-            raise ConfigurationError(f"{path} holds no key for an audit log: {remedy}") from None
-        return cls(name, private)
+        text = value_of(read_text(path, remedy, NOTE_BYTES_MAX))
+        with suppress(ValueError):
+            name, identifier, key = text.removeprefix(PRIVATE).split("+", 2)
+            found = cls(name, Ed25519PrivateKey.from_private_bytes(_key_bytes(key)))
+            # Any 32 bytes are a private key, also those of a public one. The id tells them apart.
+            if text.startswith(PRIVATE) and str(found.verifier).startswith(f"{name}+{identifier}+"):
+                return found
+        raise ConfigurationError(
+            f"{path} holds no private key for an audit log (a verifier key cannot sign): {remedy}"
+        )
 
     def write(self, path: Path) -> None:
         """Write the key into a new file that only its owner can read. Raises `OSError`."""
@@ -180,10 +256,13 @@ class SigningKey:
         """Return the signature of a text."""
         return self._private.sign(text)
 
-    def note(self, checkpoint: Checkpoint) -> str:
-        """Return a checkpoint with its signature."""
-        text = checkpoint.text
-        return f"{text}\n{self.verifier.signature_line(self.sign(text.encode()))}"
+    def note(self, checkpoint: Checkpoint, state: State | None = None) -> str:
+        """Return a checkpoint with its signatures."""
+        text, line = checkpoint.text, self.verifier.signature_line
+        note = f"{text}\n{line(self.sign(text.encode()))}"
+        if state is not None:
+            note += line(self.sign(state.text(checkpoint)) + bytes(state), STATE)
+        return note
 
 
 def _key_bytes(text: str) -> bytes:
@@ -198,6 +277,7 @@ def _key_bytes(text: str) -> bytes:
 class Log:
     """What was read of one file."""
 
+    note: Note
     tree: Tree = field(default_factory=Tree)
     """Of all whole lines."""
     signed: int = 0
@@ -208,11 +288,18 @@ class Log:
     bytes_count: int = 0
     """The length of all whole lines."""
     gaps: list[bytes] = field(default_factory=list)
-    """Lines that say how many calls before them have none."""
+    """Lines that say how many lines before them were lost."""
+    rest: bytes = b""
+    """The first line after the checkpoint that is not the next entry, or not whole."""
+
+    @property
+    def sequence(self) -> int:
+        """The number of the last line; 0 if there is none."""
+        return _sequence(self.last)
 
     def add(self, line: bytes) -> None:
         """Take in the next line."""
-        self.tree.append(line[:-1])
+        self.tree.append(line[:-1] if line.endswith(b"\n") else line + b"\n")  # no leaf ends so
         self.first = self.first or line
         self.last = line
         self.bytes_count += len(line)
@@ -227,40 +314,77 @@ def checkpoint_path(path: Path) -> Path:
 
 def files_of(folder: Path) -> dict[int, Path]:
     """Return the files of a log by their numbers, in their order."""
-    found = folder.glob("[0-9]*.jsonl") if folder.is_dir() else [folder]
+    found = filter(_is_numbered, folder.glob("*.jsonl")) if folder.is_dir() else [folder]
     return dict(sorted((int(path.stem), path) for path in found if path.stem.isdecimal()))
+
+
+def _is_numbered(path: Path) -> bool:
+    return path.stem.isdecimal() and path.stem == f"{int(path.stem):06}"
+
+
+def _lines(file: BinaryIO) -> Iterator[bytes]:
+    return iter(partial(file.readline, LINE_BYTES_MAX), b"")
 
 
 def read_log(path: Path, key: VerifierKey, checkpoint: Checkpoint | None = None) -> Log:
     """Read a file and compare it with its own checkpoint, or with another one.
 
     Raises `LogChanged`, or `OSError`. Lines after the checkpoint are taken as they are, up to the
-    first that is not whole.
+    first that is not the next entry.
     """
-    checkpoint = checkpoint or key.read(checkpoint_path(path))
+    note = Note(checkpoint, None, b"") if checkpoint else key.read_note(checkpoint_path(path))
+    checkpoint = note.checkpoint
     if checkpoint.origin != (origin := f"{key.name}/{int(path.stem)}"):
         raise LogChanged(f"{path} is the file of {checkpoint.origin}, not of {origin}")
-    log = Log()
+    log = Log(note)
     with path.open("rb") as file:
-        for line in itertools.islice(file, checkpoint.size):
+        for line in itertools.islice(_lines(file), checkpoint.size):
             log.add(line)
         if (log.tree.size, log.tree.root) != checkpoint[1:]:
             raise LogChanged(_described(path, key, checkpoint.size))
         log.signed, log.last_signed = log.tree.size, log.last
-        for line in itertools.takewhile(_is_whole, file):
+        for line in _lines(file):
+            if note.is_closed:
+                raise LogChanged(f"{path} was closed after line {log.signed}: the rest was added")
+            if not _is_next(line, log.sequence):
+                log.rest = line
+                break
             log.add(line)
     return log
 
 
-def _is_whole(line: bytes) -> bool:
-    return line.endswith(b"\n") and "sequence" in _fields(line)
+def _is_next(line: bytes, before: int) -> bool:
+    number = _sequence(line) if line.endswith(b"\n") else 0
+    return number == before + 1 if before else number > 0
+
+
+def _sequence(line: bytes) -> int:
+    return _number(line, "sequence")
+
+
+def _number(line: bytes, name: str) -> int:
+    value = _fields(line).get(name)
+    return value if isinstance(value, int) else 0
+
+
+def check_order(log: Log, after: Log, path: Path) -> None:
+    """Raise `LogChanged` unless the file at ``path`` ends where the one after it begins."""
+    if after.note.state is not None and after.note.state.previous:
+        fits = after.note.state.previous == log.note.digest
+    else:
+        fits = not after.first or _sequence(after.first) == log.sequence + 1
+    if not fits:
+        raise LogChanged(
+            f"{path} does not end where the next file begins: lines are missing or were added, "
+            "or it is another copy"
+        )
 
 
 def _fields(line: bytes) -> dict[str, object]:
     """Read a line; one that somebody changed may have no fields."""
     try:
         found = json.loads(line)
-    except ValueError:
+    except (ValueError, RecursionError):
         return {}
     return found if isinstance(found, dict) else {}
 
@@ -279,7 +403,7 @@ def _changed_part(path: Path, key: VerifierKey, size: int) -> tuple[int, int]:
     """Return the first and the last line that may have been changed."""
     tree, unchanged = Tree(), 0
     with path.open("rb") as file:
-        for line in itertools.islice(file, size):
+        for line in itertools.islice(_lines(file), size):
             if b'"signature":"' in line:
                 if not _signs(line, key, tree.root):
                     return unchanged + 1, tree.size + 1
@@ -306,39 +430,97 @@ class Summary:
     unsigned: int = 0
     """Lines after the last checkpoint: they may have been changed."""
     lost: int = 0
-    """Calls that have no line, because it could not be written."""
+    """Lines that could not be written."""
     first: str = ""
     """When the first of the signed lines was written."""
     last: str = ""
     """When the last of them was written."""
+    torn_bytes: int = 0
+    """Bytes of a last line that is not whole, as a power failure leaves it."""
+    first_file: int = 1
+    """The number of the oldest file that is there."""
+    is_closed: bool = False
+    """Whether the last checkpoint says that no line follows."""
+    others: list[str] = field(default_factory=list)
+    """Names in the folder that are not part of the log."""
 
     def add(self, log: Log) -> None:
         """Add the next file."""
         self.signed += log.signed
         self.unsigned += log.tree.size - log.signed
-        self.lost += sum(int(json.loads(line)["lost"]) for line in log.gaps)
+        self.lost += sum(_number(line, "lost") for line in log.gaps)
+        self.torn_bytes += len(log.rest)
+        self.is_closed = log.note.is_closed
         if log.signed:
             self.first = self.first or json.loads(log.first)["time"]
             self.last = json.loads(log.last_signed)["time"]
 
 
-def verify(folder: Path, key: VerifierKey, kept: Path | None = None) -> Summary:
+def verify(
+    folder: Path, key: VerifierKey, kept: Path | None = None, *, first_file: int | None = None
+) -> Summary:
     """Check a whole log, or one file of it; also against a checkpoint that was ``kept`` elsewhere.
+
+    No file from number ``first_file`` on may be missing. For a folder with ``kept`` that is 1 by
+    default; otherwise the log may begin anywhere.
 
     Raises `LogChanged` for the first part that is not as it was written, or `OSError`.
     """
-    files = files_of(folder)
-    if not files:
+    names = sorted(folder.iterdir()) if folder.is_dir() else []
+    if not (files := files_of(folder)):
         raise ConfigurationError(f"{folder} holds no audit log: name its folder, or a file of it")
-    summary = Summary()
+    _check_complete(folder, files, first_file or (1 if kept and names else min(files)))
+    summary = Summary(first_file=min(files), others=list(_others(names, files)))
+    # Newest first: while an edge writes, a file is complete once the next one has begun.
+    logs = {number: read_log(files[number], key) for number in reversed(files)}
+    for number, path in files.items():
+        log = logs[number]
+        if log.rest.endswith(b"\n") or len(log.rest) == LINE_BYTES_MAX:
+            raise LogChanged(
+                f"{path}: line {log.tree.size + 1} is not signed and not the next entry"
+            )
+        if number + 1 in logs:
+            check_order(log, logs[number + 1], path)
+        summary.add(log)
+    if kept is not None:
+        note = key.read_note(kept, cosigned=True)
+        number = int(note.checkpoint.origin.rpartition("/")[2])
+        if number not in files:
+            raise LogChanged(f"{folder} has no file {number}, of which {kept} is a checkpoint")
+        read_log(files[number], key, note.checkpoint)
+        if not _follows(logs[number], note):
+            raise LogChanged(f"{files[number]} has an older checkpoint than {kept}, or added lines")
+    return summary
+
+
+def _check_complete(folder: Path, files: dict[int, Path], first: int) -> None:
+    if first < min(files):
+        raise LogChanged(
+            f"{folder} has no file {first}; if you have archived the oldest files, "
+            f"give --first-file {min(files)}"
+        )
     for number in range(min(files), max(files) + 1):
         if number not in files:
             raise LogChanged(f"{folder} has no file {number}, but one before it and one after it")
-        summary.add(read_log(files[number], key))
-    if kept is not None:
-        checkpoint = key.read(kept)
-        number = int(checkpoint.origin.rpartition("/")[2])
-        if number not in files:
-            raise LogChanged(f"{folder} has no file {number}, of which {kept} is a checkpoint")
-        read_log(files[number], key, checkpoint)
-    return summary
+
+
+def _others(paths: list[Path], files: dict[int, Path]) -> Iterator[str]:
+    """Yield what else is in the folder. Raises `LogChanged` if it could pass for the log."""
+    own = {*files.values(), *map(checkpoint_path, files.values())}
+    for path in paths:
+        if path in own:
+            continue
+        if path.suffix == ".jsonl":
+            raise LogChanged(f"{path} is not part of the log: move it out of the folder")
+        if path.suffix == ".checkpoint" and _is_numbered(path) and int(path.stem) > max(files):
+            raise LogChanged(f"{path.with_suffix('.jsonl')} is missing, but has a checkpoint")
+        yield path.name
+
+
+def _follows(log: Log, kept: Note) -> bool:
+    """Whether a file's own checkpoint is the kept one, or one that an edge wrote later."""
+    if log.signed != kept.checkpoint.size or kept.state is None:
+        return log.signed >= kept.checkpoint.size
+    state, has_more = log.note.state, log.tree.size > log.signed or bool(log.rest)
+    is_chained = state is not None and kept.state.previous in (b"", state.previous)
+    return is_chained and not (kept.is_closed and has_more)

@@ -1,12 +1,13 @@
-"""The audit log of an edge: one line of JSON for each call, signed so that changes are visible.
+"""The audit log of an edge: lines of JSON for each call, signed so that changes are visible.
 
 It is the first interceptor, so that calls that others refuse have their line too:
 
     async with AuditLog("/var/log/edge", "audit.key") as audit:
         ...  # an edge whose interceptors are (audit, ...)
 
-A line is written when its call ends, with one ``write`` of its own: a process that is killed loses
-none. Once a second a checkpoint is signed; after a power failure all lines up to it are there.
+A line is written before a call is forwarded, before each batch of jobs is delivered, and when a
+call ends, each with a ``write`` of its own: a process that is killed has done nothing without a
+line. Once a second a checkpoint is signed; after a power failure all lines up to it are there.
 
 The log is a folder with numbered files, ``000001.jsonl`` and so on, each with its checkpoint.
 `ztransport.signed_log` has their format and checks them.
@@ -22,6 +23,7 @@ import logging
 import os
 import time
 from contextlib import asynccontextmanager
+from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, get_args
 
@@ -29,6 +31,7 @@ import trio
 
 from ztransport import serving
 from ztransport._errors import ConfigurationError, Rejected
+from ztransport._files import check_path
 from ztransport.config import check_choice, check_range
 from ztransport.edge import zeebe
 from ztransport.grpc import Status
@@ -37,18 +40,20 @@ from ztransport.signed_log import (
     Log,
     LogChanged,
     SigningKey,
+    State,
     Tree,
+    check_order,
     checkpoint_path,
     files_of,
     read_log,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Sequence
     from types import TracebackType
     from typing import Self
 
-    from ztransport.edge.calls import Call, Proceed
+    from ztransport.edge.calls import Call, Caller, Event, Proceed
 
 __all__ = ["AuditLog", "OnFailure"]
 
@@ -75,18 +80,21 @@ ZEEBE: Final = f"{zeebe.SERVICE}/"
 
 DENIED: Final = (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
 
+UNCERTAIN: Final = (Status.CANCELLED, Status.DEADLINE_EXCEEDED, Status.ABORTED)
+"""A forwarded call that ends so may have had its effect."""
+
 _logger = logging.getLogger("ztransport.audit")
-_quoted = json.JSONEncoder().encode
+_quoted = json.encoder.encode_basestring_ascii
 
 
 class AuditLog:
-    """Writes a line for each call that passes through it. Use it with ``async with`` under Trio.
+    """Writes the lines of each call that passes through it. Use it with ``async with`` under Trio.
 
     ``key`` is a file that `ztransport audit key` made. It also holds the name of this edge. A new
     file begins after ``file_bytes_max`` bytes.
 
     While a line or a checkpoint cannot be written, for example because the disk is full,
-    ``on_failure="refuse"`` refuses new calls with ``UNAVAILABLE``; ``"continue"`` lets them go on.
+    ``on_failure="refuse"`` refuses calls and jobs with ``UNAVAILABLE``; ``"continue"`` does not.
     Both write an error to the logger ``ztransport.audit`` and try again every second. Lines wait in
     memory until then. If there are too many, the next line says how many are ``lost``.
     """
@@ -101,6 +109,7 @@ class AuditLog:
     ) -> None:
         check_choice("on_failure", on_failure, get_args(OnFailure))
         check_range("file_bytes_max", file_bytes_max, 1, 1 << 40)
+        check_path("folder", folder)
         self._folder = Path(folder)
         self._key = SigningKey.load(key)
         self._node = _text(self._key.name)
@@ -137,30 +146,48 @@ class AuditLog:
         await self._context.__aexit__(kind, error, traceback)
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
-        """Let a call go on, and write its line when it ends."""
+        """Let a call go on, and write its lines."""
         if not self._files:
             raise ConfigurationError("the audit log is not open: use it with `async with`")
-        if self._failure is not None and self._refuses:
-            raise Rejected(Status.UNAVAILABLE, "the audit log cannot be written: try again later")
+        self._require_writable()
+        first = 0
+
+        def record(call: Call, event: Event, jobs: Sequence[int]) -> None:
+            nonlocal first
+            first = first or self._sequence + 1
+            self._record(call, event, "", first, jobs)
+            if event != "RETURNED":  # jobs must go back in any case
+                self._require_writable()
+
+        call.recorder = record
         try:
             answer = await proceed(call)
         except BaseException as error:
-            self._record(call, _status(call, error))
+            status = _status(call, error)
+            self._record(call, _result(call, status, was_started=first > 0), status.name, first)
             raise
         if not call.is_idle:
-            self._record(call, None)
+            self._record(call, "SUCCESS", "OK", first)
         return answer
+
+    def _require_writable(self) -> None:
+        if self._failure is not None and self._refuses:
+            raise Rejected(Status.UNAVAILABLE, "the audit log cannot be written: try again later")
 
     async def save(self) -> None:
         """Write what waits, and sign what is written."""
+        await self._save(closing=False)
+
+    async def _save(self, *, closing: bool) -> None:
         async with self._saving:
             try:
-                for file in self._files:
-                    file.write_waiting()
-                    await trio.to_thread.run_sync(file.sign, self._key, file.checkpoint())
                 while len(self._files) > 1:
+                    await self._files[0].save(closing=True)
+                    self._files[1].previous = self._files[0].digest
                     self._files.pop(0).close()
-                await self._begin_next_file()
+                await self._files[0].save(closing=closing)
+                if not closing:
+                    await self._begin_next_file()
             except (OSError, LogChanged) as error:  # the next file may be there, from elsewhere
                 self._failed(error)
             else:
@@ -177,6 +204,7 @@ class AuditLog:
     async def _opened(self) -> AsyncIterator[None]:
         try:
             await trio.to_thread.run_sync(self._open)
+            await self.save()
             async with serving.tasks() as tasks:
                 tasks.start_soon(self._keep_saving)
                 try:
@@ -184,7 +212,7 @@ class AuditLog:
                 finally:
                     tasks.cancel_scope.cancel()
                     with trio.CancelScope(shield=True):
-                        await self.save()
+                        await self._save(closing=True)
         finally:
             self._close()
 
@@ -200,6 +228,8 @@ class AuditLog:
                 self._files.append(file := _File(path, self._key))
                 self._sequence = file.sequence or self._sequence
                 self._lost += file.lost
+            if len(self._files) > 1:
+                check_order(self._files[0].found, self._files[1].found, paths[-2])
         except BlockingIOError:
             raise ConfigurationError(
                 f"another process writes the audit log in {self._folder}: give each a folder"
@@ -212,7 +242,7 @@ class AuditLog:
 
     def _close(self) -> None:
         if missing := self._lost + sum(file.waiting_count for file in self._files):
-            _logger.error("%s: the last %d calls have no line", self._folder, missing)
+            _logger.error("%s: the last %d lines are lost", self._folder, missing)
         for file in self._files:
             file.close()
         if self._lock >= 0:
@@ -228,31 +258,39 @@ class AuditLog:
             await self.save()
             await trio.sleep_until(next_time)
 
-    def _record(self, call: Call, status: Status | None) -> None:
+    def _record(
+        self, call: Call, result: str, status: str, first: int, jobs: Sequence[int] = ()
+    ) -> None:
         file = self._files[-1]
         if len(file.waiting) >= WAITING_BYTES_MAX:
             self._lost += 1
             return
+        outcome = f',"result":"{result}","status":"{status}"'
+        if first:
+            outcome += f',"call":{first}'
+        if jobs:
+            outcome += f',"jobs":{_value([str(key) for key in jobs])}'
+        for name, value in call.details.items():
+            # Callers without a right must not be able to write long lines.
+            if result != "DENIED" or not isinstance(value, list):
+                outcome += f",{_quoted(name)}:{_value(value)}"
         try:
-            file.append(self._line(call, status, file.tree))
+            file.append(self._line(call, outcome, file.tree))
         except OSError as error:
             self._failed(error)
         self._news.set()
 
-    def _line(self, call: Call, status: Status | None, tree: Tree) -> bytes:
+    def _line(self, call: Call, outcome: str, tree: Tree) -> bytes:
         """Return the next line; an encoder of JSON would take three times as long."""
         second, fraction = divmod(time.time_ns(), 1_000_000_000)
         more = self._begin_second(second, tree) if second != self._second else ""
         if self._lost:
             more, self._lost = f'{more},"lost":{self._lost}', 0
         self._sequence += 1
-        caller = call.caller
         return (
             f'{{"time":"{self._date}.{fraction // 1_000_000:03}Z","sequence":{self._sequence}'
-            f',"actor":{_text(caller.name)},"actor_type":"{caller.kind.upper()}"'
-            f',"proof":"{caller.proof.upper()}","operation":{_text(call.method.removeprefix(ZEEBE))}'
-            f',"resource":{_text(call.resource)},"result":"{_result(status)}"'
-            f',"status":"{"OK" if status is None else status.name}"'
+            f'{_who(call.caller)},"operation":{_text(call.method.removeprefix(ZEEBE))}'
+            f',"resource":{_text(call.resource)}{outcome}'
             f',"peer":{_text(call.peer.address or "")},"node":{self._node}{more}}}'
         ).encode()
 
@@ -291,31 +329,33 @@ class _File:
         """Open or make it. Raises `LogChanged` or `OSError`. It may take seconds."""
         self.path = path
         self._origin = f"{key.name}/{int(path.stem)}"
-        self._signed = -1
+        self._key = key
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
         self._descriptor = os.open(path, flags, 0o640)
         self.waiting = bytearray()
         """Whole lines, or the rest of one, that could not be written yet."""
         try:
-            log = self._read(key)
+            self.found = log = self._read()
         except BaseException:
             self.close()
             raise
         self.tree = log.tree
         self.bytes_count = log.bytes_count
-        self.sequence = int(json.loads(log.last)["sequence"]) if log.last else 0
+        self.sequence = log.sequence
         self.lost = self._cut_off_rest()
-        self._signed = log.signed
+        self._signed, self._state, self.digest = log.note
+        self.previous = self._state.previous if self._state else b""
+        self._is_closed = log.note.is_closed
+        """No line is written while the checkpoint says that none follows."""
         if unsigned := log.tree.size - log.signed:
             _logger.warning("%s: the last %d lines are signed only now", path, unsigned)
 
-    def _read(self, key: SigningKey) -> Log:
-        if checkpoint_path(self.path).exists() or os.fstat(self._descriptor).st_size:
-            return read_log(self.path, key.verifier)
-        # Signed before the first line, so that a log without a checkpoint is one that lost it.
-        self.sign(key, Checkpoint(self._origin, 0, Tree().root))
-        _sync_folder(self.path.parent)
-        return Log()
+    def _read(self) -> Log:
+        if not checkpoint_path(self.path).exists() and not os.fstat(self._descriptor).st_size:
+            # Signed before the first line, so that a log without a checkpoint is one that lost it.
+            self._sign(Checkpoint(self._origin, 0, Tree().root), State())
+            _sync_folder(self.path.parent)
+        return read_log(self.path, self._key.verifier)
 
     def _cut_off_rest(self) -> int:
         """Cut off a line that a power failure has left half written; return whether there was."""
@@ -336,7 +376,7 @@ class _File:
         self.bytes_count += len(line) + 1
         is_first = not self.waiting
         self.waiting += line + b"\n"
-        if is_first:
+        if is_first and not self._is_closed:
             self.write_waiting()
 
     def write_waiting(self) -> None:
@@ -344,26 +384,37 @@ class _File:
         while self.waiting:
             del self.waiting[: os.write(self._descriptor, self.waiting)]
 
-    def checkpoint(self) -> Checkpoint:
-        """Return what is written: nothing may wait."""
-        return Checkpoint(self._origin, self.tree.size, self.tree.root)
+    async def save(self, *, closing: bool) -> None:
+        """Write what waits, and sign it. Raises `OSError`."""
+        if self._is_closed and (self.waiting or not closing):
+            await trio.to_thread.run_sync(self._sign, self._signed, State(False, self.previous))
+            # After a power failure, the closed checkpoint must not come back before new lines.
+            await trio.to_thread.run_sync(_sync_folder, self.path.parent)
+            self._is_closed = False
+        self.write_waiting()
+        self._is_closed = closing
+        checkpoint = Checkpoint(self._origin, self.tree.size, self.tree.root)
+        state = State(closing, self.previous)
+        if (checkpoint, state) != (self._signed, self._state):
+            await trio.to_thread.run_sync(self._sign, checkpoint, state)
+            if closing:
+                await trio.to_thread.run_sync(_sync_folder, self.path.parent)
 
-    def sign(self, key: SigningKey, checkpoint: Checkpoint) -> None:
+    def _sign(self, checkpoint: Checkpoint, state: State) -> None:
         """Sign a checkpoint once its lines are on the disk. Raises `OSError`. It may take long."""
-        if checkpoint.size == self._signed:
-            return
         if not os.fstat(self._descriptor).st_nlink:
             reason = "it was deleted while the edge wrote it: restart the edge"
             raise FileNotFoundError(errno.ENOENT, reason, str(self.path))
         os.fdatasync(self._descriptor)
         target = checkpoint_path(self.path)
         new = target.with_suffix(".new")
-        with new.open("w", encoding="utf-8") as file:
-            file.write(key.note(checkpoint))
+        note = self._key.note(checkpoint, state).encode()
+        with new.open("wb") as file:
+            file.write(note)
             file.flush()
             os.fsync(file.fileno())
         new.replace(target)
-        self._signed = checkpoint.size
+        self._signed, self._state, self.digest = checkpoint, state, sha256(note).digest()
 
     def close(self) -> None:
         """Close it. A line that comes later cannot be written."""
@@ -384,9 +435,31 @@ def _text(text: str) -> str:
     return _quoted(text[:TEXT_LENGTH_MAX])
 
 
-def _result(status: Status | None) -> str:
-    if status is None:
-        return "SUCCESS"
+def _value(value: object) -> str:
+    if isinstance(value, str):
+        return _text(value)
+    return f"[{','.join(map(_value, value))}]" if isinstance(value, list) else json.dumps(value)
+
+
+def _who(caller: Caller) -> str:
+    fields = (
+        f',"actor":{_text(caller.name)},"actor_type":"{caller.kind.upper()}"'
+        f',"proof":"{caller.proof.upper()}"'
+    )
+    if caller.source:
+        fields += f',"source":"{caller.source.upper()}"'
+    if caller.subject:
+        fields += f',"subject":{_text(caller.subject)}'
+    if caller.client:
+        fields += f',"client":{_text(caller.client)}'
+    return fields
+
+
+def _result(call: Call, status: Status, *, was_started: bool) -> str:
+    if call.stream is not None and status in (Status.CANCELLED, Status.DEADLINE_EXCEEDED):
+        return "CLOSED"
+    if was_started and status in UNCERTAIN:
+        return "UNKNOWN"
     return "DENIED" if status in DENIED else "FAILED"
 
 
