@@ -269,4 +269,4 @@ def test_the_command_of_the_package_is_the_same_program(role: str) -> None:
         for args in (command, [*module, "--help"])
     ]
     assert shown[0] == shown[1]
-    assert shown[0].startswith(f"usage: ztransport {role}")
+    assert shown[0].startswith(f"Usage: ztransport {role}")

@@ -87,6 +87,10 @@ class Properties:
         prefix = f"{canonical(section)}."
         return any(f"{key}.".startswith(prefix) for one in self._sources for key in one.values)
 
+    def is_top_level(self, key: str) -> bool:
+        """Whether the file has a value under this key, outside any section."""
+        return any(one.get(key) for one in self._sources if one.name == str(self._path))
+
     def check_keys(self, section: str, keys: Iterable[str]) -> None:
         """Refuse any other key in a section."""
         keys, prefix = list(keys), canonical(section).replace(".", "")

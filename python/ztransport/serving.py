@@ -1,4 +1,4 @@
-"""What the programs of this package share: their options, their tasks, and how they end.
+"""What servers share: their tasks, how they shut down, and basic options for one's own.
 
 A program says where it listens in one line of JSON on standard output, serves until it is told to
 end by SIGTERM, SIGINT or (if asked to) the end of its standard input, drains, and exits with 0.
@@ -69,14 +69,14 @@ def _first(error: BaseException) -> BaseException:
 
 
 def options(program: str, description: str) -> argparse.ArgumentParser:
-    """Return a parser of what every program of this package is told."""
+    """Return a parser of the basic options, for a server of one's own; see `tls_of` and `run`."""
     parser = argparse.ArgumentParser(program, description=description)
     parser.add_argument("--listen", default="127.0.0.1:0", help="host:port; port 0 takes any")
     parser.add_argument("--cluster", required=True, help="members of another one are refused")
     parser.add_argument("--node-id", default=program.split()[-1], help="its name in the cluster")
     parser.add_argument("--certificate-chain", type=Path, help="PEM file; the key goes with it")
     parser.add_argument("--private-key", type=Path, help="PEM file")
-    parser.add_argument("--trust", type=Path, action="append", help="PEM file; default: the chain")
+    parser.add_argument("--trust", action="append", help="PEM file; default: the chain")
     parser.add_argument("--client-auth", choices=("none", "optional", "required"), default="none")
     parser.add_argument("--accept", choices=get_args(Accept), help="from clients; default: tls")
     parser.add_argument("--dial", choices=get_args(Dial), help="to other nodes; default: tls")

@@ -7,38 +7,33 @@
 from __future__ import annotations
 
 import sys
-from importlib import metadata
 from pathlib import Path
-from typing import Annotated, NoReturn
-
-MISTAKE, INTERRUPTED = 2, 130
-
-
-def _missing(error: ModuleNotFoundError) -> str:
-    name = str(error.name).partition(".")[0]
-    return f"ztransport: no module {name}: pip install {name}"
-
+from typing import Annotated
 
 try:
     import typer
 
     import ztransport as zt
     from ztransport import audit_commands, members, serving, tls_commands
-    from ztransport._terminal import printable
+    from ztransport._checks import check_given
+    from ztransport.cli._run import INTERRUPTED, MISTAKE, leave, new_app, run
+    from ztransport.cli.access import access
     from ztransport.users import users
 except ModuleNotFoundError as error:
-    sys.stderr.write(f"{_missing(error)}\n")
-    sys.exit(MISTAKE)
+    _name = str(error.name).partition(".")[0]
+    sys.stderr.write(f"ztransport: no module {_name}: pip install {_name}\n")
+    sys.exit(2)
 except KeyboardInterrupt:
     sys.exit("ztransport: interrupted before anything was done: run the same command again")
 
-__all__ = ["main"]
+__all__ = ["INTERRUPTED", "MISTAKE", "main"]
 
-app = typer.Typer(add_completion=False, no_args_is_help=True, pretty_exceptions_enable=False)
+app = new_app()
 app.add_typer(tls_commands.certs, name="certs")
 app.add_typer(tls_commands.tls, name="tls")
 app.add_typer(audit_commands.audit, name="audit")
 app.add_typer(users, name="users")
+app.add_typer(access, name="access")
 
 
 def _show_version(wanted: bool) -> None:
@@ -51,7 +46,8 @@ def _show_version(wanted: bool) -> None:
 def _ztransport(
     *,
     version: Annotated[
-        bool, typer.Option("--version", callback=_show_version, is_eager=True, help="Show it.")
+        bool,
+        typer.Option("--version", callback=_show_version, is_eager=True, help="Show the version."),
     ] = False,
 ) -> None:
     """Framed messages over TLS 1.3 between Python processes."""
@@ -61,29 +57,32 @@ NO_BENCH = (
     "the benchmark is a package of its own, ztransport-bench, and not installed: "
     "run `pip install . ./bench` in a checkout of ztransport"
 )
-# These read their own options: the roles also run where typer is not installed.
+# These commands are loaded only when they run, so that each starts quickly.
 PASSED_ON = {"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []}
 
 
 @app.command("broker", context_settings=PASSED_ON)
 def broker_command(context: typer.Context) -> None:
-    """Queue and push messages, and answer requests; --help shows the options."""
+    """Queue and push messages, and answer requests."""
     serving.run_command("broker", context.args)
 
 
 @app.command("gateway", context_settings=PASSED_ON)
 def gateway_command(context: typer.Context) -> None:
-    """Pass requests and streams on to brokers; --help shows the options."""
+    """Forward requests and streams to brokers."""
     serving.run_command("gateway", context.args)
 
 
 @app.command("edge", context_settings=PASSED_ON)
 def edge_command(context: typer.Context) -> None:
-    """Take the calls of client applications; --help shows the options."""
-    # The other commands need none of it, and start sooner.
-    from ztransport.edge.command import main as run_edge
+    """Authenticate, authorise and audit the gRPC calls of client applications."""
+    serving.run_command("edge", context.args)
 
-    run_edge(context.args)
+
+@app.command("request", context_settings=PASSED_ON)
+def request_command(context: typer.Context) -> None:
+    """Send one request and print its reply."""
+    serving.run_command("request", context.args)
 
 
 @app.command("members")
@@ -97,17 +96,27 @@ def members_command(
     protocol: Annotated[str, typer.Option(help="zt/1 or zeebe.")] = "zt/1",
     transport: Annotated[str, typer.Option(help="udp or tcp.")] = "udp",
     listen: Annotated[str, typer.Option(help="Where to listen.")] = "127.0.0.1:0",
-    certificate_chain: Annotated[Path | None, typer.Option(help="For TLS.")] = None,
-    private_key: Annotated[Path | None, typer.Option(help="For TLS.")] = None,
+    certificate_chain: Annotated[
+        Path | None, typer.Option(help="TLS certificate and issuers.")
+    ] = None,
+    private_key: Annotated[Path | None, typer.Option(help="Its key.")] = None,
+    trust: Annotated[
+        list[str] | None, typer.Option(help="Trusted CAs: a file, chain (default) or system.")
+    ] = None,
     once: Annotated[bool, typer.Option(help="Show the table once and leave.")] = False,
 ) -> None:
     """Show a cluster's members as a live table, or their changes line by line where no terminal is.
 
     To be told, it joins them as an observer.
     """
+    check_given("--cluster", cluster)
     tls = None
-    if certificate_chain is not None or private_key is not None:
-        tls = zt.TLSConfig(certificate_chain_path=certificate_chain, private_key_path=private_key)
+    if certificate_chain is not None or private_key is not None or trust:
+        tls = zt.TLSConfig(
+            certificate_chain_path=certificate_chain,
+            private_key_path=private_key,
+            trust=tuple(trust or ["chain"]),
+        )
     observer = members.Observer(
         seeds=tuple(seeds),
         cluster=cluster,
@@ -124,38 +133,15 @@ def members_command(
 @app.command("bench", context_settings=PASSED_ON)
 def bench_command(context: typer.Context) -> None:
     """Measure what encryption costs; needs the package ztransport-bench."""
+    from importlib import metadata
+
     found = metadata.entry_points(group="ztransport.commands", name="bench")
     if not found:
-        _leave(f"ztransport: {NO_BENCH}", MISTAKE)
+        leave(f"ztransport: {NO_BENCH}", MISTAKE)
     raise typer.Exit(found["bench"].load()(context.args))
 
 
 def main() -> None:
     """Run the command; what is wrong is one line on standard error and an exit code."""
-    try:
-        code = app(standalone_mode=False)
-    except ModuleNotFoundError as error:
-        _leave(_missing(error), MISTAKE)
-    except zt.Error as error:  # it may quote a peer
-        _leave(f"ztransport: {printable(str(error))}", MISTAKE)
-    except OSError as error:
-        _leave(f"ztransport: {error}", MISTAKE)
-    except typer.TyperException as error:
-        _leave(_misused(error), MISTAKE)
-    if code == INTERRUPTED:
-        _leave("ztransport: interrupted", code)
-    sys.exit(code if isinstance(code, int) else 0)
-
-
-def _leave(line: str, code: int) -> NoReturn:
-    typer.echo(line, err=True)
-    sys.exit(code)
-
-
-def _misused(error: typer.TyperException) -> str:
-    """What is wrong with the arguments, in one line; the help where there were none."""
-    said = error.format_message()
-    if not said or "Usage: " in said:
-        return said
-    path = getattr(getattr(error, "ctx", None), "command_path", "ztransport")
-    return f"ztransport: {' '.join(said.split()).rstrip('.')}: see {path} --help"
+    run(app, "ztransport", None)
+    sys.exit(0)

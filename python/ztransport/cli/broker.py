@@ -3,45 +3,46 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from ztransport import serving
 from ztransport.broker import CREDIT_TIMEOUT_SECONDS, open_broker
+from ztransport.cli._command import run_with_settings
+from ztransport.cli._node import node_table
+from ztransport.cli._server import SERVER, serve, server_arguments
+from ztransport.cli._settings import Setting, Settings
+from ztransport.cli._values import BYTES, COUNT, SECONDS
 from ztransport.topics import Topics
 
 if TYPE_CHECKING:
-    import argparse
     from collections.abc import Sequence
 
+TOPICS: Final = (
+    Setting("partitions", COUNT, "Partitions of each topic.", 1),
+    Setting("topics_max", COUNT, "Maximum number of topics.", 256),
+    Setting("queue_messages_max", COUNT, "Maximum messages queued per partition.", 131_072),
+    Setting("queue_bytes_max", BYTES, "Maximum bytes queued per partition.", 64 << 20),
+)
+CREDIT: Final = Setting(
+    "credit_timeout",
+    SECONDS,
+    "Cut off a subscriber that consumes nothing for this long.",
+    CREDIT_TIMEOUT_SECONDS,
+)
 
-async def _serve(arguments: argparse.Namespace) -> None:
-    topics = Topics(
-        partitions=arguments.partitions,
-        topics_max=arguments.topics_max,
-        queue_messages_max=arguments.queue_messages_max,
-        queue_bytes_max=arguments.queue_bytes_max,
-    )
+
+async def _broker(settings: Settings) -> None:
+    """Queue and push messages, and answer requests on the subject echo."""
+    topics = Topics(**settings.fields(TOPICS))
     async with open_broker(
-        arguments.listen,
-        cluster=arguments.cluster,
-        node_id=arguments.node_id,
-        tls=serving.tls_of(arguments),
-        topics=topics,
-        credit_timeout=arguments.credit_timeout,
-        drain_timeout=arguments.drain_timeout,
+        topics=topics, credit_timeout=settings["credit_timeout"], **server_arguments(settings)
     ) as broker:
         broker.node.handle("echo", lambda message: message.payload)
-        await serving.ended(broker.node.address, with_stdin=arguments.end_with_stdin)
+        await serve(settings, broker.node)
     if left := sum(map(len, topics)):
         sys.stderr.write(f"ztransport broker: nobody took {left} messages; they are lost now\n")
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run a broker that also answers ``echo``, until it is told to end."""
-    parser = serving.options("ztransport broker", "Queue and push messages, and answer requests.")
-    parser.add_argument("--partitions", type=int, default=1, help="of each topic")
-    parser.add_argument("--topics-max", type=int, default=256)
-    parser.add_argument("--queue-messages-max", type=int, default=131_072, help="per partition")
-    parser.add_argument("--queue-bytes-max", type=int, default=64 << 20, help="per partition")
-    parser.add_argument("--credit-timeout", type=float, default=CREDIT_TIMEOUT_SECONDS, help="s")
-    serving.run(_serve, parser, arguments)
+    """Run a broker until it is stopped."""
+    table = (*SERVER, *TOPICS, CREDIT, *node_table("broker"))
+    run_with_settings("broker", _broker, table, arguments, "broker")

@@ -2,43 +2,32 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from ztransport import serving
+from ztransport.cli._command import run_with_settings
+from ztransport.cli._node import node_table
+from ztransport.cli._server import BROKERS, SERVER, serve, server_arguments
+from ztransport.cli._settings import Setting, Settings
+from ztransport.cli._values import COUNT
 from ztransport.gateway import RELAYS_MAX, WAITING_MAX, open_gateway
 
 if TYPE_CHECKING:
-    import argparse
     from collections.abc import Sequence
 
+GATEWAY: Final = (
+    *BROKERS,
+    Setting("waiting_max", COUNT, "Maximum requests waiting for one broker.", WAITING_MAX),
+    Setting("relays_max", COUNT, "Maximum number of streams forwarded at once.", RELAYS_MAX),
+)
 
-async def _serve(arguments: argparse.Namespace) -> None:
-    async with open_gateway(
-        arguments.listen,
-        brokers=arguments.broker,
-        cluster=arguments.cluster,
-        node_id=arguments.node_id,
-        tls=serving.tls_of(arguments),
-        partitions=arguments.partitions,
-        waiting_max=arguments.waiting_max,
-        relays_max=arguments.relays_max,
-        drain_timeout=arguments.drain_timeout,
-    ) as gateway:
-        await serving.ended(
-            gateway.node.address,
-            with_stdin=arguments.end_with_stdin,
-            brokers=gateway.brokers.described(),
-        )
+
+async def _gateway(settings: Settings) -> None:
+    """Forward requests and streams to brokers."""
+    async with open_gateway(**settings.fields(GATEWAY), **server_arguments(settings)) as gateway:
+        await serve(settings, gateway.node, brokers=gateway.brokers.described())
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run a gateway until it is told to end.
-
-    The line that says where it listens has ``brokers`` too, as `Brokers.described` gives them.
-    """
-    parser = serving.options("ztransport gateway", "Pass requests and streams on to brokers.")
-    parser.add_argument("--broker", action="append", required=True, help="host:port; repeatable")
-    parser.add_argument("--partitions", type=int, default=1, help="of the brokers' topics")
-    parser.add_argument("--waiting-max", type=int, default=WAITING_MAX, help="requests per broker")
-    parser.add_argument("--relays-max", type=int, default=RELAYS_MAX, help="streams")
-    serving.run(_serve, parser, arguments)
+    """Run a gateway until it is stopped."""
+    table = (*SERVER, *GATEWAY, *node_table("gateway"))
+    run_with_settings("gateway", _gateway, table, arguments, "gateway")

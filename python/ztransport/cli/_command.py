@@ -1,0 +1,68 @@
+"""Makes a command out of a table of settings."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+from typer.core import TyperCommand
+
+from ztransport._errors import ConfigurationError
+from ztransport.cli import _run, _zeebe
+from ztransport.cli._settings import Settings
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from ztransport.cli._settings import Setting
+    from ztransport.zeebe_settings import Role
+
+HELP: Final = """
+
+Each option is also a variable (ZTRANSPORT_NODE_ID) and a key of --config (node_id). Options win
+over variables, and those over files. Times and sizes may have a unit: 250ms, 5s, 64MiB."""
+
+
+class _TextCommand(TyperCommand):
+    """Skips typer's conversion of values: `Setting` does that, and pydantic is slow to import."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        values, rest, _ = self.make_parser(ctx).parse_args(list(args))
+        if rest or values.get("help") or any(one.required for one in self.params):
+            return super().parse_args(ctx, args)
+        ctx.params = values
+        return []
+
+
+def run_with_settings(
+    name: str,
+    body: Callable[..., Awaitable[None]],
+    table: Sequence[Setting],
+    arguments: Sequence[str] | None,
+    zeebe_role: Role | None = None,
+) -> None:
+    """Run ``body(settings, ...)``. Its other parameters are arguments, its docstring the help."""
+    _, *positional = inspect.signature(body, eval_str=True).parameters.values()
+
+    def command(**options: Any) -> None:
+        logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
+        settings = Settings(table, options)
+        if "log_level" in settings.given:
+            for logger in ("ztransport", "ztransport.edge"):
+                logging.getLogger(logger).setLevel(settings["log_level"].upper())
+        if zeebe_role is not None:
+            _zeebe.add_zeebe(settings, zeebe_role)
+        elif settings.zeebe_files:
+            raise ConfigurationError("--config is TOML here: only broker and gateway read YAML")
+        settings.check_required()
+        trio.run(body, settings, *(options[one.name] for one in positional))
+
+    parameters = [*positional, *(setting.parameter() for setting in table)]
+    command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
+    command.__annotations__ = {one.name: one.annotation for one in parameters}
+    app = _run.new_app()
+    text = (inspect.getdoc(body) or "") + HELP + (_zeebe.HELP if zeebe_role else "")
+    app.command(cls=_TextCommand, help=text, context_settings=app.info.context_settings)(command)
+    _run.run(app, f"ztransport {name}", arguments)

@@ -1,0 +1,179 @@
+"""The settings of a node, which servers and `ztransport request` share."""
+
+from __future__ import annotations
+
+import ast
+import dataclasses
+import inspect
+import itertools
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, get_args
+
+import ztransport as zt
+from ztransport import config, security
+from ztransport.cli._settings import Setting
+from ztransport.cli._values import (
+    BYTES,
+    COUNT,
+    FILE,
+    FLAG,
+    MILLISECONDS,
+    NAME,
+    PAIR,
+    PASSWORD,
+    Kind,
+    choice,
+)
+
+if TYPE_CHECKING:
+    from ztransport.cli._settings import Settings
+
+TLS: Final = (
+    Setting(
+        "certificate_chain",
+        FILE,
+        "This node's certificate, then its issuers.",
+        field="certificate_chain_path",
+    ),
+    Setting("private_key", FILE, "Its key: PEM, DER or PKCS#12.", field="private_key_path"),
+    Setting("private_key_password", PASSWORD, "The key's password: env:NAME or file:PATH."),
+    Setting(
+        "client_certificate_chain",
+        FILE,
+        "Another certificate, for outgoing connections.",
+        field="client_certificate_chain_path",
+    ),
+    Setting("client_private_key", FILE, "The key for it.", field="client_private_key_path"),
+    Setting("trust", FILE, "Trusted CAs: a file, chain or system.", ("chain",), many=True),
+    Setting(
+        "client_auth",
+        choice(*get_args(security.ClientAuth)),
+        "Whether clients need a certificate.",
+        "none",
+    ),
+    Setting("verify_hostname", FLAG, "Match the dialled name against the certificate.", True),
+    Setting(
+        "allowed_identity",
+        Kind("PATTERN"),
+        "Admit only peers with such a name in their certificate; !PATTERN denies.",
+        many=True,
+        field="allowed_identities",
+    ),
+    Setting(
+        "node_identity",
+        PAIR,
+        "A node id, and the pattern that its certificate must match.",
+        many=True,
+        field="node_identities",
+    ),
+    Setting(
+        "role_identity",
+        PAIR,
+        "A role, and the pattern that its certificates must match.",
+        many=True,
+        field="role_identities",
+    ),
+    Setting("profile", choice(*get_args(security.Profile)), "Certificate policy.", "standard"),
+    Setting("crl", FILE, "Certificate revocation list.", many=True, field="crl_paths"),
+    Setting("accept", choice(*get_args(config.Accept)), "What the listener accepts.", "tls"),
+    Setting("dial", choice(*get_args(config.Dial)), "What outgoing connections use.", "tls"),
+    Setting("close_at_expiry", FLAG, "Replace a connection when its certificate expires.", False),
+    Setting("require_alpn", FLAG, "Refuse servers that do not answer ALPN.", True),
+    Setting("accept_absent_alpn", FLAG, "Accept clients without ALPN, such as scanners.", False),
+    Setting(
+        "cipher_suite",
+        NAME,
+        "TLS 1.3 cipher suite by IANA name, preferred first; by default all three.",
+        many=True,
+        field="cipher_suites",
+    ),
+    Setting(
+        "group",
+        NAME,
+        "Key exchange group, preferred first; by default X25519MLKEM768, X25519, secp256r1.",
+        many=True,
+        field="groups",
+    ),
+)
+
+
+def node_table(node_id: str, **limits: int) -> tuple[Setting, ...]:
+    """Return the settings of any node, with these defaults."""
+    return (
+        Setting("config", FILE, "TOML file with these settings.", many=True),
+        Setting("cluster", NAME, "Cluster name; nodes of another are refused.", required=True),
+        Setting("node_id", NAME, "This node's name in the cluster.", node_id),
+        Setting(
+            "log_level",
+            choice("debug", "info", "warning", "error"),
+            "Lowest level that is logged.",
+            "warning",
+        ),
+        Setting("plaintext", FLAG, "Use no TLS at all.", False),
+        *TLS,
+        *_limits(limits),
+    )
+
+
+def _limits(defaults: dict[str, int]) -> list[Setting]:
+    texts = _descriptions()
+    return [
+        Setting(name, _unit(name), texts.get(name, f"See Limits.{name}."), default)
+        for name, default in (dataclasses.asdict(zt.Limits()) | defaults).items()
+    ]
+
+
+def _unit(name: str) -> Kind:
+    return MILLISECONDS if name.endswith("_ms") else BYTES if "bytes" in name else COUNT
+
+
+def _descriptions() -> dict[str, str]:
+    """Return the first paragraph of each field's docstring, which only the source has."""
+    found = {}
+    with suppress(OSError):
+        module = ast.parse(inspect.getsource(config))
+        body = next(
+            n.body for n in module.body if isinstance(n, ast.ClassDef) and n.name == "Limits"
+        )
+        for pair in itertools.pairwise(body):
+            match pair:
+                case ast.AnnAssign(ast.Name(name)), ast.Expr(ast.Constant(str(text))):
+                    found[name] = " ".join(text.partition("\n\n")[0].replace("`", "").split())
+    return found
+
+
+def node_arguments(settings: Settings, *, listens: bool = True) -> dict[str, Any]:
+    """Return keyword arguments for `open_node`. Raises `ConfigurationError`."""
+    limits = {field.name: settings[field.name] for field in dataclasses.fields(zt.Limits)}
+    return {
+        "cluster": settings["cluster"],
+        "node_id": settings["node_id"],
+        "tls": _tls(settings, listens=listens),
+        "limits": zt.Limits(**limits),
+    }
+
+
+def _tls(settings: Settings, *, listens: bool) -> zt.TLSConfig | None:
+    chosen = [one.flag for one in TLS if settings.given.get(one.name, "none") != "none"]
+    if settings["plaintext"]:
+        if chosen:
+            raise zt.ConfigurationError(f"give --plaintext or TLS settings ({chosen[0]}), not both")
+        return None
+    if not settings["private_key"] and (listens or "trust" not in settings.given):
+        needed = "--certificate-chain and --private-key" if listens else "--trust FILE"
+        raise zt.ConfigurationError(f"give {needed}, or --plaintext")
+    fields = settings.fields(TLS)
+    for one in TLS:
+        if one.kind is PAIR:
+            fields[one.field] = mapping(settings, one.name)
+        elif one.kind is FILE and security.is_pem(settings[one.name]):
+            fields[one.name] = fields.pop(one.field)
+    return zt.TLSConfig(**fields)
+
+
+def mapping(settings: Settings, name: str) -> dict[str, str]:
+    """Return a setting's ``NAME=VALUE`` pairs. Raises `ConfigurationError` for a repeated name."""
+    pairs = settings[name] or ()
+    if len(found := dict(pairs)) != len(pairs):
+        raise zt.ConfigurationError(f"{settings.table[name].flag} has a name twice: keep one")
+    return found

@@ -1,0 +1,173 @@
+"""Settings that are an option, a ``ZTRANSPORT_*`` variable and a key of ``--config`` at once."""
+
+from __future__ import annotations
+
+import difflib
+import inspect
+import logging
+import os
+import re
+from dataclasses import KW_ONLY, dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import typer
+
+from ztransport._errors import ConfigurationError
+from ztransport._files import check_path, read_toml, redacted
+from ztransport.cli import _values
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+PREFIX: Final = "ZTRANSPORT_"
+YAML: Final = (".yaml", ".yml")
+
+_KUBERNETES: Final = re.compile(r"(^|_)(service_(host|port.*)|port(_\d+_.*)?)$")
+"""Variables that Kubernetes sets for a service whose name starts with ``ztransport``."""
+
+_logger = logging.getLogger("ztransport")
+
+
+@dataclass(frozen=True)
+class Setting:
+    """One setting of a command."""
+
+    name: str
+    kind: _values.Kind
+    help: str
+    default: Any = None
+    _: KW_ONLY
+    many: bool = False
+    required: bool = False
+    field: str = ""
+    """Its name in the library if that differs. Files and variables may use either."""
+
+    @property
+    def flag(self) -> str:
+        """The option."""
+        return f"--{self.name.replace('_', '-')}"
+
+    def parameter(self) -> inspect.Parameter:
+        """Describe it to typer, which only collects the text: all sources share one `parse`."""
+        notes = ["repeatable"] * self.many + ["must be set"] * self.required
+        if self.default is not None:
+            values = self.default if self.many else [self.default]
+            notes.append(f"default: {', '.join(map(self.kind.show, values))}")
+        text = f"{self.help} [{'; '.join(notes)}]" if notes else self.help
+        kind: object = list[str] | None if self.many else str | None
+        option = typer.Option(None, self.flag, metavar=self.kind.metavar, help=text)
+        if self.kind is _values.FLAG:
+            flags = f"{self.flag}/--no-{self.flag[2:]}"
+            kind, option = bool | None, typer.Option(None, flags, help=text)
+        return inspect.Parameter(
+            self.name, inspect.Parameter.KEYWORD_ONLY, default=option, annotation=kind
+        )
+
+    def parse(self, value: object, place: str) -> Any:
+        """Read a value of any source. Raises `ConfigurationError` that names ``place``."""
+        try:
+            if not self.many:
+                return self._parse_one(value)
+            if isinstance(value, dict) and self.kind is _values.PAIR:
+                value = [f"{name}={_text(item)}" for name, item in value.items()]
+            items = value if isinstance(value, list | tuple) else [value]
+            return tuple(map(self._parse_one, items or [""]))
+        except ValueError as error:
+            raise ConfigurationError(f"{place}: {self.name} {error}") from None
+
+    def _parse_one(self, value: object) -> Any:
+        if self.kind.parse is str and not isinstance(value, str):
+            raise ValueError("is one string, in quotation marks")
+        return self.kind.parse(_text(value))
+
+
+def _text(value: object) -> str:
+    if not isinstance(value, str | int | float):
+        raise ValueError("takes a single value here")  # noqa: TRY004
+    if not str(value).strip():
+        raise ValueError("is empty: give it a value, or leave it out")
+    return str(value)
+
+
+class Settings:
+    """The values for one run. Options win over variables, and those over files."""
+
+    def __init__(self, table: Sequence[Setting], options: Mapping[str, Any]) -> None:
+        self.table = {one.name: one for one in table}
+        self._by_key = {one.field: one for one in table if one.field} | self.table
+        outer = self._from_environment() | self._from_options(options)
+        files = outer.get("config", ())
+        for file in files:
+            check_path("--config", file)
+        self.zeebe_files = [file for file in files if Path(file).suffix in YAML]
+        self.given: dict[str, Any] = {}
+        """What the user has set, by name."""
+        for file in files:
+            if file not in self.zeebe_files:
+                self.given |= self._from_file(file)
+        self.given |= outer
+
+    def __getitem__(self, name: str) -> Any:
+        return self.given.get(name, self.table[name].default)
+
+    def fields(self, table: Iterable[Setting]) -> dict[str, Any]:
+        """Return those that have a value, as keyword arguments for the library."""
+        values = {one.field or one.name: self[one.name] for one in table}
+        return {name: value for name, value in values.items() if value is not None}
+
+    def check_required(self) -> None:
+        """Raise `ConfigurationError` if a required setting has no value."""
+        missing = [one.flag for one in self.table.values() if one.required and not self[one.name]]
+        if missing:
+            raise ConfigurationError(f"these options are required: {', '.join(missing)}")
+
+    def _from_options(self, options: Mapping[str, Any]) -> dict[str, Any]:
+        found = {}
+        for name, setting in self.table.items():
+            if (value := options.get(name)) is None:
+                continue
+            found[name] = setting.parse(value, setting.flag)
+            if setting.kind is _values.PASSWORD and not value.startswith(("env:", "file:")):
+                raise ConfigurationError(
+                    f"{setting.flag} is env:NAME or file:PATH: other users can see arguments"
+                )
+            if redacted(str(value)) != str(value):
+                raise ConfigurationError(f"{setting.flag} holds PEM or a key: give a file")
+        return found
+
+    def _from_file(self, file: str) -> dict[str, Any]:
+        found: dict[str, Any] = {}
+        for key, value in read_toml(file, "it should hold settings in TOML").items():
+            setting = self._by_key.get(key.replace("-", "_"))
+            if setting is None or setting.name == "config":
+                close = difflib.get_close_matches(key, self._by_key.keys() - {"config"}, 1)
+                hint = f"did you mean {close[0]}?" if close else "see --help for the names"
+                if isinstance(value, dict):
+                    hint = "write all keys at the top level"
+                raise ConfigurationError(f"{file}: there is no setting {key!r}: {hint}")
+            _add(found, setting, value, file)
+        return found
+
+    def _from_environment(self) -> dict[str, Any]:
+        found: dict[str, Any] = {}
+        for variable, text in os.environ.items():
+            key = variable[len(PREFIX) :].lower()
+            if not variable.upper().startswith(PREFIX) or _KUBERNETES.search(key):
+                continue
+            if setting := self._by_key.get(key):
+                text = text.rstrip("\r\n") if setting.kind is _values.PASSWORD else text.strip()
+                items = [item.strip() for item in text.split(",")]
+                _add(found, setting, items if setting.many else text, variable)
+            elif close := difflib.get_close_matches(key, self._by_key, 1, cutoff=0.85):
+                meant = PREFIX + close[0].upper()
+                raise ConfigurationError(f"there is no setting {variable}: did you mean {meant}?")
+            else:
+                _logger.warning("%s is not a setting of this command", variable)
+        return found
+
+
+def _add(found: dict[str, Any], setting: Setting, value: object, place: str) -> None:
+    if setting.name in found:
+        raise ConfigurationError(f"{place}: {setting.name} is set under two names: keep one")
+    found[setting.name] = setting.parse(value, place)

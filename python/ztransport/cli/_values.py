@@ -1,0 +1,106 @@
+"""The kinds of value that a setting can have. Parsers raise `ValueError` with what they expect."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from fractions import Fraction
+from typing import TYPE_CHECKING, Any, Final
+
+from ztransport.config import COUNT_MAX
+from ztransport.zeebe_settings import FALSEHOODS, TRUTHS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+_TIMES: Final = {"ms": 1, "s": 1_000, "m": 60_000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
+_SIZES: Final = {"b": 1, "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30}
+_DECIMAL_SIZES: Final = {"kb": 10**3, "mb": 10**6, "gb": 10**9}
+_QUANTITY: Final = re.compile(r"\+?((?:\d+\.?\d*|\.\d+)(?:e[+-]?\d\d?)?) ?([a-z]*)", re.ASCII)
+
+
+@dataclass(frozen=True)
+class Kind:
+    """How a value is read, and how the help shows it."""
+
+    metavar: str
+    parse: Callable[[str], Any] = str
+    show: Callable[[Any], str] = str
+
+
+def _quantity(text: str, units: Mapping[str, int], expected: str) -> Fraction:
+    found = _QUANTITY.fullmatch(text.strip().lower().replace("_", ""))
+    if not found or found[2] not in units:
+        raise ValueError(expected)
+    if (value := Fraction(found[1]) * units[found[2]]) > COUNT_MAX:
+        raise ValueError("is too large")
+    return value
+
+
+def _whole(text: str, units: Mapping[str, int], what: str, example: str) -> int:
+    expected = f"is a whole number{what}, not {text}: write, for example, {example}"
+    if (value := _quantity(text, {"": 1, **units}, expected)).denominator != 1:
+        raise ValueError(expected)
+    return int(value)
+
+
+def _seconds(text: str) -> float:
+    if text.lower() in ("inf", "infinity"):
+        return float(text)
+    expected = f"is a number of seconds, not {text}: write, for example, 5, 5s or 250ms"
+    return float(_quantity(text, {"": 1_000, **_TIMES}, expected) / 1_000)
+
+
+def _show_size(size: int) -> str:
+    for unit in ("GiB", "MiB", "KiB"):
+        if size and size % _SIZES[unit.lower()] == 0:
+            return f"{size // _SIZES[unit.lower()]}{unit}"
+    return f"{size}B"
+
+
+def _flag(text: str) -> bool:
+    if (word := text.strip().lower()) not in TRUTHS | FALSEHOODS:
+        raise ValueError(f"is true or false, not {text!r}")
+    return word in TRUTHS
+
+
+def _pair(text: str) -> tuple[str, str]:
+    name, _, value = text.partition("=")
+    if not name.strip() or not value.strip():
+        raise ValueError("has the form NAME=VALUE")
+    return name.strip(), value.strip()
+
+
+def _host_and_port(text: str) -> tuple[str, int]:
+    host, _, port = text.rpartition(":")
+    if not host or not port.isdecimal() or int(port) >= 1 << 16:
+        raise ValueError(f"is HOST:PORT, such as 127.0.0.1:9600, not {text!r}")
+    return host.strip("[]"), int(port)
+
+
+def choice(*choices: str) -> Kind:
+    """One of a few words, in any case."""
+
+    def parse(text: str) -> str:
+        if (word := text.strip().lower()) not in choices:
+            raise ValueError(f"is one of {', '.join(choices)}, not {text!r}")
+        return word
+
+    return Kind(f"{{{','.join(choices)}}}", parse)
+
+
+NAME: Final = Kind("NAME")
+FILE: Final = Kind("FILE")
+ADDRESS: Final = Kind("HOST:PORT")
+PASSWORD: Final = Kind("SOURCE")
+HOST_AND_PORT: Final = Kind("HOST:PORT", _host_and_port)
+PAIR: Final = Kind("NAME=VALUE", _pair)
+FLAG: Final = Kind("", _flag, lambda value: "on" if value else "off")
+COUNT: Final = Kind("COUNT", lambda text: _whole(text, {}, "", "100"))
+SECONDS: Final = Kind("SECONDS", _seconds, "{:g}s".format)
+MILLISECONDS: Final = Kind(
+    "MS", lambda text: _whole(text, _TIMES, " of milliseconds", "250 or 5s"), "{}ms".format
+)
+BYTES: Final = Kind(
+    "BYTES", lambda text: _whole(text, _SIZES | _DECIMAL_SIZES, " of bytes", "64MiB"), _show_size
+)

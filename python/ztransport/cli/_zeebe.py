@@ -1,0 +1,62 @@
+"""Zeebe's YAML file and variables as the lowest source of a server's settings."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Final
+
+from ztransport._errors import ConfigurationError
+from ztransport.cli._node import TLS
+from ztransport.zeebe_settings import ZeebeConfig
+
+if TYPE_CHECKING:
+    from ztransport.cli._settings import Settings
+    from ztransport.zeebe_settings import Role
+
+HELP: Final = """
+
+--config also takes Zeebe's own file (.yaml or .yml). TLS, the cluster name, the node id and the
+number of partitions are read from it and from ZEEBE_* and CAMUNDA_* variables, unless set here."""
+
+DEFAULT_CLUSTER: Final = "zeebe-cluster"
+
+
+def add_zeebe(settings: Settings, role: Role) -> None:
+    """Fill in what Zeebe's configuration says, if there is one. Raises `ConfigurationError`."""
+    file = next(iter(settings.zeebe_files), None)
+    if len(settings.zeebe_files) > 1:
+        raise ConfigurationError("--config takes only one of Zeebe's YAML files: merge them")
+    prefixes = ("ZEEBE", "CAMUNDA", "SPRING")
+    if file is None and not any(name.upper().startswith(prefixes) for name in os.environ):
+        return
+    zeebe = ZeebeConfig(file, role)
+    for key in (*settings.table, *(one.field for one in TLS if one.field)):
+        if zeebe.properties.is_top_level(key):
+            raise ConfigurationError(f"{file}: {key} is not Zeebe's: write it into a TOML file")
+    node_key = "nodeId" if role == "broker" else "memberId"
+    keys = {"cluster": "clusterName", "node_id": node_key, "partitions": "partitionsCount"}
+    for name, key in keys.items():
+        if name not in settings.given and (text := zeebe.cluster(key)):
+            settings.given[name] = settings.table[name].parse(text, f"Zeebe's {key}")
+    if file is not None:
+        settings.given.setdefault("cluster", DEFAULT_CLUSTER)
+    _add_tls(settings, zeebe)
+
+
+def _add_tls(settings: Settings, zeebe: ZeebeConfig) -> None:
+    is_enabled = zeebe.is_tls_enabled()
+    if not is_enabled and settings["private_key"]:
+        return
+    if not is_enabled and (key := zeebe.client_tls_key()):
+        raise ConfigurationError(
+            f"{key} asks for TLS, but this gateway has one TLS configuration for both sides: "
+            "give --certificate-chain, --private-key and --dial plaintext"
+        )
+    if (tls := zeebe.security()) is None:
+        settings.given.setdefault("plaintext", is_enabled is False)
+        return
+    if settings["plaintext"]:
+        raise ConfigurationError("give --plaintext or enable TLS in Zeebe's settings, not both")
+    for one in TLS:
+        value = getattr(tls, one.field or one.name)
+        settings.given.setdefault(one.name, [*value.items()] if isinstance(value, dict) else value)

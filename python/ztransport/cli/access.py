@@ -1,0 +1,55 @@
+"""The command `ztransport access check`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Any, get_args
+
+import typer
+
+from ztransport._checks import check_given
+from ztransport._errors import ConfigurationError
+from ztransport._terminal import printable
+from ztransport.cli._run import FAILED
+from ztransport.config import check_choice
+
+access = typer.Typer(no_args_is_help=True, help="Test the access rules of an edge.")
+
+
+@access.command("check")
+def check(
+    file: Annotated[Path, typer.Argument(help="The rules.")],
+    caller: Annotated[str, typer.Argument(help="A caller's name, or anonymous.")],
+    call: Annotated[str, typer.Argument(help="One of Zeebe's calls, or Service/Method.")],
+    resource: Annotated[str, typer.Argument(help="A job type, process or other resource.")] = "",
+    source: Annotated[
+        str | None,
+        typer.Option(help="The caller's source: token, certificate, file, directory or proxy."),
+    ] = None,
+) -> None:
+    """Say whether CALLER may make CALL, and by which rule. The exit code is 1 if not."""
+    # The other commands start sooner without the edge.
+    from ztransport.edge import ANONYMOUS, Caller, Rule, calls, zeebe
+    from ztransport.edge.access import ANYBODY, read
+
+    check_given("CALLER", caller)
+    Rule(callers="*", calls=call)  # refuses a misspelt call
+    method = call.removeprefix("/") if "/" in call else f"{zeebe.SERVICE}/{call}"
+    name = method.removeprefix(f"{zeebe.SERVICE}/")
+    if resource and name not in zeebe.CALLS - zeebe.WITHOUT_RESOURCE:
+        raise ConfigurationError(f"{name} has no resource: leave RESOURCE out")
+    if source is not None:
+        check_choice("--source", source, get_args(calls.Source))
+    rules = list(enumerate(read(file), 1))
+
+    def first_rule(source: Any) -> tuple[int, Rule] | None:
+        who = ANONYMOUS if caller == ANYBODY else Caller(caller, "user", "none", source)
+        return next((one for one in rules if one[1].allows(who, method, resource)), None)
+
+    if found := first_rule(source):
+        fields = "; ".join(f"{key} {', '.join(items)}" for key, items in vars(found[1]).items())
+        typer.echo(printable(f"allowed by rule {found[0]}: {fields}"))
+        return
+    others = " or ".join(filter(first_rule, get_args(calls.Source)))
+    typer.echo("denied: no rule matches" + (f"; one does with --source {others}" if others else ""))
+    raise typer.Exit(FAILED)

@@ -1,0 +1,74 @@
+"""The command `ztransport request`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import TYPE_CHECKING, Annotated, Final
+
+import trio
+import typer
+
+import ztransport as zt
+from ztransport._terminal import printable
+from ztransport.cli._command import run_with_settings
+from ztransport.cli._node import mapping, node_arguments, node_table
+from ztransport.cli._run import FAILED, leave
+from ztransport.cli._settings import Setting, Settings
+from ztransport.cli._values import PAIR, SECONDS
+from ztransport.config import REQUEST_TIMEOUT_SECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+REQUEST: Final = (
+    Setting("timeout", SECONDS, "Time to connect and get the reply.", REQUEST_TIMEOUT_SECONDS),
+    Setting("metadata", PAIR, "Metadata of the request.", many=True),
+)
+
+
+async def _request(
+    settings: Settings,
+    address: Annotated[str, typer.Argument(help="HOST:PORT of the node.")],
+    subject: Annotated[str, typer.Argument(help="Subject of the request.")],
+    payload: Annotated[str, typer.Argument(help="The message; - reads standard input.")] = "",
+) -> None:
+    """Send one request and print its reply. The exit code is 1 if the call fails."""
+    message = _stdin(settings["message_bytes_max"]) if payload == "-" else os.fsencode(payload)
+    metadata = {name: os.fsencode(value) for name, value in mapping(settings, "metadata").items()}
+    try:
+        reply = await _call(settings, address, subject, message, metadata)
+    except zt.ConfigurationError:
+        raise
+    except zt.Error as error:
+        leave(f"ztransport request: {type(error).__name__}: {error}", FAILED)
+    if sys.stdout.isatty():
+        typer.echo("\n".join(map(printable, reply.decode(errors="replace").splitlines())))
+    else:
+        typer.echo(reply, nl=False)
+
+
+def _stdin(bytes_max: int) -> bytes:
+    message = sys.stdin.buffer.read(min(bytes_max, 1 << 30) + 1)
+    if len(message) > bytes_max:
+        text = f"standard input has more than {bytes_max} bytes: raise --message-bytes-max"
+        raise zt.ConfigurationError(text)
+    return message
+
+
+async def _call(
+    settings: Settings, address: str, subject: str, message: bytes, metadata: dict[str, bytes]
+) -> bytes:
+    async with zt.open_node(
+        None, drain_timeout=0.5, **node_arguments(settings, listens=False)
+    ) as node:
+        with trio.move_on_after(timeout := settings["timeout"]):
+            peer = await node.connect(address)
+            return await peer.request(subject, message, timeout=timeout, metadata=metadata)
+    raise zt.DeadlineExceeded(f"no reply from {address} within {timeout:g} s: raise --timeout")
+
+
+def main(arguments: Sequence[str] | None = None) -> None:
+    """Send one request."""
+    table = (*REQUEST, *node_table(f"request-{os.getpid()}"))
+    run_with_settings("request", _request, table, arguments)
