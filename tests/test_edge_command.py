@@ -30,6 +30,8 @@ def arguments(tmp_path: Path) -> list[str]:
         (["--certificates"], CLIENT_AUTH),
         (["--certificates", "--client-auth", "optional"], "not both"),
         (["--audit", "audit"], "--audit and --audit-key go together"),
+        (["--audit", "", "--audit-key", ""], "audit is empty"),
+        (["--issuer-trust", "ca.pem"], "needs --issuer"),
         (["--users", "none"], "make it with `ztransport users set none NAME`"),
         (["--partitions", "0"], "at least one partition"),
         (["--listen", "26500"], "write host:port"),

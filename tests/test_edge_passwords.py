@@ -222,7 +222,7 @@ class Slapd:
             f"modulepath {unpacked}/usr/lib/ldap\n"
             "moduleload back_mdb\n"
             "allow bind_anon_cred bind_anon_dn\n"  # as directories that take empty passwords
-            f"database mdb\nsuffix {DOMAIN}\ndirectory {folder}\n"
+            f"database mdb\nsuffix {DOMAIN}\ndirectory {folder}\nrootdn {DOMAIN}\nrootpw admin\n"
         )
         people = (
             f"dn: {DOMAIN}\nobjectClass: dcObject\nobjectClass: organization\ndc: example\no: x\n\n"

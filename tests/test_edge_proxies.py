@@ -229,3 +229,21 @@ async def test_a_documented_proxy(
 
     found = await session("pyzeebe", idp, tmp_path, opened)
     assert found.steps == expected("pyzeebe"), found.printed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["nginx", "envoy"])
+async def test_no_identity_header_of_a_client_passes_a_recipe(name, idp, authority, tmp_path):
+    if name in MISSING:
+        pytest.skip(MISSING[name])
+
+    async def show_headers(call, _):
+        return repr(call.metadata).encode()
+
+    forged = dict.fromkeys(("x_identity", "x_client_cert", "x_forwarded_client_cert"), "forged!")
+    async with edge(show_headers) as dial:
+        with running(name, tmp_path, authority, dial.address, idp.issuer) as address:
+            client = Client(address, authority, None)
+            seen = await client.caller(f"Bearer {idp.token()}", other="passed!", **forged)
+            client.channel.close()
+    assert ("passed!" in seen, "forged!" in seen) == (True, False)

@@ -191,3 +191,82 @@ def test_our_own_choices_stand_beside_zeebes(folder: Path) -> None:
     assert config.allowed_identities == ("*.example", "!bad.example")
     assert config.crl_paths == (folder / "ca.crl",)
     assert config.private_key_password == folder / "password"
+
+
+ON, OFF = section(ENABLED), section("enabled: false")
+UNIFIED = section(
+    "enabled: true\ncertificate-chain-path: chain.pem\ncertificate-private-key-path: key.pem",
+    "camunda.security.transport-layer-security.cluster",
+)
+KEY = "zeebe.broker.network.security.enabled"
+
+
+def on_profile(profile, text):
+    return f"\n---\nspring.config.activate.on-profile: '{profile}'\n{text}"
+
+
+@pytest.mark.parametrize(
+    ("yaml", "environ"),
+    [
+        (ON + on_profile("dev", OFF), {}),
+        (ON + on_profile("!prod", OFF), {"SPRING_PROFILES_ACTIVE": "broker, prod"}),
+        ("spring.profiles.active: ${P:prod}\n" + OFF + on_profile("test,prod", ON), {}),
+        (ON + on_profile("a & b", "logging.level.root: debug"), {}),
+        (ON + "\nspring.config.import: optional:file:absent.yaml", {}),
+        (ON.replace("true", "${A:${B:true}}"), {}),
+        (ON.replace("true", "${my.tls:${UNSET}}"), {"MY_TLS": "on"}),
+        ("file: chain\n" + ON.replace("chain.pem", "${file}.pem"), {}),
+        ("x: &on {enabled: true}\n" + section("<<: *on\nkeyStore:\n" + PEM_FILES), {}),
+        (UNIFIED, {}),
+        (section(PEM_FILES), {KEY: "true"}),
+        (section(PEM_FILES), {"CAMUNDA_SECURITY_TRANSPORTLAYERSECURITY_CLUSTER_ENABLED": "true"}),
+    ],
+)
+def test_forms_that_enable_tls(folder, yaml, environ):
+    assert read(folder, yaml, environ=environ) == read(folder, ON) is not None
+
+
+@pytest.mark.parametrize(
+    ("yaml", "environ", "said"),
+    [
+        (ON + "\nzeebe:\n  a: 1", {}, "duplicate key 'zeebe'"),
+        (f"{ON}\n{KEY}: false", {}, "twice"),
+        (f"{KEY}=true", {}, "not a YAML mapping"),
+        (f"{OFF}\n{UNIFIED}", {}, "differ"),
+        ("zeebe.broker.network.security: true", {}, "has no key"),
+        (on_profile("a | b", ON), {}, "expression"),
+        (on_profile("broker", ON), {}, "implicit profile broker"),
+        ("spring.profiles.group.a: b" + on_profile("b", ON), {}, "not supported"),
+        (f"{ON}\n---\nspring.profiles: dev\n{OFF}", {}, "spring.profiles"),
+        ("spring.config.import: file:application-prod.yaml", {}, "application-prod.yaml"),
+        ("spring.config.import: optional:configtree:secrets/", {}, "spring.config.import"),
+        ("", {"SPRING_PROFILES_ACTIVE": "prod"}, "application-prod.yaml"),
+        ("", {"SPRING_CONFIG_ADDITIONALLOCATION": "more.properties"}, "more.properties"),
+        ("", {"SPRING_APPLICATION_JSON": f'{{"{KEY}": true}}'}, "SPRING_APPLICATION_JSON"),
+        ("", {"JAVA_OPTS": f"-Xmx1g -D{KEY}=true"}, "JAVA_OPTS"),
+        (ON, {BROKER + "ENABLED": ""}, "is empty"),
+        (ON, {BROKER + "VERIFYHOSTNAME": ""}, "is empty"),
+        (ON, {BROKER + "ALLOWEDIDENTITIES": ","}, "is empty"),
+        (ON, {BROKER + "CLIENTAUHT": "required"}, "SECURITY_CLIENTAUHT"),
+        ("a: ${a}${a}\n" + ON.replace("true", "${a}"), {}, "circular"),
+    ],
+)
+def test_forms_that_are_refused_by_name(folder, yaml, environ, said):
+    (folder / "application-prod.yaml").write_text(ON)
+    (folder / "more.properties").write_text(f"{KEY} = true")
+    with pytest.raises(zt.ConfigurationError, match=said):
+        read(folder, yaml, environ=environ)
+
+
+def test_variables_in_springs_other_spellings(folder):
+    given = {"CLIENT_AUTH": "required", "ALLOWEDIDENTITIES_1_": "b", "ALLOWEDIDENTITIES_0": "a"}
+    config = read(folder, ON, environ={BROKER + name: value for name, value in given.items()})
+    assert (config.client_auth, config.allowed_identities) == ("required", ("a", "b"))
+    environ = {"CAMUNDA_CLUSTER_MEMBERSHIP_PROBETIMEOUT": "1s"}
+    assert zt.zeebe_membership(None, environ=environ).probe_timeout_ms == 1_000
+
+
+@pytest.mark.parametrize(("yaml", "why"), [(OFF, "is false"), ("a: 1", "is not set in")])
+def test_the_log_says_why_tls_is_off(folder, caplog, yaml, why):
+    assert read(folder, yaml) is None
+    assert f"TLS is off: {KEY} ({BROKER}ENABLED) {why}" in caplog.text

@@ -183,7 +183,7 @@ class AuditLog:
             try:
                 while len(self._files) > 1:
                     await self._files[0].save(closing=True)
-                    self._files[1].previous = self._files[0].digest
+                    self._files[1].previous = self._files[0].final_digest()
                     self._files.pop(0).close()
                 await self._files[0].save(closing=closing)
                 if not closing:
@@ -228,7 +228,7 @@ class AuditLog:
                 self._files.append(file := _File(path, self._key))
                 self._sequence = file.sequence or self._sequence
                 self._lost += file.lost
-            if len(self._files) > 1:
+            if len(self._files) > 1 and self._files[1].previous != self._files[0].final_digest():
                 check_order(self._files[0].found, self._files[1].found, paths[-2])
         except BlockingIOError:
             raise ConfigurationError(
@@ -343,7 +343,7 @@ class _File:
         self.bytes_count = log.bytes_count
         self.sequence = log.sequence
         self.lost = self._cut_off_rest()
-        self._signed, self._state, self.digest = log.note
+        self._signed, self._state, _ = log.note
         self.previous = self._state.previous if self._state else b""
         self._is_closed = log.note.is_closed
         """No line is written while the checkpoint says that none follows."""
@@ -384,6 +384,14 @@ class _File:
         while self.waiting:
             del self.waiting[: os.write(self._descriptor, self.waiting)]
 
+    def _checkpoint(self) -> Checkpoint:
+        return Checkpoint(self._origin, self.tree.size, self.tree.root)
+
+    def final_digest(self) -> bytes:
+        """Return the hash of the checkpoint that closes it now; Ed25519 is deterministic."""
+        note = self._key.note(self._checkpoint(), State(True, self.previous))
+        return sha256(note.encode()).digest()
+
     async def save(self, *, closing: bool) -> None:
         """Write what waits, and sign it. Raises `OSError`."""
         if self._is_closed and (self.waiting or not closing):
@@ -393,8 +401,7 @@ class _File:
             self._is_closed = False
         self.write_waiting()
         self._is_closed = closing
-        checkpoint = Checkpoint(self._origin, self.tree.size, self.tree.root)
-        state = State(closing, self.previous)
+        checkpoint, state = self._checkpoint(), State(closing, self.previous)
         if (checkpoint, state) != (self._signed, self._state):
             await trio.to_thread.run_sync(self._sign, checkpoint, state)
             if closing:
@@ -414,7 +421,7 @@ class _File:
             file.flush()
             os.fsync(file.fileno())
         new.replace(target)
-        self._signed, self._state, self.digest = checkpoint, state, sha256(note).digest()
+        self._signed, self._state = checkpoint, state
 
     def close(self) -> None:
         """Close it. A line that comes later cannot be written."""

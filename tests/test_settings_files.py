@@ -1,0 +1,126 @@
+"""Files as editors save them, files beyond the limits, and keys given in place of paths."""
+
+import base64
+import os
+from functools import partial
+
+import argon2
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from typer.testing import CliRunner
+
+import ztransport as zt
+from ztransport import _files, cli, members, users
+from ztransport._yaml import read_yaml
+from ztransport.edge import Access, access
+from ztransport.edge.audit import AuditLog
+from ztransport.edge.tokens import Tokens
+from ztransport.security import read_password
+from ztransport.signed_log import SigningKey, VerifierKey
+
+HASH = argon2.PasswordHasher(1, 8, 1).hash("pw")
+KEY = SigningKey("edge", Ed25519PrivateKey.generate())
+READERS = {
+    "users": (users.read, f"ada:{HASH}\nzoë:{HASH}\n", {"ada": HASH, "zoë": HASH}),
+    "rules": (
+        access.read,
+        '[[allow]]\ncallers = "zoë"\ncalls = "*"\n',
+        (access.Rule(callers="zoë", calls="*"),),
+    ),
+    "config": (partial(_files.read_toml, remedy=""), 'cluster = "c"\n', {"cluster": "c"}),
+    "zeebe": (read_yaml, "a:\n  b: c\n", [{"a": {"b": "c"}}]),
+    "gossip key": (members.read_key, "ab" * 32 + "\n", b"\xab" * 32),
+    "verifier key": (lambda p: str(VerifierKey.load(p)), f"{KEY.verifier}\n", str(KEY.verifier)),
+}
+VARIANTS = {
+    "clean": str.encode,
+    "mark": lambda text: text.encode("utf-8-sig"),
+    "utf-16": lambda text: text.encode("utf-16"),
+    "crlf": lambda text: text.replace("\n", "\r\n").encode(),
+    "spaces": lambda text: text.replace("\n", " \t\n  \n").encode(),
+    "comments": lambda text: ("# a: b\n" + text.replace("\n", " # note\n")).encode(),
+    "no last newline": lambda text: text.rstrip().encode(),
+}
+
+
+@pytest.fixture
+def link(tmp_path):
+    (tmp_path / "file").touch(0o600)
+    (tmp_path / "link").symlink_to("file")
+    return tmp_path / "link"
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_a_variant_means_the_same(link, variant):
+    for read, text, expected in READERS.values():
+        link.write_bytes(VARIANTS[variant](text))
+        assert read(link) == expected
+    KEY.write(key := link.with_name("key"))
+    link.write_bytes(VARIANTS[variant](key.read_text()))
+    assert SigningKey.load(link).sign(b"") == KEY.sign(b"")
+
+
+def test_a_password_loses_only_the_mark_and_its_line_ending(link):
+    link.write_bytes("\ufeff # two words \r\n".encode())
+    assert read_password(link) == b" # two words "
+
+
+def test_a_huge_file_is_refused(link):
+    os.truncate(link, 1 << 32)
+    for read in (*(one[0] for one in READERS.values()), read_password, SigningKey.load):
+        with pytest.raises(zt.ConfigurationError, match="is larger than"):
+            read(link)
+
+
+def test_the_limits_are_exact(link):
+    link.write_text("a = " + "[" * 64 + "]" * 64)
+    assert _files.read_toml(link, "", 132)
+    with pytest.raises(zt.ConfigurationError, match="larger than 131"):
+        _files.read_toml(link, "", 131)
+    for text in ("a = " + "[" * 65 + "]" * 65, "a = " + "[" * 9_000, "a" + ".a" * 400_000 + "=1"):
+        link.write_text(text)
+        with pytest.raises(zt.ConfigurationError, match="deeper than 64"):
+            _files.read_toml(link, "")
+
+
+@pytest.mark.parametrize("form", ["[*a{0}, *a{0}]", "{{<<: [*a{0}, *a{0}]}}"])
+def test_runaway_aliases_are_refused(link, form):
+    levels = "".join(f"a{n + 1}: &a{n + 1} {form.format(n)}\n" for n in range(30))
+    for text in ("a0: &a0 {x: 1}\n" + levels, "a: &a [*a]"):
+        link.write_text(text)
+        with pytest.raises(zt.ConfigurationError, match="aliases expanded|deeper than"):
+            read_yaml(link)
+
+
+def test_users_are_changed_through_a_link_and_comments_stay(link):
+    link.write_text(f"#eve:{HASH}\nada:{HASH}\nbob:{HASH} # on call\nada:{HASH}\n")
+    assert CliRunner().invoke(cli.app, ["users", "remove", str(link), "ada"]).exit_code == 0
+    assert link.with_name("file").read_text() == f"#eve:{HASH}\nbob:{HASH} # on call\n"
+    assert list(users.read(link)) == ["bob"]
+
+
+def test_no_error_shows_a_key_given_as_a_path(authority, tmp_path):
+    pem = authority.issue("a").key_pem.decode()
+    KEY.write(tmp_path / "key")
+    forms = [pem, pem.replace("\n", "\\n"), "".join(pem.splitlines()[1:-1]), "ab" * 32]
+    forms += [base64.b64encode(pem.encode()).decode(), (tmp_path / "key").read_text().strip()]
+    zeebe = "ZEEBE_BROKER_NETWORK_SECURITY_"
+    uses = [
+        lambda key: zt.TLSConfig(private_key_path=key),
+        lambda key: zt.TLSConfig(private_key=lambda: key).load(),
+        lambda key: zt.TLSConfig(trust=(key,)).load(),
+        lambda key: zt.TLSConfig(crl_paths=(key,)),
+        lambda key: zt.zeebe_security(
+            None, environ={zeebe + "ENABLED": "1", zeebe + "KEYSTORE_FILEPATH": key}
+        ),
+        lambda key: Tokens("https://localhost", "a", trust=key),
+        partial(AuditLog, tmp_path),
+        VerifierKey,
+        Access,
+        members.read_key,
+    ]
+    for key in forms:
+        for use in uses:
+            with pytest.raises(zt.ConfigurationError) as raised:
+                use(key)
+            assert key[40:60] not in str(raised.value)
