@@ -75,4 +75,5 @@ def read_yaml(path: Path) -> list[Any]:
         place = getattr(error, "problem_mark", None)
         line = "" if place is None else f", line {place.line + 1}"
         # The parser's own message quotes the file, which may hold a password.
-        raise ConfigurationError(f"{path}{line}: is not YAML") from None
+        remedy = "check its quotes and indentation, and for tabs and non-breaking spaces"
+        raise ConfigurationError(f"{path}{line}: is not YAML; {remedy}") from None

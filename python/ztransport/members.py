@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 import sys
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal
 
@@ -60,12 +61,10 @@ def read_key(path: Path) -> bytes:
     content = _files.read_bytes(path, "it should hold the cluster key", KEY_FILE_BYTES_MAX)
     if len(content) == 32:
         return content
-    try:
-        return bytes.fromhex(_files.value_of(_files.decode(path, content)))
-    except (ValueError, zt.ConfigurationError):
-        raise zt.ConfigurationError(
-            f"{path}: holds no key: write 32 bytes or 64 hexadecimal digits"
-        ) from None
+    with suppress(ValueError):
+        if len(key := bytes.fromhex(_files.value_of(_files.decode(path, content)))) == 32:
+            return key
+    raise zt.ConfigurationError(f"{path}: holds no key: write 32 bytes or 64 hexadecimal digits")
 
 
 def table(members: Iterable[Member]) -> str:
