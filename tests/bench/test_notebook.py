@@ -12,7 +12,7 @@ from nbclient import NotebookClient
 from ztransport_bench import load, report
 from ztransport_bench.report import verdict
 
-NOTEBOOK = Path(__file__).resolve().parent.parent / "notebooks" / "tls_or_proxy.ipynb"
+NOTEBOOK = Path(__file__).resolve().parents[2] / "notebooks" / "tls_or_proxy.ipynb"
 RECORD = NOTEBOOK.parent / "record"
 CELL_S_MAX = 300
 FIGURES = 5

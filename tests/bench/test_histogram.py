@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.bench_runs import packed
+from tests.support.bench_runs import packed
 from ztransport_bench.analysis.histograms import (
     COOKIE_COMPRESSED,
     ENCODED_BYTES_MAX,

@@ -12,13 +12,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.bench_runs import COSTS, WORKLOADS, manifest, window, write_run
+from tests.support.bench_runs import COSTS, WORKLOADS, manifest, window, write_run
 from ztransport_bench import load, report
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import WINDOWS, Run, RunDirectory, open_run
 from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.report import verdict
+from ztransport_bench.report import page, verdict
 
 COMMAND = (sys.executable, "-c", "from ztransport.cli import main; main()")
 
@@ -279,3 +279,64 @@ def test_what_is_no_run_is_one_line(name: str) -> None:
     done = ztransport(name)
     assert (done.returncode, len(done.stderr.splitlines())) == (2, 1)
     assert name in done.stderr
+
+
+# Regression: `make bench` beside a compile job ended after minutes with "nothing can be compared".
+# Nearly every window was invalid, because other programs took a part of the cores, and no window
+# that was invalid was used.
+
+
+REASONS = [
+    "load: other programs took 45 % of the cores, more than 10 %",
+    "steal: the host took 30 % of the cores, more than 5.0 %",
+    "generator-bound: send delay p99 9.1 ms > 2 ms",
+    "overload: 97 % of what was sent was completed",
+]
+
+
+def disturbed(path: Path) -> Path:
+    """A run in which the machine was busy all the time."""
+    write_run(path, blocks=6, samples=200)
+    windows = [json.loads(line) for line in (path / WINDOWS).read_text().splitlines()]
+    for number, one in enumerate(windows):
+        one |= {"valid": False, "reasons": [REASONS[number % len(REASONS)]]}
+    (path / WINDOWS).write_text("".join(f"{json.dumps(one)}\n" for one in windows))
+    return path
+
+
+@pytest.mark.slow
+def test_a_busy_machine_gives_a_rough_answer_everywhere(tmp_path: Path) -> None:
+    path = disturbed(tmp_path / "run")
+    assert ztransport(path).returncode == 0
+    runs = load(path)
+    summary = runs.summary()
+    said = verdict.sentence(summary)
+    assert "% higher for small messages at part load" in said
+    assert said.endswith("(rough: the machine was busy).")
+    *_, ways = report.key_grids(summary)
+    assert "rough: the machine was busy" in ways.headers[0]
+    assert said in page.render(runs.run, summary)
+    assert np.median(runs.where(variant="tls", counts=True)["cpu_us"]) == pytest.approx(
+        4.6, rel=0.2
+    )
+
+
+# Regression: The headline called TLS and plaintext equal, and its record had resolved 9 % at full
+# load. It looked at the closed loop only where there was no open one, and at one workload alone.
+
+
+PLAIN, SAME = 4.0, 4.001
+
+
+@pytest.mark.parametrize(
+    "resolved",
+    [("request-128-x64", "closed"), ("publish-64k-to-1", "open"), ("connect-128", "closed")],
+)
+def test_the_headline_says_what_any_workload_resolves(resolved: tuple[str, str]) -> None:
+    summary = in_workloads({("request-128-x64", "open"): SAME, resolved: 1.1 * PLAIN})
+    assert "10 % higher" in verdict.sentence(summary)
+
+
+def test_the_noise_stands_beside_what_it_hides() -> None:
+    summary = in_workloads({("request-128-x64", "open"): SAME})
+    assert re.search(r"^\| noise .* ± 0\.2 % ", report.tables(summary), re.MULTILINE)

@@ -12,7 +12,7 @@ from ztransport_bench.analysis import record
 from ztransport_bench.contenders.protocol import CALLS, CONNECT, EVERY_WORK
 from ztransport_bench.zeebe import plan, table
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "BESIDE_ZEEBE.md"
 
 

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.bench_runs import COSTS, WORKLOADS, manifest, window, write_run
+from tests.support.bench_runs import COSTS, WORKLOADS, manifest, window, write_run
 from ztransport_bench.analysis import bootstrap, histograms, statistics
 from ztransport_bench.analysis.bootstrap import Estimate
 from ztransport_bench.analysis.histograms import Histogram

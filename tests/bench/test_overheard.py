@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from tests.test_bench_handshake import hello
+from tests.support.server_hello import hello
 from ztransport_bench.host.processes import InvalidMeasurement
 from ztransport_bench.plan import tls_settings, variants
 from ztransport_bench.run import session

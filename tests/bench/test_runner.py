@@ -23,7 +23,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from tests.bench_runs import manifest
+from tests.support.bench_runs import manifest
 from ztransport_bench.analysis import record
 from ztransport_bench.analysis.record import Record, RunDirectory
 from ztransport_bench.host import processes
@@ -420,3 +420,19 @@ def test_repeats_leave_half_of_the_spare_time_for_starts(monkeypatch: pytest.Mon
     profile = dataclasses.replace(TINY, spare_s=8.5 * TINY.window_s)
     sitting = Sitting(profile, profile.window_s, itertools.repeat(DISTURBED))
     assert sum(sitting.windows(monkeypatch)) == 2 * CELLS + 5
+
+
+# Regression: `ztransport bench run` measured all blocks, however long a busy machine took for them.
+
+
+AN_HOUR_S = 3600.0
+
+
+def test_bench_ends_in_time_with_the_blocks_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert TINY.blocks == 2
+    slow = Sitting(TINY, TINY.seconds_max / (CELLS + 3.5), [])
+    assert slow.windows(monkeypatch) == [CELLS, 4]
+
+
+def test_bench_measures_a_block_however_long_it_takes(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert Sitting(TINY, AN_HOUR_S, []).windows(monkeypatch) == [CELLS]

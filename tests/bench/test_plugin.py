@@ -17,9 +17,9 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.bench_runs import COSTS, WORKLOADS
+from tests.support.bench_runs import COSTS, WORKLOADS
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 OURS, THEIRS = "ztransport_bench.pytest_plugin", "pytest_benchmark.plugin"
 KNOWN = "known_run"
 TESTS = len(COSTS) * len(WORKLOADS) + 2
@@ -28,7 +28,7 @@ SPOILT, REASON = "ZTRANSPORT_TEST_SPOILT", "ZTRANSPORT_TEST_REASON"
 FAKE = f"""
 import json
 import os
-from tests.bench_runs import write_run
+from tests.support.bench_runs import write_run
 from ztransport_bench.report import page
 from ztransport_bench.run import runner
 from ztransport_bench.report import verdict

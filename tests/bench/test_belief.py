@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.bench_runs import WORKLOADS, manifest, window
+from tests.support.bench_runs import WORKLOADS, manifest, window
 from ztransport_bench import report
 from ztransport_bench.analysis import coverage, statistics
 from ztransport_bench.analysis.record import Record, Run

@@ -14,7 +14,7 @@ from matplotlib.colors import to_hex
 from matplotlib.figure import Figure
 from matplotlib.patches import Rectangle
 
-from tests.bench_runs import COSTS, WORKLOADS, manifest, window, write_run
+from tests.support.bench_runs import COSTS, WORKLOADS, manifest, window, write_run
 from ztransport_bench import report
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Run, open_run

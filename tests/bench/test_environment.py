@@ -14,14 +14,14 @@ from pathlib import Path
 import jsonschema
 import pytest
 
-from tests.bench_runs import manifest
+from tests.support.bench_runs import manifest
 from ztransport import _ztransport as extension
 from ztransport_bench import proxies
 from ztransport_bench.analysis.record import open_run
 from ztransport_bench.host import environment, interface, machine
 from ztransport_bench.plan import tls_settings
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 KEPT = ROOT / "bench/records/standard-2026-11-29"
 
 
@@ -108,3 +108,33 @@ def test_attributes_are_read_at_multiples_of_four() -> None:
     kind = struct.pack("=HH8s", 12, interface.IFLA_QDISC, b"noqueue\0")
     assert dict(interface._attributes(name + kind)) == {3: b"lo\0", 6: b"noqueue\0"}
     assert dict(interface._attributes(name + b"\0\0\0\0" + kind)) == {3: b"lo\0"}
+
+
+# Regression: A run of an installed package recorded the commit of the repository around its
+# environment.
+
+
+GIT = ("git", "-c", "user.name=a", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=false")
+
+
+def repository(folder: Path) -> str:
+    for arguments in (("init",), ("commit", "--allow-empty", "--message=one")):
+        subprocess.run([*GIT, *arguments], cwd=folder, check=True, capture_output=True)
+    done = subprocess.run(
+        [*GIT, "rev-parse", "HEAD"], cwd=folder, check=True, capture_output=True, text=True
+    )
+    return done.stdout.strip()
+
+
+def test_only_the_repository_of_the_source_has_the_commit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    commit = repository(tmp_path)
+    for checkout in (tmp_path, tmp_path / ".venv/lib"):
+        monkeypatch.setattr(environment, "CHECKOUT", checkout)
+        found = environment.collect()
+        assert (found["commit"], found["commit_is_dirty"]) == (None, False)
+    (tmp_path / "rust/py").mkdir(parents=True)
+    (tmp_path / "rust/py/Cargo.toml").touch()
+    monkeypatch.setattr(environment, "CHECKOUT", tmp_path)
+    assert environment.collect()["commit"] == commit
