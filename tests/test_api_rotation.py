@@ -13,7 +13,7 @@ import pytest
 import ztransport
 from tests.rolling_updates.mount import Mount, revoke
 from tests.test_api_faces import Face, every_face, open_node
-from ztransport._rotation import Rotation
+from ztransport._core.tls_reload import Rotation
 from ztransport.certs import Authority, Leaf, create_authority
 
 LOOPBACK = ["127.0.0.1", "localhost"]

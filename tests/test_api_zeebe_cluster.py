@@ -17,8 +17,8 @@ import ztransport as zt
 from tests.interop.zeebe_members import CLUSTER as REAL_CLUSTER
 from tests.interop.zeebe_members import VICTIM
 from tests.test_api_faces import CLUSTER, Face, every_face, open_node
-from ztransport.broker_info import BrokerInfo
 from ztransport.certs import Authority
+from ztransport.cluster._broker_info import BrokerInfo
 
 BOTH = ("zt/1", "zeebe")
 PREAMBLE = sum(ord(unit) * 31**place for place, unit in enumerate(reversed(CLUSTER))) % 2**32

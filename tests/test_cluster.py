@@ -17,8 +17,9 @@ import pytest
 
 import ztransport
 from tests.test_api_faces import Face, every_face, open_node
-from ztransport import _errors, membership
+from ztransport import _errors
 from ztransport.certs import Authority
+from ztransport.cluster import _base as membership
 
 KEY = bytes(range(32))
 NEXT_KEY = bytes(range(1, 33))

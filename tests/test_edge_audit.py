@@ -23,8 +23,8 @@ from tests.test_interop_grpc import built
 from ztransport import cli
 from ztransport.edge import Access, Call, Caller, Proceed, Rule, audit, open_edge
 from ztransport.edge.audit import AuditLog
+from ztransport.edge.signed_log import LogChanged, SigningKey, Tree, VerifierKey, verify
 from ztransport.grpc import Status
-from ztransport.signed_log import LogChanged, SigningKey, Tree, VerifierKey, verify
 
 PAYMENTS = Caller("payments", "client", "token")
 SECRET = "do-not-write-this"

@@ -9,7 +9,7 @@ import trio
 
 import ztransport as zt
 from tests.test_edge_audit import a_peer, call_of, folder, key, opened, run, succeed, write
-from ztransport.signed_log import PRIVATE, LogChanged, SigningKey, verify
+from ztransport.edge.signed_log import PRIVATE, LogChanged, SigningKey, verify
 
 __all__ = ["folder", "key"]
 

@@ -41,7 +41,7 @@ def test_a_role_uses_public_names_only(role: str) -> None:
     ("text", "found"),
     [
         ("from ztransport._errors import Error", ["ztransport._errors.Error"]),
-        ("from ztransport import _node", ["ztransport._node"]),
+        ("from ztransport import _node", ["ztransport._core.node"]),
         ("import ztransport._ztransport", ["ztransport._ztransport"]),
         ("if True:\n    from ._node import Peer", ["_node.Peer"]),
         ("peer._request(b'')", ["peer._request"]),

@@ -11,8 +11,8 @@ import pytest
 import trio
 
 import ztransport as zt
-from ztransport import members
-from ztransport.membership import Member
+from ztransport.cli import members
+from ztransport.cluster._base import Member
 
 KEY = bytes(range(32))
 

@@ -12,9 +12,9 @@ import pytest
 from hypothesis import strategies as st
 
 import ztransport as zt
-from ztransport import membership
+from ztransport.cluster import _base as membership
 from ztransport.cluster import native
-from ztransport.membership import Member, MemberEvents, Roster, changes, encoded
+from ztransport.cluster._base import Member, MemberEvents, Roster, changes, encoded
 
 OWN = Member("own", "127.0.0.1:1", "alive", 1, 0, {})
 OTHER = Member("other", "127.0.0.1:2", "alive", 1, 0, {})

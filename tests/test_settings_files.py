@@ -10,13 +10,15 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from typer.testing import CliRunner
 
 import ztransport as zt
-from ztransport import _files, cli, members, users
-from ztransport._yaml import read_yaml
+from ztransport import cli, users
+from ztransport._formats import files as _files
+from ztransport._formats.yaml import read_yaml
+from ztransport.cli import members
 from ztransport.edge import Access, access
 from ztransport.edge.audit import AuditLog
+from ztransport.edge.signed_log import SigningKey, VerifierKey
 from ztransport.edge.tokens import Tokens
 from ztransport.security import read_password
-from ztransport.signed_log import SigningKey, VerifierKey
 
 HASH = argon2.PasswordHasher(1, 8, 1).hash("pw")
 KEY = SigningKey("edge", Ed25519PrivateKey.generate())

@@ -10,14 +10,15 @@ It works under asyncio, uvloop and Trio. Begin with `open_node`::
 Everything raised on purpose is below `Error`.
 """
 
-from ztransport._node import Node, open_node
-from ztransport._peer import Peer
+from ztransport import _moved
+from ztransport._core.node import Node, open_node
+from ztransport._core.peer import Peer
+from ztransport._core.stream import Stream, Subscription
 from ztransport._shared import *  # noqa: F403
 from ztransport._shared import __all__ as __all__
-from ztransport._stream import Stream, Subscription
 from ztransport._ztransport import Message, Reply
 from ztransport.cluster import open_cluster
-from ztransport.membership import Cluster, KeyRotation, MemberEvents
+from ztransport.cluster._base import Cluster, KeyRotation, MemberEvents
 
 __all__ += (
     "Cluster",
@@ -34,3 +35,5 @@ __all__ += (
 )
 
 __version__ = "0.1.0"
+
+_moved.install()

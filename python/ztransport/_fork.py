@@ -11,7 +11,7 @@ from ztransport._ztransport import Engine
 if TYPE_CHECKING:
     import socket
 
-    from ztransport._loop import Loop
+    from ztransport._backends.base import Loop
 
 loops: WeakSet[Loop] = WeakSet()
 sockets: WeakSet[socket.socket] = WeakSet()

@@ -39,9 +39,9 @@ from ztransport._errors import (
     WrongKeyUsage,
     WrongThread,
 )
-from ztransport.broker_info import BrokerInfo, broker_info
+from ztransport.cluster._base import ClusterStatistics, Member, MemberEvent, RotationProgress
+from ztransport.cluster._broker_info import BrokerInfo, broker_info
 from ztransport.config import ClusterSettings, Limits
-from ztransport.membership import ClusterStatistics, Member, MemberEvent, RotationProgress
 from ztransport.security import Identity, TLSConfig, TLSSession
 from ztransport.statistics import NodeStatistics, PeerStatistics
 from ztransport.zeebe_settings import zeebe_membership, zeebe_security

@@ -8,8 +8,8 @@ from typing import Any, Protocol, Self, final
 
 from typing_extensions import disjoint_base
 
+from ztransport._core.peer import Peer
 from ztransport._errors import Error
-from ztransport._peer import Peer
 from ztransport.statistics import NodeStatistics, PeerStatistics
 
 __all__ = [

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from ztransport._errors import ConfigurationError
-from ztransport._files import check_path, read_bytes, without_mark
+from ztransport._formats.files import check_path, read_bytes, without_mark
 from ztransport._ztransport import Material
 
 if TYPE_CHECKING:

@@ -18,15 +18,16 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, NamedTuple
 
-from ztransport import _ztransport, membership
+from ztransport import _ztransport
 from ztransport._errors import ConfigurationError
+from ztransport.cluster import _base as membership
 from ztransport.config import check_range
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from typing import TypeAlias
 
-    from ztransport.membership import MemberState
+    from ztransport.cluster._base import MemberState
 
 Kind = Literal["sealed", "hello", "hello_reply"]
 """What a datagram is: messages between members, a greeting, or the answer to one."""

@@ -9,7 +9,7 @@ from ztransport._errors import Rejected, ShuttingDown
 from ztransport._ztransport import grpc_status
 
 if TYPE_CHECKING:
-    from ztransport._stream import Stream
+    from ztransport._core.stream import Stream
     from ztransport._ztransport import Message, NodeCore
 
 HEALTH: Final = "grpc.health.v1.Health"

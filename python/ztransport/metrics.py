@@ -22,10 +22,10 @@ import sniffio
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector as PrometheusCollector
 
-from ztransport._blocking_node import Node as BlockingNode
+from ztransport._core.node import Node
 from ztransport._errors import Error, NotSupported
-from ztransport._node import Node
 from ztransport.config import check_type
+from ztransport.sync._node import Node as BlockingNode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from prometheus_client import Metric
 
-    from ztransport._peer import Peer
+    from ztransport._core.peer import Peer
     from ztransport.statistics import NodeStatistics
 
     Sample: TypeAlias = tuple[str, tuple[str, ...], float]

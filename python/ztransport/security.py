@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, get_args
 
 from ztransport._checks import as_names, check_flag
 from ztransport._errors import ConfigurationError
-from ztransport._files import check_path, read_bytes, without_mark
+from ztransport._formats.files import check_path, read_bytes, without_mark
 from ztransport._ztransport import Material
 from ztransport.config import Accept, Dial, check_choice, check_several
 

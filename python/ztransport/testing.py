@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING
 
-from ztransport._node import Node, open_node
+from ztransport._core.node import Node, open_node
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
 
 if TYPE_CHECKING:

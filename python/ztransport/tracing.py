@@ -22,9 +22,9 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import SpanKind, StatusCode
 
 import ztransport
-from ztransport._node import Node
-from ztransport._peer import Peer
-from ztransport._stream import Stream
+from ztransport._core.node import Node
+from ztransport._core.peer import Peer
+from ztransport._core.stream import Stream
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 
     from opentelemetry.trace import Span, Tracer, TracerProvider
 
-    from ztransport._peer import Metadata
-    from ztransport._stream import Payload
+    from ztransport._core.peer import Metadata
+    from ztransport._core.stream import Payload
     from ztransport._ztransport import Message
 
 CALLS: Final = {

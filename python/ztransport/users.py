@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ztransport import _files
 from ztransport._errors import ConfigurationError
+from ztransport._formats import files as _files
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

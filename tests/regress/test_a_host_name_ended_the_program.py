@@ -10,8 +10,8 @@ import trio
 
 from tests.test_api_faces import Face, every_face, open_node
 from tests.test_api_zeebe_cluster import member, until
-from ztransport._datagrams import Datagrams
-from ztransport._trio import Background
+from ztransport._backends.trio import Background
+from ztransport._backends.udp import Datagrams
 
 NAMES = (".svc", "a..b", f"{'x' * 64}.example")
 

@@ -6,9 +6,10 @@ from pathlib import Path
 
 from typer.testing import CliRunner
 
-from ztransport import cli, members
+from ztransport import cli
 from ztransport.certs import create_authority
-from ztransport.membership import Member
+from ztransport.cli import members
+from ztransport.cluster._base import Member
 
 ESCAPES = "\x1b]0;title\x07\x1b[2J\t\n\u202e"
 

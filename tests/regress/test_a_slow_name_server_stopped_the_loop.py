@@ -8,7 +8,8 @@ import pytest
 
 import ztransport as zt
 from tests.test_api_faces import Face, every_face, open_node
-from ztransport import _asyncio, _trio
+from ztransport._backends import asyncio as _asyncio
+from ztransport._backends import trio as _trio
 
 
 def use_slow_look_ups(face: Face, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Any]:

@@ -6,7 +6,7 @@ import pytest
 
 import ztransport as zt
 from tests.test_api_faces import Face, every_face, pair
-from ztransport import _node
+from ztransport._core import node as _node
 
 
 @every_face

@@ -14,8 +14,11 @@ try:
     import typer
 
     import ztransport as zt
-    from ztransport import audit_commands, members, serving, tls_commands
+    from ztransport import serving
     from ztransport._checks import check_given
+    from ztransport.cli import audit as audit_commands
+    from ztransport.cli import members
+    from ztransport.cli import tls as tls_commands
     from ztransport.cli._run import INTERRUPTED, MISTAKE, leave, new_app, run
     from ztransport.cli.access import access
     from ztransport.users import users

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import typer
 
 import ztransport as zt
-from ztransport._files import redacted
-from ztransport._terminal import printable
+from ztransport._formats.files import redacted
+from ztransport.cli._terminal import printable
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

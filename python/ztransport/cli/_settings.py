@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import typer
 
 from ztransport._errors import ConfigurationError
-from ztransport._files import check_path, read_toml, redacted
+from ztransport._formats.files import check_path, read_toml, redacted
 from ztransport.cli import _values
 
 if TYPE_CHECKING:

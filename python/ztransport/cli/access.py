@@ -9,8 +9,8 @@ import typer
 
 from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError
-from ztransport._terminal import printable
 from ztransport.cli._run import FAILED
+from ztransport.cli._terminal import printable
 from ztransport.config import check_choice
 
 access = typer.Typer(no_args_is_help=True, help="Test the access rules of an edge.")

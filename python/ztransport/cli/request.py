@@ -10,11 +10,11 @@ import trio
 import typer
 
 import ztransport as zt
-from ztransport._terminal import printable
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import mapping, node_arguments, node_table
 from ztransport.cli._run import FAILED, leave
 from ztransport.cli._settings import Setting, Settings
+from ztransport.cli._terminal import printable
 from ztransport.cli._values import PAIR, SECONDS
 from ztransport.config import REQUEST_TIMEOUT_SECONDS
 

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, get_args
 
 import ztransport as zt
 from ztransport._checks import as_names, check_flag
-from ztransport._files import TABLE_BYTES_MAX, check_path, read_toml
+from ztransport._formats.files import TABLE_BYTES_MAX, check_path, read_toml
 from ztransport.config import check_choice
 from ztransport.edge import zeebe
 from ztransport.edge.calls import Source

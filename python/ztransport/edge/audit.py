@@ -10,7 +10,7 @@ call ends, each with a ``write`` of its own: a process that is killed has done n
 line. Once a second a checkpoint is signed; after a power failure all lines up to it are there.
 
 The log is a folder with numbered files, ``000001.jsonl`` and so on, each with its checkpoint.
-`ztransport.signed_log` has their format and checks them.
+`ztransport.edge.signed_log` has their format and checks them.
 """
 
 from __future__ import annotations
@@ -31,11 +31,10 @@ import trio
 
 from ztransport import serving
 from ztransport._errors import ConfigurationError, Rejected
-from ztransport._files import check_path
+from ztransport._formats.files import check_path
 from ztransport.config import check_choice, check_range
 from ztransport.edge import zeebe
-from ztransport.grpc import Status
-from ztransport.signed_log import (
+from ztransport.edge.signed_log import (
     Checkpoint,
     Log,
     LogChanged,
@@ -47,6 +46,7 @@ from ztransport.signed_log import (
     files_of,
     read_log,
 )
+from ztransport.grpc import Status
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence

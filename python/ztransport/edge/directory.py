@@ -18,7 +18,7 @@ from ldap3.utils.dn import escape_rdn
 
 from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError, ConnectFailed, Rejected
-from ztransport._files import check_path
+from ztransport._formats.files import check_path
 from ztransport.edge.authentication import Remembered
 from ztransport.edge.passwords import Basic
 from ztransport.edge.trust import client_context

@@ -14,7 +14,7 @@ import trio
 
 from ztransport import users
 from ztransport._errors import Rejected
-from ztransport._files import check_path
+from ztransport._formats.files import check_path
 from ztransport.edge.attempts import Attempts
 from ztransport.edge.authentication import Proven, Remembered, refused
 from ztransport.edge.calls import Caller

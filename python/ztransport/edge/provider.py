@@ -20,7 +20,7 @@ from joserfc.jwk import import_key
 
 from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError, ConnectFailed, Error, Rejected
-from ztransport._files import check_path
+from ztransport._formats.files import check_path
 from ztransport.edge.authentication import refused
 from ztransport.edge.trust import client_context
 from ztransport.grpc import Status

@@ -46,10 +46,10 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
     from typing import Unpack
 
+    from ztransport.cluster._base import Cluster
     from ztransport.config import NodeSettings
     from ztransport.edge.calls import Interceptor, Proceed
     from ztransport.gateway import Brokers
-    from ztransport.membership import Cluster
     from ztransport.security import TLSConfig
 
 CALL_SECONDS_MAX: Final = 60.0

@@ -7,8 +7,8 @@ import math
 import time
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
+from ztransport._core.tls_reload import Stamp, stamp
 from ztransport._errors import ConfigurationError
-from ztransport._rotation import Stamp, stamp
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -11,7 +11,12 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, get_args, overload
 from weakref import WeakSet
 
-from ztransport import _fork, _loop, _names, grpc
+from ztransport import _fork, grpc
+from ztransport._backends import base as _loop
+from ztransport._backends import resolver as _names
+from ztransport._core.peer import Peer
+from ztransport._core.stream import Stream, Subscription
+from ztransport._core.tls_reload import Rotating, begin
 from ztransport._errors import (
     Closed,
     ConfigurationError,
@@ -22,9 +27,6 @@ from ztransport._errors import (
     NoHandler,
     ShuttingDown,
 )
-from ztransport._peer import Peer
-from ztransport._rotation import Rotating, begin
-from ztransport._stream import Stream, Subscription
 from ztransport._ztransport import Engine
 from ztransport.config import (
     COUNT_MAX,
@@ -47,8 +49,8 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
     from typing import TypeAlias
 
+    from ztransport._core.stream import Payload
     from ztransport._log import Log
-    from ztransport._stream import Payload
     from ztransport._ztransport import Message
     from ztransport.config import Accept, Dial, Protocol, ServedProtocol, ZeebeCompression
 
@@ -445,7 +447,7 @@ def _is_async(handler: object) -> bool:
 def _peer_class(driver: _loop.Driver) -> type[Peer]:
     if driver.is_real_time():
         return Peer
-    from ztransport._test_time import PeerInTestTime
+    from ztransport._core.mock_clock import PeerInTestTime
 
     return PeerInTestTime
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ztransport import _loop
+from ztransport._backends import base as _loop
 from ztransport._ztransport import Waiter
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usages
 
 import ztransport as zt
-from ztransport._files import read_bytes
+from ztransport._formats.files import read_bytes
 from ztransport._ztransport import Material
 from ztransport.config import check_choice
 from ztransport.security import Profile, read_password

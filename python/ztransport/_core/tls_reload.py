@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from ztransport._loop import Driver, Loader
+    from ztransport._backends.base import Driver, Loader
     from ztransport._ztransport import Material
     from ztransport.security import TLSConfig
 

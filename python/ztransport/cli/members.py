@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Final, Literal
 import trio
 
 import ztransport as zt
-from ztransport import _files
-from ztransport._terminal import printable
+from ztransport._formats import files as _files
+from ztransport.cli._terminal import printable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
     from ztransport.cluster import ClusterProtocol, Sealing, Transport
-    from ztransport.membership import Cluster, EventKind, Member
+    from ztransport.cluster._base import Cluster, EventKind, Member
 
 KEY_FILE_BYTES_MAX: Final = 4_096
 VALUE_CHARACTERS_MAX: Final = 32

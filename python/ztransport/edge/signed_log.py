@@ -30,7 +30,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from ztransport._errors import ConfigurationError, Error
-from ztransport._files import read_bytes, read_text, value_of
+from ztransport._formats.files import read_bytes, read_text, value_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

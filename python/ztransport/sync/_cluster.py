@@ -7,18 +7,18 @@ from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING
 
 from ztransport import cluster as on_loop
-from ztransport import membership
-from ztransport._blocking import Handle, Iterating, Opened
-from ztransport.membership import LEAVE_TIMEOUT_SECONDS, MemberEvent
+from ztransport.cluster import _base as membership
+from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, MemberEvent
+from ztransport.sync._peer import Handle, Iterating, Opened
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from contextlib import AbstractAsyncContextManager
 
-    from ztransport._blocking_node import Node
     from ztransport.cluster import ClusterProtocol, Sealing, Transport
+    from ztransport.cluster._base import ClusterStatistics, Member, RotationProgress
     from ztransport.config import ClusterSettings
-    from ztransport.membership import ClusterStatistics, Member, RotationProgress
+    from ztransport.sync._node import Node
 
 
 class MemberEvents(Iterating[MemberEvent]):

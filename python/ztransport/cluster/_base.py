@@ -13,19 +13,19 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Literal
 from weakref import WeakSet
 
-from ztransport._datagrams import host_port
+from ztransport._backends.udp import host_port
 from ztransport._errors import Closed, ConfigurationError
 from ztransport._ztransport import Bell
-from ztransport.broker_info import broker_info
+from ztransport.cluster._broker_info import broker_info
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
     from typing import Self
 
+    from ztransport._core.node import Node
+    from ztransport._core.stream import Done
     from ztransport._errors import Error
-    from ztransport._node import Node
-    from ztransport._stream import Done
-    from ztransport.broker_info import BrokerInfo
+    from ztransport.cluster._broker_info import BrokerInfo
 
 MemberState = Literal["alive", "suspect", "dead", "left"]
 """What is known of a member: ``alive`` and ``suspect`` count as present."""

@@ -6,25 +6,26 @@ from contextlib import asynccontextmanager
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from ztransport import _names, membership
+from ztransport._backends import resolver as _names
+from ztransport._core.stream import Done
 from ztransport._errors import Closed, ConfigurationError, Error
-from ztransport._stream import Done
 from ztransport._ztransport import Bell, Membership
-from ztransport.config import DAY_MS, ClusterSettings, check_range, check_seconds, check_type
-from ztransport.membership import (
+from ztransport.cluster import _base as membership
+from ztransport.cluster._base import (
     LEAVE_TIMEOUT_SECONDS,
     ClusterStatistics,
     KeyRotation,
     Member,
     RotationProgress,
 )
-from ztransport.zeebe_cluster import open_zeebe_cluster
+from ztransport.cluster._zeebe import open_zeebe_cluster
+from ztransport.config import DAY_MS, ClusterSettings, check_range, check_seconds, check_type
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Generator, Mapping, Sequence
 
-    from ztransport._node import Node
-    from ztransport.membership import Cluster
+    from ztransport._core.node import Node
+    from ztransport.cluster._base import Cluster
 
 Sealing = Literal["cluster-key", "none"]
 """How membership traffic is protected; ``none`` must be said."""

@@ -22,8 +22,8 @@ from ztransport._errors import (
     UsedAfterFork,
     WrongThread,
 )
-from ztransport._log_thread import LogThread
 from ztransport.config import check_seconds
+from ztransport.sync._log_thread import LogThread
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator

@@ -6,9 +6,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from ztransport import security
+from ztransport._core.sending import in_turn
+from ztransport._core.stream import Stream
 from ztransport._errors import Error
-from ztransport._sending import in_turn
-from ztransport._stream import Stream
 from ztransport._ztransport import Link
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Self, TypeAlias
 
-    from ztransport._stream import Payload
+    from ztransport._core.stream import Payload
 
     Metadata: TypeAlias = Mapping[str, bytes]
 

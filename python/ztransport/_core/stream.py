@@ -7,7 +7,7 @@ import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from ztransport._sending import in_turn
+from ztransport._core.sending import in_turn
 from ztransport._ztransport import Inbox, StreamCore
 from ztransport.config import check_seconds
 

@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakKeyDictionary
 
-from ztransport import _names
+from ztransport._backends import resolver as _names
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
 from ztransport._ztransport import Engine, Host

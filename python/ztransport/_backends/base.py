@@ -111,11 +111,11 @@ def running() -> Driver:
     except AsyncLibraryNotFoundError:
         library = "no event loop"
     if library == "trio":
-        from ztransport import _trio
+        from ztransport._backends import trio as _trio
 
         return _trio
     if library == "asyncio":
-        from ztransport import _asyncio
+        from ztransport._backends import asyncio as _asyncio
 
         return _asyncio
     text = "a node lives in a running loop of asyncio or Trio: open it in an `async def` there"

@@ -23,7 +23,7 @@ from trio.lowlevel import (
     wait_task_rescheduled,
 )
 
-from ztransport import _names
+from ztransport._backends import resolver as _names
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
 from ztransport._ztransport import Engine, Host

@@ -1,4 +1,4 @@
-"""YAML within the limits of `ztransport._files`. Importing it needs PyYAML."""
+"""YAML within the limits of `ztransport._formats.files`. Importing it needs PyYAML."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 import yaml  # type: ignore[import-untyped]
 
 from ztransport._errors import ConfigurationError
-from ztransport._files import DEPTH_MAX, read_text, too_deep
+from ztransport._formats.files import DEPTH_MAX, read_text, too_deep
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -13,12 +13,12 @@ was opened before ``os.fork()`` works only in the parent: open a node in the chi
 """
 
 from ztransport import __version__ as __version__
-from ztransport._background_loop import timeout
-from ztransport._blocking import Message, Peer, Reply, Stream, Subscription
-from ztransport._blocking_cluster import Cluster, KeyRotation, MemberEvents, open_cluster
-from ztransport._blocking_node import Node, open_node
 from ztransport._shared import *  # noqa: F403
 from ztransport._shared import __all__ as __all__
+from ztransport.sync._cluster import Cluster, KeyRotation, MemberEvents, open_cluster
+from ztransport.sync._loop import timeout
+from ztransport.sync._node import Node, open_node
+from ztransport.sync._peer import Message, Peer, Reply, Stream, Subscription
 
 __all__ += (
     "Cluster",

@@ -10,8 +10,8 @@ from typing import Annotated
 import typer
 
 from ztransport._errors import ConfigurationError
-from ztransport._files import check_path
-from ztransport._terminal import printable
+from ztransport._formats.files import check_path
+from ztransport.cli._terminal import printable
 
 # What needs the package cryptography is imported in the commands, so that all others run without.
 
@@ -33,7 +33,7 @@ def audit_key(
     """
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from ztransport.signed_log import SigningKey
+    from ztransport.edge.signed_log import SigningKey
 
     check_path("FILE", file)
     if file.exists():
@@ -63,7 +63,7 @@ def audit_verify(
 
     The exit code is 2 if they are not.
     """
-    from ztransport.signed_log import VerifierKey, verify
+    from ztransport.edge.signed_log import VerifierKey, verify
 
     verifier = VerifierKey.load(key) if os.path.lexists(key) else VerifierKey(key)
     found = verify(log, verifier, checkpoint, first_file=first_file)

@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
-from ztransport import _loop
+from ztransport._backends import base as _loop
+from ztransport._core.peer import Peer
 from ztransport._errors import DeadlineExceeded, Error
-from ztransport._peer import Peer
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from ztransport._peer import Metadata
-    from ztransport._stream import Payload
+    from ztransport._core.peer import Metadata
+    from ztransport._core.stream import Payload
 
 
 class PeerInTestTime(Peer):

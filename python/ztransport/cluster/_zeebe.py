@@ -10,19 +10,19 @@ from dataclasses import asdict
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
-from ztransport import membership
-from ztransport._datagrams import Datagrams, host_port
+from ztransport._backends.udp import Datagrams, host_port
+from ztransport._core.stream import Done
 from ztransport._errors import ConfigurationError, Error, NotSupported, Reject
-from ztransport._stream import Done
 from ztransport._ztransport import Bell, ZeebeMembers
-from ztransport.membership import LEAVE_TIMEOUT_SECONDS, ClusterStatistics, KeyRotation, Member
+from ztransport.cluster import _base as membership
+from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, ClusterStatistics, KeyRotation, Member
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence
     from typing import TypeAlias
 
-    from ztransport._node import Node
-    from ztransport._peer import Peer
+    from ztransport._core.node import Node
+    from ztransport._core.peer import Peer
     from ztransport._ztransport import Message
     from ztransport.config import ClusterSettings
 

@@ -9,8 +9,6 @@ from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 import ztransport as awaited
-from ztransport._background_loop import Threads, shared_loop
-from ztransport._blocking import Message, Opened, Peer, Stream, Subscription
 from ztransport._errors import ConfigurationError
 from ztransport.config import (
     COUNT_MAX,
@@ -19,13 +17,14 @@ from ztransport.config import (
     SUBSCRIPTION_BUFFER_BYTES,
     check_range,
 )
+from ztransport.sync._loop import Threads, shared_loop
+from ztransport.sync._peer import Message, Opened, Peer, Stream, Subscription
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from contextlib import AbstractAsyncContextManager
 
-    from ztransport._background_loop import BackgroundLoop
-    from ztransport._stream import Payload
+    from ztransport._core.stream import Payload
     from ztransport.config import (
         Accept,
         Dial,
@@ -37,6 +36,7 @@ if TYPE_CHECKING:
     )
     from ztransport.security import TLSConfig
     from ztransport.statistics import NodeStatistics
+    from ztransport.sync._loop import BackgroundLoop
 
 HANDLER_THREADS: Final = 16
 """How many handlers of requests and one-way messages a node runs at once by default."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from ztransport._errors import ConfigurationError
-from ztransport._terminal import printable
+from ztransport.cli._terminal import printable
 
 # What needs the package cryptography is imported in the commands, so that all others run without.
 if TYPE_CHECKING:
@@ -135,7 +135,7 @@ def certs_show(files: list[Path], as_json: Json = False) -> None:
 
 
 def _facts(path: Path, found: x509.Certificate) -> dict[str, str]:
-    from ztransport import tls_check
+    from ztransport.cli import tls_check
 
     findings = tls_check.describe(found)
     return {"file": str(path), **findings}
@@ -155,7 +155,7 @@ def tls_check_command(
     as_json: Json = False,
 ) -> None:
     """Check a node's chain and key, or dial HOST:PORT; exit code 1 if anything will not work."""
-    from ztransport import tls_check
+    from ztransport.cli import tls_check
 
     if password is not None and not password.startswith(("env:", "file:")):
         raise ConfigurationError("--password is env:NAME or file:PATH: others see arguments")

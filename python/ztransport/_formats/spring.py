@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import ConfigurationError
-from ztransport._files import read_text
+from ztransport._formats.files import read_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -268,7 +268,7 @@ def _read(path: Path) -> list[_Source]:
         documents = [dict(re.findall(r"(?m)^[ \t]*([^\s#!=:]+)[ \t=:]*(.*)", text))]
     else:
         try:
-            from ztransport._yaml import read_yaml
+            from ztransport._formats.yaml import read_yaml
         except ModuleNotFoundError:
             text = "reading a Zeebe file needs PyYAML: pip install pyyaml"
             raise ConfigurationError(text) from None

@@ -8,9 +8,9 @@ from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 import ztransport as awaited
-from ztransport._background_loop import own_timeout
 from ztransport._errors import UsedAfterFork
 from ztransport.config import REQUEST_TIMEOUT_SECONDS
+from ztransport.sync._loop import own_timeout
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Iterator
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Self
 
-    from ztransport._background_loop import BackgroundLoop
+    from ztransport._core.peer import Metadata
+    from ztransport._core.stream import Payload
     from ztransport._errors import Error
-    from ztransport._peer import Metadata
-    from ztransport._stream import Payload
     from ztransport.security import Identity, TLSSession
     from ztransport.statistics import PeerStatistics
+    from ztransport.sync._loop import BackgroundLoop
 
 Inner = TypeVar("Inner")
 Item = TypeVar("Item")

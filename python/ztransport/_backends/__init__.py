@@ -1,0 +1,1 @@
+"""Event-loop backends: what a node needs from Trio or asyncio."""

@@ -1,0 +1,1 @@
+"""Readers of settings files, bounded in size and depth."""
