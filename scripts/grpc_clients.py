@@ -19,8 +19,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "docs/guide/grpc.md"
-OWN = ROOT / "tests/grpc_clients"
-EDGE = ROOT / "tests/edge_clients"
+OWN = ROOT / "tests/interop/peers/grpc_clients"
+EDGE = ROOT / "tests/interop/peers/edge_clients"
 BUILD_SECONDS_MAX = 300
 MODULE = "example.com/client"
 GO_PLUGINS = (

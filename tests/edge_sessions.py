@@ -19,18 +19,18 @@ import trio
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, pkcs12
 
-from tests import roles
-from tests.edge_identities import AUDIENCE, IdentityProvider
-from tests.edges import JobBroker
-from tests.test_api_tls import LOOPBACK, config
-from tests.test_interop_grpc import built
+from tests.support import roles
+from tests.support.edge_identities import AUDIENCE, IdentityProvider
+from tests.support.edges import JobBroker
+from tests.support.tls import LOOPBACK, config
+from tests.support.tools import built
 from ztransport import certs
 from ztransport.edge import Access, Rule, open_edge, zeebe
 from ztransport.edge.authentication import Authentication
 from ztransport.edge.tokens import Tokens
 from ztransport_bench.report import table
 
-PROCESS = Path(__file__).parent / "edge_clients/order.bpmn"
+PROCESS = Path(__file__).parent / "interop/peers/edge_clients/order.bpmn"
 SESSION_SECONDS_MAX = 50
 STORE_PASSWORD = "changeit"
 

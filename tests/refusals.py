@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import Any
 
 import ztransport as zt
-from tests.test_api_faces import FACES, Face, open_node
-from tests.version_1 import version_1
+from tests.support.backends import FACES, Face, open_node
+from tests.support.version_1 import version_1
 from ztransport.certs import Authority, Leaf, create_authority
 
 LOOPBACK = ["127.0.0.1", "localhost"]
@@ -357,7 +357,7 @@ def table(face: Face, rows: list[Row]) -> str:
 
 def main() -> None:
     """Print the table."""
-    from tests.refusal_rows import rows
+    from tests.support.refusal_rows import rows
 
     with tempfile.TemporaryDirectory() as folder:
         sys.stdout.write(table(FACES[0], rows(Certificates(Path(folder)))) + "\n")

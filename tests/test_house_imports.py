@@ -17,7 +17,7 @@ from pathlib import PurePosixPath
 
 import pytest
 
-from tests import house_tree as tree
+from tests.support import tree
 
 BLOCK = re.compile(r"^```import-order\n(.*?)^```", re.MULTILINE | re.DOTALL)
 RUST_PATH = re.compile(r"(?<![\w:])((?:crate|(?:super::)*super|ztransport_\w+))::(\{|\w+)")

@@ -6,7 +6,7 @@ import ast
 
 import pytest
 
-from tests import house_tree as tree
+from tests.support import tree
 
 ROLES = ("broker", "gateway", "serving", "topics")
 

@@ -6,7 +6,7 @@ import ast
 import re
 from collections.abc import Iterator
 
-from tests import house_tree as tree
+from tests.support import tree
 
 FUNCTION_LINES_MAX = 70
 RUST_FN = re.compile(

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import PurePosixPath
 from typing import Any
 
-from tests import house_tree as tree
+from tests.support import tree
 
 # Written in pieces so that this file does not find itself.
 FORBIDDEN = {

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests import house_tree as tree
+from tests.support import tree
 
 PURE_CRATES = ("proto", "gossip", "grpc", "tls")
 BANNED = {

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.full_disk import full_disk
 from tests.support.bench_runs import manifest, window
+from tests.support.full_disk import full_disk
 from ztransport_bench.analysis import record
 from ztransport_bench.analysis.record import MANIFEST, WINDOWS, RunDirectory, open_run
 from ztransport_bench.host.processes import BenchError

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 
-from tests.findings import table
 from tests.known_answers import burning, reaching, refusing, waiting
 from tests.known_answers.findings import Experiment, Finding, Told
+from tests.support.findings import table
 from ztransport_bench.analysis import record
 from ztransport_bench.host import doctor
 from ztransport_bench.host.processes import BenchError, Progress

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.findings import Finding
+from tests.support.findings import Finding
 from ztransport_bench.analysis.histograms import decoded
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.run.driver import Measured

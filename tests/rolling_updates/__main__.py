@@ -9,12 +9,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from pathlib import Path
 
-from tests.findings import table
 from tests.rolling_updates.deployment import deployment
 from tests.rolling_updates.findings import Finding
 from tests.rolling_updates.revocation import revocation
 from tests.rolling_updates.rollout import rollout
 from tests.rolling_updates.rotation import rotation
+from tests.support.findings import table
 from ztransport_bench.analysis import record
 from ztransport_bench.host.processes import Progress
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from tests.findings import Finding
 from tests.rolling_updates.cluster import CALLS_PER_SECOND
+from tests.support.findings import Finding
 
 __all__ = ["Finding", "calls"]
 

@@ -1,0 +1,169 @@
+"""gRPC clients that flood: each loses its connection, and another client's calls go on."""
+
+from __future__ import annotations
+
+import gzip
+import itertools
+import socket
+import struct
+import threading
+from collections.abc import Callable, Iterator
+
+import pytest
+import trio
+import trio.testing
+
+import ztransport as zt
+from tests.support.grpc_client import BOTH, TIMEOUT_S, Client
+from tests.support.h2 import (
+    CALL,
+    CONTINUATION,
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    HEADERS,
+    MESSAGE,
+    PING,
+    PREFACE,
+    PRIORITY,
+    RST_STREAM,
+    SETTINGS,
+    frame,
+    literal,
+)
+
+CANCEL = struct.pack(">I", 8)
+FLOOD_BYTES = 64 << 20
+"""More than any flood needs to be noticed."""
+
+Flood = Iterator[bytes]
+
+
+def rapid_reset() -> Flood:
+    """CVE-2023-44487: calls that are cancelled as soon as they have begun."""
+    for stream in itertools.count(1, 2):
+        yield (
+            frame(HEADERS, END_HEADERS, stream, CALL)
+            + frame(DATA, END_STREAM, stream, MESSAGE)
+            + frame(RST_STREAM, 0, stream, CANCEL)
+        )
+
+
+def continuations() -> Flood:
+    """CVE-2024-27316: a header block without end."""
+    yield frame(HEADERS, 0, 1, CALL)
+    yield from itertools.repeat(frame(CONTINUATION, 0, 1, literal(b"x", b"y" * 100)) * 100)
+
+
+def settings() -> Flood:
+    """Settings that must each be acknowledged (CVE-2019-9515)."""
+    return itertools.repeat(frame(SETTINGS, 0, 0) * 100)
+
+
+def pings() -> Flood:
+    """Pings that must each be answered (CVE-2019-9512)."""
+    return itertools.repeat(frame(PING, 0, 0, bytes(8)) * 100)
+
+
+def empty_frames() -> Flood:
+    """Messages of no bytes that never end (CVE-2019-9518)."""
+    yield frame(HEADERS, END_HEADERS, 1, CALL)
+    yield from itertools.repeat(frame(DATA, 0, 1) * 100)
+
+
+def header_bomb() -> Flood:
+    """One long header, and thousands of references to it that take a byte each."""
+    block = CALL + literal(b"x", b"y" * 3_900, keep=True) + b"\xbe" * 12_000
+    for stream in itertools.count(1, 2):
+        yield frame(HEADERS, END_HEADERS | END_STREAM, stream, block)
+
+
+def gzip_bombs() -> Flood:
+    """Messages that are a thousand times as long when they are unpacked."""
+    packed = gzip.compress(bytes(4 << 20))
+    message = b"\x01" + struct.pack(">I", len(packed)) + packed
+    call = CALL + literal(b"grpc-encoding", b"gzip")
+    for stream in itertools.count(1, 2):
+        yield frame(HEADERS, END_HEADERS, stream, call) + frame(DATA, END_STREAM, stream, message)
+
+
+def priorities() -> Flood:
+    """Changes of an order that nobody keeps (CVE-2019-9513)."""
+    return itertools.repeat(frame(PRIORITY, 0, 1, bytes([0, 0, 0, 3, 7])) * 100)
+
+
+def attack(address: str, flood: Flood, *, reads: bool) -> int:
+    """Flood until the connection ends; return how many bytes that took."""
+    host, port = address.rsplit(":", 1)
+    with socket.create_connection((host, int(port)), TIMEOUT_S) as attacker:
+        attacker.sendall(PREFACE + frame(SETTINGS, 0, 0))
+        if reads:
+            threading.Thread(target=drain, args=[attacker], daemon=True).start()
+        sent = 0
+        try:
+            while sent < FLOOD_BYTES:
+                sent += attacker.send(next(flood))
+        except OSError:
+            pass
+        return sent
+
+
+def drain(attacker: socket.socket) -> None:
+    try:
+        while attacker.recv(65_536):
+            pass
+    except OSError:
+        pass
+
+
+@pytest.mark.parametrize("reads", [True, False], ids=["reads", "reads_not"])
+@pytest.mark.parametrize(
+    "flood",
+    [
+        rapid_reset,
+        continuations,
+        settings,
+        pings,
+        empty_frames,
+        header_bomb,
+        gzip_bombs,
+        priorities,
+    ],
+)
+async def test_a_flood_ends_its_connection(flood: Callable[[], Flood], reads: bool) -> None:
+    async with zt.open_node(
+        "127.0.0.1:0", cluster="c", node_id="n", tls=None, protocols=BOTH
+    ) as node:
+        running = 0
+
+        async def wait(message: zt.Message) -> bytes:
+            nonlocal running
+            running += 1
+            try:
+                await trio.sleep_forever()
+            finally:
+                running -= 1
+
+        node.handle("shop.Orders/Wait", wait)
+        node.handle("shop.Orders/Echo", lambda message: message.payload)
+        assert node.address is not None
+        client = Client(node.address)
+
+        def others(over: threading.Event) -> None:
+            calls = 0
+            while not over.is_set() or calls < 10:
+                assert client.call("shop.Orders/Echo", b"%d" % calls) == b"%d" % calls
+                calls += 1
+
+        over = threading.Event()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(trio.to_thread.run_sync, others, over)
+            attacking = lambda: attack(node.address or "", flood(), reads=reads)  # noqa: E731
+            try:
+                sent = await trio.to_thread.run_sync(attacking)
+            finally:
+                over.set()
+        client.channel.close()
+        assert sent < FLOOD_BYTES
+        await trio.testing.wait_all_tasks_blocked()
+        assert running == 0

@@ -1,0 +1,92 @@
+"""The command `ztransport edge`: each mistake is one line that says what to do."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import ztransport as zt
+from tests.support.edges import EVERYTHING
+from tests.support.roles import LOOPBACK
+from ztransport.edge import command, open_edge
+
+CLIENT_AUTH = "--certificates needs --client-auth optional"
+
+
+@pytest.fixture
+def arguments(tmp_path: Path) -> list[str]:
+    """An edge that could start."""
+    (rules := tmp_path / "access.toml").write_text('[[allow]]\ncallers = "ada"\ncalls = "*"')
+    return ["--cluster", "c", "--broker", "127.0.0.1:1", "--plaintext", "--access", str(rules)]
+
+
+@pytest.mark.parametrize(
+    ("more", "said"),
+    [
+        (["--certificates"], CLIENT_AUTH),
+        (["--certificates", "--client-auth", "optional"], "not both"),
+        (["--audit", "audit"], "--audit and --audit-key go together"),
+        (["--audit", "", "--audit-key", ""], "audit is empty"),
+        (["--issuer-trust", "ca.pem"], "needs --issuer"),
+        (["--users", "none"], "make it with `ztransport users set none NAME`"),
+        (["--partitions", "0"], "at least one partition"),
+        (["--listen", "26500"], "write host:port"),
+    ],
+)
+def test_a_mistake_is_one_line(
+    arguments: list[str], more: list[str], said: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit) as caught:
+        command.main([*arguments, *more])
+    shown = capsys.readouterr()
+    assert (caught.value.code, shown.out, shown.err.count("\n")) == (2, "", 1)
+    assert said in shown.err
+
+
+@pytest.mark.parametrize(
+    ("module", "package"), [("google.protobuf", "protobuf"), ("argon2", "argon2-cffi")]
+)
+def test_a_missing_package_is_called_by_its_name(
+    arguments: list[str], module: str, package: str
+) -> None:
+    # Packages called `google` and `argon2` exist, too, and are something else.
+    main = f"import sys; sys.modules['{module}'] = None; from ztransport import cli; cli.main()"
+    done = subprocess.run(
+        [sys.executable, "-c", main, "edge", *arguments, "--users", "users"],
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1)
+    assert done.stderr.endswith(f"pip install {package}\n")
+
+
+def test_an_edge_under_asyncio_says_that_it_needs_trio() -> None:
+    async def main() -> None:
+        async with open_edge(
+            LOOPBACK,
+            brokers=["127.0.0.1:1"],
+            cluster="c",
+            node_id="edge",
+            tls=None,
+            access=EVERYTHING,
+        ):
+            pass
+
+    with pytest.raises(zt.NotSupported, match=r"use trio\.run"):
+        asyncio.run(main())
+
+
+def test_the_command_is_also_a_module() -> None:
+    shown = subprocess.run(
+        [sys.executable, "-m", "ztransport.cli", "--version"],
+        capture_output=True,
+        text=True,
+        check=True,
+        timeout=60,
+    )
+    assert shown.stdout == f"ztransport {zt.__version__}\n"

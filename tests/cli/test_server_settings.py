@@ -1,0 +1,125 @@
+"""Servers are configured by options, variables, TOML and Zeebe's YAML; `request` calls them."""
+
+import dataclasses
+import http.client
+import sys
+from pathlib import Path
+
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support.servers import PLAINTEXT, refused, talking
+from ztransport.cli._node import TLS, node_arguments, node_table
+from ztransport.cli._settings import Settings
+
+__all__ = ["refused"]
+
+ZEEBE = """
+zeebe.broker:
+  cluster: {clusterName: shop, nodeId: 3}
+  network.security: {enabled: true, certificateChainPath: a.chain.pem, privateKeyPath: a.key.pem}
+"""
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch, authority):
+    monkeypatch.chdir(tmp_path)
+    authority.write(tmp_path)
+    authority.issue("127.0.0.1").write(tmp_path, "a")
+    Path("zeebe.yaml").write_text(ZEEBE)
+
+
+def test_every_field_has_a_setting_with_the_librarys_default():
+    names = {name for one in TLS for name in (one.name, one.field)}
+    assert {field.name for field in dataclasses.fields(zt.TLSConfig)} <= names
+    found = node_arguments(Settings(node_table("a"), {"private_key": "k"}))
+    assert (found["tls"], found["limits"]) == (zt.TLSConfig(private_key_path="k"), zt.Limits())
+    assert not [one.name for one in node_table("a") if one.help.startswith("See ")]
+
+
+def test_options_win_over_variables_and_those_over_files(monkeypatch):
+    Path("c.toml").write_text(
+        'cluster = "file"\nnode-id = "file"\nmessage_bytes_max = "1.5MiB"\nlinger_ms = 7\n'
+        'verify_hostname = false\ntrust = "ca.pem"\n[node_identities]\n"*" = "{node_id}.example"'
+    )
+    key = Path("a.key.pem").read_text().strip()
+    variables = {"CONFIG": "c.toml", "NODE_ID": "variable", "ALLOWED_IDENTITIES": "a, !b"}
+    variables |= {"PING_INTERVAL_MS": "1", "PRIVATE_KEY": key, "BROKER_SERVICE_HOST": "ignored"}
+    for name, value in variables.items():
+        monkeypatch.setenv(f"ZTRANSPORT_{name}", value)
+    assert node_arguments(Settings(node_table("a"), {"ping_interval_ms": "2s"})) == {
+        "cluster": "file",
+        "node_id": "variable",
+        "limits": zt.Limits(message_bytes_max=3 << 19, linger_ms=7, ping_interval_ms=2_000),
+        "tls": zt.TLSConfig(
+            private_key=key,
+            trust=("ca.pem",),
+            verify_hostname=False,
+            allowed_identities=("a", "!b"),
+            node_identities={"*": "{node_id}.example"},
+        ),
+    }
+
+
+@pytest.mark.parametrize(
+    ("option", "said"),
+    [
+        ("--cluster=", "is empty"),
+        ("--drain-timeout=-1", "number of seconds"),
+        ("--message-bytes-max=5s", "64MiB"),
+        ("--linger-ms=0.5", "whole number"),
+        ("--connections-max=1e99", "too large"),
+        ("--metrics=9600", "HOST:PORT"),
+        ("--private-key-password=hunter2", "env:NAME or file:PATH"),
+        ("--private-key=-----BEGIN hunter2", "give a file"),
+        ("-----BEGIN hunter2", "not shown"),
+        ("--config=zeebe.yaml", "not both"),
+    ],
+)
+def test_a_bad_option_is_one_line(refused, option, said):
+    words = refused("broker", *PLAINTEXT, option)
+    assert (said in words, words.count("\n"), "hunter2" in words) == (True, 1, False), words
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "said"),
+    [
+        ("c.toml", 'client_aut = "required"', "did you mean client_auth"),
+        ("c.toml", "allowed_identities = []", "is empty"),
+        ("c.toml", 'crl = "a"\ncrl_paths = "b"', "two names"),
+        ("c.toml", "[tls]", "top level"),
+        ("c.yaml", "client_auth: required", "TOML"),
+        ("c.yaml", "zeebe.gateway.security.enabled: true", "asks for TLS"),
+        ("c.yaml", "logging.level.root: info", "or --plaintext"),
+    ],
+)
+def test_a_bad_file_is_refused(refused, name, text, said):
+    Path(name).write_text(text)
+    assert said in refused("gateway", "--config", name)
+
+
+@pytest.mark.parametrize(("name", "said"), [("CRL", "is empty"), ("CLIENTAUTH", "did you mean")])
+def test_a_bad_variable_is_refused(refused, monkeypatch, name, said):
+    monkeypatch.setenv(f"ZTRANSPORT_{name}", "")
+    assert said in refused("broker", *PLAINTEXT)
+
+
+async def request(*arguments):
+    command = [sys.executable, "-m", "ztransport.cli", "request", "--cluster=shop", *arguments]
+    return await trio.run_process(
+        command, stdin=b"\xff\n", capture_stdout=True, capture_stderr=True, check=False
+    )
+
+
+async def test_a_broker_with_zeebes_settings_answers_and_has_metrics(monkeypatch):
+    monkeypatch.setenv("ZEEBE_BROKER_NETWORK_SECURITY_CLIENTAUTH", "required")
+    own = ("--certificate-chain=a.chain.pem", "--private-key=a.key.pem", "--trust=chain")
+    async with talking("broker", "--config=zeebe.yaml", "--metrics=127.0.0.1:0") as (_, said):
+        done = await request(said["address"], "echo", "-", *own)
+        assert (done.returncode, done.stdout, done.stderr) == (0, b"\xff\n", b"")
+        done = await request(said["address"], "echo", "--trust=ca.pem")
+        assert (done.returncode, b"ClientCertificateRequired" in done.stderr) == (1, True)
+        scraper = http.client.HTTPConnection(said["metrics"])
+        scraper.request("GET", "/metrics")
+        assert b'ztransport_connections_accepted_total{node="3"}' in scraper.getresponse().read()

@@ -1,0 +1,202 @@
+"""IPv6 zones, and advertised addresses with port 0."""
+
+from __future__ import annotations
+
+import shutil
+import socket
+import subprocess
+import sys
+from typing import Any
+
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support.backends import Face, every_face, open_node
+from tests.support.ipv6 import needs_ipv6
+from tests.support.zeebe_cluster import member, until
+from ztransport import sync
+from ztransport._backends import asyncio as _asyncio
+from ztransport._backends import trio as _trio
+from ztransport._backends.trio import Background
+from ztransport._backends.udp import Datagrams
+
+LINK_LOCAL = """
+import socket
+import ztransport.sync as zt
+
+resolve = socket.getaddrinfo
+socket.getaddrinfo = lambda host, *rest: resolve("fe80::1%lo", *rest)
+hosts = "[fe80::1%lo]", "[fe80::1%1]", "neighbour.test"
+for listening in hosts:
+    with zt.open_node(f"{listening}:9000", cluster="c", node_id="n", tls=None) as node:
+        assert node.address == "[fe80::1%1]:9000"
+        assert all(node.connect(f"{host}:9000").is_up for host in hosts)
+"""
+
+
+def open_blocking(address, **settings):
+    return sync.open_node(address, cluster="c", node_id="n", tls=None, **settings)
+
+
+@needs_ipv6
+def test_zones_work_by_name_by_index_and_from_name_resolution():
+    setup = 'ip link set lo up && ip address add fe80::1/64 dev lo nodad && exec "$@"'
+    isolated = ["unshare", "--map-root-user", "--net", "sh", "-c", setup, "sh"]
+    if not shutil.which("unshare") or subprocess.run([*isolated, "true"]).returncode:
+        pytest.skip("needs a network namespace and the ip command")
+    subprocess.run([*isolated, sys.executable, "-c", LINK_LOCAL], check=True, timeout=60)
+
+
+def test_an_unknown_zone_is_refused_with_the_known_ones():
+    with open_blocking(None) as node:
+        for use in (node.connect, node.listen):
+            with pytest.raises(zt.ConfigurationError, match="no network interface here.* lo"):
+                use("[::1%nowhere]:9000")
+
+
+@pytest.mark.parametrize(
+    ("advertise", "seen"),
+    [("a.example:0", "a.example:{}"), ("[::1]:0", "[::1]:{}"), ("a.example:80", "a.example:80")],
+)
+def test_an_advertised_port_0_is_the_bound_port(advertise, seen):
+    with open_blocking("127.0.0.1:0", advertise=advertise) as node:
+        port = node.address.rpartition(":")[2]
+        assert node.connect(node.address).advertised_address == seen.format(port)
+
+
+# Regression: A host name that no resolver takes ended the program, or left its caller waiting for
+# ever.
+
+
+NAMES = (".svc", "a..b", f"{'x' * 64}.example")
+
+
+@every_face
+@pytest.mark.parametrize("host", NAMES)
+def test_a_name_that_cannot_be_encoded_is_no_connection(face: Face, host: str) -> None:
+    async def main() -> None:
+        async with open_node(face) as node:
+            node.handle("echo", lambda message: message.payload)
+            with pytest.raises(face.zt.ConnectFailed, match="is not known"):
+                await node.connect(f"{host}:80")
+            joining = face.zt.open_cluster(node, seeds=[f"{host}:80"], sealing="none")
+            async with joining:
+                peer = await node.connect(node.address)
+                assert await peer.request("echo", b"on") == b"on"
+
+    face.run(main)
+
+
+@every_face
+def test_a_member_at_such_a_name_harms_no_other(face: Face) -> None:
+    async def main() -> None:
+        async with member(face, "a") as a:
+            a.node.handle("echo", lambda message: message.payload)
+            async with member(face, "b", a.own.address, advertise="a..b:26502"):
+                await until(a, "joined", "b")
+                # Rumours about this member go to itself too: there they are lost.
+                while not a.statistics().dropped.get("unsent"):
+                    await face.checkpoint()
+                peer = await a.node.connect(a.node.address)
+                assert await peer.request("echo", b"on") == b"on"
+                a.update_properties({"still": "a member"})
+
+    face.run(main)
+
+
+class BothFamilies(trio.abc.HostnameResolver):
+    """Knows every name by an IPv6 and an IPv4 address, in this order."""
+
+    async def getaddrinfo(
+        self, _: Any, port: Any, family: int = 0, kind: int = 0, *__: int
+    ) -> list[Any]:
+        found = [(socket.AF_INET6, ("::1", port, 0, 0)), (socket.AF_INET, ("127.0.0.1", port))]
+        return [(of, kind, 0, "", to) for of, to in found if family in (0, of)]
+
+    async def getnameinfo(self, sockaddr: Any, flags: int) -> tuple[str, str]:
+        raise NotImplementedError
+
+
+async def test_a_datagram_goes_to_an_address_of_its_sockets_family() -> None:
+    failures: list[Exception] = []
+    trio.socket.set_custom_hostname_resolver(BothFamilies())
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as receiver:
+        receiver.bind(("127.0.0.1", 0))
+        background = Background(failures.append)
+        datagrams = Datagrams(background, "127.0.0.1", 0)
+        with datagrams.socket:
+            await background.open(lambda: None, datagrams.socket, lambda: None)
+            datagrams.send("broker", receiver.getsockname()[1], b"rumour")
+            while not (datagrams.bytes_sent or datagrams.lost or failures):
+                await trio.lowlevel.checkpoint()
+            await background.close()
+        assert (failures, datagrams.lost) == ([], 0)
+        assert receiver.recv(100) == b"rumour"
+
+
+# Regression: A node's own name was looked up in the loop: nothing else ran until the name server
+# answered.
+
+
+def use_slow_look_ups(face: Face, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Any]:
+    """Let look-ups wait until the second event is set; they set the first one."""
+    asked, go_on = face.Event(), face.Event()
+
+    async def look_up(_: str, port: int) -> list[Any]:
+        asked.set()
+        await go_on.wait()
+        return [(0, 0, 0, "", ("127.0.0.1", port))]
+
+    for driver in (_trio, _asyncio):
+        monkeypatch.setattr(driver, "look_up", look_up)
+    return asked, go_on
+
+
+@every_face
+def test_others_go_on_while_a_listener_is_looked_up(
+    face: Face, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        asked, go_on = use_slow_look_ups(face, monkeypatch)
+        async with open_node(face) as node, face.tasks() as tasks:
+            node.handle("echo", lambda message: message.payload)
+            peer = await node.connect(node.address)
+            opened = face.Event()
+
+            async def open_by_name() -> None:
+                async with open_node(face, "broker.test:0", node_id="b") as named:
+                    assert named.address.startswith("127.0.0.1:")
+                    opened.set()
+
+            tasks.start(open_by_name)
+            await asked.wait()
+            assert await peer.request("echo", b"on") == b"on"
+            go_on.set()
+            await opened.wait()
+
+    face.run(main)
+
+
+@every_face
+def test_others_go_on_while_an_advertised_name_is_looked_up(
+    face: Face, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        asked, go_on = use_slow_look_ups(face, monkeypatch)
+        async with open_node(face, advertise="localhost:9") as node, face.tasks() as tasks:
+            node.handle("echo", lambda message: message.payload)
+            peer = await node.connect(node.address)
+            joined = face.Event()
+
+            async def join() -> None:
+                async with zt.open_cluster(node, sealing="none", transport="tcp"):
+                    joined.set()
+
+            tasks.start(join)
+            await asked.wait()
+            assert await peer.request("echo", b"on") == b"on"
+            go_on.set()
+            await joined.wait()
+
+    face.run(main)

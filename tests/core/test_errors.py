@@ -1,0 +1,372 @@
+"""Errors name their cause, and keep their fields when copied."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import inspect
+import math
+import pickle
+import socket
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import ztransport
+import ztransport as zt
+from tests.support.backends import Face, every_face, open_node, pair
+from ztransport import broker, sync
+from ztransport.metrics import Collector
+
+# Regression: Errors named a limit that had nothing to do with the mistake, or no setting at all.
+
+
+@every_face
+@pytest.mark.parametrize("subject", ["", "a" * 256])
+def test_a_subject_of_a_wrong_length_is_named(face: Face, subject: str) -> None:
+    async def main() -> None:
+        async with pair(face) as (_, peer):
+            said = f"a subject has 1 to 255 bytes, not {len(subject)}"
+            for call in (peer.request, peer.send, peer.send_many, peer.request_many):
+                with pytest.raises(face.zt.ConfigurationError, match=said):
+                    await call(subject, [b""] if call.__name__.endswith("many") else b"")
+            with pytest.raises(face.zt.ConfigurationError, match=said):
+                peer.send_nowait(subject, b"")
+            with pytest.raises(face.zt.ConfigurationError, match=said):
+                async with peer.open_stream(subject):
+                    pass
+
+    face.run(main)
+
+
+@every_face
+def test_a_message_above_the_limit_names_the_setting(face: Face) -> None:
+    large = bytes(face.zt.Limits().message_bytes_max + 1)
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("large", lambda _: large)
+            for call in (peer.request("size", large), peer.request("large", b"")):
+                with pytest.raises(face.zt.LimitExceeded, match=r"Limits\.message_bytes_max"):
+                    await call
+
+    face.run(main)
+
+
+@every_face
+def test_the_error_of_a_request_says_which_it_was(face: Face) -> None:
+    async def sleep(_: Any) -> None:
+        await face.sleep_forever()
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("orders", sleep)
+            where = rf"to <Peer server at {server.address}>, timeout="
+            with pytest.raises(TimeoutError, match=rf"request 'orders' {where}0.01\)"):
+                await peer.request("orders", b"", timeout=0.01)
+            with pytest.raises(face.zt.NoHandler, match=rf"request 'order' {where}5.0\)") as none:
+                await peer.request("order", b"")
+            # What a gateway passes on is the text alone.
+            assert none.value.text == "no handler for order"
+
+    face.run(main)
+
+
+@every_face
+def test_all_reasons_why_a_node_cannot_listen_are_of_one_type(face: Face, tmp_path: Path) -> None:
+    async def main() -> None:
+        with socket.create_server(("127.0.0.1", 0)) as taken:
+            for address in (
+                f"127.0.0.1:{taken.getsockname()[1]}",
+                "203.0.113.1:0",
+                f"unix:{tmp_path}/none/socket",
+            ):
+                with pytest.raises(
+                    face.zt.ConfigurationError, match="cannot listen on .*; .*choose"
+                ):
+                    async with open_node(face, address):
+                        pass
+
+    face.run(main)
+
+
+@every_face
+def test_quotes_in_an_error_have_no_backslashes(face: Face) -> None:
+    async def main() -> None:
+        async with (
+            open_node(face, cluster="orders") as server,
+            open_node(face, None, cluster="payments") as client,
+        ):
+            with pytest.raises(face.zt.WrongCluster, match='cluster "') as caught:
+                await client.connect(server.address)
+            assert "\\" not in str(caught.value)
+
+    face.run(main)
+
+
+def test_the_page_of_acknowledge_says_what_it_counts() -> None:
+    from ztransport import Stream
+
+    assert "counted from the first" in " ".join((Stream.acknowledge.__doc__ or "").split())
+
+
+@pytest.mark.parametrize(
+    ("settings", "said"),
+    [
+        ({"address": 5}, "address is a str, not 5"),
+        ({"cluster": None}, "cluster is a str, not None"),
+        ({"node_id": 5}, "node_id is a str, not 5"),
+        ({"advertise": 5}, "advertise is a str, not a int"),
+        ({"roles": 5}, "roles is a tuple"),
+        ({"protocols": 5}, "protocols is a tuple"),
+        ({"expose_errors": "yes"}, "expose_errors is a bool"),
+        ({"handler_budget_ms": -1}, "handler_budget_ms is -1: choose 0 to"),
+        ({"handler_budget_ms": 0.5}, r"handler_budget_ms is a whole number, not 0\.5"),
+    ],
+)
+def test_a_setting_of_a_wrong_type_is_named(settings: Any, said: str) -> None:
+    chosen = {"address": None, "cluster": "c", "node_id": "n", "tls": None, **settings}
+    for module in (ztransport, sync):
+        with pytest.raises(ztransport.ConfigurationError, match=said):
+            module.open_node(**chosen)
+
+
+def check_wrong_arguments(node: Any) -> None:
+    registering = (node.handle, node.handle_stream, node.subscribe)
+    for call, name in (
+        *((call, "subject") for call in registering),
+        (node.handle_prefix, "prefix"),
+    ):
+        for wrong in (5, b"orders", check_wrong_arguments):
+            with pytest.raises(ztransport.ConfigurationError, match=f"{name} is a str, not"):
+                call(wrong)
+    with pytest.raises(ztransport.ConfigurationError, match="buffer_bytes_max is -1"):
+        node.subscribe("orders", buffer_bytes_max=-1)
+
+
+@every_face
+def test_a_wrong_argument_is_named(face: Face) -> None:
+    async def main() -> None:
+        async with open_node(face) as node:
+            check_wrong_arguments(node)
+
+    face.run(main)
+
+
+def test_a_wrong_argument_of_a_blocking_node_is_named() -> None:
+    with sync.open_node(None, cluster="c", node_id="n", tls=None) as node:
+        check_wrong_arguments(node)
+
+
+@every_face
+def test_a_stream_handler_may_be_a_plain_function(face: Face) -> None:
+    async def serve(_: Any, stream: Any) -> None:
+        await stream.send(b"row")
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle_stream("async", functools.partial(serve, None))
+            server.handle_stream("returns", lambda stream: serve(None, stream))
+            server.handle_stream("plain", lambda stream: stream.send_nowait(b"row"))
+            for subject in ("async", "returns", "plain"):
+                async with peer.open_stream(subject) as rows:
+                    assert [row async for row in rows] == [b"row"]
+
+    face.run(main)
+
+
+@every_face
+def test_wrong_metadata_is_blamed_by_its_key(face: Face) -> None:
+    wrong = (
+        ({"a": "b"}, r'metadata\["a"\] is bytes, not text'),
+        ({"a": 5}, r'metadata\["a"\] is bytes, not int'),
+        ({5: b"b"}, "keys of metadata are str, not 5"),
+        (5, "metadata maps str to bytes"),
+    )
+
+    async def main() -> None:
+        async with pair(face) as (_, peer):
+            for metadata, said in wrong:
+                with pytest.raises(TypeError, match=said):
+                    await peer.request("orders", b"", metadata=metadata)
+
+    face.run(main)
+
+
+def names(error: BaseException, call: str, node: Any) -> bool:
+    """Whether an error says which call it ended, and with whom."""
+    assert isinstance(error, ztransport.Error)
+    assert error.peer == f"{node.address} (node server)"
+    return f"({call} to <Peer server at {node.address}>" in str(error)
+
+
+@every_face
+def test_every_call_is_named_by_its_error(face: Face) -> None:
+    large = bytes(face.zt.Limits().message_bytes_max + 1)
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            for error in await peer.request_many("order", [b"", large]):
+                assert names(error, "request 'order'", server)
+                assert str(error).endswith("timeout=5.0)")
+            with pytest.raises(face.zt.LimitExceeded) as caught:
+                await peer.send("order", large)
+            assert names(caught.value, "send 'order'", server)
+            with pytest.raises(face.zt.NoHandler) as caught:
+                async with peer.open_stream("rows") as stream:
+                    await anext(stream)
+            assert names(caught.value, "stream 'rows'", server)
+
+    face.run(main)
+
+
+@every_face
+def test_a_lost_connection_is_told_from_a_lack_of_room(face: Face) -> None:
+    limits = face.zt.Limits(subject_window_count=256)
+
+    async def read(stream: Any) -> None:
+        async for _ in stream:
+            pass
+
+    async def main() -> None:
+        client_node = open_node(face, None, node_id="client", drain_timeout=0)
+        async with client_node as client:
+            async with open_node(face, node_id="server", limits=limits, drain_timeout=0) as server:
+                server.handle_stream("rows", read)
+                subscription = server.subscribe("order")
+                peer = await client.connect(server.address)
+                await peer.send_many("order", [b""] * limits.subject_window_count)
+                with pytest.raises(face.zt.WouldBlock, match="there is no room") as caught:
+                    peer.send_nowait("order", b"")
+                assert names(caught.value, "send 'order'", server)
+                assert subscription.subject == "order"
+                stream = await peer.open_stream("rows").__aenter__()
+            with pytest.raises((face.zt.ConnectionLost, face.zt.ShuttingDown)) as caught:
+                await anext(stream)
+            assert names(caught.value, "stream 'rows'", server)
+            with pytest.raises(face.zt.WouldBlock, match="there is no connection") as caught:
+                peer.send_nowait("order", b"")
+            assert names(caught.value, "send 'order'", server)
+
+    face.run(main)
+
+
+@every_face
+def test_an_error_says_what_to_do(face: Face) -> None:
+    async def sleep(_: Any) -> None:
+        await face.sleep_forever()
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("slow", sleep)
+            server.handle("bug", lambda _: 1 / 0)
+            for kind, call in (
+                (face.zt.DeadlineExceeded, peer.request("slow", b"", timeout=0.01)),
+                (face.zt.NoHandler, peer.request("order", b"")),
+                (face.zt.HandlerFailure, peer.request("bug", b"")),
+                (face.zt.LimitExceeded, peer.request("bug", b"", metadata={"a": bytes(5_000)})),
+            ):
+                with pytest.raises(kind) as caught:
+                    await call
+                assert caught.value.remedy
+                assert f"; {caught.value.remedy} (request" in str(caught.value)
+                assert caught.value.remedy not in caught.value.text
+
+    face.run(main)
+
+
+@every_face
+def test_the_limit_of_streams_is_not_called_that_of_subjects(face: Face) -> None:
+    limits = face.zt.Limits(streams_max=4)
+
+    async def sleep(_: Any) -> None:
+        await face.sleep_forever()
+
+    async def main() -> None:
+        async with pair(face, limits=limits, drain_timeout=0) as (server, peer):
+            server.handle_stream("rows", sleep)
+            streams = [await peer.open_stream("rows").__aenter__() for _ in range(4)]
+            with pytest.raises(face.zt.LimitExceeded, match=r"Limits\.streams_max"):
+                await peer.open_stream("rows").__aenter__()
+            for stream in streams:
+                await stream.aclose()
+
+    face.run(main)
+
+
+def test_a_collector_outside_of_a_loop_says_where_to_make_it() -> None:
+    with (
+        sync.open_node(None, cluster="c", node_id="n", tls=None) as node,
+        pytest.raises(ztransport.NotSupported, match="make it inside `async with"),
+    ):
+        Collector(node._inner)
+    with pytest.raises(ztransport.ConfigurationError, match="node is a Node"):
+        Collector(5)  # type: ignore[arg-type]
+
+
+@every_face
+def test_a_time_out_that_the_server_notices_first_is_a_time_out(face: Face) -> None:
+    """It was a `HandlerFailure`. The server says "cancelled", which is code 8 of W-41."""
+
+    def cancelled(_: Any) -> None:
+        told = face.zt.HandlerFailure("cancelled")
+        told.fault_code = 8
+        raise told
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("orders", cancelled)
+            with pytest.raises(face.zt.DeadlineExceeded, match="no answer before the deadline"):
+                await peer.request("orders", b"")
+
+    face.run(main)
+
+
+# Regression: A time-out of `nan` meant "wait for ever", or ended a command in a traceback.
+
+
+@every_face
+def test_nan_is_refused_wherever_seconds_are_given(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            for call in (
+                peer.request("echo", b"", timeout=math.nan),
+                peer.request_many("echo", [b""], timeout=math.nan),
+                server.drain(math.nan),
+                server.connect(server.address, wait=math.nan),
+            ):
+                with pytest.raises(zt.ConfigurationError, match="a number of seconds, not nan"):
+                    await call
+            with pytest.raises(zt.ConfigurationError, match="leave_timeout"):
+                async with zt.open_cluster(server, sealing="none", leave_timeout=math.nan):
+                    pass
+        with pytest.raises(zt.ConfigurationError, match="drain_timeout"):
+            async with open_node(face, drain_timeout=math.nan):
+                pass
+
+    face.run(main)
+
+
+def test_a_command_names_the_option(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit) as ended:
+        broker.main(["--cluster", "c", "--plaintext", "--drain-timeout", "nan"])
+    assert ended.value.code == 2
+    assert "drain_timeout is a number of seconds, not nan" in capsys.readouterr().err
+
+
+# Regression: A `Rejected` that was pickled or copied arrived without its peer, its remedy and its
+# notes.
+
+
+CLASSES = [one for _, one in inspect.getmembers(zt, inspect.isclass) if issubclass(one, zt.Error)]
+
+
+@pytest.mark.parametrize("kind", CLASSES)
+def test_an_error_keeps_its_fields(kind: type[zt.Error]) -> None:
+    error = zt.Rejected(7, "no") if kind is zt.Rejected else kind("no")
+    error.peer, error.cause, error.remedy, error.retry = "a:1", "why", "what to do", "unknown"
+    error.add_note("a note")
+    for back in (pickle.loads(pickle.dumps(error)), copy.copy(error)):
+        assert (type(back), str(back)) == (kind, str(error))
+        assert back.__dict__ == error.__dict__

@@ -1,0 +1,579 @@
+"""Flow control as users meet it: true acknowledgements, ordered waits and named limits."""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import time
+from contextlib import AsyncExitStack, aclosing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.backends import AsyncioFace, Face, TrioFace, every_face, open_node, pair
+
+MIB = bytes(1 << 20)
+
+
+async def until(face, condition):
+    while not condition():
+        await face.checkpoint()
+
+
+@every_face
+@pytest.mark.parametrize("way", ["raise", "aclose", "break"])
+@pytest.mark.parametrize("taken", [1, 7, 10])
+def test_leaving_acknowledges_only_what_was_finished(face, way, taken):
+    counts = []
+
+    async def dispatch(stream):
+        await stream.send_many([b"job"] * 10)
+        stream.finish()
+        with suppress(zt.Error):
+            await stream.acknowledged(10)
+        counts.append(stream.acknowledged_count)
+
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle_stream("jobs", dispatch)
+            jobs = await peer.open_stream("jobs").__aenter__()
+            await until(face, lambda: jobs.is_peer_finished)
+            with suppress(KeyError):
+                async with aclosing(jobs) if way == "aclose" else jobs:
+                    for _ in range(taken):
+                        await anext(jobs)
+                    if way != "break":
+                        raise KeyError
+            await until(face, lambda: counts)
+
+    face.run(main)
+    assert counts == [10 if (way, taken) == ("break", 10) else taken - 1]
+
+
+@pytest.mark.parametrize("has_gateway", [False, True])
+async def test_a_handler_that_leaves_input_unread_still_delivers_its_output(has_gateway):
+    async def answer(stream):
+        await anext(stream)
+        await anext(stream)
+        await stream.send_many([MIB] * 3)
+
+    async with (
+        open_node(TrioFace()) as server,
+        roles.gateway(server.address) as gateway,
+        roles.client((gateway.node if has_gateway else server).address) as peer,
+    ):
+        server.handle_stream("publish", answer)
+        async with peer.open_stream("publish") as stream:
+            await stream.send_many([b"x"] * 5)
+            assert await roles.drained(stream) == [MIB] * 3
+            with pytest.raises(zt.Error, match="without processing"):
+                await stream.acknowledged(5)
+            assert stream.acknowledged_count == 1
+
+
+@every_face
+@pytest.mark.parametrize(("size", "count"), [(100, 20_000), (4 << 20, 6)])
+def test_a_commit_may_be_larger_than_any_window(face, size, count):
+    async def store(stream):
+        stream.acknowledge(sum([len(batch) async for batch in stream.batches(hold=True)]))
+
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle_stream("store", store)
+            async with peer.open_stream("store") as stream:
+                await stream.send_many([bytes(size)] * count)
+                assert stream.acknowledged_count == 0
+                stream.finish()
+                await stream.acknowledged(count)
+
+    face.run(main)
+
+
+@every_face
+def test_what_handlers_hold_delays_only_new_handlers(face):
+    taken = {}
+
+    async def store(stream):
+        rows = taken[stream.payload] = []
+        async for batch in stream.batches(hold=True):
+            rows += batch
+        stream.acknowledge(len(rows))
+
+    async def main():
+        async with pair(face, limits=zt.Limits(handler_bytes_max=1_000)) as (server, peer):
+            server.handle_stream("store", store)
+            async with peer.open_stream("store", b"first") as first:
+                await first.send_many([MIB] * 2)
+                async with peer.open_stream("store", b"second") as second:
+                    await second.send(b"row")
+                    second.finish()
+                    await first.send_many([MIB] * 10)
+                    assert list(taken) == [b"first"]
+                    first.finish()
+                    await second.acknowledged(1)
+
+    face.run(main)
+
+
+@every_face
+def test_waiting_senders_go_in_order_and_cancelled_ones_send_nothing(face):
+    async def main():
+        async with pair(face) as (server, peer), face.tasks() as tasks:
+            messages, began, ended = server.subscribe("log"), [], []
+
+            async def send(number):
+                began.append(number)
+                try:
+                    await peer.send("log", bytes([number]) * 30_000)
+                finally:
+                    ended.append(number)
+
+            await peer.send("log", MIB)
+            cancels = []
+            for number in range(100):
+                cancels.append(tasks.start(partial(send, number)))
+                for _ in range(4):
+                    await face.checkpoint()
+            for cancel in cancels[::2]:
+                cancel()
+            await until(face, lambda: len(ended) == 50)
+            await anext(messages)
+            assert [(await anext(messages)).payload[0] for _ in range(50)] == began[1::2]
+
+    face.run(main)
+
+
+async def test_a_waiting_sender_is_woken_only_a_few_times():
+    class Steps(trio.abc.Instrument):
+        count = 0
+
+        def before_task_step(self, task):
+            self.count += task.name == "sender"
+
+    trio.lowlevel.add_instrument(steps := Steps())
+    async with pair(TrioFace()) as (server, peer), trio.open_nursery() as tasks:
+        server.handle("log", lambda _: None)
+        payload = bytes(65_536)
+        for _ in range(2_000):
+            tasks.start_soon(peer.send, "log", payload, name="sender")
+    assert steps.count < 10 * 2_000
+
+
+@every_face
+def test_senders_on_more_subjects_than_there_are_numbers_all_go_on(face):
+    async def main():
+        async with pair(face, limits=zt.Limits(subjects_max=16)) as (server, peer):
+            seen = set()
+            server.handle_prefix("", lambda message: seen.add(message.subject))
+            async with face.tasks() as tasks:
+                for number in range(500):
+                    tasks.start(partial(peer.send, str(number), b"x"))
+            await until(face, lambda: len(seen) == 500)
+
+    face.run(main)
+
+
+@every_face
+@pytest.mark.parametrize(
+    ("backlog", "limit"), [([MIB], "connection_bytes_max"), ([b""] * 256, "{}_window_count")]
+)
+def test_a_send_that_times_out_names_its_limit_and_has_sent_nothing(face, backlog, limit):
+    limits = zt.Limits(subject_window_count=256, stream_window_count=256)
+
+    async def main():
+        async with pair(face, limits=limits) as (server, peer):
+            messages = server.subscribe("log")
+            server.handle_stream("unread", lambda _: face.sleep_forever())
+            await peer.send_many("log", backlog)
+            with pytest.raises(zt.DeadlineExceeded, match=limit.format("subject")) as caught:
+                await peer.send("log", b"late", timeout=0.01)
+            assert caught.value.retry_safe
+            assert [(await anext(messages)).payload for _ in backlog] == backlog
+            await peer.send("log", b"next", timeout=math.inf)
+            assert (await anext(messages)).payload == b"next"
+            async with peer.open_stream("unread", timeout=0) as stream:
+                await stream.send_many(backlog)
+                with pytest.raises(zt.DeadlineExceeded, match=limit.format("stream")):
+                    await stream.send(b"late", timeout=0)
+                assert stream.sent_count == len(backlog)
+
+    face.run(main)
+
+
+@every_face
+def test_timeouts_bound_the_wait_for_a_connection(face):
+    async def main():
+        async with open_node(face, None) as client:
+            async with open_node(face) as server:
+                peer = await client.connect(server.address)
+            with pytest.raises(zt.DeadlineExceeded, match="a connection"):
+                await peer.send("log", b"", timeout=0.01)
+            with pytest.raises(zt.DeadlineExceeded, match="a connection"):
+                await peer.open_stream("log", timeout=0.01).__aenter__()
+            with pytest.raises(zt.ConfigurationError, match="nan"):
+                await peer.send("log", b"", timeout=math.nan)
+
+    face.run(main)
+
+
+def test_long_waits_are_counted_and_logged_once(caplog):
+    face = AsyncioFace()
+    expected = {"connection_bytes_max": 3, "request_window_count": 2}
+
+    async def main():
+        async with (
+            open_node(face, limits=zt.Limits(request_window_count=64)) as server,
+            open_node(face, None) as client,
+            face.tasks() as tasks,
+        ):
+            server.subscribe("log")
+            server.handle("poll", lambda _: face.sleep_forever())
+            peer = await client.connect(server.address)
+            cancels = [tasks.start(partial(peer.send, "log", MIB)) for _ in range(4)]
+            cancels += [tasks.start(partial(peer.request_many, "poll", [b""] * 66, timeout=None))]
+            await until(face, lambda: client.statistics().long_waits == expected)
+            with pytest.raises(zt.DeadlineExceeded, match="request_window_count"):
+                await peer.request("poll", b"", timeout=0.01)
+            for cancel in cancels:
+                cancel()
+
+    face.run(main)
+    assert [caplog.text.count(limit) for limit in expected] == [1, 1]
+
+
+@every_face
+def test_a_task_that_computes_still_writes_its_messages_and_acknowledgements(face):
+    compute = partial(time.sleep, 0.02)
+
+    async def main():
+        async with pair(face) as (server, peer):
+            server.subscribe("results")
+            server.handle_stream("jobs", lambda stream: stream.send_many([b"job"] * 9))
+            async with peer.open_stream("jobs") as jobs:
+                await anext(jobs)
+                written = [peer.statistics().bytes_sent]
+                for _ in range(3):
+                    compute()
+                    await peer.send("results", b"done")
+                    written.append(peer.statistics().bytes_sent)
+                    await anext(jobs)
+                    written.append(peer.statistics().bytes_sent)
+                assert len(set(written)) == len(written)
+            for _ in range(1_000):
+                peer.send_nowait("results", b"burst")
+                written.append(peer.statistics().bytes_sent)
+            assert len(set(written)) < 500
+
+    face.run(main)
+
+
+@every_face
+def test_a_stream_handler_learns_of_a_drain(face):
+    async def tail(stream):
+        await stream.send(b"%r" % stream.is_draining)
+        await stream.wait_draining()
+        await stream.send(b"%r" % stream.is_draining)
+
+    async def main():
+        async with pair(face) as (server, peer), face.tasks() as tasks:
+            server.handle_stream("tail", tail)
+            async with peer.open_stream("tail") as stream:
+                assert await anext(stream) == b"False"
+                tasks.start(partial(server.drain, math.inf))
+                assert await roles.drained(stream) == [b"True"]
+
+    face.run(main)
+
+
+@every_face
+def test_a_second_reader_is_refused_until_the_first_is_cancelled(face):
+    async def echo(stream):
+        await stream.send(await anext(stream))
+
+    async def main():
+        async with pair(face) as (server, peer), face.tasks() as tasks:
+            server.handle_stream("echo", echo)
+            async with peer.open_stream("echo") as stream:
+                cancel = tasks.start(stream.__anext__)
+                await face.checkpoint()
+                await face.checkpoint()
+                with pytest.raises(zt.ConfigurationError, match="one reader"):
+                    await anext(stream)
+                cancel()
+                await stream.send(b"x")
+                assert await anext(stream) == b"x"
+
+    face.run(main)
+
+
+async def test_closing_a_subscription_again_leaves_its_successor_alone():
+    async with pair(TrioFace()) as (server, peer):
+        async with server.subscribe("log") as old:
+            await peer.send("log", b"unread")
+            await roles.until(lambda: old.buffered_bytes > 0)
+            old.close()
+            new = server.subscribe("log")
+        await peer.send("log", b"x")
+        assert (await anext(new)).payload == b"x"
+        assert server.statistics().unroutable == 1
+
+
+def test_the_reference_lists_every_limit():
+    page = (Path(__file__).parents[2] / "docs/reference/limits.md").read_text()
+    assert [one.name for one in dataclasses.fields(zt.Limits) if f"`{one.name}`" not in page] == []
+
+
+# Regression: Long polls, or streams that nobody read, took the whole window or memory of a
+# connection.
+
+
+WINDOW = 64
+MESSAGE = bytes(60_000)
+
+
+@every_face
+def test_many_waiting_requests_on_one_subject_delay_no_other(face: Face) -> None:
+    async def main() -> None:
+        has_job = face.Event()
+
+        async def wait_for_job(_: Any) -> bytes:
+            await has_job.wait()
+            return b"job"
+
+        async with pair(face, limits=face.zt.Limits(request_window_count=WINDOW)) as (server, peer):
+            server.handle("jobs", wait_for_job)
+            server.handle("health", lambda _: b"up")
+            jobs: list[bytes] = []
+
+            async def poll() -> None:
+                jobs.extend(await peer.request_many("jobs", [b""] * 3 * WINDOW, timeout=None))
+
+            async with face.tasks() as tasks:
+                tasks.start(poll)
+                while peer.statistics().requests_in_flight < WINDOW:
+                    await face.checkpoint()
+                assert await peer.request("health", b"") == b"up"
+                assert await peer.request_many("health", [b""] * 100) == [b"up"] * 100
+                has_job.set()
+            assert jobs == [b"job"] * 3 * WINDOW
+
+    face.run(main)
+
+
+@every_face
+def test_streams_that_nobody_reads_hold_little_and_stop_nobody(face: Face) -> None:
+    async def main() -> None:
+        limits = face.zt.Limits(message_bytes_max=65_536, connection_bytes_max=4 << 20)
+
+        async def ignore(_: Any) -> None:
+            await face.sleep_forever()
+
+        async def count(stream: Any) -> None:
+            sizes = [len(chunk) async for chunk in stream]
+            await stream.send(b"%d" % sum(sizes))
+
+        async with pair(face, limits=limits) as (server, peer), face.tasks() as tasks:
+            server.handle_stream("ignored", ignore)
+            server.handle_stream("read", count)
+            server.handle("echo", lambda message: message.payload)
+            taken, blocked = [0], []
+
+            async def fill() -> None:
+                async with peer.open_stream("ignored") as stream:
+                    while True:
+                        try:
+                            stream.send_nowait(MESSAGE)
+                            taken[0] += len(MESSAGE)
+                        except face.zt.WouldBlock:
+                            blocked.append(stream)
+                            await stream.wait_room()
+
+            cancels = [tasks.start(fill) for _ in range(50)]
+            while len(blocked) < 50:
+                await face.checkpoint()
+            assert await peer.request("echo", MESSAGE) == MESSAGE
+            async with peer.open_stream("read") as stream:
+                await stream.send_many([MESSAGE[:10_000]] * 100)
+                await stream.finish()
+                assert [chunk async for chunk in stream] == [b"1000000"]
+            assert 0 < taken[0] < limits.connection_bytes_max
+            for cancel in cancels:
+                cancel()
+
+    face.run(main)
+
+
+# Regression: The first messages of unread streams took the room that was kept for streams with a
+# reader.
+
+
+@every_face
+def test_a_reader_gets_the_longest_messages_beside_unread_streams(face: Face) -> None:
+    async def count(stream: zt.Stream) -> None:
+        await stream.send(b"%d" % sum([len(message) async for message in stream]))
+
+    async def main() -> None:
+        async with pair(face, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
+            server.handle_stream("unread", lambda _: face.sleep_forever())
+            server.handle_stream("count", count)
+            server.handle("echo", lambda _: None)
+            for _ in range(50):
+                unread = await streams.enter_async_context(peer.open_stream("unread"))
+                with suppress(zt.WouldBlock):
+                    unread.send_nowait(bytes(1 << 20))
+                while peer.statistics().queue_bytes:
+                    await peer.request("echo", b"")
+            async with peer.open_stream("count") as stream:
+                await stream.send_many([bytes(4 << 20)] * 3)
+                await stream.finish()
+                assert int(await anext(stream)) == 12 << 20
+
+    face.run(main)
+
+
+class Feeds:
+    """Sends on each stream, without end, messages of the size that it was opened with."""
+
+    def __init__(self, server: zt.Node) -> None:
+        self.sent = 0
+        server.handle_stream("subscribe", self._feed)
+        server.handle("sent", lambda _: b"%d" % self.sent)
+
+    async def _feed(self, stream: zt.Stream) -> None:
+        while True:
+            await stream.send(bytes(int(stream.payload)))
+            self.sent += 1
+
+
+async def _leave_unread(streams: AsyncExitStack, peer: zt.Peer, size: int, count: int) -> None:
+    for _ in range(count):
+        await streams.enter_async_context(peer.open_stream("subscribe", b"%d" % size))
+    while len({await peer.request("sent", b"") for _ in range(30)}) > 1:
+        pass
+
+
+async def _download(peer: zt.Peer, size: int) -> None:
+    async with peer.open_stream("subscribe", b"%d" % size) as stream:
+        assert await roles.take(stream, 3) == [bytes(size)] * 3
+
+
+UNREAD = [(1_000, 50), (60_000, 200), (1 << 20, 50), (4 << 20, 5)]
+
+
+@every_face
+@pytest.mark.parametrize(("size", "count"), UNREAD)
+def test_a_download_begins_beside_unread_downloads(face: Face, size: int, count: int) -> None:
+    async def main() -> None:
+        async with pair(face, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
+            Feeds(server)
+            await _leave_unread(streams, peer, size, count)
+            for wanted in (4 << 20, 60_000, 1):
+                await _download(peer, wanted)
+
+    face.run(main)
+
+
+@every_face
+def test_readers_that_keep_a_long_message_leave_room_for_short_ones(face: Face) -> None:
+    # Sixteen of them, with the 256 bytes that each counts more, would leave under 5 KiB.
+    size = (1 << 20) - 544
+
+    async def main() -> None:
+        async with pair(face, drain_timeout=0) as (server, peer), face.tasks() as tasks:
+
+            async def keep() -> None:
+                async with peer.open_stream("subscribe", b"%d" % size) as stream:
+                    kept.extend(await anext(stream.batches(hold=True)))
+                    await face.sleep_forever()
+
+            Feeds(server)
+            kept: list[bytes] = []
+            cancels = [tasks.start(keep) for _ in range(20)]
+            while len(kept) < 15:
+                await face.checkpoint()
+            await _download(peer, 60_000)
+            for cancel in cancels:
+                cancel()
+
+    face.run(main)
+
+
+@pytest.mark.parametrize(("size", "count"), [*UNREAD, (60_000, 1_024)])
+def test_a_client_of_a_gateway_holds_up_no_other(size: int, count: int) -> None:
+    async def main() -> None:
+        async with (
+            open_node(TrioFace(), drain_timeout=0) as broker,
+            roles.gateway(broker.address, drain_timeout=0) as gateway,
+            roles.client(gateway.node.address) as idle,
+            roles.client(gateway.node.address) as reader,
+            AsyncExitStack() as streams,
+        ):
+            Feeds(broker)
+            await _leave_unread(streams, idle, size, count)
+            await _download(reader, 4 << 20)
+
+    TrioFace().run(main)
+
+
+async def _echo(stream: zt.Stream) -> None:
+    async for message in stream:
+        await stream.send(message)
+
+
+@every_face
+@pytest.mark.parametrize(("size", "count"), [(4 << 20, 8), (100_000, 400)])
+def test_sides_that_keep_a_message_while_they_send_go_on(face: Face, size: int, count: int) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer), face.tasks() as tasks:
+
+            async def converse() -> None:
+                async with peer.open_stream("echo") as stream:
+                    for _ in range(3):
+                        await stream.send(bytes(size))
+                        assert len(await anext(stream)) == size
+                    stream.finish()
+                    assert await roles.drained(stream) == []
+
+            server.handle_stream("echo", _echo)
+            for _ in range(count):
+                tasks.start(converse)
+
+    face.run(main)
+
+
+@every_face
+def test_several_short_messages_pass_beside_unread_streams(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face, drain_timeout=0) as (server, peer), AsyncExitStack() as streams:
+            Feeds(server)
+            server.handle_stream("echo", _echo)
+            for _ in range(50):
+                await _leave_unread(streams, peer, 1_000, 1)
+            async with peer.open_stream("echo") as stream:
+                await stream.send_many([b"x"] * 20)
+                await stream.acknowledged(20)
+
+    face.run(main)
+
+
+@every_face
+def test_the_least_bound_keeps_room_for_the_longest_message(face: Face) -> None:
+    least = zt.Limits(connection_bytes_max=16 << 20)
+
+    async def main() -> None:
+        async with (
+            open_node(face, drain_timeout=0) as server,
+            open_node(face, None, drain_timeout=0, limits=least) as client,
+            AsyncExitStack() as streams,
+        ):
+            Feeds(server)
+            peer = await client.connect(server.address)
+            await _leave_unread(streams, peer, 60_000, 50)
+            await _download(peer, 4 << 20)
+
+    face.run(main)

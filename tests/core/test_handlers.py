@@ -1,0 +1,338 @@
+"""Handlers: set by a decorator, replaced, and removed."""
+
+from __future__ import annotations
+
+import functools
+from typing import Any
+
+import pytest
+
+import ztransport as zt
+from tests.support.backends import Face, every_face, pair
+from ztransport._core import node as _node
+
+
+@every_face
+def test_handlers_are_set_by_decorators(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face) as (node, peer):
+            server: zt.Node = node
+
+            @server.handle("echo")
+            async def echo(message: zt.Message) -> bytes:
+                return message.payload
+
+            @server.handle_prefix("numbers.")
+            def subject(message: zt.Message) -> bytes:
+                return message.subject.encode()
+
+            @server.handle_stream("rows")
+            async def rows(stream: zt.Stream) -> None:
+                await stream.send(b"row")
+
+            assert await peer.request("echo", b"x") == b"x"
+            assert await peer.request("numbers.7", b"") == b"numbers.7"
+            async with peer.open_stream("rows") as stream:
+                assert [row async for row in stream] == [b"row"]
+
+    face.run(main)
+
+
+@every_face
+def test_a_removed_handler_answers_no_more(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("a", lambda _: b"own")
+            server.handle_prefix("", lambda _: b"prefix")
+            assert await peer.request("a", b"") == b"own"
+            server.remove_handler("a")
+            assert await peer.request("a", b"") == b"prefix"
+            server.remove_prefix_handler("")
+            with pytest.raises(zt.NoHandler):
+                await peer.request("a", b"")
+
+    face.run(main)
+
+
+@every_face
+def test_a_removed_stream_handler_serves_no_more(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+
+            async def serve(stream: zt.Stream) -> None:
+                async for data in stream:
+                    await stream.send(data)
+
+            server.handle_stream("s", serve)
+            async with peer.open_stream("s") as stream:
+                await stream.send(b"1")
+                assert await anext(stream) == b"1"
+                server.remove_stream_handler("s")
+                await stream.send(b"2")
+                assert await anext(stream) == b"2"
+            with pytest.raises(zt.NoHandler):
+                async with peer.open_stream("s") as stream:
+                    await anext(stream)
+
+    face.run(main)
+
+
+@every_face
+def test_what_is_not_there_cannot_be_removed(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, _):
+            for remove in (
+                server.remove_handler,
+                server.remove_prefix_handler,
+                server.remove_stream_handler,
+            ):
+                with pytest.raises(zt.ConfigurationError, match="no handler to remove"):
+                    remove("nothing")
+
+    face.run(main)
+
+
+# Regression: A plain function that returned a coroutine was taken as a handler, and each call of it
+# failed.
+
+
+async def work(message: Any, number: int = 1) -> bytes:
+    return b"%d %b" % (number, message.payload)
+
+
+@every_face
+@pytest.mark.parametrize(
+    "handler", [lambda message: work(message, 2), functools.partial(work, number=2)]
+)
+def test_a_plain_function_may_return_an_awaitable(face: Face, handler: Any) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("work", handler)
+            assert await peer.request("work", b"a") == b"2 a"
+            assert await peer.request_many("work", [b"b"] * 100) == [b"2 b"] * 100
+
+    face.run(main)
+
+
+@every_face
+def test_its_one_way_messages_are_consumed_when_it_ends(face: Face) -> None:
+    limits = face.zt.Limits(subject_window_count=256)
+    count = 3 * limits.subject_window_count
+
+    async def main() -> None:
+        done, all_done = [], face.Event()
+
+        async def note(message: Any) -> None:
+            await face.checkpoint()
+            done.append(message.payload)
+            if len(done) == count:
+                all_done.set()
+
+        async with pair(face, limits=limits) as (server, peer):
+            server.handle("note", lambda message: note(message))
+            await peer.send_many("note", [b"x"] * count)
+            await all_done.wait()
+
+    face.run(main)
+
+
+@every_face
+def test_it_is_cancelled_when_its_caller_gives_up(face: Face) -> None:
+    async def main() -> None:
+        began, ended = face.Event(), face.Event()
+
+        async def wait(_: Any) -> None:
+            began.set()
+            try:
+                await face.sleep_forever()
+            finally:
+                ended.set()
+
+        async with pair(face) as (server, peer), face.tasks() as tasks:
+            server.handle("wait", lambda message: wait(message))
+            give_up = tasks.start(lambda: peer.request("wait", b"", timeout=None))
+            await began.wait()
+            give_up()
+            await ended.wait()
+
+    face.run(main)
+
+
+# Regression: `handle("orders", None)` was taken, and a prefix got subjects that belong to the
+# package.
+
+
+@every_face
+def test_what_cannot_be_called_is_refused(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, _):
+            for method in (server.handle, server.handle_prefix, server.handle_stream):
+                for wrong in (None, "orders", 7):
+                    with pytest.raises(face.zt.ConfigurationError, match="a handler is a function"):
+                        method("orders", wrong)
+
+    face.run(main)
+
+
+@every_face
+def test_no_prefix_takes_reserved_subjects(face: Face) -> None:
+    seen: list[str] = []
+
+    def note(message: Any) -> None:
+        seen.append(message.subject)
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            for prefix in ("zt/", "zt/gossip"):
+                with pytest.raises(face.zt.ConfigurationError, match="the package's own"):
+                    server.handle_prefix(prefix, note)
+            server.handle_prefix("", note)
+            await peer.request("orders", b"")
+            with pytest.raises(face.zt.NoHandler):
+                await peer.request("zt/anything", b"")
+
+    face.run(main)
+    assert seen == ["orders"]
+
+
+# Regression: A node listened before its program could set a handler, and told callers that there
+# was none.
+
+
+@every_face
+def test_a_call_and_a_stream_wait_for_the_first_handler(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer), face.tasks() as tasks:
+            answers = []
+
+            async def ask() -> None:
+                answers.append(await peer.request("echo", b"early"))
+
+            async def read() -> None:
+                async with peer.open_stream("rows") as stream:
+                    answers.extend([row async for row in stream])
+
+            async def rows(stream: zt.Stream) -> None:
+                await stream.send(b"row")
+
+            for early in (ask, read):
+                tasks.start(early)
+            while peer.statistics().requests_in_flight < 1 or not peer.statistics().streams_open:
+                await face.checkpoint()
+            while server.peers[0].statistics().requests_running < 1:
+                await face.checkpoint()
+            server.handle("echo", lambda message: message.payload)
+            server.handle_stream("rows", rows)
+            while len(answers) < 2:
+                await face.checkpoint()
+            assert sorted(answers) == [b"early", b"row"]
+
+    face.run(main)
+
+
+@every_face
+def test_a_call_waits_for_its_own_handler(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer), face.tasks() as tasks:
+            answers = []
+
+            async def ask() -> None:
+                answers.append(await peer.request("second", b"early"))
+
+            tasks.start(ask)
+            while not server.peers[0].statistics().requests_running:
+                await face.checkpoint()
+            server.handle("first", lambda _: b"not this one")
+            await face.checkpoint()
+            server.handle("second", lambda message: message.payload)
+            while not answers:
+                await face.checkpoint()
+            assert answers == [b"early"]
+
+    face.run(main)
+
+
+@every_face
+def test_nobody_waits_for_a_handler_that_is_not_to_come(
+    face: Face, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        monkeypatch.setattr(_node, "FIRST_HANDLER_SECONDS", 0.0)
+        async with pair(face) as (server, peer):
+            with pytest.raises(zt.NoHandler, match="no handler for echo"):
+                await peer.request("echo", b"")
+            server.handle("other", lambda _: None)
+            with pytest.raises(zt.NoHandler, match="no handler for echo"):
+                await peer.request("echo", b"")
+
+    face.run(main)
+
+
+@every_face
+def test_a_call_does_not_wait_longer_than_the_node(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer), face.tasks() as tasks:
+            ended = face.Event()
+
+            async def ask() -> None:
+                with pytest.raises(zt.NoHandler):
+                    await peer.request("echo", b"", timeout=None)
+                ended.set()
+
+            tasks.start(ask)
+            while not server.peers[0].statistics().requests_running:
+                await face.checkpoint()
+            assert await server.drain(3_600)
+            await ended.wait()
+
+    face.run(main)
+
+
+@every_face
+def test_one_way_messages_wait_in_order_and_outlive_their_sender(
+    face: Face, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_node, "FIRST_HANDLER_SECONDS", 3_600.0)
+    sent = [b"%d" % number for number in range(100)]
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            for subject in ("handled", "subscribed", "wrong"):
+                await peer.send_many(subject, sent)
+            await peer.aclose()
+            subscription = server.subscribe("subscribed")
+            assert [(await anext(subscription)).payload for _ in sent] == sent
+            handled = []
+            server.handle("handled", lambda message: handled.append(message.payload))
+            while server.statistics().unroutable < len(sent):
+                await face.checkpoint()
+            assert handled == sent
+
+    face.run(main)
+
+
+# Regression: A connection took a fixed number of subjects in its life, and no new one from then on.
+
+
+@every_face
+def test_a_connection_takes_new_subjects_for_as_long_as_it_lives(face: Face) -> None:
+    async def main() -> None:
+        noted, all_noted = [], face.Event()
+
+        async def note(message: Any) -> None:
+            await face.checkpoint()
+            noted.append((message.subject, message.payload))
+            if len(noted) == 200:
+                all_noted.set()
+
+        async with pair(face, limits=face.zt.Limits(subjects_max=16)) as (server, peer):
+            server.handle_prefix("orders.", lambda message: message.subject.encode())
+            server.handle_prefix("notes.", note)
+            for number in range(200):
+                subject = f"orders.{number}.paid"
+                assert await peer.request(subject, b"") == subject.encode()
+                await peer.send(f"notes.{number}", b"%d" % number)
+            await all_noted.wait()
+        assert noted == [(f"notes.{number}", b"%d" % number) for number in range(200)]
+
+    face.run(main)

@@ -1,0 +1,108 @@
+"""What a caller learns when a call that its handler made has failed."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+import ztransport as zt
+from tests.support.backends import Face, TrioFace, every_face, open_node, pair
+
+
+async def request(peer, subject):
+    await peer.request(subject, b"")
+
+
+async def stream(peer, subject):
+    async with peer.open_stream(subject) as opened:
+        await anext(opened)
+
+
+def serve(node, subject, handler):
+    node.handle(subject, handler)
+    node.handle_stream(subject, handler)
+
+
+def overloaded(_):
+    raise zt.Overloaded("inner secret")
+
+
+@pytest.mark.parametrize("outer_call", [request, stream])
+@pytest.mark.parametrize("inner_call", [request, stream])
+@pytest.mark.parametrize("choice", [None, "expose_errors", "passed_on"])
+async def test_the_inner_text_is_sent_only_by_choice(outer_call, inner_call, choice, caplog):
+    async def handler(_):
+        try:
+            await inner_call(await server.connect(inner.address), "work")
+        except zt.Error as error:
+            if choice == "passed_on":
+                error.passed_on()
+            raise
+
+    outer = pair(TrioFace(), expose_errors=choice == "expose_errors")
+    async with open_node(TrioFace()) as inner, outer as (server, peer):
+        serve(inner, "work", overloaded)
+        serve(server, "work", handler)
+        with pytest.raises(zt.Overloaded) as raised:
+            await outer_call(peer, "work")
+    assert ("inner secret" in str(raised.value)) == (choice is not None)
+    assert ("inner secret" in caplog.text) == (choice != "passed_on")
+
+
+@pytest.mark.parametrize("address", ["unix:/nowhere/inner", "inner..test:1"])
+async def test_an_unreachable_inner_address_is_not_sent(address):
+    async with pair(TrioFace()) as (server, peer):
+        server.handle("work", lambda _: server.connect(address))
+        with pytest.raises(zt.ConnectionLost) as raised:
+            await request(peer, "work")
+    assert "inner" not in str(raised.value)
+
+
+# Regression: A handler's own call failed: its caller was told that a retry is safe, and nothing was
+# logged.
+
+
+def ledger_overloaded(_: zt.Message) -> None:
+    raise zt.Overloaded("not now")
+
+
+@every_face
+@pytest.mark.parametrize("relays", [False, True])
+@pytest.mark.parametrize("kind", [zt.Overloaded, zt.ConnectionLost])
+def test_only_a_handler_that_relays_has_not_started(
+    face: Face, relays: bool, kind: type[zt.Error], tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+
+            async def pay(_: zt.Message) -> None:
+                address = server.address if kind is zt.Overloaded else f"unix:{tmp_path}/none"
+                try:
+                    await (await server.connect(address)).request("ledger", b"")
+                except zt.Error as error:
+                    raise error.passed_on() if relays else error from None
+
+            server.handle("pay", pay)
+            server.handle("ledger", ledger_overloaded)
+            with pytest.raises(kind) as raised:
+                await peer.request("pay", b"")
+            assert raised.value.retry_safe == relays
+            assert server.statistics().handler_failures == (not relays)
+        assert ("the handler of 'pay' failed" in caplog.text) != relays
+
+    face.run(main)
+
+
+@every_face
+def test_a_wrong_argument_in_a_handler_is_logged(
+    face: Face, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("join", lambda _: server.subscribe(""))
+            with pytest.raises(zt.HandlerFailure):
+                await peer.request("join", b"")
+
+    face.run(main)
+    assert "the handler of 'join' failed: ConfigurationError" in caplog.text

@@ -1,0 +1,407 @@
+"""One handler, task or caller does not disturb another."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import subprocess
+import sys
+from contextvars import ContextVar
+from typing import Any
+
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.backends import (
+    HANG_SECONDS,
+    AsyncioFace,
+    Face,
+    TrioFace,
+    every_face,
+    open_node,
+    pair,
+)
+
+# Regression: What one handler raised, or the log of it, ended the work for everybody else.
+
+
+class StoreGoneError(Exception):
+    pass
+
+
+@every_face
+def test_a_handler_that_fails_while_it_is_cancelled_harms_nobody(
+    face: Face, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        started, ended = face.Event(), face.Event()
+
+        async def use_store() -> None:
+            try:
+                started.set()
+                await face.sleep_forever()
+            finally:
+                ended.set()
+                raise StoreGoneError
+
+        async def upload(_: Any) -> None:
+            async with face.tasks() as tasks:
+                tasks.start(use_store)
+                await face.sleep_forever()
+
+        async with pair(face) as (server, peer):
+            server.handle("upload", upload)
+            server.handle("echo", lambda message: message.payload)
+
+            async def give_up() -> None:
+                await peer.request("upload", b"")
+
+            async with face.tasks() as tasks:
+                cancel = tasks.start(give_up)
+                await started.wait()
+                cancel()
+            await ended.wait()
+            while not server.statistics().handler_failures:
+                await face.checkpoint()
+            assert await peer.request("echo", b"on") == b"on"
+
+    face.run(main)
+    assert "the handler of 'upload' failed" in caplog.text
+
+
+@every_face
+def test_a_log_filter_that_raises_ends_nothing(face: Face, monkeypatch: pytest.MonkeyPatch) -> None:
+    told: list[Any] = []
+    monkeypatch.setattr(sys, "unraisablehook", told.append)
+
+    def refuse(_: logging.LogRecord) -> bool:
+        raise LookupError
+
+    def fail(_: Any) -> None:
+        raise StoreGoneError
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("fail", fail)
+            server.handle("echo", lambda message: message.payload)
+            with pytest.raises(face.zt.HandlerFailure):
+                await peer.request("fail", b"")
+            assert await peer.request("echo", b"on") == b"on"
+
+    logger = logging.getLogger("ztransport")
+    logger.addFilter(refuse)
+    try:
+        face.run(main)
+    finally:
+        logger.removeFilter(refuse)
+    assert [one.exc_type for one in told] == [LookupError]
+
+
+def test_a_cancelled_future_is_a_handlers_failure() -> None:
+    face = AsyncioFace()
+
+    async def main() -> None:
+        gone = asyncio.get_running_loop().create_future()
+        gone.cancel()
+
+        async def wait(_: Any) -> Any:
+            return await gone
+
+        async with pair(face) as (server, peer):
+            server.handle("gone", wait)
+            server.handle("echo", lambda message: message.payload)
+            asked = [peer.request("gone", b""), *(peer.request("echo", b"on") for _ in range(3))]
+            first, *others = await asyncio.gather(*asked, return_exceptions=True)
+            assert type(first) is face.zt.HandlerFailure
+            assert others == [b"on"] * 3
+
+    face.run(main)
+
+
+def test_a_start_that_is_cancelled_ends_as_cancelled() -> None:
+    face = TrioFace()
+
+    async def main() -> None:
+        for _ in range(20):  # Trio chooses at random which task runs first.
+            with trio.CancelScope() as scope:
+                scope.cancel()
+                async with face.zt.open_node(None, cluster="c", node_id="n", tls=None):
+                    await trio.lowlevel.checkpoint()
+            assert scope.cancelled_caught
+
+    face.run(main)
+
+
+async def test_a_cancelled_membership_leaves_no_task() -> None:
+    root = trio.lowlevel.current_root_task()
+    assert root is not None
+
+    def system_tasks() -> int:
+        return sum(len(nursery.child_tasks) for nursery in root.child_nurseries)
+
+    zt = TrioFace.zt
+    opening = zt.open_node(
+        "127.0.0.1:0", cluster="c", node_id="n", tls=None, protocols=("zt/1", "zeebe")
+    )
+    async with opening as node:
+        before = system_tasks()
+        for _ in range(20):
+            with trio.CancelScope() as scope:
+                scope.cancel()
+                async with zt.open_cluster(node, protocol="zeebe", leave_timeout=0):
+                    pass
+        assert system_tasks() == before
+
+
+HOLDS_A_NODE = """
+import {loop}
+import {module} as zt
+
+def open_node(address):
+    return zt.open_node(address, cluster="c", node_id="n", tls=None, drain_timeout=0)
+
+async def main():
+    opened = {loop}.Event()
+
+    async def work(message):
+        async with open_node(None):
+            opened.set()
+            await {loop}.sleep(3600)
+
+    async with open_node("127.0.0.1:0") as node:
+        node.handle("work", work)
+        await (await node.connect(node.address)).send("work", b"")
+        await opened.wait()
+
+{loop}.run(main{call})
+"""
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        {"loop": "trio", "module": "ztransport", "call": ""},
+        {"loop": "asyncio", "module": "ztransport.aio", "call": "()"},
+    ],
+    ids=["trio", "asyncio"],
+)
+def test_a_handler_that_has_the_last_node_lets_the_program_end(words: dict[str, str]) -> None:
+    program = [sys.executable, "-c", HOLDS_A_NODE.format(**words)]
+    assert subprocess.run(program, timeout=HANG_SECONDS).returncode == 0
+
+
+# Regression: A plain handler that ran the event loop inside itself kept the program at full load
+# for ever.
+
+
+PROGRAM = """
+import asyncio
+import nest_asyncio2
+import ztransport as zt
+
+async def main():
+    loop = asyncio.get_running_loop()
+    async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as node:
+        peer = await node.connect(node.address)
+        node.handle("echo", lambda message: message.payload)
+        node.handle("nested", lambda _: loop.run_until_complete(peer.request("echo", b"")))
+        try:
+            await peer.request("nested", b"", timeout=None)
+        except zt.HandlerFailure as error:
+            print(error)
+        print(await peer.request("echo", b"goes on"))
+
+nest_asyncio2.apply()
+asyncio.run(main())
+"""
+
+
+def test_its_caller_and_its_author_are_told() -> None:
+    program = [sys.executable, "-c", PROGRAM]
+    ended = subprocess.run(program, timeout=HANG_SECONDS, capture_output=True, text=True)
+    assert "cannot run the event loop: make it an `async def`" in ended.stdout
+    assert "goes on" in ended.stdout
+
+
+# Regression: What one request had put into a context variable was there for the next caller's
+# handler.
+
+
+user: ContextVar[str] = ContextVar("user", default="nobody")
+service: ContextVar[str] = ContextVar("service", default="none")
+
+
+def answer(message: Any) -> bytes:
+    before = f"{service.get()} {user.get()}"
+    if message.payload:
+        user.set(message.payload.decode())
+    return before.encode()
+
+
+async def answer_later(message: Any) -> bytes:
+    return answer(message)
+
+
+async def answer_stream(stream: Any) -> None:
+    async for payload in stream:
+        before = user.get()
+        user.set(payload.decode())
+        await stream.send(before.encode())
+
+
+@every_face
+@pytest.mark.parametrize("handler", [answer, answer_later])
+def test_each_handler_begins_with_the_variables_of_its_node(face: Face, handler: Any) -> None:
+    async def main() -> None:
+        service.set("orders")
+        async with pair(face) as (server, peer):
+            service.set("what came later")
+            server.handle("who", handler)
+            for name in (b"alice", b"bob", b"", b""):
+                assert await peer.request("who", name) == b"orders nobody"
+            assert await peer.request_many("who", [b"alice"] * 100) == [b"orders nobody"] * 100
+        assert user.get() == "nobody"
+
+    face.run(main)
+
+
+@every_face
+def test_each_stream_has_variables_of_its_own(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle_stream("who", answer_stream)
+            for name in (b"alice", b"bob"):
+                async with peer.open_stream("who") as stream:
+                    await stream.send(name)
+                    assert await anext(stream) == b"nobody"
+                    await stream.send(b"")
+                    assert await anext(stream) == name
+
+    face.run(main)
+
+
+@every_face
+@pytest.mark.parametrize("handler", [answer, answer_later])
+def test_each_node_of_a_loop_has_variables_of_its_own(face: Face, handler: Any) -> None:
+    async def main() -> None:
+        service.set("first")
+        async with open_node(face, node_id="a") as a:
+            service.set("second")
+            async with open_node(face, node_id="b") as b:
+                for node in (a, b):
+                    node.handle("who", handler)
+                for _ in range(3):
+                    for node, expected in ((a, b"first nobody"), (b, b"second nobody")):
+                        peer = await node.connect(node.address)
+                        assert await peer.request("who", b"") == expected
+            peer = await a.connect(a.address)
+            assert await peer.request("who", b"") == b"first nobody"
+
+    face.run(main)
+
+
+@every_face
+def test_a_task_whose_variables_did_not_change_is_used_again(face: Face) -> None:
+    tasks: set[int] = set()
+    kept: list[Any] = []
+
+    async def note(_: Any) -> None:
+        running: Any = asyncio.current_task() if face.name != "trio" else _trio_task()
+        tasks.add(id(running))
+        kept.append(running)
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("note", note)
+            for _ in range(10):
+                await peer.request("note", b"")
+
+    face.run(main)
+    assert len(tasks) == 1
+
+
+def _trio_task() -> Any:
+    import trio
+
+    return trio.lowlevel.current_task()
+
+
+# Regression: A task that left its block closed the peer of others, and cancellations met the next
+# handler.
+
+
+@every_face
+def test_who_leaves_a_pooled_peer_leaves_it_to_the_others(face: Face) -> None:
+    async def main() -> None:
+        async with open_node(face) as server, open_node(face, None, node_id="client") as client:
+            server.handle("echo", lambda message: message.payload)
+            async with await client.connect(server.address) as peer:
+                async with await client.connect(server.address) as same:
+                    assert same is peer
+                assert await peer.request("echo", b"on") == b"on"
+            with pytest.raises(zt.Closed):
+                await peer.request("echo", b"")
+
+    face.run(main)
+
+
+def test_a_cancellation_that_a_handler_kept_is_not_for_the_next(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    face = AsyncioFace()
+
+    async def keeps(_: zt.Message) -> bytes:
+        task = asyncio.current_task()
+        assert task is not None
+        task.cancel()
+        try:
+            await asyncio.sleep(0)
+        except asyncio.CancelledError:
+            return b"kept"
+        return b""
+
+    async def fails(_: zt.Message) -> None:
+        other = asyncio.create_task(asyncio.sleep(0))
+        other.cancel()
+        await other
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("keeps", keeps)
+            server.handle("fails", fails)
+            assert await peer.request("keeps", b"") == b"kept"
+            with pytest.raises(zt.HandlerFailure):
+                await peer.request("fails", b"")
+
+    with caplog.at_level(logging.ERROR, "ztransport"):
+        face.run(main)
+    assert "the handler of 'fails' failed: CancelledError" in caplog.text
+
+
+# Regression: Events that were due on an idle connection were handed out as those of the next one.
+
+
+@every_face
+@pytest.mark.parametrize(("size", "count"), [(40_000, 3), (5_000, 20)])
+def test_uploads_that_end_together_all_end(face: Face, size: int, count: int) -> None:
+    async def store(stream: zt.Stream) -> None:
+        await roles.drained(stream)
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle_stream("publish", store)
+
+            async def upload() -> None:
+                async with peer.open_stream("publish") as stream:
+                    await stream.send(bytes(size))
+                    stream.finish()
+                    assert await roles.drained(stream) == []
+
+            for _ in range(20):
+                async with face.tasks() as tasks:
+                    for _ in range(count):
+                        tasks.start(upload)
+
+    face.run(main)

@@ -1,0 +1,219 @@
+"""What a node logs by itself."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+import trio
+
+import ztransport
+from tests.support.backends import Face, TrioFace, every_face, open_node, pair
+from ztransport._log import CLOSED, KINDS_MAX, Log
+
+# Regression: Of two handlers that failed within a second one was logged, and messages could vanish
+# unseen.
+
+
+class Later:
+    """Calls what is to be called after an interval when the test says so."""
+
+    def __init__(self) -> None:
+        self.calls: list[tuple[Callable[..., None], tuple[object, ...]]] = []
+
+    def __call__(self, function: Callable[..., None], *arguments: object) -> None:
+        self.calls.append((function, arguments))
+
+    def end_interval(self) -> None:
+        calls, self.calls = self.calls, []
+        for function, arguments in calls:
+            function(*arguments)
+
+
+def fail(kind: type[Exception]) -> Exception:
+    try:
+        raise kind  # noqa: TRY301
+    except kind as error:
+        return error
+
+
+@every_face
+def test_each_bug_is_logged_with_its_traceback(
+    face: Face, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def pay(_: Any) -> None:
+        raise ZeroDivisionError
+
+    def validate(_: Any) -> None:
+        raise KeyError
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("validate", validate)
+            server.handle("pay", pay)
+            for subject in ("validate", "pay", "pay", "pay"):
+                with pytest.raises(face.zt.HandlerFailure):
+                    await peer.request(subject, b"")
+
+    face.run(main)
+    shown = [record.exc_info[0] for record in caplog.records if record.exc_info]
+    assert shown == [KeyError, ZeroDivisionError]
+    # The end of the node does not take away how many there were.
+    assert "the handler of 'pay' failed: ZeroDivisionError (2 more like this)" in caplog.messages
+
+
+def test_what_was_left_out_is_counted_when_the_interval_ends(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    later = Later()
+    log = Log(later)
+    for _ in range(10):
+        log.failed("pay", fail(ValueError))
+    log.failed("pay", fail(KeyError))
+    log.failed("ship", fail(ValueError))
+    first = [f"the handler of {name}" for name in ("'pay' failed: ValueError",)]
+    assert len(caplog.messages) == 3
+    later.end_interval()
+    assert caplog.messages[3:] == [f"{first[0]} (9 more like this)"]
+    log.failed("pay", fail(ValueError))
+    assert len(caplog.messages) == 4, "a line of this kind was written just now"
+    later.end_interval()
+    later.end_interval()
+    assert caplog.messages[4:] == [f"{first[0]} (1 more like this)"]
+    assert not later.calls, "a quiet log asks for nothing"
+
+
+def test_peers_cannot_fill_the_log_with_names(caplog: pytest.LogCaptureFixture) -> None:
+    log = Log(Later())
+    for number in range(10 * KINDS_MAX):
+        log.untaken(f"orders/{number}", "a")
+    assert len(caplog.messages) == KINDS_MAX + 1
+
+
+@every_face
+def test_a_subject_that_nobody_takes_is_logged(
+    face: Face, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("event", lambda _: None)
+            for _ in range(100):
+                await peer.send("evnet", b"order placed")
+            await peer.request("event", b"")
+            assert server.statistics().unroutable == 100
+
+    face.run(main)
+    (line,) = (line for line in caplog.messages if "evnet" in line)
+    assert "client" in line
+
+
+@every_face
+def test_connections_that_come_and_go_are_logged(
+    face: Face, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "ztransport.connections")
+    addresses: list[str] = []
+
+    async def main() -> None:
+        async with open_node(face, None, node_id="client") as client:
+            async with open_node(face, node_id="server") as server:
+                addresses.append(server.address)
+                peer = await client.connect(server.address)
+            while not any("cannot reach" in line for line in caplog.messages):
+                await face.checkpoint()
+            async with open_node(face, addresses[0], node_id="server") as server:
+                server.handle("echo", lambda message: message.payload)
+                assert await peer.request("echo", b"on") == b"on"
+
+    face.run(main)
+    told = [f"{record.levelname} {record.getMessage()}" for record in caplog.records]
+    # What a draining node tells may come after the next connection.
+    assert told.count(f"INFO client: connected with server at {addresses[0]}") == 2
+    assert any(f"WARNING client: lost server at {addresses[0]} and dials" in line for line in told)
+    assert sum("INFO server: connected with client at " in line for line in told) == 2
+    lost = f"WARNING client: cannot reach server at {addresses[0]}, and dials again in "
+    assert any(line.startswith(lost) for line in told)
+
+
+def test_the_end_of_a_killed_peer_is_not_called_orderly(caplog: pytest.LogCaptureFixture) -> None:
+    log = Log(Later())
+    with caplog.at_level(logging.INFO, "ztransport.connections"):
+        log.lost("client", "server at 127.0.0.1:9000", None, 20)
+        log.left("client", "server at 127.0.0.1:9000", None)
+    assert [line.rpartition(": ")[2] for line in caplog.messages] == [CLOSED] * 2
+    assert "dials it again in 20 ms" in caplog.messages[0]
+
+
+@every_face
+def test_a_peer_that_is_waited_for_is_told(face: Face, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "ztransport.connections")
+
+    async def main() -> None:
+        async with open_node(face) as server:
+            address = server.address
+        async with open_node(face, None, node_id="client") as client, face.tasks() as tasks:
+            connected = face.Event()
+
+            async def connect() -> None:
+                await client.connect(address, wait=3_600)
+                connected.set()
+
+            tasks.start(connect)
+            while not any("cannot reach" in line for line in caplog.messages):
+                await face.checkpoint()
+            async with open_node(face, address):
+                await connected.wait()
+
+    face.run(main)
+    assert any(line.startswith("client: cannot reach 127.0.0.1:") for line in caplog.messages)
+
+
+def test_two_bugs_that_end_in_one_library_are_two(caplog: pytest.LogCaptureFixture) -> None:
+    log = Log(Later())
+    with pytest.raises(json.JSONDecodeError) as first:
+        json.loads("")
+    with pytest.raises(json.JSONDecodeError) as second:
+        json.loads("")
+    for raised in (first, second):
+        log.failed("orders", raised.value)
+    assert len(caplog.records) == 2
+
+
+def test_an_unreachable_peer_is_one_warning_for_each_reason_and_outage(caplog):
+    log = Log(lambda end_interval, kind: end_interval(kind))
+    for _ in range(2):
+        for reason in 100 * ["refused", "expired"]:
+            log.unreached("client", "server", reason, 1)
+        log.came("client", "server", None)
+    assert [line.split()[-1] for line in caplog.messages] == 2 * ["refused", "expired"]
+
+
+# Regression: A one-way message whose handler raised an error of the package's own vanished without
+# a word.
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_the_error_is_counted_and_logged(
+    is_async: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    ended = trio.Event()
+
+    def fail(message: object) -> None:
+        ended.set()
+        raise ztransport.ConnectFailed("the next broker is away")
+
+    async def fail_later(message: object) -> None:
+        fail(message)
+
+    with caplog.at_level(logging.ERROR, "ztransport"):
+        async with pair(TrioFace()) as (server, peer):
+            server.handle("event", fail_later if is_async else fail)
+            await peer.send("event", b"x")
+            await ended.wait()
+            server.handle("ping", lambda _: b"")
+            await peer.request("ping", b"")
+            assert server.statistics().handler_failures == 1
+    assert "the next broker is away" in caplog.text

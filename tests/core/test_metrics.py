@@ -1,0 +1,88 @@
+"""What Prometheus scrapes, with its own client and from its own thread."""
+
+from __future__ import annotations
+
+import asyncio
+import urllib.request
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import trio
+from prometheus_client import CollectorRegistry, generate_latest, start_http_server
+from prometheus_client.parser import text_string_to_metric_families
+
+import ztransport.sync as zt
+from tests.support.backends import Face, TrioFace, every_face, pair
+from ztransport.metrics import Collector
+
+Samples = dict[tuple[str, ...], float]
+
+
+def parsed(text: str) -> Samples:
+    """Values by name and by the values of labels, in the order of the names of these."""
+    families = text_string_to_metric_families(text)
+    samples = [sample for family in families for sample in family.samples]
+    found = {(each.name, *each.labels.values()): each.value for each in samples}
+    assert len(found) == len(samples)
+    return found
+
+
+def test_another_thread_scrapes_a_registry() -> None:
+    with zt.open_node("127.0.0.1:0", cluster="tests", node_id="server", tls=None) as node:
+        node.handle("echo", lambda message: message.payload)
+        node.connect(node.address).request("echo", b"12345")
+        registry = CollectorRegistry()
+        registry.register(Collector(node))
+        samples = parsed(generate_latest(registry).decode())
+    assert samples["ztransport_connections", "server"] == 2
+    assert samples["ztransport_messages_total", "received", "requests", "server"] == 1
+    assert samples["ztransport_message_bytes_total", "sent", "replies", "server"] == 5
+    assert samples["ztransport_peer_requests_in_flight", "server", "server"] == 0
+    # The node is closed, and the registry goes on.
+    assert parsed(generate_latest(registry).decode()) == {}
+
+
+@every_face
+def test_prometheus_scrapes_a_running_loop(face: Face) -> None:
+    in_thread: Callable[..., Awaitable[Any]]
+    in_thread = trio.to_thread.run_sync if isinstance(face, TrioFace) else asyncio.to_thread
+
+    async def main() -> None:
+        async with pair(face) as (node, peer):
+            node.handle("echo", lambda message: message.payload)
+            await peer.request("echo", b"")
+            registry = CollectorRegistry(auto_describe=True)
+            registry.register(Collector(node))
+            server, thread = start_http_server(0, "127.0.0.1", registry)
+            try:
+                samples = parsed(await in_thread(scrape, server.server_port))
+            finally:
+                await in_thread(server.shutdown)
+                server.server_close()
+                thread.join()
+            assert samples["ztransport_messages_total", "received", "requests", "server"] == 1
+
+    face.run(main)
+
+
+def scrape(port: int) -> str:
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as answer:
+        text: bytes = answer.read()
+    return text.decode()
+
+
+@every_face
+def test_a_busy_loop_serves_its_last_values(face, monkeypatch):
+    monkeypatch.setattr("ztransport.metrics.SCRAPE_TIMEOUT_SECONDS", 0.05)
+
+    async def main():
+        async with pair(face) as (server, _):
+            registry = CollectorRegistry()
+            registry.register(Collector(server))
+            with ThreadPoolExecutor() as threads:
+                samples = parsed(threads.submit(generate_latest, registry).result().decode())
+            assert samples["ztransport_connections", "server"] == 1
+            assert samples["ztransport_statistics_age_seconds", "server"] >= 0.05
+
+    face.run(main)

@@ -1,0 +1,197 @@
+"""Who is connected, and how a program finds those that it needs."""
+
+from __future__ import annotations
+
+import gc
+import random
+import threading
+from contextlib import AsyncExitStack
+from typing import Any
+
+import pytest
+
+import ztransport as zt
+from tests.support.backends import Face, every_face, open_node, pair
+
+
+@every_face
+def test_a_node_lists_who_is_connected(face: Face) -> None:
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            assert [one.node_id for one in server.peers] == ["client"]
+            seen: list[Any] = []
+            server.handle("who", lambda message: seen.append(message.peer))
+            await peer.request("who", b"")
+            assert server.peers == tuple(seen)
+            assert server.peers[0].is_up
+            await peer.aclose()
+            while server.peers:
+                await server.peers_changed()
+
+    face.run(main)
+
+
+@every_face
+def test_a_program_waits_for_its_peers(face: Face) -> None:
+    async def main() -> None:
+        async with open_node(face) as server, face.tasks() as tasks, AsyncExitStack() as stack:
+            enough = face.Event()
+
+            async def wait_for_three() -> None:
+                while len(server.peers) < 3:
+                    await server.peers_changed()
+                enough.set()
+
+            tasks.start(wait_for_three)
+            for name in "abc":
+                assert not enough.is_set()
+                node = await stack.enter_async_context(open_node(face, None, node_id=name))
+                await node.connect(server.address)
+            await enough.wait()
+            assert {peer.node_id for peer in server.peers} == {"a", "b", "c"}
+
+    face.run(main)
+
+
+@every_face
+def test_who_waits_for_peers_ends_with_the_node(face: Face) -> None:
+    async def main() -> None:
+        told: list[type[Exception]] = []
+        async with face.tasks() as tasks, open_node(face) as node:
+
+            async def wait() -> None:
+                try:
+                    while True:
+                        await node.peers_changed()
+                except zt.Error as error:
+                    told.append(type(error))
+
+            tasks.start(wait)
+            await face.checkpoint()
+        assert told == [zt.Closed]
+
+    face.run(main)
+
+
+@every_face
+def test_a_peer_is_waited_for(face: Face, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        refused = face.Event()
+
+        def no_pause(*_: float) -> float:
+            refused.set()
+            return 0.0
+
+        monkeypatch.setattr(random, "uniform", no_pause)
+        async with open_node(face) as gone:
+            address = gone.address
+        async with open_node(face, None, node_id="client") as client, face.tasks() as tasks:
+            found = face.Event()
+
+            async def ask() -> None:
+                peer = await client.connect(address, wait=10)
+                assert await peer.request("echo", b"there") == b"there"
+                found.set()
+
+            tasks.start(ask)
+            await refused.wait()
+            async with open_node(face, None) as late:
+                late.handle("echo", lambda message: message.payload)
+                assert await late.listen(address) == late.address == address
+                await found.wait()
+
+    face.run(main)
+
+
+@every_face
+def test_what_waiting_cannot_mend_is_raised_at_once(face: Face) -> None:
+    async def main() -> None:
+        async with open_node(face) as server, open_node(face, None, cluster="other") as client:
+            with pytest.raises(zt.WrongCluster):
+                await client.connect(server.address, wait=3_600)
+        with pytest.raises(zt.Closed):
+            await client.connect("127.0.0.1:1", wait=3_600)
+
+    face.run(main)
+
+
+@every_face
+def test_a_peer_is_closed_at_the_end_of_its_block(face: Face) -> None:
+    async def main() -> None:
+        async with open_node(face) as server, open_node(face, None) as client:
+            async with await client.connect(server.address) as peer:
+                assert peer.is_up
+            assert not peer.is_up
+            with pytest.raises(zt.Closed):
+                await peer.request("echo", b"")
+
+    face.run(main)
+
+
+# Regression: The connection of a peer that nobody could use any more stayed open until its node
+# ended.
+
+
+@every_face
+def test_the_connection_of_a_dropped_peer_is_closed(face: Face) -> None:
+    async def main() -> None:
+        async with open_node(face) as server, open_node(face, None, node_id="client") as client:
+            server.handle("echo", lambda message: message.payload)
+
+            async def ask() -> bytes:
+                peer = await client.connect(server.address, pooled=False)
+                return await peer.request("echo", b"x")  # type: ignore[no-any-return]
+
+            for _ in range(20):
+                assert await ask() == b"x"
+            while client.statistics().connections or server.statistics().connections:
+                await face.checkpoint()
+            assert client.statistics().closed == {"closed": 20}
+
+    face.run(main)
+
+
+@every_face
+def test_a_peer_in_use_stays_connected(face: Face) -> None:
+    async def main() -> None:
+        async with open_node(face) as server, open_node(face, None, node_id="client") as client:
+            server.handle("echo", lambda message: message.payload)
+            server.handle("call back", lambda message: callers.append(message.peer))
+            client.handle("echo", lambda message: message.payload)
+            callers: list[Any] = []
+            stream = (await client.connect(server.address, pooled=False)).open_stream("none")
+            await stream.peer.request("call back", b"")
+            gc.collect()
+            assert await callers[0].request("echo", b"x") == b"x"
+            assert await stream.peer.request("echo", b"x") == b"x"
+            pooled = weak_address(await client.connect(server.address))
+            assert client.statistics().connections == 2
+            del stream
+            while client.statistics().connections == 2:
+                await face.checkpoint()
+            assert pooled == server.address
+            assert await (await client.connect(server.address)).request("echo", b"x") == b"x"
+            assert client.statistics().connections == 1
+
+    face.run(main)
+
+
+def weak_address(peer: Any) -> str:
+    """Take what the test needs of a peer, and not the peer."""
+    return str(peer.address)
+
+
+@every_face
+def test_a_peer_that_is_dropped_in_another_thread_is_closed(face: Face) -> None:
+    async def main() -> None:
+        async with open_node(face) as server, open_node(face, None, node_id="client") as client:
+            server.handle("echo", lambda message: message.payload)
+            held = [await client.connect(server.address, pooled=False)]
+            thread = threading.Thread(target=held.clear)
+            thread.start()
+            thread.join()
+            other = await client.connect(server.address)
+            while client.statistics().connections == 2:
+                assert await other.request("echo", b"x") == b"x"
+
+    face.run(main)

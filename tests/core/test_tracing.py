@@ -1,0 +1,140 @@
+"""Spans as OpenTelemetry's own SDK records them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from opentelemetry import baggage, context, trace
+from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from opentelemetry.trace import SpanKind, StatusCode
+
+import ztransport.sync as zt
+from tests.support.backends import Face, every_face, pair
+from ztransport import tracing
+
+
+@pytest.fixture
+def recorded() -> Iterator[InMemorySpanExporter]:
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    tracing.instrument(provider)
+    yield exporter
+    tracing.uninstrument()
+
+
+def by_kind(recorded: InMemorySpanExporter) -> dict[SpanKind, ReadableSpan]:
+    return {span.kind: span for span in recorded.get_finished_spans()}
+
+
+def assert_linked(client: ReadableSpan, server: ReadableSpan) -> None:
+    assert server.parent is not None
+    assert client.context is not None
+    assert server.parent.span_id == client.context.span_id
+    assert server.parent.trace_id == client.context.trace_id
+
+
+@every_face
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_handler_runs_in_the_trace_of_its_caller(
+    face: Face, is_async: bool, recorded: InMemorySpanExporter
+) -> None:
+    seen = []
+
+    def plain(message: Any) -> bytes:
+        seen.append((trace.get_current_span().get_span_context().span_id, message.metadata))
+        return b"done"
+
+    async def waiting(message: Any) -> bytes:
+        await face.checkpoint()
+        return plain(message)
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle("orders", waiting if is_async else plain)
+            assert await peer.request("orders", payload=b"", metadata={"own": b"1"}) == b"done"
+
+    face.run(main)
+    spans = by_kind(recorded)
+    client, server = spans[SpanKind.CLIENT], spans[SpanKind.SERVER]
+    assert client.name == server.name == "orders"
+    assert_linked(client, server)
+    assert server.context is not None
+    [(span_id, metadata)] = seen
+    assert span_id == server.context.span_id
+    assert metadata.keys() == {"own", "traceparent"}
+
+
+@every_face
+def test_a_stream_is_a_span_until_it_is_left(face: Face, recorded: InMemorySpanExporter) -> None:
+    async def double(stream: Any) -> None:
+        async for number in stream:
+            await stream.send(number * 2)
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle_stream("double", double)
+            async with peer.open_stream("double") as stream:
+                await stream.send(b"ab")
+                assert await anext(stream) == b"abab"
+                assert not recorded.get_finished_spans()
+                stream.finish()
+                async for _ in stream:
+                    pass
+            with pytest.raises(zt.NoHandler):
+                async with peer.open_stream("nothing") as stream:
+                    await anext(stream)
+
+    face.run(main)
+    spans = {(span.name, span.kind): span for span in recorded.get_finished_spans()}
+    client, server = spans["double", SpanKind.CLIENT], spans["double", SpanKind.SERVER]
+    assert_linked(client, server)
+    assert spans["nothing", SpanKind.CLIENT].status.status_code is StatusCode.ERROR
+
+
+def test_handlers_in_threads_and_errors_are_traced(recorded: InMemorySpanExporter) -> None:
+    def refuse(message: zt.Message) -> None:
+        with trace.get_tracer("own").start_as_current_span("inner"):
+            message.peer.send("told", b"")
+        raise zt.Rejected(1, "no")
+
+    with zt.open_node("127.0.0.1:0", cluster="tests", node_id="n", tls=None) as node:
+        node.handle("refuse", refuse)
+        told = node.subscribe("told")
+        with pytest.raises(zt.Rejected):
+            node.connect(node.address).request("refuse", b"")
+        assert "traceparent" in next(told).metadata
+    spans = by_kind(recorded)
+    assert_linked(spans[SpanKind.CLIENT], spans[SpanKind.SERVER])
+    assert_linked(spans[SpanKind.SERVER], spans[SpanKind.PRODUCER])
+    assert spans[SpanKind.CLIENT].status.status_code is StatusCode.ERROR
+
+
+def test_nothing_is_traced_after_the_end() -> None:
+    with zt.open_node("127.0.0.1:0", cluster="tests", node_id="n", tls=None) as node:
+        node.handle("metadata", lambda message: b",".join(message.metadata.values()))
+        assert node.connect(node.address).request("metadata", b"") == b""
+
+
+@every_face
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_handler_has_the_baggage_of_its_caller_alone(face, is_async, recorded):
+    def tenant(_):
+        return (baggage.get_baggage("tenant") or "").encode()
+
+    async def later(message):
+        await face.checkpoint()
+        return tenant(message)
+
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle("tenant", later if is_async else tenant)
+            token = context.attach(baggage.set_baggage("tenant", "blue"))
+            assert await peer.request("tenant", b"") == b"blue"
+            context.detach(token)
+            assert await peer.request("tenant", b"") == b""
+
+    face.run(main)

@@ -1,0 +1,159 @@
+"""Every program in README.md and the guide runs and prints what is shown there.
+
+A block with a file name in its info string is a file. A block of kind ``console`` is a terminal:
+commands behind ``$``, and below each what it prints. A command that goes on running is the last of
+a terminal with a name; a later block of that name shows what it prints next, or presses a key that
+stops it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from tests.support.pages import BLOCK
+
+ROOT = Path(__file__).parents[2]
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs/guide").glob("*.md"))]
+PAGE_SECONDS_MAX = 120
+COMMAND = re.compile(r"^(\^[C\\]|\$ (?:.*\\\n)*.*)\n", re.MULTILINE)
+KEYS = {"^C": signal.SIGINT, "^\\": signal.SIGQUIT}
+
+
+class Block(NamedTuple):
+    """A fenced block of a page."""
+
+    kind: str
+    name: str
+    text: str
+
+
+def blocks(page: Path, address: str) -> list[Block]:
+    """The blocks of a page, with an address of its own so that its ports are free."""
+    text = page.read_text(encoding="utf-8").replace("127.0.0.1", address)
+    return [Block(*found) for found in BLOCK.findall(text)]
+
+
+def pattern(line: str) -> str:
+    """Match a line that the page shows: ``...`` is any text, and alone any lines."""
+    return "(?:.*\n)*" if line == "...\n" else ".*".join(map(re.escape, line.split("...")))
+
+
+class Program:
+    """A command of a terminal, and what it has printed."""
+
+    def __init__(self, command: str, folder: Path) -> None:
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        self.process = subprocess.Popen(
+            shlex.split(command.replace("\\\n", " ")),
+            cwd=folder,
+            env={**os.environ, "PATH": path, "PYTHONUNBUFFERED": "1", "NO_COLOR": "1"},
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+        self.command = command
+        self.printed = ""
+        self.shown = ""
+
+    def has_printed_all(self) -> bool:
+        """Whether it has printed what the page shows, and nothing else."""
+        lines = self.shown.splitlines(keepends=True)
+        return re.fullmatch("".join(map(pattern, lines)), self.printed) is not None
+
+    def read(self, shown: str, *, to_end: bool) -> None:
+        """Read what the page shows next, or all that comes."""
+        self.shown += shown
+        assert self.process.stdout is not None
+        while to_end or not self.has_printed_all():
+            if not (line := self.process.stdout.readline()):
+                self.end()
+                break
+            self.printed += line
+        self.check()
+
+    def check(self) -> None:
+        """Compare what the page shows with what was printed."""
+        assert self.has_printed_all(), (
+            f"$ {self.command}\n{self.printed}\n--- the page shows:\n{self.shown}"
+        )
+
+    def end(self) -> None:
+        """End it, whatever it does."""
+        self.process.kill()
+        self.process.wait()
+        assert self.process.stdout is not None
+        self.process.stdout.close()
+
+
+@contextmanager
+def terminals() -> Iterator[dict[str, Program]]:
+    """Programs that go on running, by the name of their terminal; ended with the block."""
+    running: dict[str, Program] = {}
+
+    def end() -> None:
+        for program in list(running.values()):
+            program.process.kill()
+
+    timer = threading.Timer(PAGE_SECONDS_MAX, end)
+    timer.start()
+    try:
+        yield running
+        for program in running.values():
+            program.check()
+    finally:
+        timer.cancel()
+        for program in running.values():
+            program.end()
+
+
+def run_terminal(block: Block, folder: Path, running: dict[str, Program]) -> None:
+    """Run the commands of one block."""
+    more, *steps = COMMAND.split(block.text)
+    if more:
+        running[block.name].read(more, to_end=False)
+    for number in range(0, len(steps), 2):
+        command, shown = steps[number : number + 2]
+        if command in KEYS:
+            running[block.name].process.send_signal(KEYS[command])
+        else:
+            running[block.name] = Program(command.removeprefix("$ "), folder)
+        goes_on = bool(block.name) and command not in KEYS and number == len(steps) - 2
+        running[block.name].read(shown, to_end=not goes_on)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_the_programs_of_a_page_run(page: Path, tmp_path: Path) -> None:
+    # The whole of 127.0.0.0/8 is this machine's.
+    number, one = os.getpid(), PAGES.index(page) + 1
+    address = f"127.{number // 250 % 250 + 1}.{number % 250 + 1}.{one}"
+    with terminals() as running:
+        for block in blocks(page, address):
+            if block.kind == "console":
+                run_terminal(block, tmp_path, running)
+            elif block.name:
+                (tmp_path / block.name).write_text(block.text, encoding="utf-8")
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_each_program_is_used(page: Path) -> None:
+    found = blocks(page, "127.0.0.1")
+    text = "".join(block.text for block in found)
+    for block in found:
+        if block.kind == "python":
+            stem = block.name.removesuffix(".py")
+            assert stem, f"a program without a file name: {block.text}"
+            assert re.search(rf"\$ .*\b{stem}\b|^(from|import) {stem}\b", text, re.MULTILINE), stem

@@ -1,0 +1,211 @@
+"""The table of rules: what it grants, what it refuses, and mistakes in its file."""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+import tracemalloc
+from pathlib import Path
+
+import grpc
+import pytest
+
+import ztransport as zt
+from tests.support.edges import cluster, edge, in_thread
+from ztransport.edge import ANONYMOUS, Access, Call, Caller, Proceed, Rule, watched, zeebe
+
+WORKER = Caller("worker", "client", "token")
+GATEWAY = zeebe.SERVICE
+TABLE = """
+[[allow]]
+callers = "worker"
+calls = ["ActivateJobs", "CompleteJob"]
+resources = "pay*"
+
+[[allow]]
+callers = "anonymous"
+calls = "Topology"
+
+[[allow]]
+callers = "*"
+calls = "shop.Orders/*"
+"""
+
+
+@pytest.fixture
+def table(tmp_path: Path) -> Path:
+    (path := tmp_path / "access.toml").write_text(TABLE)
+    return path
+
+
+@pytest.mark.parametrize(
+    ("caller", "method", "resource", "is_allowed"),
+    [
+        (WORKER, f"{GATEWAY}/CompleteJob", "pay", True),
+        (WORKER, f"{GATEWAY}/CompleteJob", "payment", True),
+        (WORKER, f"{GATEWAY}/CompleteJob", "ship", False),
+        (WORKER, f"{GATEWAY}/CompleteJob", "", False),
+        (WORKER, f"{GATEWAY}/DeployResource", "", False),
+        (WORKER, "other.Service/CompleteJob", "pay", False),
+        (WORKER, "shop.Orders/Place", "", True),
+        (WORKER, f"{GATEWAY}/Topology", "", False),
+        (ANONYMOUS, f"{GATEWAY}/Topology", "", True),
+        (ANONYMOUS, "shop.Orders/Place", "", False),
+        (Caller("anonymous", "client", "token"), f"{GATEWAY}/Topology", "", False),
+    ],
+)
+def test_a_rule_grants_what_it_says(
+    table: Path, caller: Caller, method: str, resource: str, is_allowed: bool
+) -> None:
+    rules = Access(table)
+    for _ in range(2):
+        assert rules.allows(caller, method, resource) is is_allowed
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ('[[allow]]\ncallers="a"\ncalls="CompleteJbo"', "rule 1: there is no call 'CompleteJbo'"),
+        ('[[allow]]\ncallers="a"\ncalls="CompleteJbo"', "did you mean CompleteJob?"),
+        ('[[allow]]\ncallers="a"', "rule 1: a rule has callers, calls and perhaps resources"),
+        ('[[allow]]\ncaller="a"\ncalls="*"', "this one has caller, calls"),
+        ("allow = [1]", "begin each with a line [[allow]]"),
+        ('[allow]\ncallers="a"\ncalls="*"', "in double brackets"),
+        ('[[allow]]\ncallers=1\ncalls="Topology"', "callers is a name or a list of names"),
+        ("allow = 1", "only rules may be in this file"),
+        ('[[deny]]\ncallers="a"', "only rules may be in this file"),
+        ("[[allow", "access.toml is not valid TOML: "),
+    ],
+)
+def test_a_mistake_is_told_with_its_place(tmp_path: Path, text: str, said: str) -> None:
+    (path := tmp_path / "access.toml").write_text(text)
+    with pytest.raises(zt.ConfigurationError) as raised:
+        Access(path)
+    assert said in str(raised.value)
+    with pytest.raises(zt.ConfigurationError, match="No such file"):
+        Access(tmp_path / "none.toml")
+
+
+def test_a_caller_cannot_choose_what_a_decision_is_called_for_the_rules() -> None:
+    """The message is as Zeebe's clients write it: the id is field 2, the variables are field 3."""
+    message = b"\x12\x06secret" + b"\x1a\x04open"
+    assert zeebe.subject_of(f"{GATEWAY}/EvaluateDecision", message) == zeebe.Subject("secret")
+
+
+def test_a_name_beside_a_key_does_not_count() -> None:
+    """Field 1 is the key of a process or decision, field 2 the name. The key may mean another."""
+    both = b"\x08\x07" + b"\x12\x04open"
+    for name, message in (
+        ("EvaluateDecision", both),
+        ("CreateProcessInstance", both),
+        ("CreateProcessInstanceWithResult", b"\x0a" + bytes([len(both)]) + both),
+    ):
+        assert zeebe.subject_of(f"{GATEWAY}/{name}", message) == zeebe.Subject("")
+
+
+def test_a_file_that_changes_is_read_again(
+    table: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(watched, "LOOK_SECONDS", -1.0)
+    rules, method = Access(table), f"{GATEWAY}/CancelProcessInstance"
+    assert not rules.allows(WORKER, method)
+
+    def write(text: str, age: float = 9.0) -> None:
+        table.write_text(text)
+        os.utime(table, (time.time() - age, time.time() - age))
+
+    write('[[allow]]\ncallers = "worker"\ncalls = "Cancel*"')
+    assert rules.allows(WORKER, method)
+    # Who writes a file in place empties it first.
+    monkeypatch.setattr(watched, "WRITTEN_SECONDS", 60.0)
+    write("")
+    assert rules.allows(WORKER, method)
+    write("[[allow]", age=99)
+    assert all(rules.allows(WORKER, method) for _ in range(3))
+    table.unlink()
+    assert all(rules.allows(WORKER, method) for _ in range(3))
+    assert caplog.text.count("what it held before stays in force") == 2
+    write("", age=99)
+    assert not rules.allows(WORKER, method)
+    assert "has no rules, so it allows no call" in caplog.text
+
+
+def test_only_a_star_has_a_meaning_in_a_name() -> None:
+    def may(name: str, call: str, resource: str) -> bool:
+        rule = Rule(callers=("ci[1]",), calls=("CompleteJob",), resources=("paid?*",))
+        return rule.allows(Caller(name, "client", "token"), f"{GATEWAY}/{call}", resource)
+
+    assert may("ci[1]", "CompleteJob", "paid? yes")
+    assert not may("ci1", "CompleteJob", "paid? yes")
+    assert not may("ci[1]", "CompleteJob", "paid! yes")
+
+
+def test_names_without_end_take_no_memory() -> None:
+    rules = Access((Rule(callers=("worker",), calls=("*",), resources=("*x",)),))
+    tracemalloc.start()
+    for number in range(100):
+        assert rules.allows(WORKER, f"{GATEWAY}/CompleteJob", f"{number}" + "x" * 100_000)
+    assert tracemalloc.get_traced_memory()[0] < 1_000_000
+    tracemalloc.stop()
+
+
+async def test_a_refusal_names_who_and_what(caplog: pytest.LogCaptureFixture) -> None:
+    async def identify(call: Call, proceed: Proceed) -> bytes:
+        if "name" in call.metadata:
+            call.caller = Caller(call.metadata["name"].decode(), "client", "token")
+        return await proceed(call)
+
+    rules = (Rule(callers=("worker",), calls=("CompleteJob",), resources=("pay",)),)
+    async with cluster(authentication=identify, access=Access(rules)) as (broker, _, client):
+        named = {"metadata": (("name", "worker"),)}
+        broker.offer(zeebe.ActivatedJob(key=(1 << 51) + 9, type="pay", retries=3), 0)
+        broker.offer(zeebe.ActivatedJob(key=(1 << 51) + 10, type="ship", retries=3), 0)
+        for job_type in ("pay", "ship"):
+            key, job = broker.waiting[job_type].popitem()
+            broker.active[key] = job
+
+        def session() -> None:
+            refused = client.refused("DeployResource", **named)
+            assert refused == (
+                grpc.StatusCode.PERMISSION_DENIED,
+                "worker may not call DeployResource: no rule of the edge allows it",
+            )
+            code, text = client.refused("DeployResource")
+            assert code is grpc.StatusCode.UNAUTHENTICATED, text
+            ship = zeebe.CompleteJobRequest(jobKey=(1 << 51) + 10)
+            code, text = client.refused("CompleteJob", ship, **named)
+            assert text.startswith("worker may not call CompleteJob for 'ship': ")
+            # The rule lets it through: the example's broker knows no process of this job.
+            pay = zeebe.CompleteJobRequest(jobKey=(1 << 51) + 9)
+            assert client.refused("CompleteJob", pay, **named)[0] is grpc.StatusCode.UNKNOWN
+
+        await in_thread(session)
+
+    async with cluster(access=Access(rules, enforce=False)) as (_, __, client):
+        with caplog.at_level(logging.WARNING, "ztransport.edge"):
+            await in_thread(client.ask, "Topology")
+        assert "would be refused: Topology needs credentials" in caplog.text
+
+
+async def test_a_job_that_is_asked_for_too_early_keeps_its_type() -> None:
+    """Somebody who tries keys must not take the jobs behind them from their workers."""
+    rules = (Rule(callers=("anonymous",), calls=("CompleteJob",), resources=("pay",)),)
+    async with cluster(access=Access(rules)) as (broker, _, client):
+        for key in (-(1 << 63), -1, 0, (1 << 51) + 9, (1 << 63) - 1):
+            job = zeebe.CompleteJobRequest(jobKey=key)
+            code, text = await in_thread(client.refused, "CompleteJob", job)
+            assert code is grpc.StatusCode.UNAUTHENTICATED, text
+        job = zeebe.ActivatedJob(type="pay", bpmnProcessId="order", variables="{}")
+        broker.active[(1 << 51) + 9] = job, 0
+        done = zeebe.CompleteJobRequest(jobKey=(1 << 51) + 9)
+        assert await in_thread(client.ask, "CompleteJob", done) == b""
+
+
+async def test_a_worker_whose_broker_is_away_is_told_to_come_again() -> None:
+    """After a refusal it would give up a job that it may complete."""
+    rules = (Rule(callers=("anonymous",), calls=("CompleteJob",), resources=("pay",)),)
+    async with edge("127.0.0.1:9", access=Access(rules)) as (_, client):
+        job = zeebe.CompleteJobRequest(jobKey=(1 << 51) + 9)
+        code, text = await in_thread(client.refused, "CompleteJob", job)
+        assert code is grpc.StatusCode.UNAVAILABLE, text

@@ -1,0 +1,132 @@
+"""`audit verify` accounts for every byte and every file."""
+
+import json
+import random
+import shutil
+
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support.audit import a_peer, call_of, folder, key, opened, run, succeed, write
+from ztransport.edge.signed_log import PRIVATE, LogChanged, SigningKey, verify
+
+__all__ = ["folder", "key"]
+
+
+def snapshot(folder):
+    return {path.name: path.read_bytes() for path in sorted(folder.iterdir())}
+
+
+def restore(folder, files):
+    shutil.rmtree(folder)
+    folder.mkdir()
+    for name, content in files.items():
+        (folder / name).write_bytes(content)
+
+
+async def history(folder, count):
+    """Write a log of several files, and return its backups from that time."""
+    backups = []
+    async with a_peer() as peer, opened(folder, file_bytes_max=700) as log:
+        for _ in range(count):
+            async with log._saving:
+                backups.append(snapshot(folder))
+            await log(call_of(peer), succeed)
+            await log.save()
+    return backups
+
+
+def edited(rng, content):
+    at, lines = rng.randrange(len(content) + 1), content.splitlines(keepends=True) or [b""]
+    row, byte = rng.randrange(len(lines)), rng.choice([rng.randbytes(1), b"\n", b" ", b"\r", b"="])
+    following = json.loads(lines[-1])["sequence"] + 1 if content.startswith(b"{") else 1
+    return rng.choice(
+        [
+            content[:at] + byte + content[at + 1 :],
+            content[:at] + byte + content[at:],
+            content[:at] + content[at + 1 :],
+            content[:at],
+            content[:-1] + byte,
+            content + byte,
+            content + b'{"sequence":%d}\n' % following,
+            b"".join(lines[:row] + lines[row + 1 :]),
+            b"".join(lines[: row + 1] + lines[row:]),
+            b"".join(rng.sample(lines, len(lines))),
+        ]
+    )
+
+
+def changed(rng, files, backups):
+    name, other = rng.sample(sorted(files), 2)
+    part = rng.choice([name, name[:6]])
+    if rng.random() < 0.6:
+        return files | {name: edited(rng, files[name])}
+    return rng.choice(
+        [
+            {one: files[one] for one in files if not one.startswith(part)},
+            files | {one: old for one, old in rng.choice(backups).items() if one.startswith(part)},
+            files | {name: files[other], other: files[name]},
+            files | {rng.choice(["1.jsonl", "000000.jsonl", "000009.checkpoint"]): files[name]},
+            rng.choice(backups),
+        ]
+    )
+
+
+@pytest.mark.parametrize("count", [9, 10], ids=["empty last file", "used last file"])
+def test_no_change_to_a_finished_log_verifies(folder, key, count):
+    backups = trio.run(history, folder, count) + trio.run(history, folder.parent / "twin", count)
+    files = snapshot(folder)
+    shutil.copy(max(folder.glob("*.checkpoint")), kept := folder.parent / "kept")
+    assert verify(folder, key.verifier, kept).signed == count
+    for seed in range(500):
+        if (other := changed(random.Random(seed), files, backups)) != files:
+            restore(folder, other)
+            print("seed", seed)
+            with pytest.raises(LogChanged):
+                verify(folder, key.verifier, kept)
+
+
+def test_archived_files_and_other_files_are_accounted_for(folder, key):
+    trio.run(history, folder, 7)
+    (folder / "000001.jsonl").rename(folder / "old.txt")
+    command = ("verify", folder, "--key", key.verifier)
+    assert "before number 2 were not checked" in run(*command)
+    command += ("--checkpoint", max(folder.glob("*.checkpoint")))
+    with pytest.raises(LogChanged, match="give --first-file 2"):
+        run(*command)
+    assert "not part of the log: 000001.checkpoint, old.txt" in run(*command, "--first-file", 2)
+
+
+def test_a_line_added_after_a_shutdown_is_not_signed_at_the_next_start(folder):
+    trio.run(write, folder, 2)
+    with (folder / "000001.jsonl").open("a") as file:
+        file.write('{"sequence":3}\n')
+    with pytest.raises(zt.ConfigurationError, match="closed after line 2"):
+        trio.run(write, folder, 2)
+
+
+def test_a_log_with_checkpoints_of_version_0_1_is_checked_and_continued(folder, key):
+    def without_state(files):
+        return {name: text.split("— edge-1/state".encode())[0] for name, text in files.items()}
+
+    early = without_state(trio.run(history, folder, 7)[1])
+    files = without_state(snapshot(folder))
+    last = max(files)
+    for change in (early, {last: files[last] + b"\n" + files[last]}):
+        restore(folder, files | change)
+        with pytest.raises(LogChanged):
+            verify(folder, key.verifier)
+    restore(folder, files)
+    shutil.copy(max(folder.glob("*.checkpoint")), kept := folder.parent / "kept")
+    trio.run(write, folder, 4)
+    assert verify(folder, key.verifier, kept).signed == 11
+
+
+def test_a_public_key_verifies_and_never_signs(folder, key):
+    trio.run(write, folder, 2)
+    for prefix in (PRIVATE, ""):
+        (public := folder.parent / "public").write_text(f"{prefix}{key.verifier}\n")
+        with pytest.raises(zt.ConfigurationError, match="cannot sign"):
+            SigningKey.load(public)
+    assert run("verify", folder, "--key", public).startswith("unchanged: 2 lines")

@@ -1,0 +1,255 @@
+"""Names and passwords at the edge: the file of `ztransport users`, and a real LDAP directory."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import trio
+from typer.testing import CliRunner, Result
+
+import ztransport as zt
+from tests.support.edge_identities import METHOD, basic, edge
+from tests.support.ldap import DOMAIN, Slapd
+from tests.support.ldap import slapd as slapd
+from ztransport import cli
+from ztransport.edge import passwords, watched
+from ztransport.edge.authentication import Authentication, Shown
+from ztransport.edge.directory import Directory
+from ztransport.edge.passwords import Basic, Passwords
+
+UNAUTHENTICATED, UNAVAILABLE = "UNAUTHENTICATED", "UNAVAILABLE"
+COMMAND = (sys.executable, "-c", "from ztransport.cli import main; main()")
+
+
+def users(*arguments: str | Path, typed: str = "") -> Result:
+    return CliRunner().invoke(cli.app, ["users", *map(str, arguments)], input=typed)
+
+
+def shown(name: str, password: str) -> Shown:
+    return Shown(basic(name, password).encode(), None)
+
+
+async def test_a_file_of_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Set, change and remove a user while the edge runs."""
+    monkeypatch.setattr(watched, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(watched, "WRITTEN_SECONDS", 0.0)
+    file = tmp_path / "users"
+    assert users("set", file, "ada", typed="first: ä\n").exit_code == 0
+    assert users("set", file, "bob", typed="other\n").exit_code == 0
+    assert file.stat().st_mode & 0o777 == 0o600
+    assert users("list", file).stdout == "ada\nbob\n"
+    assert "first" not in file.read_text()
+    authenticator = Passwords(file)
+    async with edge(Authentication([authenticator])) as dial:
+        client = dial()
+        first, second = basic("ada", "first: ä"), basic("ada", "second")
+        for _ in range(2):
+            assert await client.caller(first) == "ada user password"
+        texts = set()
+        for name, password in (("ada", "wrong"), ("eve", "other"), ("ada", ""), ("", "")):
+            code, text = await client.refusal(basic(name, password))
+            assert code == UNAUTHENTICATED
+            texts.add(text)
+        assert len(texts) == 1, "the text tells which names exist"
+        for header in ("Basic !", "Basic YQ==", "Basic /w=="):
+            assert "send base64" in (await client.refusal(header))[1]
+        assert users("set", file, "ada", typed="second\n").exit_code == 0
+        assert (await client.refusal(first))[0] == UNAUTHENTICATED
+        assert await client.caller(second) == "ada user password"
+        assert users("remove", file, "ada").exit_code == 0
+        assert (await client.refusal(second))[0] == UNAUTHENTICATED
+        assert await client.caller(basic("bob", "other")) == "bob user password"
+
+
+async def test_a_broken_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """At the start it is an error; later the edge goes on with what it knows, and says so once."""
+    monkeypatch.setattr(watched, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(watched, "WRITTEN_SECONDS", 0.0)
+    file = tmp_path / "users"
+    with pytest.raises(zt.ConfigurationError, match="No such file .* make it with"):
+        Passwords(file)
+    users("set", file, "ada", typed="pw\n")
+    good = file.read_text()
+    for text in ("ada\n", f":{good[4:]}", "ada:$2b$12$bcrypt\n", good.replace("2id", "2i")):
+        file.write_text(text)
+        with pytest.raises(zt.ConfigurationError, match=f"{file}:1: .*ztransport users set"):
+            Passwords(file)
+    file.write_text(good)
+    file.chmod(0o666)
+    with pytest.raises(zt.ConfigurationError, match="chmod go-w"):
+        Passwords(file)
+    file.chmod(0o600)
+    authenticator = Passwords(file)
+    assert await authenticator.authenticate(shown("ada", "pw"))
+    file.unlink()
+    for _ in range(3):
+        assert await authenticator.authenticate(shown("ada", "pw"))
+    (line,) = caplog.messages
+    assert "what it held before stays in force" in line
+
+
+async def test_equal_headers_cost_one_hash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A client that begins with many calls at once is checked once or twice, not for each."""
+    file = tmp_path / "users"
+    users("set", file, "ada", typed="pw\n")
+    authenticator, count = Passwords(file), 0
+    check = authenticator._is_right
+
+    def counted(hashed: str, password: str) -> bool:
+        nonlocal count
+        count += 1
+        return check(hashed, password)
+
+    monkeypatch.setattr(authenticator, "_is_right", counted)
+
+    async def call() -> None:
+        assert await authenticator.authenticate(shown("ada", "pw"))
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(200):
+            nursery.start_soon(call)
+    assert 1 <= count <= passwords.CHECKS_MAX
+
+
+async def test_a_flood_of_wrong_passwords_is_bounded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(passwords, "WAITING_MAX", 3)
+    users("set", tmp_path / "users", "ada", typed="pw\n")
+    authenticator = Passwords(tmp_path / "users")
+    outcomes: list[object] = []
+
+    async def call(number: int) -> None:
+        try:
+            outcomes.append(await authenticator.authenticate(shown("eve", f"guess {number}")))
+        except zt.Rejected as refusal:
+            outcomes.append(refusal.code)
+
+    async with trio.open_nursery() as nursery:
+        for number in range(20):
+            nursery.start_soon(call, number)
+    assert outcomes.count(None) == passwords.CHECKS_MAX + 3
+    assert outcomes.count(8) == 15
+
+
+async def test_who_guesses_passwords_keeps_nobody_else_out() -> None:
+    class Slow(Basic):
+        accepts = "names and passwords"
+
+        async def find(self, name: str, password: str) -> tuple[str, float] | None:
+            if name == "eve":
+                guessed.set()
+                await trio.sleep_forever()
+            return (name, 60.0) if password == "right" else None
+
+        async def check(self) -> None:
+            """Nothing can be wrong here."""
+
+    guessed = trio.Event()
+    async with edge(Authentication([Slow()])) as dial:
+        guess = dial().channel.unary_unary(f"/{METHOD}")
+        guesses = [
+            guess.future(b"", metadata=[("authorization", basic("eve", f"{number}"))])
+            for number in range(50)
+        ]
+        await guessed.wait()
+        for name in ("ada", "bob"):
+            assert await dial().caller(basic(name, "right")) == f"{name} user password"
+        for future in guesses:
+            future.cancel()
+
+
+def test_the_command_refuses_in_one_line(tmp_path: Path) -> None:
+    file = tmp_path / "users"
+    command = [*COMMAND, "users"]
+    for arguments, typed, expected in (
+        (["set", file, "a:b"], "pw\n", "is no name"),
+        (["set", file, "ada"], "", "has no password"),
+        (["set", tmp_path / "no/users", "ada"], "pw\n", "make it first"),
+        (["list", file], "", "make it with"),
+        (["remove", file, "ada"], "", "has no 'ada'"),
+    ):
+        done = subprocess.run(
+            [*command, *map(str, arguments)], input=typed, capture_output=True, text=True
+        )
+        assert (done.returncode, done.stdout) == (2, "")
+        assert done.stderr.startswith("ztransport: ")
+        assert expected in done.stderr
+        assert done.stderr.count("\n") == 1
+
+
+def test_commands_at_the_same_time_lose_nothing(tmp_path: Path) -> None:
+    file, names = tmp_path / "users", [f"user{number}" for number in range(6)]
+    command = [*COMMAND, "users", "set", str(file)]
+    running = [
+        subprocess.Popen([*command, name], stdin=subprocess.PIPE, text=True) for name in names
+    ]
+    for process in running:
+        process.communicate("pw\n")
+        assert process.returncode == 0
+    assert sorted(users("list", file).stdout.split()) == names
+
+
+@pytest.mark.parametrize("scheme", ["ldap", "ldaps"])
+async def test_a_directory(
+    scheme: str, slapd: Slapd, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url = f"{scheme}://localhost:{slapd.ports[scheme == 'ldaps']}"
+    directory = Directory(url, f"uid={{name}},{DOMAIN}", trust=slapd.trust)
+    await directory.check()
+    with pytest.raises(zt.ConfigurationError, match="is not trusted.*Set trust to"):
+        await Directory(url, f"uid={{name}},{DOMAIN}").check()
+    async with edge(Authentication([directory])) as dial:
+        client = dial()
+        for name in ("ada", "ADA", " ada "):
+            assert await client.caller(basic(name, "pw")) == "ada user password"
+        for name, password in (
+            ("ada", "wrong"),
+            ("ada", ""),
+            ("", ""),
+            ("", "pw"),
+            ("eve", "pw"),
+            (f"ada,{DOMAIN}", "pw"),
+            ("ada+cn=Ada", "pw"),
+            ("*", "pw"),
+            ("#04", "pw"),
+            ("ada\0", "pw"),
+        ):
+            assert (await client.refusal(basic(name, password)))[0] == UNAUTHENTICATED, name
+        slapd.stop()
+        assert await client.caller(basic("ada", "pw")) == "ada user password"
+        for _ in range(2):
+            code, text = await client.refusal(basic("ada", "another"))
+            assert (code, "call again later" in text) == (UNAVAILABLE, True)
+        (line,) = caplog.messages
+        assert f"cannot reach {url}" in line
+        assert "another" not in line
+        await directory.check()
+        slapd.start()
+        assert (await client.refusal(basic("ada", "another")))[0] == UNAUTHENTICATED
+
+
+async def test_a_file_before_a_directory(slapd: Slapd, tmp_path: Path) -> None:
+    """Programs have passwords in the file, people in the directory."""
+    file = tmp_path / "users"
+    users("set", file, "worker", typed="own\n")
+    url = f"ldaps://localhost:{slapd.ports[1]}"
+    directory = Directory(url, f"uid={{name}},{DOMAIN}", trust=slapd.trust)
+    async with edge(Authentication([Passwords(file), directory])) as dial:
+        assert await dial().caller(basic("worker", "own")) == "worker user password"
+        assert await dial().caller(basic("ada", "pw")) == "ada user password"
+        assert (await dial().refusal(basic("worker", "pw")))[0] == UNAUTHENTICATED
+
+
+@pytest.mark.parametrize(
+    ("url", "user_dn"),
+    [("https://a", "uid={name}"), ("ldaps://", "uid={name}"), ("ldaps://a", "uid=name")],
+)
+def test_a_directory_that_cannot_be_meant(url: str, user_dn: str) -> None:
+    with pytest.raises(zt.ConfigurationError, match="write"):
+        Directory(url, user_dn)

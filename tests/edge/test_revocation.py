@@ -1,0 +1,296 @@
+"""Withdrawn rights reach open streams, guesses starve nobody, and actions have audit lines."""
+
+import json
+import math
+import time
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from types import SimpleNamespace
+
+import argon2
+import ldap3
+import pytest
+import trio
+from joserfc.jwk import ECKey
+
+import ztransport as zt
+from tests.support import edge_identities, roles
+from tests.support.audit import folder, key, lines_of, opened
+from tests.support.edge_identities import basic, idp, shared_idp, signing_key
+from tests.support.edges import cluster, edge, failing, in_thread
+from tests.support.full_disk import full_disk
+from tests.support.ldap import DOMAIN, slapd
+from tests.support.tokens import encoded, forged, tokens
+from ztransport.edge import (
+    Access,
+    Rule,
+    attempts,
+    authentication,
+    directory,
+    provider,
+    revocation,
+    watched,
+    zeebe,
+)
+from ztransport.edge.authentication import Authentication, Certificates, Shown
+from ztransport.edge.jobs import ACTIVATE, FAIL, JOB_TYPE, JOBS_AVAILABLE, STREAM
+from ztransport.edge.passwords import Passwords
+from ztransport.grpc import Status
+
+__all__ = ["folder", "idp", "key", "shared_idp", "slapd"]
+
+hashed = argon2.PasswordHasher(1, 8, 1).hash
+JOB = (1 << 51) + 7
+
+
+@pytest.fixture(autouse=True)
+def no_delays(monkeypatch):
+    for name in ("LOOK_SECONDS", "WRITTEN_SECONDS", "RETRY_SECONDS"):
+        monkeypatch.setattr(watched, name, 0.0)
+    monkeypatch.setattr(revocation, "CHECK_SECONDS", 0.01)
+
+
+@pytest.fixture
+def users(tmp_path):
+    (path := tmp_path / "users").touch(0o600)
+    path.write_text(f"ada:{hashed('own')}\nbob:{hashed('own')}\n")
+    return path
+
+
+@asynccontextmanager
+async def fetching(header, **settings):
+    """A job stream whose first job the broker holds back until ``release`` is set."""
+    found = SimpleNamespace(asked=trio.Event(), release=trio.Event(), returned=[])
+    jobs = [zeebe.ActivatedJob(key=JOB, type="pay", retries=3).SerializeToString()]
+
+    async def activate(_):
+        found.asked.set()
+        await found.release.wait()
+        return zeebe.ActivateJobsResponse(jobs=[jobs.pop()] if jobs else []).SerializeToString()
+
+    def fail(message):
+        request = zeebe.FailJobRequest.FromString(message.payload)
+        found.returned.append((request.jobKey, request.retries))
+        return b""
+
+    async with roles.broker() as broker:
+        broker.node.handle(ACTIVATE, activate)
+        broker.node.handle(FAIL, fail)
+        async with edge(broker.node.address, **settings) as (_, client):
+            request = zeebe.StreamActivatedJobsRequest(type="pay").SerializeToString()
+            method = client.channel.unary_stream(f"/{STREAM}")
+            found.stream = method(request, metadata=[("authorization", header)], timeout=20)
+            await found.asked.wait()
+            yield found
+
+
+@asynccontextmanager
+async def revoking(header, status, **settings):
+    """What the block does must end a job stream that is open and idle."""
+    async with fetching(header, **settings) as worker:
+        worker.release.set()
+        await in_thread(next, worker.stream)
+        yield
+        assert (await in_thread(failing, worker.stream)).name == status
+
+
+@pytest.mark.parametrize("text", ["", f"ada:{hashed('new')}"], ids=["removed", "changed"])
+async def test_a_users_stream_ends(users, text):
+    login = Authentication([Passwords(users)])
+    async with revoking(basic("ada", "own"), "UNAUTHENTICATED", authentication=login):
+        users.write_text(text)
+
+
+async def test_a_withdrawn_rule_ends_its_stream(tmp_path):
+    (rules := tmp_path / "rules").write_text('[[allow]]\ncallers = "anonymous"\ncalls = "*"')
+    async with revoking("", "UNAUTHENTICATED", access=Access(rules)):
+        rules.write_text("")
+
+
+async def test_a_withdrawn_signing_key_ends_its_stream(idp, monkeypatch):
+    for name in ("provider.KEYS_SECONDS", "provider.FAILED_SECONDS", "tokens.KEYS_SECONDS"):
+        monkeypatch.setattr(f"ztransport.edge.{name}", 0.0)
+    login = Authentication([tokens(idp)])
+    async with revoking(f"Bearer {idp.token()}", "UNAUTHENTICATED", authentication=login):
+        idp.restart(signing_key("next"))
+
+
+async def test_the_last_key_can_be_withdrawn(idp, monkeypatch):
+    login = tokens(idp, jwks_url=f"{idp.issuer}/jwks")
+    first, second = (Shown(f"Bearer {idp.token()}".encode(), None) for _ in range(2))
+    assert await login.authenticate(first)
+    monkeypatch.setattr(provider, "KEYS_SECONDS", 0.0)
+    # The real provider does not start without a key.
+    monkeypatch.setattr(provider.Provider, "_get", lambda *_: {"keys": []})
+    for shown in (second, first):
+        with pytest.raises(zt.Rejected):
+            await login.authenticate(shown)
+
+
+async def test_a_malformed_token_header_is_refused(idp):
+    header = {"alg": "ES256", "typ": "at+jwt", "kid": idp.keys[0]["kid"], "crit": 5}
+    token = f"Bearer {encoded(json.dumps(header).encode())}.{idp.token().partition('.')[2]}"
+    with pytest.raises(zt.Rejected) as raised:
+        await tokens(idp).authenticate(Shown(token.encode(), None))
+    assert raised.value.code == Status.UNAUTHENTICATED
+
+
+async def test_an_expired_certificate_ends_streams_and_calls(authority, monkeypatch):
+    async with edge_identities.edge(Authentication([Certificates()]), authority) as dial:
+        client = dial(authority.issue("worker"))
+        stream = client.channel.unary_stream(f"/{edge_identities.WATCH}")(b"", timeout=20)
+        await roles.until(revocation._GUARDS.get)
+        monkeypatch.setattr(authentication, "time", SimpleNamespace(time=lambda: time.time() + 1e8))
+        assert (await in_thread(failing, stream)).name == "UNAUTHENTICATED"
+        assert "has expired" in (await client.refusal())[1]
+
+
+def ldap(slapd):
+    url = f"ldaps://localhost:{slapd.ports[1]}/"
+    return directory.Directory(url, f"uid={{name}},{DOMAIN}", trust=slapd.trust)
+
+
+async def test_people_of_a_directory_stay_apart_and_can_be_removed(slapd, monkeypatch):
+    monkeypatch.setattr(directory, "REMEMBERED_SECONDS", 0.0)
+    admin = ldap3.Connection(f"ldap://127.0.0.1:{slapd.ports[0]}", DOMAIN, "admin", auto_bind=True)
+    for name in ("weiss", "weiß"):
+        fields = {"cn": name, "sn": name, "userPassword": name}
+        assert admin.add(f"uid={name},{DOMAIN}", "inetOrgPerson", fields)
+        assert (await ldap(slapd).find(name.title(), name))[0] == name
+    login = Authentication([ldap(slapd)])
+    async with revoking(basic("weiss", "weiss"), "UNAUTHENTICATED", authentication=login):
+        assert admin.delete(f"uid=weiss,{DOMAIN}")
+    admin.unbind()
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_a_directory_cannot_take_over_a_name_of_the_file(slapd, users, order):
+    login = Authentication([Passwords(users), ldap(slapd)][::order])
+    async with edge_identities.edge(login) as dial:
+        for name in ("ada", " ADA"):
+            assert (await dial().refusal(basic(name, "pw")))[0] == "UNAUTHENTICATED"
+        assert await dial().caller(basic("ada", "own")) == "ada user password"
+
+
+async def test_jobs_fetched_for_a_removed_user_go_back(users, folder, monkeypatch):
+    monkeypatch.setattr(revocation, "CHECK_SECONDS", math.inf)
+    login = Authentication([Passwords(users)])
+    async with (
+        opened(folder) as log,
+        fetching(basic("ada", "own"), authentication=login, audit=log) as worker,
+    ):
+        users.write_text("")
+        worker.release.set()
+        await roles.until(lambda: worker.returned == [(JOB, 3)])
+    assert [line["result"] for line in lines_of(folder)] == ["STARTED", "RETURNED", "DENIED"]
+
+
+async def test_jobs_have_their_line_and_other_users_may_change(users, folder):
+    login = Authentication([Passwords(users)])
+    async with (
+        opened(folder) as log,
+        fetching(basic("ada", "own"), authentication=login, audit=log) as worker,
+    ):
+        users.write_text(users.read_text().replace("bob:", "#bob:"))
+        worker.release.set()
+        await in_thread(next, worker.stream)
+        line = lines_of(folder)[-1]
+        assert (line["actor"], line["result"], line["jobs"]) == ("ada", "ACTIVATED", [str(JOB)])
+        worker.stream.cancel()
+        await roles.until(lambda: len(lines_of(folder)) == 3)
+    assert lines_of(folder)[-1]["result"] == "CLOSED"
+
+
+async def test_no_job_is_delivered_while_the_log_is_full(folder):
+    async with opened(folder) as log, fetching("", audit=log) as worker:
+        with full_disk(folder / "000001.jsonl", 0):
+            worker.release.set()
+            assert (await in_thread(failing, worker.stream)).name == "UNAVAILABLE"
+        await roles.until(lambda: worker.returned == [(JOB, 3)])
+
+
+async def test_a_line_says_who_does_what_before_the_broker_has_the_call(idp, folder):
+    token = forged(idp, ECKey.import_key(idp.keys[0]), sub="ada")
+    deployment = zeebe.DeployResourceRequest(tenantId="eu", resources=[{"name": "a.bpmn"}])
+    login = Authentication([tokens(idp)])
+    async with (
+        roles.broker() as broker,
+        opened(folder) as log,
+        edge(broker.node.address, authentication=login, audit=log) as (_, client),
+    ):
+        broker.node.handle_prefix(zeebe.SERVICE, lambda _: json.dumps(lines_of(folder)).encode())
+        ask = partial(client.ask, metadata=[("authorization", token)])
+        for name, request, expected in (
+            ("DeployResource", deployment, {"tenant": "eu", "deployed": ["a.bpmn"]}),
+            ("CancelProcessInstance", zeebe.CompleteJobRequest(jobKey=JOB), {"key": str(JOB)}),
+        ):
+            expected |= {"result": "STARTED", "actor": "worker", "subject": "ada"}
+            assert json.loads(await in_thread(ask, name, request))[-1].items() >= expected.items()
+
+
+async def test_a_failed_login_names_only_known_users(users, folder):
+    login = Authentication([Passwords(users)])
+    async with opened(folder) as log, cluster(authentication=login, audit=log) as (_, _, client):
+        for name in ("ada", "hunter2"):
+            headers = [("authorization", basic(name, "hunter2"))]
+            await in_thread(partial(client.refused, "Topology", metadata=headers))
+    found = [(line["login"], line["proof"], line.get("claimed")) for line in lines_of(folder)]
+    assert found == [("FAILED", "PASSWORD", "ada"), ("FAILED", "PASSWORD", None)]
+    assert "hunter2" not in str(lines_of(folder))
+
+
+def test_a_failed_reload_is_retried(users):
+    def read(path):
+        if failures:
+            raise failures.pop()
+        return path.read_text()
+
+    failures = []
+    file = watched.Watched(users, read)
+    failures.append(OSError("too many open files"))
+    users.write_text("new")
+    assert ([file.look() for _ in range(3)], file.content) == ([False, True, False], "new")
+
+
+async def test_guesses_from_many_connections_starve_nobody(users, monkeypatch):
+    monkeypatch.setattr(attempts, "INTERVAL_SECONDS", 3600.0)
+    login, checked = Passwords(users), []
+    is_right = login._is_right
+    monkeypatch.setattr(login, "_is_right", lambda *both: checked.append(1) or is_right(*both))
+
+    async def attempt(name, password, host="here"):
+        with suppress(zt.Rejected):
+            return await login.authenticate(Shown(basic(name, password).encode(), None, host=host))
+
+    async with trio.open_nursery() as nursery:
+        for number in range(500):
+            nursery.start_soon(attempt, "ada", f"guess{number}")
+            nursery.start_soon(attempt, f"name{number}", "guess")
+        await roles.until(lambda: checked)
+        assert await attempt("bob", "own")
+        assert await attempt("ada", "own", host="elsewhere")
+    assert len(checked) == attempts.BURST + 1 + 2
+
+
+async def test_job_types_are_forgotten_with_their_broker():
+    kind, streams = b"pay", []
+
+    async def available(_):
+        streams.append(ended := trio.Event())
+        await ended.wait()
+
+    rules = Access([Rule(callers="anonymous", calls="FailJob", resources="pay")])
+    request = zeebe.FailJobRequest(jobKey=JOB)
+    async with roles.broker() as broker:
+        broker.node.handle(JOB_TYPE, lambda _: kind)
+        broker.node.handle(FAIL, lambda _: b"")
+        broker.node.handle_stream(JOBS_AVAILABLE, available)
+        async with edge(broker.node.address, access=rules) as (_, client):
+            await roles.until(lambda: streams)
+            await in_thread(client.ask, "FailJob", request)
+            kind = b"approve"
+            streams[0].set()
+            await roles.until(lambda: len(streams) == 2)
+            assert (await in_thread(client.refused, "FailJob", request))[
+                0
+            ].name == "UNAUTHENTICATED"

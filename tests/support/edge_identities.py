@@ -1,0 +1,242 @@
+"""What the edge's tests prove callers with: a real identity provider, and a node to call."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import json
+import ssl
+import subprocess
+import threading
+import urllib.request
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
+
+import grpc
+import pytest
+import trio
+from joserfc.jwk import ECKey
+
+import ztransport as zt
+from tests.support.tls import LOOPBACK, config
+from tests.support.tools import built
+from ztransport.certs import Authority, Leaf
+from ztransport.edge.authentication import Authentication
+from ztransport.edge.calls import Call
+
+START_SECONDS_MAX = 30
+AUDIENCE = "orders"
+METHOD = "shop.Orders/Place"
+WATCH = "shop.Orders/Watch"
+
+
+def signing_key(name: str) -> dict[str, Any]:
+    """A private key as the provider's settings hold it."""
+    key = ECKey.generate_key("P-256", {"kid": name, "alg": "ES256", "use": "sig"})
+    return dict(key.as_dict(private=True))
+
+
+@dataclass
+class IdentityProvider:
+    """A certified OpenID provider in a process of its own."""
+
+    folder: Path
+    authority: Authority
+    keys: list[dict[str, Any]] = field(default_factory=lambda: [signing_key("first")])
+    port: int = 0
+    asked: list[str] = field(default_factory=list)
+    """The paths that it was asked for since it started."""
+
+    def start(self) -> None:
+        """Start it, or start it again at the same port."""
+        chain, key = self.authority.issue(LOOPBACK).write(self.folder, "idp")
+        (self.folder / "ca.pem").write_bytes(self.authority.certificate_pem)
+        paths = {"chain": str(chain), "key": str(key), "ca": str(self.trust)}
+        settings = self.folder / "settings.json"
+        settings.write_text(json.dumps({**paths, "port": self.port, "jwks": {"keys": self.keys}}))
+        with (self.folder / "idp.log").open("a") as log:
+            self.process = subprocess.Popen(
+                ["node", "provider.js", settings],
+                cwd=built("idp"),
+                stdout=subprocess.PIPE,
+                stderr=log,
+                text=True,
+            )
+        assert self.process.stdout is not None
+        line = self.process.stdout.readline()
+        assert line, (self.folder / "idp.log").read_text()
+        self.port = int(line)
+        self.asked = []
+        self._reader = threading.Thread(target=self._read, args=(self.process.stdout,))
+        self._reader.start()
+
+    def _read(self, lines: Any) -> None:
+        with lines:
+            self.asked.extend(line.strip() for line in lines)
+
+    def stop(self) -> None:
+        """Stop it; all that it was asked for is known then."""
+        self.process.kill()
+        self.process.wait()
+        self._reader.join()
+
+    def restart(self, *keys: dict[str, Any]) -> None:
+        """Let it sign with the first of other keys."""
+        self.stop()
+        self.keys = list(keys)
+        self.start()
+
+    @property
+    def issuer(self) -> str:
+        return f"https://localhost:{self.port}"
+
+    @property
+    def trust(self) -> Path:
+        return self.folder / "ca.pem"
+
+    def token(
+        self, client: str = "worker", audience: str = AUDIENCE, leaf: Leaf | None = None
+    ) -> str:
+        """Request a token as that client's program does."""
+        body = {"grant_type": "client_credentials", "resource": f"urn:{audience}"}
+        headers = {}
+        if client == "worker":
+            headers["Authorization"] = basic(client, f"{client}-secret")
+        else:
+            body |= {"client_id": client, "client_secret": f"{client}-secret"}
+        context = ssl.create_default_context(cafile=self.trust)
+        if leaf is not None:
+            context.load_cert_chain(*leaf.write(self.folder, "client"))
+        request = urllib.request.Request(f"{self.issuer}/token", urlencode(body).encode(), headers)
+        with urllib.request.urlopen(request, context=context, timeout=START_SECONDS_MAX) as answer:
+            return str(json.load(answer)["access_token"])
+
+
+@pytest.fixture(scope="module")
+def shared_idp(
+    tmp_path_factory: pytest.TempPathFactory, authority: Authority
+) -> Iterator[IdentityProvider]:
+    """The provider that the tests of a file share."""
+    provider = IdentityProvider(tmp_path_factory.mktemp("idp"), authority)
+    provider.start()
+    yield provider
+    provider.stop()
+
+
+@pytest.fixture
+def idp(shared_idp: IdentityProvider) -> IdentityProvider:
+    """The provider; it runs, whatever the test before has done to it."""
+    if shared_idp.process.poll() is not None:
+        shared_idp.start()
+    return shared_idp
+
+
+def basic(name: str, password: str) -> str:
+    """The header of HTTP Basic."""
+    return f"Basic {base64.b64encode(f'{name}:{password}'.encode()).decode()}"
+
+
+class Client:
+    """Calls the node with grpcio, and says who it was taken for."""
+
+    def __init__(self, address: str, authority: Authority | None, leaf: Leaf | None) -> None:
+        if authority is None:
+            options = [
+                ("grpc.default_authority", "localhost"),
+                ("grpc.use_local_subchannel_pool", 1),
+            ]
+            self.channel: Any = grpc.insecure_channel(address, options)
+            return
+        proof = (leaf.key_pem, leaf.chain_pem) if leaf else (None, None)
+        credentials = grpc.ssl_channel_credentials(authority.certificate_pem, *proof)
+        self.channel = grpc.secure_channel(address, credentials)
+
+    async def caller(self, authorization: str = "", **headers: str) -> str:
+        """Return ``NAME KIND PROOF``, and the names of headers that came through."""
+        answer: bytes = await trio.to_thread.run_sync(
+            lambda: self.channel.unary_unary(f"/{METHOD}")(
+                b"",
+                metadata=_metadata(authorization, headers),
+                timeout=START_SECONDS_MAX,
+                wait_for_ready=True,
+            )
+        )
+        return answer.decode()
+
+    async def refusal(self, authorization: str = "", **headers: str) -> tuple[str, str]:
+        """Return the name of the status that the call ends with, and its text."""
+        with pytest.raises(grpc.RpcError) as raised:
+            await self.caller(authorization, **headers)
+        return raised.value.code().name, raised.value.details() or ""
+
+    def watch(self, authorization: str) -> tuple[str, str]:
+        """Keep a stream open until it ends; return how."""
+        stream = self.channel.unary_stream(f"/{WATCH}")(
+            b"", metadata=_metadata(authorization, {}), timeout=START_SECONDS_MAX
+        )
+        with contextlib.suppress(grpc.RpcError):
+            list(stream)
+        return stream.code().name, stream.details()
+
+
+def _metadata(authorization: str, headers: dict[str, str]) -> list[tuple[str, str]]:
+    found = [(name.replace("_", "-"), value) for name, value in headers.items()]
+    return [("authorization", authorization), *found] if authorization else found
+
+
+@dataclass
+class Dial:
+    """Makes clients of a node, with and without a certificate."""
+
+    address: str
+    authority: Authority | None
+    clients: list[Client] = field(default_factory=list)
+
+    def __call__(self, leaf: Leaf | None = None) -> Client:
+        self.clients.append(Client(self.address, self.authority, leaf))
+        return self.clients[-1]
+
+
+@asynccontextmanager
+async def edge(
+    authentication: Authentication,
+    authority: Authority | None = None,
+    address: str = "127.0.0.1:0",
+) -> AsyncIterator[Dial]:
+    """A node whose calls go through the interceptor; ``dial(leaf)`` makes a client of it."""
+    tls = None
+    if authority is not None:
+        trust = (authority.certificate_pem,)
+        tls = config(authority.issue(LOOPBACK), trust=trust, client_auth="optional")
+
+    async def answer(call: Call) -> bytes:
+        caller = call.caller
+        return " ".join([caller.name, caller.kind, caller.proof, *sorted(call.metadata)]).encode()
+
+    async def place(message: zt.Message) -> bytes:
+        call = Call(METHOD, message.payload, message.metadata, message.peer)
+        return await authentication(call, answer)
+
+    async def wait(call: Call) -> bytes:
+        await trio.sleep_forever()
+
+    async def watch(stream: zt.Stream) -> None:
+        await authentication(
+            Call(WATCH, b"", dict(stream.metadata), stream.peer, stream=stream), wait
+        )
+
+    async with zt.open_node(
+        address, cluster="edge", node_id="edge", tls=tls, protocols=("zt/1", "grpc")
+    ) as node:
+        node.handle(METHOD, place)
+        node.handle_stream(WATCH, watch)
+        dial = Dial(node.address, authority)
+        try:
+            yield dial
+        finally:
+            for client in dial.clients:
+                client.channel.close()

@@ -1,0 +1,44 @@
+"""A grpcio client that async tests can call."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import grpc
+import pytest
+
+from ztransport.config import ServedProtocol
+
+BOTH: tuple[ServedProtocol, ...] = ("zt/1", "grpc")
+
+TIMEOUT_S = 10.0
+
+
+class Client:
+    """A channel whose calls take and give bytes."""
+
+    def __init__(self, address: str, credentials: grpc.ChannelCredentials | None = None) -> None:
+        options = [("grpc.max_receive_message_length", 8 << 20)]
+        self.channel: Any = (
+            grpc.secure_channel(address, credentials, options)
+            if credentials
+            else grpc.insecure_channel(address, options)
+        )
+
+    def call(self, method: str, message: bytes = b"", **choices: Any) -> bytes:
+        choices.setdefault("timeout", TIMEOUT_S)
+        answer: bytes = self.channel.unary_unary(f"/{method}")(message, **choices)
+        return answer
+
+    def refusal(
+        self, method: str, message: bytes = b"", **choices: Any
+    ) -> tuple[grpc.StatusCode, str]:
+        """How a call fails."""
+        with pytest.raises(grpc.RpcError) as raised:
+            self.call(method, message, **choices)
+        return raised.value.code(), raised.value.details() or ""
+
+    def converse(self, method: str, *messages: bytes) -> list[bytes]:
+        """Send messages on a stream and return those that come back."""
+        call = self.channel.stream_stream(f"/{method}")
+        return list(call(iter(messages), timeout=TIMEOUT_S))

@@ -1,0 +1,70 @@
+"""Server commands, started or refused."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+import trio
+
+from tests.support import roles
+from ztransport import broker, gateway
+
+PLAINTEXT = ("--cluster", roles.CLUSTER, "--plaintext")
+
+START_SECONDS = 20
+
+MAIN = {"broker": broker.main, "gateway": gateway.main}
+
+
+@asynccontextmanager
+async def talking(
+    role: str, *arguments: str, stderr: int | None = None
+) -> AsyncIterator[tuple[trio.Process, dict[str, Any]]]:
+    """The same, with all it says when it serves."""
+    command = [sys.executable, "-m", f"ztransport.{role}", *arguments]
+    process = await trio.lowlevel.open_process(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr
+    )
+    try:
+        with trio.fail_after(START_SECONDS):
+            said = await _ready(process)
+        yield process, said
+    finally:
+        process.kill()
+        await process.wait()
+
+
+async def _ready(process: trio.Process) -> dict[str, Any]:
+    line = b""
+    assert process.stdout is not None
+    while not line.endswith(b"\n"):
+        part = await process.stdout.receive_some()
+        assert part, "the program ended before it was ready"
+        line += part
+    said: dict[str, Any] = json.loads(line)
+    return said
+
+
+Refused = Callable[..., str]
+
+
+@pytest.fixture
+def refused(capsys: pytest.CaptureFixture[str]) -> Refused:
+    """Run a program that cannot start and return what it says."""
+
+    def run(role: str, *arguments: str) -> str:
+        broker_of_gateway = ("--broker", "127.0.0.1:1") if role == "gateway" else ()
+        with pytest.raises(SystemExit) as caught:
+            MAIN[role]([*arguments, *broker_of_gateway])
+        shown = capsys.readouterr()
+        assert (caught.value.code, shown.out) == (2, "")
+        assert shown.err.splitlines()[-1].startswith(f"ztransport {role}: ")
+        return shown.err
+
+    return run

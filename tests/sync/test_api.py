@@ -1,0 +1,404 @@
+"""The names of `ztransport.sync`, used from threads, processes and programs that end badly."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import grpc
+import pytest
+
+import ztransport
+import ztransport.sync as zt
+
+HANG_SECONDS = 30
+THREADS = 16
+
+
+@pytest.fixture
+def node() -> Iterator[zt.Node]:
+    with open_node() as node:
+        yield node
+
+
+@pytest.fixture
+def peer(node: zt.Node) -> zt.Peer:
+    return node.connect(node.address)
+
+
+def open_node(address: str | None = "127.0.0.1:0", **settings: Any) -> zt.Node:
+    return zt.open_node(address, cluster="tests", node_id="n", tls=None, **settings)
+
+
+def run(program: str, *, expected: int = 0) -> str:
+    """Run a program that uses ``zt``; return what it printed."""
+    text = f"import ztransport.sync as zt\n{program}"
+    command = [sys.executable, "-X", "dev", "-W", "ignore::DeprecationWarning", "-c", text]
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS, check=False)
+    assert ran.returncode == expected, ran.stderr
+    return ran.stdout
+
+
+def test_it_has_the_names_of_the_package() -> None:
+    assert set(zt.__all__) == {*ztransport.__all__, "timeout"}
+
+
+def test_a_call_returns_what_a_plain_function_answers(node: zt.Node, peer: zt.Peer) -> None:
+    @node.handle("who")
+    def who(message: zt.Message) -> bytes:
+        return f"{message.peer.node_id} {message.metadata}".encode()
+
+    assert peer.request("who", b"", metadata={"a": b"b"}) == b"n {'a': b'b'}"
+    assert peer.request_many("who", [b"", b""]) == [b"n {}", b"n {}"]
+
+
+def test_errors_keep_their_types(node: zt.Node, peer: zt.Peer) -> None:
+    def refuse(message: zt.Message) -> bytes:
+        raise zt.Rejected(7, "not today")
+
+    node.handle("refuse", refuse)
+    with pytest.raises(zt.Rejected, match="not today") as refused:
+        peer.request("refuse", b"")
+    assert refused.value.code == 7
+    with pytest.raises(zt.NoHandler):
+        peer.request("nothing", b"")
+    with pytest.raises(zt.ConfigurationError, match="plain function"):
+        node.handle("never", refuse_async)  # type: ignore[type-var]
+
+
+def test_grpc_clients_get_headers_and_deadlines() -> None:
+    def place(message: zt.Message) -> bytes:
+        message.set_headers({"zone": b"a"})
+        message.set_trailers({"cost": b"1"})
+        return b"" if message.deadline is None else b"bounded"
+
+    def follow(stream: zt.Stream) -> None:
+        stream.set_headers({"zone": b"a"})
+        stream.set_trailers({"cost": b"1"})
+        stream.send(b"" if stream.deadline is None else b"bounded")
+
+    with open_node(protocols=("zt/1", "grpc")) as node:
+        node.handle("shop.Orders/Place", place)
+        node.handle_stream("shop.Orders/Follow", follow)
+        with grpc.insecure_channel(node.address) as channel:
+            for method in ("Place", "Follow"):
+                calls: Any = channel.unary_stream(f"/shop.Orders/{method}")
+                call = calls(b"", timeout=HANG_SECONDS)
+                assert list(call) == [b"bounded"]
+                assert ("zone", "a") in call.initial_metadata()
+                assert ("cost", "1") in call.trailing_metadata()
+
+
+async def refuse_async(message: zt.Message) -> bytes:
+    return b""
+
+
+def test_a_late_answer_is_a_deadline_exceeded(node: zt.Node, peer: zt.Peer) -> None:
+    late = threading.Event()
+    node.handle("late", lambda _: b"" if late.wait(HANG_SECONDS) else None)
+    with pytest.raises(TimeoutError):
+        peer.request("late", b"", timeout=0.05)
+    with pytest.raises(zt.DeadlineExceeded, match="request 'late' to"), zt.timeout(0.05):
+        peer.request("late", b"", timeout=None)
+    late.set()
+
+
+def test_a_timeout_block_ends_any_wait_and_loses_nothing(node: zt.Node, peer: zt.Peer) -> None:
+    subscription = node.subscribe("events")
+    with zt.timeout(HANG_SECONDS), pytest.raises(zt.DeadlineExceeded), zt.timeout(0.05):
+        next(subscription)
+    peer.send("events", b"1")
+    assert next(subscription).payload == b"1"
+
+
+def test_threads_wait_for_batches_of_one_subscription(node: zt.Node) -> None:
+    subscription = node.subscribe("events")
+
+    def wait_in_vain(_: int) -> None:
+        with pytest.raises(zt.DeadlineExceeded), zt.timeout(0.05):
+            next(subscription.batches())
+
+    with ThreadPoolExecutor(THREADS) as pool:
+        list(pool.map(wait_in_vain, range(THREADS)))
+
+
+def test_threads_call_at_the_same_time(node: zt.Node, peer: zt.Peer) -> None:
+    all_here = threading.Barrier(THREADS)
+
+    def meet(message: zt.Message) -> bytes:
+        all_here.wait(HANG_SECONDS)
+        return message.payload
+
+    node.handle("meet", meet)
+    payloads = [bytes([number]) for number in range(THREADS)]
+    with ThreadPoolExecutor(THREADS) as pool:
+        for _ in range(20):
+            assert list(pool.map(lambda sent: peer.request("meet", sent), payloads)) == payloads
+
+
+def test_handlers_beyond_the_threads_wait_for_one() -> None:
+    busy, most, lock = 0, 0, threading.Lock()
+
+    def count(message: zt.Message) -> None:
+        nonlocal busy, most
+        with lock:
+            busy += 1
+            most = max(most, busy)
+        with lock:
+            busy -= 1
+
+    with open_node(handler_threads=2) as node:
+        node.handle("count", count)
+        answers = node.connect(node.address).request_many("count", [b""] * 200)
+    assert answers == [b""] * 200
+    assert most <= 2
+
+
+def test_a_handler_may_call_its_caller(node: zt.Node, peer: zt.Peer) -> None:
+    node.handle("ask back", lambda message: message.peer.request("echo", message.payload))
+    node.handle("echo", lambda message: message.payload)
+    assert peer.request("ask back", b"1") == b"1"
+
+
+def test_a_handler_that_exits_ends_only_its_call(node: zt.Node, peer: zt.Peer) -> None:
+    node.handle("exit", lambda _: sys.exit(1))
+    node.handle("stop", lambda _: next(iter(())))
+    for subject in ("exit", "stop"):
+        with pytest.raises(zt.HandlerFailure):
+            peer.request(subject, b"")
+
+
+def test_an_answer_may_come_from_another_thread(node: zt.Node, peer: zt.Peer) -> None:
+    replies: list[zt.Reply] = []
+    deferred = threading.Event()
+
+    def defer(message: zt.Message) -> None:
+        replies.append(message.defer())
+        deferred.set()
+
+    node.handle("later", defer)
+    with ThreadPoolExecutor(1) as pool:
+        answer = pool.submit(peer.request, "later", b"")
+        assert deferred.wait(HANG_SECONDS)
+        replies[0].send(b"now")
+        assert answer.result(HANG_SECONDS) == b"now"
+
+
+def test_threads_share_a_subscription(node: zt.Node, peer: zt.Peer) -> None:
+    sent = [str(number).encode() for number in range(1000)]
+    taken: list[bytes] = []
+
+    def work(subscription: zt.Subscription) -> None:
+        for message in subscription:
+            taken.append(message.payload)
+            if len(taken) == len(sent):
+                subscription.close()
+
+    with ThreadPoolExecutor(4) as pool, node.subscribe("work") as subscription:
+        working = [pool.submit(work, subscription) for _ in range(4)]
+        peer.send_many("work", sent)
+        for part in working:
+            part.result(HANG_SECONDS)
+    assert sorted(taken) == sorted(sent)
+
+
+def test_programs_start_in_any_order() -> None:
+    with open_node(None) as early, open_node(None) as late, ThreadPoolExecutor(1) as pool:
+        address = late.listen("127.0.0.1:0")
+        late.close()
+        dialled = pool.submit(early.connect, address, wait=HANG_SECONDS)
+        with open_node(address) as late:
+            while not late.peers:
+                late.peers_changed()
+            with dialled.result(HANG_SECONDS) as peer:
+                assert peer in early.peers
+                late.handle("here", lambda _: b"yes")
+                assert peer.request("here", b"") == b"yes"
+                late.remove_handler("here")
+                with pytest.raises(zt.NoHandler):
+                    peer.request("here", b"")
+
+
+def test_messages_come_in_lists(node: zt.Node, peer: zt.Peer) -> None:
+    peer.request_many("nothing", [b""])
+    with node.subscribe("events") as subscription:
+        peer.send_many("events", [b"1", b"2", b"3"])
+        taken: list[bytes] = []
+        for batch in subscription.batches():
+            taken += [message.payload for message in batch]
+            if len(taken) == 3:
+                break
+    assert taken == [b"1", b"2", b"3"]
+
+
+def test_a_stream_goes_both_ways(node: zt.Node, peer: zt.Peer) -> None:
+    def upper(stream: zt.Stream) -> None:
+        for message in stream:
+            stream.send(message.upper())
+
+    node.handle_stream("upper", upper)
+    with peer.open_stream("upper") as stream:
+        stream.send(b"a")
+        assert next(stream) == b"A"
+        stream.send_many([b"b", b"c"])
+        stream.acknowledged(3)
+        stream.finish()
+        assert list(stream) == [b"B", b"C"]
+
+
+def test_closing_ends_what_waits(node: zt.Node, peer: zt.Peer) -> None:
+    called, over = threading.Event(), threading.Event()
+
+    def wait(_: zt.Message) -> None:
+        called.set()
+        over.wait(HANG_SECONDS)
+
+    node.handle("wait", wait)
+    with ThreadPoolExecutor(2) as pool, node.subscribe("events") as subscription:
+        messages = pool.submit(list, subscription)
+        call = pool.submit(peer.request, "wait", b"", timeout=None)
+        assert called.wait(HANG_SECONDS)
+        peer.close()
+        subscription.close()
+        over.set()
+        assert isinstance(call.exception(HANG_SECONDS), zt.Closed)
+        assert messages.result(HANG_SECONDS) == []
+
+
+def test_a_member_sees_the_other() -> None:
+    with open_node() as first, zt.open_cluster(first, sealing="none") as cluster:
+        second = zt.open_node("127.0.0.1:0", cluster="tests", node_id="m", tls=None)
+        with second, zt.open_cluster(second, seeds=[first.address], sealing="none"):
+            event = next(cluster.events())
+            assert (event.kind, event.member.name) == ("joined", "m")
+
+
+def test_ctrl_c_interrupts_a_call(node: zt.Node, peer: zt.Peer) -> None:
+    over = threading.Event()
+
+    def interrupt(_: zt.Message) -> None:
+        os.kill(os.getpid(), signal.SIGINT)
+        over.wait(HANG_SECONDS)
+
+    node.handle("interrupt", interrupt)
+    node.handle("echo", lambda message: message.payload)
+    with pytest.raises(KeyboardInterrupt):
+        peer.request("interrupt", b"", timeout=None)
+    over.set()
+    assert peer.request("echo", b"1") == b"1"
+
+
+OPEN = """
+import os, sys, threading
+node = zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None, drain_timeout=0.1)
+node.handle("echo", lambda message: message.payload)
+peer = node.connect(node.address)
+assert peer.request("echo", b"1") == b"1"
+"""
+
+
+def test_a_program_ends_with_nodes_open_and_handlers_stuck() -> None:
+    program = f"""{OPEN}
+stuck = threading.Event()
+node.handle("stuck", lambda message: stuck.set() or threading.Event().wait())
+threading.Thread(target=peer.request, args=("stuck", b""), daemon=True).start()
+threading.Thread(target=next, args=(node.subscribe("events"),), daemon=True).start()
+stuck.wait()
+print("end")
+"""
+    assert run(program) == "end\n"
+
+
+def test_what_was_sent_arrives_though_nobody_closed_the_node() -> None:
+    with open_node() as node:
+        subscription = node.subscribe("last words")
+        program = f"""
+node = zt.open_node(None, cluster="tests", node_id="a", tls=None)
+node.connect({node.address!r}).send("last words", b"bye")
+"""
+        run(program)
+        assert next(subscription).payload == b"bye"
+
+
+def test_workers_of_a_forking_server_open_their_own_node() -> None:
+    program = f"""{OPEN}
+from concurrent.futures import ThreadPoolExecutor
+
+def work():
+    for use in (lambda: peer.request("echo", b"1"), node.statistics, node.close):
+        try:
+            use()
+        except zt.UsedAfterFork as error:
+            assert "post_fork" in str(error)
+        else:
+            raise AssertionError("a node of the parent works in the child")
+    own = zt.open_node(None, cluster="c", node_id=f"w{{os.getpid()}}", tls=None)
+    parent = own.connect(node.address)
+    with ThreadPoolExecutor(16) as pool:
+        answers = pool.map(lambda _: parent.request("echo", b"2"), range(200))
+        assert list(answers) == [b"2"] * 200
+
+children = []
+for _ in range(4):
+    child = os.fork()
+    if child == 0:
+        work()
+        sys.exit(0)
+    children.append(child)
+print([os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) for child in children])
+assert peer.request("echo", b"3") == b"3"
+node.close()
+"""
+    assert run(program) == "[0, 0, 0, 0]\n"
+
+
+# Regression: A node that had closed went on listening for as long as a forked child lived.
+
+
+PROGRAM = """
+import os
+import ztransport.sync as zt
+
+with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as node:
+    address, (parent_ended, held) = node.address, os.pipe()
+    if os.fork() == 0:
+        os.close(held)
+        os.read(parent_ended, 1)
+        os._exit(0)
+zt.open_node(address, cluster="c", node_id="a", tls=None).close()
+"""
+
+
+def test_the_port_is_free_while_the_child_lives() -> None:
+    subprocess.run([sys.executable, "-c", PROGRAM], check=True, timeout=60)
+
+
+SOCKETS = """
+import os, psutil
+import ztransport.sync as zt
+
+def sockets():
+    return sorted(each.type.name for each in psutil.Process().net_connections("inet"))
+
+settings = dict(cluster="c", node_id="a", tls=None, protocols=("zt/1", "zeebe"))
+with zt.open_node("127.0.0.1:0", **settings) as node, zt.open_cluster(node, seeds=[], {}):
+    node.handle("echo", lambda message: message.payload)
+    peer = node.connect(node.address)
+    assert sockets() == ["SOCK_DGRAM", *3 * ["SOCK_STREAM"]]
+    if os.fork() == 0:
+        os._exit(len(sockets()))
+    assert os.wait()[1] == 0
+    assert peer.request("echo", b"x") == b"x"
+    assert node.statistics().accepted == 1
+"""
+
+
+@pytest.mark.parametrize("membership", ["key=os.urandom(32)", "protocol='zeebe'"])
+def test_a_child_keeps_no_socket_and_the_parent_goes_on(membership):
+    subprocess.run([sys.executable, "-c", SOCKETS.format(membership)], check=True, timeout=60)

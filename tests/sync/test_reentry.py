@@ -1,0 +1,83 @@
+"""`ztransport.sync` from logging handlers and finalizers, and with all its threads busy."""
+
+import queue
+import threading
+from contextlib import ExitStack
+
+import pytest
+
+import ztransport.sync as zt
+from tests.support.backends import HANG_SECONDS
+from tests.support.blocking import connected, logging_to
+
+
+def finalize_in_loop(node, finalizer):
+    """Have the loop's thread drop the last reference to an object, as a collection there does."""
+
+    class Handler:
+        def __call__(self, _message):
+            pass
+
+        def __del__(self):
+            assert threading.current_thread().name == "ztransport"
+            finalizer()
+
+    node.handle("garbage", Handler())
+    node.remove_handler("garbage")
+
+
+def test_a_logging_handler_sends_what_the_library_logs():
+    with connected() as (node, peer):
+        lines = node.subscribe("log")
+        node.handle("bug", lambda _: 1 / 0)
+        with logging_to(lambda line: peer.send_nowait("log", line.encode())) as handler:
+            with handler.lock, pytest.raises(zt.HandlerFailure):
+                peer.request("bug", b"")
+            assert next(lines).payload == b"the handler of 'bug' failed: ZeroDivisionError"
+
+
+def test_a_finalizer_sends_and_closes_in_order():
+    with connected() as (node, peer):
+        released, buffer = node.subscribe("released"), bytearray(b"1")
+
+        def release():
+            peer.send_nowait("released", buffer)
+            buffer[:] = b"2"
+            peer.send("released", buffer)
+            peer.close()
+
+        finalize_in_loop(node, release)
+        assert [next(released).payload, next(released).payload] == [b"1", b"2"]
+        peer.wait_closed()
+
+
+def test_the_failed_call_of_a_finalizer_is_logged():
+    lines = queue.SimpleQueue()
+    with connected() as (node, peer), logging_to(lines.put):
+        peer.close()
+        finalize_in_loop(node, lambda: peer.send("released", b""))
+        assert lines.get(timeout=HANG_SECONDS) == "a call from a finalizer failed"
+
+
+def echo(stream):
+    for payload in stream:
+        stream.send(payload)
+
+
+def test_idle_streams_hold_up_neither_requests_nor_streams():
+    with connected(handler_threads=1) as (node, peer), ExitStack() as streams:
+        node.handle_stream("echo", echo)
+        node.handle("health", lambda _: b"up")
+        for _ in range(20):
+            stream = streams.enter_context(peer.open_stream("echo"))
+            stream.send(b"x")
+            assert next(stream) == b"x"
+        assert peer.request("health", b"") == b"up"
+
+
+def test_a_long_wait_for_a_thread_names_the_setting():
+    lines = queue.SimpleQueue()
+    with connected(stream_threads=1) as (node, peer), logging_to(lines.put):
+        node.handle_stream("echo", echo)
+        with peer.open_stream("echo"), peer.open_stream("echo"):
+            assert "raise stream_threads" in lines.get(timeout=HANG_SECONDS)

@@ -1,0 +1,142 @@
+"""A TLS setting is understood or refused, and the commands agree with nodes."""
+
+from __future__ import annotations
+
+import base64
+import json
+import ssl
+
+import pytest
+
+import ztransport as zt
+from tests.abuse.secrecy import fragments
+from tests.support.commands import problems, run
+from tests.support.tls import config
+from ztransport import certs
+from ztransport.certs import create_authority
+
+NEVER = [
+    "10.0.0.0/24",
+    "10.0.*",
+    "10.0.0.07",
+    " a.example",
+    "a.example\n",
+    "DNS:a",
+    "a:9000",
+    "a.example.",
+    "a,b",
+    "[::1]",
+    "URI:spiffe://a/b",
+    "spiffe://a",
+    "spiffe://a/b/",
+    "node-?",
+]
+
+
+@pytest.mark.parametrize("pattern", NEVER)
+def test_a_pattern_that_can_never_match(authority, pattern):
+    leaf = authority.issue("a")
+    with pytest.raises(zt.ConfigurationError, match="can never match"):
+        config(leaf, allowed_identities=(f"!{pattern}",)).load()
+    for grant in ({"allowed_identities": (pattern,)}, {"node_identities": {"*": pattern}}):
+        assert "can never match" in " ".join(config(leaf, **grant).load().warnings)
+
+
+async def test_a_denied_ipv6_address_matches_in_any_spelling(authority):
+    denials = ("!2001:DB8:0:0::07", "!10.**", "!fe80:*", "!*.a_b.example", "!spiffe://a/**")
+    own = config(authority.issue("127.0.0.1"), allowed_identities=denials)
+    other = config(authority.issue("2001:db8::7"))
+    async with (
+        zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=own) as server,
+        zt.open_node(None, cluster="c", node_id="b", tls=other) as client,
+    ):
+        with pytest.raises(zt.IdentityNotAllowed):
+            await client.connect(server.address)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("cipher_suites", "TLS_AES_128_GCM_SHA256"),
+        ("groups", ""),
+        ("allowed_identities", (None,)),
+        ("node_identities", "a"),
+        ("verify_hostname", None),
+        ("accept", ""),
+        ("private_key_path", ""),
+        ("crl_paths", ("",)),
+    ],
+)
+def test_a_value_of_the_wrong_shape_is_refused(name, value):
+    with pytest.raises(zt.ConfigurationError, match=name):
+        zt.TLSConfig(**{name: value})
+
+
+def test_an_iterator_of_identities_survives_a_reload():
+    assert zt.TLSConfig(allowed_identities=iter(["a"])).allowed_identities == ("a",)
+
+
+def test_pem_text_is_content(authority):
+    leaf = authority.issue("a")
+    chain, key = leaf.chain_pem.decode(), leaf.key_pem.decode()
+    tls = zt.TLSConfig(certificate_chain=chain, private_key=key, trust=(chain,))
+    tls.load()
+    assert tls.files() == ()
+    assert "BEGIN" not in repr(tls)
+
+
+def test_a_revocation_list_in_a_trust_file_is_not_ignored(authority):
+    with pytest.raises(zt.ConfigurationError, match="crl_paths"):
+        zt.TLSConfig(trust=(authority.certificate_pem + authority.revoke([]),)).load()
+
+
+def test_commands_read_what_nodes_read(authority, tmp_path):
+    der = ssl.PEM_cert_to_DER_cert(authority.certificate_pem.decode())
+    (tmp_path / "ca.der").write_bytes(der)
+    chain, key = authority.issue("a").write(tmp_path, "a")
+    body = base64.encodebytes(der + b"\x30\x00")
+    trusted = b"-----BEGIN TRUSTED CERTIFICATE-----\n%s-----END TRUSTED CERTIFICATE-----\n" % body
+    chain.write_bytes(chain.read_bytes().replace(authority.certificate_pem, trusted))
+    assert len(json.loads(run("certs", "show", chain, tmp_path / "ca.der", "--json").stdout)) == 3
+    assert run("tls", "check", chain, key, "--trust", tmp_path / "ca.der").exit_code == 0
+
+
+def test_check_verifies_the_chain(tmp_path):
+    right, wrong = create_authority("same"), create_authority("same")
+    ca, _ = wrong.write(tmp_path)
+    chain, key = right.issue("a").write(tmp_path, "a")
+    for more in (("--trust", ca), (key, "--trust", ca), ("--trust", tmp_path / "none")):
+        assert problems(run("tls", "check", chain, *more, "--json"))["error"]
+    assert "profile" in str(run("tls", "check", chain, "--profile", "lax").exception)
+    chain.write_bytes(chain.read_bytes().replace(right.certificate_pem, wrong.certificate_pem))
+    assert "refuse it" in run("tls", "check", chain, key).stdout
+
+
+def test_a_ca_is_not_replaced_or_used_with_another_key(authority, tmp_path):
+    ca, key = authority.write(tmp_path)
+    key.write_bytes(authority.issue("a").key_pem)
+    assert "is not the key of" in str(run("certs", "issue", tmp_path, "a", "a").exception)
+    key.unlink()
+    assert "has a CA" in str(run("certs", "init", tmp_path).exception)
+    assert ca.read_bytes() == authority.certificate_pem
+
+
+def test_names_and_numbers_for_certificates(authority, tmp_path):
+    authority.write(tmp_path)
+    long = "pod." * 20 + "local"
+    assert run("certs", "issue", tmp_path, "a", f"{long},::1").exit_code == 0
+    assert f"{long}, ::1" in run("certs", "show", tmp_path / "a.chain.pem").stdout
+    assert "leave out ports" in str(run("certs", "issue", tmp_path, "b", "b:9000").exception)
+    assert "--name" in str(run("certs", "init", tmp_path / "new", "--name", "").exception)
+    assert run("certs", "issue", tmp_path, "b", "b", "--days", "9999999").exit_code == 2
+
+
+# Regression: The repr of a configuration showed trust given as bytes, and a key in the same PEM
+# with it.
+
+
+def test_trust_given_as_bytes_is_not_shown(authority: certs.Authority) -> None:
+    leaf = authority.issue(["127.0.0.1"])
+    config = zt.TLSConfig(trust=(leaf.chain_pem + leaf.key_pem, "chain"))
+    said = (repr(config) + str(config)).encode()
+    assert not any(piece in said for piece in fragments(leaf.key_pem))
