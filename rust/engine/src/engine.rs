@@ -16,9 +16,9 @@ use ztransport_tls as tls;
 
 use crate::batch::{Batch, Poll};
 use crate::calls::{Forward, Request};
+use crate::connections::Link;
 use crate::error::{Failure, Refusal};
 use crate::keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
-use crate::links::Link;
 use crate::members::{Member, MembershipSettings};
 use crate::node::{NodeSettings, NodeStatistics, PeerInfo, PeerStatistics};
 use crate::os::{IdleStrategy, Os, Owner, Reactor, System};

@@ -8,11 +8,11 @@
 mod address;
 pub mod batch;
 mod calls;
+mod connections;
 mod engine;
 pub mod error;
 pub mod keys;
 pub mod limits;
-mod links;
 mod members;
 pub mod node;
 pub mod os;

@@ -11,13 +11,13 @@ use ztransport_proto::time::Time;
 
 use crate::batch::{Batch, Notice, Poll};
 use crate::calls::Calls;
+use crate::connections::{Close, Graceful, Links, News, Used, Verdict};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
 use crate::limits::{
     ACCEPTS_PER_TURN, READ_AHEAD_NANOS, TURN_BYTES_MAX, TURN_MESSAGES_MAX, TURN_NANOS_MAX,
     TURN_TASKS_MAX,
 };
-use crate::links::{Close, Graceful, Links, News, Used, Verdict};
 use crate::members::{GOSSIP_SUBJECT, Members};
 use crate::os::{Idle, IdleStrategy, Os, Owner, Reactor, Ready, Source};
 use crate::peers::{Nodes, Peers, check_claim, displace_unproven, down};

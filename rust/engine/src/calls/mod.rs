@@ -18,9 +18,9 @@ use ztransport_proto::time::Time;
 pub use passing::Forward;
 
 use crate::batch::{Batch, Notice};
+use crate::connections::{Ended, Links};
 use crate::error::{Failure, FailureKind, Refusal};
 use crate::keys::{CallKey, ConnectionKey, PeerKey};
-use crate::links::{Ended, Links};
 use crate::os::{Os, Owner};
 use crate::peers::{Gone, Nodes, Peers};
 use lanes::Offered;

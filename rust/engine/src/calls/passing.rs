@@ -11,9 +11,9 @@ use ztransport_proto::time::Time;
 use super::lanes::{Lanes, Offered, REFUSALS_MAX};
 use super::{Asker, Calls, Place, Request};
 use crate::batch::{Batch, Notice};
+use crate::connections::Links;
 use crate::error::{Failure, FailureKind, Refusal};
 use crate::keys::{ConnectionKey, PeerKey};
-use crate::links::Links;
 use crate::os::Os;
 use crate::peers::{Nodes, Peers};
 

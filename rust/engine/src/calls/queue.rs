@@ -8,10 +8,10 @@ use super::callers::Callers;
 use super::lanes::Lanes;
 use super::passing::Passed;
 use super::{Call, Unsent};
+use crate::connections::Links;
 use crate::error::Refusal;
 use crate::keys::{CallKey, PeerKey};
 use crate::limits::LinkLimits;
-use crate::links::Links;
 use crate::os::{Os, Owner};
 
 /// What waits for one peer: for a connection, or for credit.

@@ -18,9 +18,9 @@ pub use gossip::{End, GOSSIP_SUBJECT, MemberStatus, MembershipSettings, NAME_PRO
 
 use crate::address::Address;
 use crate::batch::{Batch, Notice};
+use crate::connections::Links;
 use crate::error::{Failure, FailureKind};
 use crate::keys::PeerKey;
-use crate::links::Links;
 use crate::node::NodeSettings;
 use crate::os::{Os, Reactor, Source, entropy, wall_clock_ms};
 use crate::peers::{Nodes, Peers};

@@ -9,8 +9,8 @@ use ztransport_proto::time::Time;
 use super::Member;
 use super::gossip::{GOSSIP_SUBJECT, ROOM_BYTES, StreamDatagram, StreamInput};
 use crate::batch::Batch;
+use crate::connections::Links;
 use crate::keys::PeerKey;
-use crate::links::Links;
 use crate::os::Os;
 use crate::peers::{DialOptions, Nodes, Peers};
 

@@ -10,10 +10,10 @@ use ztransport_tls::Alpn;
 
 use super::nodes::Nodes;
 use crate::batch::Notice;
+use crate::connections::{Close, Filter, Link, Links, Made};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, PeerKey};
 use crate::limits::{ACCEPT_PAUSE_NANOS, UNPROVEN_STALE_MAX};
-use crate::links::{Close, Filter, Link, Links, Made};
 use crate::node::{Accept, NodeSettings};
 use crate::os::{Os, Owner, Reactor, Socket, Source};
 

@@ -4,9 +4,9 @@ use ztransport_proto::table::Role;
 use ztransport_tls::ErrorKind;
 
 use super::Nodes;
+use crate::connections::{Graceful, Link, Links};
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
-use crate::links::{Graceful, Link, Links};
 use crate::node::{Accept, NodeSettings};
 use crate::os::Os;
 

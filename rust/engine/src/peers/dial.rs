@@ -14,10 +14,10 @@ use super::nodes::{Node, Nodes};
 use super::{Peers, down};
 use crate::address::Address;
 use crate::batch::Notice;
+use crate::connections::{Close, Filter, Links, Made};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, PeerKey};
 use crate::limits::{LinkLimits, NEXT_ADDRESS_CONNECTED_NANOS, NEXT_ADDRESS_NANOS};
-use crate::links::{Close, Filter, Links, Made};
 use crate::os::{Os, Owner};
 use crate::value::Value;
 

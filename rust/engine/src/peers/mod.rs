@@ -21,10 +21,10 @@ pub(crate) use nodes::Nodes;
 
 use crate::address::Address;
 use crate::batch::Notice;
+use crate::connections::{Ended, Graceful, Link, Links};
 use crate::error::{Failure, FailureKind, Refusal};
 use crate::keys::{ConnectionKey, PeerKey};
 use crate::limits::PEERS_MAX;
-use crate::links::{Ended, Graceful, Link, Links};
 use crate::node::{PeerInfo, PeerStatistics};
 use crate::os::Os;
 use crate::value::Value;
