@@ -6,94 +6,68 @@
 
 #![forbid(unsafe_code)]
 
-mod ambient;
+mod built;
+mod cluster;
 mod convert;
 mod errors;
-mod hooks;
+mod handlers;
 mod limits;
-mod waiters;
-
-mod core;
-mod routes;
-mod statistics;
-mod workers;
-
-mod bell;
-mod built;
-mod calls;
-mod cluster;
-mod codec;
-mod dispatch;
-mod ending;
-mod envelope;
-mod flow;
-mod inbox;
-mod link;
-mod long_waits;
 mod material;
-mod message;
 mod node;
-mod oneway;
-mod pacer;
-mod peers;
-mod pool;
-mod senders;
-mod streak;
+mod peer;
+mod runtime;
+mod statistics;
 mod stream;
-mod streams;
-mod ticket;
-
-mod zeebe_members;
 
 /// The extension module.
 #[pyo3::pymodule(gil_used = false)]
 mod _ztransport {
     #[pymodule_export]
-    use crate::bell::Bell;
-    #[pymodule_export]
     use crate::built::built_with;
     #[pymodule_export]
     use crate::cluster::Membership;
     #[pymodule_export]
-    use crate::codec::gossip_decode;
+    use crate::cluster::codec::gossip_decode;
     #[pymodule_export]
-    use crate::codec::gossip_encode;
+    use crate::cluster::codec::gossip_encode;
     #[pymodule_export]
-    use crate::core::Engine;
+    use crate::cluster::envelope::gossip_open;
     #[pymodule_export]
-    use crate::envelope::gossip_open;
+    use crate::cluster::envelope::gossip_seal;
     #[pymodule_export]
-    use crate::envelope::gossip_seal;
+    use crate::cluster::zeebe_members::ZeebeMembers;
+    #[pymodule_export]
+    use crate::cluster::zeebe_members::decode_broker_info;
     #[pymodule_export]
     use crate::errors::grpc_status;
     #[pymodule_export]
-    use crate::hooks::Host;
+    use crate::handlers::inbox::Inbox;
     #[pymodule_export]
-    use crate::inbox::Inbox;
+    use crate::handlers::message::Message;
+    #[pymodule_export]
+    use crate::handlers::message::Reply;
+    #[pymodule_export]
+    use crate::handlers::workers::Worker;
     #[pymodule_export]
     use crate::limits::limit_defaults;
     #[pymodule_export]
-    use crate::link::Link;
-    #[pymodule_export]
-    use crate::link::Seed;
-    #[pymodule_export]
     use crate::material::Material;
-    #[pymodule_export]
-    use crate::message::Message;
-    #[pymodule_export]
-    use crate::message::Reply;
     #[pymodule_export]
     use crate::node::NodeCore;
     #[pymodule_export]
+    use crate::peer::link::Link;
+    #[pymodule_export]
+    use crate::peer::link::Seed;
+    #[pymodule_export]
+    use crate::runtime::bell::Bell;
+    #[pymodule_export]
+    use crate::runtime::core::Engine;
+    #[pymodule_export]
+    use crate::runtime::hooks::Host;
+    #[pymodule_export]
+    use crate::runtime::ticket::Ticket;
+    #[pymodule_export]
+    use crate::runtime::waiters::Waiter;
+    #[pymodule_export]
     use crate::stream::StreamCore;
-    #[pymodule_export]
-    use crate::ticket::Ticket;
-    #[pymodule_export]
-    use crate::waiters::Waiter;
-    #[pymodule_export]
-    use crate::workers::Worker;
-    #[pymodule_export]
-    use crate::zeebe_members::ZeebeMembers;
-    #[pymodule_export]
-    use crate::zeebe_members::decode_broker_info;
 }

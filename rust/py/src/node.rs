@@ -10,17 +10,17 @@ use ztransport_engine::{
 };
 use ztransport_proto::zeebe::Compression;
 
-use crate::ambient::Ambient;
-use crate::core::Engine;
 use crate::errors;
-use crate::inbox::Inbox;
+use crate::handlers::ambient::Ambient;
+use crate::handlers::inbox::Inbox;
+use crate::handlers::routes::{Counters, NodeEntry, Routes};
 use crate::limits;
-use crate::link::Link;
 use crate::material::Material;
-use crate::peers::{Held, PeerEntry, new_link};
-use crate::routes::{Counters, NodeEntry, Routes};
+use crate::peer::link::Link;
+use crate::peer::peers::{Held, PeerEntry, new_link};
+use crate::runtime::core::Engine;
+use crate::runtime::waiters::Waiter;
 use crate::statistics::NodeStatistics;
-use crate::waiters::Waiter;
 
 /// One node; `Node` in Python is below it.
 #[pyclass(frozen, subclass, weakref, module = "ztransport._ztransport")]

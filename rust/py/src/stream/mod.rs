@@ -1,5 +1,8 @@
 //! Streams: messages both ways on one subject, each way with its own credit and end.
 
+pub(crate) mod flow;
+pub(crate) mod streams;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, OnceLock};
 
@@ -13,12 +16,12 @@ use ztransport_proto::time::Time;
 
 use crate::convert;
 use crate::errors;
-use crate::link::Link;
-use crate::message;
-use crate::routes::NodeEntry;
-use crate::senders::Flow;
-use crate::ticket::Ticket;
-use crate::waiters::Waiter;
+use crate::handlers::message;
+use crate::handlers::routes::NodeEntry;
+use crate::peer::link::Link;
+use crate::runtime::senders::Flow;
+use crate::runtime::ticket::Ticket;
+use crate::runtime::waiters::Waiter;
 
 #[derive(Default)]
 pub(crate) struct State {

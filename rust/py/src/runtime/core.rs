@@ -14,20 +14,20 @@ use ztransport_engine as engine;
 use ztransport_engine::{Batch, ConnectionKey, EngineSettings, IdleStrategy, NodeKey, PeerKey};
 use ztransport_proto::time::Time;
 
-use crate::dispatch;
-use crate::ending::{self, Busy};
 use crate::errors::{self, Fault};
-use crate::hooks::Host;
-use crate::long_waits::Waits;
-use crate::message::Key;
-use crate::oneway::Early;
-use crate::pacer::Pacer;
-use crate::peers::PeerEntry;
-use crate::pool::Workers;
-use crate::routes::{ConnectionEntry, NodeEntry};
-use crate::senders::Senders;
-use crate::streak::Streak;
-use crate::waiters::{Entry, Waiter, Waiters};
+use crate::handlers::dispatch;
+use crate::handlers::message::Key;
+use crate::handlers::oneway::Early;
+use crate::handlers::pool::Workers;
+use crate::handlers::routes::{ConnectionEntry, NodeEntry};
+use crate::peer::peers::PeerEntry;
+use crate::runtime::ending::{self, Busy};
+use crate::runtime::hooks::Host;
+use crate::runtime::long_waits::Waits;
+use crate::runtime::pacer::Pacer;
+use crate::runtime::senders::Senders;
+use crate::runtime::streak::Streak;
+use crate::runtime::waiters::{Entry, Waiter, Waiters};
 
 /// Forks of this process so far, as counted in the children.
 static FORKS: AtomicU32 = AtomicU32::new(0);

@@ -11,15 +11,19 @@ use ztransport_engine::{Batch, ConnectionKey, NodeKey, Poll};
 use ztransport_proto::event::{Event, Payload};
 use ztransport_proto::fault::{FaultCode, Retry};
 
-use crate::core::Engine;
-use crate::ending::Busy;
+use crate::convert;
 use crate::errors::{self, Fault};
-use crate::inbox::Run;
-use crate::link::Link;
-use crate::message::{self, Envelope, Message};
-use crate::routes::{Handler, Route};
-use crate::streams::Opening;
-use crate::{convert, long_waits, peers, pool, streams};
+use crate::handlers::inbox::Run;
+use crate::handlers::message::{self, Envelope, Message};
+use crate::handlers::pool;
+use crate::handlers::routes::{Handler, Route};
+use crate::peer::link::Link;
+use crate::peer::peers;
+use crate::runtime::core::Engine;
+use crate::runtime::ending::Busy;
+use crate::runtime::long_waits;
+use crate::stream::streams;
+use crate::stream::streams::Opening;
 
 /// How often, between handlers, the age of the output is looked at.
 const OVERDUE_CHECK: Duration = Duration::from_micros(40);

@@ -9,12 +9,15 @@ use ztransport_engine::{Batch, ConnectionKey, Failure, NodeKey, Notice, PeerInfo
 use ztransport_proto::fault::Retry;
 use ztransport_proto::flow_control::Limit;
 
-use crate::core::{Core, Engine};
+use crate::cluster;
 use crate::errors;
-use crate::link::{Link, Seed};
-use crate::routes::{ConnectionEntry, NodeEntry, Route};
-use crate::waiters::{Entry, results_list};
-use crate::{cluster, long_waits, pool, streams};
+use crate::handlers::pool;
+use crate::handlers::routes::{ConnectionEntry, NodeEntry, Route};
+use crate::peer::link::{Link, Seed};
+use crate::runtime::core::{Core, Engine};
+use crate::runtime::long_waits;
+use crate::runtime::waiters::{Entry, results_list};
+use crate::stream::streams;
 
 /// Who keeps the link object of a peer.
 pub(crate) enum Held {

@@ -1,5 +1,9 @@
 //! A membership as Python sees it.
 
+pub(crate) mod codec;
+pub(crate) mod envelope;
+pub(crate) mod zeebe_members;
+
 use std::collections::BTreeMap;
 
 use pyo3::prelude::*;
@@ -15,9 +19,9 @@ use ztransport_gossip::seal::Sealing;
 use ztransport_gossip::wire::{Properties, State};
 use ztransport_gossip::{Misuse, Rotation, Settings};
 
-use crate::core::Engine;
 use crate::errors;
 use crate::node::NodeCore;
+use crate::runtime::core::Engine;
 
 /// One node's membership.
 #[pyclass(frozen, module = "ztransport._ztransport")]

@@ -10,9 +10,9 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
-use crate::core::Engine;
 use crate::errors;
-use crate::waiters::Waiter;
+use crate::runtime::core::Engine;
+use crate::runtime::waiters::Waiter;
 
 /// How much later than the scope around it a call ends by itself: the scope is to report its deadline.
 const SCOPE_SLACK_SECONDS: f64 = 0.01;

@@ -9,8 +9,8 @@ use ztransport_gossip::limits::{
 use ztransport_gossip::seal::{Cipher, Keyring, Label, Sealing};
 use ztransport_gossip::wire::{Header, Kind};
 
+use crate::cluster::codec::malformed;
 use crate::cluster::misuse;
-use crate::codec::malformed;
 use crate::errors;
 
 const KINDS: [(&str, Kind); 3] = [

@@ -6,8 +6,8 @@ use ztransport_proto::event::Body;
 
 use crate::convert;
 use crate::errors;
-use crate::link::Link;
-use crate::waiters::{Entry, Waiter, new_waiter, results_list};
+use crate::peer::link::Link;
+use crate::runtime::waiters::{Entry, Waiter, new_waiter, results_list};
 
 impl Link {
     pub(crate) fn request(

@@ -6,12 +6,12 @@ use pyo3::prelude::*;
 use ztransport_engine::NodeKey;
 use ztransport_proto::fault::{FaultCode, Retry};
 
-use crate::ambient::Ambient;
-use crate::core::Engine;
 use crate::errors::{self, Fault};
-use crate::message::{Key, Message, report_failure};
+use crate::handlers::ambient::Ambient;
+use crate::handlers::message::{Key, Message, report_failure};
+use crate::runtime::core::Engine;
+use crate::runtime::waiters::Waiter;
 use crate::stream::StreamCore;
-use crate::waiters::Waiter;
 
 /// What the task of a job is found by. Ids of streams are not those of requests.
 #[derive(Clone, Copy, Eq, Hash, PartialEq)]

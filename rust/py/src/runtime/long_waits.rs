@@ -8,8 +8,8 @@ use ztransport_engine::PeerKey;
 use ztransport_proto::flow_control::{LONG_WAIT_MS, Limit};
 use ztransport_proto::time::Time;
 
-use crate::core::{Core, Engine};
-use crate::senders::Flow;
+use crate::runtime::core::{Core, Engine};
+use crate::runtime::senders::Flow;
 
 struct Wait {
     long_at: Time,

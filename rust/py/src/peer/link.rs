@@ -13,12 +13,12 @@ use ztransport_proto::event::Body;
 use ztransport_proto::fault::Retry;
 
 use crate::convert;
-use crate::core::{Core, Engine, Forgotten, collected};
 use crate::errors;
-use crate::senders::Flow;
+use crate::runtime::core::{Core, Engine, Forgotten, collected};
+use crate::runtime::senders::Flow;
+use crate::runtime::ticket::Ticket;
+use crate::runtime::waiters::Waiter;
 use crate::statistics::PeerStatistics;
-use crate::ticket::Ticket;
-use crate::waiters::Waiter;
 
 /// What a link is made from. Only the engine makes one, so peers cannot be made up.
 #[pyclass(frozen, module = "ztransport._ztransport")]

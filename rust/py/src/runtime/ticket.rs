@@ -6,8 +6,8 @@ use pyo3::prelude::*;
 use ztransport_proto::fault::Retry;
 
 use crate::errors;
-use crate::link::Link;
-use crate::senders::Flow;
+use crate::peer::link::Link;
+use crate::runtime::senders::Flow;
 
 /// A task takes one after a refusal, and must `leave` in the end.
 #[pyclass(frozen, module = "ztransport._ztransport")]

@@ -10,12 +10,13 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::flow_control::Progress;
 use ztransport_proto::time::Time;
 
-use crate::core::{Core, Engine};
-use crate::link::Link;
-use crate::message::Key;
-use crate::routes::{ConnectionEntry, Handler, Route};
+use crate::convert;
+use crate::handlers::message::Key;
+use crate::handlers::pool;
+use crate::handlers::routes::{ConnectionEntry, Handler, Route};
+use crate::peer::link::Link;
+use crate::runtime::core::{Core, Engine};
 use crate::stream::{StreamCore, Trouble};
-use crate::{convert, pool};
 
 /// What a peer said when it opened a stream.
 pub(crate) struct Opening {

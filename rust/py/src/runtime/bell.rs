@@ -4,8 +4,8 @@ use std::sync::{Mutex, PoisonError};
 
 use pyo3::prelude::*;
 
-use crate::core::Engine;
-use crate::waiters::Waiter;
+use crate::runtime::core::Engine;
+use crate::runtime::waiters::Waiter;
 
 /// Resumes everybody who waits for it each time it rings, on either host loop.
 #[pyclass(frozen, module = "ztransport._ztransport")]

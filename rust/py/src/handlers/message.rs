@@ -9,9 +9,9 @@ use ztransport_proto::event::{Body, Metadata};
 use ztransport_proto::time::Time;
 
 use crate::convert;
-use crate::core::{Engine, Forgotten, collected};
 use crate::errors::{self, Fault};
-use crate::link::Link;
+use crate::peer::link::Link;
+use crate::runtime::core::{Engine, Forgotten, collected};
 
 /// Nobody has answered yet; the handler's result will be the answer.
 const OPEN: u8 = 0;

@@ -10,7 +10,7 @@ use pyo3::types::PyList;
 use slab::Slab;
 use ztransport_engine::CallKey;
 
-use crate::core::Engine;
+use crate::runtime::core::Engine;
 
 /// Tokens carry the slot below and a serial number above; the engine owns the top bit.
 const SERIAL_SHIFT: u32 = 32;

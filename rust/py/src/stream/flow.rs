@@ -7,15 +7,16 @@ use pyo3::types::{PyBytes, PyString};
 use ztransport_engine::{ConnectionKey, Refusal};
 use ztransport_proto::fault::{FaultCode, Retry};
 
-use crate::core::Engine;
+use crate::convert;
 use crate::errors::{self, Fault};
-use crate::link::Link;
-use crate::message::Key;
-use crate::senders::Flow;
+use crate::handlers::message::Key;
+use crate::handlers::workers::JobKey;
+use crate::peer::link::Link;
+use crate::runtime::core::Engine;
+use crate::runtime::senders::Flow;
+use crate::runtime::waiters::Waiter;
+use crate::stream::streams;
 use crate::stream::{State, StreamCore, Trouble};
-use crate::waiters::Waiter;
-use crate::workers::JobKey;
-use crate::{convert, streams};
 
 impl StreamCore {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {

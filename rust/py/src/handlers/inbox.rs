@@ -11,11 +11,11 @@ use ztransport_engine::{ConnectionKey, NodeKey};
 use ztransport_proto::event::Metadata;
 use ztransport_proto::flow_control::{Credit, SubscriptionLedger};
 
-use crate::core::Engine;
 use crate::errors;
-use crate::link::Link;
-use crate::message::{Envelope, Message};
-use crate::waiters::Waiter;
+use crate::handlers::message::{Envelope, Message};
+use crate::peer::link::Link;
+use crate::runtime::core::Engine;
+use crate::runtime::waiters::Waiter;
 
 /// A connection, and its number for the subject.
 type Sender = (ConnectionKey, u16);

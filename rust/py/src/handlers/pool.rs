@@ -8,14 +8,14 @@ use pyo3::types::PyTuple;
 use ztransport_engine::{ConnectionKey, NodeKey};
 use ztransport_proto::fault::{FaultCode, Retry};
 
-use crate::core::{Core, Engine};
 use crate::errors::Fault;
-use crate::message::Key;
-use crate::message::Message;
-use crate::routes::{Handler, NodeEntry};
+use crate::handlers::message::Key;
+use crate::handlers::message::Message;
+use crate::handlers::routes::{Handler, NodeEntry};
+use crate::handlers::workers::{Job, JobKey, Worker, cancelled_fault};
+use crate::runtime::core::{Core, Engine};
+use crate::runtime::waiters::Waiter;
 use crate::stream::StreamCore;
-use crate::waiters::Waiter;
-use crate::workers::{Job, JobKey, Worker, cancelled_fault};
 
 /// Idle tasks that are kept for the next requests.
 const WORKERS_IDLE_MAX: usize = 64;
