@@ -133,7 +133,7 @@ lint: build ## formatting, lints, types, the stub and the rules of the house
 	$(BIN)/ruff check .
 	$(BIN)/mypy --strict python bench/ztransport_bench scripts
 	$(BIN)/python -m mypy.stubtest ztransport._ztransport
-	$(BIN)/python -m pytest --quiet tests/test_house*.py
+	$(BIN)/python -m pytest --quiet tests/project
 
 docs: $(VENV_STAMP) ## build the site: the guide, the API reference and how it is built
 	$(BIN)/sphinx-build --quiet --fail-on-warning --keep-going docs $(DOCS)

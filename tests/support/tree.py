@@ -1,9 +1,8 @@
-"""The tree the house tests look at: its files, and Rust source without comments and tests."""
+"""The files of the repository."""
 
 from __future__ import annotations
 
 import functools
-import re
 import subprocess
 from pathlib import Path
 
@@ -23,22 +22,6 @@ def text_of(name: str) -> str:
     return (ROOT / name).read_text(encoding="utf-8", errors="replace")
 
 
-def is_test(name: str) -> bool:
-    """Whether a path belongs to tests, which may be long and may import anything."""
-    return bool(
-        re.search(r"(^|/)(tests|benches|fuzz)/|(^|/)(tests|test_[^/]*|[^/]*_tests?)\.\w+$", name)
-    )
-
-
-def without_tests(rust: str) -> str:
-    """Rust source up to its test module, which stands last in a file by our own rule."""
-    found = re.search(
-        r"^#\[cfg\(test\)\]\s*\n(?:#\[[^\n]*\]\s*\n)*mod\s+\w+\s*\{", rust, re.MULTILINE
-    )
-    return rust if found is None else rust[: found.start()]
-
-
-def without_comments(rust: str) -> str:
-    """Rust source with comments and plain string literals blanked, line numbers kept."""
-    pattern = r"""//[^\n]*|/\*.*?\*/|'(?:\\.|[^'\\])'|r(\#+)".*?"\1|"(?:\\.|[^"\\])*\""""
-    return re.sub(pattern, lambda m: "\n" * m[0].count("\n"), rust, flags=re.DOTALL)
+def texts(*suffixes: str) -> dict[str, str]:
+    """The text of every project file with one of these suffixes, by path."""
+    return {name: text_of(name) for name in tracked() if name.endswith(suffixes)}

@@ -8,7 +8,6 @@
 mod abuse;
 mod acknowledgements;
 mod bounds;
-mod clauses;
 mod credit;
 mod greeting;
 mod leaving;

@@ -1,0 +1,54 @@
+"""Checks of the repository that no standard linter makes."""
+
+import re
+
+import pytest
+
+from tests.support import tree
+
+# Written in pieces so that this file does not match itself.
+FORBIDDEN = {
+    r"/wor" + r"k/|/roo" + r"t/|/home/\w|\.\./shar" + "ed": "a path of one machine",
+    r"pypi\.or" + r"g|pythonhosted\.or" + r"g|(index|static)\.crates\.i" + "o": "a registry host",
+    r"-----BEGIN [A-Z ]*PRIVATE KEY-----\s*\n[A-Za-z0-9+/=]{40}": "a private key",
+}
+TEXT = (".rs", ".py", ".pyi", ".md", ".toml", ".sh", ".yml", ".yaml", ".in", ".txt", ".json")
+
+
+def test_no_file_holds_a_local_path_a_registry_host_or_a_private_key():
+    found = [
+        f"{name}: {match[0]!r} is {reason}"
+        for name, text in tree.texts(*TEXT).items()
+        for pattern, reason in FORBIDDEN.items()
+        for match in re.finditer(pattern, text)
+    ]
+    assert not found
+
+
+@pytest.mark.parametrize("lock", sorted(tree.ROOT.glob("requirements/*.txt")), ids=lambda p: p.name)
+def test_locks_have_hashes_and_no_address(lock):
+    text = lock.read_text()
+    assert not re.search(r"https?:|--(extra-)?index|--find-links|\s@\s", text)
+    entries = re.findall(r"^[\w.-]+==.*?(?=^\S|\Z)", text, re.MULTILINE | re.DOTALL)
+    assert entries
+    assert all("--hash=sha256:" in entry for entry in entries)
+
+
+def test_no_test_imports_a_test_module():
+    pattern = re.compile(r"^\s*(from|import) tests\b.*[. ]test_", re.MULTILINE)
+    assert not [name for name, text in tree.texts(".py").items() if pattern.search(text)]
+
+
+@pytest.mark.parametrize("letter", ["W", "G"], ids=["wire", "gossip"])
+def test_every_protocol_clause_has_a_test_named_after_it(letter):
+    """The tests of clause W-12 are called `w_12_…`."""
+
+    def numbers(pattern, *suffixes):
+        return {
+            int(n) for text in tree.texts(*suffixes).values() for n in re.findall(pattern, text)
+        }
+
+    stated = numbers(rf"\*\*{letter}-(\d+)", ".md")
+    tested = numbers(rf"(?:fn |def test_){letter.lower()}_(\d+)_", ".rs", ".py")
+    assert len(stated) > 20
+    assert stated == tested
