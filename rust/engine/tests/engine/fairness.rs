@@ -1,9 +1,6 @@
 //! A connection that had input at every turn was the only one that was read.
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)] // A test says what failed by panicking.
 
-mod pair;
-
-use pair::{Side, answers, ask};
+use crate::pair::{Side, answers, ask};
 use ztransport_engine::DialOptions;
 
 /// Far more than fit into the time for which one connection is preferred.

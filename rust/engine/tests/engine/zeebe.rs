@@ -1,13 +1,10 @@
 //! Zeebe's protocol over real sockets, beside ZT/1 on one port (docs/WIRE.md, W-70 to W-86).
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)] // A test says what failed by panicking.
-
-mod pair;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 
-use pair::{Seen, Side, certificates_for, drive, raw};
+use crate::pair::{Seen, Side, certificates_for, drive, raw};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use ztransport_engine::{
     DialOptions, Engine, EngineSettings, FailureKind, LinkLimits, NodeSettings, Notice, PeerKey,
@@ -354,7 +351,7 @@ fn an_engine_rests_while_a_window_is_full() {
     let address = listen(&mut sides[0]);
     let peer = dial(&mut sides, &address, Protocol::Zeebe);
     for token in 0..100 {
-        pair::ask(&mut sides[1], peer, token);
+        crate::pair::ask(&mut sides[1], peer, token);
         sides[1].turn();
         sides[0].turn();
     }

@@ -1,8 +1,6 @@
 //! By which way things are sent, and how often.
 
-mod pair;
-
-use pair::{Table, Voice, address, identity, key, node};
+use crate::pair::{Table, Voice, address, identity, key, node};
 use ztransport_gossip::member::{REACH_DATAGRAM, REACH_STREAM};
 use ztransport_gossip::wire::{Header, Kind, Message};
 use ztransport_gossip::{Node, Settings, Time, Transmit, Via};

@@ -1,8 +1,6 @@
 //! The rows U1 to U6 of the abuse list, beyond what `hostile.rs` shows of them.
 
-mod pair;
-
-use pair::{Flight, Table, Voice, address, identity, key, node, sent};
+use crate::pair::{Flight, Table, Voice, address, identity, key, node, sent};
 use ztransport_gossip::limits::DATAGRAM_BYTES_MIN;
 use ztransport_gossip::random::Random;
 use ztransport_gossip::wire::{Message, State};

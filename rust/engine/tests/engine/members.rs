@@ -1,13 +1,9 @@
 //! Memberships of several engines: over datagrams and over connections, sealed and in the clear.
 
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)] // A test says what failed by panicking.
-
-mod pair;
-
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use pair::{Side, certificates, certificates_for, drive};
+use crate::pair::{Side, certificates, certificates_for, drive};
 use ztransport_engine::{End, FailureKind, MembershipSettings, Notice};
 use ztransport_gossip::Settings;
 use ztransport_gossip::seal::Sealing;

@@ -1,13 +1,10 @@
 //! Places, bytes and sockets: each has a bound, and is given back when its user is gone.
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)] // A test says what failed by panicking.
-
-mod pair;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpListener;
 
-use pair::raw::{connect, dialer_bytes, drive_until_closed, read_to_end, send};
-use pair::{Seen, Side, ask, connected, drive};
+use crate::pair::raw::{connect, dialer_bytes, drive_until_closed, read_to_end, send};
+use crate::pair::{Seen, Side, ask, connected, drive};
 use ztransport_engine::{
     ConnectionKey, DialOptions, Forward, LinkLimits, Notice, PeerKey, Refusal,
 };

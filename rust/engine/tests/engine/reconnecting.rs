@@ -1,12 +1,9 @@
 //! A peer whose connection ends while the next one is being dialled.
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)] // A test says what failed by panicking.
-
-mod pair;
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use pair::{Seen, Side, answers, ask, drive};
+use crate::pair::{Seen, Side, answers, ask, drive};
 use ztransport_engine::{DialOptions, FailureKind, LinkLimits, Notice, PeerKey};
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
@@ -27,7 +24,7 @@ impl Leaving {
             ..LinkLimits::default()
         };
         let client = Side::with("client", None, Limits::default(), links);
-        let (mut sides, peer) = pair::connected(Side::new("server", None), client, address);
+        let (mut sides, peer) = crate::pair::connected(Side::new("server", None), client, address);
         let address = sides[1].engine.peer_info(peer).unwrap().address;
         ask(&mut sides[1], peer, 0);
         drive(&mut sides, |sides| is_asked(&sides[0]));
@@ -220,7 +217,7 @@ fn a_deadline_told_of_the_goaway_and_not_of_the_last_attempt() {
 /// What a draining node has lost it needs no more.
 #[test]
 fn a_draining_node_dialled_again() {
-    let (mut sides, first) = pair::connected(
+    let (mut sides, first) = crate::pair::connected(
         Side::new("server", None),
         Side::new("client", None),
         "127.0.0.1:0",
@@ -262,7 +259,7 @@ fn a_call_was_given_to_a_connection_that_nobody_greeted() {
         ..LinkLimits::default()
     };
     let client = Side::with("client", None, Limits::default(), links);
-    let (sides, peer) = pair::connected(Side::new("server", None), client, "127.0.0.1:0");
+    let (sides, peer) = crate::pair::connected(Side::new("server", None), client, "127.0.0.1:0");
     let address = sides[1].engine.peer_info(peer).unwrap().address;
     let [server, client] = sides;
     drop(server);

@@ -1,5 +1,4 @@
-//! Flaws in the way from a leaf to an authority that were found and mended. None of these tests is
-//! ever deleted.
+//! Security regressions in the path from a leaf to its CA.
 
 use std::sync::Arc;
 

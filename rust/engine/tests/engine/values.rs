@@ -1,9 +1,6 @@
 //! What the engine's user keeps with a node, a peer and a connection comes back when they end.
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)] // A test says what failed by panicking.
 
-mod pair;
-
-use pair::{Seen, Side, ask, connected, drive};
+use crate::pair::{Seen, Side, ask, connected, drive};
 use ztransport_engine::{ConnectionKey, Notice, PeerKey};
 use ztransport_proto::event::Event;
 

@@ -1,8 +1,6 @@
 //! Replay, reflection, forgery and flood (rows U1 to U6 of the abuse list), and lives.
 
-mod pair;
-
-use pair::{CLUSTER, Flight, Table, Voice, address, identity, key, node, sent};
+use crate::pair::{CLUSTER, Flight, Table, Voice, address, identity, key, node, sent};
 use ztransport_gossip::limits::{INCARNATION_MAX, LIFE_BACK_MS, LIVES_MAX};
 use ztransport_gossip::random::Random;
 use ztransport_gossip::wire::{Description, Kind, Message, State};
@@ -63,7 +61,7 @@ fn g_6_u3_recorded_traffic_does_nothing_anywhere() {
     let fresh = node(9);
     let restarted = Node::new(
         Settings::default(),
-        &pair::identity_with_seed(2, 4_711),
+        &crate::pair::identity_with_seed(2, 4_711),
         table.now,
     )
     .unwrap();
@@ -290,7 +288,7 @@ fn g_33_a_later_generation_of_the_own_name_is_overtaken() {
 #[test]
 fn g_33_a_restart_with_a_clock_that_stepped_back_joins() {
     let mut table = Table::joined(3);
-    let mut again = pair::identity_with_seed(3, 99);
+    let mut again = crate::pair::identity_with_seed(3, 99);
     again.generation = 4;
     table.nodes[2] = Node::new(Settings::default(), &again, table.now).unwrap();
     let now = table.now;

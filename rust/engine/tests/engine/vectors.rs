@@ -1,14 +1,11 @@
 //! The golden transcripts of tests/vectors, replayed against an engine over a real socket.
 //!
 //! Steps that move a virtual clock or that only the pure core can be told are left to it.
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)] // A test says what failed by panicking.
-
-mod pair;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use pair::{Seen, Side, drive};
+use crate::pair::{Seen, Side, drive};
 use ztransport_engine::{ConnectionKey, Engine, EngineSettings, LinkLimits, NodeSettings};
 use ztransport_proto::event::{Body, Event};
 use ztransport_proto::{FaultCode, Limits, Retry};
@@ -18,7 +15,7 @@ macro_rules! transcripts {
         $(
             #[test]
             fn $test() {
-                replay(include_str!(concat!("../../../tests/vectors/", $name, ".txt")));
+                replay(include_str!(concat!("../../../../tests/vectors/", $name, ".txt")));
             }
         )*
     };

@@ -4,8 +4,7 @@ use ztransport_gossip::limits::{BUCKETS, SYNC_DATAGRAMS_MAX, SYNC_DATAGRAMS_PER_
 use ztransport_gossip::wire::{Description, Message, State, Summaries, Summary};
 use ztransport_gossip::{Node, Time};
 
-mod pair;
-use pair::{Table, Voice, address, sent};
+use crate::pair::{Table, Voice, address, sent};
 
 /// Members of one datagram of an answer.
 const AT_ONCE: u64 = 16;

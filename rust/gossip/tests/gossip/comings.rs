@@ -3,8 +3,7 @@
 use ztransport_gossip::limits::LEAVE_WAIT_MS;
 use ztransport_gossip::{Happened, Node, Settings, Time};
 
-mod pair;
-use pair::{Flight, Table, address, identity, key, node, sent};
+use crate::pair::{Flight, Table, address, identity, key, node, sent};
 
 /// Two members, of which the second has told the first of itself; what the first answers is not
 /// delivered but returned.

@@ -1,4 +1,4 @@
-//! Flaws that were found and mended. None of these tests is ever deleted.
+//! Security regressions in names and other extensions of certificates.
 
 use rcgen::{CertificateParams, CustomExtension, KeyUsagePurpose};
 use ztransport_tls::{ErrorKind, Options, Profile};

@@ -1,5 +1,4 @@
 //! A few members whose datagrams pass through the test's hands.
-#![allow(dead_code, unreachable_pub, reason = "each test file uses a part")]
 
 use ztransport_gossip::member::{REACH_DATAGRAM, REACH_STREAM};
 use ztransport_gossip::seal::{Cipher, Keyring, Label, Sealing};

@@ -1,12 +1,9 @@
 //! Messages between two engines over real sockets, in plaintext and TLS.
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)] // A test says what failed by panicking.
-
-mod pair;
 
 use std::net::TcpListener;
 use std::time::Duration;
 
-use pair::{Seen, Side, certificates, connected, drive};
+use crate::pair::{Seen, Side, certificates, connected, drive};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use ztransport_engine::{Batch, DialOptions, FailureKind, LinkLimits, Notice, PeerKey, Refusal};
 use ztransport_proto::Limits;

@@ -1,8 +1,6 @@
 //! Rotations as those see them who come with one of the two keys alone.
 
-mod pair;
-
-use pair::{Table, Voice, address, identity, key};
+use crate::pair::{Table, Voice, address, identity, key};
 use ztransport_gossip::seal::{Cipher, Sealing};
 use ztransport_gossip::wire::{Kind, Message};
 use ztransport_gossip::{Drop, Happened, Node, Settings};

@@ -1,5 +1,4 @@
 //! Two engines on loopback, driven by one thread until a condition holds.
-#![allow(dead_code)] // Each test file uses its own part.
 
 pub mod raw;
 

@@ -1,8 +1,6 @@
-//! Flaws that were repaired. Each test is named after its flaw.
+//! Members join and work while their ports are flooded.
 
-mod pair;
-
-use pair::{Flight, Table, Voice, address, key, node};
+use crate::pair::{Flight, Table, Voice, address, key, node};
 use ztransport_gossip::limits::HEADER_BYTES;
 use ztransport_gossip::wire::{Kind, Message};
 
@@ -18,7 +16,7 @@ fn join_through(table: &mut Table, flood: &[Flight]) {
             let _ = table.deliver(flight).expect("it is for a member");
         }
         table.nodes.iter_mut().for_each(|node| {
-            pair::sent(node);
+            crate::pair::sent(node);
         });
     };
     let newcomer = table.nodes.len();
@@ -28,7 +26,7 @@ fn join_through(table: &mut Table, flood: &[Flight]) {
     let joining = table.nodes[newcomer].join(now, &[address(1)]);
     joining.expect("one seed");
     for _ in 0..4 {
-        let flights: Vec<Flight> = table.nodes.iter_mut().flat_map(pair::sent).collect();
+        let flights: Vec<Flight> = table.nodes.iter_mut().flat_map(crate::pair::sent).collect();
         pour(table);
         for flight in flights {
             let _ = table.deliver(&flight);

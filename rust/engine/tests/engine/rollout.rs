@@ -1,13 +1,10 @@
 //! Switching a cluster from plaintext to TLS, one node at a time: what a permissive listener takes
 //! on its one port, and what a peer without a certificate may not have.
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)] // A test says what failed by panicking.
-
-mod pair;
 
 use std::io::Write;
 use std::sync::Arc;
 
-use pair::{Seen, Side, authority, drive, leaf, raw};
+use crate::pair::{Seen, Side, authority, drive, leaf, raw};
 use ztransport_engine::{
     Accept, DialOptions, Dialling, Engine, EngineSettings, Failure, FailureKind, LinkLimits,
     NodeSettings, Notice, PeerKey, Protocol, ZeebeSettings,

@@ -1,16 +1,13 @@
 //! What broken and hostile peers do, and what the engine makes of it. Named by the abuse list's ids.
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)] // A test says what failed by panicking.
-
-mod pair;
 
 use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pair::raw::{
+use crate::pair::raw::{
     connect, dialer, dialer_bytes, drain, drive_until_closed, events, handshake, read_to_end, send,
 };
-use pair::{
+use crate::pair::{
     Authority, Seen, Side, Standing, ask, authority, certificates, certificates_for, connected,
     drive,
 };
@@ -180,8 +177,8 @@ fn a_wrong_name_and_a_missing_client_certificate_are_told_apart() {
     );
 
     let authority = authority();
-    let leaf = pair::leaf(&authority, &["127.0.0.1"]);
-    let server = pair::material(leaf, &authority.1, tls::ClientAuth::Required);
+    let leaf = crate::pair::leaf(&authority, &["127.0.0.1"]);
+    let server = crate::pair::material(leaf, &authority.1, tls::ClientAuth::Required);
     let trust = tls::TrustSource::Source(tls::Source::Bytes(authority.1.clone().into_bytes()));
     let options = tls::Options {
         trust: vec![trust],

@@ -1,12 +1,9 @@
 //! Connections that are replaced or ended while their nodes run: new lists, age, certificates that end.
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)] // A test says what failed by panicking.
-
-mod pair;
 
 use std::sync::Arc;
 
-use pair::{Authority, Seen, Side, answers, ask, authority, certificates, connected};
-use pair::{Standing, drive, leaf, material};
+use crate::pair::{Authority, Seen, Side, answers, ask, authority, certificates, connected};
+use crate::pair::{Standing, drive, leaf, material};
 use ztransport_engine::{DialOptions, FailureKind, LinkLimits, Notice};
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};

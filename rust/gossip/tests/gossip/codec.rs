@@ -1,7 +1,5 @@
 //! Bodies and envelopes, without a member.
 
-mod pair;
-
 use proptest::prelude::*;
 use ztransport_gossip::error::Misuse;
 use ztransport_gossip::limits::{DATAGRAM_BYTES_MIN, ENVELOPE_BYTES, INCARNATION_MAX};

@@ -1,9 +1,6 @@
 //! Answers that reached somebody else, and calls and messages that were lost or never ended.
-#![allow(clippy::unwrap_used, unreachable_pub, missing_docs)] // A test says what failed by panicking.
 
-mod pair;
-
-use pair::{Seen, Side, answers, ask, connected, drive};
+use crate::pair::{Seen, Side, answers, ask, connected, drive};
 use ztransport_engine::{ConnectionKey, DialOptions, Forward, Notice, PeerKey, Refusal};
 use ztransport_proto::Limits;
 use ztransport_proto::Time;

@@ -1,0 +1,16 @@
+//! Engines that talk to each other over real sockets.
+#![allow(clippy::unwrap_used, unreachable_pub, reason = "tests")]
+
+mod bounds;
+mod fairness;
+mod faults;
+mod forwarding;
+mod members;
+mod messages;
+mod pair;
+mod reconnecting;
+mod replacing;
+mod rollout;
+mod values;
+mod vectors;
+mod zeebe;
