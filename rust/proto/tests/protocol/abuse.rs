@@ -97,7 +97,7 @@ fn t21_the_budget_comes_back_with_time() {
 
 /// W-26.
 #[test]
-fn t23_forged_answers_complete_nothing() {
+fn w_26_forged_answers_complete_nothing() {
     let mut end = victim_with_subject(Limits::default());
     end.connection.subject("own").unwrap();
     let id = end
@@ -199,7 +199,7 @@ fn t23_frames_of_streams_that_never_were() {
 
 /// W-27.
 #[test]
-fn t24_a_peer_that_never_reads_is_held_to_its_window() {
+fn w_27_a_peer_that_never_reads_is_held_to_its_window() {
     let mut end = victim_with_subject(Limits::default());
     let mut taken = 0_u64;
     let reason = loop {
@@ -231,7 +231,7 @@ fn t24_a_slot_is_free_once_its_answer_has_left() {
 
 /// W-28.
 #[test]
-fn t25_cancelled_work_counts_until_it_is_reaped() {
+fn w_28_cancelled_work_counts_until_it_is_reaped() {
     let mut end = victim_with_subject(least_limits());
     let mut live = 0;
     let mut reason = "";

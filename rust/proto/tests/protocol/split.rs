@@ -123,7 +123,7 @@ fn t11_every_split_point_gives_the_same_events_and_bytes() {
 }
 
 #[test]
-fn t11_single_bytes_give_the_same_events_and_bytes() {
+fn w_61_single_bytes_give_the_same_events_and_bytes() {
     let bytes = conversation();
     let (greeting, rest) = bytes.split_at(greeting_bytes());
     let singles: Vec<&[u8]> = bytes.chunks(1).collect();
@@ -164,7 +164,7 @@ fn t15_the_end_of_bytes_inside_a_message_is_never_clean() {
 }
 
 #[test]
-fn t15_an_end_between_fragments_is_truncated() {
+fn w_55_an_end_between_fragments_is_truncated() {
     let mut end = crate::support::victim_with_subject(Limits::default());
     let body = [&9_000_u32.to_le_bytes()[..], &[0; 4_096]].concat();
     end.read(Time::ZERO, &frame(Kind::Send, 0, 1, 0, &body))

@@ -184,7 +184,7 @@ fn t20_a_message_that_drips_in_fragments_is_closed() {
 }
 
 #[test]
-fn t20_an_honest_slow_message_arrives() {
+fn w_52_an_honest_slow_message_arrives() {
     let mut end = victim_with_subject(Limits::default());
     let total = 65_536 * 4;
     let body = [&(total as u32).to_le_bytes()[..], &pattern(65_536)].concat();
