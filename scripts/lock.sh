@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Writes requirements/dev.txt: every package of every extra with its hashes and without any address,
-# for Python 3.11 and newer on every platform; and the same of the scanner and of what makes wheels.
+# for Python 3.11 and newer on every platform; and the same of the scanner, the wheel tools and the audit.
 # uv is fetched into a folder of its own.
 set -euo pipefail
 
@@ -16,3 +16,4 @@ compile pyproject.toml bench/pyproject.toml requirements/dev.in --all-extras \
     --no-emit-package ztransport --no-emit-package ztransport-bench --output-file requirements/dev.txt
 compile requirements/scanner.in --output-file requirements/scanner.txt
 compile requirements/wheels.in --output-file requirements/wheels.txt
+compile requirements/audit.in --output-file requirements/audit.txt
