@@ -1,26 +1,28 @@
-"""How Sphinx makes the site from the pages of this folder; `make docs` calls it."""
+"""Sphinx configuration for `make docs`."""
 
 import __future__
 
 import ast
+import contextlib
+import io
+import re
 import sys
 import types
+from collections.abc import Iterator
 from pathlib import Path
+
+from docutils import nodes
+from sphinx.application import Sphinx
+from sphinx.util.docutils import SphinxDirective
 
 PACKAGE = Path(__file__).parents[1] / "python/ztransport"
 
 
-def _imports_package(node: ast.stmt) -> bool:
-    return isinstance(node, ast.ImportFrom) and str(node.module).startswith(
-        PACKAGE.name
-    )
-
-
 def _use_stub() -> None:
-    """Import the stub of the extension in its place: the docstrings are there."""
+    """Import the extension's stub, which has the docstrings, in its place."""
     name, stub = "ztransport._ztransport", PACKAGE / "_ztransport.pyi"
     tree = ast.parse(stub.read_text(encoding="utf-8"))
-    # Its imports of the package are for annotations alone, and import the extension.
+    # These imports are only for annotations, and would import the extension.
     tree.body = [
         node
         for node in tree.body
@@ -34,6 +36,39 @@ def _use_stub() -> None:
     exec(compile(tree, stub, "exec", flags), sys.modules[name].__dict__)  # noqa: S102
 
 
+def _help_sections(*command: str) -> Iterator[nodes.section]:
+    """Yield the ``--help`` text of a command, or those of its subcommands."""
+    from ztransport.cli import app
+
+    with contextlib.redirect_stdout(io.StringIO()) as output:
+        app([*command, "--help"], prog_name="ztransport", standalone_mode=False)
+    text = output.getvalue()
+    subcommands = re.findall(
+        r"^  (\S+)", text.partition("\nCommands:")[2], re.MULTILINE
+    )
+    for name in subcommands:
+        if name != "bench":  # another package, with a page of its own
+            yield from _help_sections(*command, name)
+    if not subcommands:
+        title = nodes.title(text=" ".join(["ztransport", *command]))
+        block = nodes.literal_block(text, text, language="text")
+        yield nodes.section("", title, block, ids=["-".join(command)])
+
+
+class CommandHelp(SphinxDirective):
+    """Inserts the ``--help`` text of every command."""
+
+    def run(self) -> list[nodes.Node]:
+        """Return one section per command."""
+        self.env.note_reread()
+        return list(_help_sections())
+
+
+def setup(app: Sphinx) -> None:
+    """Register the directive."""
+    app.add_directive("command-help", CommandHelp)
+
+
 sys.path.insert(0, str(PACKAGE.parent))
 _use_stub()
 
@@ -41,7 +76,6 @@ project = "ztransport"
 html_title = "ztransport"
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx_copybutton"]
 exclude_patterns = ["_build"]
-suppress_warnings = ["misc.highlighting_failure"]  # `import-order` in ARCHITECTURE.md
 
 html_theme = "furo"
 html_theme_options = {"top_of_page_buttons": []}

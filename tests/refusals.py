@@ -1,6 +1,6 @@
 """Every way in which a connection is refused, over real sockets, and what each side saw of it.
 
-`python -m tests.refusals` prints the table of docs/TLS.md.
+`python -m tests.refusals` prints the table of docs/reference/tls.md.
 """
 
 from __future__ import annotations
@@ -348,7 +348,7 @@ class Certificates:
 
 def table(face: Face, rows: list[Row]) -> str:
     """Meet every row and write down what each side saw."""
-    lines = ["| found | decides | the dialer saw | the listener saw |", "|---|---|---|---|"]
+    lines = ["| Fault | Detected by | Dialer | Listener |", "|---|---|---|---|"]
     for row in rows:
         dialer, listener = row.meet(face, row)
         lines.append(f"| {row.name} | {row.decides} | {dialer} | {listener} |")

@@ -1,6 +1,6 @@
 """The gossip codec by itself: typed messages, bytes in and out, and the sealed envelope.
 
-For those who build a membership of their own on the wire format of docs/GOSSIP.md. Nothing here
+For other implementations of the wire format in docs/protocol/gossip.md. Nothing here
 keeps any state, so what keeps the envelope safe is the caller's to do:
 
 - Never seal twice with the same key, sender and counter: both would be under one nonce. Draw a
@@ -269,7 +269,7 @@ def encode(messages: Iterable[Message]) -> bytes:
     """Return the body that holds messages in their order.
 
     Raises `ConfigurationError` for a field out of its range and `LimitExceeded` for a body that
-    fits no datagram. (docs/GOSSIP.md, G-11 to G-14)
+    fits no datagram. (docs/protocol/gossip.md, G-11 to G-14)
     """
     return _ztransport.gossip_encode([_fields(message) for message in messages])
 
@@ -299,7 +299,7 @@ def seal(
     ``key`` is the cluster key of ``epoch``: 32 bytes, or none for a datagram in the clear.
     ``sender`` is 64 bits and not 0, ``counter`` 1 to 2^48 - 1 and higher in every datagram of that
     sender. The sender's key is derived on every call (HKDF-SHA256, RFC 5869). Raises
-    `ConfigurationError` or `LimitExceeded`. (docs/GOSSIP.md, G-1 to G-5)
+    `ConfigurationError` or `LimitExceeded`. (docs/protocol/gossip.md, G-1 to G-5)
     """
     for name, value, least, bits in (
         ("sender", sender, 1, 64),

@@ -212,7 +212,7 @@ def _headers() -> Iterator[tuple[int, int]]:
 
 
 def _must_end(kind: int, flags: int) -> bool:
-    """What docs/WIRE.md says of an empty frame with a bad header, as far as type and flags tell."""
+    """The error that W-6 specifies for an empty frame with this type and these flags."""
     if kind >= wire.SKIPPABLE_MIN:
         return False
     if kind == 0 or kind > wire.GOAWAY or kind == wire.HELLO:

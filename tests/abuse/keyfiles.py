@@ -22,4 +22,4 @@ def keys(case: Case) -> None:
     case.bars.at_most("slowest encrypted", slowest[True], OPEN_MS_MAX, "ms")
 
 
-ROWS = (Row("K1", "every cell of the key matrix (docs/KEYS.md)", "≤ 50 ms, encrypted ≤ 1 s", keys),)
+ROWS = (Row("K1", "every cell of the key matrix", "≤ 50 ms, encrypted ≤ 1 s", keys),)

@@ -65,7 +65,7 @@ def key_updates(case: Case) -> None:
         case.bars.check(f"{what} {CONSECUTIVE_MAX} pass, {answers} answers", answers <= requested)
         more = (sealer.key_update(requested=requested) for _ in range(CONSECUTIVE_MAX + 1))
         raw.sock.sendall(b"".join(more))
-        # The reason is counted at the server: there is no alert (docs/DECISIONS.md).
+        # The reason is counted at the server: rustls has no public call to send an alert.
         case.bars.note(f"one more: {raw.end()}")
         raw.sock.close()
     _flood(case)

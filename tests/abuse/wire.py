@@ -1,4 +1,4 @@
-"""A small encoder and decoder of ZT/1 frames, independent of the library's own (docs/WIRE.md).
+"""A small encoder and decoder of ZT/1 frames, independent of the library's own.
 
 It writes what a peer may write and, just as easily, what no peer may.
 """

@@ -1,4 +1,4 @@
-"""Zeebe's messaging as a peer may write it, independent of our own codec (docs/WIRE.md W-70)."""
+"""Zeebe's messaging as a peer may write it, independent of our own codec (W-70)."""
 
 from __future__ import annotations
 

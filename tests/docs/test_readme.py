@@ -1,10 +1,7 @@
-"""What README.md, docs/COSTS.md and docs/GOSSIP.md show is what the code and the records say."""
+"""The figures in README.md and docs/COSTS.md match their records."""
 
 from __future__ import annotations
 
-import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -12,17 +9,7 @@ import pytest
 from ztransport_bench.report import headline
 
 ROOT = Path(__file__).parents[2]
-README, COSTS, GOSSIP = (ROOT / name for name in ("README.md", "docs/COSTS.md", "docs/GOSSIP.md"))
-
-
-def test_the_example_of_a_membership_runs() -> None:
-    found = re.search(r"```python\n(.*?)```", GOSSIP.read_text(encoding="utf-8"), re.DOTALL)
-    assert found is not None
-    ran = subprocess.run(
-        [sys.executable, "-c", found[1]], capture_output=True, text=True, timeout=60, check=False
-    )
-    said = ran.stdout.splitlines()
-    assert said == ["[('a', {'role': b'broker'}), ('b', {})]", "joined b", "left b"], ran.stderr
+README, COSTS = ROOT / "README.md", ROOT / "docs/COSTS.md"
 
 
 @pytest.mark.slow

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import argparse
-import sys
 import tempfile
 from pathlib import Path
 
 from tests.key_formats import cells
 from tests.key_formats.cells import LOADS, Outcome
 
-PAGE = Path("docs/KEYS.md")
-BEGIN, END = "<!-- tests/key_formats begin -->\n", "<!-- tests/key_formats end -->"
 BY_RENAME, IN_PLACE = "replaced by rename while it is read", "rewritten in place while it is read"
 WHOLE_OR_REFUSED = "loads, or is refused as what was there at that moment"
 
@@ -46,24 +42,13 @@ def table(found: list[tuple[str, Outcome]]) -> str:
     return "\n".join([*lines, *(f"| {name} | {outcome.text} |" for name, outcome in found)])
 
 
-def page(text: str, shown: str) -> str:
-    """A page with the matrix replaced."""
-    head, _, rest = text.partition(BEGIN)
-    return f"{head}{BEGIN}{shown}\n{END}{rest.partition(END)[2]}"
-
-
-def main(given: list[str]) -> int:
-    """Print the matrix, and put it into the page when that is asked for."""
-    parser = argparse.ArgumentParser(prog="tests.key_formats", description=__doc__)
-    parser.add_argument("--page", action="store_true", help=f"also write it into {PAGE}")
-    options, found = parser.parse_args(given), measured()
+def main() -> None:
+    """Print the matrix."""
+    found = measured()
     print(table(found))
     slowest = max(found, key=lambda one: one[1].seconds)
     print(f"\nslowest: {slowest[0]}, {slowest[1].seconds * 1e3:.1f} ms")
-    if options.page:
-        PAGE.write_text(page(PAGE.read_text(encoding="utf-8"), table(found)), encoding="utf-8")
-    return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    main()

@@ -47,7 +47,7 @@ def bad_certificates(made: Certificates) -> Iterator[Row]:
     """What is wrong with a certificate, apart from its dates and version."""
     yield from both("untrusted issuer", zt.UntrustedIssuer, made, made.other)
     both_saw = (zt.NameMismatch, zt.TLSError)
-    yield nodes("another name", DIALER, both_saw, made.config(made.misnamed), made.config())
+    yield nodes("name mismatch", DIALER, both_saw, made.config(made.misnamed), made.config())
     lists = (made.crl,)
     yield from both("revoked", zt.CertificateRevoked, made, made.revoked, crl_paths=lists)
     for leaf, decides in ((made.for_dialling, DIALER), (made.for_listening, LISTENER)):
@@ -93,7 +93,7 @@ def identities(made: Certificates) -> Iterator[Row]:
         yield Row(**{**vars(row), **side})
     saw = (kind, kind)
     permissive = {"tls": made.config(allowed_identities=only), "accept": "permissive"}
-    yield nodes("plaintext peer where identities are asked for", LISTENER, saw, permissive, None)
+    yield nodes("plaintext peer where identities are required", LISTENER, saw, permissive, None)
 
 
 def protocols(made: Certificates) -> Iterator[Row]:
@@ -134,5 +134,5 @@ def timeouts(made: Certificates) -> Iterator[Row]:
     own = {"tls": made.config(), "limits": r.SOON}
     yield Row(name, DIALER, kind, "end", r.strange_listener, r.silent, own)
     yield Row(name, LISTENER, kind, kind, r.held_back, own, {"tls": made.config()})
-    name, plain = "no greeting in time", {"tls": None, "limits": r.SOON}
+    name, plain = "HELLO timeout", {"tls": None, "limits": r.SOON}
     yield Row(name, LISTENER, kind, kind, r.held_back, plain, {"tls": None})

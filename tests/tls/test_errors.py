@@ -55,7 +55,7 @@ def test_each_side_sees_what_the_table_says(face: Face, made: Certificates) -> N
 
 
 def test_a_name_that_does_not_match_is_told_with_the_names_that_do(made: Certificates) -> None:
-    (row,) = (row for row in rows(made) if row.name == "another name")
+    (row,) = (row for row in rows(made) if row.name == "name mismatch")
     error = row.meet(FACES[0], row)[0].error
     assert error is not None
     assert "elsewhere.example" in error.cause
@@ -63,7 +63,7 @@ def test_a_name_that_does_not_match_is_told_with_the_names_that_do(made: Certifi
 
 
 def test_the_documentation_shows_this_table(made: Certificates) -> None:
-    assert table(FACES[0], rows(made)) in tree.text_of("docs/TLS.md")
+    assert table(FACES[0], rows(made)) in tree.text_of("docs/reference/tls.md")
 
 
 def test_refusals_are_logged_at_a_bounded_rate() -> None:

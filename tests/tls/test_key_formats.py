@@ -1,4 +1,4 @@
-"""The key matrix cell by cell, and that docs/KEYS.md says what comes of each."""
+"""Every form of key file loads, or is refused with its cause."""
 
 from __future__ import annotations
 
@@ -10,24 +10,11 @@ from tests.key_formats import __main__ as matrix
 from tests.key_formats import cells
 from tests.key_formats.cells import LOADS, Cell
 
-PAGE = Path(__file__).parents[2] / matrix.PAGE
-
 
 @pytest.mark.parametrize("cell", cells.cells(), ids=lambda cell: cell.name)
-def test_each_cell_comes_to_what_the_page_says(cell: Cell, tmp_path: Path) -> None:
+def test_each_form_loads_or_is_refused(cell: Cell, tmp_path: Path) -> None:
     outcome = cells.outcome(cell, tmp_path)
     assert matrix.is_expected(cell.expected, outcome.text), outcome.text
-    assert f"| {cell.name} | {outcome.text} |\n" in PAGE.read_text(encoding="utf-8")
-
-
-def test_the_page_has_every_cell_once() -> None:
-    listed = PAGE.read_text(encoding="utf-8").partition(matrix.BEGIN)[2].partition(matrix.END)[0]
-    names = [line.split(" | ")[0].removeprefix("| ") for line in listed.splitlines()[2:]]
-    assert names == [
-        *(cell.name for cell in cells.cells()),
-        matrix.BY_RENAME,
-        matrix.IN_PLACE,
-    ]
 
 
 def test_a_file_replaced_by_rename_is_read_whole(tmp_path: Path) -> None:

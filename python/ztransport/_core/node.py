@@ -522,9 +522,9 @@ def open_node(
     - ``expose_errors``, where callers may see it: they are told what handlers raised.
     - ``roles``, with certificates that grant them: what the node is for. Peers see it.
     - ``accept`` and ``dial``, while a cluster changes to TLS node by node: ``accept="permissive"``
-      takes both on one port. A plaintext peer has no verified identity. (docs/TLS.md)
+      takes both on one port. A plaintext peer has no verified identity. (docs/reference/tls.md)
     - ``protocols=("zt/1", "zeebe")`` and ``zeebe_compression``, beside Zeebe: the port also takes
-      its cluster messaging, compressed as its ``messageCompression`` says. (docs/ZEEBE.md)
+      its cluster messaging, compressed as its ``messageCompression`` says.
     - ``protocols=("zt/1", "grpc")``, for programs in other languages: the port also takes gRPC
       clients, who reach the same handlers. They know no cluster: anyone who may connect may call.
     - ``idle``, to trade processor time for latency: ``"spin"`` looks for work for up to 150 µs

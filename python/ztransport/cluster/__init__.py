@@ -71,12 +71,12 @@ async def open_cluster(
     With ``transport="tcp"`` no UDP is used: everything travels over authenticated connections of
     the node. Members of both kinds form one cluster, so that they can be changed one by one.
 
-    ``protocol="zeebe"`` joins a cluster of Zeebe 8.5 (docs/ZEEBE.md), whose gossip is in the clear:
+    ``protocol="zeebe"`` joins a cluster of Zeebe 8.5, whose gossip is in the clear:
     the node must take Zeebe's protocol, properties are texts of at most 32 KiB, and ``key``,
     ``sealing="cluster-key"`` and ``transport="tcp"`` cannot be.
 
     Leaving the block tells the others, for at most ``leave_timeout`` seconds, whatever is cancelled
-    around it. Raises `ConfigurationError` for what cannot be. (docs/GOSSIP.md)
+    around it. Raises `ConfigurationError` for what cannot be. (docs/protocol/gossip.md)
     """
     check_type("settings", settings, ClusterSettings)
     check_seconds("leave_timeout", leave_timeout)
@@ -151,7 +151,7 @@ def native(settings: ClusterSettings | None) -> dict[str, int]:
 
 
 class NativeCluster(membership.Cluster):
-    """A membership that speaks the protocol of docs/GOSSIP.md."""
+    """A membership that speaks the protocol of docs/protocol/gossip.md."""
 
     def __init__(self, node: Node, properties: Mapping[str, bytes], **chosen: Any) -> None:
         super().__init__(node, Member(node.node_id, "", "alive", 0, 0, properties))

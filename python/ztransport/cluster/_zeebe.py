@@ -63,7 +63,7 @@ async def open_zeebe_cluster(
     changes for another member.
 
     Zeebe's gossip is neither sealed nor signed: whoever reaches the UDP port may say anything of
-    anybody (docs/ZEEBE.md). Leaving the block tells the others, for at most ``leave_timeout``
+    anybody. Leaving the block tells the others, for at most ``leave_timeout``
     seconds, whatever is cancelled around it. Raises `ConfigurationError` for what cannot be.
     """
     cluster = ZeebeCluster(

@@ -4,7 +4,6 @@
 //! descriptor is readable, calls [`Engine::poll`] until nothing is left, then [`Engine::flush`].
 #![forbid(unsafe_code)]
 
-// The order of imports stands in docs/ARCHITECTURE.md.
 mod address;
 pub mod batch;
 mod calls;

@@ -2,7 +2,7 @@
 //!
 //! A [`Node`] turns datagrams, commands and a [`Time`] into datagrams, [`Event`]s and a next
 //! deadline. It has no clock, no socket and no thread: a driver owns those. The rules it keeps are
-//! the numbered clauses of docs/GOSSIP.md.
+//! the numbered clauses of docs/protocol/gossip.md.
 #![forbid(unsafe_code)]
 
 // The order of imports, total: a module may name only modules before its own.

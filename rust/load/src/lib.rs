@@ -4,7 +4,6 @@
 //! in and out, or one fixed load from Rust to Rust; and it is the benchmark's relay.
 #![forbid(unsafe_code)]
 
-// The order of imports stands in docs/ARCHITECTURE.md.
 mod alarm;
 mod clock;
 mod histogram;

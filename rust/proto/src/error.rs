@@ -145,7 +145,7 @@ impl Reason {
             Self::PeerFault => "look at the peer's log for the reason",
             _ => match self.blame() {
                 Blame::Limit => "raise the limit on this node or make the peer send less",
-                _ => "the peer does not keep to docs/WIRE.md: check its version",
+                _ => "the peer does not keep to docs/protocol/zt1.md: check its version",
             },
         }
     }

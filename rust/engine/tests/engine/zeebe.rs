@@ -1,4 +1,4 @@
-//! Zeebe's protocol over real sockets, beside ZT/1 on one port (docs/WIRE.md, W-70 to W-86).
+//! Zeebe's protocol over real sockets, beside ZT/1 on one port (docs/protocol/zeebe.md, W-70 to W-86).
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -3,7 +3,7 @@
 //!
 //! A connection has one direction: its dialer asks and its acceptor answers. The protocol has no
 //! window, no limit and no way to cancel; all bounds here are one's own. The rules stand in
-//! docs/WIRE.md from W-70 on.
+//! docs/protocol/zeebe.md from W-70 on.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The rules of docs/WIRE.md, from outside: a test names the clause (`w_12`) or the abuse (`t22`)
+//! The rules of docs/protocol/zt1.md, from outside: a test names the clause (`w_12`) or the abuse (`t22`)
 //! it is for. All time is virtual.
 #![allow(
     clippy::unwrap_used,

@@ -1,6 +1,6 @@
 //! The gossip codec by itself: bodies as lists of tuples.
 //!
-//! A message is its type code and its fields, in the order of docs/GOSSIP.md, G-12.
+//! A message is its type code and its fields, in the order of docs/protocol/gossip.md, G-12.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
