@@ -22,7 +22,8 @@ def _in_child() -> None:
     # Two processes must not share sequence numbers and nonces.
     Engine.forked()
     while loops:
-        engine = loops.pop().engine
+        if (engine := getattr(loops.pop(), "engine", None)) is None:
+            continue  # it has stopped, and waits for the garbage collector
         for descriptor in engine.sockets():
             # Replaced, not closed: the engine closes the number when it is collected.
             os.dup2(engine.fileno(), descriptor, inheritable=False)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import functools
 import os
+import subprocess
+import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -618,3 +620,28 @@ def test_under_trio_a_fatal_exception_in_a_sync_handler_ends_the_blocks() -> Non
             await block()
 
     face.run(main)
+
+
+FORK_AFTER_A_NODE_HAS_CLOSED = """
+import asyncio, gc, os, psutil, trio
+import ztransport as zt
+
+async def main():
+    async with zt.open_node("127.0.0.1:0", cluster="c", node_id="a", tls=None) as node:
+        kept.append(node)
+        if os.fork() == 0:
+            os._exit(len(psutil.Process().net_connections("inet")))
+        assert os.wait()[1] == 0
+
+kept = []
+gc.disable()
+for _ in range(2):
+    asyncio.run(main())
+    trio.run(main)
+"""
+
+
+def test_nodes_that_have_closed_do_not_disturb_a_fork() -> None:
+    command = [sys.executable, "-W", "ignore", "-c", FORK_AFTER_A_NODE_HAS_CLOSED]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
