@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from ztransport._errors import ConfigurationError
+from ztransport._errors import ConfigurationError, redacted
 
 
 def check_flag(name: str, value: object) -> None:
@@ -27,4 +27,6 @@ def as_names(name: str, value: object) -> tuple[str, ...]:
     names = tuple(item for item in items if isinstance(item, str))
     if len(names) != len(items):
         raise ConfigurationError(f"{name} is a name or a list of names")
+    if any(redacted(item) != item for item in names):  # warnings and reprs quote names
+        raise ConfigurationError(f"{name} holds a key or a certificate (not shown): give names")
     return names

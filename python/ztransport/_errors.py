@@ -4,6 +4,7 @@ Every class says whose fault it is and whether calling again is safe. Where a bu
 means the same, the class is below it too, so that ``except TimeoutError`` works.
 """
 
+import re
 from typing import ClassVar, Final, Literal, Self
 
 RetryClass = Literal["not_started", "unknown", "failed"]
@@ -13,6 +14,18 @@ REJECTED_WIRE_MIN: Final = 0x1000
 
 REJECTED_CODE_MAX: Final = 0xFFFF - REJECTED_WIRE_MIN
 """The largest code of a rejection."""
+
+_KEY_MATERIAL: Final = re.compile(
+    r"-----BEGIN.*"
+    r"|PRIVATE\+KEY\+\S*"  # an audit key
+    r"|\b(?:LS0tLS1|MI[GHI]|MHcC|MC4C)[A-Za-z0-9+/]{56,}.*",  # PEM or DER in base64
+    re.DOTALL,
+)
+
+
+def redacted(text: str) -> str:
+    """Return a message without the keys that it quotes."""
+    return _KEY_MATERIAL.sub("(key material, not shown)", text)
 
 
 class Error(Exception):
@@ -234,6 +247,14 @@ class ConfigurationError(Error, ValueError):
     """A value given by the caller cannot work. The text says how to mend it."""
 
     retry_default: ClassVar[RetryClass] = "not_started"
+
+    def __init__(self, text: str = "", retry: RetryClass | None = None) -> None:
+        # It quotes values, and any of them may be a key in the wrong place.
+        super().__init__(redacted(str(text)), retry)
+
+    def _has_escaped(self) -> bool:
+        """Its text is about this program's addresses and files, whichever call raised it."""
+        return not self._is_passed_on
 
 
 class AlreadyAnswered(Error, RuntimeError):

@@ -159,7 +159,8 @@ class TLSConfig:
         for name in ("certificate_chain", "private_key"):
             for option in (name, f"client_{name}"):
                 _check_source(option, getattr(self, f"{option}_path"), getattr(self, option))
-        for name, choices in (("profile", Profile), ("accept", Accept), ("dial", Dial)):
+        kinds = {"client_auth": ClientAuth, "profile": Profile, "accept": Accept, "dial": Dial}
+        for name, choices in kinds.items():
             check_choice(name, getattr(self, name), get_args(choices))
         for name in ("verify_hostname", "close_at_expiry", "require_alpn", "accept_absent_alpn"):
             check_flag(name, getattr(self, name))
@@ -177,8 +178,9 @@ class TLSConfig:
                 raise ConfigurationError(f'{name} is a mapping, such as {{"*": "PATTERN"}}')
             as_names(f"each key and value of {name}", [*patterns, *patterns.values()])
         for path in self.crl_paths:
-            if isinstance(_source("crl_paths", path), bytes) and isinstance(path, str):
+            if is_pem(path):
                 raise ConfigurationError("crl_paths holds PEM text: give the paths of files")
+            check_path("each of crl_paths", path)
 
     def _own(self, name: str) -> bytes | str | PathLike[str] | None:
         given = getattr(self, name)

@@ -59,6 +59,16 @@ async def test_an_unreachable_inner_address_is_not_sent(address):
     assert "inner" not in str(raised.value)
 
 
+@pytest.mark.parametrize("call", [request, stream])
+async def test_a_handlers_configuration_error_is_not_sent(call, caplog):
+    async with pair(TrioFace()) as (server, peer):
+        serve(server, "work", lambda _: server.connect("inner.example"))
+        with pytest.raises(zt.HandlerFailure) as raised:
+            await call(peer, "work")
+    assert ("inner" in str(raised.value), raised.value.retry_safe) == (False, False)
+    assert "inner.example" in caplog.text
+
+
 # Regression: A handler's own call failed: its caller was told that a retry is safe, and nothing was
 # logged.
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import base64
+import dataclasses
 import json
 import ssl
+from pathlib import Path
 
 import pytest
 
@@ -70,6 +72,20 @@ async def test_a_denied_ipv6_address_matches_in_any_spelling(authority):
 def test_a_value_of_the_wrong_shape_is_refused(name, value):
     with pytest.raises(zt.ConfigurationError, match=name):
         zt.TLSConfig(**{name: value})
+
+
+@pytest.mark.parametrize("name", [field.name for field in dataclasses.fields(zt.TLSConfig)])
+def test_a_key_in_any_field_is_never_shown(authority, name, caplog):
+    key = authority.issue("a").key_pem.decode()
+    forms = key, key.encode(), Path(key), "".join(key.splitlines()[1:-1])
+    for value in (*forms, *((form,) for form in forms), {"a": key}):
+        said = ""
+        try:
+            said = repr(tls := zt.TLSConfig(**{name: value}))
+            tls.load()
+        except (zt.ConfigurationError, TypeError) as error:
+            said += repr(error)
+        assert key.splitlines()[2][:24] not in said + caplog.text
 
 
 def test_an_iterator_of_identities_survives_a_reload():

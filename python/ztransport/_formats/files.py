@@ -11,7 +11,7 @@ import re
 import tomllib
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from ztransport._errors import ConfigurationError
+from ztransport._errors import ConfigurationError, redacted
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -27,21 +27,10 @@ TABLE_BYTES_MAX: Final = 16 << 20
 DEPTH_MAX: Final = 64
 """Levels of nesting in TOML and YAML."""
 
-_KEY_MATERIAL: Final = re.compile(
-    r"-----BEGIN.*"
-    r"|PRIVATE\+KEY\+\S*"  # an audit key
-    r"|\b(?:LS0tLS1|MI[GHI]|MHcC|MC4C)[A-Za-z0-9+/]{56,}.*",  # PEM or DER in base64
-    re.DOTALL,
-)
 _HEX_KEY: Final = re.compile(r"[0-9a-fA-F]{64}")
 _DEEP_KEY: Final = re.compile(
     rf"""(?:\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+){{{DEPTH_MAX}}}"""
 )
-
-
-def redacted(text: str) -> str:
-    """Return a message without the keys that it quotes."""
-    return _KEY_MATERIAL.sub("(key material, not shown)", text)
 
 
 def check_path(name: str, path: object) -> None:

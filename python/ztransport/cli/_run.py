@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import typer
 
 import ztransport as zt
-from ztransport._formats.files import redacted
+from ztransport._errors import redacted
 from ztransport.cli._terminal import printable
 
 if TYPE_CHECKING:

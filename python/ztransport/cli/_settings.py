@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import typer
 
-from ztransport._errors import ConfigurationError
-from ztransport._formats.files import check_path, read_toml, redacted
+from ztransport._errors import ConfigurationError, redacted
+from ztransport._formats.files import check_path, read_toml
 from ztransport.cli import _values
 
 if TYPE_CHECKING:
