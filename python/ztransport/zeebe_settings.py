@@ -180,6 +180,11 @@ class ZeebeConfig:
         _logger.warning("TLS is off: %s %s", self._security.name_of("enabled"), reason)
         return None
 
+    def tls_policy_key(self) -> str | None:
+        """Return a key of the security section that says whom to accept, if one is set."""
+        policy = (key for key in OPTIONS[1:] if key not in MAY_BE_EMPTY)
+        return next(map(self._security.name_of, filter(self._security.text, policy)), None)
+
     def client_tls_key(self) -> str | None:
         """Return the key that enables TLS for the clients of a gateway, if one does."""
         for key in CLIENT_TLS if self._role == "gateway" else ():
@@ -236,15 +241,15 @@ class _Section:
         return TLSConfig(
             **self._own_certificate(),
             trust=tuple(map(self._trusted, self._items("trust"))) or ("chain",),
-            client_auth=self.text("clientAuth") or "none",  # type: ignore[arg-type]
+            client_auth=self.text("clientAuth").lower() or "none",  # type: ignore[arg-type]
             verify_hostname=self.flag("verifyHostname", default=True),
             allowed_identities=self._items("allowedIdentities"),
             node_identities=self._pairs("nodeIdentities"),
             role_identities=self._pairs("roleIdentities"),
-            profile=self.text("profile") or "zeebe",  # type: ignore[arg-type]
+            profile=self.text("profile").lower() or "zeebe",  # type: ignore[arg-type]
             crl_paths=tuple(map(self._below_base, self._items("crlPaths"))),
-            accept=self.text("accept") or "tls",  # type: ignore[arg-type]
-            dial=self.text("dial") or "tls",  # type: ignore[arg-type]
+            accept=self.text("accept").lower() or "tls",  # type: ignore[arg-type]
+            dial=self.text("dial").lower() or "tls",  # type: ignore[arg-type]
         )
 
     def membership(self) -> ClusterSettings:

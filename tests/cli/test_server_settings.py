@@ -71,6 +71,7 @@ def test_options_win_over_variables_and_those_over_files(monkeypatch):
         ("--linger-ms=0.5", "whole number"),
         ("--connections-max=1e99", "too large"),
         ("--metrics=9600", "HOST:PORT"),
+        ("--advertise=https://a.example", "HOST:PORT"),
         ("--private-key-password=hunter2", "env:NAME or file:PATH"),
         ("--private-key=-----BEGIN hunter2", "give a file"),
         ("-----BEGIN hunter2", "not shown"),
@@ -88,7 +89,11 @@ def test_a_bad_option_is_one_line(refused, option, said):
         ("c.toml", 'client_aut = "required"', "did you mean client_auth"),
         ("c.toml", "allowed_identities = []", "is empty"),
         ("c.toml", 'crl = "a"\ncrl_paths = "b"', "two names"),
-        ("c.toml", "[tls]", "top level"),
+        ("c.toml", "[security]", "top level"),
+        ("c.toml", '[tls]\nclient_aut = "required"', "did you mean client_auth"),
+        ("c.toml", 'crl = "a"\n[tls]\ncrl = "b"', "two names"),
+        ("c.yaml", "tls: {client_auth: required}", "TOML"),
+        ("c.YAML.template", "zeebe.gateway.security.enabled: true", "asks for TLS"),
         ("c.yaml", "client_auth: required", "TOML"),
         ("c.yaml", "zeebe.gateway.security.enabled: true", "asks for TLS"),
         ("c.yaml", "logging.level.root: info", "or --plaintext"),
@@ -99,7 +104,30 @@ def test_a_bad_file_is_refused(refused, name, text, said):
     assert said in refused("gateway", "--config", name)
 
 
-@pytest.mark.parametrize(("name", "said"), [("CRL", "is empty"), ("CLIENTAUTH", "did you mean")])
+def test_settings_may_be_grouped(monkeypatch):
+    Path("c.toml").write_text('[tls]\nprivate_key = "k"\n[limits]\nlinger_ms = 7')
+    monkeypatch.setenv("ZTRANSPORT_TLS_CLIENT_AUTH", "required")
+    monkeypatch.setenv("ZTRANSPORT_LIMITS_STREAMS_MAX", "9")
+    found = node_arguments(Settings(node_table("a"), {"config": ["c.toml"]}))
+    assert found["tls"] == zt.TLSConfig(private_key_path="k", client_auth="required")
+    assert found["limits"] == zt.Limits(linger_ms=7, streams_max=9)
+
+
+def test_zeebes_policy_is_not_dropped_when_options_turn_tls_on(refused, monkeypatch):
+    monkeypatch.setenv("ZEEBE_BROKER_NETWORK_SECURITY_CLIENTAUTH", "required")
+    own = ("--cluster=c", "--certificate-chain=a.chain.pem", "--private-key=a.key.pem")
+    assert "clientAuth" in refused("broker", *own)
+
+
+@pytest.mark.parametrize(
+    ("name", "said"),
+    [
+        ("CRL", "is empty"),
+        ("CLIENTAUTH", "did you mean"),
+        ("TLS_CLIENTAUTH", "did you mean"),
+        ("MTLS", "no setting"),
+    ],
+)
 def test_a_bad_variable_is_refused(refused, monkeypatch, name, said):
     monkeypatch.setenv(f"ZTRANSPORT_{name}", "")
     assert said in refused("broker", *PLAINTEXT)
@@ -113,7 +141,7 @@ async def request(*arguments):
 
 
 async def test_a_broker_with_zeebes_settings_answers_and_has_metrics(monkeypatch):
-    monkeypatch.setenv("ZEEBE_BROKER_NETWORK_SECURITY_CLIENTAUTH", "required")
+    monkeypatch.setenv("ZEEBE_BROKER_NETWORK_SECURITY_CLIENTAUTH", "REQUIRED")
     own = ("--certificate-chain=a.chain.pem", "--private-key=a.key.pem", "--trust=chain")
     async with talking("broker", "--config=zeebe.yaml", "--metrics=127.0.0.1:0") as (_, said):
         done = await request(said["address"], "echo", "-", *own)

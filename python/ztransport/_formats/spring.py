@@ -87,9 +87,9 @@ class Properties:
         prefix = f"{canonical(section)}."
         return any(f"{key}.".startswith(prefix) for one in self._sources for key in one.values)
 
-    def is_top_level(self, key: str) -> bool:
-        """Whether the file has a value under this key, outside any section."""
-        return any(one.get(key) for one in self._sources if one.name == str(self._path))
+    def is_in_file(self, name: str) -> bool:
+        """Whether the main file sets a property."""
+        return any(one.get(name) for one in self._sources if one.name == str(self._path))
 
     def check_keys(self, section: str, keys: Iterable[str]) -> None:
         """Refuse any other key in a section."""

@@ -9,7 +9,7 @@ import ztransport as zt
 from ztransport import serving
 from ztransport.cli._node import node_arguments
 from ztransport.cli._settings import Setting
-from ztransport.cli._values import ADDRESS, COUNT, FLAG, HOST_AND_PORT, SECONDS
+from ztransport.cli._values import ADDRESS, ADVERTISED, COUNT, FLAG, HOST_AND_PORT, SECONDS
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 SERVER: Final = (
     Setting("listen", ADDRESS, "Address to listen on; port 0 picks a free one.", "127.0.0.1:0"),
-    Setting("advertise", ADDRESS, "Address that others should dial, if not that of --listen."),
+    Setting("advertise", ADVERTISED, "Address that others should dial, if not that of --listen."),
     Setting("metrics", HOST_AND_PORT, "Serve Prometheus metrics here, over plain HTTP."),
     Setting(
         "drain_timeout",

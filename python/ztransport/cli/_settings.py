@@ -18,10 +18,17 @@ from ztransport._formats.files import check_path, read_toml
 from ztransport.cli import _values
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 PREFIX: Final = "ZTRANSPORT_"
 YAML: Final = (".yaml", ".yml")
+
+SECTIONS: Final = ("tls", "limits")
+"""Tables of a file, and prefixes of variables, under which settings may be grouped."""
+
+_SECTION: Final = re.compile(rf"^({'|'.join(SECTIONS)})_")
+_SECURITY: Final = re.compile(r"(^|_)(m?tls|ssl|security)(_|$)")
+"""An unknown variable with one of these words must not be passed over."""
 
 _KUBERNETES: Final = re.compile(r"(^|_)(service_(host|port.*)|port(_\d+_.*)?)$")
 """Variables that Kubernetes sets for a service whose name starts with ``ztransport``."""
@@ -100,7 +107,7 @@ class Settings:
         files = outer.get("config", ())
         for file in files:
             check_path("--config", file)
-        self.zeebe_files = [file for file in files if Path(file).suffix in YAML]
+        self.zeebe_files = [file for file in files if _is_yaml(file)]
         self.given: dict[str, Any] = {}
         """What the user has set, by name."""
         for file in files:
@@ -138,13 +145,13 @@ class Settings:
 
     def _from_file(self, file: str) -> dict[str, Any]:
         found: dict[str, Any] = {}
-        for key, value in read_toml(file, "it should hold settings in TOML").items():
+        for key, value in _keys_of(read_toml(file, "it should hold settings in TOML")):
             setting = self._by_key.get(key.replace("-", "_"))
             if setting is None or setting.name == "config":
                 close = difflib.get_close_matches(key, self._by_key.keys() - {"config"}, 1)
                 hint = f"did you mean {close[0]}?" if close else "see --help for the names"
                 if isinstance(value, dict):
-                    hint = "write all keys at the top level"
+                    hint = "write keys at the top level, or under [tls] and [limits]"
                 raise ConfigurationError(f"{file}: there is no setting {key!r}: {hint}")
             _add(found, setting, value, file)
         return found
@@ -155,16 +162,29 @@ class Settings:
             key = variable[len(PREFIX) :].lower()
             if not variable.upper().startswith(PREFIX) or _KUBERNETES.search(key):
                 continue
-            if setting := self._by_key.get(key):
+            name = key if key in self._by_key else _SECTION.sub("", key)
+            if setting := self._by_key.get(name):
                 text = text.rstrip("\r\n") if setting.kind is _values.PASSWORD else text.strip()
                 items = [item.strip() for item in text.split(",")]
                 _add(found, setting, items if setting.many else text, variable)
-            elif close := difflib.get_close_matches(key, self._by_key, 1, cutoff=0.85):
+            elif close := difflib.get_close_matches(name, self._by_key, 1, cutoff=0.85):
                 meant = PREFIX + close[0].upper()
                 raise ConfigurationError(f"there is no setting {variable}: did you mean {meant}?")
+            elif _SECURITY.search(key):
+                raise ConfigurationError(f"there is no setting {variable}: see --help, or unset it")
             else:
                 _logger.warning("%s is not a setting of this command", variable)
         return found
+
+
+def _is_yaml(file: str) -> bool:
+    """Zeebe ships its files as ``broker.yaml.template``."""
+    return Path(file.lower().removesuffix(".template")).suffix in YAML
+
+
+def _keys_of(document: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+    for key, value in document.items():
+        yield from value.items() if key in SECTIONS and isinstance(value, dict) else [(key, value)]
 
 
 def _add(found: dict[str, Any], setting: Setting, value: object, place: str) -> None:

@@ -78,6 +78,12 @@ def _host_and_port(text: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
+def _advertised(text: str) -> str:
+    if not re.fullmatch(r"unix:.+|(\[[^\s\]]+\]|[^\s:/,]+):\d+", text):
+        raise ValueError(f"is HOST:PORT, with port 0 for the bound port, not {text!r}")
+    return text
+
+
 def choice(*choices: str) -> Kind:
     """One of a few words, in any case."""
 
@@ -92,6 +98,7 @@ def choice(*choices: str) -> Kind:
 NAME: Final = Kind("NAME")
 FILE: Final = Kind("FILE")
 ADDRESS: Final = Kind("HOST:PORT")
+ADVERTISED: Final = Kind("HOST:PORT", _advertised)
 PASSWORD: Final = Kind("SOURCE")
 HOST_AND_PORT: Final = Kind("HOST:PORT", _host_and_port)
 PAIR: Final = Kind("NAME=VALUE", _pair)

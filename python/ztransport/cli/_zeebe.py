@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import ConfigurationError
 from ztransport.cli._node import TLS
+from ztransport.cli._settings import SECTIONS
 from ztransport.zeebe_settings import ZeebeConfig
 
 if TYPE_CHECKING:
@@ -31,8 +32,9 @@ def add_zeebe(settings: Settings, role: Role) -> None:
         return
     zeebe = ZeebeConfig(file, role)
     for key in (*settings.table, *(one.field for one in TLS if one.field)):
-        if zeebe.properties.is_top_level(key):
-            raise ConfigurationError(f"{file}: {key} is not Zeebe's: write it into a TOML file")
+        places = (key, *(f"{section}.{key}" for section in (*SECTIONS, "ztransport")))
+        if place := next(filter(zeebe.properties.is_in_file, places), None):
+            raise ConfigurationError(f"{file}: {place} is not Zeebe's: write it into a TOML file")
     node_key = "nodeId" if role == "broker" else "memberId"
     keys = {"cluster": "clusterName", "node_id": node_key, "partitions": "partitionsCount"}
     for name, key in keys.items():
@@ -46,6 +48,11 @@ def add_zeebe(settings: Settings, role: Role) -> None:
 def _add_tls(settings: Settings, zeebe: ZeebeConfig) -> None:
     is_enabled = zeebe.is_tls_enabled()
     if not is_enabled and settings["private_key"]:
+        if key := zeebe.tls_policy_key():
+            raise ConfigurationError(
+                f"{key} has no effect while TLS is off in Zeebe's settings: set enabled: true "
+                "there, or remove it and give it as an option"
+            )
         return
     if not is_enabled and (key := zeebe.client_tls_key()):
         raise ConfigurationError(
