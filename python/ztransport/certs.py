@@ -106,10 +106,8 @@ class Authority:
             now + datetime.timedelta(days=days),
         )
         number = x509.CRLNumber(int(now.timestamp()))
-        issuer = self._certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
-        authority_key = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(issuer.value)
         builder = builder.add_extension(number, critical=False)
-        builder = builder.add_extension(authority_key, critical=False)
+        builder = builder.add_extension(_key_identifier(self._certificate), critical=False)
         for leaf in leaves:
             serial = x509.load_pem_x509_certificate(leaf.chain_pem).serial_number
             revoked = x509.RevokedCertificateBuilder(serial, now)
@@ -152,10 +150,15 @@ def load_authority(directory: Path) -> Authority:
         raise ValueError(str(error)) from None
     except TypeError:
         raise ValueError(f"{key}: is encrypted; decrypt it with `openssl pkey`") from None
+    except ValueError:
+        raise ValueError(f"{key}: holds no private key in PEM; restore the CA's key") from None
     if not isinstance(loaded, PrivateKey):
         raise ValueError(f"{key}: is neither an RSA nor an ECDSA key")  # noqa: TRY004
     if loaded.public_key() != own.public_key():
         raise ValueError(f"{key}: is not the key of {certificate}; restore the matching pair")
+    extensions = (one.value for one in own.extensions)
+    if not any(isinstance(one, x509.BasicConstraints) and one.ca for one in extensions):
+        raise ValueError(f"{certificate}: has no CA:TRUE, so nodes would refuse what it signs")
     return Authority(own, loaded)
 
 
@@ -223,7 +226,6 @@ def _with_leaf_extensions(
     issuer: x509.Certificate,
     roles: Sequence[Usage],
 ) -> x509.CertificateBuilder:
-    authority_key = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     oids = {"server": ExtendedKeyUsageOID.SERVER_AUTH, "client": ExtendedKeyUsageOID.CLIENT_AUTH}
     usages = [oids[role] for role in roles]
     return (
@@ -231,11 +233,16 @@ def _with_leaf_extensions(
         .add_extension(_key_usage(digital_signature=True, key_cert_sign=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(x509.SubjectAlternativeName([_san(name) for name in names]), critical=False)
-        .add_extension(
-            x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(authority_key),
-            critical=False,
-        )
+        .add_extension(_key_identifier(issuer), critical=False)
     )
+
+
+def _key_identifier(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
+    try:
+        own = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+    except x509.ExtensionNotFound:
+        own = x509.SubjectKeyIdentifier.from_public_key(issuer.public_key())
+    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
 
 
 def _key_usage(*, digital_signature: bool, key_cert_sign: bool) -> x509.KeyUsage:

@@ -6,6 +6,7 @@ import base64
 import dataclasses
 import json
 import ssl
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 import ztransport as zt
 from tests.abuse.secrecy import fragments
 from tests.support.commands import problems, run
+from tests.support.openssl import needs_openssl
 from tests.support.tls import config
 from ztransport import certs
 from ztransport.certs import create_authority
@@ -126,6 +128,32 @@ def test_check_verifies_the_chain(tmp_path):
     assert "profile" in str(run("tls", "check", chain, "--profile", "lax").exception)
     chain.write_bytes(chain.read_bytes().replace(right.certificate_pem, wrong.certificate_pem))
     assert "refuse it" in run("tls", "check", chain, key).stdout
+
+
+def test_check_applies_revocation_lists_and_identities(authority, tmp_path):
+    good, revoked = authority.issue("good"), authority.issue("revoked")
+    (crl := tmp_path / "crl.pem").write_bytes(authority.revoke([revoked]))
+    for option in (("--crl", crl), ("--allowed-identity", "good")):
+        checks = (
+            run("tls", "check", *one.write(tmp_path, "a"), *option) for one in (good, revoked)
+        )
+        assert [done.exit_code for done in checks] == [0, 1]
+
+
+@needs_openssl
+def test_a_ca_made_by_openssl_issues_or_is_refused(tmp_path):
+    def issue(node, *extensions):
+        make = "req -x509 -nodes -newkey rsa:2048 -keyout ca.key -out ca.pem -subj /CN=a"
+        more = [word for extension in extensions for word in ("-addext", extension)]
+        subprocess.run(["openssl", *make.split(), *more], cwd=tmp_path, check=True)
+        return run("certs", "issue", tmp_path, node, node)
+
+    assert issue("a", "subjectKeyIdentifier=none", "authorityKeyIdentifier=none").exit_code == 0
+    chain, ca = tmp_path / "a.chain.pem", tmp_path / "ca.pem"
+    assert run("tls", "check", chain, "--trust", ca).exit_code == 0
+    assert "no CA:TRUE" in str(issue("b", "basicConstraints=CA:FALSE").exception)
+    (tmp_path / "ca.key").write_text("")
+    assert "ca.key: holds no" in str(run("certs", "issue", tmp_path, "c", "c").exception)
 
 
 def test_a_ca_is_not_replaced_or_used_with_another_key(authority, tmp_path):

@@ -152,6 +152,12 @@ def tls_check_command(
         str | None, typer.Option(help="env:NAME or file:PATH of the key's password.")
     ] = None,
     verify_hostname: Annotated[bool, typer.Option(help="Compare names when dialling.")] = True,
+    crl: Annotated[
+        list[Path] | None, typer.Option(help="Certificate revocation list; repeatable.")
+    ] = None,
+    allowed_identity: Annotated[
+        list[str] | None, typer.Option(help="Pattern for its names; !PATTERN denies; repeatable.")
+    ] = None,
     as_json: Json = False,
 ) -> None:
     """Check a node's chain and key, or dial HOST:PORT; exit code 1 if anything will not work."""
@@ -164,6 +170,8 @@ def tls_check_command(
         trust=tuple(trust or ()),
         password=password,
         verify_hostname=verify_hostname,
+        crl_paths=tuple(crl or ()),
+        allowed_identities=tuple(allowed_identity or ()),
     )
     findings = tls_check.check(targets, chosen)
     if as_json:

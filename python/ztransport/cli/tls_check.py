@@ -41,7 +41,7 @@ FILE_BYTES_MAX: Final = 1 << 20
 DIAL_TIMEOUT_SECONDS: Final = 10.0
 ALPN: Final = "zt/1"
 
-_ADDRESS = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^/:\[\]]+):\d{1,5}")
+_ADDRESS = re.compile(r"(\[[0-9a-fA-F:.]+(%[^\]]+)?\]|[^/:\[\]]+):\d{1,5}")
 _USAGE_NAMES: Final = {Usages.SERVER_AUTH: "serverAuth", Usages.CLIENT_AUTH: "clientAuth"}
 
 Trust = tuple["str | Path | bytes", ...]
@@ -79,6 +79,8 @@ class Choices:
     """Empty: one's own chain for files, the machine's authorities for a listener."""
     password: Password | None = None
     verify_hostname: bool = True
+    crl_paths: tuple[str | Path, ...] = ()
+    allowed_identities: tuple[str, ...] = ()
 
 
 def check(targets: Sequence[str], choices: Choices) -> list[Finding]:
@@ -120,17 +122,25 @@ def _verify(path: Path, choices: Choices) -> Iterator[Finding]:
         issuers = chain[1:] if not named or "chain" in choices.trust else []
         if trust := (*named, *issuers):
             anybody = ("spiffe://**",) if choices.profile == "spiffe" else ()
-            peer = zt.TLSConfig(trust=trust, profile=choices.profile, allowed_identities=anybody)
+            peer = zt.TLSConfig(
+                trust=trust,
+                profile=choices.profile,
+                allowed_identities=choices.allowed_identities or anybody,
+                crl_paths=choices.crl_paths,
+            )
             peer.load().verify_chain(chain)
+        elif choices.crl_paths or choices.allowed_identities:
+            yield Finding("error", str(path), "has no issuer to verify it with", "give --trust")
     except zt.ConfigurationError as error:
         yield _split("error", str(error))
     except zt.Error as error:
         problem, _, remedy = str(error).partition("; ")
         remedy = remedy or "use the chain and the CA that belong together"
         # Nodes that share one certificate and trust "chain" accept it by its bytes.
-        who = "peers with this trust" if named else "peers with another certificate"
+        is_sure = named or choices.crl_paths or choices.allowed_identities
+        who = "peers with these settings" if is_sure else "peers with another certificate"
         yield Finding(
-            "error" if named else "warning", str(path), f"{who} refuse it: {problem}", remedy
+            "error" if is_sure else "warning", str(path), f"{who} refuse it: {problem}", remedy
         )
 
 
@@ -306,6 +316,8 @@ def check_listener(address: str, choices: Choices) -> list[Finding]:
         trust=choices.trust or ("system",),
         profile=choices.profile,
         verify_hostname=choices.verify_hostname,
+        crl_paths=choices.crl_paths,
+        allowed_identities=choices.allowed_identities,
     )
     shown = list(_shown(address, choices.profile))
     door = trio.run(_plaintext_door, address) if shown else []
