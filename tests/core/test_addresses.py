@@ -32,6 +32,14 @@ for listening in hosts:
     with zt.open_node(f"{listening}:9000", cluster="c", node_id="n", tls=None) as node:
         assert node.address == "[fe80::1%1]:9000"
         assert all(node.connect(f"{host}:9000").is_up for host in hosts)
+
+def member(name, port):
+    node = zt.open_node(f"[fe80::1%lo]:{port}", cluster="c", node_id=name, tls=None)
+    return zt.open_cluster(node, seeds=["[fe80::1%lo]:9001"], sealing="none")
+
+with member("a", 9001), member("b", 9002) as second:
+    second.converged()
+    assert len(second.members) == 2
 """
 
 
@@ -63,6 +71,12 @@ def test_an_advertised_port_0_is_the_bound_port(advertise, seen):
     with open_blocking("127.0.0.1:0", advertise=advertise) as node:
         port = node.address.rpartition(":")[2]
         assert node.connect(node.address).advertised_address == seen.format(port)
+
+
+def test_a_node_without_a_port_does_not_advertise_port_0():
+    with open_blocking("127.0.0.1:0") as server, open_blocking(None, advertise="a:0") as client:
+        server.handle("who", lambda message: repr(message.peer.advertised_address).encode())
+        assert client.connect(server.address).request("who", b"") == b"None"
 
 
 # Regression: A host name that no resolver takes ended the program, or left its caller waiting for

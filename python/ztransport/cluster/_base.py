@@ -13,6 +13,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Literal
 from weakref import WeakSet
 
+from ztransport._backends.resolver import with_zone_index
 from ztransport._backends.udp import host_port
 from ztransport._errors import Closed, ConfigurationError
 from ztransport._ztransport import Bell
@@ -404,7 +405,7 @@ def seed_list(seeds: Sequence[str]) -> list[str]:
         raise ConfigurationError(f'seeds is a list such as ["host:port"], not {seeds!r}')
     for seed in seeds:
         host_port(seed)
-    return list(seeds)
+    return [with_zone_index(seed) for seed in seeds]
 
 
 def key_bytes(key: object) -> bytes:

@@ -454,7 +454,11 @@ fn protocol(settings: &NodeSettings) -> Settings {
     Settings {
         cluster: settings.cluster.clone(),
         node_id: settings.node_id.clone(),
-        advertise: settings.advertise.clone(),
+        // Port 0 stands for the bound port, and a node that does not listen has none.
+        advertise: match settings.advertise.ends_with(":0") {
+            true => String::new(),
+            false => settings.advertise.clone(),
+        },
         roles: settings.roles.clone(),
         limits: settings.limits.clone(),
     }
