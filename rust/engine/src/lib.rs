@@ -2,7 +2,6 @@
 //!
 //! [`Engine`] owns one epoll descriptor with all its sockets. Whoever drives it waits until that
 //! descriptor is readable, calls [`Engine::poll`] until nothing is left, then [`Engine::flush`].
-#![forbid(unsafe_code)]
 
 mod address;
 pub mod batch;

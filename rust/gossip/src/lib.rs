@@ -3,7 +3,8 @@
 //! A [`Node`] turns datagrams, commands and a [`Time`] into datagrams, [`Event`]s and a next
 //! deadline. It has no clock, no socket and no thread: a driver owns those. The rules it keeps are
 //! the numbered clauses of docs/protocol/gossip.md.
-#![forbid(unsafe_code)]
+// No clock, socket or thread: clippy.toml lists what this bans.
+#![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 
 // The order of imports, total: a module may name only modules before its own.
 //

@@ -2,7 +2,8 @@
 //!
 //! HTTP/2 is the `h2` crate's, which gets its bytes from memory: no runtime, socket or thread. This
 //! crate adds what gRPC asks for on top, and the bounds that a server owes its other clients.
-#![forbid(unsafe_code)]
+// No clock, socket or thread: clippy.toml lists what this bans.
+#![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 
 // The order of imports, total: a module may name only modules before its own.
 //

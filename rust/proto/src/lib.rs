@@ -3,7 +3,8 @@
 //! A [`Connection`] or a [`zeebe::Connection`], and a [`Dialect`] of either, turns bytes, commands and a [`Time`] into bytes, [`Event`]s and a next
 //! deadline. It has no clock, no socket and no thread: a driver owns those. The rules it keeps
 //! are the numbered clauses of docs/protocol/zt1.md.
-#![forbid(unsafe_code)]
+// No clock, socket or thread: clippy.toml lists what this bans.
+#![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 
 // The order of imports, total: a module may name only modules before its own.
 //

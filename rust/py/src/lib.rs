@@ -4,8 +4,6 @@
 //! host loop in `hooks` and `waiters`, the engine of one loop in `core`, and what a turn does with
 //! what arrived in `dispatch`.
 
-#![forbid(unsafe_code)]
-
 mod built;
 mod cluster;
 mod convert;

@@ -4,8 +4,6 @@
 //! relay may hold what goes upstream back for a known time, which makes it a server slowed by
 //! exactly that much.
 
-#![forbid(unsafe_code)]
-
 mod side;
 
 mod pair;

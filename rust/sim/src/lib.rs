@@ -3,7 +3,6 @@
 //!
 //! A [`World`] runs the very code of `ztransport-gossip`. What it checks lies in [`checks`], outside
 //! of that code; what is published comes from [`experiments`].
-#![forbid(unsafe_code)]
 
 // The order of imports, total: network, host, world, checks, storm, experiments.
 pub mod checks;

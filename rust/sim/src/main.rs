@@ -1,5 +1,4 @@
 //! `ztransport-sim NAME`: run one experiment and print its record as JSON.
-#![forbid(unsafe_code)]
 
 use std::path::PathBuf;
 

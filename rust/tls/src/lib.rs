@@ -13,7 +13,8 @@
 //! take `h2`), no session resumption,
 //! no early data, no key log, and an end without `close_notify` is an error.
 
-#![forbid(unsafe_code)]
+// No clock, socket or thread: clippy.toml lists what this bans.
+#![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod error;
 

@@ -1,5 +1,4 @@
 //! `ztransport-storm`: live through storms over the real engine, for as long as it is told.
-#![forbid(unsafe_code)]
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};

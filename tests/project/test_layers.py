@@ -1,0 +1,33 @@
+"""The Rust modules form layers. Cargo forbids cycles between crates, but not between modules."""
+
+import graphlib
+import re
+
+import pytest
+
+from tests.support import tree
+
+
+def imports(crate, depth):
+    """Which modules each module names by `crate::`, down to `depth` levels."""
+    sources = {}
+    for path in (folder := tree.ROOT / "rust" / crate / "src").rglob("*.rs"):
+        parts = [part for part in path.relative_to(folder).with_suffix("").parts if part != "mod"]
+        code = re.sub("//.*", "", path.read_text().partition("#[cfg(test)]")[0])
+        sources.setdefault(tuple(parts[:depth]), []).append(code)
+    graph = {}
+    for module, texts in sources.items():
+        graph[module] = set()
+        for path, group in re.findall(r"crate::((?:\w+::)*)(\w+|\{[^;]*)", "".join(texts)):
+            for name in re.findall(r"\w+(?:::\w+)*", group):
+                named = tuple((path + name).split("::"))
+                graph[module].add(max((m for m in sources if named[: len(m)] == m), default=module))
+        graph[module].discard(module)
+    return graph
+
+
+@pytest.mark.parametrize(("crate", "depth"), [("engine", 1)])
+def test_modules_import_no_cycle(crate, depth):
+    graph = imports(crate, depth)
+    assert any(graph.values())
+    graphlib.TopologicalSorter(graph).prepare()
