@@ -17,11 +17,17 @@ ZEEBE_ARGS ?=
 SIM_ARGS ?=
 WHEELS_ARGS ?=
 STORM_ARGS ?= --minutes=1
+ENDURANCE_ARGS ?= --minutes 5
+PYTEST_ARGS ?=
+# Tests wait for sockets and child processes much of the time, so a core serves two workers.
+PYTEST_WORKERS ?= $(shell cores=$$(nproc); echo $$((cores < 4 ? 2 * cores : 8)))
 CARGO_FUZZ_VERSION := 0.13.2
 
 VENV := .venv
 BIN := $(VENV)/bin
 VENV_STAMP := $(VENV)/.stamp-requirements
+# .venv holds one build. The first stamp says that it is current, the second that it is optimised too.
+CURRENT_STAMP := $(VENV)/.stamp-current
 BUILD_STAMP := $(VENV)/.stamp-extension
 TOOLS := target/tools
 DOCS := docs/_build
@@ -29,17 +35,26 @@ INTEROP := target/interop
 SCANNER := target/scanner
 GRPC_CLIENTS := target/grpc-clients
 WHEEL_TOOLS := target/wheels-tools
+AUDIT_TOOLS := target/audit-tools
 
-# Cargo shows what it compiles; pip has nothing to tell, for all packages are there.
-DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(abspath $(VENV)) $(abspath $(BIN))/maturin develop --release --locked
+# Cargo shows its progress; pip stays quiet, because all packages are installed already.
+DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(abspath $(VENV)) $(abspath $(BIN))/maturin develop --locked
+PYTEST = $(BIN)/python -m pytest --numprocesses=$(PYTEST_WORKERS)
+# The binding has no Rust tests, and leaving it out keeps Cargo from compiling PyO3 a second time.
+CARGO_TEST := cargo test --workspace --exclude ztransport-py --locked
 
 RUST_SOURCES := $(shell find rust -path rust/fuzz -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print 2>/dev/null)
+BUILD_SOURCES := Cargo.toml Cargo.lock pyproject.toml bench/pyproject.toml $(RUST_SOURCES)
 FUZZ_TARGETS = $(patsubst rust/fuzz/fuzz_targets/%.rs,%,$(wildcard rust/fuzz/fuzz_targets/*.rs))
 
-.PHONY: help prerequisites interop licences scanner grpc-clients build bench contenders zeebe edge honesty rolling abuse sim storm membership test wheels lint docs rustdoc fuzz lock clean
+.PHONY: help prerequisites build develop test test-tools test-all lint lint-tools audit docs rustdoc
+.PHONY: bench contenders zeebe membership sim stress abuse rolling honesty storm edge endurance fuzz
+.PHONY: interop licences scanner grpc-clients wheels lock clean
 
-help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' Makefile
+# "##" puts a target into the list, and "#+" into its last line.
+help:
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' Makefile
+	@awk -F : '/^[a-z-]+:.*#\+/ { more = more " " $$1 } END { print "\nSee the Makefile for:" more }' Makefile
 
 prerequisites:
 	@scripts/prerequisites.sh $(PYTHON)
@@ -51,103 +66,134 @@ $(VENV_STAMP): requirements/dev.txt
 	$(BIN)/python -m pip install --disable-pip-version-check --require-hashes -r requirements/dev.txt
 	touch $@
 
-$(BUILD_STAMP): $(VENV_STAMP) Cargo.toml Cargo.lock pyproject.toml bench/pyproject.toml $(RUST_SOURCES)
+# A build is stamped with the time at which it began, so that files edited meanwhile are newer.
+$(BUILD_STAMP): $(BUILD_SOURCES) | $(VENV_STAMP)
 	@scripts/prerequisites.sh $(PYTHON)
 	@echo "Compiling the library, then the benchmark: minutes the first time, seconds later"
-	@touch $@.begun # what is edited meanwhile is newer
+	@rm -f $(CURRENT_STAMP) && touch $@.begun
+	$(DEVELOP) --release
+	cd bench && $(DEVELOP) --release
+	@touch -r $@.begun $(CURRENT_STAMP) && mv $@.begun $@
+
+$(CURRENT_STAMP): $(BUILD_SOURCES) | $(VENV_STAMP)
+	@scripts/prerequisites.sh $(PYTHON)
+	@rm -f $(BUILD_STAMP) && touch $@.begun
 	$(DEVELOP)
 	cd bench && $(DEVELOP)
-	mv $@.begun $@
+	@mv $@.begun $@
 
-build: $(BUILD_STAMP) ## create .venv and build the library and its benchmark into it
+build: $(VENV_STAMP) $(BUILD_STAMP) ## create .venv and install optimised builds of both packages
+
+# Keeps an optimised build that is current. Otherwise it installs the development profile, which
+# compiles faster and shares its crates with the Rust tests.
+develop: $(VENV_STAMP) $(CURRENT_STAMP)
+
+test: develop ## run the tests that need only Python and Rust
+	$(CARGO_TEST) --no-run
+	$(CARGO_TEST) --quiet
+	$(PYTEST) --dist=worksteal -m "not tools" --ignore=tests/bench --ignore=tests/interop $(PYTEST_ARGS)
+
+test-all: test test-tools ## also test the benchmark, and against Java, Go and Node peers
+
+# A toolchain that is not installed skips its tests; one that is installed and fails is an error.
+test-tools: develop interop scanner grpc-clients #+ what test-all adds to test
+	$(PYTEST) --dist=loadfile -m tools $(PYTEST_ARGS)
+
+lint: develop ## check formatting, lints, types and import layers
+	cargo fmt --all --check
+	cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
+	$(BIN)/ruff format --check .
+	$(BIN)/ruff check .
+	$(BIN)/lint-imports --no-logo --no-cache
+	$(BIN)/mypy --strict python bench/ztransport_bench scripts
+	$(BIN)/python -m mypy.stubtest ztransport._ztransport
+
+lint-tools: prerequisites #+ cargo-deny on licences, bans and sources; actionlint on the workflows
+	deny=$$(scripts/tool.sh cargo-deny) && $$deny --locked check licenses bans sources
+
+audit: lint-tools $(AUDIT_TOOLS)/.installed ## check the dependencies' licences and known vulnerabilities
+	deny=$$(scripts/tool.sh cargo-deny) && $$deny --locked check advisories
+	$(AUDIT_TOOLS)/bin/pip-audit --disable-pip --require-hashes --requirement requirements/dev.txt
 
 bench: build ## measure what encryption costs, in the process and at proxies (5 minutes, 7 on a busy machine)
 	$(BIN)/ztransport bench run $(BENCH_ARGS)
 
-contenders: build ## measure ztransport beside what Python users would pick instead
+contenders: build #+ compare ztransport with the usual Python alternatives
 	$(BIN)/python -m ztransport_bench.contenders $(CONTENDERS_ARGS)
 	-$(BIN)/python -m ztransport_bench.grpc_calls
 
-zeebe: build interop ## measure ztransport beside a real Zeebe's messaging (4 minutes)
+zeebe: build interop #+ compare ztransport with Zeebe's messaging (4 minutes)
 	$(BIN)/python -m ztransport_bench.zeebe $(ZEEBE_ARGS)
 
-edge: build ## let five real clients of Zeebe work through an edge, and print their table
+# One after another, also under `make -j`: they measure times.
+stress: ## run the long tests: abuse, rolling updates, simulation, fuzzing, endurance
+	$(MAKE) --jobs=1 abuse rolling honesty storm edge fuzz endurance
+
+edge: build #+ run five real Zeebe clients through an edge, and print their table
 	@$(BIN)/python scripts/grpc_clients.py $(GRPC_CLIENTS) --all
 	$(BIN)/python -m tests.edge_sessions
 
-honesty: build ## run the experiments with known answers on the suite itself, and print their table
+honesty: build #+ the benchmark's self-test: experiments with known answers
 	$(BIN)/python -m tests.known_answers $(HONESTY_ARGS)
 
-rolling: build ## change a cluster under load, certificates and from plaintext to TLS, and print its table
+rolling: build #+ rotate certificates and move from plaintext to TLS in a cluster under load
 	$(BIN)/python -m tests.rolling_updates $(ROLLING_ARGS)
 
-abuse: build ## run the wall-clock abuse cases and print their table
+abuse: build #+ run the abuse cases that need real time, and print their table
 	$(BIN)/python -m tests.abuse $(ABUSE_ARGS)
 
-sim: build ## table and curves of the kept simulation record; SIM_ARGS="--run RECORD" measures again
+endurance: build #+ check that a busy node's memory and descriptors do not grow
+	$(BIN)/python -m tests.endurance $(ENDURANCE_ARGS)
+
+sim: build #+ table and curves of the stored gossip simulation; SIM_ARGS="--run RECORD" measures again
 	cargo build --locked --quiet -p ztransport-sim
 	cargo build --release --locked --quiet -p ztransport-sim
 	$(BIN)/python -m ztransport_bench.sim $(SIM_ARGS)
 
-storm: ## live through simulated storms, after those of the record; STORM_ARGS="--minutes=60" or --help
+storm: #+ deterministic simulation of the engine with new seeds; STORM_ARGS="--minutes=60" or --help
 	cargo build --release --locked --quiet -p ztransport-sim
 	@mkdir -p results
 	target/release/ztransport-storm --record=results/storm.json $(STORM_ARGS)
 
-membership: build ## the kept comparison with kinship; MEMBERSHIP_ARGS="--run RECORD" measures (10 minutes)
+membership: build #+ the stored comparison with kinship; MEMBERSHIP_ARGS="--run RECORD" measures (10 minutes)
 	$(BIN)/python -m ztransport_bench.membership $(MEMBERSHIP_ARGS)
 
-# Without a JDK or a registry it says so, and the tests that need it are skipped.
 interop:
 	@scripts/interop.sh $(INTEROP)
 
-licences: interop ## list what runs on the side of the real Zeebe in tests, with its licences
+licences: interop #+ list the Java code that the tests run as Zeebe, with its licences
 	@cat $(INTEROP)/licences.md
 
-# Without PyPI it says so, and the test that needs it is skipped.
-scanner: $(VENV_STAMP)
-	@scripts/scanner.sh $(SCANNER) $(BIN)/python
-
-# Without a toolchain or a registry it says so, and the tests that need it are skipped.
 grpc-clients: $(VENV_STAMP)
 	@$(BIN)/python scripts/grpc_clients.py $(GRPC_CLIENTS)
 
-test: build interop scanner grpc-clients ## Rust and Python tests; the first time they fetch a real Zeebe to talk to
-	cargo test --workspace --locked --no-run
-	cargo test --workspace --locked --quiet
-	$(BIN)/python -m pytest
+scanner: $(SCANNER)/.installed
 
-# It has an environment of its own: whoever only builds or tests needs none of its tools.
+# Tools with environments of their own: their requirements conflict with ours, or few need them.
+$(SCANNER)/.installed: requirements/scanner.txt
 $(WHEEL_TOOLS)/.installed: requirements/wheels.txt
-	$(PYTHON) -m venv $(WHEEL_TOOLS)
-	$(WHEEL_TOOLS)/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $<
+$(AUDIT_TOOLS)/.installed: requirements/audit.txt
+$(SCANNER)/.installed $(WHEEL_TOOLS)/.installed $(AUDIT_TOOLS)/.installed:
+	$(PYTHON) -m venv $(@D)
+	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $^
 	touch $@
 
 wheels: prerequisites $(WHEEL_TOOLS)/.installed ## build wheels for x86-64 and ARM and run them; WHEELS_ARGS=--help
 	PATH="$(abspath $(WHEEL_TOOLS))/bin:$$PATH" python -m scripts.wheels $(WHEELS_ARGS)
 
-lint: build ## formatting, lints, types, the stub and the rules of the house
-	cargo fmt --all --check
-	cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
-	$(BIN)/ruff format --check .
-	$(BIN)/ruff check .
-	$(BIN)/mypy --strict python bench/ztransport_bench scripts
-	$(BIN)/python -m mypy.stubtest ztransport._ztransport
-	$(BIN)/python -m pytest --quiet tests/project
-
-docs: $(VENV_STAMP) ## build the site: the guide, the API reference and how it is built
+docs: $(VENV_STAMP) ## build the documentation
 	$(BIN)/sphinx-build --quiet --fail-on-warning --keep-going docs $(DOCS)
 	@echo "Open $(DOCS)/index.html"
 
-rustdoc: prerequisites ## build the pages of the Rust crates
+rustdoc: prerequisites #+ build the documentation of the Rust crates
 	RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --no-deps --locked --quiet
 	@echo "Open target/doc/ztransport_engine/index.html"
 
 $(TOOLS)/bin/cargo-fuzz:
 	cargo install --quiet --locked --root $(TOOLS) --version $(CARGO_FUZZ_VERSION) cargo-fuzz
 
-# What fuzzing finds on the way goes below target; the kept corpus only seeds it.
-fuzz: prerequisites $(TOOLS)/bin/cargo-fuzz ## fuzz every door for FUZZ_SECONDS (default 60); needs a C++ compiler
+# New inputs go below target; the stored corpus only seeds the fuzzer.
+fuzz: prerequisites $(TOOLS)/bin/cargo-fuzz #+ run each fuzz target for FUZZ_SECONDS (default 60); needs a C++ compiler
 	@test -n "$(FUZZ_TARGETS)" || { echo "no fuzz target in rust/fuzz/fuzz_targets" >&2; exit 2; }
 	@for target in $(FUZZ_TARGETS); do \
 	    echo "fuzzing $$target for $(FUZZ_SECONDS) s"; \
@@ -157,7 +203,7 @@ fuzz: prerequisites $(TOOLS)/bin/cargo-fuzz ## fuzz every door for FUZZ_SECONDS 
 	        -- -max_total_time=$(FUZZ_SECONDS) -max_len=65536 -print_final_stats=1; \
 	done
 
-lock: $(VENV_STAMP) ## write requirements/dev.txt again from pyproject.toml and requirements/dev.in
+lock: $(VENV_STAMP) ## regenerate the locked requirements
 	scripts/lock.sh $(BIN)/python
 
 clean: ## remove what make created

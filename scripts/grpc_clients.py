@@ -3,8 +3,8 @@
 And what an edge's tests need: an identity provider, an LDAP directory, and what checks its audit
 log, which are Go's own packages for signed logs.
 
-Each gets a folder below the one given. Where a toolchain or a registry is not there, the file
-"missing" in it says so, and the test that needs it is skipped with that reason.
+Each gets a folder below the one given. Where its toolchain is not installed, the file "missing" in
+it says so, and the tests that need it are skipped. A toolchain that fails is an error.
 """
 
 from __future__ import annotations
@@ -134,7 +134,13 @@ def sumdb(folder: Path) -> None:
 
 def directory(folder: Path) -> None:
     """Unpack OpenLDAP's server from Debian's packages, which needs no rights."""
-    run(folder, "apt-get", "download", *DIRECTORY_PACKAGES)
+    # With package lists of its own: the machine's may be absent or outdated.
+    lists = folder / "lists"
+    (lists / "partial").mkdir(parents=True)
+    apt = ("apt-get", "-o", f"Dir::State::Lists={lists}", "-o", f"Dir::Cache={lists}")
+    run(folder, *apt, "update")
+    run(folder, *apt, "download", *DIRECTORY_PACKAGES)
+    shutil.rmtree(lists)
     for package in folder.glob("*.deb"):
         run(folder, "dpkg-deb", "--extract", package, folder)
 
@@ -170,16 +176,18 @@ def build(out: Path, name: str) -> None:
     folder.mkdir(parents=True)
     for source in filter(Path.is_dir, sources):
         shutil.copytree(source, folder, dirs_exist_ok=True)
-    reason = f"no {tool} here" if shutil.which(tool) is None else ""
+    if shutil.which(tool) is None:
+        (folder / "missing").write_text(f"{tool} is not installed")
+        print(f"tests with {name} will be skipped: {tool} is not installed", file=sys.stderr)
+        return
+    print(f"Building {name} for the tests", file=sys.stderr)
     try:
-        if not reason:
-            builder(folder)
-            built.touch()
+        builder(folder)
     except (subprocess.SubprocessError, OSError) as error:
-        reason = f"{tool} could not build it: see {folder}/build.log ({type(error).__name__})"
-    if reason:
-        (folder / "missing").write_text(reason)
-        print(f"gRPC tests with {name} will be skipped: {reason}", file=sys.stderr)
+        log = folder / "build.log"
+        output = log.read_text(errors="replace") if log.exists() else ""
+        sys.exit(f"{output}{tool} could not build {name}: {error}")
+    built.touch()
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the Java peers of tests/interop into the directory given. When that cannot be done here the
-# file "missing" in it says why, and the tests that need the peer are skipped with that reason.
+# Builds the Java peers of tests/interop into the directory given. Without a JDK or Maven the file
+# "missing" in it says so, and the tests that need the peers are skipped. Any other failure is fatal.
 # The file "licences.md" in it lists what the peers run, with its licence.
 set -u
 
@@ -32,6 +32,10 @@ find_jdk() {
     done
 }
 
+if [ -x "${JAVA_HOME:-}/bin/javac" ] && [ -z "$(release_of "${JAVA_HOME:-}")" ]; then
+    echo "${JAVA_HOME:-}/bin/javac does not run: repair it, or point JAVA_HOME at another JDK" >&2
+    exit 1
+fi
 jdk=$(find_jdk)
 [ -n "$jdk" ] || give_up "no JDK $java_release_min or newer in JAVA_HOME or below /usr/lib/jvm and /opt"
 command -v mvn >/dev/null 2>&1 || give_up "no mvn, which fetches the jars of the real Zeebe"
@@ -44,7 +48,7 @@ if [ ! -f "$out/.jars" ] || [ -n "$newer" ]; then
     timeout "$fetch_seconds_max" mvn --quiet --batch-mode --file "$source/pom.xml" \
         "-Dmaven.repo.local=$out/maven/repository" dependency:copy-dependencies \
         -DincludeScope=runtime "-DoutputDirectory=$out/maven/jars" >"$out/fetch.log" 2>&1 ||
-        give_up "Maven could not fetch the sources of the real Zeebe and its libraries: see $out/fetch.log"
+        { cat "$out/fetch.log" >&2; echo "Maven could not fetch Zeebe's sources" >&2; exit 1; }
     "$python" "$source/licences.py" "$out" || exit 1
     touch "$out/.jars"
 fi

@@ -1,4 +1,4 @@
-"""What every test file shares: `async def` tests run under Trio, and a development authority."""
+"""What every test file shares: `async def` tests run under Trio, and a development CA."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import cast
 import pytest
 import trio
 
+from tests.support import leftovers, tools
 from ztransport import certs
 
 TEST_TIMEOUT_S = 60.0
@@ -18,6 +19,12 @@ TEST_TIMEOUT_S = 60.0
 # A program that was started in the background ignores these, and so would all that the tests start.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(tools)
+    if not hasattr(config, "workerinput"):  # pytest-xdist's controller watches for its workers
+        config.pluginmanager.register(leftovers.Watch())
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -251,6 +251,7 @@ async def test_a_log_without_its_checkpoint_is_not_signed_again(
 
 
 @pytest.mark.slow
+@pytest.mark.tools
 async def test_go_finds_the_same(folder: Path, key: SigningKey) -> None:
     program = built("sumdb") / "sumdb"
     await write(folder, 100)

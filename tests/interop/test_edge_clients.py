@@ -1,6 +1,6 @@
 """A real client of Zeebe works through an edge: it requests its own token, over TLS.
 
-`make test` builds it. `make edge` does the same with four others.
+`make test-all` builds it. `make edge` does the same with four others.
 """
 
 from __future__ import annotations

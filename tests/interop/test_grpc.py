@@ -1,6 +1,6 @@
 """Real gRPC clients in Go, Java and JavaScript call the guide's server, and h2spec examines it.
 
-`make test` builds them; those whose toolchain is not there are skipped and say why.
+`make test-all` builds them; those whose toolchain is not there are skipped and say why.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """An auditor's scanner, sslyze, sees the TLS of a node that takes dialers without ALPN.
 
-`make test` installs it. Without a package registry this test is skipped and says why.
+`make test-all` installs it.
 """
 
 from __future__ import annotations
@@ -18,11 +18,9 @@ from ztransport import certs
 
 INSTALLED = Path(__file__).parents[2] / "target" / "scanner"
 
-
-def _missing() -> str | None:
-    if (reason := INSTALLED / "missing").exists():
-        return reason.read_text().strip()
-    return None if (INSTALLED / ".installed").exists() else "make test installs sslyze"
+pytestmark = pytest.mark.skipif(
+    not (INSTALLED / ".installed").exists(), reason="`make test-all` installs sslyze"
+)
 
 
 async def scan(tls: zt.TLSConfig) -> dict[str, Any]:
@@ -39,7 +37,6 @@ async def scan(tls: zt.TLSConfig) -> dict[str, Any]:
     return dict(found)
 
 
-@pytest.mark.skipif(_missing() is not None, reason=_missing() or "")
 def test_a_scanner_sees_tls_13_alone_where_alpn_may_be_absent() -> None:
     leaf = certs.create_authority("audit").issue(["127.0.0.1"])
     chain, key = leaf.chain_pem, leaf.key_pem
@@ -58,7 +55,6 @@ def test_a_scanner_sees_tls_13_alone_where_alpn_may_be_absent() -> None:
     assert not results["tls_1_3_early_data"]["result"]["supports_early_data"]
 
 
-@pytest.mark.skipif(_missing() is not None, reason=_missing() or "")
 def test_a_scanner_sees_nothing_where_alpn_is_asked_for() -> None:
     leaf = certs.create_authority("audit").issue(["127.0.0.1"])
     tls = zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)

@@ -1,7 +1,7 @@
 """A real Zeebe node calls us and we call it, over plaintext and TLS, with each compression.
 
-The other side is tests/interop/ZeebePeer.java on Zeebe's own messaging classes; `make test` builds
-it. Without a JDK or a registry these tests are skipped and say why.
+The other side is tests/interop/ZeebePeer.java on Zeebe's own messaging classes; `make test-all`
+builds it. Without a JDK these tests are skipped and say why.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Real Zeebe 8.5 members and ours form one cluster, over plaintext and over TLS.
 
-The other side is tests/interop/ZeebeMember.java on Zeebe's own AtomixCluster; `make test` builds
-it. Without a JDK or a registry these tests are skipped and say why.
+The other side is tests/interop/ZeebeMember.java on Zeebe's own AtomixCluster; `make test-all`
+builds it. Without a JDK these tests are skipped and say why.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Third-party programs that the interoperability tests run."""
+"""Third-party programs that tests run, and the marker `tools` of those tests.
+
+`make test` leaves the marked tests out and `make test-all` runs them. The folders and fixtures
+named here give the marker; any other test that calls `built` needs `@pytest.mark.tools`.
+"""
 
 from __future__ import annotations
 
@@ -7,15 +11,30 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-
 BUILT = ROOT / "target" / "grpc-clients"
+FOLDERS = (ROOT / "tests/interop", ROOT / "tests/bench")
+FIXTURES = {"shared_idp", "slapd"}
+
+_running: list[pytest.Item] = []
+
+
+def pytest_itemcollected(item: pytest.Function) -> None:
+    if any(map(item.path.is_relative_to, FOLDERS)) or FIXTURES & set(item.fixturenames):
+        item.add_marker(pytest.mark.tools)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    _running[:] = [item]
 
 
 def built(name: str) -> Path:
-    """The folder of a client that was built."""
+    """The folder of a program that scripts/grpc_clients.py has built."""
+    for item in _running:
+        assert item.get_closest_marker("tools"), f"this test runs {name}: mark it `tools`"
     missing = BUILT / name / "missing"
     if missing.exists():
         pytest.skip(missing.read_text())
     if not (BUILT / name / ".built").exists():
-        pytest.skip("`make test` builds the gRPC clients")
+        pytest.skip(f"`make test-all` builds {name}")
     return BUILT / name

@@ -99,6 +99,8 @@ class Pair:
 def start(tmp_path: Path, compression: str, files: list[str]) -> ZeebePeer:
     if not (BUILT / "java").exists():
         missing = BUILT / "missing"
-        reason = missing.read_text().strip() if missing.exists() else "run make test to build it"
+        reason = (
+            missing.read_text().strip() if missing.exists() else "run make test-all to build it"
+        )
         pytest.skip(f"no Java peer: {reason}")
     return ZeebePeer([CLUSTER, compression, *files], tmp_path / "java.log")

@@ -1,0 +1,34 @@
+"""A pytest plugin that fails the run if a process that the tests started is still there."""
+
+import contextlib
+import os
+import uuid
+
+import psutil
+import pytest
+
+VARIABLE = "PYTEST_RUN_ID"
+EXIT_SECONDS = 10
+
+
+class Watch:
+    """Finds processes by a variable that they inherit, so that orphans are found too."""
+
+    def __init__(self):
+        self.run = os.environ[VARIABLE] = uuid.uuid4().hex
+
+    def started(self):
+        for process in psutil.process_iter(["environ", "cmdline"]):
+            # The benchmark's cleanup process ends with its parent.
+            is_reaper = " ".join(process.info["cmdline"] or ()).endswith("reaper.py")
+            if (process.info["environ"] or {}).get(VARIABLE) == self.run and not is_reaper:
+                yield process
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_sessionfinish(self, session):
+        psutil.wait_procs(list(self.started()), timeout=EXIT_SECONDS)
+        for process in self.started():
+            print(f"\nleft running by a test: {' '.join(process.info['cmdline'] or ())}")
+            session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.kill()
