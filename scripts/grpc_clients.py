@@ -1,7 +1,7 @@
 """Build what calls a node over gRPC in tests: the guide's clients, those of Zeebe, and h2spec.
 
-And what an edge's tests need: an identity provider, an LDAP directory, and what checks its audit
-log, which are Go's own packages for signed logs.
+And what an edge's tests need: upstreams, identity providers, an LDAP directory, and Go's own
+packages for signed logs, which check its audit log.
 
 Each gets a folder below the one given. Where its toolchain is not installed, the file "missing" in
 it says so, and the tests that need it are skipped. A toolchain that fails is an error.
@@ -14,7 +14,9 @@ import re
 import shutil
 import subprocess
 import sys
+import zipfile
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -28,6 +30,11 @@ GO_PLUGINS = (
     "google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.0",
 )
 DIRECTORY_PACKAGES = ("slapd", "libodbc2", "libltdl7", "libwrap0")
+ETCD_PACKAGES = ("etcd-server", "etcd-client")
+H2LOAD_PACKAGES = ("nghttp2-client", "libc-ares2", "libev4", "libjemalloc2", "libnghttp2-14")
+GATEWAY_PROTOCOL = "io.camunda:zeebe-gateway-protocol-impl:8.5.8"  # Apache-2.0
+KEYCLOAK = "org.keycloak:keycloak-quarkus-dist:26.7.3:zip"
+GRPC_GO = "google.golang.org/grpc@v1.86.0"
 H2SPEC = "github.com/summerwind/h2spec/cmd/h2spec@v2.2.1+incompatible"
 GO_MOD = "golang.org/x/mod@v0.27.0"
 ZBCTL = "github.com/camunda/zeebe/clients/go/v8/cmd/zbctl@v8.3.0"
@@ -132,14 +139,55 @@ def sumdb(folder: Path) -> None:
     run(folder, "go", "build", "-o", "sumdb", ".")
 
 
-def directory(folder: Path) -> None:
-    """Unpack OpenLDAP's server from Debian's packages, which needs no rights."""
+def grpc_go_interop(folder: Path) -> None:
+    """Build the client and the server of grpc-go's interoperability tests."""
+    programs = [f"{GRPC_GO.partition('@')[0]}/interop/{name}" for name in ("client", "server")]
+    run(folder, "go", "mod", "init", MODULE)
+    run(folder, "go", "get", GRPC_GO)
+    run(folder, "go", "build", "-o", ".", *programs)
+
+
+def artifact(folder: Path, coordinates: str) -> Path:
+    """Fetch one file from Maven Central."""
+    into = folder / "download"
+    run(
+        folder,
+        "mvn",
+        "-q",
+        "-B",
+        "dependency:copy",
+        f"-Dartifact={coordinates}",
+        f"-DoutputDirectory={into}",
+    )
+    (file,) = into.iterdir()
+    return file
+
+
+def gateway(folder: Path) -> None:
+    """Generate the classes of a grpcio server from Zeebe's gateway.proto."""
+    with zipfile.ZipFile(artifact(folder, GATEWAY_PROTOCOL)) as jar:
+        jar.extract("gateway.proto", folder)
+    outputs = ("--python_out=.", "--grpc_python_out=.")
+    run(folder, sys.executable, "-m", "grpc_tools.protoc", "-I.", *outputs, "gateway.proto")
+
+
+def keycloak(folder: Path) -> None:
+    """Unpack Keycloak into the folder "home", and prepare it for a quick start."""
+    with zipfile.ZipFile(artifact(folder, KEYCLOAK)) as archive:
+        archive.extractall(folder)
+    shutil.rmtree(folder / "download")
+    next(folder.glob("keycloak-*")).rename(folder / "home")
+    run(folder, "sh", "home/bin/kc.sh", "build", "--db=dev-file")
+
+
+def debian(packages: tuple[str, ...], folder: Path) -> None:
+    """Unpack Debian's packages, which needs no rights."""
     # With package lists of its own: the machine's may be absent or outdated.
     lists = folder / "lists"
     (lists / "partial").mkdir(parents=True)
     apt = ("apt-get", "-o", f"Dir::State::Lists={lists}", "-o", f"Dir::Cache={lists}")
     run(folder, *apt, "update")
-    run(folder, *apt, "download", *DIRECTORY_PACKAGES)
+    run(folder, *apt, "download", *packages)
     shutil.rmtree(lists)
     for package in folder.glob("*.deb"):
         run(folder, "dpkg-deb", "--extract", package, folder)
@@ -157,11 +205,16 @@ BUILDERS: dict[str, tuple[str, Callable[[Path], None], tuple[Path, ...]]] = {
     "camunda-node": ("npm", npm, (EDGE / "node",)),
     "zbctl": ("go", zbctl, (EDGE / "zbctl",)),
     "idp": ("npm", npm, (EDGE / "idp",)),
-    "slapd": ("apt-get", directory, ()),
+    "slapd": ("apt-get", partial(debian, DIRECTORY_PACKAGES), ()),
+    "etcd": ("apt-get", partial(debian, ETCD_PACKAGES), ()),
+    "h2load": ("apt-get", partial(debian, H2LOAD_PACKAGES), ()),
+    "gateway": ("mvn", gateway, ()),
+    "keycloak": ("mvn", keycloak, ()),
+    "grpc-go-interop": ("go", grpc_go_interop, ()),
 }
 """For each the tool that it needs, what builds it, and its sources; folders are copied."""
 
-FOR_TABLE = ("zeebe-java", "camunda-java", "camunda-node", "zbctl")
+FOR_TABLE = ("zeebe-java", "camunda-java", "camunda-node", "zbctl", "keycloak", "h2load")
 """Those that only `make edge` runs: they take minutes to build."""
 
 
