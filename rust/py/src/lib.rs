@@ -7,12 +7,14 @@
 mod built;
 mod cluster;
 mod convert;
+mod dispatch;
 mod errors;
 mod handlers;
 mod limits;
 mod material;
 mod node;
 mod peer;
+mod routing;
 mod runtime;
 mod statistics;
 mod stream;
@@ -57,13 +59,13 @@ mod _ztransport {
     #[pymodule_export]
     use crate::peer::link::Seed;
     #[pymodule_export]
+    use crate::peer::ticket::Ticket;
+    #[pymodule_export]
     use crate::runtime::bell::Bell;
     #[pymodule_export]
     use crate::runtime::core::Engine;
     #[pymodule_export]
     use crate::runtime::hooks::Host;
-    #[pymodule_export]
-    use crate::runtime::ticket::Ticket;
     #[pymodule_export]
     use crate::runtime::waiters::Waiter;
     #[pymodule_export]

@@ -10,14 +10,14 @@ use ztransport_engine::{
 };
 use ztransport_proto::zeebe::Compression;
 
+use crate::dispatch::notices::{Held, PeerEntry, new_link};
 use crate::errors;
-use crate::handlers::ambient::Ambient;
 use crate::handlers::inbox::Inbox;
-use crate::handlers::routes::{Counters, NodeEntry, Routes};
 use crate::limits;
 use crate::material::Material;
 use crate::peer::link::Link;
-use crate::peer::peers::{Held, PeerEntry, new_link};
+use crate::routing::ambient::Ambient;
+use crate::routing::routes::{Counters, NodeEntry, Routes};
 use crate::runtime::core::Engine;
 use crate::runtime::waiters::Waiter;
 use crate::statistics::NodeStatistics;

@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use ztransport_proto::statistics as proto;
 
-use crate::handlers::routes::{Counters, Slow};
+use crate::routing::routes::{Counters, Slow};
 
 /// Structs that Python gets as the dataclasses of their names and fields in `ztransport.statistics`.
 macro_rules! dataclasses {

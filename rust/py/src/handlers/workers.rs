@@ -7,8 +7,8 @@ use ztransport_engine::NodeKey;
 use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::errors::{self, Fault};
-use crate::handlers::ambient::Ambient;
 use crate::handlers::message::{Key, Message, report_failure};
+use crate::routing::ambient::Ambient;
 use crate::runtime::core::Engine;
 use crate::runtime::waiters::Waiter;
 use crate::stream::StreamCore;

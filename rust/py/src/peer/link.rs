@@ -14,9 +14,9 @@ use ztransport_proto::fault::Retry;
 
 use crate::convert;
 use crate::errors;
+use crate::peer::ticket::Ticket;
 use crate::runtime::core::{Core, Engine, Forgotten, collected};
 use crate::runtime::senders::Flow;
-use crate::runtime::ticket::Ticket;
 use crate::runtime::waiters::Waiter;
 use crate::statistics::PeerStatistics;
 

@@ -14,13 +14,13 @@ use ztransport_engine as engine;
 use ztransport_engine::{Batch, ConnectionKey, EngineSettings, IdleStrategy, NodeKey, PeerKey};
 use ztransport_proto::time::Time;
 
+use crate::dispatch;
+use crate::dispatch::notices::PeerEntry;
+use crate::dispatch::oneway::Early;
 use crate::errors::{self, Fault};
-use crate::handlers::dispatch;
 use crate::handlers::message::Key;
-use crate::handlers::oneway::Early;
 use crate::handlers::pool::Workers;
-use crate::handlers::routes::{ConnectionEntry, NodeEntry};
-use crate::peer::peers::PeerEntry;
+use crate::routing::routes::{ConnectionEntry, NodeEntry};
 use crate::runtime::ending::{self, Busy};
 use crate::runtime::hooks::Host;
 use crate::runtime::long_waits::Waits;

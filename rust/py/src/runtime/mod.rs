@@ -8,5 +8,4 @@ pub(crate) mod long_waits;
 pub(crate) mod pacer;
 pub(crate) mod senders;
 pub(crate) mod streak;
-pub(crate) mod ticket;
 pub(crate) mod waiters;

@@ -8,6 +8,7 @@ use ztransport_engine::{ConnectionKey, Refusal};
 use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::convert;
+use crate::dispatch::streams;
 use crate::errors::{self, Fault};
 use crate::handlers::message::Key;
 use crate::handlers::workers::JobKey;
@@ -15,7 +16,6 @@ use crate::peer::link::Link;
 use crate::runtime::core::Engine;
 use crate::runtime::senders::Flow;
 use crate::runtime::waiters::Waiter;
-use crate::stream::streams;
 use crate::stream::{State, StreamCore, Trouble};
 
 impl StreamCore {

@@ -1,7 +1,6 @@
 //! Streams: messages both ways on one subject, each way with its own credit and end.
 
 pub(crate) mod flow;
-pub(crate) mod streams;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, OnceLock};
@@ -17,10 +16,10 @@ use ztransport_proto::time::Time;
 use crate::convert;
 use crate::errors;
 use crate::handlers::message;
-use crate::handlers::routes::NodeEntry;
 use crate::peer::link::Link;
+use crate::peer::ticket::Ticket;
+use crate::routing::routes::NodeEntry;
 use crate::runtime::senders::Flow;
-use crate::runtime::ticket::Ticket;
 use crate::runtime::waiters::Waiter;
 
 #[derive(Default)]

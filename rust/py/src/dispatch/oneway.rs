@@ -7,10 +7,10 @@ use pyo3::types::{PyBytes, PyString};
 use ztransport_engine::Batch;
 use ztransport_proto::event::Payload;
 
-use crate::handlers::dispatch::Turn;
+use crate::dispatch::Turn;
 use crate::handlers::message::Envelope;
-use crate::handlers::routes::Route;
 use crate::peer::link::Link;
+use crate::routing::routes::Route;
 
 /// A message that came before its node had a handler. It holds its sender's credit.
 pub(crate) struct Early {

@@ -13,8 +13,8 @@ use ztransport_proto::time::Time;
 use crate::convert;
 use crate::handlers::message::Key;
 use crate::handlers::pool;
-use crate::handlers::routes::{ConnectionEntry, Handler, Route};
 use crate::peer::link::Link;
+use crate::routing::routes::{ConnectionEntry, Handler, Route};
 use crate::runtime::core::{Core, Engine};
 use crate::stream::{StreamCore, Trouble};
 

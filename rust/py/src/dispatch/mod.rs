@@ -1,5 +1,9 @@
 //! One turn: what arrived goes to handlers, subscriptions, streams and waiting tasks.
 
+pub(crate) mod notices;
+pub(crate) mod oneway;
+pub(crate) mod streams;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -12,18 +16,16 @@ use ztransport_proto::event::{Event, Payload};
 use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::convert;
+use crate::dispatch::streams::Opening;
 use crate::errors::{self, Fault};
 use crate::handlers::inbox::Run;
 use crate::handlers::message::{self, Envelope, Message};
 use crate::handlers::pool;
-use crate::handlers::routes::{Handler, Route};
 use crate::peer::link::Link;
-use crate::peer::peers;
+use crate::routing::routes::{Handler, Route};
 use crate::runtime::core::Engine;
 use crate::runtime::ending::Busy;
 use crate::runtime::long_waits;
-use crate::stream::streams;
-use crate::stream::streams::Opening;
 
 /// How often, between handlers, the age of the output is looked at.
 const OVERDUE_CHECK: Duration = Duration::from_micros(40);
@@ -131,7 +133,7 @@ impl<'a, 'py> Turn<'a, 'py> {
     fn work(&mut self, batch: &mut Batch) -> PyResult<()> {
         for notice in std::mem::take(&mut batch.notices) {
             let (peer, node) = (batch.peer, batch.node);
-            peers::handle(self.engine, peer, node, notice, &mut batch.info)?;
+            notices::handle(self.engine, peer, node, notice, &mut batch.info)?;
         }
         // Only now: the notices may have made the peer.
         self.handler_began = Instant::now();
@@ -193,7 +195,7 @@ impl<'a, 'py> Turn<'a, 'py> {
                 let value = PyBytes::new(self.py, batch.bytes(&payload))
                     .into_any()
                     .unbind();
-                peers::complete(self.engine, token, Ok(value))
+                notices::complete(self.engine, token, Ok(value))
             }
             Event::Request {
                 id,
@@ -229,10 +231,10 @@ impl<'a, 'py> Turn<'a, 'py> {
                     FaultCode::Cancelled => errors::expired(self.py),
                     _ => errors::fault(self.py, code, retry, &convert::text(batch.bytes(&text))),
                 };
-                peers::complete(self.engine, token, Err(error))
+                notices::complete(self.engine, token, Err(error))
             }
             Event::Expired { token } => {
-                peers::complete(self.engine, token, Err(errors::expired(self.py)))
+                notices::complete(self.engine, token, Err(errors::expired(self.py)))
             }
             Event::Cancelled { id } => pool::cancel(self.engine, (self.from, id)),
             Event::Room { subject } => {

@@ -10,14 +10,14 @@ use ztransport_proto::fault::Retry;
 use ztransport_proto::flow_control::Limit;
 
 use crate::cluster;
+use crate::dispatch::streams;
 use crate::errors;
 use crate::handlers::pool;
-use crate::handlers::routes::{ConnectionEntry, NodeEntry, Route};
 use crate::peer::link::{Link, Seed};
+use crate::routing::routes::{ConnectionEntry, NodeEntry, Route};
 use crate::runtime::core::{Core, Engine};
 use crate::runtime::long_waits;
 use crate::runtime::waiters::{Entry, results_list};
-use crate::stream::streams;
 
 /// Who keeps the link object of a peer.
 pub(crate) enum Held {

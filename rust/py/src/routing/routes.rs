@@ -10,11 +10,11 @@ use pyo3::types::PyString;
 use ztransport_engine::{Engine, NodeKey};
 use ztransport_proto::flow_control::HandlerQueue;
 
-use crate::handlers::ambient::Ambient;
+use crate::dispatch::streams::QueuedHandler;
 use crate::handlers::inbox::Inbox;
 use crate::handlers::workers::Worker;
+use crate::routing::ambient::Ambient;
 use crate::stream::StreamCore;
-use crate::stream::streams::QueuedHandler;
 
 /// Subjects with slow handlers that are told apart; more are not counted by name.
 const SLOW_SUBJECTS_MAX: usize = 256;
