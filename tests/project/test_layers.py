@@ -26,7 +26,7 @@ def imports(crate, depth):
     return graph
 
 
-@pytest.mark.parametrize(("crate", "depth"), [("engine", 1)])
+@pytest.mark.parametrize(("crate", "depth"), [("engine", 1), ("py", 1), ("py", 9)])
 def test_modules_import_no_cycle(crate, depth):
     graph = imports(crate, depth)
     assert any(graph.values())

@@ -1,13 +1,19 @@
-//! The Python binding of ztransport: what must touch both worlds and no protocol rule.
+//! The Python binding of ztransport. It has layers, and each imports only those before it:
 //!
-//! The module only lists what it exports. Conversions stand in `convert` and `errors`, waking a
-//! host loop in `hooks` and `waiters`, the engine of one loop in `core`, and what a turn does with
-//! what arrived in `dispatch`.
+//! 1. `convert`, `errors`, `limits`, `material`, `statistics`: values across the language border.
+//! 2. `routing`: the state of a node, and which handler serves which subject.
+//! 3. `runtime`: the engine of one event loop, the one way to enter it, and waiting tasks.
+//! 4. `peer`: handles of peers, and what is sent to them.
+//! 5. `handlers`: messages, the task pool of async handlers, and subscriptions.
+//! 6. `stream`, `cluster` and `node`.
+//! 7. `dispatch`: one turn, which hands what arrived to the layers below.
+//! 8. `engine`: the methods that the event loop calls.
 
 mod built;
 mod cluster;
 mod convert;
 mod dispatch;
+mod engine;
 mod errors;
 mod handlers;
 mod limits;
@@ -53,8 +59,6 @@ mod _ztransport {
     #[pymodule_export]
     use crate::material::Material;
     #[pymodule_export]
-    use crate::node::NodeCore;
-    #[pymodule_export]
     use crate::peer::link::Link;
     #[pymodule_export]
     use crate::peer::link::Seed;
@@ -65,9 +69,11 @@ mod _ztransport {
     #[pymodule_export]
     use crate::runtime::core::Engine;
     #[pymodule_export]
+    use crate::runtime::core::Waiter;
+    #[pymodule_export]
     use crate::runtime::hooks::Host;
     #[pymodule_export]
-    use crate::runtime::waiters::Waiter;
+    use crate::runtime::node::NodeCore;
     #[pymodule_export]
-    use crate::stream::StreamCore;
+    use crate::stream::state::StreamCore;
 }

@@ -1,37 +1,25 @@
-//! A node as Python sees it.
+//! The Python methods of a node.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use ztransport_engine::{
-    Accept, DialOptions, Dialling, NodeKey, NodeSettings, Protocol, ZeebeSettings,
-};
+use ztransport_engine::{Accept, DialOptions, Dialling, NodeSettings, Protocol, ZeebeSettings};
 use ztransport_proto::zeebe::Compression;
 
-use crate::dispatch::notices::{Held, PeerEntry, new_link};
 use crate::errors;
 use crate::handlers::inbox::Inbox;
 use crate::limits;
 use crate::material::Material;
+use crate::peer::entry::{Held, PeerEntry, new_link};
 use crate::peer::link::Link;
 use crate::routing::ambient::Ambient;
-use crate::routing::routes::{Counters, NodeEntry, Routes};
-use crate::runtime::core::Engine;
-use crate::runtime::waiters::Waiter;
-use crate::statistics::NodeStatistics;
-
-/// One node; `Node` in Python is below it.
-#[pyclass(frozen, subclass, weakref, module = "ztransport._ztransport")]
-pub(crate) struct NodeCore {
-    pub(crate) engine: Py<Engine>,
-    pub(crate) key: NodeKey,
-    cluster: String,
-    node_id: String,
-    /// Which methods gRPC clients call as streams.
-    grpc: Arc<ztransport_grpc::Server>,
-}
+use crate::routing::node::NodeEntry;
+use crate::routing::routes::Routes;
+use crate::runtime::core::{Engine, Waiter};
+use crate::runtime::node::NodeCore;
+use crate::statistics::{Counters, NodeStatistics};
 
 #[pymethods]
 impl NodeCore {
@@ -76,7 +64,6 @@ impl NodeCore {
         };
         let entry = NodeEntry {
             routes: Routes::new(Ambient::here(py)?),
-            idle: Vec::new(),
             counters: Counters::default(),
             peer_class,
             stream_class,
@@ -94,16 +81,19 @@ impl NodeCore {
             is_leaving: false,
             drained: false,
         };
-        let mut core = engine.get().lock(py)?;
-        let opened = core.engine.open_node(settings);
+        let opened = engine
+            .get()
+            .with(py, |core| core.engine.open_node(settings))?;
         let key = opened.map_err(|failure| errors::failure(py, &failure, None))?;
-        if let Some(value) = core.engine.node_value(key) {
-            value.set(entry);
-        }
         let grpc = Arc::<ztransport_grpc::Server>::default();
-        if protocols.iter().any(|name| name == PROTOCOLS[2]) {
-            core.engine.take_guests(key, Arc::clone(&grpc) as _);
-        }
+        engine.get().with(py, |core| {
+            if let Some(value) = core.engine.node_value(key) {
+                value.set(entry);
+            }
+            if protocols.iter().any(|name| name == PROTOCOLS[2]) {
+                core.engine.take_guests(key, Arc::clone(&grpc) as _);
+            }
+        })?;
         Ok(NodeCore {
             engine: engine.clone().unbind(),
             key,
@@ -128,20 +118,21 @@ impl NodeCore {
         &self.node_id
     }
 
-    /// The address others are told, and whether Zeebe's protocol is taken there.
+    /// The advertised address, and whether Zeebe's protocol is accepted there.
     fn _advertised(&self, py: Python<'_>) -> PyResult<(String, bool)> {
-        let core = self.engine.get().lock(py)?;
-        let told = core.engine.advertised(self.key);
-        let told = told.map(|(address, zeebe)| (address.to_owned(), zeebe));
-        drop(core);
-        told.ok_or_else(|| errors::closed(py, "node"))
+        let advertised = self.engine.get().with(py, |core| {
+            let (address, zeebe) = core.engine.advertised(self.key)?;
+            Some((address.to_owned(), zeebe))
+        })?;
+        advertised.ok_or_else(|| errors::closed(py, "node"))
     }
 
     /// Listens and returns the address that was bound.
     fn _listen(&self, py: Python<'_>, address: &str) -> PyResult<String> {
-        let mut core = self.engine.get().lock(py)?;
-        let bound = core.engine.listen(self.key, address);
-        drop(core);
+        let bound = self
+            .engine
+            .get()
+            .with(py, |core| core.engine.listen(self.key, address))?;
         bound.map_err(|failure| errors::failure(py, &failure, None))
     }
 
@@ -158,28 +149,30 @@ impl NodeCore {
     ) -> PyResult<Py<Link>> {
         let engine = self.engine.bind(py);
         let protocol = dialled_protocol(py, protocol)?;
-        let mut core = engine.get().lock(py)?;
         let options = DialOptions {
             is_pooled: pooled,
             pool,
             protocol,
             server_name,
         };
-        let dialled = core.engine.connect(self.key, address, &options);
-        let known = dialled.as_ref().ok().and_then(|peer| core.peer(*peer));
-        if let Some(link) = known.and_then(|entry| entry.held.link(py)) {
+        let (dialled, known) = engine.get().with(py, |core| {
+            let dialled = core.engine.connect(self.key, address, &options);
+            let known = dialled.as_ref().ok().and_then(|peer| core.peer(*peer));
+            (dialled, known.and_then(|entry| entry.held.link(py)))
+        })?;
+        if let Some(link) = known {
             return Ok(link);
         }
-        engine.get().finish(py, core)?;
         let peer = dialled.map_err(|failure| errors::failure(py, &failure, None))?;
         let link = new_link(engine, peer, self.key)?;
         let held = match pooled {
             true => Held::Here(link.clone_ref(py)),
             false => Held::by_user(link.bind(py))?,
         };
-        let mut core = engine.get().lock(py)?;
-        link.get().learn(core.engine.peer_info(peer));
-        core.keep_peer(peer, PeerEntry::new(held, self.key));
+        engine.get().with(py, |core| {
+            link.get().learn(core.engine.peer_info(peer));
+            core.keep_peer(peer, PeerEntry::new(held, self.key));
+        })?;
         Ok(link)
     }
 
@@ -216,22 +209,19 @@ impl NodeCore {
 
     /// Sets what takes calls for which there is no handler yet; none when all are set.
     fn _handle_early(&self, py: Python<'_>, function: Option<Py<PyAny>>) -> PyResult<()> {
-        let mut core = self.engine.get().lock(py)?;
-        let former = core.node(self.key).map(|node| {
+        self.with(py, |node| {
             let early = function.map(|function| node.routes.handler(function, true));
             std::mem::replace(&mut node.early, early)
-        });
-        drop(core);
-        drop(former);
+        })?;
         Ok(())
     }
 
     /// Keeps one-way messages that have no handler yet, and calls `tell` for each; none ends that.
     fn _keep_early(&self, py: Python<'_>, mut tell: Option<Py<PyAny>>) -> PyResult<()> {
-        if let Some(node) = self.engine.get().lock(py)?.node(self.key) {
+        self.with(py, |node| {
             std::mem::swap(&mut node.on_early_message, &mut tell);
-        }
-        self.tell_handlers(py)
+        })?;
+        self.notify_handlers(py)
     }
 
     /// What to wait for until handlers come or go; none if the node takes nothing new.
@@ -248,16 +238,14 @@ impl NodeCore {
         subject: &str,
         streams: bool,
     ) -> PyResult<Option<Py<PyAny>>> {
-        let mut core = self.engine.get().lock(py)?;
-        let node = core.node(self.key);
-        Ok(node.and_then(|node| node.routes.function(py, subject, streams)))
+        Ok(self
+            .with(py, |node| node.routes.function(py, subject, streams))?
+            .flatten())
     }
 
     /// Whether any handler is for subjects that begin with `prefix`.
     fn _serves(&self, py: Python<'_>, prefix: &str) -> PyResult<bool> {
-        let mut core = self.engine.get().lock(py)?;
-        let node = core.node(self.key);
-        Ok(node.is_some_and(|node| node.routes.serves(prefix)))
+        Ok(self.with(py, |node| node.routes.serves(prefix))? == Some(true))
     }
 
     /// Takes a handler away; `False` if there is none.
@@ -279,10 +267,14 @@ impl NodeCore {
 
     /// The peers that are connected, both ways.
     fn _peers(&self, py: Python<'_>) -> PyResult<Vec<Py<Link>>> {
-        let mut core = self.engine.get().lock(py)?;
-        let peers = core.engine.peers(self.key).into_iter();
-        let links = peers.filter_map(|peer| core.peer(peer)?.held.link(py));
-        Ok(links.filter(|link| link.get().is_up()).collect())
+        let mut links: Vec<_> = self.engine.get().with(py, |core| {
+            let peers = core.engine.peers(self.key).into_iter();
+            peers
+                .filter_map(|peer| core.peer(peer)?.held.link(py))
+                .collect()
+        })?;
+        links.retain(|link| link.get().is_up());
+        Ok(links)
     }
 
     /// What to wait for until a peer comes or goes.
@@ -293,19 +285,15 @@ impl NodeCore {
 
     /// How often peers have come and gone.
     fn _peer_changes(&self, py: Python<'_>) -> PyResult<u64> {
-        let mut core = self.engine.get().lock(py)?;
-        Ok(core.node(self.key).map_or(0, |node| node.peer_changes))
+        Ok(self.with(py, |node| node.peer_changes)?.unwrap_or(0))
     }
 
     /// Gives a subject's one-way messages to an inbox.
     fn _subscribe(&self, py: Python<'_>, subject: &str, inbox: Py<Inbox>) -> PyResult<()> {
-        let mut core = self.engine.get().lock(py)?;
-        let node = core.node(self.key);
-        let added = node.map(|node| node.routes.subscribe(subject, inbox));
-        drop(core);
+        let added = self.with(py, |node| node.routes.subscribe(subject, inbox.into_any()))?;
         self.engine.get().generation.fetch_add(1, Ordering::Relaxed);
         match added {
-            Some(true) => self.tell_handlers(py),
+            Some(true) => self.notify_handlers(py),
             Some(false) => {
                 let text = format!("{subject:?} has a subscriber: close that one first");
                 Err(errors::configuration(py, &text))
@@ -316,13 +304,11 @@ impl NodeCore {
 
     /// Takes nothing new and finishes what runs.
     fn _drain(&self, py: Python<'_>) -> PyResult<()> {
-        self.tell_handlers(py)?;
-        let mut core = self.engine.get().lock(py)?;
-        if let Some(node) = core.node(self.key) {
-            node.is_leaving = true;
-        }
-        core.engine.drain_node(self.key);
-        self.engine.get().finish(py, core)
+        self.notify_handlers(py)?;
+        self.with(py, |node| node.is_leaving = true)?;
+        self.engine
+            .get()
+            .with(py, |core| core.engine.drain_node(self.key))
     }
 
     /// What to wait for until the drain is over; none if it is.
@@ -332,17 +318,18 @@ impl NodeCore {
 
     /// Cuts everything; what still waits fails in the next turn.
     fn _close(&self, py: Python<'_>) -> PyResult<()> {
-        let mut core = self.engine.get().lock(py)?;
-        let Some(mut entry) = core.engine.close_node(self.key).take::<NodeEntry>() else {
+        let closed = self.engine.get().with(py, |core| {
+            let mut entry = core.engine.close_node(self.key).take::<NodeEntry>()?;
+            core.wake(entry.watching.drain(..));
+            Some((entry, core.workers().take_idle(self.key)))
+        })?;
+        let Some((entry, idle)) = closed else {
             return Ok(());
         };
-        let watching = core.waiters.take_signals(&mut entry.watching);
-        drop(core);
-        self.engine.get().resume_all(py, watching)?;
         for inbox in entry.routes.inboxes() {
-            inbox.get().end(py)?;
+            inbox.bind(py).cast::<Inbox>()?.get().end(py)?;
         }
-        for (_, worker) in &entry.idle {
+        for (_, worker) in &idle {
             worker.get().cancel(py)?;
         }
         self.engine.get().generation.fetch_add(1, Ordering::Relaxed);
@@ -351,60 +338,57 @@ impl NodeCore {
 
     /// Takes other keys and trust; returns how many connections that ended.
     fn _publish_tls(&self, py: Python<'_>, material: &Bound<'_, Material>) -> PyResult<usize> {
-        let mut core = self.engine.get().lock(py)?;
         let material = material.get().inner.clone();
-        let published = core.engine.reload_tls(self.key, material);
-        self.engine.get().finish(py, core)?;
+        let published = self
+            .engine
+            .get()
+            .with(py, |core| core.engine.reload_tls(self.key, material))?;
         published.map_err(|failure| errors::failure(py, &failure, None))
     }
 
     /// Counts keys and trust that could not be taken.
     fn _count_tls_failure(&self, py: Python<'_>) -> PyResult<()> {
-        let mut core = self.engine.get().lock(py)?;
-        if let Some(node) = core.node(self.key) {
-            node.counters.tls_reload_failures += 1;
-        }
-        Ok(())
+        self.with(py, |node| node.counters.tls_reload_failures += 1)
+            .map(drop)
     }
 
     /// Counters since the node was opened.
     fn statistics(&self, py: Python<'_>) -> PyResult<NodeStatistics> {
-        let mut core = self.engine.get().lock(py)?;
-        let counted = core.engine.node_statistics(self.key);
-        let own = core.node(self.key);
-        let both = counted
-            .zip(own)
-            .map(|(counted, own)| NodeStatistics::new(counted, &own.counters));
-        drop(core);
+        let both = self.engine.get().with(py, |core| {
+            let counted = core.engine.node_statistics(self.key)?;
+            Some(NodeStatistics::new(counted, &core.node(self.key)?.counters))
+        })?;
         both.ok_or_else(|| errors::closed(py, "node"))
     }
 }
 
 impl NodeCore {
+    /// Runs `act` on the node's state; none if the node is closed.
+    fn with<T>(
+        &self,
+        py: Python<'_>,
+        act: impl FnOnce(&mut NodeEntry) -> T,
+    ) -> PyResult<Option<T>> {
+        self.engine.get().with_node(py, self.key, act)
+    }
+
     /// Changes the routes. What was replaced is returned, to be dropped when the engine is free.
     fn change<T>(&self, py: Python<'_>, change: impl FnOnce(&mut Routes) -> T) -> PyResult<T> {
-        let mut core = self.engine.get().lock(py)?;
-        let replaced = core.node(self.key).map(|node| change(&mut node.routes));
-        drop(core);
+        let replaced = self.with(py, |node| change(&mut node.routes))?;
         self.engine.get().generation.fetch_add(1, Ordering::Relaxed);
-        self.tell_handlers(py)?;
+        self.notify_handlers(py)?;
         replaced.ok_or_else(|| errors::closed(py, "node"))
     }
 
     /// Handlers have changed, or will not any more: who waits for that goes on.
-    fn tell_handlers(&self, py: Python<'_>) -> PyResult<()> {
-        let mut guard = self.engine.get().lock(py)?;
-        let core = &mut *guard;
-        if !core.early.is_empty() {
-            core.is_early_due = true;
-            core.engine.wake();
-        }
-        let Some(node) = NodeEntry::of(&mut core.engine, self.key) else {
-            return Ok(());
-        };
-        let waiting = core.waiters.take_signals(&mut node.for_handlers);
-        drop(guard);
-        self.engine.get().resume_all(py, waiting)
+    fn notify_handlers(&self, py: Python<'_>) -> PyResult<()> {
+        self.engine.get().with(py, |core| {
+            core.offer_early();
+            let waiting = core
+                .node(self.key)
+                .map(|node| std::mem::take(&mut node.for_handlers));
+            core.wake(waiting.unwrap_or_default());
+        })
     }
 
     /// Parks a task in one of the node's lists; none if the node is closed or has no such list.
@@ -413,18 +397,9 @@ impl NodeCore {
         py: Python<'_>,
         list: impl FnOnce(&mut NodeEntry) -> Option<&mut Vec<u64>>,
     ) -> PyResult<Option<Py<Waiter>>> {
-        let engine = self.engine.bind(py);
-        let sleeper = engine.get().host(py).sleeper(py)?;
-        let mut guard = engine.get().lock(py)?;
-        let core = &mut *guard;
-        let Some(list) = NodeEntry::of(&mut core.engine, self.key).and_then(list) else {
-            return Ok(None);
-        };
-        // Who has given up is gone from the table, and needs no room here.
-        list.retain(|token| core.waiters.get(*token).is_some());
-        let waiter = core.waiters.park(engine, sleeper)?;
-        list.push(waiter.get().token());
-        Ok(Some(waiter))
+        Engine::park_in(self.engine.bind(py), |engine| {
+            NodeEntry::of(engine, self.key).and_then(list)
+        })
     }
 }
 

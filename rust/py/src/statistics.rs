@@ -7,7 +7,37 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use ztransport_proto::statistics as proto;
 
-use crate::routing::routes::{Counters, Slow};
+/// Subjects with slow handlers that are told apart; more are not counted by name.
+const SLOW_SUBJECTS_MAX: usize = 256;
+
+/// Calls of a handler that took longer than the budget.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Slow {
+    pub(crate) count: u64,
+    pub(crate) max_ns: u64,
+}
+
+/// What the binding counts for a node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) unroutable: u64,
+    pub(crate) long_waits: BTreeMap<&'static str, u64>,
+    pub(crate) unanswered: u64,
+    pub(crate) handler_failures: u64,
+    pub(crate) tls_reload_failures: u64,
+    pub(crate) slow: BTreeMap<String, Slow>,
+}
+
+impl Counters {
+    pub(crate) fn count_slow(&mut self, subject: &str, nanos: u64) {
+        if !self.slow.contains_key(subject) && self.slow.len() >= SLOW_SUBJECTS_MAX {
+            return;
+        }
+        let slow = self.slow.entry(subject.to_owned()).or_default();
+        slow.count += 1;
+        slow.max_ns = slow.max_ns.max(nanos);
+    }
+}
 
 /// Structs that Python gets as the dataclasses of their names and fields in `ztransport.statistics`.
 macro_rules! dataclasses {

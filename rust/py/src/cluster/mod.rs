@@ -10,7 +10,8 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 use ztransport_engine::{
-    End, FailureKind, Member, MemberStatus, MembershipSettings, NAME_PROPERTY, NodeKey, Seen,
+    End, Failure, FailureKind, Member, MemberStatus, MembershipSettings, NAME_PROPERTY, NodeKey,
+    Seen,
 };
 use ztransport_gossip::error::Drop as Dropped;
 use ztransport_gossip::limits::Floor;
@@ -20,8 +21,8 @@ use ztransport_gossip::wire::{Properties, State};
 use ztransport_gossip::{Misuse, Rotation, Settings};
 
 use crate::errors;
-use crate::node::NodeCore;
 use crate::runtime::core::Engine;
+use crate::runtime::node::NodeCore;
 
 /// One node's membership.
 #[pyclass(frozen, module = "ztransport._ztransport")]
@@ -62,12 +63,13 @@ impl Membership {
             streams_only,
         };
         let NodeCore { engine, key, .. } = node.get();
-        let mut core = engine.get().lock(py)?;
-        let opened = core.engine.open_membership(*key, settings);
+        let opened = engine
+            .get()
+            .with(py, |core| core.engine.open_membership(*key, settings))?;
         opened.map_err(|failure| errors::failure(py, &failure, None))?;
-        if let Some(entry) = core.node(*key) {
-            entry.members_changed = Some(changed);
-        }
+        engine
+            .get()
+            .with_node(py, *key, |entry| entry.members_changed.replace(changed))?;
         Ok(Membership {
             engine: engine.clone_ref(py),
             node: *key,
@@ -76,10 +78,7 @@ impl Membership {
 
     /// Members that have changed since the last call, and how the membership has ended, if it has.
     fn take<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyList>, Option<&'static str>)> {
-        let mut core = self.engine.get().lock(py)?;
-        let news = core.engine.member(self.node).map(Member::take_news);
-        drop(core);
-        let news = news.map_err(|failure| errors::failure(py, &failure, None))?;
+        let news = self.with(py, |member| Ok(member.take_news()))?;
         let members = PyList::empty(py);
         for seen in &news.changes {
             members.append(member(py, seen)?)?;
@@ -95,24 +94,19 @@ impl Membership {
         properties: BTreeMap<String, PyBackedBytes>,
     ) -> PyResult<()> {
         let encoded = encoded(py, &properties)?;
-        let mut core = self.engine.get().lock(py)?;
-        let member = core.engine.member(self.node);
-        let told = member.and_then(|member| member.update_properties(encoded));
-        told.map_err(|failure| errors::failure(py, &failure, None))
+        self.with(py, |member| member.update_properties(encoded))
     }
 
     /// Begins to replace the cluster key; returns the new key's epoch.
     fn install_key(&self, py: Python<'_>, key: &[u8]) -> PyResult<u8> {
-        let mut core = self.engine.get().lock(py)?;
-        let member = core.engine.member(self.node);
-        let begun = member.and_then(|member| member.install_key(key));
-        begun.map_err(|failure| errors::failure(py, &failure, None))
+        self.with(py, |member| member.install_key(key))
     }
 
     /// Begins to leave.
     fn leave(&self, py: Python<'_>) -> PyResult<()> {
-        let mut core = self.engine.get().lock(py)?;
-        match core.engine.member(self.node).and_then(Member::leave) {
+        match self.engine.get().with(py, |core| {
+            core.engine.member(self.node).and_then(Member::leave)
+        })? {
             // It has left with its node.
             Err(failure) if *failure.kind() == FailureKind::Closed => Ok(()),
             begun => begun.map_err(|failure| errors::failure(py, &failure, None)),
@@ -121,12 +115,10 @@ impl Membership {
 
     /// Ends without a word; whoever has not left is dead to the others.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        let mut core = self.engine.get().lock(py)?;
-        core.engine.close_membership(self.node);
-        let entry = core.node(self.node);
-        let changed = entry.and_then(|entry| entry.members_changed.take());
-        drop(core);
-        drop(changed);
+        self.engine.get().with(py, |core| {
+            core.engine.close_membership(self.node);
+            core.node(self.node)?.members_changed.take()
+        })?;
         Ok(())
     }
 
@@ -154,22 +146,32 @@ impl Membership {
 }
 
 impl Membership {
+    fn with<T>(
+        &self,
+        py: Python<'_>,
+        act: impl FnOnce(&mut Member) -> Result<T, Failure>,
+    ) -> PyResult<T> {
+        let result = self
+            .engine
+            .get()
+            .with(py, |core| core.engine.member(self.node).and_then(act))?;
+        result.map_err(|failure| errors::failure(py, &failure, None))
+    }
+
     fn status(&self, py: Python<'_>) -> PyResult<(MemberStatus, usize)> {
-        let mut core = self.engine.get().lock(py)?;
-        let status = core.engine.member(self.node).map(|member| member.status());
-        drop(core);
-        status.map_err(|failure| errors::failure(py, &failure, None))
+        self.with(py, |member| Ok(member.status()))
     }
 }
 
 /// Calls the membership of a node that has news.
 pub(crate) fn changed(engine: &Bound<'_, Engine>, node: NodeKey) -> PyResult<()> {
     let py = engine.py();
-    let mut core = engine.get().lock(py)?;
-    let entry = core.node(node);
-    let changed = entry.and_then(|entry| Some(entry.members_changed.as_ref()?.clone_ref(py)));
-    drop(core);
-    changed.map_or(Ok(()), |changed| changed.call0(py).map(drop))
+    let changed = engine.get().with_node(py, node, |entry| {
+        Some(entry.members_changed.as_ref()?.clone_ref(py))
+    })?;
+    changed
+        .flatten()
+        .map_or(Ok(()), |changed| changed.call0(py).map(drop))
 }
 
 pub(crate) fn misuse(py: Python<'_>, misuse: &Misuse) -> PyErr {

@@ -1,71 +1,70 @@
-//! One turn: what arrived goes to handlers, subscriptions, streams and waiting tasks.
+//! One turn of the event loop: what arrived goes to handlers, subscriptions, streams and waiting tasks.
 
-pub(crate) mod notices;
-pub(crate) mod oneway;
-pub(crate) mod streams;
+mod long_waits;
+mod notices;
+mod oneway;
+mod streams;
+mod subjects;
+mod turn;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use pyo3::exceptions::{PyException, PyRuntimeError};
+use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use ztransport_engine::{Batch, ConnectionKey, NodeKey, Poll};
+use ztransport_engine::{Batch, NodeKey, Poll};
 use ztransport_proto::event::{Event, Payload};
 use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::convert;
 use crate::dispatch::streams::Opening;
+use crate::dispatch::turn::Turn;
 use crate::errors::{self, Fault};
-use crate::handlers::inbox::Run;
-use crate::handlers::message::{self, Envelope, Message};
+use crate::handlers::message::{self, Envelope};
 use crate::handlers::pool;
-use crate::peer::link::Link;
-use crate::routing::routes::{Handler, Route};
+use crate::routing::routes::Handler;
 use crate::runtime::core::Engine;
 use crate::runtime::ending::Busy;
-use crate::runtime::long_waits;
-
-/// How often, between handlers, the age of the output is looked at.
-const OVERDUE_CHECK: Duration = Duration::from_micros(40);
+use crate::stream::table;
 
 /// Runs one turn and writes what it produced. `True` if there is more to do.
 pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let py = engine.py();
     let _busy = Busy::new();
-    let mut core = engine.get().lock(py)?;
-    let Some(mut batch) = core.batch.take() else {
+    let begun = engine.get().with(py, |core| {
+        let batch = core.batch.take()?;
+        core.turn_began = core.waiters.latest();
+        core.streak.end();
+        pool::begin_turn(core);
+        engine.get().end_forgotten(core);
+        let senders = core.senders.release_backlog();
+        Some((batch, core.take_early(), senders))
+    })?;
+    let Some((mut batch, early, senders)) = begun else {
         return Err(PyRuntimeError::new_err(
             "a turn is running: a handler cannot run another",
         ));
     };
-    core.turn_began = core.waiters.latest();
-    core.streak.end();
-    pool::begin_turn(&mut core);
-    engine.get().end_forgotten(&mut core);
-    let early = std::mem::take(&mut core.is_early_due).then(|| std::mem::take(&mut core.early));
-    let mut senders = core.senders.release_backlog();
-    let senders = core.waiters.take_signals(&mut senders);
-    drop(core);
-    let host = engine.get().host(py);
+    let host = engine.get().host();
     host.forget_scopes();
     host.set_in_turn(true);
     let mut turn = Turn::new(engine);
     let delivered = early.map_or(Ok(()), |early| turn.deliver_early(early));
     let more = delivered.and_then(|()| {
-        engine.get().resume_all(py, senders)?;
+        engine.get().with(py, |core| core.wake(senders))?;
         let more = turn.run(&mut batch)?;
         long_waits::report_due(engine)?;
-        streams::start_due(engine).map(|()| more)
+        table::start_due(engine).map(|()| more)
     });
     let more = pool::end_turn(engine).and_then(|left| Ok(more? || left));
     host.set_in_turn(false);
-    let mut core = engine.get().lock(py)?;
-    core.batch = Some(batch);
-    core.engine.flush();
-    let more = more.map(|more| more || core.senders.has_backlog());
-    drop(core);
+    let has_backlog = engine.get().with(py, |core| {
+        core.batch = Some(batch);
+        core.engine.flush();
+        core.senders.has_backlog()
+    })?;
+    let more = more.map(|more| more || has_backlog);
     turn.fatal.map_or(more, Err)
 }
 
@@ -73,55 +72,25 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
 /// the waits it began end with an error, and not in a loop without end.
 pub(crate) fn refuse_nested(engine: &Bound<'_, Engine>) -> PyResult<()> {
     let py = engine.py();
-    let core = engine.get().lock(py)?;
-    let begun = core.waiters.begun_since(py, core.turn_began);
-    drop(core);
+    let begun = engine
+        .get()
+        .with(py, |core| core.waiters.begun_since(py, core.turn_began))?;
     for (token, waiter) in begun {
         engine.get().abort(py, token)?;
         let text = "a plain handler cannot run the event loop: make it an `async def` and await";
         let raised = errors::error(py, "NotSupported", text, None);
-        engine.get().host(py).resume(py, &waiter, Err(raised))?;
+        waiter.get().resume(py, Err(raised))?;
     }
     Ok(())
 }
 
-/// What one turn keeps between two messages.
-pub(crate) struct Turn<'a, 'py> {
-    pub(crate) engine: &'a Bound<'py, Engine>,
-    pub(crate) py: Python<'py>,
-    pub(crate) from: ConnectionKey,
-    pub(crate) link: Option<Py<Link>>,
-    /// The route of the last message: the next is often for the same subject.
-    pub(crate) last: Option<(u16, u64, Arc<Route>)>,
-    pub(crate) run: Run,
-    /// Consumed one-way messages whose credit was not given back yet.
-    pub(crate) consumed: Option<(u16, u32, u64)>,
-    pub(crate) handler_began: Instant,
-    pub(crate) overdue_checked: Instant,
-    /// An exception that must not be swallowed, such as `KeyboardInterrupt`.
-    pub(crate) fatal: Option<PyErr>,
-}
-
-impl<'a, 'py> Turn<'a, 'py> {
-    fn new(engine: &'a Bound<'py, Engine>) -> Turn<'a, 'py> {
-        let now = Instant::now();
-        Turn {
-            engine,
-            py: engine.py(),
-            from: ConnectionKey::default(),
-            link: None,
-            last: None,
-            run: Run::default(),
-            consumed: None,
-            handler_began: now,
-            overdue_checked: now,
-            fatal: None,
-        }
-    }
-
+impl Turn<'_, '_> {
     fn run(&mut self, batch: &mut Batch) -> PyResult<bool> {
         loop {
-            let polled = self.engine.get().lock(self.py)?.engine.poll(batch);
+            let polled = self
+                .engine
+                .get()
+                .with(self.py, |core| core.engine.poll(batch))?;
             match polled.map_err(|failure| errors::failure(self.py, &failure, None))? {
                 Poll::Idle => return Ok(false),
                 Poll::Yield => return Ok(true),
@@ -164,13 +133,12 @@ impl<'a, 'py> Turn<'a, 'py> {
     fn begin(&mut self, batch: &mut Batch) -> PyResult<()> {
         self.from = batch.connection;
         self.last = None;
-        let mut core = self.engine.get().lock(self.py)?;
-        let former = core.learn_subjects(self.py, batch);
-        core.read_at = (core.engine.now(), self.handler_began);
-        let peer = core.peer(batch.peer);
-        let link = peer.and_then(|entry| entry.held.link(self.py));
-        drop(core);
-        drop(former);
+        let (_former, link) = self.engine.get().with(self.py, |core| {
+            let former = core.learn_subjects(self.py, batch);
+            core.read_at = (core.engine.now(), self.handler_began);
+            let peer = core.peer(batch.peer);
+            (former, peer.and_then(|entry| entry.held.link(self.py)))
+        })?;
         self.link = link;
         Ok(())
     }
@@ -237,11 +205,10 @@ impl<'a, 'py> Turn<'a, 'py> {
                 notices::complete(self.engine, token, Err(errors::expired(self.py)))
             }
             Event::Cancelled { id } => pool::cancel(self.engine, (self.from, id)),
-            Event::Room { subject } => {
-                let mut core = self.engine.get().lock(self.py)?;
+            Event::Room { subject } => self.engine.get().with(self.py, |core| {
                 let tokens = core.senders.release_subject(batch.peer, subject);
-                self.engine.get().resume_tokens(self.py, core, tokens)
-            }
+                core.wake(tokens);
+            }),
             Event::StreamOpened {
                 id,
                 subject,
@@ -265,25 +232,6 @@ impl<'a, 'py> Turn<'a, 'py> {
             }
             other => streams::handle(self.engine, batch, other),
         }
-    }
-
-    pub(crate) fn bytes(&self, batch: &Batch, payload: &Payload) -> Py<PyBytes> {
-        PyBytes::new(self.py, batch.bytes(payload)).unbind()
-    }
-
-    pub(crate) fn route(&mut self, subject: u16) -> PyResult<Option<Arc<Route>>> {
-        let generation = self.engine.get().generation.load(Ordering::Relaxed);
-        if let Some((last, made, route)) = &self.last
-            && (*last, *made) == (subject, generation)
-        {
-            return Ok(Some(Arc::clone(route)));
-        }
-        let mut core = self.engine.get().lock(self.py)?;
-        let (route, stale) = core.route(self.py, self.from, subject, generation);
-        drop(core);
-        drop(stale);
-        self.last = route.clone().map(|route| (subject, generation, route));
-        Ok(route)
     }
 
     fn request(
@@ -324,86 +272,10 @@ impl<'a, 'py> Turn<'a, 'py> {
 
     /// What takes calls while their node has no handler yet.
     fn early_handler(&self, node: NodeKey) -> PyResult<Option<Arc<Handler>>> {
-        let mut core = self.engine.get().lock(self.py)?;
-        Ok(core.node(node).and_then(|node| node.early.clone()))
-    }
-
-    pub(crate) fn message(
-        &self,
-        link: &Py<Link>,
-        route: &Route,
-        envelope: Envelope,
-        payload: Py<PyBytes>,
-    ) -> PyResult<Bound<'py, Message>> {
-        let (py, subject) = (self.py, route.subject.clone_ref(self.py));
-        Bound::new(
-            py,
-            Message::new(link.clone_ref(py), subject, payload, envelope),
-        )
-    }
-
-    /// Gives a message to its handler; a sync handler runs now. Returns whether it has ended.
-    pub(crate) fn call(
-        &mut self,
-        route: &Route,
-        handler: &Arc<Handler>,
-        message: &Bound<'py, Message>,
-    ) -> PyResult<bool> {
-        if handler.is_async {
-            pool::begin_message(self.engine, handler, message)?;
-            return Ok(false);
-        }
-        let mut has_ended = true;
-        let called = handler
-            .ambient
-            .call(handler.function.bind(self.py), message.as_any());
-        match called {
-            Ok(result) if convert::is_awaitable(&result)? => {
-                has_ended = false;
-                let rest = handler.going_on(result)?;
-                pool::begin_message(self.engine, &rest, message)?;
-            }
-            Ok(result) => message.get().answer(&result)?,
-            Err(error) => self.failed(message, error)?,
-        }
-        self.after_handler(route)?;
-        Ok(has_ended)
-    }
-
-    fn failed(&mut self, message: &Bound<'py, Message>, error: PyErr) -> PyResult<()> {
-        if error.is_instance_of::<PyException>(self.py) {
-            return message.get().refuse(self.py, error);
-        }
-        message.get().fault(self.py, &Fault::handler_failure())?;
-        self.fatal = Some(error);
-        Ok(())
-    }
-
-    /// Watches the handler's time, and that its peers' output does not wait for the next handlers.
-    fn after_handler(&mut self, route: &Route) -> PyResult<()> {
-        let now = Instant::now();
-        let took_ns = (now - self.handler_began).as_nanos() as u64;
-        // The next handler begins about now: one reading of the clock serves both.
-        self.handler_began = now;
-        if now - self.overdue_checked < OVERDUE_CHECK {
-            return Ok(());
-        }
-        self.overdue_checked = now;
-        let mut core = self.engine.get().lock(self.py)?;
-        if core.engine.flush_overdue() {
-            core.engine.flush();
-        }
-        let node = self.link.as_ref().map(|link| link.get().node);
-        let Some(node) = node.and_then(|node| core.node(node)) else {
-            return Ok(());
-        };
-        if took_ns <= node.handler_budget_ns {
-            return Ok(());
-        }
-        node.counters
-            .count_slow(route.subject.bind(self.py).to_str()?, took_ns);
-        drop(core);
-        let took = (&route.subject, took_ns / 1_000_000);
-        self.engine.get().host(self.py).log(self.py, "slow", took)
+        let early = self
+            .engine
+            .get()
+            .with_node(self.py, node, |node| node.early.clone())?;
+        Ok(early.flatten())
     }
 }

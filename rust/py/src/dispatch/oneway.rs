@@ -3,22 +3,15 @@
 use std::sync::atomic::Ordering;
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyString};
+use pyo3::types::PyBytes;
 use ztransport_engine::Batch;
 use ztransport_proto::event::Payload;
 
-use crate::dispatch::Turn;
+use crate::dispatch::turn::Turn;
+use crate::handlers::early::Early;
 use crate::handlers::message::Envelope;
 use crate::peer::link::Link;
 use crate::routing::routes::Route;
-
-/// A message that came before its node had a handler. It holds its sender's credit.
-pub(crate) struct Early {
-    link: Py<Link>,
-    subject: Py<PyString>,
-    envelope: Envelope,
-    payload: Box<[u8]>,
-}
 
 #[inline]
 fn credit_bytes(envelope: &Envelope, payload: &[u8]) -> u64 {
@@ -48,7 +41,7 @@ impl<'py> Turn<'_, 'py> {
         if let Some(inbox) = &route.inbox {
             if !self.run.continues(inbox, number) {
                 self.end_run()?;
-                self.run.begin(self.py, inbox, number);
+                self.run.begin(inbox.bind(self.py), number)?;
             }
             let link = self.link.as_ref();
             return self
@@ -77,33 +70,34 @@ impl<'py> Turn<'_, 'py> {
         envelope: Envelope,
         payload: &[u8],
     ) -> PyResult<()> {
-        let mut core = self.engine.get().lock(self.py)?;
-        let node = core.node(link.get().node);
-        let Some(tell) = node.and_then(|node| node.on_early_message.as_ref()) else {
-            drop(core);
+        let engine = self.engine.get();
+        let notify = engine.with_node(self.py, link.get().node, |node| {
+            Some(node.on_early_message.as_ref()?.clone_ref(self.py))
+        })?;
+        let Some(notify) = notify.flatten() else {
             self.count_unroutable(route)?;
             return self.consume(envelope.number, credit_bytes(&envelope, payload));
         };
-        let tell = tell.clone_ref(self.py);
-        core.early.push(Early {
+        let early = Early {
             link,
             subject: route.subject.clone_ref(self.py),
             envelope,
             payload: payload.into(),
-        });
-        drop(core);
-        tell.call0(self.py).map(drop)
+        };
+        engine.with(self.py, |core| core.keep_early(early))?;
+        notify.call0(self.py).map(drop)
     }
 
     /// Offers messages that were kept to the handlers of now. Their connections may be gone.
     pub(crate) fn deliver_early(&mut self, messages: Vec<Early>) -> PyResult<()> {
         for early in messages {
             let name = early.subject.bind(self.py).to_str()?;
-            let mut core = self.engine.get().lock(self.py)?;
-            let node = core.node(early.link.get().node);
-            let route =
-                node.map(|node| node.routes.resolve(name, early.subject.clone_ref(self.py)));
-            drop(core);
+            let route = self
+                .engine
+                .get()
+                .with_node(self.py, early.link.get().node, |node| {
+                    node.routes.resolve(name, early.subject.clone_ref(self.py))
+                })?;
             let Some(route) = route else { continue };
             (self.from, self.link) = (early.envelope.from, Some(early.link));
             self.deliver(&route, early.envelope, &early.payload)?;
@@ -116,27 +110,29 @@ impl<'py> Turn<'_, 'py> {
     /// Zeebe's protocol does not tell a one-way message from a request: where only a subscription
     /// waits it is one.
     pub(crate) fn take_as_send(&self, id: u64) -> PyResult<bool> {
-        let mut core = self.engine.get().lock(self.py)?;
-        Ok(core.engine.take_as_send(self.from, id))
+        self.engine
+            .get()
+            .with(self.py, |core| core.engine.take_as_send(self.from, id))
     }
 
     /// Counts a message that nobody takes. The first of a peer's on its subject is logged.
     fn count_unroutable(&self, route: &Route) -> PyResult<()> {
-        let mut core = self.engine.get().lock(self.py)?;
-        let node = self.link.as_ref().map(|link| link.get().node);
-        if let Some(node) = node.and_then(|node| core.node(node)) {
-            node.counters.unroutable += 1;
+        if let Some(link) = &self.link {
+            self.engine
+                .get()
+                .with_node(self.py, link.get().node, |node| {
+                    node.counters.unroutable += 1;
+                })?;
         }
-        drop(core);
         if route.is_untaken.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
         let sender = self.link.as_ref().and_then(|link| link.get().place());
-        let host = self.engine.get().host(self.py);
+        let host = self.engine.get().host();
         host.log(self.py, "untaken", (&route.subject, sender))
     }
 
-    /// Notes that a one-way message needs no room here any more.
+    /// Notes that a one-way message was consumed.
     pub(crate) fn consume(&mut self, subject: u16, bytes: u64) -> PyResult<()> {
         match &mut self.consumed {
             Some((number, count, sum)) if *number == subject => {
@@ -153,8 +149,9 @@ impl<'py> Turn<'_, 'py> {
 
     pub(crate) fn release_consumed(&mut self) -> PyResult<()> {
         if let Some((subject, count, bytes)) = self.consumed.take() {
-            let mut core = self.engine.get().lock(self.py)?;
-            core.engine.release(self.from, subject, count, bytes);
+            self.engine.get().with(self.py, |core| {
+                core.engine.release(self.from, subject, count, bytes);
+            })?;
         }
         Ok(())
     }

@@ -1,42 +1,27 @@
-//! Streams by their ids: opened by a peer, fed with what arrives, lost with their connection.
+//! Events of streams: opened by a peer, fed with what arrives, lost with their connection.
 
 use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use ztransport_engine::{Batch, ConnectionKey, Failure};
+use ztransport_engine::{Batch, Failure};
 use ztransport_proto::event::{Event, Metadata};
 use ztransport_proto::fault::{FaultCode, Retry};
-use ztransport_proto::flow_control::Progress;
 use ztransport_proto::time::Time;
 
 use crate::convert;
-use crate::handlers::message::Key;
-use crate::handlers::pool;
 use crate::peer::link::Link;
-use crate::routing::routes::{ConnectionEntry, Handler, Route};
-use crate::runtime::core::{Core, Engine};
-use crate::stream::{StreamCore, Trouble};
+use crate::routing::routes::Route;
+use crate::runtime::Key;
+use crate::runtime::core::Engine;
+use crate::stream::state::{StreamCore, Trouble};
+use crate::stream::table::{ConnectionEntry, QueuedHandler, forget, start_handlers};
 
 /// What a peer said when it opened a stream.
 pub(crate) struct Opening {
     pub(crate) payload: Py<PyBytes>,
     pub(crate) metadata: Option<Metadata>,
     pub(crate) deadline: Option<Time>,
-}
-
-/// A stream whose handler has not started.
-pub(crate) struct QueuedHandler {
-    handler: Arc<Handler>,
-    stream: Py<StreamCore>,
-    ticket: u64,
-}
-
-impl QueuedHandler {
-    fn start(self, engine: &Bound<'_, Engine>) -> PyResult<()> {
-        engine.get().lock(engine.py())?.end_wait(self.ticket);
-        pool::begin_stream(engine, &self.handler, self.stream.bind(engine.py()))
-    }
 }
 
 /// A peer opened a stream: its handler gets it, or the peer is told that there is none.
@@ -48,17 +33,18 @@ pub(crate) fn accept(
     opening: Opening,
 ) -> PyResult<()> {
     let own = link.get();
-    let mut core = own.engine.get().lock(py)?;
-    let node = core.node(own.node);
-    let known = node.map(|node| (node.stream_class.clone_ref(py), node.early.clone()));
+    let engine = own.engine.get();
+    let known = engine.with_node(py, own.node, |node| {
+        (node.stream_class.clone_ref(py), node.early.clone())
+    })?;
     let (class, early) = known.unzip();
     let (Some(handler), Some(class)) = (route.stream.clone().or(early.flatten()), class) else {
         let text = format!("no stream handler for {}", route.subject.bind(py));
-        core.engine
-            .stream_reset(key.0, key.1, FaultCode::NoHandler, Retry::NotStarted, &text);
-        return Ok(());
+        let (code, retry) = (FaultCode::NoHandler, Retry::NotStarted);
+        return engine.with(py, |core| {
+            core.engine.stream_reset(key.0, key.1, code, retry, &text);
+        });
     };
-    drop(core);
     let pairs = opening
         .metadata
         .map(|block| convert::metadata_dict(py, &block))
@@ -71,38 +57,20 @@ pub(crate) fn accept(
     if let Some(deadline) = opening.deadline {
         stream.get().deadline.get_or_init(|| deadline);
     }
-    let mut core = own.engine.get().lock(py)?;
-    core.keep_stream(key, &stream);
-    let ticket = core.begin_wait(own.peer(), route.subject.bind(py).to_str()?.into(), None);
-    if let Some(connection) = core.connection(key.0) {
-        let stream = stream.unbind();
-        connection.handlers.push(
-            key.1,
-            QueuedHandler {
-                handler,
-                stream,
+    let subject = route.subject.bind(py).to_str()?;
+    engine.with(py, |core| {
+        core.keep_stream(key, &stream);
+        let ticket = core.begin_wait(own.peer(), subject.into(), None);
+        if let Some(connection) = core.connection(key.0) {
+            let queued = QueuedHandler {
+                handler: Arc::clone(&handler),
+                stream: Box::new(stream.clone().unbind()),
                 ticket,
-            },
-        );
-    }
-    drop(core);
+            };
+            connection.handlers.push(key.1, queued);
+        }
+    })?;
     start_handlers(own.engine.bind(py), key.0)
-}
-
-/// Starts the queued handlers of a connection, as far as `handler_bytes_max` allows.
-fn start_handlers(engine: &Bound<'_, Engine>, on: ConnectionKey) -> PyResult<()> {
-    loop {
-        let next = engine.get().lock(engine.py())?.next_handler(on);
-        let Some(handler) = next else { return Ok(()) };
-        handler.start(engine)?;
-    }
-}
-
-/// Does so for each connection on which running handlers hold less than before.
-pub(crate) fn start_due(engine: &Bound<'_, Engine>) -> PyResult<()> {
-    let due = std::mem::take(&mut engine.get().lock(engine.py())?.handlers_due);
-    due.into_iter()
-        .try_for_each(|on| start_handlers(engine, on))
 }
 
 /// Acts on what happened to a stream; what belongs to none that is known is over.
@@ -132,10 +100,10 @@ pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) ->
 }
 
 fn find(engine: &Bound<'_, Engine>, key: Key) -> PyResult<Option<Py<StreamCore>>> {
-    let mut core = engine.get().lock(engine.py())?;
-    let streams = core.connection(key.0).map(|entry| &entry.streams);
-    let stream = streams.and_then(|streams| streams.get(&key.1));
-    Ok(stream.map(|stream| stream.clone_ref(engine.py())))
+    engine.get().with(engine.py(), |core| {
+        let stream = core.connection(key.0)?.streams.get(&key.1)?;
+        Some(stream.clone_ref(engine.py()))
+    })
 }
 
 fn with(
@@ -144,60 +112,6 @@ fn with(
     act: impl FnOnce(&StreamCore) -> PyResult<()>,
 ) -> PyResult<()> {
     find(engine, key)?.map_or(Ok(()), |stream| act(stream.get()))
-}
-
-/// A stream has ended. A queued handler starts now: it may have all that the peer wanted to send.
-pub(crate) fn forget(
-    engine: &Bound<'_, Engine>,
-    (on, id): Key,
-) -> PyResult<Option<Py<StreamCore>>> {
-    let mut core = engine.get().lock(engine.py())?;
-    let Some(entry) = core.connection(on) else {
-        return Ok(None);
-    };
-    let (stream, queued) = (entry.streams.remove(&id), entry.handlers.remove(id));
-    if entry.handlers.has_waiting() {
-        core.recheck_handlers(on);
-    }
-    drop(core);
-    queued.map_or(Ok(()), |queued| queued.start(engine))?;
-    Ok(stream)
-}
-
-impl Core {
-    fn next_handler(&mut self, on: ConnectionKey) -> Option<QueuedHandler> {
-        let node = self.connection(on)?.node;
-        let bytes_max = self.node(node)?.handler_bytes_max;
-        self.connection(on)?.handlers.pop(bytes_max)
-    }
-
-    fn recheck_handlers(&mut self, on: ConnectionKey) {
-        if self.handlers_due.insert(on) {
-            self.engine.wake();
-        }
-    }
-
-    /// The reader of a stream has taken or finished messages.
-    pub(crate) fn advance_stream(&mut self, (on, id): Key, progress: Progress) {
-        self.engine.advance_stream(on, id, progress);
-        if let Some(entry) = self.connection(on) {
-            entry.handlers.record(id, progress);
-            if entry.handlers.has_waiting() {
-                self.recheck_handlers(on);
-            }
-        }
-        if progress.finished > 0 && self.acknowledgement_pacer.is_due() {
-            self.engine.flush_acknowledgements(on);
-            self.acknowledgement_pacer.write(&mut self.engine);
-        }
-    }
-
-    /// A stream is open: what happens to it is told until it ends.
-    pub(crate) fn keep_stream(&mut self, (on, id): Key, stream: &Bound<'_, StreamCore>) {
-        if let Some(connection) = self.connection(on) {
-            connection.streams.insert(id, stream.clone().unbind());
-        }
-    }
 }
 
 /// A connection has ended, and with it all of its streams.

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use pyo3::exceptions::PyStopAsyncIteration;
 use pyo3::prelude::*;
@@ -14,8 +13,9 @@ use ztransport_proto::flow_control::{Credit, SubscriptionLedger};
 use crate::errors;
 use crate::handlers::message::{Envelope, Message};
 use crate::peer::link::Link;
-use crate::runtime::core::Engine;
-use crate::runtime::waiters::Waiter;
+use crate::runtime::core::{Engine, Waiter};
+use crate::runtime::guarded::Guarded;
+use crate::runtime::node::NodeCore;
 
 /// A connection, and its number for the subject.
 type Sender = (ConnectionKey, u16);
@@ -45,17 +45,13 @@ pub(crate) struct Inbox {
     engine: Py<Engine>,
     node: NodeKey,
     subject: Py<PyString>,
-    state: Mutex<State>,
+    state: Guarded<State>,
 }
 
 #[pymethods]
 impl Inbox {
     #[new]
-    fn new(
-        node: &Bound<'_, crate::node::NodeCore>,
-        subject: Py<PyString>,
-        buffer_bytes_max: u64,
-    ) -> Inbox {
+    fn new(node: &Bound<'_, NodeCore>, subject: Py<PyString>, buffer_bytes_max: u64) -> Inbox {
         let engine = node.get().engine.clone_ref(node.py());
         let state = State {
             items: VecDeque::new(),
@@ -68,7 +64,7 @@ impl Inbox {
             engine,
             node: node.get().key,
             subject,
-            state: Mutex::new(state),
+            state: Guarded::new(state),
         }
     }
 
@@ -80,23 +76,23 @@ impl Inbox {
     /// Bytes that wait to be taken.
     #[getter]
     fn buffered_bytes(&self) -> u64 {
-        self.state().ledger.bytes()
+        self.state.lock().ledger.bytes()
     }
 
     /// The next message; none if there is none yet.
     fn _next(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         self.engine.get().check_caller(py)?;
-        let mut state = self.state();
-        if state.payloads_only {
-            drop(state);
-            return Err(payloads_only(py));
-        }
-        let Some(item) = state.items.pop_front() else {
-            return state.nothing();
+        self.check_messages(py)?;
+        let taken = self.state.with(|state| {
+            let Some(item) = state.items.pop_front() else {
+                return state.nothing();
+            };
+            let bytes = item.bind(py).cast::<Message>()?.get().credit_bytes(py);
+            Ok(Some((item, state.ledger.take(bytes))))
+        })?;
+        let Some((item, due)) = taken else {
+            return Ok(None);
         };
-        let bytes = item.bind(py).cast::<Message>()?.get().credit_bytes(py);
-        let due = state.ledger.take(bytes);
-        drop(state);
         if !due.is_empty() {
             self.release(py, due)?;
         }
@@ -117,31 +113,28 @@ impl Inbox {
     /// What to wait for until there is something to take.
     fn _readable(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
         let engine = self.engine.bind(py);
-        let sleeper = engine.get().host(py).sleeper(py)?;
         let (reader, text) = (
-            self.state().reader,
+            self.state.lock().reader,
             "a subscription has one reader at a time",
         );
         engine.get().check_one_reader(py, reader, text)?;
-        let waiter = engine.get().lock(py)?.waiters.park(engine, sleeper)?;
-        self.state().reader = Some(waiter.get().token());
-        Ok(waiter)
+        Engine::park(engine, |_, token| self.state.lock().reader = Some(token))
     }
 
     /// Ends the subscription; unread messages are dropped and counted as `unroutable`.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        let mut core = self.engine.get().lock(py)?;
         let subject = self.subject.bind(py).to_str()?;
-        let mut state = self.state();
-        let (unread, due) = (std::mem::take(&mut state.items), state.ledger.take_all());
-        // After the first time, the subject may belong to a successor.
-        let node = core.node(self.node).filter(|_| !state.closed);
-        let own = node.and_then(|node| {
-            node.counters.unroutable += unread.len() as u64;
-            node.routes.unsubscribe(subject)
-        });
-        drop((state, core));
-        drop(own);
+        let (_unread, _route, due) = self.engine.get().with(py, |core| {
+            let mut state = self.state.lock();
+            let unread = std::mem::take(&mut state.items);
+            // After the first time, the subject may belong to a successor.
+            let node = core.node(self.node).filter(|_| !state.closed);
+            let route = node.and_then(|node| {
+                node.counters.unroutable += unread.len() as u64;
+                node.routes.unsubscribe(subject)
+            });
+            (unread, route, state.ledger.take_all())
+        })?;
         self.engine.get().generation.fetch_add(1, Ordering::Relaxed);
         self.release(py, due)?;
         self.end(py)
@@ -149,12 +142,8 @@ impl Inbox {
 }
 
 impl Inbox {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn check_messages(&self, py: Python<'_>) -> PyResult<()> {
-        match self.state().payloads_only {
+        match self.state.lock().payloads_only {
             true => Err(payloads_only(py)),
             false => Ok(()),
         }
@@ -162,17 +151,11 @@ impl Inbox {
 
     /// Nothing will come any more: wakes the reader.
     pub(crate) fn end(&self, py: Python<'_>) -> PyResult<()> {
-        let mut core = self.engine.get().lock(py)?;
-        let mut state = self.state();
-        state.closed = true;
-        let waiter = state
-            .reader
-            .take()
-            .and_then(|token| core.waiters.take_signal(token));
-        drop((state, core));
-        self.engine
-            .get()
-            .resume_all(py, waiter.into_iter().collect())
+        self.engine.get().with(py, |core| {
+            let mut state = self.state.lock();
+            state.closed = true;
+            core.wake(state.reader.take());
+        })
     }
 
     fn take_all<'py>(
@@ -181,15 +164,17 @@ impl Inbox {
         as_payloads: bool,
     ) -> PyResult<Option<Bound<'py, PyList>>> {
         self.engine.get().check_caller(py)?;
-        let mut state = self.state();
-        let was_messages = !state.payloads_only;
-        state.payloads_only = as_payloads;
-        if state.items.is_empty() {
-            return state.nothing();
-        }
-        let items = std::mem::take(&mut state.items);
-        let due = state.ledger.take_all();
-        drop(state);
+        let taken = self.state.with(|state| {
+            let was_messages = !std::mem::replace(&mut state.payloads_only, as_payloads);
+            if state.items.is_empty() {
+                return state.nothing();
+            }
+            let items = std::mem::take(&mut state.items);
+            Ok(Some((items, state.ledger.take_all(), was_messages)))
+        })?;
+        let Some((items, due, was_messages)) = taken else {
+            return Ok(None);
+        };
         self.release(py, due)?;
         if as_payloads && was_messages {
             return payloads(py, items).map(Some);
@@ -198,16 +183,16 @@ impl Inbox {
     }
 
     fn release(&self, py: Python<'_>, due: Vec<Credit<Sender>>) -> PyResult<()> {
-        let mut core = self.engine.get().lock(py)?;
-        for Credit {
-            sender,
-            count,
-            bytes,
-        } in due
-        {
-            core.engine.release(sender.0, sender.1, count, bytes);
-        }
-        self.engine.get().finish(py, core)
+        self.engine.get().with(py, |core| {
+            for Credit {
+                sender,
+                count,
+                bytes,
+            } in due
+            {
+                core.engine.release(sender.0, sender.1, count, bytes);
+            }
+        })
     }
 }
 
@@ -229,7 +214,7 @@ fn payloads(py: Python<'_>, items: VecDeque<Py<PyAny>>) -> PyResult<Bound<'_, Py
 /// Messages that arrived one after the other for the same subscription.
 #[derive(Default)]
 pub(crate) struct Run {
-    inbox: Option<Arc<Py<Inbox>>>,
+    inbox: Option<Py<Inbox>>,
     subject: u16,
     items: Vec<Py<PyAny>>,
     bytes: u64,
@@ -249,18 +234,16 @@ impl Run {
     }
 
     #[inline]
-    pub(crate) fn continues(&self, inbox: &Arc<Py<Inbox>>, subject: u16) -> bool {
-        self.subject == subject
-            && self
-                .inbox
-                .as_ref()
-                .is_some_and(|own| Arc::ptr_eq(own, inbox))
+    pub(crate) fn continues(&self, inbox: &Py<PyAny>, subject: u16) -> bool {
+        self.subject == subject && self.inbox.as_ref().is_some_and(|own| own.is(inbox))
     }
 
-    pub(crate) fn begin(&mut self, py: Python<'_>, inbox: &Arc<Py<Inbox>>, subject: u16) {
-        self.payloads_only = inbox.bind(py).get().state().payloads_only;
-        self.inbox = Some(Arc::clone(inbox));
+    pub(crate) fn begin(&mut self, inbox: &Bound<'_, PyAny>, subject: u16) -> PyResult<()> {
+        let inbox = inbox.cast::<Inbox>()?;
+        self.payloads_only = inbox.get().state.lock().payloads_only;
+        self.inbox = Some(inbox.clone().unbind());
         self.subject = subject;
+        Ok(())
     }
 
     /// Adds a message in the form that the subscriber reads.
@@ -307,18 +290,18 @@ impl Run {
             count: self.items.len() as u32,
             bytes: std::mem::take(&mut self.bytes),
         };
-        let mut state = inbox.get().state();
-        state.ledger.push(credit);
-        state.items.extend(self.items.drain(..));
-        if state.closed {
+        let (is_closed, reader) = inbox.get().state.with(|state| {
+            state.ledger.push(credit);
+            state.items.extend(self.items.drain(..));
+            (state.closed, state.reader.take())
+        });
+        if is_closed {
             // A finalizer has closed it during the run.
-            drop(state);
             return inbox.get().close(py);
         }
-        let reader = state.reader.take();
-        drop(state);
-        let Some(token) = reader else { return Ok(()) };
-        let waiter = engine.get().lock(py)?.waiters.take_signal(token);
-        engine.get().resume_all(py, waiter.into_iter().collect())
+        match reader {
+            Some(_) => engine.get().with(py, |core| core.wake(reader)),
+            None => Ok(()),
+        }
     }
 }

@@ -11,6 +11,7 @@ use ztransport_proto::time::Time;
 use crate::convert;
 use crate::errors::{self, Fault};
 use crate::peer::link::Link;
+use crate::runtime::Key;
 use crate::runtime::core::{Engine, Forgotten, collected};
 
 /// Nobody has answered yet; the handler's result will be the answer.
@@ -19,9 +20,6 @@ const OPEN: u8 = 0;
 const CLAIMED: u8 = 1;
 /// A one-way message that was passed on: the engine gives its sender the credit back.
 const PASSED_ON: u8 = 2;
-
-/// A request or a stream: its id means something on its connection alone.
-pub(crate) type Key = (ConnectionKey, u64);
 
 /// What a message is apart from its payload.
 pub(crate) struct Envelope {
@@ -62,7 +60,7 @@ impl Message {
         self.link.clone_ref(py)
     }
 
-    /// When the caller stops waiting, on the host loop's clock.
+    /// When the caller stops waiting, on the event loop's clock.
     #[getter]
     fn deadline(&self, py: Python<'_>) -> PyResult<Option<f64>> {
         let host_time = |deadline| self.engine().host_time(py, deadline);
@@ -206,7 +204,6 @@ impl Message {
     fn relay(&self, py: Python<'_>, to: &Link, subject: &str, body: Body<'_>) -> PyResult<()> {
         let block = self.metadata_block();
         let from = self.envelope.from;
-        let mut core = self.engine().lock(py)?;
         let forward = Forward {
             from,
             to: to.peer(),
@@ -214,17 +211,14 @@ impl Message {
             body,
             metadata: block,
         };
-        let result = match self.envelope.request {
+        let result = self.engine().with(py, |core| match self.envelope.request {
             None => {
                 let sent = core.engine.forward_send(forward, self.envelope.number);
                 sent.inspect(|()| self.state.store(PASSED_ON, Ordering::Relaxed))
             }
             Some(id) => core.engine.forward(forward, id, self.envelope.deadline),
-        };
-        match result {
-            Ok(()) => self.engine().finish(py, core),
-            Err(refusal) => Err(to.refused_call(py, core, &refusal, "forward", subject)),
-        }
+        })?;
+        result.map_err(|refusal| to.refused_call(py, &refusal, "forward", subject))
     }
 
     /// Answers with what the handler returned.
@@ -285,10 +279,8 @@ pub(crate) fn report_failure(
     error: &Bound<'_, PyAny>,
 ) -> PyResult<()> {
     let (py, engine) = (error.py(), link.engine.get());
-    if let Some(node) = engine.lock(py)?.node(link.node) {
-        node.counters.handler_failures += 1;
-    }
-    engine.host(py).log(py, "failed", (subject, error))
+    engine.with_node(py, link.node, |node| node.counters.handler_failures += 1)?;
+    engine.host().log(py, "failed", (subject, error))
 }
 
 /// The answer of a request, to be given once, at any time.
@@ -339,31 +331,24 @@ impl Drop for Reply {
 /// Answers a request; a caller that has gone meanwhile is no error.
 #[inline]
 fn reply(py: Python<'_>, link: &Link, key: Key, body: Body<'_>) -> PyResult<()> {
-    let engine = link.engine.get();
-    let mut core = engine.lock(py)?;
-    match core.engine.reply(key.0, key.1, body) {
-        Err(refusal @ Refusal::Oversize { .. }) => {
-            drop(core);
-            let error = errors::refusal(py, &refusal).into_value(py);
-            fault(
-                py,
-                link,
-                key,
-                &errors::to_fault(error.bind(py).as_any(), false),
-            )
-        }
-        Ok(()) | Err(_) => engine.finish(py, core),
-    }
+    let sent = link
+        .engine
+        .get()
+        .with(py, |core| core.engine.reply(key.0, key.1, body))?;
+    let Err(refusal @ Refusal::Oversize { .. }) = sent else {
+        return Ok(());
+    };
+    let error = errors::refusal(py, &refusal).into_value(py);
+    fault(
+        py,
+        link,
+        key,
+        &errors::to_fault(error.bind(py).as_any(), false),
+    )
 }
 
 pub(crate) fn fault(py: Python<'_>, link: &Link, key: Key, chosen: &Fault) -> PyResult<()> {
-    let engine = link.engine.get();
-    let mut core = engine.lock(py)?;
-    // The caller may be gone: then nobody needs the fault.
-    core.engine
-        .fault(key.0, key.1, chosen.code, chosen.retry, &chosen.text)
-        .ok();
-    engine.finish(py, core)
+    link.engine.get().with(py, |core| core.fault(key, chosen))
 }
 
 /// Gives metadata to a gRPC client with an answer; one that has gone meanwhile is no error.
@@ -375,9 +360,9 @@ pub(crate) fn set_metadata(
 ) -> PyResult<()> {
     let py = metadata.py();
     let block = convert::metadata_block(Some(metadata))?;
-    let mut core = link.engine.get().lock(py)?;
-    let set = core.engine.set_metadata(key.0, key.1, &block, is_last);
-    drop(core);
+    let set = link.engine.get().with(py, |core| {
+        core.engine.set_metadata(key.0, key.1, &block, is_last)
+    })?;
     match set {
         Ok(()) | Err(Refusal::Unknown) => Ok(()),
         Err(refusal) => Err(errors::refusal(py, &refusal)),

@@ -1,5 +1,6 @@
-//! Dispatch of incoming messages to handlers and subscriptions.
+//! What consumes messages: the `Message` that handlers get, their task pool, and subscriptions.
 
+pub(crate) mod early;
 pub(crate) mod inbox;
 pub(crate) mod message;
 pub(crate) mod pool;

@@ -1,15 +1,64 @@
-//! Requests: one, or many that one task waits for.
+//! What is sent to a peer: one-way messages, a request, or a batch of requests.
 
 use pyo3::prelude::*;
 use ztransport_engine::Refusal;
 use ztransport_proto::event::Body;
 
 use crate::convert;
-use crate::errors;
 use crate::peer::link::Link;
-use crate::runtime::waiters::{Entry, Waiter, new_waiter, results_list};
+use crate::runtime::core::{Core, Waiter};
+use crate::runtime::senders::Flow;
+use crate::runtime::waiters::{Entry, results_list};
 
 impl Link {
+    /// Sends a message unless it would have to wait, or the task must yield to others first.
+    #[inline]
+    pub(crate) fn try_send(
+        &self,
+        subject: &str,
+        payload: &Bound<'_, PyAny>,
+        block: &[u8],
+        is_last: bool,
+    ) -> PyResult<bool> {
+        let (py, engine) = (payload.py(), self.engine.get());
+        let body = convert::body(payload)?;
+        let sent = engine.with(py, |core| {
+            if engine.host().has_turns() && !core.streak.goes_on(body.as_slice().len()) {
+                return Ok(false);
+            }
+            self.send_now(core, subject, body, block, is_last)
+        })?;
+        sent.map_err(|refusal| self.refused_call(py, &refusal, "send", subject))
+    }
+
+    /// Sends a message unless it would have to wait.
+    #[inline(always)]
+    pub(crate) fn send_now(
+        &self,
+        core: &mut Core,
+        subject: &str,
+        body: Body<'_>,
+        block: &[u8],
+        is_last: bool,
+    ) -> Result<bool, Refusal> {
+        let flow = || Flow::Subject(self.peer(), subject.into());
+        if core.senders.must_queue(flow) {
+            return Ok(false);
+        }
+        match core.engine.send(self.peer(), subject, body, block) {
+            Ok(()) => {
+                core.pace(is_last);
+                Ok(true)
+            }
+            Err(Refusal::WouldBlock) => {
+                let blocked = core.engine.take_blocked(self.peer());
+                core.senders.block(flow(), blocked);
+                Ok(false)
+            }
+            Err(refusal) => Err(refusal),
+        }
+    }
+
     pub(crate) fn request(
         &self,
         py: Python<'_>,
@@ -20,30 +69,25 @@ impl Link {
     ) -> PyResult<Py<Waiter>> {
         convert::check_subject(py, subject)?;
         let engine = self.engine.bind(py);
-        let host = engine.get().host(py);
+        let host = engine.get().host();
         let sleeper = host.sleeper(py)?;
         let timeout = convert::timeout(host.seconds_left(sleeper.bind(py), timeout)?);
-        let mut core = engine.get().lock(py)?;
-        let mut made = None;
-        let token = core.waiters.insert(|token| {
-            let waiter = new_waiter(engine, token, sleeper)?;
-            made = Some(waiter.clone_ref(py));
-            Ok::<_, PyErr>(Entry::Call { waiter, call: None })
-        })?;
-        match core
-            .engine
-            .request(self.peer(), subject, body, timeout, metadata, token)
-        {
-            Ok(call) => core.waiters.set_call(token, call),
-            Err(refusal) => {
-                let unused = core.waiters.take(token);
-                let refused = self.refused(py, core, &refusal);
-                drop(unused);
-                return Err(refused);
+        let (waiter, sent) = engine.get().with(py, |core| {
+            let waiter = core.new_waiter(engine, sleeper)?;
+            let token = waiter.get().token();
+            let sent = core
+                .engine
+                .request(self.peer(), subject, body, timeout, metadata, token);
+            if let Ok(call) = sent {
+                core.waiters.insert(Entry::Call {
+                    waiter: waiter.clone_ref(py),
+                    call: Some(call),
+                });
             }
-        }
-        engine.get().finish(py, core)?;
-        made.ok_or_else(|| errors::closed(py, "peer"))
+            PyResult::Ok((waiter, sent))
+        })??;
+        sent.map(|_| waiter)
+            .map_err(|refusal| self.refused(py, &refusal))
     }
 
     pub(crate) fn request_many(
@@ -59,23 +103,25 @@ impl Link {
         }
         convert::check_subject(py, subject)?;
         let engine = self.engine.bind(py);
-        let host = engine.get().host(py);
+        let host = engine.get().host();
         let sleeper = host.sleeper(py)?;
         let timeout = convert::timeout(host.seconds_left(sleeper.bind(py), timeout)?);
-        let mut core = engine.get().lock(py)?;
-        let (group, waiter) = core.waiters.open_group(engine, sleeper, bodies.len())?;
         let mut refused = Vec::new();
-        for (position, body) in bodies.into_iter().enumerate() {
-            let token = core.waiters.add_part(group, position);
-            match core
-                .engine
-                .request(self.peer(), subject, body, timeout, metadata, token)
-            {
-                Ok(call) => core.waiters.set_call(token, call),
-                Err(refusal) => refused.push((token, refusal)),
+        let (waiter, group) = engine.get().with(py, |core| {
+            let waiter = core.new_waiter(engine, sleeper)?;
+            let group = core.waiters.open_group(waiter.clone_ref(py), bodies.len());
+            for (position, body) in bodies.into_iter().enumerate() {
+                let token = core.waiters.add_part(group, position);
+                match core
+                    .engine
+                    .request(self.peer(), subject, body, timeout, metadata, token)
+                {
+                    Ok(call) => core.waiters.set_call(token, call),
+                    Err(refusal) => refused.push((token, refusal)),
+                }
             }
-        }
-        engine.get().finish(py, core)?;
+            PyResult::Ok((waiter, group))
+        })??;
         self.refuse_parts(py, waiter, group, refused)
     }
 
@@ -88,14 +134,16 @@ impl Link {
         refused: Vec<(u64, Refusal)>,
     ) -> PyResult<Py<PyAny>> {
         for (token, refusal) in refused {
-            let mut core = self.engine.get().lock(py)?;
-            let Some(Entry::Part { position, .. }) = core.waiters.take(token) else {
+            let engine = self.engine.get();
+            let Some(Entry::Part { position, .. }) =
+                engine.with(py, |core| core.waiters.take(token))?
+            else {
                 continue;
             };
-            let error = self.refused(py, core, &refusal).into_value(py).into_any();
-            let mut core = self.engine.get().lock(py)?;
-            let done = core.waiters.complete_part(group, position, error);
-            drop(core);
+            let error = self.refused(py, &refusal).into_value(py).into_any();
+            let done = engine.with(py, |core| {
+                core.waiters.complete_part(group, position, error)
+            })?;
             if let Some((_, results)) = done {
                 return results_list(py, results);
             }

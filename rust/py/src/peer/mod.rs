@@ -1,6 +1,7 @@
-//! Peers as Python sees them: their connections, requests and events.
+//! Peers as Python sees them: their handles, requests and one-way messages.
 
-pub(crate) mod calls;
+mod calls;
+pub(crate) mod entry;
 pub(crate) mod link;
-
+mod methods;
 pub(crate) mod ticket;

@@ -7,6 +7,7 @@ use ztransport_proto::fault::Retry;
 
 use crate::errors;
 use crate::peer::link::Link;
+use crate::runtime::core::Engine;
 use crate::runtime::senders::Flow;
 
 /// A task takes one after a refusal, and must `leave` in the end.
@@ -25,25 +26,19 @@ impl Ticket {
     fn wait(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         let (link, number) = (self.link.get(), self.number.get().copied());
         let engine = link.engine.bind(py);
-        let mut core = engine.get().lock(py)?;
-        let only_yields = number.is_none() && core.streak.is_over();
-        let is_next = only_yields || core.senders.take_turn(&self.flow, number);
-        drop(core);
+        let is_next = engine.get().with(py, |core| {
+            let only_yields = number.is_none() && core.streak.is_over();
+            only_yields || core.senders.take_turn(&self.flow, number)
+        })?;
         if is_next {
             return engine.get().pause(py);
         }
-        let sleeper = engine.get().host(py).sleeper(py)?;
-        let mut core = engine.get().lock(py)?;
-        let waiter = core.waiters.park(engine, sleeper)?;
-        let begin = || {
-            core.begin_wait(
-                link.peer(),
-                Arc::clone(&self.subject),
-                Some(self.flow.clone()),
-            )
-        };
-        let number = *self.number.get_or_init(begin);
-        core.senders.sleep(&self.flow, number, waiter.get().token());
+        let waiter = Engine::park(engine, |core, token| {
+            let (subject, flow) = (Arc::clone(&self.subject), self.flow.clone());
+            let begin = || core.begin_wait(link.peer(), subject, Some(flow));
+            let number = *self.number.get_or_init(begin);
+            core.senders.sleep(&self.flow, number, token);
+        })?;
         Ok(Some(waiter.into_any()))
     }
 
@@ -51,18 +46,23 @@ impl Ticket {
     fn leave(&self, py: Python<'_>) -> PyResult<()> {
         let engine = self.link.get().engine.get();
         // The task of an ended loop may be collected in any thread.
-        let (Some(number), Ok(mut core)) = (self.number.get(), engine.lock(py)) else {
+        let (Some(number), Ok(())) = (self.number.get(), engine.check_caller(py)) else {
             return Ok(());
         };
-        core.end_wait(*number);
-        let tokens = core.senders.leave(&self.flow, *number);
-        engine.resume_tokens(py, core, tokens)
+        engine.with(py, |core| {
+            core.waits.end(*number);
+            let tokens = core.senders.leave(&self.flow, *number);
+            core.wake(tokens);
+        })
     }
 
     /// The error for a wait that has timed out.
     fn timed_out(&self, py: Python<'_>, seconds: f64) -> PyResult<PyErr> {
         let link = self.link.get();
-        let limit = link.engine.get().lock(py)?.senders.limit(&self.flow);
+        let limit = link
+            .engine
+            .get()
+            .with(py, |core| core.senders.limit(&self.flow))?;
         let text = format!("timed out after {seconds} s waiting for {limit}; nothing was sent");
         let error = errors::error(py, "DeadlineExceeded", &text, Some(Retry::NotStarted));
         let kind = match self.flow {

@@ -1,4 +1,5 @@
-//! Which handler serves which subject.
+//! Plain data: the state of a node, and which handler serves which subject.
 
 pub(crate) mod ambient;
+pub(crate) mod node;
 pub(crate) mod routes;

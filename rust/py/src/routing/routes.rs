@@ -7,17 +7,8 @@ use std::sync::atomic::AtomicBool;
 
 use pyo3::prelude::*;
 use pyo3::types::PyString;
-use ztransport_engine::{Engine, NodeKey};
-use ztransport_proto::flow_control::HandlerQueue;
 
-use crate::dispatch::streams::QueuedHandler;
-use crate::handlers::inbox::Inbox;
-use crate::handlers::workers::Worker;
 use crate::routing::ambient::Ambient;
-use crate::stream::StreamCore;
-
-/// Subjects with slow handlers that are told apart; more are not counted by name.
-const SLOW_SUBJECTS_MAX: usize = 256;
 
 /// How the package's own subjects begin.
 const RESERVED_PREFIX: &str = "zt/";
@@ -58,7 +49,8 @@ impl Awaited {
 pub(crate) struct Route {
     pub(crate) subject: Py<PyString>,
     pub(crate) handler: Option<Arc<Handler>>,
-    pub(crate) inbox: Option<Arc<Py<Inbox>>>,
+    /// An `Inbox`, which is a type of a higher layer.
+    pub(crate) inbox: Option<Arc<Py<PyAny>>>,
     pub(crate) stream: Option<Arc<Handler>>,
     /// A one-way message was logged because nobody takes it.
     pub(crate) is_untaken: AtomicBool,
@@ -70,7 +62,7 @@ pub(crate) struct Routes {
     exact: HashMap<String, Arc<Handler>>,
     prefixes: BTreeMap<Vec<u8>, Arc<Handler>>,
     streams: HashMap<String, Arc<Handler>>,
-    inboxes: HashMap<String, Arc<Py<Inbox>>>,
+    inboxes: HashMap<String, Arc<Py<PyAny>>>,
 }
 
 impl Routes {
@@ -185,7 +177,7 @@ impl Routes {
     }
 
     /// Adds a subscription unless the subject has one.
-    pub(crate) fn subscribe(&mut self, subject: &str, inbox: Py<Inbox>) -> bool {
+    pub(crate) fn subscribe(&mut self, subject: &str, inbox: Py<PyAny>) -> bool {
         if self.inboxes.contains_key(subject) {
             return false;
         }
@@ -193,97 +185,11 @@ impl Routes {
         true
     }
 
-    pub(crate) fn unsubscribe(&mut self, subject: &str) -> Option<Arc<Py<Inbox>>> {
+    pub(crate) fn unsubscribe(&mut self, subject: &str) -> Option<Arc<Py<PyAny>>> {
         self.inboxes.remove(subject)
     }
 
-    pub(crate) fn inboxes(&self) -> impl Iterator<Item = &Arc<Py<Inbox>>> {
+    pub(crate) fn inboxes(&self) -> impl Iterator<Item = &Arc<Py<PyAny>>> {
         self.inboxes.values()
     }
-}
-
-/// Calls of a handler that took longer than the budget.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Slow {
-    pub(crate) count: u64,
-    pub(crate) max_ns: u64,
-}
-
-/// What the binding counts for a node.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Counters {
-    pub(crate) unroutable: u64,
-    pub(crate) long_waits: BTreeMap<&'static str, u64>,
-    pub(crate) unanswered: u64,
-    pub(crate) handler_failures: u64,
-    pub(crate) tls_reload_failures: u64,
-    pub(crate) slow: BTreeMap<String, Slow>,
-}
-
-impl Counters {
-    pub(crate) fn count_slow(&mut self, subject: &str, nanos: u64) {
-        if !self.slow.contains_key(subject) && self.slow.len() >= SLOW_SUBJECTS_MAX {
-            return;
-        }
-        let slow = self.slow.entry(subject.to_owned()).or_default();
-        slow.count += 1;
-        slow.max_ns = slow.max_ns.max(nanos);
-    }
-}
-
-/// A node as the binding knows it.
-pub(crate) struct NodeEntry {
-    pub(crate) routes: Routes,
-    /// Tasks that wait for this node's next request, and the tokens they wait with.
-    pub(crate) idle: Vec<(u64, Py<Worker>)>,
-    pub(crate) counters: Counters,
-    /// The class of its peers.
-    pub(crate) peer_class: Py<PyAny>,
-    /// The class of its streams.
-    pub(crate) stream_class: Py<PyAny>,
-    /// Calls of a sync handler longer than this are counted and logged.
-    pub(crate) handler_budget_ns: u64,
-    pub(crate) handler_bytes_max: u64,
-    /// Its name in the log.
-    pub(crate) node_id: String,
-    /// Whether callers are told what a handler raised.
-    pub(crate) expose_errors: bool,
-    /// Called when the node's membership has news.
-    pub(crate) members_changed: Option<Py<PyAny>>,
-    /// Wait for the end of a drain.
-    pub(crate) draining: Vec<u64>,
-    /// Takes what is called before the node has its handlers.
-    pub(crate) early: Option<Arc<Handler>>,
-    /// While it is set, one-way messages without a handler are kept, and it is called for each.
-    pub(crate) on_early_message: Option<Py<PyAny>>,
-    /// Wait until handlers come or go, or a drain begins.
-    pub(crate) for_handlers: Vec<u64>,
-    /// Wait until a peer comes or goes.
-    pub(crate) watching: Vec<u64>,
-    /// How often that has happened.
-    pub(crate) peer_changes: u64,
-    /// It takes nothing new.
-    pub(crate) is_leaving: bool,
-    pub(crate) drained: bool,
-}
-
-impl NodeEntry {
-    /// The entry of a node, beside which the rest of the core can be used.
-    pub(crate) fn of(engine: &mut Engine, key: NodeKey) -> Option<&mut NodeEntry> {
-        engine.node_value(key)?.get_mut()
-    }
-}
-
-/// A connection as the binding knows it: the peer's subjects, and the streams on it.
-#[derive(Default)]
-pub(crate) struct ConnectionEntry {
-    pub(crate) node: NodeKey,
-    /// Names of subjects by the peer's numbers.
-    pub(crate) names: Vec<Option<Py<PyString>>>,
-    /// Their routes by the peer's numbers.
-    pub(crate) routes: Vec<Option<Arc<Route>>>,
-    pub(crate) generation: u64,
-    /// Streams by their ids.
-    pub(crate) streams: HashMap<u64, Py<StreamCore>>,
-    pub(crate) handlers: HandlerQueue<QueuedHandler>,
 }

@@ -1,33 +1,33 @@
-//! The engine of one host loop, and what the binding keeps beside it and with its nodes, peers and
-//! connections.
+//! The engine of one event loop, the one way to enter it, and the tasks that sleep on it.
+//!
+//! Python code can call back into the engine at any point, so none may run while the engine is
+//! locked. [`Engine::with`] locks, runs a closure, unlocks, and only then wakes tasks.
 
 use std::collections::BTreeSet;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::os::fd::{OwnedFd, RawFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Instant;
 
+use pyo3::exceptions::{PyRuntimeError, PyStopIteration};
 use pyo3::intern;
 use pyo3::prelude::*;
 use try_lock::{Locked, TryLock};
 use ztransport_engine as engine;
-use ztransport_engine::{Batch, ConnectionKey, EngineSettings, IdleStrategy, NodeKey, PeerKey};
+use ztransport_engine::{Batch, ConnectionKey, NodeKey, PeerKey, Value};
 use ztransport_proto::time::Time;
 
-use crate::dispatch;
-use crate::dispatch::notices::PeerEntry;
-use crate::dispatch::oneway::Early;
 use crate::errors::{self, Fault};
-use crate::handlers::message::Key;
-use crate::handlers::pool::Workers;
-use crate::routing::routes::{ConnectionEntry, NodeEntry};
-use crate::runtime::ending::{self, Busy};
+use crate::routing::node::NodeEntry;
+use crate::runtime::Key;
+use crate::runtime::ending;
+use crate::runtime::guarded::Guarded;
 use crate::runtime::hooks::Host;
 use crate::runtime::long_waits::Waits;
 use crate::runtime::pacer::Pacer;
-use crate::runtime::senders::Senders;
+use crate::runtime::senders::{Flow, Senders};
 use crate::runtime::streak::Streak;
-use crate::runtime::waiters::{Entry, Waiter, Waiters};
+use crate::runtime::waiters::{Entry, Waiters};
 
 /// Forks of this process so far, as counted in the children.
 static FORKS: AtomicU32 = AtomicU32::new(0);
@@ -35,8 +35,13 @@ static FORKS: AtomicU32 = AtomicU32::new(0);
 /// Everything that only one thread touches, one call at a time.
 pub(crate) struct Core {
     pub(crate) engine: engine::Engine,
-    pub(crate) waiters: Waiters,
-    pub(crate) workers: Workers,
+    pub(crate) waiters: Waiters<Waiter>,
+    /// Tasks to resume once the engine is unlocked.
+    woken: Vec<Py<Waiter>>,
+    /// The state of the handlers, whose types belong to a higher layer: the task pool, and the
+    /// messages that wait for a handler.
+    pub(crate) workers: Value,
+    pub(crate) early: Value,
     /// Here between turns; a turn takes it.
     pub(crate) batch: Option<Batch>,
     /// The latest waiter when the turn began.
@@ -54,9 +59,6 @@ pub(crate) struct Core {
     pub(crate) acknowledgement_pacer: Pacer,
     /// Connections on which queued stream handlers may be able to start.
     pub(crate) handlers_due: BTreeSet<ConnectionKey>,
-    /// One-way messages that wait for a handler, and whether the next turn offers them again.
-    pub(crate) early: Vec<Early>,
-    pub(crate) is_early_due: bool,
 }
 
 /// Something that ends with its last user. Objects are collected at any time and in any thread.
@@ -74,135 +76,23 @@ pub(crate) struct Engine {
     host: Py<Host>,
     thread: usize,
     forks: u32,
-    descriptor: Arc<OwnedFd>,
+    pub(crate) descriptor: Arc<OwnedFd>,
     /// What nobody can use any more and the engine does not know of yet.
-    forgotten: Mutex<Vec<Forgotten>>,
+    forgotten: Guarded<Vec<Forgotten>>,
     /// Grows whenever a handler or a subscription comes or goes.
     pub(crate) generation: AtomicU64,
 }
 
-#[pymethods]
 impl Engine {
-    /// `spin_us` bounds every idle spin; 0 sleeps at once, and none spins only in a rally.
-    #[new]
-    fn new(py: Python<'_>, host: Py<Host>, spin_us: Option<u32>) -> PyResult<Engine> {
-        let idle = match spin_us {
-            None => IdleStrategy::Adaptive,
-            Some(0) => IdleStrategy::Sleep,
-            Some(max_us) => IdleStrategy::Spin { max_us },
-        };
-        let made = engine::Engine::new(EngineSettings { idle });
-        let made = made.map_err(|failure| errors::failure(py, &failure, None))?;
-        Ok(Engine::around(made, host))
-    }
-
-    /// The descriptor that is readable whenever `turn` has work.
-    fn fileno(&self) -> RawFd {
-        self.descriptor.as_raw_fd()
-    }
-
-    /// The descriptors of all sockets, for the child of a fork. The engine is locked only with the
-    /// GIL held, so no other thread had it then.
-    fn sockets(&self) -> Vec<RawFd> {
-        let core = self.core.try_lock();
-        core.map(|core| core.engine.sockets()).unwrap_or_default()
-    }
-
-    /// Does everything that is ready. `True`: let others run, then call again without waiting.
-    fn turn(slf: &Bound<'_, Self>) -> PyResult<bool> {
-        dispatch::turn(slf)
-    }
-
-    /// Writes what calls outside of a turn have queued.
-    fn flush(slf: &Bound<'_, Self>) -> PyResult<()> {
-        let mut core = slf.get().lock(slf.py())?;
-        if core.batch.is_none() {
-            drop(core);
-            return dispatch::refuse_nested(slf);
-        }
-        core.engine.flush();
-        core.streak.end();
-        Ok(())
-    }
-
-    /// Parks the task that flushes until there is something to flush.
-    fn park_flusher(slf: &Bound<'_, Self>) -> PyResult<Py<Waiter>> {
-        let sleeper = slf.get().host(slf.py()).sleeper(slf.py())?;
-        let mut core = slf.get().lock(slf.py())?;
-        let waiter = core.waiters.park(slf, sleeper)?;
-        core.flusher = Some(waiter.get().token());
-        Ok(waiter)
-    }
-
-    /// Whether a spin makes sense now.
-    fn may_spin(&self, py: Python<'_>) -> PyResult<bool> {
-        Ok(self.lock(py)?.engine.spin_nanos().is_some())
-    }
-
-    /// Whether work came during a bounded spin of at most `seconds_max`; at once `False` unless
-    /// spinning makes sense now.
-    #[pyo3(signature = (seconds_max = f64::INFINITY))]
-    fn spin(&self, py: Python<'_>, seconds_max: f64) -> PyResult<bool> {
-        // After a fork there is nothing to look for, and nobody to tell.
-        let Ok(core) = self.lock(py) else {
-            return Ok(false);
-        };
-        let Some(bound_ns) = core.engine.spin_nanos() else {
-            return Ok(false);
-        };
-        drop(core);
-        let _busy = Busy::new();
-        let bound_ns = (seconds_max * 1e9).min(bound_ns as f64) as u64;
-        let began = Instant::now();
-        let descriptor = self.descriptor.as_fd();
-        let found = py.detach(|| engine::spin(descriptor, bound_ns));
-        let took_ns = began.elapsed().as_nanos() as u64;
-        self.lock(py)?.engine.note_spin(took_ns, found);
-        Ok(found)
-    }
-
-    /// The child of a fork counts it, so that engines from before it refuse to work there.
-    #[staticmethod]
-    fn forked() {
-        FORKS.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// The interpreter ends: threads that still run a loop come to rest first.
-    #[staticmethod]
-    fn end_threads(py: Python<'_>) {
-        ending::begin(py);
-    }
-
-    /// Ends what was forgotten while the engine could not be used.
-    fn let_go(&self, py: Python<'_>) -> PyResult<()> {
-        let mut core = self.lock(py)?;
-        self.end_forgotten(&mut core);
-        self.finish(py, core)
-    }
-
-    /// Drops what the engine holds of Python; it is not used any more.
-    fn clear(&self, py: Python<'_>) -> PyResult<()> {
-        let mut core = self.lock(py)?;
-        let held = (
-            core.engine.take_values(),
-            std::mem::take(&mut core.workers),
-            std::mem::take(&mut core.waiters),
-            std::mem::take(&mut core.early),
-        );
-        drop(core);
-        drop(held);
-        Ok(())
-    }
-}
-
-impl Engine {
-    fn around(made: engine::Engine, host: Py<Host>) -> Engine {
+    pub(crate) fn around(made: engine::Engine, host: Py<Host>) -> Engine {
         let descriptor = made.descriptor();
         let read_at = (made.now(), Instant::now());
         let core = Core {
             engine: made,
             waiters: Waiters::default(),
-            workers: Workers::default(),
+            woken: Vec::new(),
+            workers: Value::default(),
+            early: Value::default(),
             batch: Some(Batch::new()),
             turn_began: 0,
             read_at,
@@ -213,8 +103,6 @@ impl Engine {
             send_pacer: Pacer::default(),
             acknowledgement_pacer: Pacer::default(),
             handlers_due: BTreeSet::new(),
-            early: Vec::new(),
-            is_early_due: false,
         };
         Engine {
             core: TryLock::new(core),
@@ -222,33 +110,110 @@ impl Engine {
             thread: this_thread(),
             forks: FORKS.load(Ordering::Relaxed),
             descriptor,
-            forgotten: Mutex::default(),
+            forgotten: Guarded::default(),
             generation: AtomicU64::new(0),
         }
     }
 
-    pub(crate) fn host(&self, _py: Python<'_>) -> &Host {
+    #[inline]
+    pub(crate) fn host(&self) -> &Host {
         self.host.get()
     }
 
-    /// A time of the engine's on the host loop's clock, in seconds.
+    /// A time of the engine's on the event loop's clock, in seconds.
     pub(crate) fn host_time(&self, py: Python<'_>, time: Time) -> PyResult<f64> {
-        let now = self.lock(py)?.clock();
+        let now = self.with(py, |core| core.clock())?;
         let late = now.saturating_since(time) as f64;
         let left = time.saturating_since(now) as f64 - late;
-        Ok(self.host(py).now(py)? + left / 1e9)
+        Ok(self.host().now(py)? + left / 1e9)
     }
 
-    /// The one way to the engine. The guard must be gone before anything of Python is called.
+    /// The one way to the engine. `act` must neither run Python code nor drop a Python object that
+    /// could; it returns such objects instead. After unlocking, output that `act` queued outside of a
+    /// turn is scheduled for a flush, and the tasks that it passed to [`Core::wake`] are resumed.
     ///
     /// # Errors
     /// `UsedAfterFork` in a child process, `WrongThread` in another thread.
-    #[inline]
-    pub(crate) fn lock(&self, py: Python<'_>) -> PyResult<Locked<'_, Core>> {
-        // Before the lock: another thread that held it while it makes its error would refuse the
-        // engine to its own.
+    #[inline(always)]
+    pub(crate) fn with<T>(&self, py: Python<'_>, act: impl FnOnce(&mut Core) -> T) -> PyResult<T> {
+        // Before the lock: a foreign thread that held it, even briefly, would lock the loop's own out.
         self.check_caller(py)?;
-        self.core.try_lock().ok_or_else(|| wrong_thread(py))
+        let mut core = self.core.try_lock().ok_or_else(|| wrong_thread(py))?;
+        let value = act(&mut core);
+        let wants_flush = core.engine.wants_flush();
+        if wants_flush || !core.woken.is_empty() {
+            self.unlock_and_wake(py, core, wants_flush)?;
+        }
+        Ok(value)
+    }
+
+    #[inline(never)]
+    fn unlock_and_wake(
+        &self,
+        py: Python<'_>,
+        mut core: Locked<'_, Core>,
+        wants_flush: bool,
+    ) -> PyResult<()> {
+        let flusher = core.flusher.take_if(|_| wants_flush);
+        let flusher = flusher.and_then(|token| core.waiters.take_signal(token));
+        let woken = std::mem::take(&mut core.woken);
+        drop(core);
+        if wants_flush {
+            self.host().wake_flusher(py)?;
+        }
+        let mut waiters = flusher.into_iter().chain(woken);
+        waiters.try_for_each(|waiter| waiter.get().resume(py, Ok(py.None())))
+    }
+
+    /// The same for the state of one node; none if the node is closed.
+    #[inline]
+    pub(crate) fn with_node<T>(
+        &self,
+        py: Python<'_>,
+        node: NodeKey,
+        act: impl FnOnce(&mut NodeEntry) -> T,
+    ) -> PyResult<Option<T>> {
+        self.with(py, |core| core.node(node).map(act))
+    }
+
+    /// Parks the running task. `note` keeps the token that wakes it.
+    pub(crate) fn park(
+        slf: &Bound<'_, Engine>,
+        note: impl FnOnce(&mut Core, u64),
+    ) -> PyResult<Py<Waiter>> {
+        let sleeper = slf.get().host().sleeper(slf.py())?;
+        slf.get().with(slf.py(), |core| {
+            let waiter = core.park(slf, sleeper)?;
+            note(core, waiter.get().token);
+            Ok(waiter)
+        })?
+    }
+
+    /// Parks the running task in a list of tokens; none if there is no such list.
+    pub(crate) fn park_in(
+        slf: &Bound<'_, Engine>,
+        list: impl FnOnce(&mut engine::Engine) -> Option<&mut Vec<u64>>,
+    ) -> PyResult<Option<Py<Waiter>>> {
+        let sleeper = slf.get().host().sleeper(slf.py())?;
+        slf.get().with(slf.py(), |core| {
+            let Some(list) = list(&mut core.engine) else {
+                return Ok(None);
+            };
+            core.waiters.enlist(list, core.waiters.next_token());
+            core.park(slf, sleeper).map(Some)
+        })?
+    }
+
+    /// The descriptors of all sockets, also in the child of a fork. The engine is locked only with the
+    /// GIL held, so no other thread had it then.
+    pub(crate) fn socket_descriptors(&self) -> Vec<RawFd> {
+        let core = self.core.try_lock();
+        core.map(|core| core.engine.sockets()).unwrap_or_default()
+    }
+
+    /// The child of a fork counts it, so that engines from before it refuse to work there.
+    pub(crate) fn count_fork() {
+        FORKS.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Refuses other threads, and the child of a fork.
@@ -277,23 +242,20 @@ impl Engine {
     /// Ends what nobody can use any more. Where the engine cannot be used its loop does it soon.
     pub(crate) fn forget(slf: &Bound<'_, Engine>, what: Forgotten) {
         let (py, own) = (slf.py(), slf.get());
-        own.forgotten().push(what);
+        own.forgotten.lock().push(what);
         if own.forks != FORKS.load(Ordering::Relaxed) {
             return;
         }
-        if own.thread == this_thread()
-            && let Some(mut core) = own.core.try_lock()
-        {
-            own.end_forgotten(&mut core);
-            // The loop may have ended already, and then nothing is left to be flushed.
-            own.finish(py, core).ok();
-            return;
+        // The loop may have ended already, and then nothing is left to do.
+        if own.thread == this_thread() && own.core.try_lock().is_some() {
+            own.with(py, |core| own.end_forgotten(core)).ok();
+        } else if let Ok(let_go) = slf.getattr(intern!(py, "let_go")) {
+            own.host().call_soon(&let_go).ok();
         }
-        own.host(py).call_soon(slf, intern!(py, "let_go")).ok();
     }
 
     pub(crate) fn end_forgotten(&self, core: &mut Core) {
-        let forgotten = std::mem::take(&mut *self.forgotten());
+        let forgotten = std::mem::take(&mut *self.forgotten.lock());
         for what in forgotten {
             match what {
                 Forgotten::Peer(peer) => core.engine.close_peer(peer),
@@ -302,89 +264,41 @@ impl Engine {
         }
     }
 
-    fn forgotten(&self) -> MutexGuard<'_, Vec<Forgotten>> {
-        self.forgotten
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Gives the engine back after a call; what it queued outside of a turn is flushed soon.
-    #[inline(always)]
-    pub(crate) fn finish(&self, py: Python<'_>, mut core: Locked<'_, Core>) -> PyResult<()> {
-        match core.engine.wants_flush() {
-            true => self.flush_soon(py, core),
-            false => Ok(()),
-        }
-    }
-
-    /// The same after a message. The last one of a call is written at once if it follows a pause.
-    #[inline(always)]
-    pub(crate) fn finish_send(
-        &self,
-        py: Python<'_>,
-        mut core: Locked<'_, Core>,
-        is_last: bool,
-    ) -> PyResult<()> {
-        if is_last && core.send_pacer.is_due() {
-            let core = &mut *core;
-            core.send_pacer.write(&mut core.engine);
-        }
-        self.finish(py, core)
-    }
-
-    #[inline(never)]
-    fn flush_soon(&self, py: Python<'_>, mut core: Locked<'_, Core>) -> PyResult<()> {
-        let parked = match core.flusher.take() {
-            Some(token) => core.waiters.take_signal(token),
-            None => None,
-        };
-        drop(core);
-        self.host(py).wake_flusher(py, parked)
-    }
-
     /// What a task that has sent for long awaits, so that others run; none if it may go on.
     pub(crate) fn pause(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        let mut core = self.lock(py)?;
-        if !core.streak.is_over() {
-            return Ok(None);
+        let is_over = self.with(py, |core| {
+            let is_over = core.streak.is_over();
+            if is_over {
+                core.streak.end();
+            }
+            is_over
+        })?;
+        match is_over {
+            true => self.host().checkpoint(py),
+            false => Ok(None),
         }
-        core.streak.end();
-        drop(core);
-        self.host(py).checkpoint(py)
     }
 
     /// Withdraws whatever a token stands for; its task is gone.
     pub(crate) fn abort(&self, py: Python<'_>, token: u64) -> PyResult<()> {
-        let mut core = self.lock(py)?;
-        let taken = core.waiters.take(token);
-        let parts = match &taken {
-            Some(Entry::Call {
-                call: Some(call), ..
-            }) => {
-                core.engine.cancel(*call);
-                Vec::new()
+        self.with(py, |core| {
+            let taken = core.waiters.take(token);
+            let parts = match &taken {
+                Some(Entry::Call {
+                    call: Some(call), ..
+                }) => {
+                    core.engine.cancel(*call);
+                    Vec::new()
+                }
+                Some(Entry::Group { group, .. }) => core.waiters.drop_group(*group),
+                _ => Vec::new(),
+            };
+            for part in parts {
+                core.cancel_part(part);
             }
-            Some(Entry::Group { group, .. }) => core.waiters.drop_group(*group),
-            _ => Vec::new(),
-        };
-        for part in parts {
-            core.cancel_part(part);
-        }
-        self.finish(py, core)?;
-        drop(taken);
+            taken
+        })?;
         Ok(())
-    }
-
-    /// Gives the engine back, and resumes the tasks that still sleep with these tokens.
-    pub(crate) fn resume_tokens(
-        &self,
-        py: Python<'_>,
-        mut core: Locked<'_, Core>,
-        mut tokens: Vec<u64>,
-    ) -> PyResult<()> {
-        let waiting = core.waiters.take_signals(&mut tokens);
-        self.finish(py, core)?;
-        self.resume_all(py, waiting)
     }
 
     /// Refuses a second reader of a stream or subscription while the first sleeps with this token.
@@ -395,39 +309,85 @@ impl Engine {
         text: &str,
     ) -> PyResult<()> {
         let Some(token) = token else { return Ok(()) };
-        let Some(first) = self.lock(py)?.waiters.waiter(py, token) else {
+        let Some(first) = self.with(py, |core| core.waiters.waiter(py, token))? else {
             return Ok(());
         };
         // asyncio tells a cancelled task only when that runs next.
-        let sleeper = first.get().sleeper().bind(py);
-        if self.host(py).has_futures() && sleeper.call_method0("cancelled")?.is_truthy()? {
+        let sleeper = first.get().sleeper.bind(py);
+        if self.host().has_futures() && sleeper.call_method0("cancelled")?.is_truthy()? {
             return Ok(());
         }
         Err(errors::configuration(py, text))
     }
-
-    /// Resumes waiters that have left the table, each with `None`.
-    pub(crate) fn resume_all(&self, py: Python<'_>, waiters: Vec<Py<Waiter>>) -> PyResult<()> {
-        for waiter in waiters {
-            self.host(py).resume(py, &waiter, Ok(py.None()))?;
-        }
-        Ok(())
-    }
 }
 
 impl Core {
+    /// Resumes, once the engine is unlocked, the tasks that still sleep with these tokens.
+    #[inline]
+    pub(crate) fn wake(&mut self, tokens: impl IntoIterator<Item = u64>) {
+        for token in tokens {
+            self.woken.extend(self.waiters.take_signal(token));
+        }
+    }
+
+    /// A waiter for the next entry of the table.
+    #[inline]
+    pub(crate) fn new_waiter(
+        &self,
+        engine: &Bound<'_, Engine>,
+        sleeper: Py<PyAny>,
+    ) -> PyResult<Py<Waiter>> {
+        let waiter = Waiter {
+            engine: engine.clone().unbind(),
+            token: self.waiters.next_token(),
+            sleeper,
+            outcome: Guarded::default(),
+            began: AtomicBool::new(false),
+        };
+        Py::new(engine.py(), waiter)
+    }
+
+    /// Parks a sleeper until its token is passed to [`wake`](Core::wake).
+    pub(crate) fn park(
+        &mut self,
+        engine: &Bound<'_, Engine>,
+        sleeper: Py<PyAny>,
+    ) -> PyResult<Py<Waiter>> {
+        let waiter = self.new_waiter(engine, sleeper)?;
+        self.waiters.insert(Entry::Signal {
+            waiter: waiter.clone_ref(engine.py()),
+        });
+        Ok(waiter)
+    }
+
+    /// A message was queued. The last one of a call is written at once if it follows a pause.
+    #[inline(always)]
+    pub(crate) fn pace(&mut self, is_last: bool) {
+        if is_last && self.send_pacer.is_due() {
+            self.send_pacer.write(&mut self.engine);
+        }
+    }
+
+    /// A wait for flow control begins. Returns its ticket.
+    pub(crate) fn begin_wait(
+        &mut self,
+        peer: PeerKey,
+        subject: Arc<str>,
+        flow: Option<Flow>,
+    ) -> u64 {
+        let now = self.clock();
+        self.waits.begin(&mut self.engine, now, peer, subject, flow)
+    }
+
+    /// Answers a request with a fault. The caller may be gone: then nobody needs it.
+    pub(crate) fn fault(&mut self, (from, id): Key, fault: &Fault) {
+        self.engine
+            .fault(from, id, fault.code, fault.retry, &fault.text)
+            .ok();
+    }
+
     pub(crate) fn node(&mut self, key: NodeKey) -> Option<&mut NodeEntry> {
         NodeEntry::of(&mut self.engine, key)
-    }
-
-    #[inline]
-    pub(crate) fn peer(&mut self, key: PeerKey) -> Option<&mut PeerEntry> {
-        PeerEntry::of(&mut self.engine, key)
-    }
-
-    #[inline]
-    pub(crate) fn connection(&mut self, key: ConnectionKey) -> Option<&mut ConnectionEntry> {
-        self.engine.connection_value(key)?.get_or_default()
     }
 
     /// The engine's clock now: its own reading may be as old as the last turn.
@@ -437,15 +397,11 @@ impl Core {
     }
 
     /// Nobody can answer any more: the caller is told instead of waiting for its deadline.
-    fn end_reply(&mut self, node: NodeKey, (peer, id): Key) {
+    fn end_reply(&mut self, node: NodeKey, request: Key) {
         if let Some(node) = self.node(node) {
             node.counters.unanswered += 1;
         }
-        let chosen = Fault::handler_failure();
-        // The caller may be gone: then nobody needs the fault.
-        (self.engine)
-            .fault(peer, id, chosen.code, chosen.retry, &chosen.text)
-            .ok();
+        self.fault(request, &Fault::handler_failure());
     }
 
     fn cancel_part(&mut self, token: u64) {
@@ -455,6 +411,97 @@ impl Core {
         {
             self.engine.cancel(call);
         }
+    }
+}
+
+/// One sleep of one task, and its outcome. A task awaits it once, on either event loop, and takes a
+/// value with `unwrap`: to return one from an `await` would cost an exception.
+///
+/// Under Trio it is the abort function of the sleep.
+#[pyclass(frozen, module = "ztransport._ztransport")]
+pub(crate) struct Waiter {
+    engine: Py<Engine>,
+    token: u64,
+    sleeper: Py<PyAny>,
+    outcome: Guarded<Option<PyResult<Py<PyAny>>>>,
+    /// Whether the task has gone to sleep.
+    began: AtomicBool,
+}
+
+#[pymethods]
+impl Waiter {
+    fn __await__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    /// A step of the task: the first gives the loop what it sleeps on, the next ends the `await`.
+    fn __next__(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
+        let own = slf.get();
+        if own.began.swap(true, Ordering::Relaxed) {
+            let failed = own.outcome.lock().take_if(|outcome| outcome.is_err());
+            return failed.transpose();
+        }
+        own.engine
+            .get()
+            .host()
+            .suspend(slf.as_any(), &own.sleeper)
+            .map(Some)
+    }
+
+    /// Trio resumes a task that was cancelled with an outcome of its own, which raises.
+    fn send(&self, outcome: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
+        let value = outcome.call_method0(intern!(outcome.py(), "unwrap"))?;
+        Err(PyStopIteration::new_err((value.unbind(),)))
+    }
+
+    /// asyncio cancels a task with an exception.
+    #[pyo3(signature = (kind, value = None, _traceback = None))]
+    fn throw(
+        &self,
+        kind: Bound<'_, PyAny>,
+        value: Option<Bound<'_, PyAny>>,
+        _traceback: Option<&Bound<'_, PyAny>>,
+    ) -> PyResult<Py<PyAny>> {
+        self.cancel(kind.py())?;
+        Err(PyErr::from_value(value.unwrap_or(kind)))
+    }
+
+    /// The future to wait for, under asyncio alone; `unwrap` has the outcome then.
+    #[getter]
+    fn future(&self, py: Python<'_>) -> Option<Py<PyAny>> {
+        let has_futures = self.engine.get().host().has_futures();
+        has_futures.then(|| self.sleeper.clone_ref(py))
+    }
+
+    /// Trio's abort function.
+    fn __call__(&self, py: Python<'_>, _raise_cancel: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
+        self.cancel(py)?;
+        Ok(self.engine.get().host().aborted(py))
+    }
+
+    /// Nobody waits any more: withdraws what the waiter waits for.
+    fn cancel(&self, py: Python<'_>) -> PyResult<()> {
+        self.engine.get().abort(py, self.token)
+    }
+
+    /// The outcome, once.
+    fn unwrap(&self) -> PyResult<Py<PyAny>> {
+        let taken = self.outcome.lock().take();
+        taken.unwrap_or_else(|| Err(PyRuntimeError::new_err("this outcome was used before")))
+    }
+}
+
+impl Waiter {
+    #[inline]
+    pub(crate) fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// Resumes the task with a value or an error. The waiter must have left the table.
+    #[inline]
+    pub(crate) fn resume(&self, py: Python<'_>, outcome: PyResult<Py<PyAny>>) -> PyResult<()> {
+        *self.outcome.lock() = Some(outcome);
+        self.engine.get().host().resume(self.sleeper.bind(py))
     }
 }
 

@@ -1,18 +1,15 @@
-//! How a host loop is resumed: the few calls that Trio and asyncio each have for it.
+//! The calls into an event loop, in their Trio and asyncio forms.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use pyo3::call::PyCallArgs;
 use pyo3::exceptions::PyException;
 use pyo3::exceptions::asyncio::InvalidStateError;
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::PyString;
 
 use crate::errors;
-use crate::runtime::core::Engine;
-use crate::runtime::waiters::Waiter;
+use crate::runtime::guarded::Guarded;
 
 /// How much later than the scope around it a call ends by itself: the scope is to report its deadline.
 const SCOPE_SLACK_SECONDS: f64 = 0.01;
@@ -23,7 +20,7 @@ enum Kind {
         current_task: Py<PyAny>,
         effective_deadline: Py<PyAny>,
         /// The cancel status last seen to be without a deadline.
-        unbounded: Mutex<Option<Py<PyAny>>>,
+        unbounded: Guarded<Option<Py<PyAny>>>,
         /// Lets other tasks run, and is where a cancellation is noticed.
         checkpoint: Py<PyAny>,
         /// Makes of an abort function what a task yields to sleep.
@@ -76,7 +73,7 @@ impl Host {
         log: Py<PyAny>,
         soon: Py<PyAny>,
     ) -> Host {
-        let unbounded = Mutex::default();
+        let unbounded = Guarded::default();
         let kind = Kind::Trio {
             current_task,
             effective_deadline,
@@ -131,7 +128,7 @@ impl Host {
             Kind::Asyncio { create_future, .. } => {
                 if self.in_turn.load(Ordering::Relaxed) {
                     // A task that begins at once, or a handler that runs the loop: the flusher sees.
-                    self.wake_flusher(py, None)?;
+                    self.wake_flusher(py)?;
                 }
                 create_future.call0(py)
             }
@@ -189,13 +186,14 @@ impl Host {
             return Ok(own);
         };
         let status = task.getattr(intern!(task.py(), "_cancel_status")).ok();
-        let unbounded = unbounded.lock().unwrap_or_else(PoisonError::into_inner);
-        if let (Some(status), Some(known)) = (&status, &*unbounded)
-            && status.is(known)
+        if let Some(status) = &status
+            && unbounded
+                .lock()
+                .as_ref()
+                .is_some_and(|known| status.is(known))
         {
             return Ok(own);
         }
-        drop(unbounded);
         self.seconds_left_in(effective_deadline.bind(task.py()), status, own)
     }
 
@@ -219,11 +217,7 @@ impl Host {
     /// on it meanwhile, the wire carries the call's own; the scope still ends the call in time.
     fn set_unbounded(&self, status: Option<Py<PyAny>>) {
         if let Kind::Trio { unbounded, .. } = &self.kind {
-            let old = std::mem::replace(
-                &mut *unbounded.lock().unwrap_or_else(PoisonError::into_inner),
-                status,
-            );
-            drop(old);
+            unbounded.with(|known| std::mem::replace(known, status));
         }
     }
 
@@ -234,29 +228,26 @@ impl Host {
 
     /// What the task that awaits a waiter yields to its loop.
     #[inline]
-    pub(crate) fn suspend(&self, waiter: &Bound<'_, Waiter>) -> PyResult<Py<PyAny>> {
+    pub(crate) fn suspend(
+        &self,
+        waiter: &Bound<'_, PyAny>,
+        sleeper: &Py<PyAny>,
+    ) -> PyResult<Py<PyAny>> {
         let py = waiter.py();
         match &self.kind {
             Kind::Trio { trap, .. } => trap.call1(py, (waiter,)),
             Kind::Asyncio { .. } => {
-                let future = waiter.get().sleeper().clone_ref(py);
                 // How asyncio tells an awaited future from one that was yielded by mistake.
-                future.setattr(py, intern!(py, "_asyncio_future_blocking"), true)?;
-                Ok(future)
+                sleeper.setattr(py, intern!(py, "_asyncio_future_blocking"), true)?;
+                Ok(sleeper.clone_ref(py))
             }
         }
     }
 
-    /// Resumes a waiter with a value or an error. It must have left the table.
+    /// Schedules a sleeping task.
     #[inline]
-    pub(crate) fn resume(
-        &self,
-        py: Python<'_>,
-        waiter: &Py<Waiter>,
-        outcome: PyResult<Py<PyAny>>,
-    ) -> PyResult<()> {
-        waiter.get().settle(outcome);
-        let sleeper = waiter.get().sleeper().bind(py);
+    pub(crate) fn resume(&self, sleeper: &Bound<'_, PyAny>) -> PyResult<()> {
+        let py = sleeper.py();
         match &self.kind {
             // The waiter has the outcome: nothing is sent, which is what costs least.
             Kind::Trio { reschedule, .. } => {
@@ -266,26 +257,20 @@ impl Host {
         }
     }
 
-    /// Makes the flusher run soon. Under Trio it is a parked task.
-    pub(crate) fn wake_flusher(&self, py: Python<'_>, parked: Option<Py<Waiter>>) -> PyResult<()> {
-        match (&self.kind, parked) {
-            (Kind::Asyncio { wake_flusher, .. }, _) => wake_flusher.call0(py).map(drop),
-            (Kind::Trio { .. }, Some(waiter)) => self.resume(py, &waiter, Ok(py.None())),
-            (Kind::Trio { .. }, None) => Ok(()),
+    /// Schedules a flush under asyncio. Under Trio the flusher is a parked task, which the engine wakes.
+    pub(crate) fn wake_flusher(&self, py: Python<'_>) -> PyResult<()> {
+        match &self.kind {
+            Kind::Asyncio { wake_flusher, .. } => wake_flusher.call0(py).map(drop),
+            Kind::Trio { .. } => Ok(()),
         }
     }
 
-    /// Calls a method of the engine in the loop soon.
+    /// Calls a function in the loop soon.
     ///
     /// # Errors
     /// The loop has ended.
-    pub(crate) fn call_soon(
-        &self,
-        engine: &Bound<'_, Engine>,
-        method: &Bound<'_, PyString>,
-    ) -> PyResult<()> {
-        let method = engine.getattr(method)?;
-        self.soon.call1(engine.py(), (method,)).map(drop)
+    pub(crate) fn call_soon(&self, function: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.soon.call1(function.py(), (function,)).map(drop)
     }
 
     /// Calls a method of the log. Filters and handlers of logs are the program's own: what they raise

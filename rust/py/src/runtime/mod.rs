@@ -3,9 +3,16 @@
 pub(crate) mod bell;
 pub(crate) mod core;
 pub(crate) mod ending;
+pub(crate) mod guarded;
 pub(crate) mod hooks;
 pub(crate) mod long_waits;
+pub(crate) mod node;
 pub(crate) mod pacer;
 pub(crate) mod senders;
 pub(crate) mod streak;
 pub(crate) mod waiters;
+
+use ztransport_engine::ConnectionKey;
+
+/// A request or a stream: its id means something on its connection alone.
+pub(crate) type Key = (ConnectionKey, u64);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ztransport_engine::PeerKey;
 use ztransport_proto::flow_control::{Blocked, Limit};
 
-use crate::handlers::message::Key;
+use crate::runtime::Key;
 
 /// Queues that one turn wakes for one subject number: all names without a number share 0.
 const QUEUES_PER_TURN: usize = 32;

@@ -1,125 +1,19 @@
 //! The waiter table: from a token to what is resumed.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-use pyo3::exceptions::{PyRuntimeError, PyStopIteration};
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 use slab::Slab;
 use ztransport_engine::CallKey;
 
-use crate::runtime::core::Engine;
-
 /// Tokens carry the slot below and a serial number above; the engine owns the top bit.
 const SERIAL_SHIFT: u32 = 32;
 const SERIAL_MASK: u32 = (1 << 31) - 1;
 
-/// One sleep of one task, and its outcome. A task awaits it once, on either host loop, and takes a
-/// value with `unwrap`: to return one from an `await` would cost an exception.
-///
-/// Under Trio it is the abort function of the sleep.
-#[pyclass(frozen, module = "ztransport._ztransport")]
-pub(crate) struct Waiter {
-    engine: Py<Engine>,
-    token: u64,
-    sleeper: Py<PyAny>,
-    outcome: Mutex<Option<PyResult<Py<PyAny>>>>,
-    /// Whether the task has gone to sleep.
-    began: AtomicBool,
-}
-
-#[pymethods]
-impl Waiter {
-    fn __await__(slf: Py<Self>) -> Py<Self> {
-        slf
-    }
-
-    /// A step of the task: the first gives the loop what it sleeps on, the next ends the `await`.
-    fn __next__(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
-        let own = slf.get();
-        if own.began.swap(true, Ordering::Relaxed) {
-            return own.check().map(|()| None);
-        }
-        own.engine.get().host(slf.py()).suspend(slf).map(Some)
-    }
-
-    /// Trio resumes a task that was cancelled with an outcome of its own, which raises.
-    fn send(&self, outcome: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
-        let value = outcome.call_method0(intern!(outcome.py(), "unwrap"))?;
-        Err(PyStopIteration::new_err((value.unbind(),)))
-    }
-
-    /// asyncio cancels a task with an exception.
-    #[pyo3(signature = (kind, value = None, _traceback = None))]
-    fn throw(
-        &self,
-        kind: Bound<'_, PyAny>,
-        value: Option<Bound<'_, PyAny>>,
-        _traceback: Option<&Bound<'_, PyAny>>,
-    ) -> PyResult<Py<PyAny>> {
-        self.cancel(kind.py())?;
-        Err(PyErr::from_value(value.unwrap_or(kind)))
-    }
-
-    /// The future to wait for, under asyncio alone; `unwrap` has the outcome then.
-    #[getter]
-    fn future(&self, py: Python<'_>) -> Option<Py<PyAny>> {
-        let has_futures = self.engine.get().host(py).has_futures();
-        has_futures.then(|| self.sleeper.clone_ref(py))
-    }
-
-    /// Trio's abort function.
-    fn __call__(&self, py: Python<'_>, _raise_cancel: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
-        self.cancel(py)?;
-        Ok(self.engine.get().host(py).aborted(py))
-    }
-
-    /// Nobody waits any more: withdraws what the waiter waits for.
-    fn cancel(&self, py: Python<'_>) -> PyResult<()> {
-        self.engine.get().abort(py, self.token)
-    }
-
-    /// The outcome, once.
-    fn unwrap(&self) -> PyResult<Py<PyAny>> {
-        let taken = self.outcome().take();
-        taken.unwrap_or_else(|| Err(PyRuntimeError::new_err("this outcome was used before")))
-    }
-}
-
-impl Waiter {
-    fn outcome(&self) -> MutexGuard<'_, Option<PyResult<Py<PyAny>>>> {
-        self.outcome.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Takes the outcome if it is an error.
-    fn check(&self) -> PyResult<()> {
-        let mut outcome = self.outcome();
-        match outcome.take_if(|outcome| outcome.is_err()) {
-            Some(Err(error)) => Err(error),
-            _ => Ok(()),
-        }
-    }
-
-    pub(crate) fn sleeper(&self) -> &Py<PyAny> {
-        &self.sleeper
-    }
-
-    pub(crate) fn token(&self) -> u64 {
-        self.token
-    }
-
-    pub(crate) fn settle(&self, outcome: PyResult<Py<PyAny>>) {
-        *self.outcome() = Some(outcome);
-    }
-}
-
 /// What a token stands for.
-pub(crate) enum Entry {
+pub(crate) enum Entry<W> {
     /// One request.
     Call {
-        waiter: Py<Waiter>,
+        waiter: Py<W>,
         call: Option<CallKey>,
     },
     /// One request of a batch.
@@ -129,9 +23,9 @@ pub(crate) enum Entry {
         call: Option<CallKey>,
     },
     /// The whole batch.
-    Group { waiter: Py<Waiter>, group: usize },
-    /// Anything else: room, data, an end.
-    Signal { waiter: Py<Waiter> },
+    Group { waiter: Py<W>, group: usize },
+    /// Anything else: credit, data, an end.
+    Signal { waiter: Py<W> },
 }
 
 /// The results of a batch, in order; none where one is missing.
@@ -145,49 +39,58 @@ struct Group {
     left: usize,
 }
 
-struct Slot {
+struct Slot<W> {
     serial: u32,
-    entry: Entry,
+    entry: Entry<W>,
 }
 
-/// Every sleep of one engine.
-#[derive(Default)]
-pub(crate) struct Waiters {
-    slots: Slab<Slot>,
+/// Every sleep of one engine. `W` is the Python object that a task awaits.
+pub(crate) struct Waiters<W> {
+    slots: Slab<Slot<W>>,
     groups: Slab<Group>,
     serial: u32,
 }
 
-impl Waiters {
-    /// Adds an entry made with its own token.
-    pub(crate) fn insert<E>(
-        &mut self,
-        make: impl FnOnce(u64) -> Result<Entry, E>,
-    ) -> Result<u64, E> {
-        self.serial = self.serial.wrapping_add(1) & SERIAL_MASK;
-        let vacant = self.slots.vacant_entry();
-        let token = u64::from(self.serial) << SERIAL_SHIFT | vacant.key() as u64;
-        vacant.insert(Slot {
+impl<W> Default for Waiters<W> {
+    fn default() -> Self {
+        Waiters {
+            slots: Slab::new(),
+            groups: Slab::new(),
+            serial: 0,
+        }
+    }
+}
+
+impl<W> Waiters<W> {
+    /// The token of the next entry.
+    #[inline]
+    pub(crate) fn next_token(&self) -> u64 {
+        let serial = self.serial.wrapping_add(1) & SERIAL_MASK;
+        u64::from(serial) << SERIAL_SHIFT | self.slots.vacant_key() as u64
+    }
+
+    /// Adds an entry and returns its token.
+    #[inline]
+    pub(crate) fn insert(&mut self, entry: Entry<W>) -> u64 {
+        let token = self.next_token();
+        self.serial = serial_of(token);
+        self.slots.insert(Slot {
             serial: self.serial,
-            entry: make(token)?,
+            entry,
         });
-        Ok(token)
+        token
     }
 
-    /// Parks a sleeper for a signal.
-    pub(crate) fn park(
-        &mut self,
-        engine: &Bound<'_, Engine>,
-        sleeper: Py<PyAny>,
-    ) -> PyResult<Py<Waiter>> {
-        let token = self.insert(|token| {
-            new_waiter(engine, token, sleeper).map(|waiter| Entry::Signal { waiter })
-        })?;
-        self.waiter(engine.py(), token)
-            .ok_or_else(|| PyRuntimeError::new_err("a fresh waiter is in the table"))
+    /// Adds a token to a list, and now and then removes those of tasks that have given up.
+    pub(crate) fn enlist(&self, tokens: &mut Vec<u64>, token: u64) {
+        if tokens.len() == tokens.capacity() {
+            tokens.retain(|token| self.get(*token).is_some());
+            tokens.reserve(tokens.len());
+        }
+        tokens.push(token);
     }
 
-    pub(crate) fn waiter(&self, py: Python<'_>, token: u64) -> Option<Py<Waiter>> {
+    pub(crate) fn waiter(&self, py: Python<'_>, token: u64) -> Option<Py<W>> {
         match self.get(token)? {
             Entry::Call { waiter, .. } | Entry::Group { waiter, .. } | Entry::Signal { waiter } => {
                 Some(waiter.clone_ref(py))
@@ -196,7 +99,7 @@ impl Waiters {
         }
     }
 
-    pub(crate) fn get(&self, token: u64) -> Option<&Entry> {
+    pub(crate) fn get(&self, token: u64) -> Option<&Entry<W>> {
         let slot = self.slots.get(slot_of(token))?;
         (slot.serial == serial_of(token)).then_some(&slot.entry)
     }
@@ -216,7 +119,7 @@ impl Waiters {
     }
 
     /// The tokens and waiters of tasks that went to sleep after an entry was the latest.
-    pub(crate) fn begun_since(&self, py: Python<'_>, latest: u32) -> Vec<(u64, Py<Waiter>)> {
+    pub(crate) fn begun_since(&self, py: Python<'_>, latest: u32) -> Vec<(u64, Py<W>)> {
         let age = |serial: u32| self.serial.wrapping_sub(serial) & SERIAL_MASK;
         let young = self
             .slots
@@ -230,7 +133,7 @@ impl Waiters {
 
     /// Takes an entry out; its token means nothing any more.
     #[inline]
-    pub(crate) fn take(&mut self, token: u64) -> Option<Entry> {
+    pub(crate) fn take(&mut self, token: u64) -> Option<Entry<W>> {
         let slot = self.slots.get(slot_of(token))?;
         if slot.serial != serial_of(token) {
             return None;
@@ -239,43 +142,23 @@ impl Waiters {
     }
 
     /// Takes a signal's waiter out; none if its task has given up.
-    pub(crate) fn take_signal(&mut self, token: u64) -> Option<Py<Waiter>> {
+    pub(crate) fn take_signal(&mut self, token: u64) -> Option<Py<W>> {
         match self.take(token)? {
             Entry::Signal { waiter } => Some(waiter),
             _ => None,
         }
     }
 
-    /// Takes all of a list's waiters out.
-    pub(crate) fn take_signals(&mut self, tokens: &mut Vec<u64>) -> Vec<Py<Waiter>> {
-        tokens
-            .drain(..)
-            .filter_map(|token| self.take_signal(token))
-            .collect()
-    }
-
     /// Begins a batch of `count` requests.
-    pub(crate) fn open_group(
-        &mut self,
-        engine: &Bound<'_, Engine>,
-        sleeper: Py<PyAny>,
-        count: usize,
-    ) -> PyResult<(usize, Py<Waiter>)> {
+    pub(crate) fn open_group(&mut self, waiter: Py<W>, count: usize) -> usize {
         let group = self.groups.vacant_key();
-        let token = self.insert(|token| {
-            new_waiter(engine, token, sleeper).map(|waiter| Entry::Group { waiter, group })
-        })?;
-        let results = std::iter::repeat_with(|| None).take(count).collect();
+        let token = self.insert(Entry::Group { waiter, group });
         self.groups.insert(Group {
             token,
-            results,
+            results: std::iter::repeat_with(|| None).take(count).collect(),
             parts: Vec::with_capacity(count),
             left: count,
-        });
-        let waiter = self.waiter(engine.py(), token);
-        waiter
-            .map(|waiter| (group, waiter))
-            .ok_or_else(|| PyRuntimeError::new_err("a fresh waiter is in the table"))
+        })
     }
 
     /// Adds one request to a batch.
@@ -285,10 +168,7 @@ impl Waiters {
             position,
             call: None,
         };
-        let token = match self.insert(|_| Ok::<_, std::convert::Infallible>(entry)) {
-            Ok(token) => token,
-            Err(never) => match never {},
-        };
+        let token = self.insert(entry);
         if let Some(group) = self.groups.get_mut(group) {
             group.parts.push(token);
         }
@@ -301,7 +181,7 @@ impl Waiters {
         group: usize,
         position: usize,
         result: Py<PyAny>,
-    ) -> Option<(Py<Waiter>, Results)> {
+    ) -> Option<(Py<W>, Results)> {
         let entry = self.groups.get_mut(group)?;
         entry.results[position] = Some(result);
         entry.left -= 1;
@@ -322,22 +202,6 @@ impl Waiters {
             .map(|group| group.parts)
             .unwrap_or_default()
     }
-}
-
-/// A waiter for a token; it is new, so nothing has waited for it yet.
-pub(crate) fn new_waiter(
-    engine: &Bound<'_, Engine>,
-    token: u64,
-    sleeper: Py<PyAny>,
-) -> PyResult<Py<Waiter>> {
-    let waiter = Waiter {
-        engine: engine.clone().unbind(),
-        token,
-        sleeper,
-        outcome: Mutex::new(None),
-        began: AtomicBool::new(false),
-    };
-    Py::new(engine.py(), waiter)
 }
 
 /// The results of a batch, in order.

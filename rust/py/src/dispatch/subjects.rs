@@ -1,0 +1,72 @@
+//! From a peer's number for a subject to its route.
+
+use std::sync::Arc;
+
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+use ztransport_engine::{Batch, ConnectionKey};
+
+use crate::routing::routes::Route;
+use crate::runtime::core::Core;
+
+impl Core {
+    /// The peer has given numbers to subjects on a connection, perhaps some that others had. Returns the
+    /// routes of those, to be dropped after unlocking.
+    pub(crate) fn learn_subjects(&mut self, py: Python<'_>, batch: &mut Batch) -> Vec<Arc<Route>> {
+        let mut former = Vec::new();
+        if batch.subjects.is_empty() {
+            return former;
+        }
+        let Some(known) = self.connection(batch.connection) else {
+            return former;
+        };
+        known.node = batch.node;
+        for (number, name) in batch.subjects.drain(..) {
+            let index = usize::from(number);
+            if known.names.len() <= index {
+                known.names.resize_with(index + 1, || None);
+            }
+            known.names[index] = Some(PyString::new(py, &name).unbind());
+            former.extend(known.routes.get_mut(index).and_then(Option::take));
+        }
+        former
+    }
+
+    /// The route of a subject, resolved on first use; and a route that has become stale.
+    pub(crate) fn route(
+        &mut self,
+        py: Python<'_>,
+        from: ConnectionKey,
+        subject: u16,
+        generation: u64,
+    ) -> (Option<Arc<Route>>, Vec<Option<Arc<Route>>>) {
+        let Some(entry) = self.connection(from) else {
+            return (None, Vec::new());
+        };
+        let mut stale = Vec::new();
+        if entry.generation != generation {
+            entry.generation = generation;
+            stale = std::mem::take(&mut entry.routes);
+        }
+        let index = usize::from(subject);
+        if let Some(Some(route)) = entry.routes.get(index) {
+            return (Some(Arc::clone(route)), stale);
+        }
+        let name = entry.names.get(index).and_then(Option::as_ref);
+        let (name, node) = (name.map(|name| name.clone_ref(py)), entry.node);
+        let (Some(name), Some(node)) = (name, self.node(node)) else {
+            return (None, stale);
+        };
+        // It was made from UTF-8.
+        let text = name.bind(py).to_str().unwrap_or_default();
+        let route = Arc::new(node.routes.resolve(text, name.clone_ref(py)));
+        let Some(entry) = self.connection(from) else {
+            return (Some(route), stale);
+        };
+        if entry.routes.len() <= index {
+            entry.routes.resize_with(index + 1, || None);
+        }
+        entry.routes[index] = Some(Arc::clone(&route));
+        (Some(route), stale)
+    }
+}

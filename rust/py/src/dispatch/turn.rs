@@ -1,0 +1,152 @@
+//! The state of one turn, and how it calls a handler.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use pyo3::exceptions::PyException;
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use ztransport_engine::{Batch, ConnectionKey};
+use ztransport_proto::event::Payload;
+
+use crate::convert;
+use crate::errors::Fault;
+use crate::handlers::inbox::Run;
+use crate::handlers::message::{Envelope, Message};
+use crate::handlers::pool;
+use crate::peer::link::Link;
+use crate::routing::routes::{Handler, Route};
+use crate::runtime::core::Engine;
+
+/// How often, between handlers, the age of the output is looked at.
+const OVERDUE_CHECK: Duration = Duration::from_micros(40);
+
+/// What one turn keeps between two messages.
+pub(crate) struct Turn<'a, 'py> {
+    pub(crate) engine: &'a Bound<'py, Engine>,
+    pub(crate) py: Python<'py>,
+    pub(crate) from: ConnectionKey,
+    pub(crate) link: Option<Py<Link>>,
+    /// The route of the last message: the next is often for the same subject.
+    pub(crate) last: Option<(u16, u64, Arc<Route>)>,
+    pub(crate) run: Run,
+    /// Consumed one-way messages whose credit was not given back yet.
+    pub(crate) consumed: Option<(u16, u32, u64)>,
+    pub(crate) handler_began: Instant,
+    pub(crate) overdue_checked: Instant,
+    /// An exception that must not be swallowed, such as `KeyboardInterrupt`.
+    pub(crate) fatal: Option<PyErr>,
+}
+
+impl<'a, 'py> Turn<'a, 'py> {
+    pub(crate) fn new(engine: &'a Bound<'py, Engine>) -> Turn<'a, 'py> {
+        let now = Instant::now();
+        Turn {
+            engine,
+            py: engine.py(),
+            from: ConnectionKey::default(),
+            link: None,
+            last: None,
+            run: Run::default(),
+            consumed: None,
+            handler_began: now,
+            overdue_checked: now,
+            fatal: None,
+        }
+    }
+
+    pub(crate) fn bytes(&self, batch: &Batch, payload: &Payload) -> Py<PyBytes> {
+        PyBytes::new(self.py, batch.bytes(payload)).unbind()
+    }
+
+    pub(crate) fn route(&mut self, subject: u16) -> PyResult<Option<Arc<Route>>> {
+        let generation = self.engine.get().generation.load(Ordering::Relaxed);
+        if let Some((last, made, route)) = &self.last
+            && (*last, *made) == (subject, generation)
+        {
+            return Ok(Some(Arc::clone(route)));
+        }
+        let (route, _stale) = self.engine.get().with(self.py, |core| {
+            core.route(self.py, self.from, subject, generation)
+        })?;
+        self.last = route.clone().map(|route| (subject, generation, route));
+        Ok(route)
+    }
+
+    pub(crate) fn message(
+        &self,
+        link: &Py<Link>,
+        route: &Route,
+        envelope: Envelope,
+        payload: Py<PyBytes>,
+    ) -> PyResult<Bound<'py, Message>> {
+        let (py, subject) = (self.py, route.subject.clone_ref(self.py));
+        Bound::new(
+            py,
+            Message::new(link.clone_ref(py), subject, payload, envelope),
+        )
+    }
+
+    /// Gives a message to its handler; a sync handler runs now. Returns whether it has ended.
+    pub(crate) fn call(
+        &mut self,
+        route: &Route,
+        handler: &Arc<Handler>,
+        message: &Bound<'py, Message>,
+    ) -> PyResult<bool> {
+        if handler.is_async {
+            pool::begin_message(self.engine, handler, message)?;
+            return Ok(false);
+        }
+        let mut has_ended = true;
+        let called = handler
+            .ambient
+            .call(handler.function.bind(self.py), message.as_any());
+        match called {
+            Ok(result) if convert::is_awaitable(&result)? => {
+                has_ended = false;
+                let rest = handler.going_on(result)?;
+                pool::begin_message(self.engine, &rest, message)?;
+            }
+            Ok(result) => message.get().answer(&result)?,
+            Err(error) => self.failed(message, error)?,
+        }
+        self.after_handler(route)?;
+        Ok(has_ended)
+    }
+
+    fn failed(&mut self, message: &Bound<'py, Message>, error: PyErr) -> PyResult<()> {
+        if error.is_instance_of::<PyException>(self.py) {
+            return message.get().refuse(self.py, error);
+        }
+        message.get().fault(self.py, &Fault::handler_failure())?;
+        self.fatal = Some(error);
+        Ok(())
+    }
+
+    /// Watches the handler's time, and that its peers' output does not wait for the next handlers.
+    fn after_handler(&mut self, route: &Route) -> PyResult<()> {
+        let now = Instant::now();
+        let took_ns = (now - self.handler_began).as_nanos() as u64;
+        // The next handler begins about now: one reading of the clock serves both.
+        self.handler_began = now;
+        if now - self.overdue_checked < OVERDUE_CHECK {
+            return Ok(());
+        }
+        self.overdue_checked = now;
+        let subject = route.subject.bind(self.py).to_str()?;
+        let counted = self.engine.get().with(self.py, |core| {
+            if core.engine.flush_overdue() {
+                core.engine.flush();
+            }
+            let node = core.node(self.link.as_ref()?.get().node)?;
+            (took_ns > node.handler_budget_ns).then(|| node.counters.count_slow(subject, took_ns))
+        })?;
+        if counted.is_none() {
+            return Ok(());
+        }
+        let took = (&route.subject, took_ns / 1_000_000);
+        self.engine.get().host().log(self.py, "slow", took)
+    }
+}

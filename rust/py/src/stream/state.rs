@@ -1,0 +1,178 @@
+//! The state of a stream, and the errors that it raises.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::OnceLock;
+
+use pyo3::exceptions::PyStopAsyncIteration;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyString};
+use ztransport_engine::{ConnectionKey, Failure};
+use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::flow_control::StreamLedger;
+use ztransport_proto::time::Time;
+
+use crate::errors;
+use crate::handlers::workers::JobKey;
+use crate::peer::link::Link;
+use crate::runtime::Key;
+use crate::runtime::core::Engine;
+use crate::runtime::guarded::Guarded;
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) id: Option<u64>,
+    pub(crate) chunks: VecDeque<Py<PyBytes>>,
+    pub(crate) ledger: StreamLedger,
+    /// The peer sends no more.
+    pub(crate) ended: bool,
+    /// We send no more.
+    pub(crate) finished: bool,
+    /// Our user has left: what still arrives is for nobody.
+    pub(crate) left: bool,
+    pub(crate) failure: Option<Trouble>,
+    /// The failure was raised to our user.
+    pub(crate) is_known: bool,
+    pub(crate) sent: u64,
+    pub(crate) acknowledged: u64,
+    pub(crate) reader: Option<u64>,
+    /// The count that each task waits for, and its token.
+    pub(crate) acknowledgements: BTreeSet<(u64, u64)>,
+}
+
+/// One stream; `Stream` in Python is below it.
+#[pyclass(frozen, subclass, module = "ztransport._ztransport")]
+pub(crate) struct StreamCore {
+    pub(crate) link: Py<Link>,
+    /// The connection it was opened on.
+    pub(crate) opened_on: OnceLock<ConnectionKey>,
+    /// When the peer stops waiting, if it has said so.
+    pub(crate) deadline: OnceLock<Time>,
+    pub(crate) subject: Py<PyString>,
+    pub(crate) payload: Py<PyBytes>,
+    pub(crate) metadata: Box<[u8]>,
+    pub(crate) state: Guarded<State>,
+}
+
+/// Why a stream cannot be used, or not for this.
+///
+/// It is kept in place of an exception: that would hold the frames it has gone through, and they hold
+/// the stream.
+#[derive(Clone)]
+pub(crate) enum Trouble {
+    NotOpen,
+    /// The peer sends no more, and all was taken.
+    Ended,
+    /// Our user sends no more.
+    Finished,
+    /// This side has given the stream up.
+    Closed,
+    /// The peer has.
+    Reset(FaultCode, String),
+    /// The connection is gone, by this failure or gracefully.
+    Lost(Option<Failure>),
+}
+
+impl Trouble {
+    /// A new exception. The stream's state must not be locked: this runs Python.
+    #[cold]
+    fn raised(&self, py: Python<'_>) -> PyErr {
+        match self {
+            Trouble::NotOpen => {
+                errors::configuration(py, "use the stream inside its `async with` block")
+            }
+            Trouble::Ended => PyStopAsyncIteration::new_err(()),
+            Trouble::Finished => errors::closed(py, "stream's sending side"),
+            Trouble::Closed => errors::closed(py, "stream"),
+            Trouble::Reset(code, text) => errors::fault(py, *code, Retry::Unknown, text),
+            Trouble::Lost(Some(failure)) => errors::failure(py, failure, Some(Retry::Unknown)),
+            Trouble::Lost(None) => {
+                errors::error(py, "ConnectionLost", "the connection has ended", None)
+            }
+        }
+    }
+}
+
+impl State {
+    #[inline]
+    pub(crate) fn take(&mut self, py: Python<'_>, hold: bool) -> Option<Py<PyBytes>> {
+        let chunk = self.chunks.pop_front()?;
+        self.ledger.take(chunk.bind(py).as_bytes().len(), hold);
+        Some(chunk)
+    }
+
+    /// Why there is nothing more to take; none if there may be more later.
+    pub(crate) fn trouble_taking(&mut self) -> Option<Trouble> {
+        match &self.failure {
+            _ if self.ended => Some(Trouble::Ended),
+            None if self.id.is_none() => Some(Trouble::NotOpen),
+            _ => self.tell_failure(),
+        }
+    }
+
+    /// Why nothing more can be sent.
+    pub(crate) fn trouble_sending(&mut self) -> Option<Trouble> {
+        match &self.failure {
+            None if self.id.is_none() => Some(Trouble::NotOpen),
+            None if self.finished => Some(Trouble::Finished),
+            _ => self.tell_failure(),
+        }
+    }
+
+    /// The failure, for our user.
+    pub(crate) fn tell_failure(&mut self) -> Option<Trouble> {
+        self.is_known = self.failure.is_some();
+        self.failure.clone()
+    }
+
+    /// Whether a handler has something to do without the peer: it knows of the failure and cleans up,
+    /// or it has all messages that the peer wanted to send.
+    pub(crate) fn outlives_peer(&self) -> bool {
+        let has_messages = self.ledger.taken() > 0 || !self.chunks.is_empty();
+        self.is_known || (self.ended && has_messages)
+    }
+}
+
+impl StreamCore {
+    pub(crate) fn engine(&self) -> &Engine {
+        self.link.get().engine.get()
+    }
+
+    pub(crate) fn link(&self) -> &Link {
+        self.link.get()
+    }
+
+    pub(crate) fn name<'a, 'py>(&'a self, py: Python<'py>) -> &'a Bound<'py, PyString> {
+        self.subject.bind(py)
+    }
+
+    /// The connection it was opened on; one that never was if it is not open.
+    pub(crate) fn connection(&self) -> ConnectionKey {
+        self.opened_on.get().copied().unwrap_or_default()
+    }
+
+    pub(crate) fn key(&self, py: Python<'_>) -> PyResult<Key> {
+        let id = self.state.lock().id;
+        let id = id.ok_or_else(|| self.raised(py, &Trouble::NotOpen))?;
+        Ok((self.connection(), id))
+    }
+
+    /// What its handler's task is found by.
+    pub(crate) fn job_key(&self) -> Option<JobKey> {
+        let key = (self.connection(), self.state.lock().id?);
+        match self.link().protocol() {
+            Some("grpc") => Some(JobKey::Call(key)),
+            _ => Some(JobKey::Stream(key)),
+        }
+    }
+
+    /// A new exception that names the stream. The state must not be locked.
+    pub(crate) fn raised(&self, py: Python<'_>, trouble: &Trouble) -> PyErr {
+        self.named(py, trouble.raised(py))
+    }
+
+    /// The same exception with the name of the stream.
+    pub(crate) fn named(&self, py: Python<'_>, error: PyErr) -> PyErr {
+        let subject = self.subject.bind(py).to_string();
+        self.link.get().named(py, error, "stream", &subject)
+    }
+}
