@@ -1,5 +1,5 @@
-//! `brokerInfo`: the property in which a Zeebe broker says which partitions it has, and in which
-//! role. Base64 around a message of the Simple Binary Encoding (template 201 of schema 0).
+//! Decodes `brokerInfo`, the property that lists a Zeebe broker's partitions and roles. It is
+//! Base64 of a Simple Binary Encoding message (template 201 of schema 0).
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,9 @@ pub const BROKER_INFO_CHARS_MAX: usize = 32 << 10;
 const TEMPLATE: u16 = 201;
 const SCHEMA: u16 = 0;
 const FIXED_BYTES: usize = 16;
-const SHORT: Malformed = Malformed("brokerInfo is cut short");
+const SHORT: Malformed = Malformed("brokerInfo is truncated");
 
-/// What a broker does in a partition.
+/// A broker's role in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// It leads.
@@ -28,7 +28,7 @@ pub enum Role {
     Unknown(u8),
 }
 
-/// How a partition does on a broker.
+/// A partition's health on a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
     /// Not well.
@@ -41,7 +41,7 @@ pub enum Health {
     Unknown(u8),
 }
 
-/// What a broker says of itself.
+/// What a broker advertises.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BrokerInfo {
     /// The broker's number.
@@ -74,7 +74,7 @@ impl BrokerInfo {
         let mut reader = Reader(&bytes);
         let [block, template, schema] = [reader.u16()?, reader.u16()?, reader.u16()?];
         if (template, schema) != (TEMPLATE, SCHEMA) {
-            return Err(Malformed("brokerInfo is of another template"));
+            return Err(Malformed("brokerInfo has an unknown template"));
         }
         reader.u16()?; // Its version: what it has is told by the lengths.
         let mut info = Self::read_fixed(reader.bytes(block.into())?)?;
@@ -193,7 +193,7 @@ impl<'a> Reader<'a> {
 
 fn from_base64(text: &[u8]) -> Result<Vec<u8>, Malformed> {
     if text.len() > BROKER_INFO_CHARS_MAX {
-        return Err(Malformed("brokerInfo is larger than is taken"));
+        return Err(Malformed("brokerInfo is too large"));
     }
     let end = text.len() - text.iter().rev().take_while(|byte| **byte == b'=').count();
     let mut bytes = Vec::with_capacity(text.len() / 4 * 3);

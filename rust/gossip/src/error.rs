@@ -1,8 +1,8 @@
-//! What can be wrong, by whose fault it is.
+//! Errors: API misuse, and reasons for dropping a datagram.
 
 use std::fmt;
 
-/// Our own program asked for something that cannot be.
+/// An invalid call or setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Misuse {
@@ -34,14 +34,14 @@ impl fmt::Display for Misuse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoSealing => f.write_str(
-                "gossip needs a key: give one, or say sealing=\"none\" to send in the clear",
+                "gossip needs a key: give one, or set sealing=\"none\" for plaintext",
             ),
             Self::KeyAndNone => {
                 f.write_str("a key and sealing=\"none\" exclude each other: give one of them")
             }
             Self::UnknownSealing(word) => write!(
                 f,
-                "there is no sealing {word:?}: choose \"cluster-key\" or \"none\""
+                "unknown sealing {word:?}: choose \"cluster-key\" or \"none\""
             ),
             Self::KeyLength(bytes) => write!(f, "a key has 32 bytes, this one has {bytes}"),
             Self::NameLength(bytes) => {
@@ -56,7 +56,7 @@ impl fmt::Display for Misuse {
                 "key epoch {epoch} cannot follow: give the epoch one above the newest (mod 256)"
             ),
             Self::RotationRuns => f.write_str(
-                "a rotation still runs: wait until all members are ready, or remove laggards",
+                "a rotation is still in progress: wait until all members are ready, or remove laggards",
             ),
             Self::NotSealed => f.write_str("gossip is not sealed: there is no key to rotate"),
             Self::Departed => f.write_str("this member has left the cluster: make a new one"),

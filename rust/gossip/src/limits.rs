@@ -1,4 +1,4 @@
-//! Every bound of gossip, and the part of them that a member configures.
+//! The limits of gossip, fixed and configurable.
 
 use crate::error::Misuse;
 
@@ -71,7 +71,7 @@ const _: () = {
     assert!(WINDOW_COUNTERS.is_power_of_two());
 };
 
-/// How often one member repeats a rumour.
+/// How often a member retransmits a rumour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Budget {
     /// A multiple of ⌈log10(N + 1)⌉ datagrams: of refutations, deaths and leaves, and of the rest.
@@ -85,7 +85,7 @@ pub enum Budget {
     Fixed(u32),
 }
 
-/// How long a suspected member has to refute at least.
+/// The minimum time that a suspected member has to refute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Floor {
     /// Two disseminations and this allowance for a slow member, in milliseconds: 0 to 600,000.
@@ -94,7 +94,7 @@ pub enum Floor {
     Multiple(u32),
 }
 
-/// What one member tolerates and how long it waits.
+/// A member's limits and timeouts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Bytes of a datagram sent at most: 1,200 to 8,952.

@@ -1,4 +1,4 @@
-//! Random numbers from a seed, and a permutation that needs no memory.
+//! Seeded random numbers, and a permutation in constant memory.
 
 /// A hash of one word in which every bit of the input moves every bit of the output: the finalizer
 /// of SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
@@ -10,8 +10,7 @@ pub const fn mix(word: u64) -> u64 {
     word ^ (word >> 31)
 }
 
-/// A stream of random words, the same for the same seed: SplitMix64. It chooses whom to ask; no
-/// secret comes from it.
+/// SplitMix64. It selects probe and gossip targets, and is never used for secrets.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 

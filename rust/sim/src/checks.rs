@@ -1,4 +1,4 @@
-//! Rules that every history must keep, checked on what members hold and not by their own code.
+//! Invariants of membership, checked on the members' views from outside their code.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use ztransport_gossip::wire::State;
 
 use crate::world::World;
 
-/// What one member holds of one name.
+/// One member's state of one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holding {
     /// Which life.
@@ -20,7 +20,7 @@ pub struct Holding {
     pub state: State,
 }
 
-/// What one member holds at one moment.
+/// One member's view at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
     /// Its own id.
@@ -169,7 +169,7 @@ pub fn same_views(snapshots: &[Snapshot]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Watches a whole world, step by step.
+/// Checks the invariants after every step.
 #[derive(Default)]
 pub struct Watch {
     /// By host: which life of its process, and the last that it held of every name since.

@@ -1,4 +1,4 @@
-//! One process of a simulated cluster, and how it is named and protected.
+//! One process of a simulated cluster, with its name and keys.
 
 use ztransport_gossip::seal::{Cipher, Sealing};
 use ztransport_gossip::wire::Address;
@@ -42,7 +42,7 @@ impl Host {
     }
 }
 
-/// An event of one member, at a time.
+/// A timestamped membership event.
 pub struct Heard {
     /// Which host.
     pub host: u32,
@@ -58,7 +58,7 @@ impl Heard {
     }
 }
 
-/// What to protect datagrams with. Large worlds model it by its length alone.
+/// How datagrams are sealed. Large simulations model only the overhead in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protection {
     /// In the clear, as long as sealed.

@@ -1,8 +1,8 @@
-//! A second driver of the membership protocol: virtual time and a virtual network, one thread, and
-//! everything that happens decided by one seed.
+//! Deterministic simulators: one thread, virtual time and a virtual network, all driven by one
+//! seed.
 //!
-//! A [`World`] runs the very code of `ztransport-gossip`. What it checks lies in [`checks`], outside
-//! of that code; what is published comes from [`experiments`].
+//! A [`World`] runs the production code of `ztransport-gossip`. [`checks`] has its invariants, and
+//! [`experiments`] the published measurements. [`transport`] simulates the engine.
 
 // The order of imports, total: network, host, world, checks, storm, experiments.
 pub mod checks;

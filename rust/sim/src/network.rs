@@ -1,10 +1,10 @@
-//! What may happen to a datagram on its way.
+//! Delay, loss and other faults of datagrams.
 
 use std::collections::BTreeSet;
 
 use ztransport_gossip::random::Random;
 
-/// A network: delays in nanoseconds, chances from 0 to 1.
+/// A network model: delays in nanoseconds, probabilities from 0 to 1.
 #[derive(Clone, Debug)]
 pub struct Network {
     /// The shortest delay.

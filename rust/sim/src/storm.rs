@@ -1,4 +1,4 @@
-//! Histories in which everything goes wrong that may, drawn from one seed and watched step by step.
+//! Random membership faults from one seed, with the invariants checked after every step.
 
 use ztransport_gossip::wire::Address;
 use ztransport_gossip::{Node, Settings, Time};

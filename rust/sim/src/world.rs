@@ -1,4 +1,4 @@
-//! Hosts, the network between them, and the order of what happens.
+//! The hosts, their network and the event queue.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -15,7 +15,7 @@ use crate::network::{Network, happens};
 
 pub use crate::host::{CLUSTER, Heard, Host, Protection, address};
 
-/// What happens at a time.
+/// A scheduled event.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Occurrence {
     Arrival {

@@ -1,4 +1,4 @@
-//! Memberships of clusters, as the host loop drives them.
+//! Cluster memberships, as driven by the event loop.
 
 mod gossip;
 mod streams;
@@ -27,7 +27,7 @@ use crate::peers::{Nodes, Peers};
 use gossip::{Command, Datagrams, Driver, Runner, Seed, Shared, announced, misuse, to_wire, told};
 use streams::Streams;
 
-/// What has changed since the last look.
+/// The changes since the last poll.
 #[derive(Debug, Default)]
 pub struct MemberNews {
     /// Members as they are now, in the order of their changes.
@@ -55,11 +55,11 @@ impl Members {
         settings: MembershipSettings,
     ) -> Result<(), Failure> {
         if self.0.contains_key(&slot) {
-            return Err(configuration("the node is a member of its cluster already"));
+            return Err(configuration("the node is already a member of its cluster"));
         }
         let seeds = parse_seeds(&settings.seeds)?;
         let bound = nodes.listening_ip(slot).ok_or_else(|| {
-            configuration("a member listens: open the node with an address host:port")
+            configuration("a member must listen: open the node with an address host:port")
         })?;
         let node = &nodes.get(slot).ok_or_else(Failure::closed)?.settings;
         let shared = Shared::new().map_err(|error| Failure::os("no wake-up descriptor", &error))?;
@@ -257,7 +257,7 @@ impl Member {
             return Ok(());
         }
         let text =
-            "too many commands wait for the gossip thread: the limit commands_max is reached";
+            "the gossip thread's command queue is full (commands_max)";
         Err(Failure::new(FailureKind::Limit("commands_max"), text))
     }
 
@@ -383,10 +383,10 @@ fn parse_seeds(seeds: &[String]) -> Result<Vec<Seed>, Failure> {
 }
 
 fn bind(address: SocketAddr) -> Result<Datagrams, Failure> {
-    let what = format!("cannot take gossip on UDP {address}");
+    let what = format!("cannot bind the gossip socket to UDP {address}");
     Datagrams::bind(address).map_err(|error| {
         Failure::os(&what, &error).remedied(
-            "open the node on another port, or say transport=\"tcp\" to gossip without UDP",
+            "open the node on another port, or set transport=\"tcp\" to gossip without UDP",
         )
     })
 }
@@ -399,12 +399,12 @@ fn told_address(advertise: &str, bound: SocketAddr) -> Result<SocketAddr, Failur
         .and_then(|mut found| found.find(|address| address.is_ipv4() == bound.is_ipv4()));
     let told = found.ok_or_else(|| {
         configuration(&format!(
-            "the advertised address {advertise:?} has no IP address: members are told one"
+            "the advertised address {advertise:?} has no IP address, which other members need"
         ))
     })?;
     if told.ip().is_unspecified() {
         return Err(configuration(
-            "the node listens on every address: say with advertise= which one members are told",
+            "the node listens on a wildcard address: set advertise= to the address that other members should dial",
         ));
     }
     Ok(told)

@@ -1,4 +1,4 @@
-//! Sealed datagrams over connections: as one-way messages on a subject of their own.
+//! Gossip over connections: sealed datagrams as one-way messages on a reserved subject.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ struct Dialled {
     used: Time,
 }
 
-/// Connections dialled for sealed datagrams, by where they lead and by peer.
+/// Connections dialled for gossip, by address and by peer.
 pub(super) struct Streams {
     by_address: HashMap<SocketAddr, Dialled>,
     addresses: HashMap<PeerKey, SocketAddr>,

@@ -1,4 +1,4 @@
-//! The datagram of Zeebe's unicast: the cluster's preamble, a length, and a message in Kryo.
+//! Zeebe's unicast datagram: the cluster's preamble, a length and a Kryo message.
 
 use super::limits::DATAGRAM_BYTES_MAX;
 use super::names::{Class, NamesRead, NamesWritten};
@@ -52,16 +52,16 @@ impl Datagram {
     /// [`Malformed`] for another cluster's datagram, or one that breaks a rule.
     pub fn decode(preamble: [u8; 4], bytes: &[u8]) -> Result<Self, Malformed> {
         if bytes.len() > DATAGRAM_BYTES_MAX {
-            return Err(Malformed("a datagram is longer than one can be"));
+            return Err(Malformed("a datagram is too long"));
         }
         let mut reader = Reader::new(bytes);
         if reader.bytes(4)? != preamble {
-            return Err(Malformed("a datagram is of another cluster"));
+            return Err(Malformed("a datagram is from another cluster"));
         }
         let length = reader.bytes(4)?;
         let body = (bytes.len() - HEADER_BYTES) as u32;
         if length != body.to_be_bytes() {
-            return Err(Malformed("a datagram has another length than it says"));
+            return Err(Malformed("a datagram does not match its length field"));
         }
         let datagram = Self::read(&mut reader)?;
         reader.end()?;

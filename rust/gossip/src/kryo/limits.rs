@@ -1,4 +1,4 @@
-//! What is taken from a peer that speaks Kryo, checked before anything is allocated.
+//! Limits on Kryo input, checked before anything is allocated.
 
 /// Bytes of one encoded value at most: a probe, a list of members, a datagram.
 pub const VALUE_BYTES_MAX: usize = 4 << 20;

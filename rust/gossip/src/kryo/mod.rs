@@ -1,9 +1,9 @@
-//! The part of Kryo 5 that members of a Zeebe cluster speak to each other: records of members, pairs
-//! and lists of them, and the datagram around gossip.
+//! The subset of Kryo 5 that Zeebe's membership uses: member records, pairs and lists of them, and
+//! the gossip datagram.
 //!
-//! Classes are registered by number, references are off, and objects are written field by field in
-//! chunks with their field names in front, so that fields of newer releases can be passed over.
-//! What is written has the very bytes that a JVM writes; what is read may be chunked in any way.
+//! Classes are registered by number and references are off. Objects are written in chunks, preceded
+//! by their field names, so that fields of newer releases can be skipped. The output is
+//! byte-identical to a JVM's; the input may be chunked in any way.
 
 pub mod limits;
 

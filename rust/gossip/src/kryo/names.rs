@@ -1,4 +1,4 @@
-//! Which fields the objects of a value have: each class names them at its first object.
+//! Field names, which each class lists before its first object.
 
 use super::limits::{FIELD_NAME_BYTES_MAX, FIELDS_MAX};
 use super::reader::Reader;
@@ -52,7 +52,7 @@ impl Class {
     }
 }
 
-/// The fields as the writer of a value named them; an unknown one is `""`.
+/// The field names as the writer listed them; an unknown one is `""`.
 #[derive(Debug, Default)]
 pub(super) struct NamesRead([Option<Vec<&'static str>>; Class::COUNT]);
 
@@ -75,13 +75,13 @@ impl NamesRead {
 fn read_names(class: Class, reader: &mut Reader<'_>) -> Result<Vec<&'static str>, Malformed> {
     let count = reader.varint()? as usize;
     if count > FIELDS_MAX {
-        return Err(Malformed("a class has more fields than are taken"));
+        return Err(Malformed("a class has too many fields"));
     }
     let mut names = Vec::with_capacity(count);
     for _ in 0..count {
         let name = reader.string()?.unwrap_or_default();
         if name.len() > FIELD_NAME_BYTES_MAX {
-            return Err(Malformed("a field's name is longer than is taken"));
+            return Err(Malformed("a field's name is too long"));
         }
         let known = class.fields().iter().find(|known| **known == name);
         names.push(known.copied().unwrap_or_default());
@@ -89,7 +89,7 @@ fn read_names(class: Class, reader: &mut Reader<'_>) -> Result<Vec<&'static str>
     Ok(names)
 }
 
-/// The classes that were named already.
+/// The classes whose field names were already written.
 #[derive(Debug, Default)]
 pub(super) struct NamesWritten([bool; Class::COUNT]);
 

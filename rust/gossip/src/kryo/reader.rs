@@ -1,12 +1,12 @@
-//! Reads Kryo's primitives. Every length is checked against what is there before it is used.
+//! Reads Kryo's primitives. Every length is checked against the input before it is used.
 
 use std::borrow::Cow;
 
 use super::limits::STRING_UNITS_MAX;
 use crate::wire::Malformed;
 
-const SHORT: Malformed = Malformed("a value is cut short");
-const LONG_STRING: Malformed = Malformed("a string is longer than is taken");
+const SHORT: Malformed = Malformed("a value is truncated");
+const LONG_STRING: Malformed = Malformed("a string is too long");
 
 /// Values from the front of a slice.
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! A member as it stands in a message.
+//! A member's record on the wire.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ const PROPERTIES: u32 = 54;
 const NULL: u32 = 0;
 const NOT_NULL: u8 = 1;
 
-/// Where a member takes requests and datagrams.
+/// A member's address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Host {
     /// A name or a numeric address.
@@ -22,7 +22,7 @@ pub struct Host {
     pub port: u16,
 }
 
-/// What a member is held for; a later one outranks an earlier one.
+/// A member's state. Later variants take precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Standing {
     /// It answers.
@@ -48,7 +48,7 @@ pub struct Release {
     pub metadata: Option<String>,
 }
 
-/// What is said of a member.
+/// A member's record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
     /// Its name in the cluster.
@@ -80,13 +80,13 @@ impl Record {
     /// [`Malformed`] with the rule.
     pub fn check_properties(properties: &BTreeMap<String, String>) -> Result<(), Malformed> {
         if properties.len() > PROPERTIES_MAX {
-            return Err(Malformed("a member has more properties than are taken"));
+            return Err(Malformed("a member has too many properties"));
         }
         let bytes: usize = properties.iter().map(|(k, v)| k.len() + v.len()).sum();
         let is_long = |text: &String| text.encode_utf16().count() > STRING_UNITS_MAX;
         if bytes > PROPERTIES_BYTES_MAX || properties.iter().any(|(k, v)| is_long(k) || is_long(v))
         {
-            return Err(Malformed("a member's properties are larger than is taken"));
+            return Err(Malformed("a member's properties are too large"));
         }
         Ok(())
     }
@@ -165,7 +165,7 @@ fn is_null(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
     match reader.byte()? {
         0 => Ok(true),
         NOT_NULL => Ok(false),
-        _ => Err(Malformed("a value is neither null nor there")),
+        _ => Err(Malformed("a value has an invalid null marker")),
     }
 }
 
@@ -193,7 +193,7 @@ fn read_member_id(reader: &mut Reader<'_>, names: &mut NamesRead) -> Result<Stri
 pub(super) fn expect_class(reader: &mut Reader<'_>, number: u32) -> Result<(), Malformed> {
     match reader.varint()? {
         found if found == number => Ok(()),
-        _ => Err(Malformed("a value is of another class than its place")),
+        _ => Err(Malformed("a value has an unexpected class")),
     }
 }
 
@@ -227,11 +227,11 @@ fn read_properties(reader: &mut Reader<'_>) -> Result<BTreeMap<String, String>, 
     match reader.varint()? {
         NULL => return Ok(properties),
         PROPERTIES => {}
-        _ => return Err(Malformed("the properties are of another class")),
+        _ => return Err(Malformed("the properties have an unexpected class")),
     }
     let count = reader.varint()? as usize;
     if !(1..=PROPERTIES_MAX + 1).contains(&count) {
-        return Err(Malformed("a member has more properties than are taken"));
+        return Err(Malformed("a member has too many properties"));
     }
     for _ in 1..count {
         let key = read_text(reader)?;

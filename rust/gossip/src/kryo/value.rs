@@ -1,4 +1,4 @@
-//! Whole values: what a request, a reply or the payload of a datagram is.
+//! Top-level values: requests, replies and datagram payloads.
 
 use super::limits::{RECORD_BYTES_MIN, RECORDS_MAX, VALUE_BYTES_MAX};
 use super::names::{Class, NamesRead, NamesWritten};
@@ -15,7 +15,7 @@ fn whole<T>(
     read: impl FnOnce(&mut Reader<'_>, &mut NamesRead) -> Result<T, Malformed>,
 ) -> Result<T, Malformed> {
     if bytes.len() > VALUE_BYTES_MAX {
-        return Err(Malformed("a value is larger than is taken"));
+        return Err(Malformed("a value is too large"));
     }
     let mut reader = Reader::new(bytes);
     let value = read(&mut reader, &mut NamesRead::default())?;
@@ -103,7 +103,7 @@ pub fn decode_list(bytes: &[u8]) -> Result<Vec<Record>, Malformed> {
         let count = (count as usize).checked_sub(1);
         let count = count.ok_or(Malformed("a list is null"))?;
         if count > RECORDS_MAX || count > reader.rest().len() / RECORD_BYTES_MIN {
-            return Err(Malformed("a list is longer than is taken or there"));
+            return Err(Malformed("a list is too long or truncated"));
         }
         let nullable = same_class && read_list_head(reader)?;
         let mut records = Vec::with_capacity(count);
@@ -154,7 +154,7 @@ pub fn decode_boolean(bytes: &[u8]) -> Result<bool, Malformed> {
     match bytes {
         [5, 0] => Ok(false),
         [5, 1] => Ok(true),
-        _ => Err(Malformed("an answer is neither true nor false")),
+        _ => Err(Malformed("a reply is neither true nor false")),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Writes Kryo's primitives, in the chunks in which the JVM writes them.
 
-/// The value under way and, above it, the open fields. Wherever an inner field is flushed the JVM
-/// flushes all around it, so that the bytes come out equal.
+/// The value being written and its open fields. Like the JVM, it flushes all enclosing fields with
+/// an inner one, so that the bytes are identical.
 #[derive(Debug, Default)]
 pub(super) struct Writer {
     /// Whole bytes of the value.

@@ -1,12 +1,11 @@
-//! From a hash to slots, shared between copies until one of them changes.
+//! A copy-on-write index from hashes to slots.
 
 use std::sync::Arc;
 
 const SHARDS: usize = 256;
 
-/// Slots by hash, in 256 sorted shards. Whoever wants short shards hashes with a secret. A shard is
-/// copied when it changes, which is seldom, so that a look-up goes straight to its entries; copies
-/// of an index that have not changed are one, so that thousands of them stay in the caches.
+/// Slots by hash, in 256 sorted shards. A keyed hash keeps the shards short. A shard is copied on
+/// write, so thousands of simulated members can share one index and keep it in cache.
 #[derive(Clone, Debug)]
 pub(super) struct Index {
     shards: Arc<[Shard]>,

@@ -1,4 +1,4 @@
-//! Who is known, and which of two tellings about a member counts.
+//! The view of the cluster, and the precedence of claims about a member.
 
 mod index;
 mod order;

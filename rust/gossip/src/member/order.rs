@@ -1,12 +1,12 @@
-//! The total order of all that can be said about one name.
+//! The total order of claims about one name (G-31).
 
 use crate::wire::State;
 
-/// What is known of a name: a later life beats an earlier one, within a life leaving is final, then
-/// the later incarnation counts, then the stronger state.
+/// The state of a name. A later generation wins; within a generation, leaving is final; then the
+/// later incarnation wins, then the stronger state.
 ///
-/// The order is total, so that keeping the greatest is commutative, associative and idempotent:
-/// members that have heard the same tellings, in any order and number, hold the same.
+/// The order is total, so keeping the maximum is commutative, associative and idempotent: members
+/// that have received the same claims agree, regardless of order and repetition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Standing {
     generation: u64,

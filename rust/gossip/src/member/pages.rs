@@ -1,4 +1,4 @@
-//! A growable array whose copies share what neither has changed.
+//! A copy-on-write growable array.
 
 use std::sync::Arc;
 

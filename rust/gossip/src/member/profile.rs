@@ -1,4 +1,4 @@
-//! What a member says of itself, kept.
+//! The stored form of a member's description.
 
 use crate::wire::{Address, Description, Properties};
 
@@ -7,8 +7,7 @@ pub const REACH_DATAGRAM: u8 = 1;
 /// It takes the same messages over the connections of the transport.
 pub const REACH_STREAM: u8 = 2;
 
-/// All that a member says of itself, as of one incarnation. The fields are those of
-/// [`Description`].
+/// A member's description as of one incarnation. The fields are those of [`Description`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "Description documents the same fields")]
 pub struct Profile {

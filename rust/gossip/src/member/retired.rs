@@ -1,10 +1,10 @@
-//! Ids of lives that are forgotten, and what must not come back of them.
+//! Tombstones of forgotten generations (G-9).
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::limits::RETIRED_MAX;
 
-/// How a life that is forgotten ended.
+/// How a forgotten generation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Ended {
     /// For good: it was left, or a later life of its name took its place.
@@ -19,9 +19,8 @@ pub enum Ended {
     },
 }
 
-/// Ids of lives that have ended and were forgotten, at most 131,072. What was recorded of their
-/// datagrams must not bring them back. A key rotation makes such recordings worthless, and the ids
-/// are forgotten.
+/// The ids of up to 131,072 forgotten generations, so that replayed datagrams cannot revive them. A
+/// key rotation invalidates such recordings and clears the ids.
 #[derive(Clone, Debug, Default)]
 pub struct Retired {
     ids: BTreeMap<u64, Ended>,

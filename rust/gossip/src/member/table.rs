@@ -1,4 +1,4 @@
-//! All members one member knows, itself among them.
+//! The table of all known members, including the local one.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::index::Index;
 use super::pages::Pages;
 use super::{Profile, Standing};
 
-/// One member as this one sees it.
+/// One member's entry in the view.
 #[derive(Clone, Debug)]
 pub struct Record {
     /// Its id.

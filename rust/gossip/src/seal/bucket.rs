@@ -1,8 +1,8 @@
-//! A bound on how often something happens.
+//! A rate limit.
 
 use crate::time::Time;
 
-/// So many times per second, and as many at once (a token bucket).
+/// A token bucket whose burst equals its rate per second.
 #[derive(Clone, Debug)]
 pub struct TokenBucket {
     per_second: u32,

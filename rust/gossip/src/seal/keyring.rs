@@ -1,4 +1,4 @@
-//! Cluster keys, the sender keys below them, and the envelope itself.
+//! Cluster keys, the sender keys derived from them, and sealing.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::error::Misuse;
 use crate::limits::{HEADER_BYTES, KEY_BYTES, KEYS_MAX, TAG_BYTES};
 use crate::wire::{Header, Kind};
 
-/// What separates one cluster from another under the same key: a hash of the cluster's name.
+/// A hash of the cluster name, which separates clusters that share a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Label([u8; 16]);
 
@@ -35,7 +35,7 @@ impl Label {
     }
 }
 
-/// What encrypts and authenticates. All members must use the same.
+/// The AEAD algorithm. All members must use the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cipher {
     /// ChaCha20-Poly1305 (RFC 8439): as fast on every processor.
@@ -54,7 +54,7 @@ impl Cipher {
     }
 }
 
-/// How datagrams are protected. There is no default: whoever wants none says so.
+/// How datagrams are protected. There is no default: plaintext must be chosen explicitly.
 pub enum Sealing {
     /// Under keys derived from one of the cluster.
     ClusterKey {
@@ -133,7 +133,7 @@ struct Entry {
     own: SenderKey,
 }
 
-/// The installed cluster keys, newest last, and what one member seals with.
+/// The installed cluster keys, newest last, and the local sender keys.
 pub struct Keyring {
     label: Label,
     sid: u64,

@@ -1,4 +1,4 @@
-//! The envelope of a datagram: who may read it, who can have written it, and that it is new.
+//! Encryption, authentication and replay protection of datagrams.
 
 mod bucket;
 mod keyring;

@@ -1,11 +1,11 @@
-//! Which counters of a sender have come, over the last 1,024.
+//! The replay window over a sender's last 1,024 counters.
 
 use crate::limits::WINDOW_COUNTERS;
 
 /// One word more than the window, as words are emptied whole.
 const WORDS: usize = (WINDOW_COUNTERS / 64) as usize + 1;
 
-/// A sliding window over counters (RFC 6479): each is taken once, and none that is older than the
+/// A sliding window (RFC 6479). Each counter is accepted once, and none that is older than the
 /// window.
 #[derive(Clone, Debug, Default)]
 pub struct ReplayWindow {

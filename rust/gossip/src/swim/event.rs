@@ -1,4 +1,4 @@
-//! What the application is told.
+//! Membership events for the application.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ pub enum Happened {
     KeyRetired,
 }
 
-/// A change of one member since the last event about it. A member that came and went in between is
-/// told by how it ended.
+/// A member's change since its last event. One that joined and ended in between is reported by how
+/// it ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// What happened.
@@ -37,15 +37,15 @@ pub struct Event {
     pub profile: Arc<Profile>,
 }
 
-/// What the application knows of a member whose state has changed since.
+/// The last reported state of a member that has changed since.
 #[derive(Clone, Debug)]
 struct Told {
     profile: Arc<Profile>,
     state: State,
 }
 
-/// One entry for each member with untold changes, so that an application that does not listen costs
-/// no more than the members themselves, and still learns how each of them ended up.
+/// One entry per member with unreported changes. Memory stays bounded if the application does not
+/// read, and it still learns each member's final state.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     told: BTreeMap<u32, Option<Told>>,

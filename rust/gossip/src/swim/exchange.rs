@@ -1,4 +1,4 @@
-//! When views are compared, and when exchanges of what differs begin.
+//! Schedules anti-entropy exchanges.
 
 use crate::limits::{BUCKETS, SYNC_DATAGRAMS_MAX, Settings};
 use crate::member::Table;

@@ -1,7 +1,7 @@
-//! Whether this member is itself the slow one (Lifeguard's local health multiplier).
+//! Lifeguard's local health multiplier: whether this member is the slow one.
 
-/// A score from 0, sound, to a greatest one. Time-outs of a member in poor health are longer, and
-/// its accusations count less.
+/// A score from 0 (healthy) to a maximum. A member in poor health has longer timeouts, and its
+/// accusations count less.
 #[derive(Clone, Debug)]
 pub(super) struct Health {
     score: u32,

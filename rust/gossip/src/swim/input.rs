@@ -1,4 +1,4 @@
-//! The door for datagrams: every check before the first effect.
+//! Validates incoming datagrams before they take effect (G-6).
 
 use std::collections::btree_map::Entry;
 
@@ -12,7 +12,7 @@ use crate::wire::{Address, Header, Kind, Message, Messages, validate};
 use super::output::{Content, To, Via};
 use super::{Node, Peer};
 
-/// When and how a datagram came, before it has proven from whom.
+/// When and how a datagram arrived, before it is authenticated.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival {
     pub(super) now: Time,
@@ -20,7 +20,7 @@ pub(super) struct Arrival {
     pub(super) via: Via,
 }
 
-/// From whom a message came and how.
+/// A message's sender and transport.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Origin {
     pub(super) now: Time,

@@ -1,4 +1,4 @@
-//! Getting to know the first member, and finding back those that were lost.
+//! Joining through seeds, and rejoining after a long partition.
 
 use std::collections::VecDeque;
 
@@ -31,7 +31,7 @@ const STATUS_KEY_RETIRES: u8 = 2;
 /// The answering member itself has the name of the greeting.
 const STATUS_NAME_TAKEN: u8 = 3;
 
-/// Addresses to greet, and greetings without an answer.
+/// The seeds and the outstanding hellos.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Join {
     seeds: Vec<Address>,

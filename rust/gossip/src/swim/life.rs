@@ -1,4 +1,4 @@
-//! What a member does about itself: refute, change, take a new life, leave.
+//! The local member's own transitions: refute, update, start a new generation, leave.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Taking in what others tell.
+//! Merges claims from other members into the view.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::input::Origin;
 use super::output::{Content, To};
 use super::rumours::{Rank, Rumour};
 
-/// What is told of a member besides its description.
+/// A claim about a member, apart from its description.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Told {
     pub(super) sid: u64,

@@ -1,5 +1,5 @@
-//! The membership protocol: SWIM (Das, Gupta, Motivala, DSN 2002) with Lifeguard's corrections
-//! (Dadgar, Phillips, Currey, DSN 2018) and anti-entropy by digests.
+//! The membership protocol: SWIM (Das, Gupta, Motivala, DSN 2002) with the Lifeguard extensions
+//! (Dadgar, Phillips, Currey, DSN 2018) and digest-based anti-entropy.
 
 mod event;
 mod exchange;
@@ -54,7 +54,7 @@ pub use output::{Transmit, Via};
 pub use rotation::Rotation;
 pub use statistics::Statistics;
 
-/// Who a member is and where it takes datagrams.
+/// A member's name and address.
 #[derive(Debug)]
 pub struct Identity {
     /// The cluster's name: members of others cannot open our datagrams.
@@ -77,7 +77,7 @@ pub struct Identity {
     pub seed: u64,
 }
 
-/// What is needed to open a sender's datagrams once each.
+/// A sender's key and replay window.
 struct Peer {
     key: Option<SenderKey>,
     window: ReplayWindow,
@@ -85,12 +85,11 @@ struct Peer {
 
 /// One member of a cluster.
 ///
-/// Mutate, drain, wait: after `handle_*` or a command, take what `poll_transmit` and `poll_event`
-/// give until they give nothing, then wait until `poll_timeout` or the next datagram. Before
-/// `handle_timeout`, hand in what waits in the socket.
+/// After `handle_*` or a command, drain `poll_transmit` and `poll_event`, then wait until
+/// `poll_timeout` or the next datagram. Deliver pending datagrams before `handle_timeout`.
 ///
-/// A node must not be used by two processes: after `fork` both would seal different datagrams under
-/// the same nonce. The driver refuses that, as a process id cannot be named here.
+/// A node must not be used after `fork`: both processes would seal different datagrams with the
+/// same nonce. The driver enforces that, since this crate cannot read the process id.
 pub struct Node {
     settings: Settings,
     keyring: Keyring,

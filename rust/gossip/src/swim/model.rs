@@ -1,7 +1,6 @@
-//! Three members explored to the end, over the code of the node itself: everything that is said may
-//! arrive in any order, any number of times, or never; two of them suspect, bury and forget the
-//! third, which refutes, leaves, crashes and starts again. Names never meet in a merge, so one
-//! subject stands for all three.
+//! An exhaustive model check of three members, running the production code. Messages may be
+//! reordered, duplicated or lost. Two observers suspect, declare dead and forget the third, which
+//! refutes, leaves, crashes and restarts. Names are merged independently, so one subject suffices.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
@@ -37,7 +36,7 @@ pub(super) fn exhaust<M: Copy + Eq + Hash>(
     Ok(seen.len())
 }
 
-/// What is broken on purpose, to see that the exploration finds it.
+/// A deliberate bug that the model check must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     None,
@@ -60,7 +59,7 @@ struct Bounds {
     forgets: bool,
 }
 
-/// What can be said of the subject.
+/// A possible claim about the subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Saying {
     life: usize,
@@ -92,7 +91,7 @@ fn sayings(bounds: Bounds) -> Vec<Saying> {
     rows.flat_map(of).collect()
 }
 
-/// What a node is made of again.
+/// The state from which a node is rebuilt.
 #[derive(Clone)]
 struct Kept {
     number: u64,
@@ -142,7 +141,7 @@ fn born(number: u64, table: Table) -> Node {
     Node::with_view(Settings::default(), &identity(number), table, NOW).expect("a member")
 }
 
-/// One of the others: what it holds of the subject and what it remembers.
+/// An observer's state of the subject, and its tombstones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Observer {
     held: Option<Saying>,
@@ -166,7 +165,7 @@ enum Act {
     Forget,
 }
 
-/// The nodes of the observers in every state they were found in, and what became of them.
+/// Every observer state found so far, and its transitions.
 struct Explorer {
     fault: Fault,
     bounds: Bounds,

@@ -1,4 +1,4 @@
-//! What is to be sent, and how it becomes bytes.
+//! Queues and encodes outgoing datagrams.
 
 use crate::limits::{BUCKETS, ENVELOPE_BYTES, HEADER_BYTES, OUTPUT_DATAGRAMS_MAX, TAG_BYTES};
 use crate::member::{REACH_DATAGRAM, REACH_STREAM, Record};
@@ -30,7 +30,7 @@ pub struct Transmit {
     pub sid: u64,
 }
 
-/// To whom.
+/// A datagram's recipient.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum To {
     /// A member of the view, in this life.
@@ -41,7 +41,7 @@ pub(super) enum To {
     Address(Address),
 }
 
-/// What.
+/// A datagram's content.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     Ping(u32),
@@ -58,14 +58,14 @@ pub(super) enum Content {
     HelloReply(u64, u8, u64, u8),
 }
 
-/// Whether our description goes along.
+/// Whether the local description is included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Introduction {
     With,
     Without,
 }
 
-/// One datagram that waits.
+/// A queued datagram.
 #[derive(Clone, Debug)]
 pub(super) struct Outgoing {
     to: To,

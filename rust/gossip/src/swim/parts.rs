@@ -1,4 +1,4 @@
-//! Bodies of answers in anti-entropy.
+//! Builds the bodies of anti-entropy responses.
 
 use crate::limits::{HEADER_BYTES, SYNC_DATAGRAMS_MAX, TAG_BYTES};
 use crate::member::Record;

@@ -1,4 +1,4 @@
-//! Asking members in turn whether they are there.
+//! Round-robin failure detection probes.
 
 use crate::limits::Settings;
 use crate::member::REACH_STREAM;
@@ -10,7 +10,7 @@ use super::Node;
 use super::input::Origin;
 use super::output::{Content, To, Via};
 
-/// The probe under way.
+/// The probe in progress.
 #[derive(Clone, Debug)]
 struct Probe {
     slot: u32,
@@ -24,7 +24,7 @@ struct Probe {
     helpers: u32,
 }
 
-/// Whose turn it is, and the probe under way.
+/// The probe order and the probe in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Prober {
     pass: Permutation,

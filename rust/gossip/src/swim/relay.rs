@@ -1,4 +1,4 @@
-//! Probes made for others.
+//! Indirect probes on behalf of other members.
 
 use crate::limits::RELAYS_MAX;
 use crate::time::Time;

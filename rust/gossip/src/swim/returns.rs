@@ -1,5 +1,4 @@
-//! Members that were forgotten as dead and live: behind a partition that lasted longer than deaths
-//! are remembered.
+//! Readmits live members that were forgotten as dead during a long partition (G-58).
 
 use crate::member::Ended;
 use crate::seal::ReplayWindow;

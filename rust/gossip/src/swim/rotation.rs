@@ -1,4 +1,4 @@
-//! Replacing the cluster key as one operation.
+//! Cluster key rotation (G-60 to G-62).
 
 #[cfg(test)]
 mod model;
@@ -9,7 +9,7 @@ use crate::time::Time;
 
 use super::{Happened, Node};
 
-/// When the old key is forgotten.
+/// When the old key is discarded.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turnover {
     retire_at: Option<Time>,
@@ -21,7 +21,7 @@ impl Turnover {
     }
 }
 
-/// How far a rotation is, as this member sees it.
+/// The progress of a rotation, as this member sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rotation {
     /// The epoch of the new key, or of the only one.

@@ -1,10 +1,10 @@
-//! News that is repeated: what next, and for how long.
+//! The retransmission queue of rumours (G-50, G-51).
 
 use crate::limits::{HASTY_RUMOURS_MAX, MEMBERS_CEILING};
 
 use super::slots::BySlot;
 
-/// How much a rumour matters. The order is that of sending.
+/// A rumour's priority, in sending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
     /// Our own refutation, change or leave.
@@ -25,8 +25,8 @@ pub(super) enum Rank {
     Description,
 }
 
-/// One rumour: always about the present state of the member in its slot. Without gaps, as in a
-/// partition there is one about half a cluster.
+/// A rumour about the current state of the member in its slot. It has no padding, because a
+/// partition produces one for half the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(Rust, packed(4))]
 pub(super) struct Rumour {
@@ -73,7 +73,7 @@ impl Entry {
     }
 }
 
-/// At most one rumour a member; a newer one takes the place of the older.
+/// At most one rumour per member; a newer one replaces the older.
 #[derive(Debug, Default)]
 pub(super) struct Rumours {
     /// What is sent next comes last: news is put where little has to move.

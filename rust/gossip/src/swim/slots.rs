@@ -3,9 +3,8 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// Slots are dense numbers that a member gives out itself, so that nobody else chooses what is
-/// hashed: one multiplication spreads them. The order of such a map means nothing, and no rule may
-/// depend on it.
+/// Slots are dense, locally assigned numbers that no peer controls, so one multiplication suffices
+/// as a hash. No rule may depend on the iteration order of such a map.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SlotHasher(u64);
 

@@ -1,4 +1,4 @@
-//! What a member counts.
+//! A member's counters.
 
 use crate::error::Drop;
 

@@ -1,4 +1,4 @@
-//! From a probe without an answer to a death.
+//! From a failed probe through suspicion to death.
 
 use crate::time::Time;
 use crate::wire::State;

@@ -1,4 +1,4 @@
-//! How long the suspected have to refute.
+//! Suspicion timeouts (G-54).
 
 use std::collections::BTreeSet;
 
@@ -9,8 +9,8 @@ use super::slots::BySlot;
 /// Confirming accusers kept of one suspicion: all but the last, after whom nobody counts any more.
 const CONFIRMERS_KEPT: usize = 3;
 
-/// One suspected member (Lifeguard's dynamic suspicion time-out). Without gaps, as in a partition
-/// half a cluster is suspected at once.
+/// One suspected member, with Lifeguard's dynamic timeout. It has no padding, because a partition
+/// makes half the cluster suspect at once.
 #[derive(Clone, Copy, Debug)]
 #[repr(Rust, packed(4))]
 pub(super) struct Suspicion {

@@ -1,4 +1,4 @@
-//! Anti-entropy: views that stay different exchange what differs, and only that.
+//! Anti-entropy: members whose views keep differing exchange the differences.
 
 use crate::limits::{BUCKETS, DATAGRAM_BYTES_MIN, HEADER_BYTES, TAG_BYTES};
 use crate::member::Ended;

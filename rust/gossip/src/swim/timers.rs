@@ -1,4 +1,4 @@
-//! When to be called again.
+//! The node's next deadline.
 
 use crate::time::Time;
 

@@ -1,4 +1,4 @@
-//! Where a member takes datagrams: numbers only, as names are the driver's to resolve.
+//! A member's address. It is always numeric: the driver resolves names.
 
 use std::fmt;
 

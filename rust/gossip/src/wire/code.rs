@@ -1,4 +1,4 @@
-//! The types on the wire. 32 to 47 are kept for signed rumours.
+//! Message type codes. 32 to 47 are reserved for signed rumours.
 
 pub(super) const PING: u8 = 1;
 pub(super) const ACK: u8 = 2;

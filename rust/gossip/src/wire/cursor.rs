@@ -2,7 +2,7 @@
 
 use super::Malformed;
 
-pub(super) const SHORT: Malformed = Malformed("a field is cut short");
+pub(super) const SHORT: Malformed = Malformed("a field is truncated");
 
 /// Reads fields from the front of a slice.
 #[derive(Clone, Copy, Debug)]

@@ -1,4 +1,4 @@
-//! Reading a body: every field checked, nothing allocated.
+//! Decodes and validates a body without allocating.
 
 use crate::limits::{BUCKETS, INCARNATION_MAX};
 
@@ -59,11 +59,11 @@ fn properties<'a>(reader: &mut Reader<'a>) -> Result<Properties<'a>, Malformed> 
 }
 
 fn flag(byte: u8, known: u8) -> Result<u8, Malformed> {
-    let unknown = Malformed("a flag is set that has no meaning");
+    let unknown = Malformed("an unknown flag is set");
     (byte & !known == 0).then_some(byte).ok_or(unknown)
 }
 
-/// The messages of a body from the front. After an error it ends.
+/// An iterator over a body's messages. It ends after an error.
 #[derive(Clone, Debug)]
 pub struct Messages<'a> {
     reader: Reader<'a>,
@@ -87,8 +87,7 @@ impl<'a> Messages<'a> {
     }
 }
 
-/// What a rumour says of the state of one member. It is small and stays in registers, where a
-/// [`Message`] is copied about.
+/// A rumour's claim about one member. Unlike a [`Message`], it fits in registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// The member.

@@ -1,4 +1,4 @@
-//! The clear part of a datagram.
+//! The unencrypted header of a datagram.
 
 use crate::limits::{COUNTER_MAX, HEADER_BYTES};
 
@@ -6,7 +6,7 @@ use crate::limits::{COUNTER_MAX, HEADER_BYTES};
 pub(super) const MAGIC: u8 = 0x5A;
 const VERSION: u8 = 1;
 
-/// What a datagram is.
+/// The kind of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -51,7 +51,7 @@ impl Kind {
     }
 }
 
-/// Who sent a datagram, under which key, and which of the sender's datagrams it is.
+/// A datagram's sender, key epoch and counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// What the datagram is.

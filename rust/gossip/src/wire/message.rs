@@ -10,7 +10,7 @@ use super::cursor::put_varint;
 use super::summary::Summaries;
 use super::{Address, Properties};
 
-/// What is known of a member within one life and incarnation, in the order of strength.
+/// A member's state within one generation and incarnation, in order of precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum State {
@@ -35,7 +35,7 @@ impl State {
     }
 }
 
-/// All that a member says of itself.
+/// Everything that a member advertises about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Description<'a> {
     /// Its id, of this life alone.

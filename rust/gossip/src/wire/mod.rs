@@ -1,6 +1,6 @@
-//! Datagrams as bytes: a clear header, and a body of messages with type and length.
+//! The datagram format: a plaintext header, and a body of type-length-value messages.
 //!
-//! The body is checked whole, in one pass without allocation, before any of it has an effect.
+//! The whole body is validated in one pass, without allocating, before any of it takes effect.
 
 mod address;
 mod code;

@@ -1,10 +1,10 @@
-//! States of members as anti-entropy tells them.
+//! Member states in anti-entropy responses.
 
 use super::cursor::{Reader, put_varint};
 use super::decode::{incarnation, sid};
 use super::{Malformed, State};
 
-/// One member's state as anti-entropy tells it.
+/// One member's state in an anti-entropy response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// The member.
@@ -17,7 +17,7 @@ pub struct Summary {
     pub version: u32,
 }
 
-/// States of members, one behind the other.
+/// A sequence of encoded summaries.
 #[derive(Clone, Copy, Debug)]
 pub struct Summaries<'a> {
     reader: Reader<'a>,

@@ -1,4 +1,4 @@
-//! What the application is told: one entry for each member with untold changes.
+//! Membership events for the application, coalesced per member.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +23,7 @@ struct Entry {
     ended: Option<Happened>,
 }
 
-/// Untold changes by member, so that an application that does not listen costs no more than the
-/// members themselves.
+/// Unreported changes by member. Memory stays bounded if the application does not read.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     entries: BTreeMap<String, Entry>,

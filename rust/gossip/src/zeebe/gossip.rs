@@ -1,4 +1,4 @@
-//! Telling changes by datagram.
+//! Disseminates changes by datagram.
 
 use super::settings::{DATAGRAMS_MAX, GOSSIP_BYTES_MAX, RUMOUR_ROUNDS};
 use super::{GOSSIP, Node};
@@ -7,7 +7,7 @@ use crate::time::Time;
 
 use super::merge::Word;
 
-/// News of one member, the latest alone.
+/// The latest update of one member.
 #[derive(Debug)]
 pub(super) struct Rumour {
     record: Record,

@@ -1,5 +1,5 @@
-//! Leaving. A real member goes in silence, and is missed twelve seconds later; but it believes a
-//! member that calls itself dead. So we tell all, and over the connection, which loses nothing.
+//! Graceful leave. Zeebe's members leave silently and are removed twelve seconds later, but they
+//! accept a member's own claim to be dead. We send that to all, also over reliable connections.
 
 use super::Node;
 use super::request::Pending;

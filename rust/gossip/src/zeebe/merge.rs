@@ -1,4 +1,4 @@
-//! What becomes of a record: Zeebe's rule, and what a lie or a late rumour cannot do.
+//! Merges records by Zeebe's rule, with checks against forged and stale rumours.
 
 use super::settings::AHEAD_MS_MAX;
 use super::{Member, Node};
@@ -6,7 +6,7 @@ use crate::kryo::{Record, Standing};
 use crate::swim::Happened;
 use crate::time::Time;
 
-/// Who says it.
+/// The source of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Word {
     /// The member itself, in a request or a reply.

@@ -1,9 +1,9 @@
-//! The membership protocol of Zeebe 8.5: SWIM over the requests of its cluster messaging, and gossip
-//! by datagram.
+//! The membership protocol of Zeebe 8.5: SWIM over cluster messaging requests, and gossip by
+//! datagram.
 //!
-//! A [`Node`] is driven like the node of `swim`: datagrams, requests, replies, commands and a time
-//! go in; datagrams, requests, events and a next deadline come out. What a real member does that
-//! harms nobody it does too; what it adds is written where it is added.
+//! A [`Node`] is driven like the one in `swim`: datagrams, requests, replies, commands and time go
+//! in; datagrams, requests, events and a deadline come out. docs/protocol/zeebe.md lists the
+//! differences from Zeebe's implementation.
 
 mod event;
 mod gossip;
@@ -45,7 +45,7 @@ pub const SYNC: &str = "atomix-membership-sync";
 /// What datagrams are for.
 pub const GOSSIP: &str = "atomix-membership-gossip";
 
-/// Who a member is.
+/// A member's identity.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// The cluster's name.
@@ -75,11 +75,11 @@ struct Member {
     since: Time,
 }
 
-/// One member of a cluster of Zeebe's.
+/// One member of a Zeebe cluster.
 ///
-/// Mutate, drain, wait: after `handle_*` or a command take what `poll_request`, `poll_transmit` and
-/// `poll_event` give, then wait until `poll_timeout` or for input. The driver ends every request
-/// with `handle_reply`, once, and at the latest after its timeout.
+/// After `handle_*` or a command, drain `poll_request`, `poll_transmit` and `poll_event`, then wait
+/// until `poll_timeout` or for input. The driver completes every request with exactly one
+/// `handle_reply`, at the latest after its timeout.
 #[derive(Debug)]
 pub struct Node {
     settings: Settings,

@@ -1,4 +1,4 @@
-//! Asking members in turn whether they are there.
+//! Round-robin failure detection probes.
 
 use super::request::Pending;
 use super::{Node, PROBE_REQUEST};

@@ -1,4 +1,4 @@
-//! Requests both ways: what is asked of us, and what becomes of what we asked.
+//! Incoming and outgoing membership requests.
 
 use super::merge::Word;
 use super::settings::{CHECKS_MAX, RELAYS_MAX};
@@ -11,7 +11,7 @@ use crate::swim::Happened;
 use crate::time::Time;
 use crate::wire::Malformed;
 
-/// Something to ask a member over the messaging protocol.
+/// A request to send over the messaging protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     /// Names it in `handle_reply`.
@@ -26,7 +26,7 @@ pub struct Request {
     pub timeout_ms: u32,
 }
 
-/// What becomes of a request of somebody else.
+/// The outcome of an incoming request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// It is answered with these bytes.
@@ -35,7 +35,7 @@ pub enum Answer {
     After(Request),
 }
 
-/// Why a request was not answered.
+/// Why a request got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
     /// It breaks a rule of the codec, or its subject is not ours.
@@ -55,7 +55,7 @@ impl std::fmt::Display for Refused {
 
 impl std::error::Error for Refused {}
 
-/// A request of ours that is under way.
+/// An outstanding request.
 #[derive(Debug)]
 pub(super) enum Pending {
     /// The probe whose turn it is; the next one waits for its end.
@@ -97,7 +97,7 @@ impl Node {
             PROBE => self.answer_probe(now, payload),
             SYNC => self.answer_sync(now, payload),
             PROBE_REQUEST => self.answer_probe_request(payload),
-            _ => Err(Malformed("the subject is not one of membership")),
+            _ => Err(Malformed("the subject is not a membership subject")),
         };
         answer.map_err(|error| {
             self.statistics.requests_malformed += 1;

@@ -1,5 +1,4 @@
-//! What a member tolerates and how long it waits: Zeebe's parameters with Zeebe's defaults, and
-//! bounds that Zeebe does not have.
+//! Zeebe's membership settings and defaults, and limits that Zeebe does not have.
 
 use crate::error::Misuse;
 use crate::kryo::limits::RECORDS_MAX;

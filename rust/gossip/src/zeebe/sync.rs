@@ -1,4 +1,4 @@
-//! Fetching all that a member knows.
+//! Fetches another member's full view.
 
 use super::request::Pending;
 use super::settings::UNSETTLED_SYNC_MS;
@@ -8,7 +8,7 @@ use crate::time::Time;
 
 use super::merge::Word;
 
-/// Whose turn it is, and whether the last list was what we know.
+/// The next member to sync with, and whether the last view matched ours.
 #[derive(Debug)]
 pub(super) struct Sync {
     /// When the next is due; none while one is under way, or nobody is there.

@@ -1,8 +1,8 @@
-//! Which incarnations of removed members are over.
+//! Tombstones of removed members.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// The last incarnation of each removed member; the oldest removal is forgotten when it is full.
+/// The last incarnation of each removed member. The oldest is evicted when it is full.
 #[derive(Debug)]
 pub(super) struct Tombs {
     incarnations: BTreeMap<String, i64>,

@@ -1,4 +1,4 @@
-//! `ztransport-storm`: live through storms over the real engine, for as long as it is told.
+//! `ztransport-storm`: deterministic simulation of clusters that run the production engine.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,17 +8,17 @@ use lexopt::prelude::*;
 use ztransport_sim::transport::Campaign;
 
 const HELP: &str = "\
-ztransport-storm: simulated clusters over the real engine, with every fault there is,
-one on each core
+ztransport-storm: deterministic simulation of clusters under random faults,
+one run per core
 
-  --seed=N     the first seed; otherwise the one after the last of the record, or 1
-  --seeds=N    how many seeds (1)
-  --minutes=N  go on for that long instead
-  --seconds=N  virtual seconds of faults in each storm (20)
-  --record=F   resume this record and write it
-  --keep-going do not stop at the first broken rule
-  --table      print the rules and faults of the record as tables, and live through nothing
-  --diary      print what happened to the cluster";
+  --seed=N     first seed (default: the record's next, or 1)
+  --seeds=N    number of seeds (default: 1)
+  --minutes=N  run for this many minutes instead
+  --seconds=N  virtual seconds of faults per run (default: 20)
+  --record=F   resume and update this record
+  --keep-going do not stop at the first invariant violation
+  --table      only print the record's coverage of invariants and faults
+  --diary      print the trace of events";
 
 struct Choice {
     seed: Option<u64>,

@@ -1,4 +1,4 @@
-//! What the codec, the seal and the door cost on this machine, for one full datagram of suspicions.
+//! The CPU cost of encoding, sealing and receiving one full datagram of suspicions.
 
 use std::hint::black_box;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! What a quiet cluster costs, and what the simulator does.
+//! The traffic of an idle cluster, and the cost of the simulator itself.
 
 use serde_json::{Value, json};
 use ztransport_gossip::Settings;

@@ -1,4 +1,4 @@
-//! What is measured in simulation, by name. Each result is one JSON object with its parameters.
+//! The experiments by name. Each result is one JSON object that includes its parameters.
 
 mod codec;
 mod dissemination;
@@ -59,50 +59,50 @@ pub const ALL: [(&str, Experiment, &str); 13] = [
     (
         "dissemination",
         dissemination::run,
-        "how long a rumour takes to reach all",
+        "dissemination time of a rumour",
     ),
     (
         "detection",
         faults::detection,
-        "how long a killed member stays unnoticed",
+        "detection time of a killed member",
     ),
     (
         "suspicions",
         faults::suspicions,
-        "suspicions by loss alone, beside the closed form",
+        "suspicions from packet loss, compared with the closed form",
     ),
     (
         "starved",
         starved::run,
-        "false deaths where members read late",
+        "false deaths among CPU-starved members",
     ),
     (
         "joins",
         faults::joins,
-        "joins one after the other under loss",
+        "sequential joins under packet loss",
     ),
-    ("wave", faults::wave, "joins all at once"),
+    ("wave", faults::wave, "simultaneous joins"),
     (
         "partition",
         faults::partition,
-        "how long two halves take to agree again",
+        "convergence time after a partition",
     ),
     (
         "rapid",
         rapid::run,
-        "healthy members beside deaf, flapping or lossy ones",
+        "healthy members alongside one-way, flapping or lossy ones",
     ),
-    ("storm", storms, "everything at once, under the checks"),
-    ("idle", load::idle, "bytes of a quiet cluster"),
+    ("storm", storms, "random faults, with invariant checks"),
+    ("idle", load::idle, "traffic of an idle cluster"),
     (
         "codec",
         codec::run,
-        "what the codec, the seal and the door cost here",
+        "CPU cost of encoding, sealing and receiving",
     ),
     (
         "speed",
         load::speed,
-        "what the simulator itself costs, and its trace",
+        "cost and trace of the simulator itself",
     ),
     ("trace", load::trace, "the trace of one small world"),
 ];

@@ -1,5 +1,5 @@
-//! One member in a hundred is deaf, flaps or loses nearly everything, as in the evaluation of Rapid
-//! (Suresh et al., USENIX ATC 2018): nobody else may be taken for dead.
+//! One member in a hundred receives nothing, flaps or loses nearly all packets, as in the
+//! evaluation of Rapid (Suresh et al., USENIX ATC 2018). No other member may be declared dead.
 
 use serde_json::{Value, json};
 use ztransport_gossip::{Happened, Settings};

@@ -1,4 +1,4 @@
-//! Members that read late accuse others and are accused: the usual cause of false deaths.
+//! CPU-starved members accuse others and are accused: the usual cause of false deaths.
 
 use serde_json::{Value, json};
 use ztransport_gossip::{Happened, Settings};

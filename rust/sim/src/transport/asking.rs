@@ -1,4 +1,4 @@
-//! Those in a process who ask and who send.
+//! The client workload: requests and one-way messages.
 
 use ztransport_engine::Refusal;
 use ztransport_proto::fault::{FaultCode, Retry};
@@ -22,7 +22,7 @@ const FLOOD_BYTES: u64 = 32 << 20;
 /// A call that the engine did not take.
 const REFUSED: Outcome = Outcome::Error(FaultCode::Overloaded, Retry::NotStarted);
 
-/// Who waits for the end of a call.
+/// The caller that waits for a call's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Asker {
     /// One task that asks, waits, and asks again.

@@ -1,5 +1,4 @@
-//! What was asked, sent, handled and answered, written down outside of the code that is tested, and
-//! the rules about it.
+//! The invariant checker: an independent record of what was sent, handled and replied to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +26,7 @@ pub(super) enum Outcome {
     Orphaned,
 }
 
-/// A question and what became of it.
+/// A request and its outcome.
 #[derive(Debug)]
 struct Call {
     caller: u32,
@@ -44,7 +43,7 @@ struct Call {
     running: Vec<u32>,
 }
 
-/// Everything that happened, and the first rule that was broken.
+/// The history of a run, and its first invariant violation.
 #[derive(Debug, Default)]
 pub struct Book {
     pub(super) now: u64,

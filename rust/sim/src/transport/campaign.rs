@@ -1,4 +1,4 @@
-//! Many storms, and the record that a later run goes on with.
+//! Runs many seeds, with a resumable record.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::storm::{Report, replay, storm};
 use super::table::{Tally, events};
 
-/// What many storms have shown.
+/// The accumulated results of many runs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Campaign {
     /// The seed after the last.
@@ -123,7 +123,7 @@ impl Campaign {
         let found = serde_json::from_str(&text)
             .ok()
             .and_then(|value| from_json(&value));
-        found.ok_or_else(|| format!("{} is no record of storms", path.display()))
+        found.ok_or_else(|| format!("{} is not a simulation record", path.display()))
     }
 
     /// Writes the record.

@@ -1,4 +1,4 @@
-//! What an application may do with its peers.
+//! The operations that a simulated application performs on its peers.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The part of a binding: it drives one engine as a host loop does, and knows by name what the
-//! engine knows by key. It has no rule of its own.
+//! The simulator's counterpart of the Python binding. It drives one engine like an event loop and
+//! maps names to keys, without protocol rules of its own.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +18,7 @@ use super::machine::Machine;
 /// A peer as an application holds it.
 pub(super) type Link = usize;
 
-/// A request of a peer, or a stream. The serial number is never used again, while ids begin anew on
-/// every connection.
+/// A peer's request or stream. Unlike wire ids, the serial number is never reused.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked {
     serial: u64,
@@ -47,7 +46,7 @@ impl Ord for Asked {
     }
 }
 
-/// What an application is told.
+/// An event for the application.
 #[derive(Debug)]
 pub(super) enum News {
     /// A peer was accepted, or a dialled one is up.
@@ -86,7 +85,7 @@ pub(super) enum News {
     Drained(NodeKey),
 }
 
-/// What a stream's owner is told.
+/// An event for a stream's owner.
 #[derive(Debug)]
 pub(super) enum StreamNews {
     Opened(Vec<u8>),
@@ -113,7 +112,7 @@ pub(super) struct Held {
     pub(super) is_gone: bool,
 }
 
-/// An engine and what a binding keeps beside it.
+/// An engine and the binding's state for it.
 pub(super) struct Desk {
     pub(super) engine: Engine<Machine>,
     pub(super) batch: Batch,

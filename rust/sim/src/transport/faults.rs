@@ -1,4 +1,4 @@
-//! What may go wrong with machines and the network between them.
+//! Faults of machines and the network.
 
 use std::net::{IpAddr, SocketAddr};
 

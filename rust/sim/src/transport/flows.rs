@@ -1,4 +1,4 @@
-//! One-way messages and streams in the book, and the rules about them.
+//! The invariants of one-way messages and streams.
 
 use std::collections::BTreeMap;
 

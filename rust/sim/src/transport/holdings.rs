@@ -1,5 +1,5 @@
-//! What an application holds of what its peers have sent: requests that it has not answered, and
-//! messages of streams that it has not consumed.
+//! The memory that an application holds for its peers: unanswered requests and unconsumed stream
+//! messages.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Who processes are and who they say they are. On the simulated system certificates need no
-//! cryptography: an end of a connection knows whose process is at the other end.
+//! Real and claimed identities. Simulated certificates need no cryptography, because each end of a
+//! connection knows the process at the other.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub(super) struct Certificate {
     pub(super) speaks_zeebe: bool,
 }
 
-/// A certificate as it was shown on a connection.
+/// A certificate as presented on a connection.
 #[derive(Clone, Debug)]
 pub(super) struct Shown {
     identity: Identity,

@@ -1,5 +1,4 @@
-//! The kernels of all simulated machines and the network between them: sockets, connections whose
-//! bytes take time, and when which process runs.
+//! The simulated kernels and network: sockets, connections with latency, and process scheduling.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -14,7 +13,7 @@ use super::socket::{
     EADDRINUSE, EAGAIN, ECONNREFUSED, ECONNRESET, EPIPE, End, EndId, Phase, Segment,
 };
 
-/// What happens at a time.
+/// A scheduled event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Occurrence {
     /// Something reaches an end.

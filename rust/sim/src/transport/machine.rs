@@ -1,5 +1,4 @@
-//! The simulated system below an engine: what the engine asks of [`Os`], answered by the kernel of
-//! the simulation.
+//! Implements [`Os`] on the simulated kernel.
 
 use std::cell::RefCell;
 use std::io;

@@ -1,7 +1,7 @@
-//! Whole clusters over the real engine, in virtual time and one thread: clients, gateways, brokers
-//! and workers that ask, answer, give up and send, while everything goes wrong that may.
+//! Simulates clusters of production engines in one thread and virtual time: clients, gateways,
+//! brokers and workers under random faults.
 //!
-//! One seed decides everything. [`storm`] lives through it and checks the rules from outside.
+//! One seed determines a run. [`storm`] executes it and checks the invariants from outside.
 
 mod asking;
 mod book;

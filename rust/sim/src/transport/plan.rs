@@ -1,5 +1,4 @@
-//! What a seed decides before anything happens: who there is, how it is set up, what it does, and
-//! which faults come how often.
+//! The configuration that a seed selects: processes, settings, workload and fault rates.
 
 use ztransport_engine::limits::READ_BYTES_PER_TURN;
 use ztransport_engine::{LinkLimits, NodeSettings, ZeebeSettings};
@@ -11,7 +10,7 @@ use super::kernel::Paths;
 
 const MILLI: u64 = 1_000_000;
 
-/// What a process is for.
+/// The role of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trade {
     /// Answers what it is asked.
@@ -26,7 +25,7 @@ pub(super) enum Trade {
     Visitor,
 }
 
-/// How callers and senders behave. Times are in nanoseconds.
+/// The workload of callers and senders. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Habits {
     /// Callers of each client.
@@ -51,7 +50,7 @@ pub(super) struct Habits {
     pub(super) burst: u64,
 }
 
-/// What one seed makes.
+/// The configuration of one run.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) trades: Vec<Trade>,

@@ -1,4 +1,4 @@
-//! One process: its engine, the tasks of its program, and how it comes and goes.
+//! One process: its engine, its tasks and its lifecycle.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ const MUCH_BYTES: u64 = 128 << 10;
 const GREETING_BYTES_MAX: u64 = 256;
 const WEIGH_NANOS: u64 = 20 * MILLI;
 
-/// What a process does at a time of its own choice.
+/// A scheduled action of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Task {
     Dial(usize),
@@ -52,7 +52,7 @@ pub(super) enum Stage {
     Over,
 }
 
-/// What those in a process ask and send.
+/// The current workload of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mood {
     /// Everything.
@@ -63,7 +63,7 @@ pub(super) enum Mood {
     Silent,
 }
 
-/// A process and everything that it knows.
+/// A process and its state.
 pub(super) struct Process {
     pub(super) owner: u32,
     pub(super) place: u32,

@@ -1,6 +1,6 @@
-//! What a question and its answer look like, so that each can be told from every other.
+//! Request and reply payloads, each uniquely identifiable.
 
-/// What the handler of a question does.
+/// What the handler of a request should do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wish {
     /// Answer at once.

@@ -1,4 +1,4 @@
-//! When which process runs, and what its clock says.
+//! Process scheduling and per-process clocks.
 
 use ztransport_engine::os::{Ready, Source};
 

@@ -1,4 +1,4 @@
-//! The handlers of a process, and how a gateway passes questions on.
+//! The handlers of a process, and a gateway's forwarding.
 
 use ztransport_engine::Refusal;
 use ztransport_proto::fault::{FaultCode, Retry};

@@ -1,4 +1,4 @@
-//! One end of a simulated connection, and what its owner may do with it.
+//! One end of a simulated connection.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,7 +18,7 @@ pub(super) const EADDRINUSE: i32 = 98;
 pub(super) const ECONNRESET: i32 = 104;
 pub(super) const ECONNREFUSED: i32 = 111;
 
-/// What is on its way to an end.
+/// Data in flight to one end.
 #[derive(Debug)]
 pub(super) enum Segment {
     /// The other side has accepted the connection.

@@ -1,5 +1,4 @@
-//! A storm: everything goes wrong that may, then part of the cluster is healed and must work, then
-//! all is quiet and nothing may be left. One seed decides everything.
+//! One run: random faults, then a recovered core that must work, then quiescence without leaks.
 
 use std::rc::Rc;
 
@@ -34,7 +33,7 @@ pub(super) fn faults() -> impl Iterator<Item = &'static str> {
     DEEDS.iter().map(|(name, _)| *name)
 }
 
-/// What became of a storm.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Report {
     /// A hash of everything that happened, in its order.

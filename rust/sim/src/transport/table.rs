@@ -1,4 +1,4 @@
-//! What a record says, as Markdown: each rule with how often it was put to the test, and each fault.
+//! Prints a record as Markdown: how often each invariant and each fault was exercised.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -41,7 +41,7 @@ pub(super) const RULES: [(&str, &[&str]); 9] = [
     ("memory", &["a connection was weighed"]),
 ];
 
-/// How often a rule was put to the test.
+/// How often an invariant was exercised.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Tally {
     /// Storms in which it was.

@@ -1,4 +1,4 @@
-//! All processes of one storm, and what happens to them.
+//! All processes of one run.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ const CHANGE_NANOS: u64 = 3_000 * MILLI;
 /// What looking at the clock costs a process of ordinary pace.
 const PACE_NANOS: u64 = 500;
 
-/// A place in the cluster. Processes come and go there; its address stays.
+/// A position in the cluster. It keeps its address when its process restarts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     pub(super) trade: Trade,
@@ -44,7 +44,7 @@ pub(super) struct Place {
     pub(super) returns: Option<u64>,
 }
 
-/// The cluster, its network and what is written down about it.
+/// The cluster, its network and its invariant checker.
 pub(super) struct World {
     pub(super) kernel: Rc<RefCell<Kernel>>,
     pub(super) book: Book,

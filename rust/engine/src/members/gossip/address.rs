@@ -1,4 +1,4 @@
-//! Addresses of the wire as those of sockets.
+//! Conversions between gossip addresses and socket addresses.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 

@@ -1,5 +1,5 @@
-//! Drives the pure node: commands, datagrams of either kind and a time in; datagrams of either kind
-//! and a deadline out. Without a clock or a socket, so that tests run it in virtual time.
+//! Drives the gossip state machine over UDP and connections. It has no clock or socket, so tests
+//! run it in virtual time.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -16,13 +16,13 @@ use crate::keys::PeerKey;
 /// no datagrams, or none of ours arrive.
 const GREET_BOTH_WAYS_AFTER_MS: u64 = 500;
 
-/// Where datagrams go.
+/// The sink for outgoing datagrams.
 pub(crate) trait Network {
     fn datagram(&mut self, to: SocketAddr, bytes: &[u8]);
     fn stream(&mut self, datagram: StreamDatagram);
 }
 
-/// A member and what is remembered of its connections.
+/// A member and the state of its connections.
 pub(crate) struct Driver {
     pub(crate) node: Node,
     /// Without UDP everything travels over connections.
@@ -219,7 +219,7 @@ impl Driver {
     }
 }
 
-/// What the host loop is told.
+/// An event for the event loop.
 pub(crate) enum Change {
     /// A member, as it is now.
     Seen(Seen),

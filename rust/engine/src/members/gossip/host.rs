@@ -1,4 +1,4 @@
-//! What the host loop tells a membership: its settings and its seeds.
+//! Input from the event loop: settings and seeds.
 
 use std::net::SocketAddr;
 
@@ -10,7 +10,7 @@ use super::to_wire;
 use crate::address::Address;
 use crate::error::{Failure, FailureKind};
 
-/// How a node becomes a member.
+/// The settings of a membership.
 #[derive(Debug)]
 pub struct MembershipSettings {
     /// Times and bounds of the protocol.
@@ -25,7 +25,7 @@ pub struct MembershipSettings {
     pub streams_only: bool,
 }
 
-/// One place where another member may listen.
+/// An address at which another member may listen.
 #[derive(Debug)]
 pub(crate) struct Seed {
     /// The name to look up, with its port; none for an address.
@@ -46,7 +46,7 @@ impl Seed {
             }),
             Address::Unix(_) => Err(Failure::new(
                 FailureKind::Configuration,
-                format!("{text:?} cannot be a seed: members meet at host:port"),
+                format!("{text:?} is not a valid seed: write host:port"),
             )),
         }
     }

@@ -1,8 +1,8 @@
-//! Membership on a thread of its own: a UDP socket and a clock around the pure gossip node.
+//! The gossip thread: a UDP socket and a clock around the gossip state machine.
 //!
-//! The thread goes on while the host loop stands still, so that a stalled program is told as poor
-//! health and not as death. The two sides share bounded queues and two descriptors: one that wakes
-//! the thread, and one in the engine's poller that wakes the host loop.
+//! The thread keeps running while the event loop is stalled, so a stall shows as poor health and
+//! not as death. The two share bounded queues and two descriptors: one wakes the thread, and one in
+//! the engine's poller wakes the event loop.
 
 use ztransport_gossip::limits::SYNC_DATAGRAMS_MAX;
 

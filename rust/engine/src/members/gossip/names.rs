@@ -1,4 +1,4 @@
-//! How members tell each other by which names they are verified.
+//! Advertises the name by which a member's certificate is verified.
 
 use std::net::SocketAddr;
 

@@ -1,8 +1,8 @@
-//! Whether the host loop still turns: asked now and then, and how late the answer is.
+//! Measures the event loop's lag with a periodic liveness check.
 
 use ztransport_gossip::Time;
 
-/// What to do at a beat.
+/// What to do at a tick.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Beat {
     /// Wake the host loop, so that it gives a sign of life.
@@ -15,7 +15,7 @@ pub(crate) struct Beat {
 /// than all else that a quiet membership does, and a loop that stands still for long is found so too.
 const QUIET_BEATS: u64 = 4;
 
-/// Asks a host loop that was quiet for some beats. One that has turned lately is not asked.
+/// Checks an event loop that has been idle for several ticks. A busy one is not checked.
 #[derive(Clone, Debug)]
 pub(crate) struct Pulse {
     /// Between two beats, in nanoseconds.

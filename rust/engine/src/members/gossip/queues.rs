@@ -1,4 +1,4 @@
-//! What the thread and the host loop hand to each other.
+//! The queues between the gossip thread and the event loop.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -17,7 +17,7 @@ use super::wake::Wake;
 use super::{COMMANDS_MAX, STREAM_INPUT_MAX, STREAM_INPUT_SHARE_MAX};
 use crate::keys::PeerKey;
 
-/// What the host loop asks of the thread.
+/// A command from the event loop to the thread.
 pub(crate) enum Command {
     /// The seeds as far as they could be looked up.
     Seeds(Vec<Address>),
@@ -46,7 +46,7 @@ pub(crate) struct StreamInput {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// A member as this one sees it.
+/// A member's entry in the local view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
     /// What it says of itself.
@@ -70,7 +70,7 @@ pub enum End {
     Failed,
 }
 
-/// To the thread.
+/// The queue to the thread.
 #[derive(Default)]
 pub(crate) struct Inlet {
     pub(crate) commands: VecDeque<Command>,
@@ -101,7 +101,7 @@ impl Inlet {
     }
 }
 
-/// To the host loop.
+/// The queue to the event loop.
 #[derive(Default)]
 pub(crate) struct Outlet {
     pub(crate) changes: VecDeque<Seen>,
@@ -116,7 +116,7 @@ pub(crate) struct Outlet {
     pub(crate) end: Option<End>,
 }
 
-/// Everything that both sides touch.
+/// The state that both threads share.
 pub(crate) struct Shared {
     inlet: Mutex<Inlet>,
     outlet: Mutex<Outlet>,

@@ -1,4 +1,4 @@
-//! What the host loop may look at without asking the thread.
+//! Status that the event loop can read without a round trip to the thread.
 
 use ztransport_gossip::{Rotation, Statistics};
 

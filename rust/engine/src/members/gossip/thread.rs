@@ -1,4 +1,4 @@
-//! The thread of one membership: waits for its socket, its host loop or its node's deadline.
+//! The gossip thread's loop: waits for the socket, a command or the next deadline.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -75,7 +75,7 @@ impl Drop for Runner {
     }
 }
 
-/// Tells the host loop if the thread unwinds.
+/// Notifies the event loop if the thread panics.
 struct Failing(Arc<Shared>);
 
 impl Drop for Failing {
@@ -97,7 +97,7 @@ struct Member {
     unsent: u64,
 }
 
-/// What a wait has ended for.
+/// The reason for a wake-up.
 #[derive(Clone, Copy)]
 struct Ready {
     /// The host loop has something for us.
@@ -106,7 +106,7 @@ struct Ready {
     socket: bool,
 }
 
-/// Sends at once what goes by UDP, and gathers what goes over connections.
+/// Sends UDP datagrams immediately, and batches those for connections.
 struct Outbox<'a> {
     socket: Option<&'a Datagrams>,
     unsent: &'a mut u64,

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::event::{EventfdFlags, eventfd};
 
-/// An eventfd that is written once until it is acknowledged, however often it is rung.
+/// An eventfd. Repeated notifications cause one write until it is acknowledged.
 #[derive(Debug)]
 pub(crate) struct Wake {
     descriptor: OwnedFd,

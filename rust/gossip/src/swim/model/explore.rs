@@ -1,8 +1,8 @@
-//! Every order of what may happen to the three, one moment after the other.
+//! The search over all interleavings.
 
 use super::*;
 
-/// All three, and everything that was ever said.
+/// A global state: the three members and all messages sent so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Moment {
     subject: Subject,

@@ -1,7 +1,7 @@
-//! A rotation explored to the end, over the code of the node itself: three processes install a key,
-//! come with the old or the new one alone, leave, crash, come back and are buried by mistake; what
-//! is said may arrive in any order, any number of times, late or never, at whoever holds the key it
-//! was sealed with.
+//! An exhaustive model check of key rotation, running the production code. Three processes install
+//! a key, start with only the old or the new one, leave, crash, return and are wrongly declared
+//! dead. Messages may be reordered, duplicated, delayed or lost, and reach any member that has
+//! their key.
 
 use std::collections::HashMap;
 
@@ -20,7 +20,7 @@ const END: Time = Time::from_nanos(u64::MAX);
 const CLUSTER: &str = "model";
 const LIVES_MAX: usize = 4;
 
-/// What is broken on purpose, to see that the exploration finds it.
+/// A deliberate bug that the model check must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     None,
@@ -32,14 +32,14 @@ enum Fault {
     Idle,
 }
 
-/// One life of a process: its name, and the epoch of the one key it starts with.
+/// One generation of a process: its name, and the epoch of the key it starts with.
 #[derive(Clone, Copy, Debug)]
 struct Birth {
     name: &'static str,
     epoch: u8,
 }
 
-/// Who takes part, and how much goes wrong.
+/// The participants and the number of faults.
 #[derive(Clone, Copy, Debug)]
 struct Cast {
     /// The first `founders` know each other; the others start at any time, a later life of a name
@@ -57,7 +57,7 @@ struct Mishaps {
     leaves: u8,
 }
 
-/// What can be said of a life: its state, and when it is alive what it says of itself.
+/// A possible claim about a generation: its state and, if it is alive, its description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct Saying {
     life: usize,
@@ -90,14 +90,14 @@ struct View {
     ended: [Option<Ended>; LIVES_MAX],
 }
 
-/// What a node is made of again.
+/// The state from which a node is rebuilt.
 struct Kept {
     view: View,
     table: Table,
     retired: Retired,
 }
 
-/// The nodes in every state they were found in, and what became of them.
+/// Every node state found so far, and its transitions.
 struct Explorer {
     fault: Fault,
     cast: Cast,

@@ -1,4 +1,4 @@
-//! Every order of what may happen, one moment after the other.
+//! The search over all interleavings.
 
 use std::collections::{HashMap, HashSet};
 
@@ -12,7 +12,7 @@ enum Process {
     Gone,
 }
 
-/// All processes, and everything that was ever said.
+/// A global state: all processes and all messages sent so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Moment {
     processes: [Process; LIVES_MAX],
@@ -37,7 +37,7 @@ impl Moment {
     }
 }
 
-/// An exploration and what it has found out on its way.
+/// A search and its results so far.
 struct Walk {
     explorer: Explorer,
     /// What each node says, as bits.
