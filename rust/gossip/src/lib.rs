@@ -23,5 +23,5 @@ pub mod zeebe;
 
 pub use error::{Drop, Misuse};
 pub use limits::Settings;
-pub use swim::{Event, Happened, Identity, Node, Rotation, Statistics, Transmit, Via};
+pub use swim::{Event, EventKind, Identity, Node, Rotation, Statistics, Transmit, Via};
 pub use time::Time;

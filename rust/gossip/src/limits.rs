@@ -39,11 +39,11 @@ pub const RELAYS_MAX: usize = 256;
 /// Seeds of one member at most.
 pub const SEEDS_MAX: usize = 64;
 /// Greetings whose answer is awaited at most.
-pub const GREETINGS_MAX: usize = 64;
+pub const HELLOS_MAX: usize = 64;
 /// So many times as fast as others do rounds of gossip in haste follow each other.
-pub const HASTE_FACTOR: u64 = 10;
+pub const FAST_ROUND_FACTOR: u64 = 10;
 /// Rumours repeated at once, above which none of them is in haste.
-pub const HASTY_RUMOURS_MAX: usize = 512;
+pub const FAST_RUMOURS_MAX: usize = 512;
 /// Ids of lives that have ended and are never taken again, at most; the oldest is forgotten.
 pub const RETIRED_MAX: usize = 131_072;
 /// New lives a member takes for its name at most, before it gives the name up.

@@ -256,8 +256,7 @@ impl Member {
         if self.runner.shared.command(command) {
             return Ok(());
         }
-        let text =
-            "the gossip thread's command queue is full (commands_max)";
+        let text = "the gossip thread's command queue is full (commands_max)";
         Err(Failure::new(FailureKind::Limit("commands_max"), text))
     }
 

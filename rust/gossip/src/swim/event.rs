@@ -10,7 +10,7 @@ use super::Node;
 
 /// What happened to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Happened {
+pub enum EventKind {
     /// It is new, or back.
     Joined,
     /// It said that it leaves.
@@ -32,14 +32,14 @@ pub enum Happened {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// What happened.
-    pub happened: Happened,
+    pub happened: EventKind,
     /// What the member says of itself.
     pub profile: Arc<Profile>,
 }
 
 /// The last reported state of a member that has changed since.
 #[derive(Clone, Debug)]
-struct Told {
+struct Reported {
     profile: Arc<Profile>,
     state: State,
 }
@@ -48,7 +48,7 @@ struct Told {
 /// read, and it still learns each member's final state.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    told: BTreeMap<u32, Option<Told>>,
+    told: BTreeMap<u32, Option<Reported>>,
     second: Option<Event>,
     /// How we ended ourselves.
     end: Option<Event>,
@@ -58,7 +58,7 @@ impl Reports {
     /// Remembers what was told of `slot` before its first change.
     pub(super) fn before_change(&mut self, table: &Table, slot: u32) {
         self.told.entry(slot).or_insert_with(|| {
-            table.get(slot).map(|record| Told {
+            table.get(slot).map(|record| Reported {
                 profile: Arc::clone(&record.profile),
                 state: record.state,
             })
@@ -75,7 +75,7 @@ impl Reports {
             return Some(event);
         }
         while let Some((slot, told)) = self.told.pop_first() {
-            let now = table.get(slot).map(|record| Told {
+            let now = table.get(slot).map(|record| Reported {
                 profile: Arc::clone(&record.profile),
                 state: record.state,
             });
@@ -93,7 +93,7 @@ impl Reports {
 }
 
 /// What lies between what was told and what is: the end of an earlier life, and the rest.
-fn compare(told: Option<Told>, now: Option<Told>) -> (Option<Event>, Option<Event>) {
+fn compare(told: Option<Reported>, now: Option<Reported>) -> (Option<Event>, Option<Event>) {
     let same = matches!((&told, &now), (Some(a), Some(b)) if a.profile.sid == b.profile.sid);
     if same {
         return (
@@ -102,34 +102,34 @@ fn compare(told: Option<Told>, now: Option<Told>) -> (Option<Event>, Option<Even
         );
     }
     let ended = told.filter(|told| told.state.is_present());
-    let ended = ended.map(|told| event(Happened::Failed, told.profile));
+    let ended = ended.map(|told| event(EventKind::Failed, told.profile));
     let begun = now.map(|now| event(beginning(now.state), now.profile));
     (ended, begun)
 }
 
 /// How a life is told of which nothing was told yet: that it began, or that it is over already.
-const fn beginning(state: State) -> Happened {
+const fn beginning(state: State) -> EventKind {
     match state {
-        State::Alive | State::Suspect => Happened::Joined,
-        State::Left => Happened::Left,
-        State::Dead => Happened::Failed,
+        State::Alive | State::Suspect => EventKind::Joined,
+        State::Left => EventKind::Left,
+        State::Dead => EventKind::Failed,
     }
 }
 
-fn change(told: &Told, now: Told) -> Option<Event> {
+fn change(told: &Reported, now: Reported) -> Option<Event> {
     let happened = match (told.state.is_present(), now.state) {
-        (true, State::Left) => Happened::Left,
-        (true, State::Dead) => Happened::Failed,
-        (false, State::Alive | State::Suspect) => Happened::Joined,
-        (true, State::Suspect) if told.state == State::Alive => Happened::Suspected,
-        (true, State::Alive) if told.state == State::Suspect => Happened::Updated,
-        (true, _) if told.profile != now.profile => Happened::Updated,
+        (true, State::Left) => EventKind::Left,
+        (true, State::Dead) => EventKind::Failed,
+        (false, State::Alive | State::Suspect) => EventKind::Joined,
+        (true, State::Suspect) if told.state == State::Alive => EventKind::Suspected,
+        (true, State::Alive) if told.state == State::Suspect => EventKind::Updated,
+        (true, _) if told.profile != now.profile => EventKind::Updated,
         _ => return None,
     };
     Some(event(happened, now.profile))
 }
 
-const fn event(happened: Happened, profile: Arc<Profile>) -> Event {
+const fn event(happened: EventKind, profile: Arc<Profile>) -> Event {
     Event { happened, profile }
 }
 
@@ -139,7 +139,7 @@ impl Node {
         self.reports.pop(&self.table)
     }
 
-    pub(super) fn report_end(&mut self, happened: Happened) {
+    pub(super) fn report_end(&mut self, happened: EventKind) {
         let profile = Arc::clone(&self.record().profile);
         self.reports.end = Some(event(happened, profile));
     }

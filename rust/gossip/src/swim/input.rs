@@ -3,7 +3,7 @@
 use std::collections::btree_map::Entry;
 
 use crate::error::Drop;
-use crate::limits::{DATAGRAM_BYTES_CEILING, ENVELOPE_BYTES, GREETINGS_MAX};
+use crate::limits::{DATAGRAM_BYTES_CEILING, ENVELOPE_BYTES, HELLOS_MAX};
 use crate::member::Ended;
 use crate::seal::{ReplayWindow, SenderKey};
 use crate::time::Time;
@@ -159,7 +159,7 @@ impl Node {
         fresh: Option<SenderKey>,
     ) -> Result<(), Drop> {
         validate(body).map_err(|_| Drop::Malformed)?;
-        let peers_max = self.settings.members_max as usize + GREETINGS_MAX;
+        let peers_max = self.settings.members_max as usize + HELLOS_MAX;
         if self.peers.len() >= peers_max && !self.peers.contains_key(&header.sid) {
             return Err(Drop::Stranger);
         }

@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use crate::error::{Drop, Misuse};
-use crate::limits::{ENVELOPE_BYTES, GREETINGS_MAX, SEEDS_MAX};
+use crate::limits::{ENVELOPE_BYTES, HELLOS_MAX, SEEDS_MAX};
 use crate::time::Time;
 use crate::wire::{Address, Header, Message, Messages, State, validate};
 
 use super::input::Arrival;
 use super::output::{Content, To};
-use super::{Happened, Node};
+use super::{EventKind, Node};
 
 /// Milliseconds from the first attempt to join to the second: the seed may just be starting.
 const RETRY_MS_MIN: u64 = 100;
@@ -53,7 +53,7 @@ impl Join {
     }
 
     pub(super) fn greeted(&mut self, counter: u64, to: Address) {
-        if self.greetings.len() >= GREETINGS_MAX {
+        if self.greetings.len() >= HELLOS_MAX {
             self.greetings.pop_front();
         }
         self.greetings.push_back((counter, to));
@@ -267,7 +267,7 @@ impl Node {
         self.remember(header, fresh);
         match status {
             STATUS_KEY_RETIRES => self.refused_for_key(header.epoch),
-            STATUS_NAME_TAKEN if self.gives_way(generation) => self.end(Happened::NameLost),
+            STATUS_NAME_TAKEN if self.gives_way(generation) => self.end(EventKind::NameLost),
             _ => self.greeted_back(arrival, header.sid, (status, generation)),
         }
         Ok(())

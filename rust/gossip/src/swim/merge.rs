@@ -13,7 +13,7 @@ use super::rumours::{Rank, Rumour};
 
 /// A claim about a member, apart from its description.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Told {
+pub(super) struct Update {
     pub(super) sid: u64,
     pub(super) incarnation: u32,
     pub(super) state: State,
@@ -27,7 +27,7 @@ impl Node {
         if claim.version != 0 {
             self.want_newer(origin, claim.sid, claim.version);
         }
-        let told = Told {
+        let told = Update {
             sid: claim.sid,
             incarnation: claim.incarnation,
             state: claim.state,
@@ -38,7 +38,7 @@ impl Node {
     }
 
     /// Takes in a state: of ourselves to refute it, of others to keep the greatest.
-    pub(super) fn hear(&mut self, origin: Origin, told: &Told) {
+    pub(super) fn hear(&mut self, origin: Origin, told: &Update) {
         if told.sid == self.sid {
             return self.hear_of_self(origin, told.incarnation, told.state);
         }
@@ -57,7 +57,7 @@ impl Node {
             if returns && !self.has_key_of(record.profile.installed, record.profile.ready) {
                 return;
             }
-            self.apply(origin, slot, Told { state, ..*told }, None);
+            self.apply(origin, slot, Update { state, ..*told }, None);
         } else if heard == known && state == State::Suspect && !origin.hearsay {
             self.hear_confirmation(origin.now, slot, *told);
         }
@@ -197,7 +197,7 @@ impl Node {
         &mut self,
         origin: Origin,
         slot: u32,
-        told: Told,
+        told: Update,
         profile: Option<Arc<Profile>>,
     ) {
         let was = self.table.get(slot).map(|record| record.state);
@@ -227,7 +227,14 @@ impl Node {
     }
 
     /// Passes news on; what anti-entropy told is none.
-    pub(super) fn tell(&mut self, origin: Origin, slot: u32, rank: Rank, told: Told, whole: bool) {
+    pub(super) fn tell(
+        &mut self,
+        origin: Origin,
+        slot: u32,
+        rank: Rank,
+        told: Update,
+        whole: bool,
+    ) {
         if origin.hearsay {
             self.sync.told_news();
             if told.state == State::Alive {
@@ -266,8 +273,8 @@ fn soften(known: State, told: State, hearsay: bool) -> State {
     }
 }
 
-const fn told_alive(description: &Description<'_>) -> Told {
-    Told {
+const fn told_alive(description: &Description<'_>) -> Update {
+    Update {
         sid: description.sid,
         incarnation: description.incarnation,
         state: State::Alive,

@@ -6,15 +6,15 @@ mod exchange;
 mod health;
 mod input;
 mod join;
-mod life;
+mod lifecycle;
 mod merge;
 #[cfg(test)]
 mod model;
 mod output;
 mod parts;
 mod probe;
+mod rejoin;
 mod relay;
-mod returns;
 mod rotation;
 mod rumours;
 mod slots;
@@ -49,7 +49,7 @@ use rotation::Turnover;
 use rumours::Rumours;
 use suspicion::Suspicions;
 
-pub use event::{Event, Happened};
+pub use event::{Event, EventKind};
 pub use output::{Transmit, Via};
 pub use rotation::Rotation;
 pub use statistics::Statistics;

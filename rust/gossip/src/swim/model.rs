@@ -8,7 +8,7 @@ use std::hash::Hash;
 mod explore;
 
 use super::input::Origin;
-use super::merge::Told;
+use super::merge::Update;
 use super::output::{Content, Via};
 use super::{Identity, Node};
 use crate::limits::{OBJECTIONS_PER_SECOND, Settings};
@@ -61,13 +61,13 @@ struct Bounds {
 
 /// A possible claim about the subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Saying {
+struct Assertion {
     life: usize,
     incarnation: u32,
     state: State,
 }
 
-impl Saying {
+impl Assertion {
     fn standing(self) -> Standing {
         Standing::new(self.life as u64, self.incarnation, self.state)
     }
@@ -78,11 +78,11 @@ impl Saying {
     }
 }
 
-fn sayings(bounds: Bounds) -> Vec<Saying> {
+fn sayings(bounds: Bounds) -> Vec<Assertion> {
     let rows =
         (0..bounds.lives).flat_map(|life| (0..=bounds.incarnation_last).map(move |i| (life, i)));
     let of = |(life, incarnation)| {
-        STATES.map(|state| Saying {
+        STATES.map(|state| Assertion {
             life,
             incarnation,
             state,
@@ -144,22 +144,22 @@ fn born(number: u64, table: Table) -> Node {
 /// An observer's state of the subject, and its tombstones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Observer {
-    held: Option<Saying>,
+    held: Option<Assertion>,
     /// The most that was ever held of each life.
-    peaks: [Option<Saying>; LIVES],
+    peaks: [Option<Assertion>; LIVES],
     ended: [Option<Ended>; LIVES],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Subject {
     up: bool,
-    own: Saying,
+    own: Assertion,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Act {
     /// Takes in what was said: as news or not, with the description or not.
-    Hear(Saying, bool, bool),
+    Hear(Assertion, bool, bool),
     Suspect,
     Bury,
     Forget,
@@ -170,7 +170,7 @@ struct Explorer {
     fault: Fault,
     bounds: Bounds,
     lives: Vec<Profile>,
-    subjects: HashMap<Saying, Kept>,
+    subjects: HashMap<Assertion, Kept>,
     observers: Vec<(Observer, Kept)>,
     numbers: HashMap<Observer, usize>,
     became: HashMap<(usize, Act), (usize, u32)>,
@@ -202,8 +202,8 @@ impl Explorer {
         }
     }
 
-    fn told(&self, saying: Saying) -> Told {
-        Told {
+    fn told(&self, saying: Assertion) -> Update {
+        Update {
             sid: self.lives[saying.life].sid,
             incarnation: saying.incarnation,
             state: saying.state,
@@ -212,9 +212,9 @@ impl Explorer {
         }
     }
 
-    fn saying_of(&self, record: &Record) -> Option<Saying> {
+    fn saying_of(&self, record: &Record) -> Option<Assertion> {
         let life = self.lives.iter().position(|life| life.sid == record.sid)?;
-        Some(Saying {
+        Some(Assertion {
             life,
             incarnation: record.incarnation,
             state: record.state,
@@ -224,7 +224,7 @@ impl Explorer {
     /// Finds or makes the number of an observer's state, and what it says.
     fn number(
         &mut self,
-        mut peaks: [Option<Saying>; LIVES],
+        mut peaks: [Option<Assertion>; LIVES],
         node: &mut Node,
     ) -> Result<(usize, u32), String> {
         let held = node
@@ -261,7 +261,7 @@ impl Explorer {
                     let life = self.lives.iter().position(|life| life.sid == sid);
                     let state = State::Suspect;
                     said |= life.map_or(0, |life| {
-                        Saying {
+                        Assertion {
                             life,
                             incarnation,
                             state,
@@ -306,7 +306,7 @@ impl Explorer {
         }
     }
 
-    fn hear(&self, node: &mut Node, saying: Saying, origin: Origin, whole: bool) {
+    fn hear(&self, node: &mut Node, saying: Assertion, origin: Origin, whole: bool) {
         let (life, told) = (&self.lives[saying.life], self.told(saying));
         match node.table.find(life.sid) {
             Some(slot) if self.fault == Fault::LastWriter => node.apply(origin, slot, told, None),
@@ -316,7 +316,7 @@ impl Explorer {
     }
 
     /// What the subject does about an accusation.
-    fn accused(&mut self, subject: Subject, saying: Saying) -> Subject {
+    fn accused(&mut self, subject: Subject, saying: Assertion) -> Subject {
         let own = subject.own;
         let reached = saying.life == own.life && saying.incarnation < self.bounds.incarnation_last;
         if !subject.up || !reached || self.fault == Fault::Deaf {
@@ -328,7 +328,7 @@ impl Explorer {
     }
 
     fn being(&mut self, life: usize, node: &Node) -> Subject {
-        let own = Saying {
+        let own = Assertion {
             life,
             incarnation: node.incarnation(),
             state: node.record().state,
@@ -338,14 +338,14 @@ impl Explorer {
         Subject { up: true, own }
     }
 
-    fn leave(&mut self, own: Saying) -> Subject {
+    fn leave(&mut self, own: Assertion) -> Subject {
         let mut node = self.subjects[&own].node();
         node.leave(NOW);
         self.being(own.life, &node)
     }
 }
 
-fn heard(bounds: Bounds, said: u32) -> impl Iterator<Item = Saying> {
+fn heard(bounds: Bounds, said: u32) -> impl Iterator<Item = Assertion> {
     sayings(bounds)
         .into_iter()
         .filter(move |saying| said & saying.bit(bounds) != 0)
@@ -353,7 +353,7 @@ fn heard(bounds: Bounds, said: u32) -> impl Iterator<Item = Saying> {
 
 /// Within a life nothing rises without a later incarnation, and a leave is final, whether the
 /// observer has forgotten it meanwhile or not.
-fn judge(peaks: [Option<Saying>; LIVES], held: Saying) -> Result<(), String> {
+fn judge(peaks: [Option<Assertion>; LIVES], held: Assertion) -> Result<(), String> {
     match peaks[held.life] {
         Some(peak) if peak.state == State::Left && held != peak => {
             Err("a leave is undone".to_owned())

@@ -7,7 +7,7 @@ use crate::error::Misuse;
 use crate::limits::KEY_BYTES;
 use crate::time::Time;
 
-use super::{Happened, Node};
+use super::{EventKind, Node};
 
 /// When the old key is discarded.
 #[derive(Clone, Debug, Default)]
@@ -118,7 +118,7 @@ impl Node {
     /// greeting them again.
     pub(super) fn refused_for_key(&mut self, epoch: u8) {
         if self.is_alone() && epoch == self.keyring.newest() {
-            self.end(Happened::KeyRetired);
+            self.end(EventKind::KeyRetired);
         }
     }
 

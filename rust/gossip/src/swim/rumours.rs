@@ -1,6 +1,6 @@
 //! The retransmission queue of rumours (G-50, G-51).
 
-use crate::limits::{HASTY_RUMOURS_MAX, MEMBERS_CEILING};
+use crate::limits::{FAST_RUMOURS_MAX, MEMBERS_CEILING};
 
 use super::slots::BySlot;
 
@@ -107,7 +107,7 @@ impl Rumours {
     /// Whether the next round should come soon. When very many things happen at once nothing does,
     /// so that what a member sends in a second is bounded then as well.
     pub(super) fn are_in_haste(&self) -> bool {
-        self.hasty > 0 && self.len() <= HASTY_RUMOURS_MAX
+        self.hasty > 0 && self.len() <= FAST_RUMOURS_MAX
     }
 
     /// Takes up a rumour whose first `haste` sendings are in haste.
@@ -304,7 +304,7 @@ mod tests {
     #[test]
     fn g_52_too_many_rumours_are_in_no_haste() {
         let mut rumours = Rumours::default();
-        (0..HASTY_RUMOURS_MAX as u32).for_each(|slot| rumours.push(slot, rumour(Rank::Death), 1));
+        (0..FAST_RUMOURS_MAX as u32).for_each(|slot| rumours.push(slot, rumour(Rank::Death), 1));
         assert!(rumours.are_in_haste());
         rumours.push(u32::MAX, rumour(Rank::Death), 1);
         assert!(!rumours.are_in_haste());

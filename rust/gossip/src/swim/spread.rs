@@ -1,6 +1,6 @@
 //! Rounds of gossip.
 
-use crate::limits::HASTE_FACTOR;
+use crate::limits::FAST_ROUND_FACTOR;
 use crate::time::Time;
 
 use super::Node;
@@ -31,7 +31,7 @@ impl Node {
     fn pace_ms(&self) -> u64 {
         let interval = u64::from(self.settings.gossip_interval_ms);
         if self.settings.gossip_eager && self.rumours.are_in_haste() {
-            interval / HASTE_FACTOR
+            interval / FAST_ROUND_FACTOR
         } else {
             interval
         }

@@ -5,7 +5,7 @@ use crate::wire::State;
 
 use super::Node;
 use super::input::Origin;
-use super::merge::Told;
+use super::merge::Update;
 use super::output::Via;
 use super::rumours::{Rank, Rumour};
 use super::suspicion::Suspicion;
@@ -16,7 +16,7 @@ impl Node {
         let Some(record) = self.table.get(slot) else {
             return;
         };
-        let told = Told {
+        let told = Update {
             sid: record.sid,
             incarnation: record.incarnation,
             state: State::Suspect,
@@ -52,7 +52,7 @@ impl Node {
     }
 
     /// A further accusation. That of a member in poor health is heard, and counts for nothing.
-    pub(super) fn hear_confirmation(&mut self, now: Time, slot: u32, told: Told) {
+    pub(super) fn hear_confirmation(&mut self, now: Time, slot: u32, told: Update) {
         if told.health > 0 || !self.suspicions.confirm(slot, told.by) {
             return;
         }
@@ -72,7 +72,7 @@ impl Node {
             let Some(record) = self.table.get(slot) else {
                 continue;
             };
-            let told = Told {
+            let told = Update {
                 sid: record.sid,
                 incarnation: record.incarnation,
                 state: State::Dead,

@@ -8,7 +8,7 @@ use crate::wire::{Message, Summaries, Summary};
 use super::Node;
 use super::exchange::half_of;
 use super::input::Origin;
-use super::merge::Told;
+use super::merge::Update;
 use super::output::{Content, To, Via};
 use super::parts::Parts;
 
@@ -122,7 +122,7 @@ impl Node {
             if self.lacks(&summary) {
                 wanted.extend_from_slice(&summary.sid.to_le_bytes());
             }
-            let told = Told {
+            let told = Update {
                 sid: summary.sid,
                 incarnation: summary.incarnation,
                 state: summary.state,

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use super::Node;
 use crate::kryo::{Record, Standing};
-use crate::swim::Happened;
+use crate::swim::EventKind;
 
 /// A change of one member since the last event about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// What happened.
-    pub happened: Happened,
+    pub happened: EventKind,
     /// The member as it is, or as it was last known.
     pub record: Record,
 }
@@ -20,7 +20,7 @@ struct Entry {
     /// What was told of the member before its first change.
     told: Option<Record>,
     /// How its last life ended.
-    ended: Option<Happened>,
+    ended: Option<EventKind>,
 }
 
 /// Unreported changes by member. Memory stays bounded if the application does not read.
@@ -41,7 +41,7 @@ impl Reports {
     }
 
     /// Remembers how a life of a member ended, after `before_change`.
-    pub(super) fn ended(&mut self, id: &str, happened: Happened) {
+    pub(super) fn ended(&mut self, id: &str, happened: EventKind) {
         if let Some(entry) = self.entries.get_mut(id) {
             entry.ended = Some(happened);
         }
@@ -72,13 +72,13 @@ impl Node {
 /// What lies between what was told and what is: the end of an earlier life, and the rest.
 fn compare(entry: Entry, now: Option<&Record>) -> (Option<Event>, Option<Event>) {
     let event = |happened, record| Some(Event { happened, record });
-    let ended = entry.ended.unwrap_or(Happened::Failed);
+    let ended = entry.ended.unwrap_or(EventKind::Failed);
     match (entry.told, now) {
         (None, None) => (None, None),
-        (None, Some(now)) => (None, event(Happened::Joined, now.clone())),
+        (None, Some(now)) => (None, event(EventKind::Joined, now.clone())),
         (Some(told), None) => (event(ended, told), None),
         (Some(told), Some(now)) if told.timestamp != now.timestamp => {
-            (event(ended, told), event(Happened::Joined, now.clone()))
+            (event(ended, told), event(EventKind::Joined, now.clone()))
         }
         (Some(told), Some(now)) => {
             let happened = change(&told, now);
@@ -87,13 +87,13 @@ fn compare(entry: Entry, now: Option<&Record>) -> (Option<Event>, Option<Event>)
     }
 }
 
-fn change(told: &Record, now: &Record) -> Option<Happened> {
+fn change(told: &Record, now: &Record) -> Option<EventKind> {
     if told.standing != now.standing && now.standing == Some(Standing::Suspect) {
-        return Some(Happened::Suspected);
+        return Some(EventKind::Suspected);
     }
     let same = told.standing == now.standing
         && told.properties == now.properties
         && told.address == now.address
         && told.release == now.release;
-    (!same).then_some(Happened::Updated)
+    (!same).then_some(EventKind::Updated)
 }

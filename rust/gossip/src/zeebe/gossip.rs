@@ -5,7 +5,7 @@ use super::{GOSSIP, Node};
 use crate::kryo::{Datagram, Host, Record, Standing, decode_list, encode_list, encode_record};
 use crate::time::Time;
 
-use super::merge::Word;
+use super::merge::Source;
 
 /// The latest update of one member.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl Node {
         };
         self.statistics.datagrams_taken += 1;
         for record in records {
-            self.learn(now, record, Word::Hearsay);
+            self.learn(now, record, Source::Hearsay);
         }
     }
 

@@ -3,12 +3,12 @@
 use super::settings::AHEAD_MS_MAX;
 use super::{Member, Node};
 use crate::kryo::{Record, Standing};
-use crate::swim::Happened;
+use crate::swim::EventKind;
 use crate::time::Time;
 
 /// The source of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Word {
+pub(super) enum Source {
     /// The member itself, in a request or a reply.
     Own,
     /// Somebody, or whoever can reach our UDP port.
@@ -17,7 +17,7 @@ pub(super) enum Word {
 
 impl Node {
     /// Takes a record in.
-    pub(super) fn learn(&mut self, now: Time, record: Record, word: Word) {
+    pub(super) fn learn(&mut self, now: Time, record: Record, word: Source) {
         if self.leaving {
             return;
         }
@@ -40,8 +40,8 @@ impl Node {
 
     /// Zeebe adds whatever is said to be alive. Here a late rumour of a removed member is checked:
     /// only the member itself can bring an incarnation back that was over.
-    fn learn_of_unknown(&mut self, now: Time, record: Record, word: Word) {
-        if word == Word::Hearsay && self.tombs.covers(&record.id, record.incarnation) {
+    fn learn_of_unknown(&mut self, now: Time, record: Record, word: Source) {
+        if word == Source::Hearsay && self.tombstones.covers(&record.id, record.incarnation) {
             self.statistics.stale += 1;
             self.check(record, None);
         } else if self.members.len() + 1 >= self.settings.members_max as usize {
@@ -57,7 +57,7 @@ impl Node {
         record: Record,
         standing: Standing,
         (incarnation, timestamp): (i64, i64),
-        word: Word,
+        word: Source,
     ) {
         let later = record.incarnation > incarnation;
         let rank = self.members.get(&record.id).and_then(|m| m.record.standing);
@@ -65,13 +65,13 @@ impl Node {
         match standing {
             Standing::Dead if later || progressed => {
                 // Only the member itself raises its incarnation: so this is its farewell.
-                let left = later || word == Word::Own;
+                let left = later || word == Source::Own;
                 let happened = if left {
-                    Happened::Left
+                    EventKind::Left
                 } else {
-                    Happened::Failed
+                    EventKind::Failed
                 };
-                if word == Word::Hearsay && rank == Some(Standing::Alive) {
+                if word == Source::Hearsay && rank == Some(Standing::Alive) {
                     self.check(record, Some(happened));
                 } else {
                     self.remove(now, &record, happened);
@@ -80,7 +80,7 @@ impl Node {
             _ if later => self.replace(now, record),
             Standing::Suspect if progressed => self.suspect(now, &record.id),
             // What others told of a new life lacked what only the member knows.
-            _ if word == Word::Own
+            _ if word == Source::Own
                 && record.incarnation == incarnation
                 && record.timestamp > timestamp =>
             {
@@ -92,7 +92,7 @@ impl Node {
 
     /// A real member believes a death at once. Here one that is told of a member we hold for alive
     /// is checked; so nobody is removed by a datagram, and one that did leave is gone as soon.
-    fn check(&mut self, record: Record, removed: Option<Happened>) {
+    fn check(&mut self, record: Record, removed: Option<EventKind>) {
         if self.begin_check(record, removed) {
             self.statistics.checked += 1;
         }
@@ -100,7 +100,7 @@ impl Node {
 
     fn add(&mut self, now: Time, record: Record) {
         self.reports.before_change(&record.id, None);
-        self.tombs.remove(&record.id);
+        self.tombstones.remove(&record.id);
         let place = self.random.below(self.order.len() as u64 + 1) as usize;
         self.order.insert(place, record.id.clone());
         self.spread(now, record.clone());
@@ -149,15 +149,15 @@ impl Node {
     }
 
     /// Ends a member's life in `record.incarnation`.
-    pub(super) fn remove(&mut self, now: Time, record: &Record, happened: Happened) {
+    pub(super) fn remove(&mut self, now: Time, record: &Record, happened: EventKind) {
         let Some(member) = self.members.remove(&record.id) else {
             return;
         };
         self.reports.before_change(&record.id, Some(&member.record));
         self.reports.ended(&record.id, happened);
-        self.statistics.deaths += u64::from(happened == Happened::Failed);
+        self.statistics.deaths += u64::from(happened == EventKind::Failed);
         self.order.retain(|id| *id != record.id);
-        self.tombs.insert(&record.id, record.incarnation);
+        self.tombstones.insert(&record.id, record.incarnation);
         let dead = Record {
             incarnation: record.incarnation,
             standing: Some(Standing::Dead),
@@ -177,7 +177,7 @@ impl Node {
         let expired = self.members.values().filter(expired);
         let expired: Vec<Record> = expired.map(|member| member.record.clone()).collect();
         for record in expired {
-            self.remove(now, &record, Happened::Failed);
+            self.remove(now, &record, EventKind::Failed);
         }
     }
 

@@ -14,7 +14,7 @@ mod request;
 pub mod settings;
 mod statistics;
 mod sync;
-mod tombs;
+mod tombstones;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,7 +29,7 @@ use gossip::Rumour;
 use request::Pending;
 use settings::SEEDS_MAX;
 use sync::Sync;
-use tombs::Tombs;
+use tombstones::Tombstones;
 
 pub use event::Event;
 pub use request::{Answer, Refused, Request};
@@ -92,7 +92,7 @@ pub struct Node {
     wall_ms: i64,
     seeds: Vec<Host>,
     members: BTreeMap<String, Member>,
-    tombs: Tombs,
+    tombstones: Tombstones,
     /// Members in the order in which they are probed.
     order: Vec<String>,
     turn: usize,
@@ -122,7 +122,7 @@ impl Node {
         check(&identity)?;
         let own = own_record(&identity);
         let mut node = Self {
-            tombs: Tombs::new(settings.members_max as usize),
+            tombstones: Tombstones::new(settings.members_max as usize),
             preamble: preamble(&identity.cluster),
             random: Random::new(identity.seed),
             started: now,

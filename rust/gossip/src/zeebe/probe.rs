@@ -5,7 +5,7 @@ use super::{Node, PROBE_REQUEST};
 use crate::kryo::{Host, Record, Standing, decode_boolean, decode_record, encode_record};
 use crate::time::Time;
 
-use super::merge::Word;
+use super::merge::Source;
 
 impl Node {
     /// Contact points at which no known member is, and we are not.
@@ -27,7 +27,7 @@ impl Node {
 
     pub(super) fn end_greeting(&mut self, now: Time, reply: Option<&[u8]>) {
         match reply.and_then(|bytes| decode_record(bytes).ok()) {
-            Some(record) => self.learn(now, record, Word::Own),
+            Some(record) => self.learn(now, record, Source::Own),
             None => self.statistics.probes_failed += 1,
         }
     }

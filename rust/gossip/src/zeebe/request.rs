@@ -1,13 +1,13 @@
 //! Incoming and outgoing membership requests.
 
-use super::merge::Word;
+use super::merge::Source;
 use super::settings::{CHECKS_MAX, RELAYS_MAX};
 use super::{Node, PROBE, PROBE_REQUEST, SYNC};
 use crate::kryo::{
     Host, Record, Standing, decode_pair, decode_record, encode_boolean, encode_list, encode_pair,
     encode_record,
 };
-use crate::swim::Happened;
+use crate::swim::EventKind;
 use crate::time::Time;
 use crate::wire::Malformed;
 
@@ -67,7 +67,7 @@ pub(super) enum Pending {
     /// All that a member knows.
     Sync(String),
     /// A probe of a member of whom something doubtful was said; what it is if it does not answer.
-    Check(Record, Option<Happened>),
+    Check(Record, Option<EventKind>),
     /// A probe for somebody else.
     Relay(Record),
     /// Our farewell.
@@ -111,15 +111,15 @@ impl Node {
         // Contact points are probed by an id of their own, and a new life at an old address by the
         // old one's.
         if said.id == self.own.id {
-            self.learn(now, said, Word::Hearsay);
+            self.learn(now, said, Source::Hearsay);
         }
-        self.learn(now, prober, Word::Own);
+        self.learn(now, prober, Source::Own);
         Ok(Answer::Reply(encode_record(&self.own)))
     }
 
     fn answer_sync(&mut self, now: Time, payload: &[u8]) -> Result<Answer, Malformed> {
         let asker = decode_record(payload)?;
-        self.learn(now, asker, Word::Own);
+        self.learn(now, asker, Source::Own);
         let all: Vec<&Record> = self.members().chain([&self.own]).collect();
         Ok(Answer::Reply(encode_list(all.into_iter())))
     }
@@ -168,7 +168,7 @@ impl Node {
         // A real member takes any answer from the address for the member's.
         let answered = record.as_ref().is_some_and(|record| record.id == id);
         if let Some(record) = record {
-            self.learn(now, record, Word::Own);
+            self.learn(now, record, Source::Own);
         }
         if !answered {
             self.statistics.probes_failed += 1;
@@ -177,7 +177,7 @@ impl Node {
     }
 
     /// Probes a member of whom something doubtful was said. Returns whether that could begin.
-    pub(super) fn begin_check(&mut self, record: Record, removed: Option<Happened>) -> bool {
+    pub(super) fn begin_check(&mut self, record: Record, removed: Option<EventKind>) -> bool {
         let known = self.members.get(&record.id);
         let known = known.and_then(|member| member.record.address.clone());
         let Some(to) = known.or_else(|| record.address.clone()) else {
@@ -204,7 +204,7 @@ impl Node {
         &mut self,
         now: Time,
         record: &Record,
-        removed: Option<Happened>,
+        removed: Option<EventKind>,
         reply: Option<&[u8]>,
     ) {
         if self.is_answered(now, &record.id, reply) {

@@ -6,7 +6,7 @@ use super::{Node, SYNC};
 use crate::kryo::{Record, decode_list, encode_record};
 use crate::time::Time;
 
-use super::merge::Word;
+use super::merge::Source;
 
 /// The next member to sync with, and whether the last view matched ours.
 #[derive(Debug)]
@@ -100,9 +100,9 @@ impl Node {
         for record in records {
             told.push((record.id.clone(), record.incarnation, record.standing));
             let word = if record.id == id {
-                Word::Own
+                Source::Own
             } else {
-                Word::Hearsay
+                Source::Hearsay
             };
             self.learn(now, record, word);
         }

@@ -1,7 +1,7 @@
 //! How members come and go: greetings, introductions, and leaves that must not get lost.
 
 use ztransport_gossip::limits::LEAVE_WAIT_MS;
-use ztransport_gossip::{Happened, Node, Settings, Time};
+use ztransport_gossip::{EventKind, Node, Settings, Time};
 
 use crate::pair::{Flight, Table, address, identity, key, node, sent};
 
@@ -34,8 +34,8 @@ fn g_34_who_leaves_before_it_knows_anybody_is_still_heard() {
     table.nodes[1].handle_timeout(now);
     table.exchange();
     let events = std::iter::from_fn(|| table.nodes[0].poll_event());
-    let happened: Vec<Happened> = events.map(|event| event.happened).collect();
-    assert_eq!(happened, [Happened::Left], "it came and went");
+    let happened: Vec<EventKind> = events.map(|event| event.happened).collect();
+    assert_eq!(happened, [EventKind::Left], "it came and went");
     table.run(3_000);
     assert!(table.nodes[1].is_departed());
 }
@@ -172,7 +172,7 @@ fn g_35_who_greets_a_member_of_its_own_name_gives_way_at_once() {
         table.exchange();
         assert!(table.nodes[1].is_departed(), "{generation}");
         let event = table.nodes[1].poll_event().unwrap();
-        assert_eq!(event.happened, Happened::NameLost);
+        assert_eq!(event.happened, EventKind::NameLost);
         assert_eq!(table.nodes[0].sid(), sid, "it keeps its life");
         assert_eq!(table.nodes[0].view().present(), 1);
     }

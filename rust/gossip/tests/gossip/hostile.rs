@@ -4,7 +4,7 @@ use crate::pair::{CLUSTER, Flight, Table, Voice, address, identity, key, node, s
 use ztransport_gossip::limits::{INCARNATION_MAX, LIFE_BACK_MS, LIVES_MAX};
 use ztransport_gossip::random::Random;
 use ztransport_gossip::wire::{Description, Kind, Message, State};
-use ztransport_gossip::{Drop, Happened, Node, Settings, Time};
+use ztransport_gossip::{Drop, EventKind, Node, Settings, Time};
 
 fn digests(table: &Table) -> Vec<u64> {
     table
@@ -163,10 +163,10 @@ fn g_22_a_member_that_joins_is_known_to_all() {
     let mut table = Table::joined(4);
     assert!(table.nodes[1..].iter().all(Node::is_joined));
     for node in &mut table.nodes {
-        let events: Vec<Happened> = std::iter::from_fn(|| node.poll_event())
+        let events: Vec<EventKind> = std::iter::from_fn(|| node.poll_event())
             .map(|event| event.happened)
             .collect();
-        assert_eq!(events, [Happened::Joined; 3]);
+        assert_eq!(events, [EventKind::Joined; 3]);
     }
     table.run(5_000);
     let now = table.now;
@@ -312,10 +312,10 @@ fn g_35_a_name_that_is_always_taken_is_given_up() {
         take(&mut table.nodes[0], table.now, &bytes).unwrap();
     }
     assert!(table.nodes[0].is_departed());
-    let happened: Vec<Happened> = std::iter::from_fn(|| table.nodes[0].poll_event())
+    let happened: Vec<EventKind> = std::iter::from_fn(|| table.nodes[0].poll_event())
         .map(|event| event.happened)
         .collect();
-    assert!(happened.contains(&Happened::NameLost), "{happened:?}");
+    assert!(happened.contains(&EventKind::NameLost), "{happened:?}");
     assert!(sent(&mut table.nodes[0]).is_empty());
 }
 
@@ -352,7 +352,7 @@ fn g_34_a_leave_is_told_at_once_and_final() {
     table.exchange();
     table.nodes[..2].iter_mut().for_each(|node| {
         let last = std::iter::from_fn(|| node.poll_event()).last().unwrap();
-        assert_eq!((last.happened, last.profile.sid), (Happened::Left, sid));
+        assert_eq!((last.happened, last.profile.sid), (EventKind::Left, sid));
     });
     let mut voice = Voice::of(&table.nodes[1]);
     let refute = Message::Refute {

@@ -12,13 +12,13 @@ const INCARNATION_LAST: u32 = 2;
 
 /// What can be said of the third member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Saying {
+struct Assertion {
     life: u64,
     incarnation: u32,
     state: State,
 }
 
-impl Saying {
+impl Assertion {
     fn standing(self) -> Standing {
         Standing::new(self.life, self.incarnation, self.state)
     }
@@ -39,11 +39,11 @@ impl Saying {
 }
 
 /// Everything that can be said.
-fn sayings() -> Vec<Saying> {
+fn sayings() -> Vec<Assertion> {
     let states = [State::Alive, State::Suspect, State::Dead, State::Left];
     let lives = (0..LIVES).flat_map(|life| (0..=INCARNATION_LAST).map(move |i| (life, i)));
     let of = |(life, incarnation)| {
-        states.map(|state| Saying {
+        states.map(|state| Assertion {
             life,
             incarnation,
             state,
@@ -57,13 +57,13 @@ fn sayings() -> Vec<Saying> {
 struct Said(u32);
 
 impl Said {
-    fn add(&mut self, saying: Saying) {
+    fn add(&mut self, saying: Assertion) {
         let incarnations = u64::from(INCARNATION_LAST) + 1;
         let place = saying.life * incarnations + u64::from(saying.incarnation);
         self.0 |= 1 << (4 * place + saying.state as u64);
     }
 
-    fn each(self) -> impl Iterator<Item = Saying> {
+    fn each(self) -> impl Iterator<Item = Assertion> {
         let all = sayings().into_iter().enumerate();
         all.filter_map(move |(place, saying)| (self.0 >> place & 1 == 1).then_some(saying))
     }
@@ -72,16 +72,16 @@ impl Said {
 /// One moment: the third member, what the others hold, and all that was ever said, which may arrive
 /// at any time, any number of times, or never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Moment {
+struct GlobalState {
     up: bool,
-    own: Saying,
-    held: [Saying; 2],
+    own: Assertion,
+    held: [Assertion; 2],
     said: Said,
 }
 
-impl Moment {
+impl GlobalState {
     fn first() -> Self {
-        let own = Saying {
+        let own = Assertion {
             life: 0,
             incarnation: 0,
             state: State::Alive,
@@ -108,20 +108,20 @@ impl Moment {
         self
     }
 
-    fn holding(&self, other: usize, saying: Saying) -> Self {
+    fn holding(&self, other: usize, saying: Assertion) -> Self {
         let mut next = *self;
         next.held[other] = saying;
         next.told()
     }
 
-    fn being(&self, up: bool, own: Saying) -> Self {
+    fn being(&self, up: bool, own: Assertion) -> Self {
         let mut next = *self;
         (next.up, next.own) = (up, own);
         next.told()
     }
 
     /// The third member hears of itself.
-    fn accused(&self, saying: Saying) -> Option<Self> {
+    fn accused(&self, saying: Assertion) -> Option<Self> {
         let accuses = matches!(saying.state, State::Suspect | State::Dead)
             && (saying.life, saying.incarnation) == (self.own.life, self.own.incarnation);
         let refutes = self.is_in_the_group() && self.own.incarnation < INCARNATION_LAST;
@@ -129,7 +129,7 @@ impl Moment {
             let incarnation = self.own.incarnation + 1;
             self.being(
                 true,
-                Saying {
+                Assertion {
                     incarnation,
                     ..self.own
                 },
@@ -158,7 +158,7 @@ impl Moment {
             next.push(self.being(false, self.own));
         } else if self.own.life + 1 < LIVES {
             let life = self.own.life + 1;
-            let again = Saying {
+            let again = Assertion {
                 life,
                 incarnation: 0,
                 state: State::Alive,
@@ -206,7 +206,7 @@ impl Moment {
 }
 
 /// Nothing that is held goes back, and a leave is final in its life.
-fn check_step(before: &Moment, after: &Moment) {
+fn check_step(before: &GlobalState, after: &GlobalState) {
     for (was, is) in before.held.into_iter().zip(after.held) {
         assert!(is.standing() >= was.standing(), "{before:?} to {after:?}");
         let final_leave = was.state != State::Left || is == was || is.life > was.life;
@@ -219,8 +219,8 @@ fn check_step(before: &Moment, after: &Moment) {
 
 #[test]
 fn g_30_g_31_no_order_of_messages_breaks_a_rule() {
-    let mut seen = HashSet::from([Moment::first()]);
-    let mut open = vec![Moment::first()];
+    let mut seen = HashSet::from([GlobalState::first()]);
+    let mut open = vec![GlobalState::first()];
     while let Some(moment) = open.pop() {
         moment.check();
         for next in moment.next() {

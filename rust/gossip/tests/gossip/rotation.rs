@@ -3,7 +3,7 @@
 use crate::pair::{Table, Voice, address, identity, key};
 use ztransport_gossip::seal::{Cipher, Sealing};
 use ztransport_gossip::wire::{Kind, Message};
-use ztransport_gossip::{Drop, Happened, Node, Settings};
+use ztransport_gossip::{Drop, EventKind, Node, Settings};
 
 /// A process that starts with the next key alone.
 fn next_key() -> Sealing {
@@ -39,7 +39,7 @@ fn ready() -> Table {
     table
 }
 
-fn happened(node: &mut Node) -> Vec<Happened> {
+fn happened(node: &mut Node) -> Vec<EventKind> {
     std::iter::from_fn(|| node.poll_event())
         .map(|event| event.happened)
         .collect()
@@ -51,7 +51,7 @@ fn g_62_who_greets_with_a_key_that_retires_is_told_so_and_ends() {
     comes(&mut table, 3, key(1));
     table.exchange();
     assert!(table.nodes[2].is_departed());
-    assert_eq!(happened(&mut table.nodes[2]), [Happened::KeyRetired]);
+    assert_eq!(happened(&mut table.nodes[2]), [EventKind::KeyRetired]);
     table.run(5_000);
     for node in &table.nodes[..2] {
         assert_eq!((node.view().present(), node.rotation().runs), (2, false));

@@ -7,7 +7,7 @@ use ztransport_gossip::kryo::{
     Datagram, Host, Record, Release, Standing, decode_boolean, decode_list, decode_record,
     encode_list, encode_pair, encode_record, preamble,
 };
-use ztransport_gossip::swim::Happened;
+use ztransport_gossip::swim::EventKind;
 use ztransport_gossip::zeebe::settings::RELAYS_MAX;
 use ztransport_gossip::zeebe::{
     Answer, Event, GOSSIP, Identity, Node, PROBE, PROBE_REQUEST, Refused, Request, SYNC, Settings,
@@ -215,7 +215,7 @@ impl World {
     }
 
     /// What `port` was told of `of`, with the time.
-    fn told(&self, port: u16, of: u16) -> Vec<(u64, Happened)> {
+    fn told(&self, port: u16, of: u16) -> Vec<(u64, EventKind)> {
         let id = format!("m{of}");
         let events = self.events.get(&port).into_iter().flatten();
         let events = events.filter(|(_, event)| event.record.id == id);
@@ -238,7 +238,7 @@ fn datagram(cluster: &str, subject: &str, payload: Vec<u8>) -> Vec<u8> {
     datagram.encode(preamble(cluster))
 }
 
-fn only(happened: &[(u64, Happened)]) -> Vec<Happened> {
+fn only(happened: &[(u64, EventKind)]) -> Vec<EventKind> {
     happened.iter().map(|(_, happened)| *happened).collect()
 }
 
@@ -253,7 +253,7 @@ fn members_meet_at_a_contact_point_and_agree() {
         assert!(world.nodes[&port].is_converged(), "{port}");
         assert_eq!(world.known(port).len(), 4);
         let (_, event) = &world.events[&port][0];
-        assert_eq!(event.happened, Happened::Joined);
+        assert_eq!(event.happened, EventKind::Joined);
         let record = world.record(port, 1 + port % 5);
         assert_eq!(record.properties["port"], (1 + port % 5).to_string());
     }
@@ -326,7 +326,7 @@ fn a_change_of_properties_is_told_in_the_next_round() {
     world.run(300);
     for port in [1, 2] {
         assert_eq!(world.record(port, 3).properties, properties);
-        assert_eq!(only(&world.told(port, 3)), [Happened::Updated]);
+        assert_eq!(only(&world.told(port, 3)), [EventKind::Updated]);
     }
 }
 
@@ -338,7 +338,7 @@ fn a_dead_member_is_suspected_and_removed() {
     world.run(20 * SECOND);
     for port in [1, 2] {
         let told = world.told(port, 3);
-        assert_eq!(only(&told), [Happened::Suspected, Happened::Failed]);
+        assert_eq!(only(&told), [EventKind::Suspected, EventKind::Failed]);
         // Two members and a contact point are probed in turn.
         assert!(told[0].0 - killed <= 3 * SECOND + 500, "{told:?}");
         assert!(told[1].0 - told[0].0 <= 10 * SECOND + 500, "{told:?}");
@@ -357,7 +357,7 @@ fn helpers_reach_whom_one_member_does_not() {
     assert_eq!(world.told(1, 3), []);
     world.cut.extend([(2, 3)]);
     world.run(6 * SECOND);
-    assert_eq!(only(&world.told(1, 3))[0], Happened::Suspected);
+    assert_eq!(only(&world.told(1, 3))[0], EventKind::Suspected);
 }
 
 #[test]
@@ -374,7 +374,7 @@ fn a_suspicion_that_is_wrong_is_refuted_by_the_next_probe() {
     assert_eq!(world.known(1)["m3"], Standing::Alive);
     assert_eq!(
         only(&world.told(1, 3)),
-        [Happened::Suspected, Happened::Updated]
+        [EventKind::Suspected, EventKind::Updated]
     );
     assert!(world.record(1, 3).incarnation > before);
 }
@@ -391,7 +391,7 @@ fn a_new_life_ends_the_old_one() {
         let told = only(&world.told(port, 3));
         assert_eq!(
             told,
-            [Happened::Suspected, Happened::Failed, Happened::Joined]
+            [EventKind::Suspected, EventKind::Failed, EventKind::Joined]
         );
         assert_eq!(world.known(port)["m3"], Standing::Alive);
     }
@@ -422,7 +422,7 @@ fn a_leave_is_known_within_a_round_trip_and_final() {
     assert!(!world.nodes[&3].is_departed());
     world.run(3);
     for port in [1, 2] {
-        assert_eq!(only(&world.told(port, 3)), [Happened::Left]);
+        assert_eq!(only(&world.told(port, 3)), [EventKind::Left]);
         assert_eq!(world.known(port).len(), 1);
     }
     let now = world.time();
@@ -435,7 +435,7 @@ fn a_leave_is_known_within_a_round_trip_and_final() {
     );
     world.datagrams_lost = false;
     world.run(60 * SECOND);
-    assert_eq!(only(&world.told(1, 3)), [Happened::Left]);
+    assert_eq!(only(&world.told(1, 3)), [EventKind::Left]);
 }
 
 #[test]
@@ -449,7 +449,7 @@ fn a_leave_that_others_pass_on_is_checked_and_believed() {
     world.run(SECOND);
     // A probe may have found it gone before the rumour comes.
     let told = world.told(1, 3);
-    assert_eq!(told.last().unwrap().1, Happened::Left);
+    assert_eq!(told.last().unwrap().1, EventKind::Left);
     assert!(told.last().unwrap().0 - left <= 600, "{told:?}");
 }
 
@@ -471,7 +471,7 @@ fn a_late_rumour_does_not_bring_a_dead_member_back() {
         ..late
     };
     world.inject(1, &[later]);
-    assert_eq!(only(&world.told(1, 3)), [Happened::Joined]);
+    assert_eq!(only(&world.told(1, 3)), [EventKind::Joined]);
 }
 
 #[test]
@@ -508,7 +508,7 @@ fn nobody_is_removed_by_a_datagram() {
     assert_eq!(world.known(1)["m3"], Standing::Alive);
     let told = only(&world.told(1, 3));
     assert!(
-        !told.contains(&Happened::Failed) && !told.contains(&Happened::Left),
+        !told.contains(&EventKind::Failed) && !told.contains(&EventKind::Left),
         "{told:?}"
     );
     assert_eq!(world.nodes[&1].statistics().checked, 3);
@@ -686,7 +686,7 @@ fn events_of_one_member_become_the_last() {
     let event = node.poll_event().unwrap();
     assert_eq!(
         (event.happened, &event.record.properties["step"][..]),
-        (Happened::Updated, "100")
+        (EventKind::Updated, "100")
     );
     assert_eq!(node.poll_event(), None);
 }

@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use ztransport_gossip::broker_info::{BrokerInfo, Health, Role};
 use ztransport_gossip::kryo::{Host, Record, Release, Standing};
-use ztransport_gossip::swim::Happened;
+use ztransport_gossip::swim::EventKind;
 use ztransport_gossip::zeebe::{Answer, Identity, Node, Request, Settings};
 use ztransport_gossip::{Misuse, Time};
 
@@ -169,8 +169,8 @@ impl ZeebeMembers {
             return Ok(None);
         };
         let state = match event.happened {
-            Happened::Left => "left",
-            Happened::Failed => "dead",
+            EventKind::Left => "left",
+            EventKind::Failed => "dead",
             _ => state(&event.record),
         };
         told(py, &event.record, state).map(Some)

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use ztransport_gossip::member::Table;
-use ztransport_gossip::{Happened, Settings, Time};
+use ztransport_gossip::{EventKind, Settings, Time};
 
 use super::load::memory_peak_bytes;
 use super::{Options, at_second, seconds_between, summary};
@@ -56,8 +56,8 @@ impl Kills {
         world.run(
             killed.after_millis(options.seconds * 1_000),
             |at, heard| match (heard.event.happened, heard.member() == victim) {
-                (Happened::Failed, true) => times.push(seconds_between(killed, at)),
-                (Happened::Failed, false) => false_deaths += 1,
+                (EventKind::Failed, true) => times.push(seconds_between(killed, at)),
+                (EventKind::Failed, false) => false_deaths += 1,
                 _ => {}
             },
         );
@@ -108,7 +108,7 @@ pub(super) fn suspicions(options: &Options) -> Result<Value, String> {
         let mut world = World::formed(options.nodes, seed, &settings, Protection::Modelled);
         world.network.loss = options.loss / 100.0;
         world.run(at_second(options.seconds), |_, heard| {
-            deaths += u32::from(heard.event.happened == Happened::Failed);
+            deaths += u32::from(heard.event.happened == EventKind::Failed);
         });
         for host in &world.hosts {
             // The last one of each is not decided yet.

@@ -76,11 +76,7 @@ pub const ALL: [(&str, Experiment, &str); 13] = [
         starved::run,
         "false deaths among CPU-starved members",
     ),
-    (
-        "joins",
-        faults::joins,
-        "sequential joins under packet loss",
-    ),
+    ("joins", faults::joins, "sequential joins under packet loss"),
     ("wave", faults::wave, "simultaneous joins"),
     (
         "partition",

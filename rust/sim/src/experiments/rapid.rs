@@ -2,7 +2,7 @@
 //! evaluation of Rapid (Suresh et al., USENIX ATC 2018). No other member may be declared dead.
 
 use serde_json::{Value, json};
-use ztransport_gossip::{Happened, Settings};
+use ztransport_gossip::{EventKind, Settings};
 
 use super::{Options, summary};
 use crate::world::{Protection, World};
@@ -37,7 +37,7 @@ fn history(options: &Options, seed: u64) -> Result<(u32, u32), String> {
         disturb(&mut world, &options.arm, faulty, period)?;
         let end = world.now.after_millis(FLAP_SECONDS * 1_000);
         world.run(end, |_, heard| {
-            if heard.event.happened == Happened::Failed && heard.host >= faulty {
+            if heard.event.happened == EventKind::Failed && heard.host >= faulty {
                 removed += u32::from(heard.member() >= faulty);
                 rightly += u32::from(heard.member() < faulty);
             }

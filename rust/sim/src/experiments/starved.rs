@@ -1,7 +1,7 @@
 //! CPU-starved members accuse others and are accused: the usual cause of false deaths.
 
 use serde_json::{Value, json};
-use ztransport_gossip::{Happened, Settings};
+use ztransport_gossip::{EventKind, Settings};
 
 use super::{Options, at_second, summary};
 use crate::world::{Protection, World};
@@ -38,7 +38,7 @@ pub(super) fn run(options: &Options) -> Result<Value, String> {
         }
         let (mut died, mut healthy) = (0, 0);
         world.run(at_second(options.seconds), |_, heard| {
-            if heard.event.happened == Happened::Failed {
+            if heard.event.happened == EventKind::Failed {
                 died += 1;
                 healthy += u32::from(heard.member() >= starved);
             }

@@ -21,7 +21,7 @@ const REDIAL_NANOS: u64 = 500 * MILLI;
 /// So much shows that windows are put to the test.
 const MUCH_BYTES: u64 = 128 << 10;
 /// After quiet no more than part of a greeting is arriving: connections are replaced now and then.
-const GREETING_BYTES_MAX: u64 = 256;
+const HELLO_BYTES_MAX: u64 = 256;
 const WEIGH_NANOS: u64 = 20 * MILLI;
 
 /// A scheduled action of a process.
@@ -307,7 +307,7 @@ impl Process {
         } else {
             0
         };
-        self.check_memory(book, GREETING_BYTES_MAX + left);
+        self.check_memory(book, HELLO_BYTES_MAX + left);
         if let Some(found) = self.desk.engine.node_statistics(self.back) {
             book.check_losses(self.owner, found.protocol.unconfirmed);
             if found.closed.contains_key("certificate_expired") {

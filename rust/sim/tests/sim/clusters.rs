@@ -2,7 +2,7 @@
 
 use ztransport_gossip::seal::{Cipher, Keyring, Label, Sealing};
 use ztransport_gossip::wire::{Kind, Message, State};
-use ztransport_gossip::{Drop, Happened, Misuse, Settings, Time};
+use ztransport_gossip::{Drop, EventKind, Misuse, Settings, Time};
 use ztransport_sim::World;
 use ztransport_sim::world::{CLUSTER, Host, Protection, address};
 
@@ -14,7 +14,7 @@ fn seconds(count: u64) -> Time {
 fn failures(world: &mut World, end: u64) -> Vec<String> {
     let mut failed = Vec::new();
     world.run(seconds(end), |_, heard| {
-        if heard.event.happened == Happened::Failed {
+        if heard.event.happened == EventKind::Failed {
             failed.push(heard.event.profile.name.to_string());
         }
     });
@@ -292,7 +292,7 @@ fn g_52_a_leave_crosses_a_busy_cluster_in_haste() {
         let mut heard = 0;
         for (millis, least) in [(60, 96), (500, 98)] {
             world.run(begun.after_millis(millis), |_, told| {
-                heard += u32::from(told.event.happened == Happened::Left);
+                heard += u32::from(told.event.happened == EventKind::Left);
             });
             assert!(
                 heard >= least,

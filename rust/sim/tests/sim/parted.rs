@@ -1,6 +1,6 @@
 //! Halves of a cluster that were parted for longer than the dead are remembered.
 
-use ztransport_gossip::{Happened, Settings, Time};
+use ztransport_gossip::{EventKind, Settings, Time};
 use ztransport_sim::checks::{Snapshot, Watch, same_views};
 use ztransport_sim::world::{Protection, World, address};
 
@@ -56,7 +56,7 @@ fn part(world: &mut World) {
 }
 
 /// Heals, and gives what was told within `limit`, watching that nothing goes back.
-fn heal(world: &mut World, limit: u64) -> Vec<Happened> {
+fn heal(world: &mut World, limit: u64) -> Vec<EventKind> {
     world.network.sides.clear();
     let mut watch = Watch::default();
     watch.meet(world);
@@ -96,11 +96,11 @@ fn g_58_halves_that_forgot_each_other_find_together_by_their_seeds() {
             .map(|host| Snapshot::of(&host.node))
             .collect();
         same_views(&views).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
-        let ended = |happened: &&Happened| matches!(happened, Happened::Failed | Happened::Left);
+        let ended = |happened: &&EventKind| matches!(happened, EventKind::Failed | EventKind::Left);
         assert_eq!(told.iter().filter(ended).count(), 0, "nobody is lost by it");
         let joined = told
             .iter()
-            .filter(|happened| **happened == Happened::Joined);
+            .filter(|happened| **happened == EventKind::Joined);
         assert_eq!(
             joined.count(),
             8 * 4,

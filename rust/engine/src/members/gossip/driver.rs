@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 
 use ztransport_gossip::wire::{Header, Kind};
-use ztransport_gossip::{Happened, Node, Time, Transmit, Via};
+use ztransport_gossip::{EventKind, Node, Time, Transmit, Via};
 
 use super::address::{to_ip, to_wire};
 use super::queues::{Command, End, Seen, StreamDatagram, StreamInput};
@@ -182,8 +182,8 @@ impl Driver {
         }
         let event = self.node.poll_event()?;
         match event.happened {
-            Happened::NameLost => return Some(Change::Ended(End::NameLost)),
-            Happened::KeyRetired => return Some(Change::Ended(End::KeyRetired)),
+            EventKind::NameLost => return Some(Change::Ended(End::NameLost)),
+            EventKind::KeyRetired => return Some(Change::Ended(End::KeyRetired)),
             _ => {}
         }
         let view = self.node.view();

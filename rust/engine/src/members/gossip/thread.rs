@@ -11,7 +11,7 @@ use ztransport_gossip::Time;
 
 use super::datagrams::{Datagrams, ROOM_BYTES};
 use super::driver::{Change, Driver, Network};
-use super::pulse::Pulse;
+use super::loop_lag::LagMonitor;
 use super::queues::{Command, End, Outlet, Shared, StreamDatagram, StreamInput};
 use super::{CHANGES_MAX, RECEIVE_MAX, STACK_BYTES, STREAM_OUTPUT_MAX};
 
@@ -89,7 +89,7 @@ struct Member {
     socket: Option<Arc<Datagrams>>,
     /// When the names of seeds are looked up next, if any seed has one.
     resolve_at: Option<Time>,
-    pulse: Pulse,
+    monitor: LagMonitor,
     shared: Arc<Shared>,
     room: Box<[u8; ROOM_BYTES]>,
     ready: Ready,
@@ -133,7 +133,7 @@ impl Member {
     ) -> Member {
         let now = shared.now();
         Member {
-            pulse: Pulse::new(driver.node.settings().probe_interval_ms, now),
+            monitor: LagMonitor::new(driver.node.settings().probe_interval_ms, now),
             driver,
             socket,
             resolve_at: resolves.then_some(now),
@@ -205,7 +205,7 @@ impl Member {
 
     /// Reports how late the host loop is; returns whether to ask it for a sign of life.
     fn feel_pulse(&mut self, now: Time) -> bool {
-        let beat = self.pulse.beat(now, self.shared.heard());
+        let beat = self.monitor.beat(now, self.shared.heard());
         if let Some(lag) = beat.lag {
             self.driver.node.report_lag(lag / 1_000_000);
         }
@@ -266,7 +266,7 @@ impl Member {
         let mut status = self.shared.status();
         status.statistics.clone_from(node.statistics());
         status.health = node.health();
-        status.lag_nanos = self.pulse.lag();
+        status.lag_nanos = self.monitor.lag();
         status.present = node.view().present();
         status.joined = node.is_joined();
         status.converged = self.converged;
@@ -311,7 +311,7 @@ impl Member {
         let own = [
             self.driver.deadline(self.converged),
             resolve,
-            Some(self.pulse.deadline()),
+            Some(self.monitor.deadline()),
         ];
         let first = own.into_iter().flatten().min();
         first.unwrap_or_else(|| self.shared.now().after_nanos(WAIT_NANOS_MAX))

@@ -4,15 +4,15 @@ use super::*;
 
 /// A global state: the three members and all messages sent so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Moment {
+struct GlobalState {
     subject: Subject,
     observers: [usize; 2],
     said: u32,
 }
 
 impl Explorer {
-    fn first(&mut self) -> Result<Moment, String> {
-        let own = Saying {
+    fn first(&mut self) -> Result<GlobalState, String> {
+        let own = Assertion {
             life: 0,
             incarnation: 0,
             state: State::Alive,
@@ -21,7 +21,7 @@ impl Explorer {
         node.hear_alive(origin(false), &self.lives[0].describe(0));
         let observer = self.number([None; LIVES], &mut node)?;
         self.subjects.insert(own, Kept::new(0));
-        Ok(Moment {
+        Ok(GlobalState {
             subject: Subject { up: true, own },
             observers: [observer.0; 2],
             said: own.bit(self.bounds),
@@ -46,7 +46,12 @@ impl Explorer {
         acts
     }
 
-    fn observed(&mut self, moment: Moment, which: usize, act: Act) -> Result<Moment, String> {
+    fn observed(
+        &mut self,
+        moment: GlobalState,
+        which: usize,
+        act: Act,
+    ) -> Result<GlobalState, String> {
         let (observer, said) = self.act(moment.observers[which], act)?;
         let mut next = moment;
         next.observers[which] = observer;
@@ -54,16 +59,16 @@ impl Explorer {
         Ok(next)
     }
 
-    fn being_in(&self, moment: Moment, subject: Subject) -> Moment {
+    fn being_in(&self, moment: GlobalState, subject: Subject) -> GlobalState {
         let said = moment.said | subject.own.bit(self.bounds);
-        Moment {
+        GlobalState {
             subject,
             said,
             ..moment
         }
     }
 
-    fn next(&mut self, moment: Moment) -> Result<Vec<Moment>, String> {
+    fn next(&mut self, moment: GlobalState) -> Result<Vec<GlobalState>, String> {
         let mut next = Vec::new();
         for which in 0..2 {
             for act in self.acts(moment.said, moment.observers[which]) {
@@ -93,7 +98,7 @@ impl Explorer {
     }
 
     /// The moment in which everything said has arrived everywhere.
-    fn calm(&mut self, mut moment: Moment) -> Result<Moment, String> {
+    fn calm(&mut self, mut moment: GlobalState) -> Result<GlobalState, String> {
         loop {
             let before = moment;
             for saying in heard(self.bounds, before.said) {
@@ -111,7 +116,7 @@ impl Explorer {
     }
 
     /// A member that is there is held for alive in the end, and one that left for left.
-    fn check(&mut self, moment: Moment) -> Result<(), String> {
+    fn check(&mut self, moment: GlobalState) -> Result<(), String> {
         let Subject { up, own } = moment.subject;
         if !up || own.state != State::Left && own.incarnation >= self.bounds.incarnation_last {
             return Ok(());

@@ -34,17 +34,17 @@ enum Fault {
 
 /// One generation of a process: its name, and the epoch of the key it starts with.
 #[derive(Clone, Copy, Debug)]
-struct Birth {
+struct Launch {
     name: &'static str,
     epoch: u8,
 }
 
 /// The participants and the number of faults.
 #[derive(Clone, Copy, Debug)]
-struct Cast {
+struct Scenario {
     /// The first `founders` know each other; the others start at any time, a later life of a name
     /// when the earlier one is over.
-    births: &'static [Birth],
+    births: &'static [Launch],
     founders: usize,
     /// How many living members are taken for dead, crash, and leave.
     mishaps: Mishaps,
@@ -59,7 +59,7 @@ struct Mishaps {
 
 /// A possible claim about a generation: its state and, if it is alive, its description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-struct Saying {
+struct Assertion {
     life: usize,
     incarnation: u32,
     state: State,
@@ -86,7 +86,7 @@ struct View {
     holds: (u8, u8),
     retires: bool,
     leaving: bool,
-    held: Vec<Saying>,
+    held: Vec<Assertion>,
     ended: [Option<Ended>; LIVES_MAX],
 }
 
@@ -100,12 +100,12 @@ struct Kept {
 /// Every node state found so far, and its transitions.
 struct Explorer {
     fault: Fault,
-    cast: Cast,
+    cast: Scenario,
     sids: Vec<u64>,
     nodes: Vec<Kept>,
     numbers: HashMap<View, usize>,
-    sayings: Vec<Saying>,
-    said_of: HashMap<Saying, usize>,
+    sayings: Vec<Assertion>,
+    said_of: HashMap<Assertion, usize>,
     became: HashMap<(usize, Act), usize>,
 }
 
@@ -117,7 +117,7 @@ fn key(epoch: u8) -> Sealing {
     }
 }
 
-fn identity(cast: Cast, life: usize, epoch: u8) -> Identity {
+fn identity(cast: Scenario, life: usize, epoch: u8) -> Identity {
     Identity {
         cluster: CLUSTER.to_owned(),
         name: cast.births[life].name.to_owned(),
@@ -130,13 +130,13 @@ fn identity(cast: Cast, life: usize, epoch: u8) -> Identity {
     }
 }
 
-fn born(cast: Cast, life: usize, epoch: u8, table: Table) -> Node {
+fn born(cast: Scenario, life: usize, epoch: u8, table: Table) -> Node {
     let identity = identity(cast, life, epoch);
     Node::with_view(Settings::default(), &identity, table, NOW).expect("a member")
 }
 
 impl Explorer {
-    fn new(fault: Fault, cast: Cast) -> Self {
+    fn new(fault: Fault, cast: Scenario) -> Self {
         let lives = 0..cast.births.len();
         let sid = |life| born(cast, life, 0, Table::new(1, 2)).sid();
         Self {
@@ -165,10 +165,10 @@ impl Explorer {
         node
     }
 
-    fn saying_of(&self, record: &Record) -> Saying {
+    fn saying_of(&self, record: &Record) -> Assertion {
         let of = |sid: &u64| *sid == record.sid;
         let profile = &record.profile;
-        Saying {
+        Assertion {
             life: self.sids.iter().position(of).expect("nobody else"),
             incarnation: record.incarnation,
             state: record.state,
@@ -180,7 +180,7 @@ impl Explorer {
     fn view_of(&self, life: usize, node: &Node) -> View {
         assert_eq!(node.sid(), self.sids[life], "nobody takes a new life here");
         let records = node.table.iter();
-        let mut held: Vec<Saying> = records.map(|(_, record)| self.saying_of(record)).collect();
+        let mut held: Vec<Assertion> = records.map(|(_, record)| self.saying_of(record)).collect();
         held.sort_unstable();
         let mut ended = [None; LIVES_MAX];
         for (ended, sid) in ended.iter_mut().zip(&self.sids) {
@@ -212,7 +212,7 @@ impl Explorer {
         number
     }
 
-    fn intern(&mut self, saying: Saying) -> usize {
+    fn intern(&mut self, saying: Assertion) -> usize {
         let next = self.sayings.len();
         let index = *self.said_of.entry(saying).or_insert(next);
         if index == next {
@@ -259,7 +259,7 @@ impl Explorer {
 
     /// Through the door, from somebody who is present if anybody is, under a key we hold: whoever
     /// may have passed it on.
-    fn hear(&self, node: &mut Node, saying: Saying, whole: bool) {
+    fn hear(&self, node: &mut Node, saying: Assertion, whole: bool) {
         let others = node.table.iter().filter(|(_, record)| {
             record.state.is_present() && ![node.sid, self.sids[saying.life]].contains(&record.sid)
         });
@@ -276,7 +276,7 @@ impl Explorer {
         self.take(node, saying, &mut datagram);
     }
 
-    fn take(&self, node: &mut Node, saying: Saying, datagram: &mut [u8]) {
+    fn take(&self, node: &mut Node, saying: Assertion, datagram: &mut [u8]) {
         let own = (node.profile().installed, node.profile().ready);
         let open = self.fault == Fault::OpenDoor;
         if open {
@@ -289,7 +289,7 @@ impl Explorer {
         }
     }
 
-    fn write(&self, saying: Saying, whole: bool, out: &mut Vec<u8>) {
+    fn write(&self, saying: Assertion, whole: bool, out: &mut Vec<u8>) {
         let (sid, incarnation) = (self.sids[saying.life], saying.incarnation);
         let reporter = 1;
         let version = saying.version;

@@ -14,13 +14,13 @@ enum Process {
 
 /// A global state: all processes and all messages sent so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Moment {
+struct GlobalState {
     processes: [Process; LIVES_MAX],
     said: u128,
     mishaps: Mishaps,
 }
 
-impl Moment {
+impl GlobalState {
     fn number(&self, life: usize) -> usize {
         match self.processes[life] {
             Process::Up(number) => number,
@@ -48,7 +48,7 @@ struct Walk {
 }
 
 impl Walk {
-    fn new(fault: Fault, cast: Cast) -> Self {
+    fn new(fault: Fault, cast: Scenario) -> Self {
         Self {
             explorer: Explorer::new(fault, cast),
             tells: HashMap::new(),
@@ -70,7 +70,7 @@ impl Walk {
         told
     }
 
-    fn put(&mut self, moment: Moment, life: usize, number: usize) -> Moment {
+    fn put(&mut self, moment: GlobalState, life: usize, number: usize) -> GlobalState {
         let mut next = moment;
         next.processes[life] = match self.explorer.nodes[number].view.leaving {
             true => Process::Gone,
@@ -80,9 +80,9 @@ impl Walk {
         next
     }
 
-    fn first(&mut self) -> Moment {
+    fn first(&mut self) -> GlobalState {
         let cast = self.explorer.cast;
-        let mut moment = Moment {
+        let mut moment = GlobalState {
             processes: [Process::Unborn; LIVES_MAX],
             said: 0,
             mishaps: cast.mishaps,
@@ -100,7 +100,7 @@ impl Walk {
     }
 
     /// Words without descriptions matter where somebody was taken for dead.
-    fn heard(&self, moment: Moment) -> Vec<Act> {
+    fn heard(&self, moment: GlobalState) -> Vec<Act> {
         let claims = self.explorer.cast.mishaps.burials > 0;
         let mut acts = Vec::new();
         for (index, saying) in self.explorer.sayings.iter().enumerate() {
@@ -121,7 +121,7 @@ impl Walk {
         acts
     }
 
-    fn next(&mut self, moment: Moment) -> Vec<Moment> {
+    fn next(&mut self, moment: GlobalState) -> Vec<GlobalState> {
         let mut next = Vec::new();
         for (life, number) in moment.up() {
             let mut acts = self.heard(moment);
@@ -136,7 +136,13 @@ impl Walk {
         next
     }
 
-    fn mishaps_of(&mut self, moment: Moment, life: usize, number: usize, next: &mut Vec<Moment>) {
+    fn mishaps_of(
+        &mut self,
+        moment: GlobalState,
+        life: usize,
+        number: usize,
+        next: &mut Vec<GlobalState>,
+    ) {
         let held = self.explorer.nodes[number].view.held.clone();
         let others = held
             .iter()
@@ -166,7 +172,7 @@ impl Walk {
     }
 
     /// Processes that may start now.
-    fn births(&mut self, moment: Moment, next: &mut Vec<Moment>) {
+    fn births(&mut self, moment: GlobalState, next: &mut Vec<GlobalState>) {
         let cast = self.explorer.cast;
         for (life, birth) in cast.births.iter().enumerate() {
             let earlier = |other: &usize| cast.births[*other].name == birth.name;
@@ -180,7 +186,7 @@ impl Walk {
     }
 
     /// Two members that hold each other for present have a key in common.
-    fn judge(&self, moment: Moment) -> Result<(), String> {
+    fn judge(&self, moment: GlobalState) -> Result<(), String> {
         for (life, number) in moment.up() {
             for (other, another) in moment.up().filter(|(other, _)| *other > life) {
                 let (one, two) = (self.view(number), self.view(another));
@@ -199,7 +205,7 @@ impl Walk {
 
     /// When nothing goes wrong any more and all are given the key, all forget the old one and hold
     /// each other for present.
-    fn check_end(&mut self, moment: Moment) -> Result<(), String> {
+    fn check_end(&mut self, moment: GlobalState) -> Result<(), String> {
         if !self.ended.insert(moment.processes) {
             return Ok(());
         }
@@ -216,7 +222,7 @@ impl Walk {
     }
 
     /// What becomes of a member that does what is due and hears what it can of the others.
-    fn calmed(&mut self, moment: Moment, life: usize) -> Moment {
+    fn calmed(&mut self, moment: GlobalState, life: usize) -> GlobalState {
         let mut own = moment.number(life);
         let view = self.view(own);
         let gone = |other: usize| moment.processes[other] == Process::Gone;
@@ -246,7 +252,7 @@ impl Walk {
         *known.or_insert_with(|| explorer.reaches(from, to))
     }
 
-    fn judge_end(&self, calm: Moment) -> Result<(), String> {
+    fn judge_end(&self, calm: GlobalState) -> Result<(), String> {
         for (life, number) in calm.up() {
             let view = self.view(number);
             let apart = calm
@@ -275,7 +281,7 @@ fn holds_present(view: &View, life: usize) -> bool {
     held.any(|saying| saying.life == life && saying.state.is_present())
 }
 
-fn explore(fault: Fault, cast: Cast) -> Result<usize, String> {
+fn explore(fault: Fault, cast: Scenario) -> Result<usize, String> {
     let mut walk = Walk::new(fault, cast);
     let first = walk.first();
     let moments = exhaust(first, |moment| {
@@ -289,44 +295,44 @@ fn explore(fault: Fault, cast: Cast) -> Result<usize, String> {
 }
 
 const fn cast(
-    births: &'static [Birth],
+    births: &'static [Launch],
     founders: usize,
     (burials, crashes, leaves): (u8, u8, u8),
-) -> Cast {
+) -> Scenario {
     let mishaps = Mishaps {
         burials,
         crashes,
         leaves,
     };
-    Cast {
+    Scenario {
         births,
         founders,
         mishaps,
     }
 }
 
-const fn birth(name: &'static str, epoch: u8) -> Birth {
-    Birth { name, epoch }
+const fn birth(name: &'static str, epoch: u8) -> Launch {
+    Launch { name, epoch }
 }
 
-const A: Birth = birth("a", 0);
-const B: Birth = birth("b", 0);
-const OLD: Birth = birth("c", 0);
-const NEW: Birth = birth("c", 1);
-const NEW_TOO: Birth = birth("d", 1);
+const A: Launch = birth("a", 0);
+const B: Launch = birth("b", 0);
+const OLD: Launch = birth("c", 0);
+const NEW: Launch = birth("c", 1);
+const NEW_TOO: Launch = birth("d", 1);
 
 /// Three members of which one leaves, or crashes.
-const ONE_LEAVES: Cast = cast(&[A, B, OLD], 3, (0, 0, 1));
-const ONE_CRASHES: Cast = cast(&[A, B, OLD], 3, (0, 1, 0));
+const ONE_LEAVES: Scenario = cast(&[A, B, OLD], 3, (0, 0, 1));
+const ONE_CRASHES: Scenario = cast(&[A, B, OLD], 3, (0, 1, 0));
 /// A third one comes with the old key, or with the new, while another crashes or leaves.
-const OLD_COMES: Cast = cast(&[A, B, OLD], 2, (0, 1, 0));
-const NEW_COMES: Cast = cast(&[A, B, NEW], 2, (0, 1, 1));
-const BOTH_COME: Cast = cast(&[A, OLD, NEW_TOO], 1, (0, 1, 0));
+const OLD_COMES: Scenario = cast(&[A, B, OLD], 2, (0, 1, 0));
+const NEW_COMES: Scenario = cast(&[A, B, NEW], 2, (0, 1, 1));
+const BOTH_COME: Scenario = cast(&[A, OLD, NEW_TOO], 1, (0, 1, 0));
 /// One crashes and comes back with the old key, or with the new.
-const OLD_RETURNS: Cast = cast(&[A, OLD, OLD], 2, (0, 1, 0));
-const NEW_RETURNS: Cast = cast(&[A, B, OLD, NEW], 3, (0, 1, 0));
+const OLD_RETURNS: Scenario = cast(&[A, OLD, OLD], 2, (0, 1, 0));
+const NEW_RETURNS: Scenario = cast(&[A, B, OLD, NEW], 3, (0, 1, 0));
 /// One is taken for dead and lives.
-const BURIED: Cast = cast(&[A, B], 2, (1, 0, 0));
+const BURIED: Scenario = cast(&[A, B], 2, (1, 0, 0));
 
 #[test]
 fn g_60_g_62_no_order_of_messages_parts_members_by_their_keys() {

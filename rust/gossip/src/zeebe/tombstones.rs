@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The last incarnation of each removed member. The oldest is evicted when it is full.
 #[derive(Debug)]
-pub(super) struct Tombs {
+pub(super) struct Tombstones {
     incarnations: BTreeMap<String, i64>,
     order: VecDeque<String>,
     count_max: usize,
 }
 
-impl Tombs {
+impl Tombstones {
     pub(super) const fn new(count_max: usize) -> Self {
         Self {
             incarnations: BTreeMap::new(),
@@ -50,15 +50,17 @@ mod tests {
 
     #[test]
     fn the_oldest_is_forgotten() {
-        let mut tombs = Tombs::new(2);
-        tombs.insert("a", 5);
-        tombs.insert("b", 5);
-        assert!(tombs.covers("a", 5) && !tombs.covers("a", 6));
-        tombs.insert("a", 7);
-        assert!(tombs.covers("a", 6) && tombs.covers("b", 4));
-        tombs.insert("c", 1);
-        assert!(!tombs.covers("b", 4) && tombs.covers("a", 7) && tombs.covers("c", 1));
-        tombs.remove("a");
-        assert!(!tombs.covers("a", 0));
+        let mut tombstones = Tombstones::new(2);
+        tombstones.insert("a", 5);
+        tombstones.insert("b", 5);
+        assert!(tombstones.covers("a", 5) && !tombstones.covers("a", 6));
+        tombstones.insert("a", 7);
+        assert!(tombstones.covers("a", 6) && tombstones.covers("b", 4));
+        tombstones.insert("c", 1);
+        assert!(
+            !tombstones.covers("b", 4) && tombstones.covers("a", 7) && tombstones.covers("c", 1)
+        );
+        tombstones.remove("a");
+        assert!(!tombstones.covers("a", 0));
     }
 }

@@ -5,7 +5,7 @@ use crate::seal::ReplayWindow;
 use crate::wire::{Message, State};
 
 use super::input::Origin;
-use super::merge::Told;
+use super::merge::Update;
 use super::output::Content;
 use super::{Node, Peer};
 
@@ -28,7 +28,7 @@ impl Node {
 
     /// Takes in a state of somebody who is not in the view: only that of a member which was
     /// forgotten matters, if others hold it for alive.
-    pub(super) fn hear_of_unknown(&mut self, origin: Origin, told: &Told) {
+    pub(super) fn hear_of_unknown(&mut self, origin: Origin, told: &Update) {
         if told.state != State::Alive || self.retired.get(told.sid).is_none() {
             return;
         }

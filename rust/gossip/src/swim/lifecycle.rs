@@ -10,7 +10,7 @@ use crate::wire::{Properties, State};
 
 use super::input::Origin;
 use super::rumours::{Rank, Rumour};
-use super::{Happened, Node, new_sid};
+use super::{EventKind, Node, new_sid};
 
 impl Node {
     /// What others say of us. An accusation of this incarnation is refuted by the next one; an
@@ -76,7 +76,7 @@ impl Node {
     pub(super) fn renew(&mut self, now: Time, generation: u64) {
         self.count_life(now);
         if self.lives > LIVES_MAX {
-            return self.end(Happened::NameLost);
+            return self.end(EventKind::NameLost);
         }
         let sid = new_sid(&mut self.random);
         self.retired.add(self.sid, Ended::Final);
@@ -108,7 +108,7 @@ impl Node {
     }
 
     /// Is no member any more, and tells the program alone.
-    pub(super) fn end(&mut self, happened: Happened) {
+    pub(super) fn end(&mut self, happened: EventKind) {
         self.report_end(happened);
         self.departed = true;
     }

@@ -4,7 +4,7 @@ use ztransport_gossip::Time;
 
 /// What to do at a tick.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Beat {
+pub(crate) struct Tick {
     /// Wake the host loop, so that it gives a sign of life.
     pub(crate) ask: bool,
     /// How late the host loop is, in nanoseconds, if there is news.
@@ -17,7 +17,7 @@ const QUIET_BEATS: u64 = 4;
 
 /// Checks an event loop that has been idle for several ticks. A busy one is not checked.
 #[derive(Clone, Debug)]
-pub(crate) struct Pulse {
+pub(crate) struct LagMonitor {
     /// Between two beats, in nanoseconds.
     interval: u64,
     next: Time,
@@ -25,10 +25,10 @@ pub(crate) struct Pulse {
     lag: u64,
 }
 
-impl Pulse {
-    pub(crate) fn new(interval_ms: u32, now: Time) -> Pulse {
+impl LagMonitor {
+    pub(crate) fn new(interval_ms: u32, now: Time) -> LagMonitor {
         let interval = u64::from(interval_ms) * 1_000_000;
-        Pulse {
+        LagMonitor {
             interval,
             next: now.after_nanos(interval),
             asked: None,
@@ -47,9 +47,9 @@ impl Pulse {
     }
 
     /// `heard` is when the host loop gave its last sign of life.
-    pub(crate) fn beat(&mut self, now: Time, heard: Time) -> Beat {
+    pub(crate) fn beat(&mut self, now: Time, heard: Time) -> Tick {
         if now < self.next {
-            return Beat::default();
+            return Tick::default();
         }
         self.next = now.after_nanos(self.interval);
         let lag = self.asked.map(|asked| match heard >= asked {
@@ -65,7 +65,7 @@ impl Pulse {
         if ask {
             self.asked = Some(now);
         }
-        Beat { ask, lag }
+        Tick { ask, lag }
     }
 }
 
@@ -81,39 +81,39 @@ mod tests {
 
     #[test]
     fn a_loop_that_turns_is_not_asked() {
-        let mut pulse = Pulse::new(1_000, at(0));
+        let mut monitor = LagMonitor::new(1_000, at(0));
         for second in 4..20 {
-            let beat = pulse.beat(at(second * 1_000), at(second * 1_000 - 3_999));
-            assert_eq!(beat, Beat::default());
+            let beat = monitor.beat(at(second * 1_000), at(second * 1_000 - 3_999));
+            assert_eq!(beat, Tick::default());
         }
     }
 
     #[test]
     fn a_quiet_loop_is_asked_and_its_answer_timed() {
-        let mut pulse = Pulse::new(1_000, at(0));
-        assert!(pulse.beat(at(4_000), at(0)).ask);
-        let beat = pulse.beat(at(5_000), at(4_003));
+        let mut monitor = LagMonitor::new(1_000, at(0));
+        assert!(monitor.beat(at(4_000), at(0)).ask);
+        let beat = monitor.beat(at(5_000), at(4_003));
         assert_eq!(beat.lag, Some(3 * MS));
-        assert_eq!((beat.ask, pulse.lag()), (false, 3 * MS));
+        assert_eq!((beat.ask, monitor.lag()), (false, 3 * MS));
     }
 
     #[test]
     fn a_loop_that_stands_still_is_told_at_every_beat() {
-        let mut pulse = Pulse::new(1_000, at(0));
-        assert!(pulse.beat(at(4_000), at(0)).ask);
+        let mut monitor = LagMonitor::new(1_000, at(0));
+        assert!(monitor.beat(at(4_000), at(0)).ask);
         for second in 5..12 {
-            let beat = pulse.beat(at(second * 1_000), at(0));
+            let beat = monitor.beat(at(second * 1_000), at(0));
             assert_eq!(beat.lag, Some((second - 4) * 1_000 * MS));
             assert!(!beat.ask, "one question is enough");
         }
-        assert_eq!(pulse.beat(at(12_000), at(11_500)).lag, Some(7_500 * MS));
-        assert_eq!(pulse.beat(at(13_000), at(12_500)).lag, None);
+        assert_eq!(monitor.beat(at(12_000), at(11_500)).lag, Some(7_500 * MS));
+        assert_eq!(monitor.beat(at(13_000), at(12_500)).lag, None);
     }
 
     #[test]
     fn nothing_happens_between_two_beats() {
-        let mut pulse = Pulse::new(1_000, at(0));
-        assert_eq!(pulse.beat(at(999), at(0)), Beat::default());
-        assert_eq!(pulse.deadline(), at(1_500));
+        let mut monitor = LagMonitor::new(1_000, at(0));
+        assert_eq!(monitor.beat(at(999), at(0)), Tick::default());
+        assert_eq!(monitor.deadline(), at(1_500));
     }
 }
