@@ -7,7 +7,7 @@ It works under asyncio, uvloop and Trio. Begin with `open_node`::
         peer = await node.connect(node.address)
         assert await peer.request("echo", b"hello", timeout=1.0) == b"hello"
 
-Everything raised on purpose is below `Error`.
+All exceptions of this package are subclasses of `Error`.
 """
 
 from ztransport import _moved

@@ -1,4 +1,4 @@
-"""The same names as `ztransport`, for programs that import this: both work on every loop."""
+"""An alias of `ztransport`. Both work on every supported event loop."""
 
 from ztransport import *  # noqa: F403
 from ztransport import __all__ as __all__

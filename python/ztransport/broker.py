@@ -1,29 +1,25 @@
-"""A broker: it answers requests, queues what is published, and pushes it to subscribers.
+"""A broker: it handles requests, queues published messages, and pushes them to subscribers.
 
-Here is how to write one on `ztransport`; copy it. The queues are in `ztransport.topics`. It is used
-like this:
+This module is also an example to copy. The queues are in `ztransport.topics`. Usage:
 
     async with open_broker("0.0.0.0:9000", cluster="c", node_id="b1", tls=tls) as broker:
         broker.node.handle("orders.count", lambda message: b"%d" % len(orders))
         await trio.sleep_forever()
 
-**Metadata.** ``key`` (any bytes) or ``partition`` (a decimal number) choose the partition of a
-topic, else it is 0. ``topic`` names the topic of a request ``publish``.
+**Metadata.** ``key`` (any bytes) or ``partition`` (a decimal number) selects the partition; the
+default is 0. ``topic`` names the topic of a ``publish`` request.
 
-**Requests.** What `Broker.node` handles, and ``publish``: the payload is queued, the reply is its
-offset (8 bytes, little-endian). A full queue answers `Overloaded`.
+**Request** ``publish`` queues the payload and replies with its offset (8 bytes, little-endian), or
+with `Overloaded` if the queue is full. Add other handlers to `Broker.node`.
 
-**Stream ``publish``**, opened with the name of a topic: each message is queued. It is acknowledged
-when it is in the queue, which survives the connection and an orderly stop but not the process. When
-the queue is full, what fitted is acknowledged and the stream ends with `Overloaded`: what follows
-the acknowledged count is not in the queue.
+**Stream** ``publish``, opened with a topic's name, acknowledges each message once it is queued. The
+queue survives the connection, but not the process. When it is full, the stream ends with
+`Overloaded`, and messages beyond the acknowledged count are not queued.
 
-**Stream ``subscribe``**, opened with the name of a topic: the first message is the offset of the
-second (8 bytes, little-endian), and from then on each is one from the queue. The subscriber's
-acknowledgement releases them: without it the next subscriber gets them again, so after a lost
-connection a message may come twice and the offset tells. A subscriber that is behind and
-acknowledges nothing for ``credit_timeout`` is cut off with `Overloaded`: it would keep the queue
-full for all others.
+**Stream** ``subscribe``, opened with a topic's name, sends the starting offset (8 bytes,
+little-endian) and then the queued messages. Acknowledging releases them; otherwise they are
+delivered again, so deduplicate by offset. A subscriber that is behind and acknowledges nothing for
+``credit_timeout`` gets `Overloaded`, because it would keep the queue full for all others.
 """
 
 from __future__ import annotations
@@ -50,23 +46,23 @@ if TYPE_CHECKING:
 __all__ = ["OFFSET", "Broker", "main", "open_broker"]
 
 OFFSET: Final = Struct("<Q")
-"""An offset as it is sent."""
+"""The wire format of an offset."""
 
 CREDIT_TIMEOUT_SECONDS: Final = 5.0
 """Default for how long a subscriber that is behind may acknowledge nothing."""
 
 PUSH_MESSAGES_MAX: Final = 4_096
-"""Messages that are looked at in one go for one subscriber."""
+"""The maximum batch of messages for one subscriber."""
 
 QUEUE_FULL: Final = "the queue is full: publish again later"
 
 
 class Broker:
-    """Topics on a node. Its methods are the handlers; `open_broker` makes one."""
+    """Serves topics on a node. Create one with `open_broker`."""
 
     def __init__(self, node: zt.Node, topics: Topics, credit_timeout: float) -> None:
         self.node = node
-        """The node it serves, for handlers of one's own."""
+        """The broker's node, to which you can add handlers."""
         self.topics = topics
         self._credit_timeout = credit_timeout
         self._is_draining = False
@@ -131,17 +127,17 @@ class Broker:
         with trio.move_on_after(self._credit_timeout) as scope:
             yield
         if scope.cancelled_caught and stream.acknowledged_count == before:
-            raise zt.Overloaded(f"the subscriber took nothing for {self._credit_timeout} s")
+            raise zt.Overloaded(f"the subscriber acknowledged nothing for {self._credit_timeout} s")
 
     def _refuse_when_draining(self) -> None:
         if self._is_draining:
             raise zt.ShuttingDown("the broker is stopping: publish and subscribe elsewhere")
 
     async def drain(self, timeout: float) -> None:
-        """Take nothing new, deliver what is queued for at most ``timeout`` seconds, and finish.
+        """Shut down gracefully, delivering queued messages for up to ``timeout`` seconds.
 
-        Publishers learn that the broker stops; subscribers get the end of their stream once they
-        have acknowledged everything. What is left stays in the topics.
+        Publishers get `ShuttingDown`. A subscriber's stream ends once it has acknowledged
+        everything. Undelivered messages stay in the topics.
         """
         self._is_draining = True
         for publisher in self._publishers:
@@ -206,11 +202,11 @@ async def open_broker(
     drain_timeout: float = DRAIN_TIMEOUT_SECONDS,
     **settings: Unpack[NodeSettings],
 ) -> AsyncIterator[Broker]:
-    """Serve topics for the time of an ``async with`` block.
+    """Serve topics for the duration of an ``async with`` block.
 
-    ``cluster``, ``node_id``, ``tls`` and ``settings`` are those of `ztransport.open_node`. Given
-    ``topics``, it goes on with what another broker of this process left there. Timeouts are in
-    seconds; leaving the block takes at most two ``drain_timeout``.
+    ``cluster``, ``node_id``, ``tls`` and ``settings`` are those of `ztransport.open_node`. Pass
+    ``topics`` to take over the queues of an earlier broker in this process. Timeouts are in
+    seconds. Exiting the block takes at most twice ``drain_timeout``.
     """
     if not credit_timeout >= 0:
         raise zt.ConfigurationError("credit_timeout is a number of seconds, 0 or more")

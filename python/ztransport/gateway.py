@@ -1,32 +1,31 @@
-"""A gateway: clients on one side, brokers on the other, and nothing decided twice.
+"""A gateway that routes the requests and streams of clients to brokers.
 
-Here is how to write one on `ztransport`; copy it. It is used like this:
+This module is also an example to copy. Usage:
 
     async with open_gateway(
         "0.0.0.0:9000", brokers=["b1:9000", "b2:9000"], cluster="c", node_id="gateway", tls=tls
     ):
         await trio.sleep_forever()
 
-It keeps one connection to each broker, which is dialled again whenever it is lost, and passes on
-what clients ask:
+It keeps a connection to each broker, redials it when it is lost, and forwards calls:
 
-- **Requests**, whatever their subject, go to the broker of their partition, which ``key`` or
-  ``partition`` in their metadata chooses as in `ztransport.broker`. The engine relays the reply,
-  the fault, the deadline and the cancellation; no Python runs for them.
-- **Streams** ``publish`` and ``subscribe`` are opened again at the broker. Messages are
-  acknowledged to one side when the other side has acknowledged them, so that a gateway that dies
-  loses nothing that was acknowledged, and credit reaches through it: a slow subscriber slows its
-  broker. The streams of each client have a connection of their own to the broker, so what a client
-  leaves unread holds up no other. That costs gateway and broker a descriptor each (``ulimit -n``).
+- **Requests** on any subject go to the broker of their partition, which ``key`` or ``partition`` in
+  their metadata selects as in `ztransport.broker`. The engine forwards the reply, error, deadline
+  and cancellation without running Python.
+- **Streams** ``publish`` and ``subscribe`` are reopened at the broker. A message is acknowledged
+  only after the next hop has acknowledged it, so a gateway crash loses nothing that was
+  acknowledged. Flow control is end to end. Each client's streams have a separate connection to the
+  broker, so a stalled client blocks no other. That costs gateway and broker a descriptor each
+  (``ulimit -n``).
 
-It sheds load instead of queueing without bound: with ``waiting_max`` requests waiting for one
-broker, or ``relays_max`` streams, the next is answered `Overloaded`. One client can use at most
-half of ``waiting_max``, and ``limits.streams_max`` streams, so it cannot block the others.
+It sheds load with `Overloaded` when ``waiting_max`` requests wait for one broker, or ``relays_max``
+streams are open. One client can use at most half of ``waiting_max``, and ``limits.streams_max``
+streams.
 
-Brokers are dialled all at once, and it serves as soon as each was tried: it may start before they
-do. One that is away is dialled again and again, is told of on the logger ``ztransport.gateway`` and
-by `Brokers.away`, and its requests are answered `ConnectionLost` with ``retry_safe``. A broker that
-refuses the gateway at the start, or that the gateway refuses, ends it with that error.
+The gateway dials all brokers concurrently and serves once each was tried, so it may start before
+them. An unreachable broker is redialled, logged to ``ztransport.gateway`` and listed in
+`Brokers.away`; its requests fail with a ``retry_safe`` error. If a handshake is refused at startup,
+the gateway raises that error.
 """
 
 from __future__ import annotations
@@ -57,10 +56,10 @@ __all__ = ["Brokers", "Gateway", "main", "open_brokers", "open_gateway"]
 _logger = logging.getLogger("ztransport.gateway")
 
 UNREACHABLE: Final = (zt.ConnectFailed, zt.ConnectionLost, zt.HandshakeTimeout, zt.ShuttingDown)
-"""What a broker that is not there, stuck or stopping comes to: it may be there later."""
+"""The errors of a broker that is down, stalled or shutting down, and may come back."""
 
 REDIAL_SECONDS: Final = 0.5
-"""Time between two attempts to reach a broker that was never there or is gone for good."""
+"""The time between attempts to reach a broker that has no pooled peer."""
 
 OPEN_TIMEOUT_SECONDS: Final = 5.0
 """How long a stream may wait to be opened at a broker."""
@@ -69,20 +68,20 @@ LINGER_SECONDS: Final = 4.0
 """How long a reset waits behind messages that its receiver does not read."""
 
 WAITING_MAX: Final = 8_192
-"""Requests that may wait for one broker's credit unless told otherwise."""
+"""The default maximum of requests that wait for one broker."""
 
 NEGOTIATED: Final = ("version", "cipher_suite", "group")
-"""What is said of a TLS session."""
+"""The reported fields of a TLS session."""
 
 RELAYS_MAX: Final = 4_096
-"""Streams that are relayed at a time unless told otherwise: four times what one client may open."""
+"""The default maximum of forwarded streams: four times what one client may open."""
 
 IDLE_SECONDS: Final = 1.0
-"""A client's own connection to a broker is closed after one to two such times without a stream."""
+"""A client's connection to a broker closes after one to two such periods without a stream."""
 
 
 class Gateway:
-    """Routes on a node to brokers. Its methods are the handlers; `open_gateway` makes one."""
+    """Routes the calls that a node receives to brokers. Create one with `open_gateway`."""
 
     def __init__(self, node: zt.Node, brokers: Brokers, relays_max: int) -> None:
         self.node = node
@@ -96,7 +95,7 @@ class Gateway:
 
     @property
     def relays_count(self) -> int:
-        """Streams that are relayed now."""
+        """The number of streams that are being forwarded."""
         return len(self._relays)
 
     async def _relay(self, stream: zt.Stream) -> None:
@@ -116,7 +115,7 @@ class Gateway:
             raise zt.ShuttingDown("the gateway is stopping: use another")
 
     def stop_relays(self) -> None:
-        """End all streams: their clients learn that the gateway stops."""
+        """End all forwarded streams with `ShuttingDown`."""
         for relay in self._relays:
             relay.cancel()
 
@@ -189,12 +188,12 @@ class _Upstream:
         with trio.move_on_after(OPEN_TIMEOUT_SECONDS):
             await self._dialled.wait()
             if self._peer is None:
-                raise zt.ConnectFailed(f"the broker at {self._address} is away")
+                raise zt.ConnectFailed(f"the broker at {self._address} is unreachable")
             onward = self._peer.open_stream(
                 stream.subject, stream.payload, metadata=stream.metadata
             )
             return await onward.__aenter__()
-        raise zt.Overloaded("the broker takes no new stream")
+        raise zt.Overloaded("the broker did not accept the stream in time")
 
     async def keep(self, node: zt.Node, client: zt.Peer) -> None:
         """Dial, and return when that has failed, the connection is idle or the client is gone."""
@@ -203,9 +202,7 @@ class _Upstream:
                 self._address, pool=str(id(self)), wait=OPEN_TIMEOUT_SECONDS
             )
         except zt.Error as error:
-            _logger.warning(
-                "the broker at %s takes no connection for streams: %s", self._address, error
-            )
+            _logger.warning("cannot connect to broker %s for streams: %s", self._address, error)
         self._dialled.set()
         is_needed = True
         while is_needed and client.is_up:
@@ -238,16 +235,16 @@ class Brokers:
         self.peers: dict[int, zt.Peer] = {}
         """The brokers that were reached, by their number."""
         self.away: dict[int, zt.Error] = {}
-        """Why a broker that is not among them could not be reached the last time."""
+        """The last error of each unreachable broker, by its number."""
 
     def forward(self, message: zt.Message) -> None:
-        """Pass a request on to the broker of its partition. Raises as `of` does."""
+        """Forward a request to the broker of its partition. Raises like `of`."""
         message.forward(self.of(message.metadata))
 
     def onward(self, stream: zt.Stream) -> AbstractAsyncContextManager[zt.Stream]:
-        """Open a client's stream again at the broker of its partition, for an ``async with`` block.
+        """Reopen a client's stream at the broker of its partition, as a context manager.
 
-        Raises as `of` does, and `Overloaded` if the broker does not take it in time.
+        Raises like `of`, and `Overloaded` if the broker does not accept it in time.
         """
         address = str(self.of(stream.metadata).address)
         key = stream.peer, address
@@ -263,25 +260,25 @@ class Brokers:
     def of(self, metadata: dict[str, bytes]) -> zt.Peer:
         """Return the broker of a message's partition.
 
-        Raises `Rejected` if the metadata names no partition, `ConnectFailed` if its broker is away.
+        Raises `Rejected` for an invalid partition, and `ConnectFailed` if it is unreachable.
         """
         return self.at(partition_of(metadata, self.partitions) if metadata else 0)
 
     def at(self, partition: int) -> zt.Peer:
-        """Return the broker of a partition. Raises `ConnectFailed` if it is away."""
+        """Return the broker of a partition. Raises `ConnectFailed` if it is unreachable."""
         peer = self.peers.get(partition % self.count)
         if peer is None or peer.is_away:
             address = self._addresses[partition % self.count]
-            raise zt.ConnectFailed(f"the broker at {address} is away")
+            raise zt.ConnectFailed(f"the broker at {address} is unreachable")
         return peer
 
     async def stay_connected(
         self, number: int, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Dial a broker, and again if it could not be reached or is gone for good.
+        """Dial a broker, and keep redialling it.
 
-        The first time anything but an unreachable broker is a mistake in the configuration and
-        raised; later it is not allowed to harm the other brokers' callers.
+        On the first attempt, any error but an unreachable broker is a misconfiguration and is
+        raised. Later errors are only logged, so that callers of other brokers are not affected.
         """
         peer = await self._reach(number, UNREACHABLE)
         task_status.started()
@@ -300,15 +297,15 @@ class Brokers:
             peer = self.peers[number] = await self._node.connect(address)
         except expected as error:
             if str(error) != str(self.away.get(number)):
-                _logger.warning("the broker at %s is away and dialled again: %s", address, error)
+                _logger.warning("cannot reach broker %s: %s; retrying", address, error)
             self.away[number] = error
             return None
         if self.away.pop(number, None) is not None:
-            _logger.warning("the broker at %s is reached", address)
+            _logger.warning("connected to broker %s", address)
         return peer
 
     def described(self) -> list[dict[str, object]]:
-        """Say of each broker where it is and what TLS agreed on with it, or why it is away."""
+        """Return each broker's address, and its TLS parameters or why it is unreachable."""
         return [self._described(number) for number in range(self.count)]
 
     def _described(self, number: int) -> dict[str, object]:
@@ -326,7 +323,7 @@ async def open_brokers(
     partitions: int,
     open_node: Callable[..., AbstractAsyncContextManager[zt.Node]],
 ) -> AsyncIterator[Brokers]:
-    """Keep a connection to each broker for the time of an ``async with`` block.
+    """Keep a connection to each broker for the duration of an ``async with`` block.
 
     The block begins when each was tried once.
     """
@@ -354,12 +351,12 @@ async def open_gateway(
     drain_timeout: float = DRAIN_TIMEOUT_SECONDS,
     **settings: Unpack[NodeSettings],
 ) -> AsyncIterator[Gateway]:
-    """Pass on what clients ask, for the time of an ``async with`` block.
+    """Run a gateway for the duration of an ``async with`` block.
 
-    ``brokers`` are addresses to dial; the block begins when each was tried once. ``partitions`` is
-    the brokers' own number of them. ``tls``, ``limits`` and further ``settings`` of
-    `ztransport.open_node` hold for both sides. Leaving the block lets requests finish for at most
-    ``drain_timeout`` seconds.
+    ``brokers`` are the addresses to dial; the block begins when each was tried once. ``partitions``
+    must match the brokers' setting. ``tls``, ``limits`` and further ``settings`` of
+    `ztransport.open_node` apply to both sides. On exit, running requests get up to
+    ``drain_timeout`` seconds to finish.
     """
     limits = limits or zt.Limits()
     open_node = partial(

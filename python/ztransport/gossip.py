@@ -1,14 +1,14 @@
-"""The gossip codec by itself: typed messages, bytes in and out, and the sealed envelope.
+"""The gossip codec: typed messages, their encoding, and sealing.
 
-For other implementations of the wire format in docs/protocol/gossip.md. Nothing here
-keeps any state, so what keeps the envelope safe is the caller's to do:
+It is for other implementations of docs/protocol/gossip.md. It is stateless, so the caller must
+ensure the following:
 
-- Never seal twice with the same key, sender and counter: both would be under one nonce. Draw a
-  sender id at random for every life of a process, count from 1, and keep no counter over a fork.
-- Take each counter of a sender once. `open` does not know which came before.
-- Take nothing of a datagram before `open` and `decode` have taken all of it.
+- Never seal twice with the same key, sender and counter, which would reuse a nonce. Pick a random
+  sender id for every run of a process, count from 1, and do not carry a counter across a fork.
+- Accept each counter of a sender only once. `open` does not detect replays.
+- Use nothing from a datagram until both `open` and `decode` have succeeded.
 
-A datagram is ``seal(encode(messages), …)``, and what came is ``decode(open(datagram, …).body)``.
+Send ``seal(encode(messages), …)``, and read ``decode(open(datagram, …).body)``.
 """
 
 from __future__ import annotations
@@ -30,38 +30,38 @@ if TYPE_CHECKING:
     from ztransport.cluster._base import MemberState
 
 Kind = Literal["sealed", "hello", "hello_reply"]
-"""What a datagram is: messages between members, a greeting, or the answer to one."""
+"""The kind of a datagram: messages between members, a hello, or a hello reply."""
 
 Cipher = Literal["chacha20-poly1305", "aes-256-gcm"]
-"""What encrypts; all members must use the same."""
+"""The AEAD algorithm. All members must use the same."""
 
 DATAGRAM_BYTES_MAX: Final = 8_952
-"""The longest datagram that is taken; members send 1,200 unless told otherwise."""
+"""The largest datagram that is accepted. By default, members send at most 1,200 bytes."""
 
 ENVELOPE_BYTES: Final = 34
 """What the envelope adds to a body."""
 
 REACH_DATAGRAM: Final = 1
-"""In ``Alive.reach``: the member takes datagrams."""
+"""In ``Alive.reach``: the member accepts UDP datagrams."""
 
 REACH_STREAM: Final = 2
-"""In ``Alive.reach``: it takes the same messages over connections."""
+"""In ``Alive.reach``: the member accepts gossip over connections."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """Asks for an `Ack` with the same number."""
+    """Requests an `Ack` with the same sequence number."""
 
     code: ClassVar[int] = 1
     seq: int
-    """Chosen by who asks: 32 bits."""
+    """A 32-bit sequence number, chosen by the sender."""
     digest: int
     """The digest of the sender's view: 64 bits."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """Answers a ping, or says that one was answered that the receiver asked for."""
+    """Replies to a ping, or reports that an indirect ping succeeded."""
 
     code: ClassVar[int] = 2
     seq: int
@@ -76,14 +76,14 @@ class PingRequest:
 
     code: ClassVar[int] = 3
     seq: int
-    """Chosen by who asks."""
+    """A sequence number, chosen by the sender."""
     target: int
     """The id of the member to ping."""
 
 
 @dataclass(frozen=True, slots=True)
 class Nack:
-    """Says that a requested ping was not answered so far."""
+    """Reports that an indirect ping has had no reply so far."""
 
     code: ClassVar[int] = 4
     seq: int
@@ -92,15 +92,15 @@ class Nack:
 
 @dataclass(frozen=True, slots=True)
 class Alive:
-    """A member and all it says of itself."""
+    """A member's description."""
 
     code: ClassVar[int] = 5
     sid: int
-    """Its id, of this life alone: 64 bits, not 0."""
+    """Its id for this generation: 64 bits, not 0."""
     generation: int
-    """Which life of the name it is."""
+    """The generation, which increases when the member restarts."""
     incarnation: int
-    """How often it has spoken up in this life: 31 bits."""
+    """The incarnation, which increases with each refutation or update: 31 bits."""
     version: int
     """The incarnation in which the fields below changed last."""
     reach: int
@@ -114,12 +114,12 @@ class Alive:
     name: str
     """Its name: 1 to 255 bytes of UTF-8."""
     properties: Mapping[str, bytes] = field(default_factory=dict, hash=False)
-    """What it tells about itself: 768 bytes encoded, with 3 for each pair."""
+    """Its properties: at most 768 bytes encoded, with 3 bytes of overhead per pair."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Rumour:
-    """What every word about a member begins with."""
+    """The fields that all rumours share."""
 
     sid: int
     """The member."""
@@ -129,13 +129,13 @@ class _Rumour:
 
 @dataclass(frozen=True, slots=True)
 class Suspect(_Rumour):
-    """A member did not answer."""
+    """A member did not reply to a probe."""
 
     code: ClassVar[int] = 6
     accuser: int
-    """Who had no answer."""
+    """The id of the member whose probe failed."""
     health: int
-    """The accuser's own health then, 0 for sound."""
+    """The accuser's local health score at that time; 0 is healthy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,12 +144,12 @@ class Dead(_Rumour):
 
     code: ClassVar[int] = 7
     reporter: int
-    """Who waited for it."""
+    """The id of the member whose suspicion timed out."""
 
 
 @dataclass(frozen=True, slots=True)
 class Left(_Rumour):
-    """A member left by its own will."""
+    """A member left gracefully."""
 
     code: ClassVar[int] = 8
 
@@ -165,7 +165,7 @@ class Refute(_Rumour):
 
 @dataclass(frozen=True, slots=True)
 class Digest:
-    """One half of the digest of every bucket of a view: asks for what differs."""
+    """One half of each bucket's digest. It requests the entries that differ."""
 
     code: ClassVar[int] = 10
     half: int
@@ -176,17 +176,17 @@ class Digest:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """The datagram is a part of an answer to a digest: what stands behind it is no news."""
+    """Marks a response to a digest. The messages that follow it are not retransmitted."""
 
     code: ClassVar[int] = 11
     last: bool
     """It is the last one."""
     more: bool
-    """There was more to tell than fits an answer."""
+    """The response was truncated."""
 
 
 class Summary(NamedTuple):
-    """One member's state as the answer to a digest tells it."""
+    """One member's state in a response to a digest."""
 
     sid: int
     state: MemberState
@@ -214,27 +214,30 @@ class Want:
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """Greets an address whose member is not known."""
+    """The first message to an address whose member is unknown."""
 
     code: ClassVar[int] = 14
     generation: int
-    """Which life of the name greets."""
+    """The sender's generation."""
     name: str
-    """Who greets."""
+    """The sender's name."""
 
 
 @dataclass(frozen=True, slots=True)
 class HelloReply:
-    """Answers a greeting."""
+    """Replies to a `Hello`."""
 
     code: ClassVar[int] = 15
     echo: int
-    """The counter of the greeting."""
+    """The counter of the hello."""
     status: int
-    """0: join. 1: that life has ended, take a new one. 2: that key is retired, take the next.
-    3: the member that answers has that name itself."""
+    """The result.
+
+    0: join. 1: the generation has ended; start a new one. 2: the key is retired; use the next. 3:
+    the replying member has the same name.
+    """
     generation: int
-    """The greatest generation known for the name under another id, or 0."""
+    """The highest generation known for the name under another id, or 0."""
 
 
 if TYPE_CHECKING:
@@ -251,16 +254,16 @@ _BY_CODE: Final[dict[int, Any]] = {kind.code: kind for kind in _CLASSES}
 
 
 class Opened(NamedTuple):
-    """A datagram that was opened."""
+    """An authenticated and decrypted datagram."""
 
     kind: Kind
-    """What it is."""
+    """The kind of datagram."""
     epoch: int
     """The epoch of the key that sealed it."""
     sender: int
     """The sender's id."""
     counter: int
-    """Which of the sender's datagrams it is: each is to be taken once."""
+    """The sender's counter. Accept each value only once."""
     body: bytes
     """Its body, not checked yet."""
 
@@ -275,9 +278,9 @@ def encode(messages: Iterable[Message]) -> bytes:
 
 
 def decode(body: bytes) -> list[Message]:
-    """Return the messages of a body. Those of unknown type are left out, as the protocol wants it.
+    """Return the messages of a body, skipping unknown types.
 
-    All of it is checked first: raises `ProtocolError` for the first rule that is broken.
+    The whole body is validated first. Raises `ProtocolError` for the first violation.
     """
     return [_message(*told) for told in _ztransport.gossip_decode(body)]
 
@@ -294,10 +297,10 @@ def seal(
     kind: Kind = "sealed",
     cipher: Cipher = "chacha20-poly1305",
 ) -> bytes:
-    """Return a datagram with ``body`` sealed for ``receiver``, whose id is 0 in a greeting.
+    """Return a datagram with ``body`` sealed for ``receiver``, which is 0 for a hello.
 
-    ``key`` is the cluster key of ``epoch``: 32 bytes, or none for a datagram in the clear.
-    ``sender`` is 64 bits and not 0, ``counter`` 1 to 2^48 - 1 and higher in every datagram of that
+    ``key`` is the cluster key of ``epoch``: 32 bytes, or `None` for plaintext. ``sender`` is a
+    nonzero 64-bit id. ``counter`` is 1 to 2^48 - 1 and must increase with every datagram of that
     sender. The sender's key is derived on every call (HKDF-SHA256, RFC 5869). Raises
     `ConfigurationError` or `LimitExceeded`. (docs/protocol/gossip.md, G-1 to G-5)
     """
@@ -330,10 +333,10 @@ def open(  # noqa: A001 the word of the field
     epoch: int = 0,
     cipher: Cipher = "chacha20-poly1305",
 ) -> Opened:
-    """Return what a datagram holds that was sealed for ``receiver``, 0 for a greeting.
+    """Authenticate and decrypt a datagram for ``receiver``, which is 0 for a hello.
 
-    Raises `ProtocolError` for one that is forged, sealed for another member, cluster or epoch, or
-    in the clear where a sealed one is expected or the reverse. Answer nothing to those.
+    Raises `ProtocolError` if it is forged, sealed for another member, cluster or epoch, or
+    plaintext where a sealed one is expected or the reverse. Do not respond to such a datagram.
     """
     told = _ztransport.gossip_open(
         datagram, key=key, cluster=cluster, receiver=receiver, epoch=epoch, cipher=cipher

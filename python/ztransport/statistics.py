@@ -1,6 +1,6 @@
-"""What nodes and peers have counted, as plain data.
+"""The counters of nodes and peers, as dataclasses.
 
-Where these classes are shown, and where they are made, a counter that is left out is 0.
+Counters default to 0, and ``repr`` omits those that are 0.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Traffic(_Counters):
     """Replies."""
 
     faults: Count = Count()
-    """Faults that answer a request."""
+    """Error replies."""
 
     sends: Count = Count()
     """One-way messages."""
@@ -58,13 +58,13 @@ class Traffic(_Counters):
 
 @dataclass(frozen=True, repr=False)
 class PeerStatistics(_Counters):
-    """A peer's counters, of its present connection unless said otherwise."""
+    """A peer's counters. Unless noted, they cover the current connection."""
 
     sent: Traffic = Traffic()
-    """What was queued for the peer."""
+    """Traffic queued for the peer."""
 
     received: Traffic = Traffic()
-    """What arrived."""
+    """Traffic received from the peer."""
 
     bytes_received: int = 0
     """Bytes read from the socket."""
@@ -85,16 +85,16 @@ class PeerStatistics(_Counters):
     """One-way messages sent and not confirmed, over all connections."""
 
     requests_in_flight: int = 0
-    """Our requests without an answer."""
+    """Outgoing requests that await a reply."""
 
     requests_running: int = 0
-    """The peer's requests without an answer."""
+    """Incoming requests that await a reply."""
 
     request_credit: int = 0
-    """Requests one subject may send before one is answered, if all in flight are its own."""
+    """Further requests that one subject may send, if all in flight are its own."""
 
     request_credit_bytes: int = 0
-    """Their bytes."""
+    """The same credit in bytes."""
 
     streams_open: int = 0
     """Streams of both sides."""
@@ -103,7 +103,7 @@ class PeerStatistics(_Counters):
     """Our requests whose deadline passed."""
 
     late_answers: int = 0
-    """Answers to requests that were cancelled or had expired."""
+    """Replies to requests that were cancelled or had expired."""
 
     ignored_ids: int = 0
     """Frames for ids that are unknown; they were dropped."""
@@ -117,7 +117,7 @@ class PeerStatistics(_Counters):
 
 @dataclass(frozen=True, repr=False)
 class SlowHandler(_Counters):
-    """Calls of one subject's sync handler that took longer than the budget."""
+    """Calls of one subject's synchronous handler that exceeded ``handler_budget_ms``."""
 
     count: int = 0
     """Calls."""
@@ -131,13 +131,13 @@ class NodeStatistics(_Counters):
     """A node's counters since it was opened."""
 
     connections: int = 0
-    """Connections that are open now, both ways."""
+    """Open connections, inbound and outbound."""
 
     plaintext_connections: dict[str, int] = field(default_factory=dict)
-    """Of these, those in plaintext, by the peer's node id, or by its address without one."""
+    """Open plaintext connections by the peer's node id, or by its address if it has none."""
 
     handshaking: int = 0
-    """Accepted connections that have not greeted yet."""
+    """Accepted connections whose handshake is not complete."""
 
     accepted: int = 0
     """Connections accepted."""
@@ -146,10 +146,10 @@ class NodeStatistics(_Counters):
     """Connections dialled."""
 
     tls_reloads: int = 0
-    """Times certificates, key, trust and revocation lists were replaced."""
+    """Successful reloads of certificates, key, trust and CRLs."""
 
     tls_reload_failures: int = 0
-    """Times they could not be, and the old ones were kept."""
+    """Failed reloads, after which the old settings stayed in force."""
 
     closed: dict[str, int] = field(default_factory=dict)
     """Connections that have ended, by reason."""
@@ -161,25 +161,25 @@ class NodeStatistics(_Counters):
     """Bytes written to sockets."""
 
     turns: int = 0
-    """Turns of the engine."""
+    """Iterations of the engine's loop."""
 
     turn_max_ms: float = 0.0
-    """The longest turn in milliseconds, with the handlers in it."""
+    """The longest iteration in milliseconds, including its synchronous handlers."""
 
     sent: Traffic = Traffic()
-    """What was queued for all peers."""
+    """Traffic queued for all peers."""
 
     received: Traffic = Traffic()
-    """What arrived from all peers."""
+    """Traffic received from all peers."""
 
     unconfirmed: int = 0
-    """One-way messages sent whose receiver has not confirmed them, ended connections included.
+    """One-way messages that were sent and not confirmed, including on closed connections.
 
-    A receiver confirms while it reads, and at once when either side leaves.
+    A receiver confirms as it reads, and immediately when either side shuts down.
     """
 
     undelivered: int = 0
-    """One-way messages passed on with `Message.forward` and lost with the next node."""
+    """One-way messages forwarded with `Message.forward` and lost with the next hop."""
 
     unroutable: int = 0
     """One-way messages without a receiver, or unread when their subscription was closed."""
@@ -191,10 +191,10 @@ class NodeStatistics(_Counters):
     """Deferred replies that were dropped."""
 
     handler_failures: int = 0
-    """Handlers that raised something of their own."""
+    """Handlers that raised an unexpected exception."""
 
     slow_handlers: dict[str, SlowHandler] = field(default_factory=dict)
-    """Sync handlers that took longer than the budget, by subject."""
+    """Synchronous handlers that exceeded ``handler_budget_ms``, by subject."""
 
     long_waits: dict[str, int] = field(default_factory=dict)
     """Messages, requests and streams that waited for 2 seconds or more, by limit."""

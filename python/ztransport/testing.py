@@ -1,4 +1,4 @@
-"""A small cluster of real nodes on the loopback interface, for tests of programs that use them."""
+"""Real nodes on the loopback interface, for tests."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ async def loopback_cluster(
     drain_timeout: float = DRAIN_TIMEOUT_SECONDS,
     **settings: Unpack[NodeSettings],
 ) -> AsyncIterator[list[Node]]:
-    """Open one node for each name, all in this loop and each on a port of its own.
+    """Open one node per name in the running loop, each on a free port.
 
-    Everything else is as for `ztransport.open_node`. In plaintext unless ``tls`` is given; its
-    certificate must name ``127.0.0.1``.
+    Other arguments are those of `ztransport.open_node`. The nodes use plaintext unless ``tls`` is
+    given, whose certificate must name ``127.0.0.1``.
     """
     async with AsyncExitStack() as stack:
         nodes = [

@@ -1,14 +1,13 @@
-"""Topics of a broker: bounded queues in memory, one for each partition.
+"""A broker's topics: bounded in-memory queues, one per partition.
 
-A partition numbers its messages; the number is the message's *offset*. It keeps a message
-until every present subscriber has acknowledged it, and keeps everything while it has none. So a
-message that was acknowledged to its publisher outlives both connections, and a subscriber that
-comes back is given again what it had not acknowledged.
+A message's number in its partition is its *offset*. A partition keeps a message until every current
+subscriber has acknowledged it, and keeps everything while it has no subscriber. A subscriber that
+reconnects gets its unacknowledged messages again.
 
-A topic without messages and users is forgotten. When its name is used again, its offsets go on
-above all that it had, so that a subscriber can still tell by the offset what it knows.
+A topic without messages or users is removed. If its name is used again, offsets continue above the
+earlier ones, so subscribers can still deduplicate by offset.
 
-Nothing here knows of connections: `ztransport.broker` puts these queues on the network.
+`ztransport.broker` serves these queues over the network.
 """
 
 from __future__ import annotations
@@ -29,20 +28,20 @@ if TYPE_CHECKING:
 __all__ = ["Partition", "Subscription", "Topics", "partition_of"]
 
 TOPIC_BYTES_MAX: Final = 255
-"""Bytes of a topic's name."""
+"""The maximum length of a topic's name in bytes."""
 
 PARTITIONS_MAX: Final = 4_096
-"""Partitions of a topic."""
+"""The maximum number of partitions of a topic."""
 
 BAD_REQUEST: Final = 1
-"""The code a request is rejected with whose topic or partition makes no sense."""
+"""The rejection code for an invalid topic or partition."""
 
 
 def partition_of(metadata: Mapping[str, bytes], partitions: int) -> int:
-    """Return the partition that metadata asks for, from 0 to ``partitions`` - 1.
+    """Return the partition that the metadata selects, from 0 to ``partitions`` - 1.
 
-    ``partition`` names it in decimal; else ``key`` chooses it by its CRC-32, the same in every
-    process and version; without either it is 0. Raises `Rejected` for a partition that is none.
+    ``partition`` gives it in decimal. Otherwise it is the CRC-32 of ``key`` modulo ``partitions``,
+    or 0 without a key. Raises `Rejected` for an invalid partition.
     """
     if (number := metadata.get("partition")) is not None:
         if not (number.isdigit() and len(number) <= 9 and int(number) < partitions):
@@ -54,7 +53,7 @@ def partition_of(metadata: Mapping[str, bytes], partitions: int) -> int:
 
 @dataclass(eq=False, slots=True)
 class Subscription:
-    """One subscriber's place in a partition."""
+    """One subscriber's position in a partition."""
 
     offset: int
     """The first message it has not acknowledged."""
@@ -86,7 +85,7 @@ class Partition:
 
     @property
     def subscribers_count(self) -> int:
-        """Those who take part now."""
+        """The number of current subscribers."""
         return len(self._subscriptions)
 
     @property
@@ -95,7 +94,7 @@ class Partition:
         return self.begin + len(self._messages)
 
     def append(self, batch: Sequence[bytes]) -> int:
-        """Queue as many messages as there is room for, from the first; return how many."""
+        """Queue as many messages as fit, in order, and return their number."""
         count = min(len(batch), self._messages_max - len(self._messages))
         size = sum(map(len, islice(batch, count)))
         while size > self._bytes_max - self._bytes:
@@ -124,15 +123,15 @@ class Partition:
         await self._refused.park()
 
     async def wait_delivered(self) -> None:
-        """Wait until everything is acknowledged, or nobody is there to do so."""
+        """Wait until all messages are acknowledged, or there is no subscriber."""
         while self._messages and self._subscriptions:
             await self._released.park()
 
     @contextmanager
     def subscribe(self) -> Iterator[Subscription]:
-        """Take part, from the oldest message that is kept, for the time of the block.
+        """Subscribe from the oldest queued message, for the duration of the block.
 
-        Raises `Overloaded` if the partition has all the subscribers it may have.
+        Raises `Overloaded` if the partition has the maximum number of subscribers.
         """
         if self.subscribers_count >= self._subscriptions_max:
             raise zt.Overloaded(f"the partition has {self._subscriptions_max} subscribers")
@@ -169,10 +168,10 @@ class _Topic:
 
 
 class Topics:
-    """All topics of a broker, each made on first use.
+    """All topics of a broker, each created on first use.
 
-    Topics with messages live as long as this object, whichever broker serves them: one that is
-    stopped in order leaves them as they are for the next.
+    Topics with messages live as long as this object, so another broker of the same process can take
+    them over after a graceful shutdown.
     """
 
     def __init__(
@@ -202,10 +201,10 @@ class Topics:
 
     @contextmanager
     def using(self, topic: bytes, metadata: Mapping[str, bytes]) -> Iterator[Partition]:
-        """Use the partition that `partition` returns for the time of the block.
+        """Use the result of `partition` for the duration of the block.
 
-        A topic without messages is forgotten when its last user leaves, so that wrong and old names
-        do not count towards ``topics_max``.
+        An empty topic is removed when its last user exits, so that mistyped and obsolete names do
+        not count towards ``topics_max``.
         """
         number, name = self._place(topic, metadata)
         found = self._topics[name]
@@ -220,9 +219,9 @@ class Topics:
                 self._forgotten_end = max(self._forgotten_end, *ends)
 
     def partition(self, topic: bytes, metadata: Mapping[str, bytes]) -> Partition:
-        """Return the partition that a topic's name, in UTF-8, and metadata ask for.
+        """Return the partition for a topic's name, in UTF-8, and metadata.
 
-        The topic is kept from then on. Raises `Rejected` for a name or partition that is none,
+        The topic is kept from then on. Raises `Rejected` for an invalid name or partition, and
         `LimitExceeded` for a topic beyond ``topics_max``.
         """
         number, name = self._place(topic, metadata)

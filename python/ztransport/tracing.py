@@ -1,4 +1,4 @@
-"""Spans of OpenTelemetry for requests, one-way messages, streams and their handlers.
+"""OpenTelemetry spans for requests, one-way messages, streams and their handlers.
 
 Needs the package ``opentelemetry-api``, and its SDK to record anything. Call `instrument` once,
 before handlers are set::
@@ -43,7 +43,7 @@ CALLS: Final = {
     "send": SpanKind.PRODUCER,
     "send_many": SpanKind.PRODUCER,
 }
-"""What is traced of a peer, and the kind of its spans."""
+"""The traced methods of a peer, and their span kinds."""
 
 SYSTEM: Final = {"rpc.system": "ztransport"}
 
@@ -51,9 +51,9 @@ _replaced: list[tuple[type, str, Any]] = []
 
 
 def instrument(tracer_provider: TracerProvider | None = None) -> None:
-    """Trace the calls of all peers, and the handlers that are set from now on.
+    """Trace the calls of all peers, and the handlers that are registered from now on.
 
-    It holds for Trio, asyncio and `ztransport.sync`. The span of a stream lasts until it is left.
+    It applies to Trio, asyncio and `ztransport.sync`. A stream's span ends with its block.
     """
     if _replaced:
         return
@@ -66,7 +66,7 @@ def instrument(tracer_provider: TracerProvider | None = None) -> None:
 
 
 def uninstrument() -> None:
-    """Trace no more calls; handlers that were set meanwhile stay traced."""
+    """Stop tracing calls. Handlers that were registered meanwhile stay traced."""
     while _replaced:
         owner, name, original = _replaced.pop()
         setattr(owner, name, original)

@@ -274,7 +274,7 @@ async def test_a_subscriber_that_holds_a_full_queue_is_cut_off() -> None:
         assert len(await anext(batches)) == 3
         with pytest.raises(zt.Overloaded, match="queue is full"):
             await roles.publish(peer, b"jobs", [b"m"])
-        with pytest.raises(zt.Overloaded, match="took nothing"):
+        with pytest.raises(zt.Overloaded, match="acknowledged nothing"):
             await anext(batches)
 
 

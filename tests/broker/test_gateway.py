@@ -160,12 +160,12 @@ async def test_a_broker_that_is_away_is_a_typed_error_and_harms_no_other() -> No
     ):
         broker.node.handle("echo", lambda message: message.payload)
         away = {"partition": b"1"}
-        with pytest.raises(zt.ConnectionLost, match="127.0.0.1:1 is away") as caught:
+        with pytest.raises(zt.ConnectionLost, match="127.0.0.1:1 is unreachable") as caught:
             await peer.request("echo", b"", metadata=away)
         assert caught.value.retry_safe
         for subject in ("publish", "subscribe"):
             async with peer.open_stream(subject, b"jobs", metadata=away) as stream:
-                with pytest.raises(zt.ConnectionLost, match="is away"):
+                with pytest.raises(zt.ConnectionLost, match="is unreachable"):
                     await stream.__anext__()
         assert await peer.request("echo", b"x", metadata={"partition": b"0"}) == b"x"
 
@@ -212,8 +212,8 @@ async def test_a_broker_that_comes_later_is_reached_and_one_that_refuses_harms_n
             await roles.until(lambda: not gateway.brokers.away)
             assert await peer.request("who", b"", metadata={"partition": b"1"}) == b"1"
     told = [record.getMessage() for record in caplog.records if record.name == "ztransport.gateway"]
-    assert told[-1] == f"the broker at {absent} is reached"
-    assert all(line.startswith(f"the broker at {absent} is away and dialled") for line in told[:-1])
+    assert told[-1] == f"connected to broker {absent}"
+    assert all(line.startswith(f"cannot reach broker {absent}: ") for line in told[:-1])
 
 
 async def test_requests_beyond_what_may_wait_are_shed() -> None:

@@ -125,7 +125,7 @@ def test_a_key_file_holds_bytes_or_digits(tmp_path: Path) -> None:
 
 async def test_who_is_not_answered_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(members, "ANSWER_SECONDS_MAX", 0.0)
-    with pytest.raises(zt.ConnectFailed, match=r"at 127\.0\.0\.1:1: look at"):
+    with pytest.raises(zt.ConnectFailed, match=r"at 127\.0\.0\.1:1: check"):
         await members.watch(observer("127.0.0.1:1"), print, "once")
 
 

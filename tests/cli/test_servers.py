@@ -123,7 +123,7 @@ async def test_a_gateway_says_which_broker_is_away_and_why() -> None:
             assert reached == {"address": broker, "negotiated": None}
             assert process.stderr is not None
             words = (await process.stderr.receive_some()).decode()
-            assert " WARNING the broker at 127.0.0.1:1 is away and dialled again: " in words
+            assert " WARNING cannot reach broker 127.0.0.1:1: " in words
             assert len(words.splitlines()) == 1
 
 
@@ -149,7 +149,7 @@ async def test_a_killed_broker_fails_what_it_had_and_is_found_again() -> None:
                 process.kill()
             with pytest.raises(zt.ConnectionLost):
                 await stream.__anext__()
-        with pytest.raises(zt.ConnectionLost, match="is away") as caught:
+        with pytest.raises(zt.ConnectionLost, match="is unreachable") as caught:
             await peer.request("echo", b"")
         assert caught.value.retry_safe
         async with program("broker", *PLAINTEXT, "--listen", address):

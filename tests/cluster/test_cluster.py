@@ -385,7 +385,7 @@ def test_a_taken_udp_port_is_refused_with_what_to_do(face: Face) -> None:
             host, port = str(node.address).rsplit(":", 1)
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
                 taken.bind((host, int(port)))
-                refused = pytest.raises(_errors.ConfigurationError, match="another port, or say")
+                refused = pytest.raises(_errors.ConfigurationError, match="another port, or set")
                 with refused as raised:
                     async with face.zt.open_cluster(node, key=KEY):
                         raise AssertionError("it was opened")
@@ -474,7 +474,7 @@ def test_a_rotation_names_its_laggards_and_ends_when_all_hold_the_key(face: Face
             await until(face, lambda: rotation.progress.epoch == 1)
             assert rotation.laggards == ("b",)
             assert (rotation.progress.installed, rotation.progress.present) == (1, 2)
-            with pytest.raises(_errors.ConfigurationError, match="still runs"):
+            with pytest.raises(_errors.ConfigurationError, match="still in progress"):
                 a.rotate_key(KEY)
             await b.rotate_key(NEXT_KEY)
             await rotation

@@ -157,17 +157,17 @@ def test_what_cannot_be(face: Face) -> None:
                     pass
 
     async def main() -> None:
-        await refused("listens", None)
-        await refused("takes its protocol", protocols=("zt/1",))
+        await refused("must listen", None)
+        await refused("accept its protocol", protocols=("zt/1",))
         await refused("not sealed", key=bytes(32))
         await refused("not sealed", sealing="cluster-key")
-        await refused("UDP alone", transport="tcp")
+        await refused("only over UDP", transport="tcp")
         await refused("host:port", seeds=["nowhere"])
         await refused("host:port", seeds=["host:65536"])
         await refused("seeds is 65", seeds=["127.0.0.1:1"] * 65)
         await refused("texts in UTF-8", properties={"a": b"\xff"})
-        await refused("more properties", properties={str(n): "" for n in range(65)})
-        await refused("larger", properties={"a": "x" * 32_768})
+        await refused("too many properties", properties={str(n): "" for n in range(65)})
+        await refused("too large", properties={"a": "x" * 32_768})
 
     face.run(main)
 

@@ -59,7 +59,7 @@ def test_zones_work_by_name_by_index_and_from_name_resolution():
 def test_an_unknown_zone_is_refused_with_the_known_ones():
     with open_blocking(None) as node:
         for use in (node.connect, node.listen):
-            with pytest.raises(zt.ConfigurationError, match="no network interface here.* lo"):
+            with pytest.raises(zt.ConfigurationError, match="not a network interface here.* lo"):
                 use("[::1%nowhere]:9000")
 
 

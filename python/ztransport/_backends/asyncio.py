@@ -1,4 +1,4 @@
-"""The driver for asyncio, on the standard loop and uvloop: one reader, one callback, a pool."""
+"""The backend for asyncio and uvloop: one reader, one callback and a pool of handler tasks."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ async def outlast(
 
 
 class Loader:
-    """Calls what may block in a thread, one at a time; a call that hangs keeps no program."""
+    """Runs blocking calls in a thread, one at a time. A hung call does not block exit."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()

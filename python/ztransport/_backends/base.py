@@ -1,4 +1,4 @@
-"""Which host loop runs, and what a node needs of it: `_trio` and `_asyncio` are the two drivers."""
+"""Detects the running event loop, and defines the interface of its backend."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Loop(Protocol):
 
 
 class Loader(Protocol):
-    """Calls what may block in a thread, one at a time; a call that hangs keeps no program."""
+    """Runs blocking calls in a thread, one at a time. A hung call does not block exit."""
 
     async def run(self, load: Callable[[], Loaded]) -> Loaded:
         """Return what ``load`` returns. Cancelled, it goes on, and its result is dropped."""
@@ -71,7 +71,7 @@ class Background(Protocol):
 
 
 class Driver(Protocol):
-    """All that differs between the host loops. A task awaits a `Waiter` alike on each."""
+    """The operations that differ between event loops. Awaiting a `Waiter` works on all."""
 
     def Loader(self) -> Loader:  # noqa: N802
         """Make what loads files."""
@@ -118,5 +118,5 @@ def running() -> Driver:
         from ztransport._backends import asyncio as _asyncio
 
         return _asyncio
-    text = "a node lives in a running loop of asyncio or Trio: open it in an `async def` there"
-    raise NotSupported(f"{text}. Here is {library}")
+    text = "a node needs a running loop of asyncio or Trio: open it in an `async def`"
+    raise NotSupported(f"{text}. Found {library}")

@@ -1,4 +1,4 @@
-"""Host names, which the host loop looks up: the engine never waits for a name server."""
+"""Name resolution. The event loop does it, so that the engine never blocks."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def with_zone_index(address: str) -> str:
         return f"[{ip}%{socket.if_nametoindex(zone)}]:{port}"
     except (OSError, ValueError):
         known = ", ".join(name for _, name in socket.if_nameindex())
-        text = f"the zone in {address!r} is no network interface here: use one of {known}"
+        text = f"the zone in {address!r} is not a network interface here: use one of {known}"
         raise ConfigurationError(text) from None
 
 

@@ -1,4 +1,4 @@
-"""The driver for Trio: two tasks of its own, a pool for handlers, and the engine between them."""
+"""The backend for Trio: two system tasks and a pool of handler tasks."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def look_up(host: str, port: int) -> list[Any]:
 
 
 class Loader:
-    """Calls what may block in a thread, one at a time; a call that hangs keeps no program."""
+    """Runs blocking calls in a thread, one at a time. A hung call does not block exit."""
 
     def __init__(self) -> None:
         # Of its own: threads of the program's may all be busy.
@@ -163,7 +163,7 @@ class Background:
 
 
 class _Spin(trio.abc.Instrument):
-    """Looks for work for a moment when Trio is about to block: no task is runnable then."""
+    """Busy-polls briefly when Trio is about to block, at which point no task is runnable."""
 
     def __init__(self, engine: Engine) -> None:
         self._spin = engine.spin

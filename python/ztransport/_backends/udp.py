@@ -1,4 +1,4 @@
-"""A UDP socket on either host loop: names are looked up, and what cannot be sent is counted."""
+"""A UDP socket for any backend. It resolves names and counts failed sends."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Peers under a test's clock: a call's time-out is in the same time as the rest of the program.
+"""Peers under a mock clock, whose request timeouts follow that clock.
 
-Heartbeats and all else that the engine does stay in real time, as its sockets do.
+Keepalives and the engine's other timers stay in real time, like its sockets.
 """
 
 from __future__ import annotations

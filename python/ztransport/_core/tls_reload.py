@@ -1,7 +1,7 @@
-"""The files of a node's TLS while it runs: looked at, loaded again, put in force or refused.
+"""Watches and reloads a running node's TLS files.
 
-What blocks is for a worker thread: file systems may be remote, and a password may take a second to
-become a key.
+Blocking work runs in a worker thread: file systems may be remote, and decrypting a key can take a
+second.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ async def begin(tls: TLSConfig | None, loader: Loader) -> tuple[Rotation | None,
 
 
 class Rotation:
-    """What a node's certificates, key, trust and lists are loaded from, and whether it changed."""
+    """The sources of a node's certificates, key, trust and CRLs, and whether they changed."""
 
     def __init__(self, tls: TLSConfig) -> None:
         self._tls = tls
@@ -102,7 +102,7 @@ class Rotation:
 
 
 class Stamp(NamedTuple):
-    """What tells a file from the one that was there before."""
+    """The file metadata by which a change is detected."""
 
     device: int
     inode: int
@@ -122,7 +122,7 @@ def stamp(file: Path) -> Stamp | None:
 
 
 class Rotating(NodeCore):
-    """A node that takes other certificates, keys and trust while it runs."""
+    """The part of a node that reloads TLS settings at run time."""
 
     _rotation: Rotation | None = None
     _driver: Driver

@@ -1,7 +1,7 @@
-"""The `ztransport` command. No logic here: commands parse, call, print, and choose an exit code.
+"""The `ztransport` command. Commands only parse, call, print and choose an exit code.
 
-0 is success, 2 a mistake of the caller or of the machine, told in one line with how to mend it.
-`ztransport bench` is in the package ztransport-bench, which this one finds by its entry point.
+Exit code 0 is success, and 2 a usage or environment error, reported in one line with its remedy.
+`ztransport bench` is in the package ztransport-bench, and is found through an entry point.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ PASSED_ON = {"allow_extra_args": True, "ignore_unknown_options": True, "help_opt
 
 @app.command("broker", context_settings=PASSED_ON)
 def broker_command(context: typer.Context) -> None:
-    """Queue and push messages, and answer requests."""
+    """Queue and push messages, and handle requests."""
     serving.run_command("broker", context.args)
 
 
@@ -78,7 +78,7 @@ def gateway_command(context: typer.Context) -> None:
 
 @app.command("edge", context_settings=PASSED_ON)
 def edge_command(context: typer.Context) -> None:
-    """Authenticate, authorise and audit the gRPC calls of client applications."""
+    """Authenticate, authorize and audit gRPC calls."""
     serving.run_command("edge", context.args)
 
 
@@ -90,27 +90,32 @@ def request_command(context: typer.Context) -> None:
 
 @app.command("members")
 def members_command(
-    seeds: Annotated[list[str], typer.Argument(metavar="HOST:PORT...")],
+    seeds: Annotated[
+        list[str], typer.Argument(metavar="HOST:PORT", help="Seeds: members to join.")
+    ],
     cluster: Annotated[str, typer.Option(help="The cluster's name.")],
     key_file: Annotated[
         Path | None, typer.Option(help="The cluster key: 32 bytes or 64 hexadecimal digits.")
     ] = None,
-    sealing: Annotated[str | None, typer.Option(help="none, if nothing is sealed.")] = None,
-    protocol: Annotated[str, typer.Option(help="zt/1 or zeebe.")] = "zt/1",
-    transport: Annotated[str, typer.Option(help="udp or tcp.")] = "udp",
-    listen: Annotated[str, typer.Option(help="Where to listen.")] = "127.0.0.1:0",
+    sealing: Annotated[str | None, typer.Option(help="Set to none for plaintext gossip.")] = None,
+    protocol: Annotated[str, typer.Option(help="Membership protocol: zt/1 or zeebe.")] = "zt/1",
+    transport: Annotated[str, typer.Option(help="Gossip transport: udp or tcp.")] = "udp",
+    listen: Annotated[
+        str, typer.Option(help="HOST:PORT of the observer; members must reach it.")
+    ] = "127.0.0.1:0",
     certificate_chain: Annotated[
         Path | None, typer.Option(help="TLS certificate and issuers.")
     ] = None,
-    private_key: Annotated[Path | None, typer.Option(help="Its key.")] = None,
+    private_key: Annotated[Path | None, typer.Option(help="The certificate's key.")] = None,
     trust: Annotated[
         list[str] | None, typer.Option(help="Trusted CAs: a file, chain (default) or system.")
     ] = None,
-    once: Annotated[bool, typer.Option(help="Show the table once and leave.")] = False,
+    once: Annotated[bool, typer.Option(help="Show the table once and exit.")] = False,
 ) -> None:
-    """Show a cluster's members as a live table, or their changes line by line where no terminal is.
+    """Show the members of a cluster.
 
-    To be told, it joins them as an observer.
+    It joins as an observer and shows a live table, or one line per change if the output is not a
+    terminal.
     """
     check_given("--cluster", cluster)
     tls = None
@@ -135,7 +140,7 @@ def members_command(
 
 @app.command("bench", context_settings=PASSED_ON)
 def bench_command(context: typer.Context) -> None:
-    """Measure what encryption costs; needs the package ztransport-bench."""
+    """Run benchmarks (needs the package ztransport-bench)."""
     from importlib import metadata
 
     found = metadata.entry_points(group="ztransport.commands", name="bench")

@@ -25,13 +25,13 @@ TOPICS: Final = (
 CREDIT: Final = Setting(
     "credit_timeout",
     SECONDS,
-    "Cut off a subscriber that consumes nothing for this long.",
+    "Drop a subscriber that is behind and acknowledges nothing for this long.",
     CREDIT_TIMEOUT_SECONDS,
 )
 
 
 async def _broker(settings: Settings) -> None:
-    """Queue and push messages, and answer requests on the subject echo."""
+    """Queue and push messages, and reply to requests on the subject echo."""
     topics = Topics(**settings.fields(TOPICS))
     async with open_broker(
         topics=topics, credit_timeout=settings["credit_timeout"], **server_arguments(settings)
@@ -39,7 +39,7 @@ async def _broker(settings: Settings) -> None:
         broker.node.handle("echo", lambda message: message.payload)
         await serve(settings, broker.node)
     if left := sum(map(len, topics)):
-        sys.stderr.write(f"ztransport broker: nobody took {left} messages; they are lost now\n")
+        sys.stderr.write(f"ztransport broker: {left} undelivered messages are lost\n")
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

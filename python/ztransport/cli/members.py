@@ -1,4 +1,4 @@
-"""A live table of a cluster's members, for the command line: it joins as an observer."""
+"""The command `ztransport members`, which joins a cluster as an observer."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ HOME_AND_CLEAR: Final = "\x1b[H\x1b[J"
 
 @dataclass(frozen=True, slots=True)
 class Observer:
-    """How to look at a cluster."""
+    """The settings for observing a cluster."""
 
     seeds: tuple[str, ...]
     cluster: str
@@ -49,7 +49,7 @@ class Observer:
         """Refuse what `open_cluster` would refuse, in the words of the command line."""
         if self.protocol == "zeebe":
             if self.key is not None or self.sealing not in (None, "none"):
-                text = "Zeebe's gossip is not sealed: leave --key-file and --sealing out"
+                text = "Zeebe's gossip is not sealed: omit --key-file and --sealing"
                 raise zt.ConfigurationError(text)
         elif (self.key is None) != (self.sealing == "none"):
             text = "how is the cluster sealed? Give its key with --key-file FILE, or --sealing none"
@@ -137,8 +137,8 @@ async def _answered(cluster: Cluster, observer: Observer) -> None:
         return
     if len(cluster.members) == 1:
         places = " or ".join(observer.seeds)
-        text = f"no member has answered at {places}: look at the address, --cluster, the key"
-        raise zt.ConnectFailed(f"{text}, --protocol and --transport; others are not answered")
+        text = f"no member has answered at {places}: check the address, --cluster, the key"
+        raise zt.ConnectFailed(f"{text}, --protocol and --transport; members ignore a mismatch")
 
 
 async def _tell(cluster: Cluster, show: Callable[[str], None]) -> None:

@@ -1,4 +1,4 @@
-"""Opening a membership, and the one that speaks the native protocol."""
+"""`open_cluster`, and membership over the native gossip protocol."""
 
 from __future__ import annotations
 
@@ -28,20 +28,20 @@ if TYPE_CHECKING:
     from ztransport.cluster._base import Cluster
 
 Sealing = Literal["cluster-key", "none"]
-"""How membership traffic is protected; ``none`` must be said."""
+"""How gossip is protected. Plaintext must be chosen explicitly with ``none``."""
 
 Transport = Literal["udp", "tcp"]
-"""What membership traffic travels over: datagrams, or the connections of the node."""
+"""The transport for gossip: UDP, or the node's connections."""
 
 ClusterProtocol = Literal["zt/1", "zeebe"]
-"""Which membership protocol is spoken."""
+"""The membership protocol."""
 
 PROBE_TIMEOUT_MS_MIN: Final = 50
-"""The shortest wait for an answer, unless the longest is shorter."""
+"""The minimum probe timeout, unless the maximum is lower."""
 
 FAILURE_TIMEOUT_MS_MAX: Final = 600_000
 SYNC_INTERVAL_MS_MIN: Final = 100
-"""Where the native protocol takes less than Zeebe's."""
+"""The native protocol's range is narrower than Zeebe's."""
 
 
 @asynccontextmanager
@@ -58,25 +58,25 @@ async def open_cluster(
     key_epoch: int = 0,
     leave_timeout: float = LEAVE_TIMEOUT_SECONDS,
 ) -> AsyncIterator[Cluster]:
-    """Make a node a member of its cluster for the time of an ``async with`` block.
+    """Make a node a member of its cluster for the duration of an ``async with`` block.
 
-    The member's name is the node's ``node_id`` and its address the one the node advertises, with
-    UDP on the port the node listens on. ``seeds`` are up to 64 addresses ``host:port`` of members;
-    one that is there is enough, and a node's own does no harm. Without seeds it is the first.
+    The member has the node's ``node_id`` and advertised address, and gossips on the UDP port of the
+    same number. ``seeds`` are up to 64 ``host:port`` addresses of members. One reachable seed is
+    enough, and the node's own address may be among them. The first member needs none.
 
-    ``key`` is 32 random bytes that all members share, and ``key_epoch`` counts its rotations
-    modulo 256. Without a key nothing is sealed, which must be said with ``sealing="none"``.
-    ``properties`` are at most 768 bytes in all; values that are texts are sent as UTF-8.
+    ``key`` is 32 random bytes that all members share, and ``key_epoch`` counts its rotations modulo
+    256. For plaintext gossip, pass ``sealing="none"`` instead. ``properties`` are at most 768 bytes
+    in total; strings are sent as UTF-8.
 
-    With ``transport="tcp"`` no UDP is used: everything travels over authenticated connections of
-    the node. Members of both kinds form one cluster, so that they can be changed one by one.
+    With ``transport="tcp"``, gossip uses the node's connections instead of UDP. Members of both
+    kinds interoperate, so a cluster can switch one member at a time.
 
-    ``protocol="zeebe"`` joins a cluster of Zeebe 8.5, whose gossip is in the clear:
-    the node must take Zeebe's protocol, properties are texts of at most 32 KiB, and ``key``,
-    ``sealing="cluster-key"`` and ``transport="tcp"`` cannot be.
+    ``protocol="zeebe"`` joins a Zeebe 8.5 cluster, whose gossip is plaintext. The node must accept
+    Zeebe's protocol, and properties are strings of at most 32 KiB in total. ``key``,
+    ``sealing="cluster-key"`` and ``transport="tcp"`` are not supported.
 
-    Leaving the block tells the others, for at most ``leave_timeout`` seconds, whatever is cancelled
-    around it. Raises `ConfigurationError` for what cannot be. (docs/protocol/gossip.md)
+    On exit the member announces that it leaves, for up to ``leave_timeout`` seconds, even if the
+    block is cancelled. Raises `ConfigurationError` for invalid arguments.
     """
     check_type("settings", settings, ClusterSettings)
     check_seconds("leave_timeout", leave_timeout)
@@ -121,9 +121,9 @@ def _refuse_what_zeebe_lacks(
     key: bytes | None, sealing: Sealing | None, transport: Transport
 ) -> None:
     if key is not None or sealing not in (None, "none"):
-        raise ConfigurationError("Zeebe's gossip is not sealed: leave key and sealing out")
+        raise ConfigurationError("Zeebe's gossip is not sealed: omit key and sealing")
     if transport != "udp":
-        raise ConfigurationError("Zeebe 8.5 gossips over UDP alone: leave transport out")
+        raise ConfigurationError("Zeebe 8.5 gossips only over UDP: omit transport")
 
 
 def native(settings: ClusterSettings | None) -> dict[str, int]:
@@ -161,29 +161,29 @@ class NativeCluster(membership.Cluster):
         self._core = Membership(node, properties=dict(properties), changed=self._take, **chosen)
 
     async def converged(self) -> None:
-        """Wait until this member has joined and all it hears from have the same view.
+        """Wait until this member has joined and its view matches those it receives.
 
-        The view has been the same then for as long as a rumour needs to reach everybody. Without
-        an answer from a seed it waits on. Raises `Closed` once this member has left.
+        The views must have matched for one dissemination time. If no seed replies, it keeps
+        waiting. Raises `Closed` once this member has left.
         """
         while not self._is_converged():
             await self._changed()
 
     def update_properties(self, properties: Mapping[str, bytes | str]) -> Done:
-        """Tell all members other properties, at most 768 bytes in all.
+        """Replace this member's properties, at most 768 bytes in total.
 
-        It takes effect at once; the result may be awaited. Raises `ConfigurationError` for
-        properties that cannot be sent, and `Closed` once this member has left.
+        It takes effect immediately; awaiting the result is optional. Raises `ConfigurationError`
+        for invalid properties, and `Closed` once this member has left.
         """
         self._check_member()
         self._core.update_properties(dict(membership.encoded(properties)))
         return Done()
 
     async def leave(self) -> None:
-        """Leave for good and wait until that was told. Cancelled, it goes on leaving.
+        """Leave the cluster, and wait until that is announced. Cancelling does not stop it.
 
-        The others know within a round trip; it is repeated for some rounds, in case it is lost.
-        A member that was told to leave while it joins waits up to two seconds for somebody to tell.
+        The announcement is retransmitted for several rounds. A member that is still joining first
+        waits up to two seconds for its seed.
         """
         if not self._ended:
             self._core.leave()
@@ -191,12 +191,12 @@ class NativeCluster(membership.Cluster):
             await self._changed()
 
     def rotate_key(self, key: bytes) -> KeyRotation:
-        """Begin to replace the cluster key by ``key``, 32 random bytes, on this member.
+        """Start replacing the cluster key with ``key``, 32 random bytes, on this member.
 
-        Do the same on every member, in any order and at any time, over a channel that the old key
-        does not protect. Members that hold both keys use the new one among themselves; the old
-        one is forgotten when all hold the new. Awaiting the result waits for that. Raises
-        `ConfigurationError` while another rotation runs, and `Closed` once this member has left.
+        Call it on every member, in any order. Distribute the key over a channel that does not
+        depend on the old one. The old key is discarded when all members have the new one; await the
+        result to wait for that. Raises `ConfigurationError` during another rotation, and `Closed`
+        once this member has left.
         """
         self._check_member()
         return _Rotation(self, self._core.install_key(membership.key_bytes(key)))
@@ -252,7 +252,7 @@ class NativeCluster(membership.Cluster):
         if end == "left":
             return None
         if end == "failed":
-            return Error("the gossip thread has failed: this node is no member any more")
+            return Error("the gossip thread has failed: this node is no longer a member")
         if end == "key_retired":
             rotation = self._rotation()
             assert rotation is not None, "a key was refused"
@@ -278,7 +278,7 @@ class NativeCluster(membership.Cluster):
 
 
 class _Rotation(KeyRotation):
-    """A rotation that was begun at a native cluster."""
+    """A key rotation of the native protocol."""
 
     def __init__(self, cluster: NativeCluster, epoch: int) -> None:
         self._cluster = cluster

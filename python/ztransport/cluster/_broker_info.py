@@ -1,4 +1,4 @@
-"""What a Zeebe broker says of itself in its property ``brokerInfo``."""
+"""Decodes the ``brokerInfo`` property of a Zeebe broker."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ BROKER_INFO: Final = "brokerInfo"
 """The key of the property."""
 
 PartitionRole = Literal["leader", "follower", "inactive", "unknown"]
-"""What a broker does in a partition; ``unknown`` is a newer release's word."""
+"""A broker's role in a partition; ``unknown`` is a value from a newer release."""
 
 PartitionHealth = Literal["healthy", "unhealthy", "dead", "unknown"]
-"""How a partition does on a broker; ``unknown`` is a newer release's word."""
+"""A partition's health on a broker; ``unknown`` is a value from a newer release."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerInfo:
-    """Partitions, roles, terms and health of one broker, as Zeebe's class of this name has them."""
+    """The partitions, roles, terms and health of one broker, as in Zeebe's ``BrokerInfo``."""
 
     node_id: int
     """The broker's number, from 0."""
@@ -37,7 +37,7 @@ class BrokerInfo:
     version: str
     """The broker's release."""
     addresses: Mapping[str, str] = field(hash=False)
-    """Addresses by what they are for; ``commandApi`` takes commands."""
+    """Addresses by purpose, such as ``commandApi``."""
     roles: Mapping[int, PartitionRole] = field(hash=False)
     """The broker's role by partition, at most 254."""
     terms: Mapping[int, int] = field(hash=False)
@@ -61,9 +61,9 @@ class BrokerInfo:
 
 
 def broker_info(properties: Mapping[str, bytes]) -> BrokerInfo | None:
-    """Read ``brokerInfo`` out of a member's properties; none if it is no broker.
+    """Decode ``brokerInfo`` from a member's properties; `None` if it is not a broker.
 
-    Raises `ProtocolError` if the property is there and cannot be read.
+    Raises `ProtocolError` if the property is malformed.
     """
     value = properties.get(BROKER_INFO)
     return None if value is None else BrokerInfo.decode(value)

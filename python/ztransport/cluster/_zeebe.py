@@ -1,4 +1,4 @@
-"""Membership of a cluster of Zeebe's: SWIM over its messaging, gossip over UDP, in the clear."""
+"""Membership of a Zeebe cluster: SWIM over its messaging, and plaintext gossip over UDP."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ PROBE_REQUEST: Final = "atomix-membership-probe-request"
 SYNC: Final = "atomix-membership-sync"
 
 VERSION: Final = (8, 5, 8)
-"""The release a member says it runs, unless told otherwise: the one it was tested with."""
+"""The Zeebe release that a member advertises by default: the one it was tested with."""
 
 CONNECTIONS_MAX: Final = 64
 """Connections to members that are kept for the next request."""
 
 REFUSED_CODE: Final = 1
-"""The code of a request that is not taken: malformed, or this member has left."""
+"""The code of a rejected request: it is malformed, or this member has left."""
 
 
 @asynccontextmanager
@@ -52,19 +52,19 @@ async def open_zeebe_cluster(
     version: tuple[int, int, int] = VERSION,
     leave_timeout: float = LEAVE_TIMEOUT_SECONDS,
 ) -> AsyncIterator[ZeebeCluster]:
-    """Make a node a member of a Zeebe cluster for the time of an ``async with`` block.
+    """Make a node a member of a Zeebe cluster for the duration of an ``async with`` block.
 
-    The member's id is the node's ``node_id`` (a broker's is its number) and its address the one
-    the node advertises. The node must take Zeebe's protocol (``protocols=("zt/1", "zeebe")``), and
-    the UDP port of the same number must be free: Zeebe's members send their gossip there.
+    The member has the node's ``node_id`` (a broker's is its number) and advertised address. The
+    node must accept Zeebe's protocol (``protocols=("zt/1", "zeebe")``), and the UDP port of the
+    same number must be free.
 
-    ``seeds`` are up to 64 contact points ``host:port``. ``properties`` are texts of at most 32 KiB
-    in all. ``settings`` are Zeebe's own, with Zeebe's defaults. Members take a ``version`` that
-    changes for another member.
+    ``seeds`` are up to 64 contact points ``host:port``. ``properties`` are strings of at most 32
+    KiB in total. ``settings`` has Zeebe's defaults. Zeebe treats a changed ``version`` as another
+    member.
 
-    Zeebe's gossip is neither sealed nor signed: whoever reaches the UDP port may say anything of
-    anybody. Leaving the block tells the others, for at most ``leave_timeout``
-    seconds, whatever is cancelled around it. Raises `ConfigurationError` for what cannot be.
+    Zeebe's gossip is not authenticated: anyone who can reach the UDP port can forge it. On exit the
+    member announces that it leaves, for up to ``leave_timeout`` seconds, even if the block is
+    cancelled. Raises `ConfigurationError` for invalid arguments.
     """
     cluster = ZeebeCluster(
         node,
@@ -103,9 +103,9 @@ class ZeebeCluster(membership.Cluster):
         self._datagrams = Datagrams(self._background, *bound)
 
     async def converged(self) -> None:
-        """Wait until some member's list of all members is what is known here.
+        """Wait until another member's view matches the local one.
 
-        Without an answer from a seed it waits on. Raises `Closed` once this member has left.
+        If no seed replies, it keeps waiting. Raises `Closed` once this member has left.
         """
         self._check_member()
         while not self._machine.is_converged:
@@ -113,11 +113,11 @@ class ZeebeCluster(membership.Cluster):
             self._check_member()
 
     def update_properties(self, properties: Mapping[str, bytes | str]) -> Done:
-        """Tell all members other properties: texts of at most 32 KiB in all.
+        """Replace this member's properties: strings of at most 32 KiB in total.
 
-        It takes effect at once; the result may be awaited. A real member keeps those that are left
-        out. Raises `ConfigurationError` for properties that cannot be sent, and `Closed` once this
-        member has left.
+        It takes effect immediately; awaiting the result is optional. Zeebe's own members keep
+        properties that are omitted. Raises `ConfigurationError` for invalid properties, and
+        `Closed` once this member has left.
         """
         self._check_member()
         self._machine.update_properties(time.monotonic(), _texts(properties))
@@ -125,10 +125,10 @@ class ZeebeCluster(membership.Cluster):
         return Done()
 
     async def leave(self) -> None:
-        """Leave for good and wait until that was told. Cancelled, it goes on leaving.
+        """Leave the cluster, and wait until that is announced. Cancelling does not stop it.
 
-        Zeebe's protocol has no farewell. A member that calls itself dead is believed, so that it is
-        gone at once for all that hear it, and over a connection they do.
+        Zeebe's protocol has no leave message. The member declares itself dead instead, which the
+        others accept immediately.
         """
         self._machine.leave()
         self._step()
@@ -194,9 +194,9 @@ class ZeebeCluster(membership.Cluster):
             self._end(None)
 
     def _failed(self, error: Exception) -> None:
-        """Work of ours has failed: this node is no member any more."""
+        """Work of ours has failed: this node is no longer a member."""
         if not self._ended:
-            failure = Error("the membership has failed: this node is no member any more")
+            failure = Error("the membership has failed: this node is no longer a member")
             failure.__cause__ = error
             self._machine.leave()
             self._end(failure)
@@ -326,9 +326,9 @@ def _addresses(node: Node) -> tuple[tuple[str, int], tuple[str, int]]:
     """What others are told, and what was bound."""
     address, takes_zeebe = node._advertised()
     if not node.address:
-        raise ConfigurationError("a member listens: open its node with an address")
+        raise ConfigurationError("a member must listen: open its node with an address")
     if not takes_zeebe:
-        text = 'a member of a Zeebe cluster takes its protocol: protocols=("zt/1", "zeebe")'
+        text = 'a Zeebe member must accept its protocol: set protocols=("zt/1", "zeebe")'
         raise ConfigurationError(text)
     return host_port(address), host_port(node.address)
 

@@ -1,4 +1,4 @@
-"""The same names as `ztransport` without ``await``: for Flask, Django, Celery and scripts.
+"""The blocking API, for Flask, Django, Celery and scripts. It has the names of `ztransport`.
 
 ::
 
@@ -8,8 +8,8 @@
         orders = node.connect("127.0.0.1:9000")
         print(orders.request("orders.get", b"7", timeout=1.0))
 
-One background thread serves all nodes of the process, and any number of threads may use them. What
-was opened before ``os.fork()`` works only in the parent: open a node in the child.
+One background thread serves all nodes of the process, and any thread may use them. Nodes do not
+survive ``os.fork()``: open a new one in the child.
 """
 
 from ztransport import __version__ as __version__

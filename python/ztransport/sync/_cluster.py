@@ -1,4 +1,4 @@
-"""Membership of a cluster whose methods block."""
+"""Cluster membership in the blocking API."""
 
 from __future__ import annotations
 
@@ -29,22 +29,22 @@ class MemberEvents(Iterating[MemberEvent]):
 
 
 class KeyRotation(Handle[membership.KeyRotation]):
-    """A replacement of the cluster key that was begun here. It goes on by itself."""
+    """A key rotation that was started on this member. It proceeds in the background."""
 
     __slots__ = ()
 
     @property
     def progress(self) -> RotationProgress:
-        """How far it is."""
+        """The rotation's progress."""
         return self._loop.call(lambda: self._inner.progress)
 
     @property
     def laggards(self) -> tuple[str, ...]:
-        """Names of the members it waits for, at most 32."""
+        """The names of up to 32 members that lack the new key."""
         return self.progress.laggards
 
     def wait(self) -> None:
-        """Wait until all members hold the new key and the old one is forgotten."""
+        """Wait until all members have the new key and the old one is discarded."""
 
         async def finished() -> None:
             await self._inner
@@ -72,19 +72,19 @@ class Cluster(Opened[membership.Cluster]):
         return MemberEvents(self._loop, self._loop.call(self._inner.events))
 
     def converged(self) -> None:
-        """Wait until this member has joined and all it hears from have the same view."""
+        """Wait until this member has joined and its view matches those it receives."""
         self._loop.run(self._inner.converged)
 
     def update_properties(self, properties: Mapping[str, bytes | str]) -> None:
-        """Tell all members other properties."""
+        """Replace this member's properties."""
         self._loop.do(self._inner.update_properties, properties)
 
     def leave(self) -> None:
-        """Leave for good and wait until that was told."""
+        """Leave the cluster, and wait until that is announced."""
         self._loop.do(self._inner.leave)
 
     def rotate_key(self, key: bytes) -> KeyRotation:
-        """Begin to replace the cluster key here."""
+        """Start replacing the cluster key on this member."""
         return KeyRotation(self._loop.call(self._inner.rotate_key, key), self._loop)
 
     def statistics(self) -> ClusterStatistics:

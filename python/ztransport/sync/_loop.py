@@ -1,4 +1,4 @@
-"""One asyncio loop in a thread of its own, for programs that do not await."""
+"""The background asyncio loop and the thread pools of the blocking API."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ Parameters = ParamSpec("Parameters")
 
 
 class _Limit(threading.local):
-    """When the waits of this thread end, on the monotonic clock."""
+    """This thread's deadline, on the monotonic clock."""
 
     ends_at: float | None = None
 
@@ -55,15 +55,15 @@ _limit = _Limit()
 
 @contextmanager
 def timeout(seconds: float) -> Iterator[None]:
-    """End every wait in the block with `DeadlineExceeded` once ``seconds`` have passed.
+    """Make blocking calls in the block raise `DeadlineExceeded` once ``seconds`` have passed.
 
-    It holds for the calls of this thread. An inner block cannot prolong an outer one::
+    It applies to this thread's calls. An inner block cannot extend an outer one::
 
         with zt.timeout(5.0):
             message = next(subscription)
     """
-    if check_seconds("a time-out", seconds) < 0:
-        raise ConfigurationError(f"a time-out is a number of seconds from 0, not {seconds!r}")
+    if check_seconds("a timeout", seconds) < 0:
+        raise ConfigurationError(f"a timeout is a number of seconds from 0, not {seconds!r}")
     outer, ends_at = _limit.ends_at, time.monotonic() + seconds
     _limit.ends_at = ends_at if outer is None else min(outer, ends_at)
     try:
@@ -125,7 +125,7 @@ class BackgroundLoop:
         try:
             return cast("Result", task.result())
         except asyncio.CancelledError:
-            text = "the time of the `timeout` block around this call is over"
+            text = "the enclosing `timeout` block has expired"
             raise DeadlineExceeded(text) from None
         finally:
             # An error holds this frame, and the task holds the error.
@@ -214,7 +214,7 @@ class BackgroundLoop:
             )
             raise UsedAfterFork(text)
         if self._loop.is_closed():
-            raise Closed("the interpreter is ending, and all nodes are closed")
+            raise Closed("the interpreter is exiting, and all nodes are closed")
         if threading.current_thread() is self._thread:
             text = (
                 "a call in the loop's own thread would wait for itself: a finalizer can send and "
@@ -249,9 +249,9 @@ def _copy(argument: Any) -> Any:
 
 
 class Threads:
-    """Daemon threads for calls that may block: at most ``count_max``, and the rest waits.
+    """A pool of at most ``count_max`` daemon threads for blocking calls.
 
-    Unlike an executor's they do not keep the interpreter from ending.
+    Unlike an executor's threads, they do not keep the interpreter from exiting.
     """
 
     def __init__(self, count_max: int, on_long_wait: Callable[[], None]) -> None:

@@ -1,4 +1,4 @@
-"""Nodes whose methods block, and whose handlers may."""
+"""Nodes of the blocking API."""
 
 from __future__ import annotations
 
@@ -45,17 +45,17 @@ STREAM_THREADS: Final = 1_024
 """The same for stream handlers, which keep their threads while their streams are idle."""
 
 LATER: Final[Any] = ...
-"""Stands for a handler that a decorator brings."""
+"""A placeholder for the handler when `Node.handle` is used as a decorator."""
 
 Handling = TypeVar("Handling", bound="Callable[[Message], Payload | None]")
 HandlingStreams = TypeVar("HandlingStreams", bound="Callable[[Stream], None]")
 
 
 class Node(Opened[awaited.Node]):
-    """One member of a cluster: it listens, dials, and answers what is asked of it.
+    """An endpoint that listens, dials and handles calls.
 
-    It is open until it is closed, its ``with`` block ends or the program does. Closing drains it
-    first; what still waits for its peers then raises `Closed`.
+    It stays open until `close`, the end of its ``with`` block, or interpreter exit. Closing drains
+    it first; calls that still wait then raise `Closed`.
     """
 
     __slots__ = ("_seen", "_threads")
@@ -83,18 +83,18 @@ class Node(Opened[awaited.Node]):
 
     @property
     def node_id(self) -> str:
-        """The name it greets with."""
+        """The name that it sends in the handshake."""
         return self._inner.node_id
 
     @property
     def peers(self) -> tuple[Peer, ...]:
-        """Who is connected now, both ways."""
+        """The connected peers, inbound and outbound."""
         node = self._inner
         self._seen.changes, peers = self._loop.call(lambda: (node._peer_changes(), node.peers))
         return tuple(Peer(inner, self._loop) for inner in peers)
 
     def peers_changed(self) -> None:
-        """Wait until a peer comes or goes, unless one has since this thread last read `peers`.
+        """Wait until `peers` has changed since this thread last read it.
 
         To wait for three of them: ``while len(node.peers) < 3: node.peers_changed()``.
         """
@@ -108,9 +108,9 @@ class Node(Opened[awaited.Node]):
         self._seen.changes = self._loop.run(changed)
 
     def listen(self, address: str) -> str:
-        """Begin to listen, and return the address that was bound.
+        """Start listening, and return the bound address.
 
-        For a node that was opened with ``None``: nobody can call it before its handlers are set.
+        Use it on a node that was opened with ``None``, to register handlers before calls arrive.
         """
         return self._loop.run(self._inner.listen, address)
 
@@ -121,10 +121,11 @@ class Node(Opened[awaited.Node]):
     def handle(
         self, subject: str, handler: Handling = LATER
     ) -> Handling | Callable[[Handling], Handling]:
-        """Answer requests and one-way messages on ``subject`` with what ``handler`` returns.
+        """Register ``handler`` for requests and one-way messages on ``subject``.
 
-        The handler is a plain function. It runs in one of the node's ``handler_threads`` and may
-        block; calls beyond that number wait. It runs to its end even if its caller gives up.
+        The handler is a synchronous function that returns the reply. It runs in one of the node's
+        ``handler_threads`` and may block; further calls wait for a thread. It is not cancelled when
+        its caller times out.
 
         Without ``handler`` it is a decorator: ``@node.handle("orders")``.
         """
@@ -138,7 +139,7 @@ class Node(Opened[awaited.Node]):
     def handle_prefix(
         self, prefix: str, handler: Handling = LATER
     ) -> Handling | Callable[[Handling], Handling]:
-        """Do the same for all subjects that begin with ``prefix``; the longest prefix wins."""
+        """Register a handler for all subjects that start with ``prefix``; the longest wins."""
         registered: Handling = self._register(self._inner.handle_prefix, prefix, handler, Message)
         return registered
 
@@ -159,21 +160,21 @@ class Node(Opened[awaited.Node]):
         return registered
 
     def remove_handler(self, subject: str) -> None:
-        """Answer no more on ``subject``; callers get `NoHandler`."""
+        """Remove the handler of ``subject``. Callers then get `NoHandler`."""
         self._loop.do(self._inner.remove_handler, subject)
 
     def remove_prefix_handler(self, prefix: str) -> None:
-        """Do the same for a prefix."""
+        """Remove the handler that was registered for ``prefix``."""
         self._loop.do(self._inner.remove_prefix_handler, prefix)
 
     def remove_stream_handler(self, subject: str) -> None:
-        """Serve no more streams on ``subject``."""
+        """Remove the stream handler of ``subject``."""
         self._loop.do(self._inner.remove_stream_handler, subject)
 
     def subscribe(
         self, subject: str, *, buffer_bytes_max: int = SUBSCRIPTION_BUFFER_BYTES
     ) -> Subscription:
-        """Take the one-way messages of a subject; a subject has one subscriber at a time.
+        """Receive the one-way messages of a subject, which can have one subscription at a time.
 
         While ``buffer_bytes_max`` or more are unread, senders get no further credit.
         """
@@ -190,13 +191,13 @@ class Node(Opened[awaited.Node]):
         protocol: Protocol = "zt/1",
         server_name: str | None = None,
     ) -> Peer:
-        """Dial ``host:port``, ``[v6]:port`` or ``unix:path``; return when the peer has greeted.
+        """Dial ``host:port``, ``[v6]:port`` or ``unix:path``, and return after the handshake.
 
-        With ``wait=30`` a peer that is not there yet is dialled again for 30 seconds, so that
-        programs can start in any order.
+        With ``wait=30``, an unreachable peer is retried for 30 seconds, so that programs can start
+        in any order.
 
-        With ``pooled`` the same address gives the same peer, which is dialled again whenever its
-        connection is lost. It is returned at once then, and calls wait until their time-outs.
+        With ``pooled``, the same address returns the same peer, which reconnects automatically.
+        While it reconnects it is returned immediately, and calls wait until their timeouts.
 
         Raises `ConnectFailed`, `WrongCluster`, `HandshakeTimeout` or another `TLSError`.
         """
@@ -212,14 +213,14 @@ class Node(Opened[awaited.Node]):
         return Peer(inner, self._loop)
 
     def drain(self, timeout: float = DRAIN_TIMEOUT_SECONDS) -> bool:
-        """Take nothing new, tell the peers, and finish what runs for at most ``timeout`` seconds.
+        """Shut down gracefully, giving running calls up to ``timeout`` seconds.
 
-        Returns `True` if everything was finished and every one-way message is confirmed.
+        Returns `True` if all calls finished and every one-way message was confirmed.
         """
         return self._loop.run(self._inner.drain, timeout)
 
     def reload_tls(self) -> None:
-        """Read certificates, key, trust and revocation lists again."""
+        """Reload certificates, key, trust and CRLs."""
         self._loop.run(self._inner.reload_tls)
 
     def statistics(self) -> NodeStatistics:

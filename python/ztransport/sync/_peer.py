@@ -1,4 +1,4 @@
-"""Peers, streams, subscriptions and messages whose methods block, for any number of threads."""
+"""Peers, streams, subscriptions and messages of the blocking API. They are thread-safe."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ Item = TypeVar("Item")
 
 
 class Handle(Generic[Inner]):
-    """Something that lives in the background loop and is used from other threads."""
+    """A proxy for an object of the background loop, for use from other threads."""
 
     __slots__ = ("__weakref__", "_inner", "_loop")
 
@@ -49,7 +49,7 @@ class Handle(Generic[Inner]):
 
 
 class Block(Handle[Inner]):
-    """What is closed when its ``with`` block ends."""
+    """An object that is closed when its ``with`` block ends."""
 
     __slots__ = ()
 
@@ -70,12 +70,12 @@ class Block(Handle[Inner]):
         self.close()
 
     def close(self) -> None:
-        """Close it in order and wait for that."""
+        """Close it gracefully, and wait until it is closed."""
         raise NotImplementedError
 
 
 class Opened(Block[Inner]):
-    """What is open until it is closed, its ``with`` block ends or the program does."""
+    """An object that stays open until `close`, the end of its block, or interpreter exit."""
 
     __slots__ = ("_stack",)
 
@@ -84,13 +84,13 @@ class Opened(Block[Inner]):
         self._stack = stack
 
     def close(self) -> None:
-        """Close it in order and wait for that."""
+        """Close it gracefully, and wait until it is closed."""
         self._loop.do(self._stack.aclose)
         self._loop.log.flush()
 
 
 class Iterating(Generic[Item]):
-    """An iterator over what an asynchronous one yields. Several threads may share it.
+    """A blocking iterator over an asynchronous one. Several threads may share it.
 
     Iterators that read from one source share a ``turn``.
     """
@@ -107,7 +107,7 @@ class Iterating(Generic[Item]):
         return self
 
     def __next__(self) -> Item:
-        """Return the next item. Interrupted while it waits, it has taken none."""
+        """Return the next item. An interrupted call consumes none."""
         try:
             return self._loop.run(self._next)
         except StopAsyncIteration:
@@ -119,16 +119,16 @@ class Iterating(Generic[Item]):
 
 
 class Reply(Handle[awaited.Reply]):
-    """The answer of a request, to be given once, at any time and from any thread."""
+    """A deferred reply, to be sent once from any thread."""
 
     __slots__ = ()
 
     def send(self, payload: Payload) -> None:
-        """Answer with a payload. Raises `AlreadyAnswered` the second time."""
+        """Reply with a payload. Raises `AlreadyAnswered` the second time."""
         self._loop.do(self._inner.send, payload)
 
     def fault(self, reason: Exception | int, text: str = "") -> None:
-        """Answer with an `Error`, or with the code and text of a rejection."""
+        """Reply with an `Error`, or with the code and text of a rejection."""
         self._loop.do(self._inner.fault, reason, text)
 
 
@@ -139,55 +139,55 @@ class Message(Handle[awaited.Message]):
 
     @property
     def payload(self) -> bytes:
-        """What was sent."""
+        """The message body."""
         return self._inner.payload
 
     @property
     def subject(self) -> str:
-        """What it is about."""
+        """The subject that it was sent on."""
         return self._inner.subject
 
     @property
     def peer(self) -> Peer:
-        """Who sent it, to be asked and sent to in turn."""
+        """The sender, which you can call in turn."""
         return Peer(self._inner.peer, self._loop)
 
     @property
     def deadline(self) -> float | None:
-        """When the caller stops waiting, on the clock of `time.monotonic`; none if it does not."""
+        """The caller's deadline on the clock of `time.monotonic`, or `None`."""
         return self._loop.call(lambda: self._inner.deadline)
 
     @property
     def metadata(self) -> dict[str, bytes]:
-        """The sender's pairs, in a fresh dictionary."""
+        """The sender's metadata, as a new dictionary."""
         return self._inner.metadata
 
     def set_headers(self, headers: Metadata) -> None:
-        """Send headers to a gRPC client before the answer."""
+        """Set the initial metadata for a gRPC client."""
         self._loop.call(self._inner.set_headers, headers)
 
     def set_trailers(self, trailers: Metadata) -> None:
-        """Send headers to a gRPC client after the answer."""
+        """Set the trailing metadata for a gRPC client."""
         self._loop.call(self._inner.set_trailers, trailers)
 
     def defer(self) -> Reply:
-        """Take the answer out of the handler's hands; what the handler returns is ignored.
+        """Return a `Reply` to send later. The handler's return value is then ignored.
 
         Raises `AlreadyAnswered` the second time and `NotSupported` for a one-way message.
         """
         return Reply(self._loop.call(self._inner.defer), self._loop)
 
     def forward(self, peer: Peer, subject: str | None = None) -> None:
-        """Pass the message on to another peer, which answers in place of the handler."""
+        """Forward the message to another peer, which replies in place of the handler."""
         self._loop.do(self._inner.forward, peer._inner, subject)
 
 
 class Stream(Block[awaited.Stream]):
-    """Messages both ways on one subject, each way with its own credit and end.
+    """A bidirectional stream. Each direction has its own flow control and end.
 
-    Iterating yields the peer's messages as `bytes` until the peer finishes. Asking for the next
-    message acknowledges the ones before, so only one thread may read. Leaving through an exception,
-    with unread messages, or before either side has finished resets the stream.
+    Iterating yields the peer's messages as `bytes` until the peer finishes. Requesting the next
+    message acknowledges the previous ones, so only one thread may read. Exiting the block through
+    an exception, with unread messages, or before either side has finished resets the stream.
     """
 
     __slots__ = ()
@@ -205,13 +205,13 @@ class Stream(Block[awaited.Stream]):
         return self
 
     def __next__(self) -> bytes:
-        """Return the next message. Interrupted while it waits, it has taken none."""
+        """Return the next message. An interrupted call consumes none."""
         return next(Iterating(self._loop, self._inner))
 
     def batches(self, *, hold: bool = False) -> Iterator[list[bytes]]:
-        """Iterate over lists of all messages that have arrived, which is much cheaper.
+        """Iterate over lists of the messages that have arrived, which is much faster.
 
-        With ``hold`` asking for more acknowledges nothing: `acknowledge` does.
+        With ``hold``, only `acknowledge` acknowledges messages.
         """
         return Iterating(self._loop, self._inner.batches(hold=hold))
 
@@ -222,22 +222,22 @@ class Stream(Block[awaited.Stream]):
 
     @property
     def subject(self) -> str:
-        """What the stream is about."""
+        """The subject that the stream was opened on."""
         return self._inner.subject
 
     @property
     def payload(self) -> bytes:
-        """What the stream was opened with."""
+        """The payload that the stream was opened with."""
         return bytes(self._inner.payload)
 
     @property
     def metadata(self) -> dict[str, bytes]:
-        """The pairs it was opened with, in a fresh dictionary."""
+        """The metadata that the stream was opened with, as a new dictionary."""
         return self._inner.metadata
 
     @property
     def deadline(self) -> float | None:
-        """When a gRPC client stops waiting, on the clock of `time.monotonic`; none otherwise."""
+        """A gRPC client's deadline on the clock of `time.monotonic`, or `None`."""
         return self._loop.call(lambda: self._inner.deadline)
 
     def set_headers(self, headers: Metadata) -> None:
@@ -255,7 +255,7 @@ class Stream(Block[awaited.Stream]):
 
     @property
     def acknowledged_count(self) -> int:
-        """Messages the peer has consumed, of those sent."""
+        """The number of sent messages that the peer has acknowledged."""
         return self._inner.acknowledged_count
 
     @property
@@ -288,39 +288,39 @@ class Stream(Block[awaited.Stream]):
             self._loop.do(self._inner.send, payload, timeout=left)
 
     def send_many(self, payloads: Iterable[Payload]) -> None:
-        """Send messages in order, waiting for room as often as needed."""
+        """Send messages in order, waiting for credit as needed."""
         self._loop.do(self._inner.send_many, list(payloads))
 
     def send_nowait(self, payload: Payload) -> None:
-        """Send a message now. Raises `WouldBlock` when there is no room; nothing is sent then."""
+        """Send a message without waiting. Without credit, it raises `WouldBlock` instead."""
         self._loop.do(self._inner.send_nowait, payload)
 
     def send_many_nowait(self, payloads: list[Payload]) -> int:
-        """Send messages in order while there is room; return how many were sent."""
+        """Send messages in order while there is credit, and return how many were sent."""
         return self._loop.call(self._inner.send_many_nowait, payloads)
 
     def wait_room(self) -> None:
-        """Wait until a message may be sent again after a refusal."""
+        """Wait until there is credit again after a send that would have blocked."""
         self._loop.run(self._inner.wait_room)
 
     def acknowledge(self, count: int) -> None:
-        """Acknowledge all messages up to and including number ``count``, from the first."""
+        """Acknowledge the first ``count`` messages of the stream."""
         self._loop.do(self._inner.acknowledge, count)
 
     def acknowledged(self, count: int) -> None:
-        """Wait until the peer has consumed ``count`` of the messages sent on this stream."""
+        """Wait until the peer has acknowledged the first ``count`` messages."""
         self._loop.run(self._inner.acknowledged, count)
 
     def acknowledgements(self) -> Iterator[int]:
-        """Iterate over how many messages the peer has consumed, each time it is more."""
+        """Iterate over the peer's acknowledged count each time it increases."""
         return Iterating(self._loop, self._inner.acknowledgements())
 
     def finish(self) -> None:
-        """Say that this side sends no more; the peer's side goes on."""
+        """End this side's direction. The peer can keep sending."""
         self._loop.do(self._inner.finish)
 
     def close(self) -> None:
-        """Leave the stream as the end of its block does, also while an exception is handled."""
+        """Close the stream as the end of its block does, also during exception handling."""
         self._leave(sys.exception())
 
 
@@ -342,7 +342,7 @@ class Subscription(Block[awaited.Subscription]):
         return self
 
     def __next__(self) -> Message:
-        """Return the next message. Interrupted while it waits, it has taken none."""
+        """Return the next message. An interrupted call consumes none."""
         return Message(next(self._messages), self._loop)
 
     def batches(self) -> Iterator[list[Message]]:
@@ -354,9 +354,9 @@ class Subscription(Block[awaited.Subscription]):
         return [Message(message, self._loop) for message in batch]
 
     def payloads(self) -> Iterator[list[bytes]]:
-        """Iterate over lists of all payloads that have arrived, which is the cheapest way.
+        """Iterate over lists of payloads, which is the fastest way to receive.
 
-        From the first list on this subscription keeps nothing but payloads.
+        From the first list on, the subscription keeps only payloads.
         """
         return Iterating(self._loop, self._inner.payloads(), self._messages.turn)
 
@@ -367,7 +367,7 @@ class Subscription(Block[awaited.Subscription]):
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes that wait to be taken."""
+        """The number of unread bytes."""
         return self._inner.buffered_bytes
 
     def close(self) -> None:
@@ -378,8 +378,8 @@ class Subscription(Block[awaited.Subscription]):
 class Peer(Block[awaited.Peer]):
     """The other side of a connection.
 
-    A peer that was dialled with ``pooled=True`` is dialled again whenever its connection is lost.
-    Use it in a ``with`` block to close it at the end, unless others have connected to the same one.
+    A peer that was dialled with ``pooled=True`` reconnects automatically. A ``with`` block closes
+    it on exit, unless it has other users.
     """
 
     __slots__ = ()
@@ -395,10 +395,10 @@ class Peer(Block[awaited.Peer]):
         timeout: float | None = REQUEST_TIMEOUT_SECONDS,
         metadata: Metadata | None = None,
     ) -> bytes:
-        """Ask the peer and return its answer.
+        """Send a request and return the reply.
 
-        ``timeout`` is in seconds and travels with the request. Raises `DeadlineExceeded`,
-        `ConnectionLost`, or what the peer answered: `NoHandler`, `HandlerFailure`, `Rejected`,
+        ``timeout`` is in seconds and is propagated to the peer. Raises `DeadlineExceeded`,
+        `ConnectionLost`, or the peer's error: `NoHandler`, `HandlerFailure`, `Rejected`,
         `NotAuthorized`, `Overloaded`, `ShuttingDown`.
         """
         with own_timeout(timeout) as left:
@@ -414,7 +414,7 @@ class Peer(Block[awaited.Peer]):
         timeout: float | None = REQUEST_TIMEOUT_SECONDS,
         metadata: Metadata | None = None,
     ) -> list[bytes | Error]:
-        """Ask many things at once and return the answers in order, each `bytes` or an `Error`."""
+        """Send concurrent requests and return the replies in order, each `bytes` or an `Error`."""
         asked = list(payloads)
         with own_timeout(timeout) as left:
             return self._loop.run(
@@ -438,7 +438,7 @@ class Peer(Block[awaited.Peer]):
             self._loop.do(self._inner.send, subject, payload, metadata=metadata, timeout=left)
 
     def send_nowait(self, subject: str, payload: Payload, metadata: Metadata | None = None) -> None:
-        """Send a one-way message now. Raises `WouldBlock` when there is no room."""
+        """Send a one-way message without waiting. Without credit, it raises `WouldBlock`."""
         self._loop.do(self._inner.send_nowait, subject, payload, metadata)
 
     def send_many(
@@ -468,50 +468,50 @@ class Peer(Block[awaited.Peer]):
         return Stream(inner, self._loop)
 
     def wait_closed(self) -> None:
-        """Wait until the peer is gone for good."""
+        """Wait until the peer is permanently closed."""
         self._loop.run(self._inner.wait_closed)
 
     def close(self) -> None:
-        """Close the connection in order and wait until it is gone."""
+        """Close the connection gracefully, and wait until it is closed."""
         self._loop.do(self._inner.aclose)
 
     def statistics(self) -> PeerStatistics:
-        """Return the counters of the present connection."""
+        """Return the counters of the current connection."""
         return self._loop.call(self._inner.statistics)
 
     @property
     def is_up(self) -> bool:
-        """Whether the peer is connected and has greeted."""
+        """Whether the peer is connected and the handshake is complete."""
         return self._inner.is_up
 
     @property
     def is_away(self) -> bool:
-        """Whether it has no connection, and not only because one is being replaced by the next."""
+        """Whether the peer is disconnected, other than for a connection being replaced."""
         return self._inner.is_away
 
     @property
     def address(self) -> str | None:
-        """The address that was dialled, or the one the peer came from."""
+        """The dialled address, or the source address of an inbound peer."""
         return self._inner.address
 
     @property
     def node_id(self) -> str | None:
-        """The name the peer greeted with."""
+        """The name that the peer sent in the handshake."""
         return self._inner.node_id
 
     @property
     def roles(self) -> tuple[str, ...] | None:
-        """What the peer says it is for."""
+        """The roles that the peer advertised."""
         return self._inner.roles
 
     @property
     def advertised_address(self) -> str | None:
-        """The address the peer can be dialled at; none if it cannot be."""
+        """The address at which the peer can be dialled, or `None`."""
         return self._loop.call(lambda: self._inner.advertised_address)
 
     @property
     def protocol(self) -> str | None:
-        """What it speaks, `zt/1` or `zeebe`; none before the first connection."""
+        """The peer's protocol, such as ``zt/1`` or ``zeebe``; `None` before it connects."""
         return self._inner.protocol
 
     @property
@@ -521,15 +521,15 @@ class Peer(Block[awaited.Peer]):
 
     @property
     def tls(self) -> TLSSession | None:
-        """What TLS agreed on; none in plaintext or before the first connection."""
+        """The negotiated TLS session; `None` in plaintext or before the first connection."""
         return self._inner.tls
 
     @property
     def identity(self) -> Identity | None:
-        """Whom the peer's verified certificate names; none if it showed none."""
+        """The names in the peer's verified certificate; `None` if it presented none."""
         return self._inner.identity
 
     @property
     def certificate_not_after(self) -> datetime | None:
-        """When the peer's certificate ends to be valid; none if it showed none."""
+        """When the peer's certificate expires; `None` if it presented none."""
         return self._inner.certificate_not_after
