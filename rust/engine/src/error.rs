@@ -56,7 +56,8 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub(crate) fn new(kind: FailureKind, cause: impl Into<String>) -> Failure {
+    /// A failure of this kind, with its cause in words.
+    pub fn new(kind: FailureKind, cause: impl Into<String>) -> Failure {
         Failure {
             kind,
             peer: None,

@@ -7,7 +7,9 @@ use std::time::Duration;
 use ztransport_proto::codec::append;
 use ztransport_tls as tls;
 
+use crate::error::Failure;
 use crate::limits::SEAL_AHEAD_BYTES_MAX;
+use crate::os::PeerIdentity;
 
 /// A byte filter for one connection.
 pub(crate) enum Filter {
@@ -91,21 +93,9 @@ impl Filter {
         };
     }
 
-    /// Whether TLS agreed on `zt/1`; none in plaintext.
-    pub(crate) fn is_alpn_agreed(&self) -> Option<bool> {
-        match self {
-            Filter::Plain(_) | Filter::Undecided(_) => None,
-            Filter::Tls(tls) => Some(tls.is_alpn_agreed()),
-        }
-    }
-
     /// Whether TLS agreed on HTTP/2.
     pub(crate) fn is_http2_agreed(&self) -> bool {
         matches!(self, Filter::Tls(tls) if tls.is_http2_agreed())
-    }
-
-    pub(crate) fn is_plain(&self) -> bool {
-        matches!(self, Filter::Plain(_))
     }
 
     /// Whether bytes pass as they are, and none wait.
@@ -180,32 +170,43 @@ impl Filter {
         }
     }
 
-    /// Whether the certificate, of which there is none in plaintext, lets its owner call itself
-    /// `node_id` and have `roles`.
-    pub(crate) fn check_claim(&self, node_id: &str, roles: &[String]) -> Result<(), tls::Error> {
+    pub(crate) fn session(&self) -> Option<tls::Session> {
         match self {
-            Filter::Tls(tls) => tls.check_claim(node_id, roles),
-            _ => Ok(()),
+            Filter::Plain(_) | Filter::Undecided(_) => None,
+            Filter::Tls(tls) => tls.session(),
         }
     }
+}
 
-    /// Whether the peer has shown a certificate and proven that it has its key.
-    pub(crate) fn is_proven(&self) -> bool {
+impl PeerIdentity for Filter {
+    fn is_plain(&self) -> bool {
+        matches!(self, Filter::Plain(_))
+    }
+
+    fn is_proven(&self) -> bool {
         matches!(self, Filter::Tls(tls) if tls.is_peer_proven())
     }
 
-    /// How long the peer's certificate is still valid, if the connection should end with it.
-    pub(crate) fn expires_in(&self) -> Option<Duration> {
+    fn is_alpn_agreed(&self) -> Option<bool> {
+        match self {
+            Filter::Plain(_) | Filter::Undecided(_) => None,
+            Filter::Tls(tls) => Some(tls.is_alpn_agreed()),
+        }
+    }
+
+    fn expires_in(&self) -> Option<Duration> {
         match self {
             Filter::Tls(tls) => tls.expires_in(),
             _ => None,
         }
     }
 
-    pub(crate) fn session(&self) -> Option<tls::Session> {
+    fn check_claim(&self, node_id: &str, roles: &[String]) -> Result<(), Failure> {
         match self {
-            Filter::Plain(_) | Filter::Undecided(_) => None,
-            Filter::Tls(tls) => tls.session(),
+            Filter::Tls(tls) => tls
+                .check_claim(node_id, roles)
+                .map_err(|error| Failure::tls(&error)),
+            _ => Ok(()),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One live connection: a socket, a filter and the protocol on top. It knows no peers.
+//! One connection: a socket, TLS or plaintext, and the protocol codec. It knows nothing of peers.
 
 use std::io;
 use std::net::IpAddr;
@@ -11,7 +11,6 @@ use ztransport_proto::dialect::{Door, HalfClose};
 use ztransport_proto::hello::{Hello, Settings};
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
-use ztransport_tls::ErrorKind;
 
 use super::filter::Filter;
 use super::state::{CloseReason, Phase, ReadHalf, Shutdown, WriteHalf};
@@ -21,7 +20,7 @@ use crate::limits::{
     CONNECTION_AGE_SPREAD_PERCENT, LinkLimits, OUTPUT_BYTES_MID_TURN, READ_BYTES_PER_TURN,
     SEAL_AHEAD_BYTES_MAX,
 };
-use crate::os::{Os, Socket};
+use crate::os::{Os, PeerIdentity, Socket};
 use crate::value::Value;
 
 /// Carried bytes a link keeps room for while it is idle.
@@ -168,9 +167,7 @@ impl<O: Os> Link<O> {
     /// The bytes below the protocol are ready: starts it.
     pub(super) fn open_codec(&mut self, now: Time) {
         // What may follow the handshake: with TLS the agreed protocol, and without one only Zeebe's.
-        let proof = self.socket.proof();
-        let agreed = proof.map(|proof| proof.is_alpn_agreed);
-        let door = match agreed.or_else(|| self.filter.is_alpn_agreed()) {
+        let door = match self.identity().is_alpn_agreed() {
             Some(is_zt) => self
                 .door
                 .clone()
@@ -496,10 +493,7 @@ impl<O: Os> Link<O> {
             let spread = age_nanos / 100 * CONNECTION_AGE_SPREAD_PERCENT;
             now.after_nanos(age_nanos - earlier(spread))
         });
-        let left = match self.socket.proof() {
-            Some(proof) => proof.expires_in,
-            None => self.filter.expires_in(),
-        };
+        let left = self.identity().expires_in();
         let left = left.map(|left| u64::try_from(left.as_nanos()).unwrap_or(u64::MAX));
         self.expire_at = left.map(|nanos| now.after_nanos(nanos));
     }
@@ -511,31 +505,9 @@ impl<O: Os> Link<O> {
         self.codec.as_ref().and_then(Dialect::peer)
     }
 
-    /// Whether nothing tells who the peer is.
-    pub(crate) fn is_plain(&self) -> bool {
-        self.filter.is_plain() && self.socket.proof().is_none()
-    }
-
-    /// Whether the peer has shown a certificate and proven that it has its key.
-    pub(crate) fn is_proven(&self) -> bool {
-        self.filter.is_proven() || self.socket.proof().is_some()
-    }
-
-    /// Whether the certificate, of which there is none in plaintext, lets its owner call itself
-    /// `node_id` and have `roles`.
-    pub(crate) fn check_claim(&self, node_id: &str, roles: &[String]) -> Result<(), Failure> {
-        let Some(proof) = self.socket.proof() else {
-            let checked = self.filter.check_claim(node_id, roles);
-            return checked.map_err(|error| Failure::tls(&error));
-        };
-        let is_own = node_id.is_empty() || proof.node_id == node_id;
-        if is_own && roles.iter().all(|role| proof.roles.contains(role)) {
-            return Ok(());
-        }
-        let text =
-            format!("the certificate is for {proof:?}, and the peer claims to be {node_id:?}");
-        let kind = FailureKind::Tls(ErrorKind::IdentityNotAllowed);
-        Err(Failure::new(kind, text))
+    /// What is known of the peer apart from what it claims.
+    pub(crate) fn identity(&self) -> &dyn PeerIdentity {
+        self.socket.peer_identity(&self.filter)
     }
 
     /// Where the peer is: the address that was dialled, or what the socket tells.

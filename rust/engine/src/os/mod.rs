@@ -17,6 +17,7 @@ pub use socket2::SockAddr;
 pub use system::System;
 use ztransport_proto::time::Time;
 
+use crate::error::Failure;
 pub(crate) use idle::Idle;
 pub(crate) use reactor::{Owner, Reactor};
 pub(crate) use system::{entropy, remove_socket_file, wall_clock_ms};
@@ -120,17 +121,25 @@ pub trait Os {
     fn remove_bell(&self, _bell: BorrowedFd<'_>) {}
 }
 
-/// What TLS would tell of the peer, on a simulated system whose bytes pass as they are.
-#[derive(Clone, Debug)]
-pub struct Proof {
-    /// The node id that the peer's certificate holds.
-    pub node_id: String,
-    /// The roles that it holds.
-    pub roles: Vec<String>,
-    /// How long it is still valid; none if the connection may outlive it.
-    pub expires_in: Option<Duration>,
-    /// Whether both sides agreed on `zt/1`.
-    pub is_alpn_agreed: bool,
+/// What the layer below the protocol knows of the peer: TLS, or a simulator in its place.
+pub trait PeerIdentity {
+    /// Whether the connection is plaintext, so that nothing identifies the peer.
+    fn is_plain(&self) -> bool;
+
+    /// Whether the peer has presented a certificate and proven that it has the key.
+    fn is_proven(&self) -> bool;
+
+    /// Whether ALPN selected `zt/1`; none in plaintext.
+    fn is_alpn_agreed(&self) -> Option<bool>;
+
+    /// How long the peer's certificate is still valid, if the connection should end with it.
+    fn expires_in(&self) -> Option<Duration>;
+
+    /// Checks that the certificate, if there is one, allows this node id and these roles.
+    ///
+    /// # Errors
+    /// The certificate names another identity.
+    fn check_claim(&self, node_id: &str, roles: &[String]) -> Result<(), Failure>;
 }
 
 /// A connected, connecting or listening stream socket that never blocks.
@@ -175,10 +184,10 @@ pub trait Socket: io::Write + Sized {
     /// The peer's address; none on a Unix socket.
     fn peer_ip(&self) -> Option<SocketAddr>;
 
-    /// What a simulated system answers in the place of TLS. Where there is none, TLS is asked.
+    /// Who the peer is. On a real system that is what `tls` has established.
     #[inline]
-    fn proof(&self) -> Option<Proof> {
-        None
+    fn peer_identity<'a>(&'a self, tls: &'a dyn PeerIdentity) -> &'a dyn PeerIdentity {
+        tls
     }
 }
 

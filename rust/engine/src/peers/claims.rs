@@ -23,12 +23,12 @@ pub(crate) fn check_claim<O: Os>(
         return Ok(());
     };
     let node_id = &hello.node_id;
-    if link.is_plain() {
+    if link.identity().is_plain() {
         check_unproven(&node.settings, node_id)?;
     } else {
-        link.check_claim(node_id, &hello.roles)?;
+        link.identity().check_claim(node_id, &hello.roles)?;
     }
-    match link.role == Role::Acceptor && !link.is_proven() {
+    match link.role == Role::Acceptor && !link.identity().is_proven() {
         true => check_not_held(links, link, node_id),
         false => Ok(()),
     }
@@ -38,7 +38,8 @@ pub(crate) fn check_claim<O: Os>(
 /// dialled a node with TLS does not matter: that same node may still dial in plaintext while a cluster
 /// is switched.
 fn check_not_held<O: Os>(links: &Links<O>, link: &Link<O>, node_id: &str) -> Result<(), Failure> {
-    let holds = |other: &Link<O>| is_dialled_in(other, link.node, node_id) && other.is_proven();
+    let holds =
+        |other: &Link<O>| is_dialled_in(other, link.node, node_id) && other.identity().is_proven();
     if !links.iter().any(holds) {
         return Ok(());
     }
@@ -61,13 +62,14 @@ pub(crate) fn displace_unproven<O: Os>(
     let Some(link) = links.get(connection) else {
         return;
     };
-    let is_meant = link.role == Role::Acceptor && link.is_proven();
+    let is_meant = link.role == Role::Acceptor && link.identity().is_proven();
     let accepts = nodes.get(link.node).map(|node| node.settings.accepts());
     let (true, Some(Accept::Permissive), Some(hello)) = (is_meant, accepts, link.hello()) else {
         return;
     };
-    let displaced =
-        |other: &&Link<O>| !other.is_proven() && is_dialled_in(other, link.node, &hello.node_id);
+    let displaced = |other: &&Link<O>| {
+        !other.identity().is_proven() && is_dialled_in(other, link.node, &hello.node_id)
+    };
     let found = links.iter().filter(displaced);
     let found: Vec<ConnectionKey> = found.map(|other| other.key).collect();
     let text = "another peer has proven by certificate to be this node";

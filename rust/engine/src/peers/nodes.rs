@@ -477,7 +477,7 @@ fn is_refusal(ended: &Ended, error: &Failure) -> bool {
 
 fn add_counts<O: Os>(statistics: &mut NodeStatistics, link: &Link<O>) {
     statistics.connections += 1;
-    if link.is_plain() {
+    if link.identity().is_plain() {
         let hello = link.hello().filter(|hello| !hello.node_id.is_empty());
         let name = hello.map_or_else(|| link.address(), |hello| hello.node_id.clone());
         *statistics.plaintext_connections.entry(name).or_insert(0) += 1;

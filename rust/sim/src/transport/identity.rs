@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use ztransport_engine::os::Proof;
+use ztransport_engine::{Failure, FailureKind};
+use ztransport_tls::ErrorKind;
 
 use super::plan::Trade;
 
@@ -65,14 +66,26 @@ impl Certificate {
 }
 
 impl Shown {
-    /// What TLS would tell.
-    pub(super) fn proof(&self, now: u64) -> Proof {
-        let left = self.ends_at.saturating_sub(now);
-        Proof {
-            node_id: self.identity.node_id.clone(),
-            roles: vec![self.identity.role.clone()],
-            expires_in: Some(Duration::from_nanos(left)),
-            is_alpn_agreed: !self.speaks_zeebe,
+    pub(super) fn is_alpn_agreed(&self) -> bool {
+        !self.speaks_zeebe
+    }
+
+    pub(super) fn expires_in(&self, now: u64) -> Duration {
+        Duration::from_nanos(self.ends_at.saturating_sub(now))
+    }
+
+    /// Checks that it allows this node id, if one is claimed, and these roles.
+    pub(super) fn check_claim(&self, node_id: &str, roles: &[String]) -> Result<(), Failure> {
+        let own = &self.identity;
+        if (node_id.is_empty() || own.node_id == node_id)
+            && roles.iter().all(|role| *role == own.role)
+        {
+            return Ok(());
         }
+        let text = format!("the certificate is for {own:?}, and the peer claims to be {node_id:?}");
+        Err(Failure::new(
+            FailureKind::Tls(ErrorKind::IdentityNotAllowed),
+            text,
+        ))
     }
 }

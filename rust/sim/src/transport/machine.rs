@@ -6,9 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ztransport_engine::os::{Clock, Os, Proof, Ready, SockAddr, Socket, Source};
+use ztransport_engine::Failure;
+use ztransport_engine::os::{Clock, Os, PeerIdentity, Ready, SockAddr, Socket, Source};
 use ztransport_proto::time::Time;
 
+use super::identity::Shown;
 use super::kernel::Kernel;
 use super::socket::{EAGAIN, EndId};
 
@@ -157,11 +159,40 @@ impl Socket for Handle {
         kernel.end(self.end).map(|end| end.remote)
     }
 
-    fn proof(&self) -> Option<Proof> {
+    fn peer_identity<'a>(&'a self, _tls: &'a dyn PeerIdentity) -> &'a dyn PeerIdentity {
+        self
+    }
+}
+
+impl Handle {
+    /// Reads the certificate that the peer has presented, if it has one, with the present time.
+    fn certificate<T>(&self, read: impl FnOnce(&Shown, u64) -> T) -> Option<T> {
         let mut kernel = self.kernel.borrow_mut();
         let now = kernel.now;
-        let shown = kernel.end(self.end)?.shown.as_ref()?;
-        Some(shown.proof(now))
+        Some(read(kernel.end(self.end)?.shown.as_ref()?, now))
+    }
+}
+
+impl PeerIdentity for Handle {
+    fn is_plain(&self) -> bool {
+        !self.is_proven()
+    }
+
+    fn is_proven(&self) -> bool {
+        self.certificate(|_, _| ()).is_some()
+    }
+
+    fn is_alpn_agreed(&self) -> Option<bool> {
+        self.certificate(|shown, _| shown.is_alpn_agreed())
+    }
+
+    fn expires_in(&self) -> Option<Duration> {
+        self.certificate(Shown::expires_in)
+    }
+
+    fn check_claim(&self, node_id: &str, roles: &[String]) -> Result<(), Failure> {
+        self.certificate(|shown, _| shown.check_claim(node_id, roles))
+            .unwrap_or(Ok(()))
     }
 }
 
