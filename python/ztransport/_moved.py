@@ -1,8 +1,8 @@
-"""Released import paths of modules that live in a subpackage."""
+"""Released import paths of modules that live elsewhere."""
 
 from __future__ import annotations
 
-import importlib
+import importlib.util
 import sys
 from importlib.abc import Loader
 from importlib.machinery import ModuleSpec
@@ -18,6 +18,16 @@ MOVED = {
     "ztransport.tls_commands": "ztransport.cli.tls",
     "ztransport.zeebe_cluster": "ztransport.cluster._zeebe",
 }
+NO_BENCH = (
+    "the benchmark is a package of its own, ztransport-bench, and not installed: "
+    "run `pip install . ./bench` in a checkout of ztransport"
+)
+
+
+def _target(name: str) -> str | None:
+    if f"{name}.".startswith("ztransport.bench."):
+        return name.replace(".", "_", 1)
+    return MOVED.get(name)
 
 
 class Aliases(Loader):
@@ -25,16 +35,24 @@ class Aliases(Loader):
 
     def find_spec(self, name: str, *_: object) -> ModuleSpec | None:
         """Claim the released names."""
-        return ModuleSpec(name, self) if name in MOVED else None
+        if (target := _target(name)) is None:
+            return None
+        if name in MOVED or importlib.util.find_spec(target):
+            return ModuleSpec(name, self, origin=target)
+        if name == "ztransport.bench":
+            raise ModuleNotFoundError(NO_BENCH, name=name)
+        return None
 
     def exec_module(self, module: ModuleType) -> None:
         """Replace the placeholder with the real module."""
-        sys.modules[module.__name__] = importlib.import_module(MOVED[module.__name__])
+        assert module.__spec__ is not None
+        sys.modules[module.__name__] = importlib.import_module(str(module.__spec__.origin))
 
 
 def install() -> None:
     """Make the released paths importable. Each loads on first use."""
-    sys.meta_path.append(Aliases())
+    # First, or the path finder would load second copies of the benchmark's modules.
+    sys.meta_path.insert(0, Aliases())
     package = vars(sys.modules["ztransport"])
     # What is loaded already is an attribute of the package too. `setdefault` keeps the function
     # `broker_info`, which a later import of the module with that name would replace.

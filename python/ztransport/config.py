@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 import math
+import warnings
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import InitVar, dataclass
 from typing import TYPE_CHECKING, Final, Literal, TypedDict
 
 from ztransport._errors import ConfigurationError
@@ -165,6 +166,47 @@ class Limits:
     """
     pending_bytes_max: int = 64 << 20
     """Bytes of such calls, for each peer."""
+    redial_base_ms: int = 50
+    """Upper bound of the random delay before the first reconnect. It doubles with each failure."""
+    redial_cap_ms: int = 2_000
+    """Maximum delay between two attempts to reconnect."""
+    output_bytes_high: int = 1 << 20
+    """Unsent bytes of one connection at which senders wait; four times as many for requests."""
+    output_bytes_low: int = 256 << 10
+    """Unsent bytes at which they go on; less than ``output_bytes_high``."""
+    assembly_grace_ms: int = 10_000
+    """Time after which a partly received message must keep the minimum rate."""
+    assembly_bytes_per_second_min: int = 4_096
+    """Minimum rate of such a message. A slower peer is disconnected."""
+    overhead_burst: int = 1_000
+    """Frames without content that a peer may send at once; at least the default."""
+    overhead_per_second: int = 100
+    """Frames without content that a peer may send per second; at least the default."""
+    unknown_ids_max: int = 1_000
+    """Frames for unknown requests or streams after which a peer is disconnected."""
+
+    # Accepted with a warning: ``connection_bytes_max`` bounds what these did.
+    request_window_bytes: InitVar[int | None] = None
+    subject_window_bytes: InitVar[int | None] = None
+    stream_window_bytes: InitVar[int | None] = None
+    assembly_bytes_max: InitVar[int | None] = None
+
+    def __post_init__(
+        self,
+        request_window_bytes: int | None,
+        subject_window_bytes: int | None,
+        stream_window_bytes: int | None,
+        assembly_bytes_max: int | None,
+    ) -> None:
+        for name, value in (
+            ("request_window_bytes", request_window_bytes),
+            ("subject_window_bytes", subject_window_bytes),
+            ("stream_window_bytes", stream_window_bytes),
+            ("assembly_bytes_max", assembly_bytes_max),
+        ):
+            if value is not None:
+                text = f"Limits.{name} has no effect: set connection_bytes_max instead"
+                warnings.warn(text, DeprecationWarning, stacklevel=3)
 
     def by_name(self) -> dict[str, int]:
         """Return all limits in a dictionary."""

@@ -16,6 +16,7 @@ try:
     import ztransport as zt
     from ztransport import serving
     from ztransport._checks import check_given
+    from ztransport._moved import NO_BENCH
     from ztransport.cli import audit as audit_commands
     from ztransport.cli import members
     from ztransport.cli import tls as tls_commands
@@ -56,10 +57,6 @@ def _ztransport(
     """Framed messages over TLS 1.3 between Python processes."""
 
 
-NO_BENCH = (
-    "the benchmark is a package of its own, ztransport-bench, and not installed: "
-    "run `pip install . ./bench` in a checkout of ztransport"
-)
 # These commands are loaded only when they run, so that each starts quickly.
 PASSED_ON = {"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []}
 

@@ -43,6 +43,13 @@ fields!(
     liveness_timeout_ms,
     zeebe_message_bytes_max,
     zeebe_heartbeat_interval_ms,
+    output_bytes_high,
+    output_bytes_low,
+    assembly_grace_ms,
+    assembly_bytes_per_second_min,
+    overhead_burst,
+    overhead_per_second,
+    unknown_ids_max,
 );
 
 fields!(
@@ -60,6 +67,8 @@ fields!(
     handshakes_per_source_max,
     pending_calls_max,
     pending_bytes_max,
+    redial_base_ms,
+    redial_cap_ms,
 );
 
 /// Every limit and its default.
@@ -86,12 +95,15 @@ pub(crate) fn from_dict(given: &Bound<'_, PyDict>) -> PyResult<(Limits, LinkLimi
             return Err(errors::configuration(given.py(), &text));
         }
     }
-    if !(1..=TIMEOUT_MS_CEILING.into()).contains(&links.write_stall_ms) {
-        let text = format!(
-            "write_stall_ms is {}: choose 1 to {TIMEOUT_MS_CEILING}",
-            links.write_stall_ms
-        );
-        return Err(errors::configuration(given.py(), &text));
+    for (name, value) in [
+        ("write_stall_ms", links.write_stall_ms),
+        ("redial_base_ms", links.redial_base_ms),
+        ("redial_cap_ms", links.redial_cap_ms),
+    ] {
+        if !(1..=TIMEOUT_MS_CEILING.into()).contains(&value) {
+            let text = format!("{name} is {value}: choose 1 to {TIMEOUT_MS_CEILING}");
+            return Err(errors::configuration(given.py(), &text));
+        }
     }
     Ok((protocol, links))
 }

@@ -1,0 +1,111 @@
+"""Import paths, limits and extras that earlier programs use."""
+
+import dataclasses
+import importlib
+import subprocess
+import sys
+import tomllib
+
+import pytest
+
+import ztransport as zt
+import ztransport_bench
+from tests.support import tree
+from tests.support.backends import TrioFace, pair
+from ztransport._moved import MOVED
+
+IGNORED = [
+    "request_window_bytes",
+    "subject_window_bytes",
+    "stream_window_bytes",
+    "assembly_bytes_max",
+]
+EFFECTIVE = {
+    "assembly_grace_ms": 0,
+    "assembly_bytes_per_second_min": 0,
+    "output_bytes_high": 0,
+    "output_bytes_low": 1 << 30,
+    "overhead_burst": 0,
+    "overhead_per_second": 0,
+    "unknown_ids_max": 0,
+    "write_stall_ms": 0,
+    "redial_base_ms": 0,
+    "redial_cap_ms": 0,
+}
+"""Each with a value out of its range."""
+
+
+def python(*arguments):
+    return subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=60)
+
+
+@pytest.mark.parametrize(("old", "new"), MOVED.items())
+def test_a_moved_module_is_the_same_under_its_old_path(old, new):
+    assert importlib.import_module(old) is importlib.import_module(new)
+    assert callable(zt.broker_info)
+
+
+@pytest.mark.parametrize("name", ["", ".report", ".figures", ".record", ".proxies.nginx"])
+def test_the_benchmark_imports_from_inside_the_package(name):
+    old = importlib.import_module(f"ztransport.bench{name}")
+    assert old is importlib.import_module(f"ztransport_bench{name}")
+    assert zt.bench is ztransport_bench
+
+
+def test_an_unknown_module_of_the_benchmark_is_not_found():
+    with pytest.raises(ModuleNotFoundError, match="ztransport.bench.nothing"):
+        importlib.import_module("ztransport.bench.nothing")
+
+
+def test_without_the_benchmark_its_import_says_how_to_install_it():
+    done = python(
+        "-c", "import sys; sys.modules['ztransport_bench'] = None; import ztransport.bench"
+    )
+    assert "`pip install . ./bench`" in done.stderr
+
+
+def test_the_package_runs_as_its_command():
+    assert python("-m", "ztransport", "--version").stdout == f"ztransport {zt.__version__}\n"
+
+
+@pytest.mark.parametrize("name", IGNORED)
+def test_a_limit_without_a_meaning_warns_its_caller_and_changes_nothing(name):
+    with pytest.warns(DeprecationWarning, match=f"{name} .* connection_bytes_max") as caught:
+        limits = zt.Limits(**{name: 1})
+    assert [warning.filename for warning in caught] == [__file__]
+    assert dataclasses.replace(limits) == zt.Limits()
+
+
+@pytest.mark.parametrize(("name", "value"), EFFECTIVE.items())
+async def test_the_other_limits_reach_the_engine(name, value):
+    with pytest.raises(zt.ConfigurationError, match=name):
+        async with zt.open_node(
+            None, cluster="c", node_id="n", tls=None, limits=zt.Limits(**{name: value})
+        ):
+            pass
+
+
+async def test_a_small_output_buffer_stops_a_sender_sooner():
+    async def accepted(limits):
+        async with (
+            pair(TrioFace()) as (server, _),
+            zt.open_node(
+                None, cluster=server.cluster, node_id="sender", tls=None, limits=limits
+            ) as sender,
+        ):
+            server.handle("s", lambda _: None)
+            peer = await sender.connect(server.address)
+            for count in range(100):
+                try:
+                    peer.send_nowait("s", bytes(100))
+                except zt.WouldBlock:
+                    return count
+            return 100
+
+    small = zt.Limits(output_bytes_high=1_000, output_bytes_low=100)
+    assert await accepted(small) < await accepted(zt.Limits())
+
+
+def test_the_extras_exist_and_name_no_unregistered_package():
+    extras = tomllib.loads(tree.text_of("pyproject.toml"))["project"]["optional-dependencies"]
+    assert all("ztransport" not in " ".join(extras[name]) for name in ("certs", "cli", "proxies"))
