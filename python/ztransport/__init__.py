@@ -11,6 +11,7 @@ All exceptions of this package are subclasses of `Error`.
 """
 
 from ztransport import _moved
+from ztransport import grpc as grpc
 from ztransport._core.node import Node, open_node
 from ztransport._core.peer import Peer
 from ztransport._core.stream import Stream, Subscription

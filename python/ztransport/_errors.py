@@ -190,6 +190,8 @@ class Rejected(Error):
     _is_passed_on = True
 
     def __init__(self, code: int, text: str = "", retry: RetryClass | None = None) -> None:
+        if type(code).__name__ == "StatusCode":  # grpcio's, whose values are pairs
+            code = code.value[0]  # type: ignore[attr-defined]
         if not _is_code(code):
             wrong = f"a rejection's code is from 0 to {REJECTED_CODE_MAX}, not {code!r}"
             raise ConfigurationError(f'{wrong}: write Rejected(404, "no such order")')

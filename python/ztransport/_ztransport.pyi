@@ -4,13 +4,15 @@
 from asyncio import Future
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
 from os import PathLike
-from typing import Any, Protocol, Self, final
+from typing import Any, Protocol, Self, TypeAlias, final
 
 from typing_extensions import disjoint_base
 
 from ztransport._core.peer import Peer
 from ztransport._errors import Error
 from ztransport.statistics import NodeStatistics, PeerStatistics
+
+_Headers: TypeAlias = Mapping[str, bytes] | Iterable[tuple[str, bytes]]
 
 __all__ = [
     "Bell",
@@ -386,13 +388,26 @@ class Message:
     @property
     def metadata(self) -> dict[str, bytes]:
         """The sender's pairs, in a fresh dictionary."""
-    def set_headers(self, headers: Mapping[str, bytes]) -> None:
+    def set_headers(self, headers: _Headers) -> None:
         """Send headers to a gRPC client before the answer: its initial metadata.
 
-        Names are lower-case; values are text, or any bytes if the name ends in ``-bin``. Raises
+        Give a mapping, or pairs to repeat a name. Names are lower-case; values are text, or any
+        bytes if the name ends in ``-bin``. Raises
         `NotSupported` for what HTTP/2 cannot carry and for callers that are no gRPC clients.
         """
-    def set_trailers(self, trailers: Mapping[str, bytes]) -> None:
+    def send_headers(self, headers: _Headers | None = None) -> None:
+        """Send these headers, and those that were set, to a gRPC client now."""
+    def set_compression(self, encoding: str | None) -> None:
+        """Compress what a gRPC client gets with ``"gzip"`` or ``"deflate"``, if it accepts that.
+
+        Choose it before the headers leave; ``None`` turns it off for the next messages.
+        """
+    @property
+    def metadata_pairs(self) -> list[tuple[str, bytes]]:
+        """The metadata as pairs, in which a gRPC client may repeat a name."""
+    def _set_ok_message(self, text: str) -> None: ...
+    def _is_awaited(self) -> bool: ...
+    def set_trailers(self, trailers: _Headers) -> None:
         """Send headers to a gRPC client after the answer: its trailing metadata.
 
         Raises what `set_headers` does.
@@ -457,9 +472,21 @@ class StreamCore:
     @property
     def deadline(self) -> float | None:
         """When a gRPC client stops waiting, on the host loop's clock; none if it does not."""
-    def set_headers(self, headers: Mapping[str, bytes]) -> None:
-        """Send headers to a gRPC client before the first message, as `Message.set_headers`."""
-    def set_trailers(self, trailers: Mapping[str, bytes]) -> None:
+    def set_headers(self, headers: _Headers) -> None:
+        """Send headers to a gRPC client when the handler next waits, as `Message.set_headers`."""
+    def send_headers(self, headers: _Headers | None = None) -> None:
+        """Send these headers, and those that were set, to a gRPC client now."""
+    def set_compression(self, encoding: str | None) -> None:
+        """Compress what a gRPC client gets with ``"gzip"`` or ``"deflate"``, if it accepts that.
+
+        Choose it before the headers leave; ``None`` turns it off for the next messages.
+        """
+    @property
+    def metadata_pairs(self) -> list[tuple[str, bytes]]:
+        """The metadata as pairs, in which a gRPC client may repeat a name."""
+    def _set_ok_message(self, text: str) -> None: ...
+    def _is_awaited(self) -> bool: ...
+    def set_trailers(self, trailers: _Headers) -> None:
         """Send headers to a gRPC client after the last message, as `Message.set_trailers`."""
     @property
     def sent_count(self) -> int:
@@ -557,7 +584,7 @@ class NodeCore:
     def statistics(self) -> NodeStatistics:
         """Return the counters since the node was opened."""
     def _advertised(self) -> tuple[str, bool]: ...
-    def _listen(self, address: str) -> str: ...
+    def _listen(self, address: str, reuse_port: bool) -> str: ...
     def _dial(
         self,
         address: str,
@@ -569,6 +596,10 @@ class NodeCore:
     def _handle(self, subject: str, function: Callable[..., Any], is_async: bool) -> None: ...
     def _handle_prefix(self, prefix: str, function: Callable[..., Any], is_async: bool) -> None: ...
     def _handle_stream(self, subject: str, function: Callable[..., Any]) -> None: ...
+    def _handle_stream_prefix(self, prefix: str, function: Callable[..., Any]) -> None: ...
+    def _remove_stream_prefix_handler(self, prefix: str) -> bool: ...
+    def _set_grace(self, seconds: float) -> None: ...
+    def _notify_handlers_changed(self) -> None: ...
     def _handle_early(self, function: Callable[..., Any] | None) -> None: ...
     def _keep_early(self, tell: Callable[[], None] | None) -> None: ...
     def _handlers_changed(self) -> Waiter | None: ...

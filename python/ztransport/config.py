@@ -47,6 +47,7 @@ class NodeSettings(TypedDict, total=False):
     dial: Dial | None
     protocols: Sequence[ServedProtocol]
     zeebe_compression: ZeebeCompression
+    reuse_port: bool
 
 
 SPIN_MICROSECONDS: Final = 150
@@ -134,6 +135,18 @@ class Limits:
     """Bytes of one message of Zeebe's protocol, both ways: 64 KiB to 1 GiB."""
     zeebe_heartbeat_interval_ms: int = 5_000
     """Time between two heartbeats offered when dialling with Zeebe's protocol; 0 offers none."""
+    grpc_stream_window_bytes: int = 2 << 20
+    """The largest HTTP/2 stream window for gRPC clients; it shrinks as their calls increase."""
+    grpc_response_bytes_max: int = 0
+    """Bytes of one message to a gRPC client; 0 for ``message_bytes_max``."""
+    grpc_calls_max: int = 0
+    """Concurrent calls of one gRPC connection; 0 for all its requests and streams together."""
+    grpc_ping_interval_ms: int = 0
+    """Silence before a gRPC client is pinged; 0 for 60 s, or ``ping_interval_ms`` if changed."""
+    grpc_liveness_timeout_ms: int = 0
+    """Silence that ends a gRPC connection; 0 for 120 s, or ``liveness_timeout_ms`` if changed."""
+    grpc_write_stall_ms: int = 0
+    """Time that a gRPC client may not read; 0 for 120 s, or ``write_stall_ms`` if changed."""
     handshake_timeout_ms: int = 5_000
     """Time from the connection to the end of the TLS handshake."""
     connect_timeout_ms: int = 5_000

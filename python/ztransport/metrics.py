@@ -16,10 +16,10 @@ import asyncio
 import threading
 import time
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import sniffio
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector as PrometheusCollector
 
 from ztransport._core.node import Node
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from prometheus_client import Metric
 
     from ztransport._core.peer import Peer
-    from ztransport.statistics import NodeStatistics
+    from ztransport.statistics import GrpcMethod, NodeStatistics
 
-    Sample: TypeAlias = tuple[str, tuple[str, ...], float]
+    Sample: TypeAlias = tuple[str, tuple[str, ...], float | GrpcMethod]
     """Name of the metric, its labels behind the node's, and its value."""
 
 SCRAPE_TIMEOUT_SECONDS: Final = 1.0
@@ -47,13 +47,13 @@ PEERS_MAX: Final = 100
 
 GAUGES: Final = {
     "statistics_age_seconds": ("Age of these values, which grows while the loop is busy", ()),
-    "connections": ("Connections that are open, both ways", ()),
+    "connections": ("Open connections, accepted and dialled", ()),
     "plaintext_connections": ("Open connections without TLS", ()),
     "unconfirmed_messages": ("One-way messages sent that their receiver has not confirmed", ()),
-    "turn_seconds_max": ("Longest turn of the engine since the node was opened", ()),
+    "turn_seconds_max": ("Longest iteration of the engine since the node was opened", ()),
     "peer_queue_bytes": ("Bytes that wait to be written to a peer", ("peer",)),
     "peer_pending_calls": ("Calls that wait for a connection or for credit", ("peer",)),
-    "peer_requests_in_flight": ("Requests to a peer without an answer", ("peer",)),
+    "peer_requests_in_flight": ("Requests to a peer that await a reply", ("peer",)),
     "peer_round_trip_seconds": ("Smoothed round-trip time to a peer", ("peer",)),
 }
 COUNTERS: Final = {
@@ -64,11 +64,15 @@ COUNTERS: Final = {
     "messages": ("Messages by kind", ("direction", "kind")),
     "message_bytes": ("Bytes of payload and metadata by kind", ("direction", "kind")),
     "messages_lost": ("One-way messages dropped, by reason", ("reason",)),
-    "handler_failures": ("Handlers that raised something of their own", ()),
-    "slow_handlers": ("Calls of plain handlers that took longer than the budget", ()),
+    "handler_failures": ("Handlers that raised an unexpected exception", ()),
+    "slow_handlers": ("Calls of synchronous handlers that took longer than the budget", ()),
     "long_waits": ("Long waits for flow control, by the limit that was reached", ("limit",)),
     "unanswered": ("Deferred replies that were dropped", ()),
     "tls_reloads": ("Times that certificates and keys were read again", ("result",)),
+    "grpc_calls": ("Finished gRPC calls", ("method", "status")),
+}
+HISTOGRAMS: Final = {
+    "grpc_call_seconds": ("Time from a gRPC call's headers to its status", ("method",)),
 }
 KINDS: Final = ("requests", "replies", "faults", "sends", "streams")
 
@@ -78,8 +82,8 @@ Result = TypeVar("Result")  # Released under this name.
 class Collector(PrometheusCollector):
     """Gives Prometheus the statistics of nodes, as ``ztransport_…`` with the label ``node``.
 
-    Make one for all nodes of a program, in their loop; nodes of `ztransport.sync` are taken
-    anywhere. Prometheus may ask it from any thread. Nodes that are closed are left out.
+    Make one for all nodes of a program, in their loop; nodes of `ztransport.sync` can be
+    given anywhere. Any thread may scrape it. Nodes that are closed are left out.
     If a loop does not respond within a second, its nodes' last values are served.
 
     Peers that are connected have metrics with the label ``peer``, the first 100 of each node by
@@ -97,12 +101,24 @@ class Collector(PrometheusCollector):
             reader.refresh()
         for reader in self._readers:
             for name, labels, value in reader.samples(deadline):
-                families[name].add_metric([reader.node_id, *labels], value)
+                _add(families[name], [reader.node_id, *labels], value)
         return families.values()
 
 
-def _families() -> dict[str, CounterMetricFamily | GaugeMetricFamily]:
-    kinds = (GAUGES, GaugeMetricFamily), (COUNTERS, CounterMetricFamily)
+def _add(family: Any, labels: list[str], value: float | GrpcMethod) -> None:
+    if isinstance(value, int | float):
+        family.add_metric(labels, value)
+    else:
+        buckets = [(str(bound).replace("inf", "+Inf"), count) for bound, count in value.buckets]
+        family.add_metric(labels, buckets, value.seconds)
+
+
+def _families() -> dict[str, Metric]:
+    kinds: tuple[tuple[Any, Any], ...] = (
+        (GAUGES, GaugeMetricFamily),
+        (COUNTERS, CounterMetricFamily),
+        (HISTOGRAMS, HistogramMetricFamily),
+    )
     return {
         name: family(f"ztransport_{name}", text, labels=["node", *labels])
         for described, family in kinds
@@ -134,6 +150,10 @@ def _samples(counted: NodeStatistics) -> Iterator[Sample]:
     yield "unanswered", (), counted.unanswered
     yield "tls_reloads", ("done",), counted.tls_reloads
     yield "tls_reloads", ("failed",), counted.tls_reload_failures
+    for method, calls in counted.grpc_calls.items():
+        yield "grpc_call_seconds", (method,), calls
+        for status, count in calls.statuses.items():
+            yield "grpc_calls", (method, status), count
 
 
 def _peer_samples(peers: Iterable[Peer]) -> Iterator[Sample]:

@@ -127,6 +127,20 @@ class SlowHandler(_Counters):
 
 
 @dataclass(frozen=True, repr=False)
+class GrpcMethod(_Counters):
+    """The finished gRPC calls of one method."""
+
+    statuses: dict[str, int] = field(default_factory=dict)
+    """Calls by the name of their status, such as ``"OK"``."""
+
+    seconds: float = 0.0
+    """The sum of their latencies, each from the request's headers to the status."""
+
+    buckets: list[tuple[float, int]] = field(default_factory=list)
+    """A cumulative histogram: seconds, and the calls that took at most that long."""
+
+
+@dataclass(frozen=True, repr=False)
 class NodeStatistics(_Counters):
     """A node's counters since it was opened."""
 
@@ -198,3 +212,6 @@ class NodeStatistics(_Counters):
 
     long_waits: dict[str, int] = field(default_factory=dict)
     """Messages, requests and streams that waited for 2 seconds or more, by limit."""
+
+    grpc_calls: dict[str, GrpcMethod] = field(default_factory=dict)
+    """Finished gRPC calls by method. Those of unknown methods are under ``"other"``."""

@@ -61,7 +61,7 @@ def instrument(tracer_provider: TracerProvider | None = None) -> None:
     for name, kind in CALLS.items():
         _replace(Peer, name, _calling(getattr(Peer, name), tracer, kind))
     _replace(Peer, "open_stream", _opening(Peer.open_stream, tracer))
-    for name in ("_handle", "_handle_prefix", "_handle_stream"):
+    for name in ("_handle", "_handle_prefix", "_handle_stream", "_handle_stream_prefix"):
         _replace(Node, name, _handling(getattr(Node, name), tracer))
 
 

@@ -197,7 +197,7 @@ def test_what_runs_when_the_node_closes_is_told_why(face: Face) -> None:
         def codes() -> list[grpc.StatusCode]:
             return [unary.exception(TIMEOUT_S).code(), stream.code()]
 
-        assert await in_thread(face, codes) == [Code.ABORTED, Code.UNAVAILABLE]
+        assert await in_thread(face, codes) == [Code.ABORTED, Code.ABORTED]
         client.channel.close()
 
     face.run(main)
@@ -240,6 +240,7 @@ def test_metadata_both_ways(face: Face) -> None:
                 assert ("cost", "2") in stream.trailing_metadata()
 
             await in_thread(face, calls)
+            assert all(b"grpc-python" in one.pop("user-agent") for one in seen)
             assert seen == [{"tenant": b"x", "trace-bin": b"\x01\x02", "k": b"1,2"}] * 2
 
     face.run(main)

@@ -8,12 +8,13 @@ import inspect
 import logging
 import random
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, get_args, overload
+from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, overload
 from weakref import WeakSet
 
-from ztransport import _fork, grpc
+from ztransport import _fork
 from ztransport._backends import base as _loop
 from ztransport._backends import resolver as _names
+from ztransport._core import health
 from ztransport._core.peer import Peer
 from ztransport._core.stream import Stream, Subscription
 from ztransport._core.tls_reload import Rotating, begin
@@ -55,7 +56,7 @@ if TYPE_CHECKING:
     from ztransport.config import Accept, Dial, Protocol, ServedProtocol, ZeebeCompression
 
     Handler: TypeAlias = Callable[[Message], Payload | Awaitable[Payload | None] | None]
-    StreamHandler: TypeAlias = Callable[[Stream], Awaitable[None] | None]
+    StreamHandler: TypeAlias = Callable[[Stream], Payload | Awaitable[Payload | None] | None]
 
 SUBJECT_BYTES_MAX: Final = 255
 RESERVED_PREFIX: Final = "zt/"
@@ -95,6 +96,9 @@ class Node(Rotating):
 
     _has_early_messages = False
 
+    _reuse_port = False
+    _has_grpc = False
+
     _log: Log
     _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
     """Starts a task that ends with the last node of the loop."""
@@ -108,6 +112,11 @@ class Node(Rotating):
         """What ends with this node, if it has not ended before."""
         return WeakSet()
 
+    @functools.cached_property
+    def _health(self) -> dict[str, bool]:
+        """The health statuses that the program has set, by service."""
+        return {}
+
     async def listen(self, address: str) -> str:
         """Begin to listen, and return the address that was bound.
 
@@ -119,7 +128,7 @@ class Node(Rotating):
         places = await _names.places(address, self._driver.look_up)
         while True:
             try:
-                self.address = self._listen(places.pop(0))
+                self.address = self._listen(places.pop(0), self._reuse_port)
             except ConfigurationError:
                 if not places:
                     raise
@@ -186,7 +195,8 @@ class Node(Rotating):
     ) -> _StreamHandler | Callable[[_StreamHandler], _StreamHandler]:
         """Serve streams on ``subject``: ``async def handler(stream)``, each in a task.
 
-        When it returns the stream is finished; when it raises the stream is reset.
+        When it returns the stream is finished; when it raises the stream is reset. Bytes that it
+        returns are sent to a gRPC client as the last message.
 
         If the peer resets the stream, or its connection ends, the handler gets an error where it
         uses the stream, and can clean up. A handler that waits for something else is cancelled,
@@ -199,6 +209,52 @@ class Node(Rotating):
             self._handle_stream(name, _serving(function))
 
         return self._register(register, handler)
+
+    @overload
+    def handle_stream_prefix(self, prefix: str) -> Callable[[_StreamHandler], _StreamHandler]: ...
+    @overload
+    def handle_stream_prefix(self, prefix: str, handler: _StreamHandler) -> _StreamHandler: ...
+    def handle_stream_prefix(
+        self, prefix: str, handler: _StreamHandler = _LATER
+    ) -> _StreamHandler | Callable[[_StreamHandler], _StreamHandler]:
+        """Serve streams on all subjects that begin with ``prefix``; the longest prefix wins.
+
+        A gRPC call of any kind arrives here as a stream, unless its method has a handler of its own
+        or a longer prefix of `handle_prefix`. So a proxy needs no schema.
+        """
+        check_text("prefix", prefix, "orders.")
+        _check_reserved(prefix)
+
+        def register(function: _StreamHandler) -> None:
+            self._handle_stream_prefix(prefix, _serving(function))
+
+        return self._register(register, handler)
+
+    def set_health(self, serving: bool | None, service: str = "") -> None:
+        """Set what gRPC health checks report for a service, or for the whole node.
+
+        ``None`` restores the default: a service is serving if it has a handler and the node was not
+        set to `False`, and the node is serving if it has any handler.
+        """
+        self._check_grpc("set_health")
+        check_type("serving", serving, bool)
+        check_text("service", service, "shop.Orders")
+        if serving is None:
+            self._health.pop(service, None)
+        else:
+            self._health[service] = serving
+        self._notify_handlers_changed()
+
+    def _check_own_port(self) -> None:
+        if self._reuse_port:
+            raise ConfigurationError(
+                "a node with reuse_port cannot be a member: probes and calls for it would reach any"
+                " of the processes on its port. Open another node for the membership"
+            )
+
+    def _check_grpc(self, what: str) -> None:
+        if not self._has_grpc:
+            raise ConfigurationError(f'{what} needs a node with protocols=("zt/1", "grpc")')
 
     def remove_handler(self, subject: str) -> None:
         """Answer no more on ``subject``, unless a prefix has it; callers get `NoHandler`.
@@ -214,6 +270,10 @@ class Node(Rotating):
     def remove_stream_handler(self, subject: str) -> None:
         """Serve no more streams on ``subject``; those that are open go on."""
         _check_removed(self._remove_stream_handler(subject), f"streams on {subject!r}")
+
+    def remove_stream_prefix_handler(self, prefix: str) -> None:
+        """Remove the stream handler of a prefix; streams that are open go on."""
+        _check_removed(self._remove_stream_prefix_handler(prefix), f"streams below {prefix!r}")
 
     @property
     def peers(self) -> tuple[Peer, ...]:
@@ -243,6 +303,7 @@ class Node(Rotating):
         """Let calls wait for their handlers for so long, in the first second of the node."""
         now = self._driver.now()
         self._handlers_due = min(now + seconds, self._opened_at + FIRST_HANDLER_SECONDS)
+        self._set_grace(max(0.0, self._handlers_due - now))
         self._end_keeping_if_unused()
 
     def _end_keeping_if_unused(self) -> None:
@@ -275,9 +336,6 @@ class Node(Rotating):
                 break
         if handler is None:
             self._handle_early(None)
-            if call.peer.protocol == "grpc" and self._handler(call.subject, not is_stream):
-                # On the wire both look the same: only the handler tells which one it is.
-                raise ShuttingDown("the node has just begun to serve this method: call again")
             raise NoHandler(f"no handler for {call.subject}")
         answer = handler(call)
         return await answer if inspect.isawaitable(answer) else answer
@@ -427,14 +485,17 @@ def _callable(handler: _Function) -> _Function:
 
 
 def _serving(handler: StreamHandler) -> Callable[[Stream], Awaitable[None]]:
-    """Return what serves a stream: a plain function may return an awaitable, or has ended."""
+    """Wrap a stream handler. Bytes that it returns are a gRPC client's last message."""
+    _callable(handler)
 
     async def serve(stream: Stream) -> None:
-        served = handler(stream)
-        if served is not None:
-            await served
+        result = handler(stream)
+        if result is not None and not isinstance(result, bytes | bytearray | memoryview):
+            result = await result
+        if isinstance(result, bytes | bytearray | memoryview) and stream.peer.protocol == "grpc":
+            await stream.send(result)
 
-    return cast("Any", handler) if _is_async(_callable(handler)) else serve
+    return serve
 
 
 def _is_async(handler: object) -> bool:
@@ -458,6 +519,7 @@ async def _opened(
     tls: TLSConfig | None,
     idle: IdleStrategy,
     drain_timeout: float,
+    reuse_port: bool,
     settings: dict[str, Any],
 ) -> AsyncIterator[Node]:
     driver = _loop.running()
@@ -474,8 +536,9 @@ async def _opened(
         )
         node._driver, node._loader, node._rotation = driver, loader, rotation
         node._opened_at, node._begin, node._log = driver.now(), loop.begin, loop.log
-        if "grpc" in settings["protocols"]:
-            grpc.serve_health(node)
+        node._reuse_port, node._has_grpc = reuse_port, "grpc" in settings["protocols"]
+        if node._has_grpc:
+            health.serve(node, node._health)
         node._expect_handlers(FIRST_HANDLER_SECONDS)
         node._handle_early(node._answer_later)
         node._keep_early(node._note_early_message)
@@ -506,6 +569,7 @@ def open_node(
     dial: Dial | None = None,
     protocols: Sequence[ServedProtocol] = ("zt/1",),
     zeebe_compression: ZeebeCompression = "none",
+    reuse_port: bool = False,
 ) -> AbstractAsyncContextManager[Node]:
     """Open a node for the time of an ``async with`` block, in a running loop.
 
@@ -527,6 +591,8 @@ def open_node(
       its cluster messaging, compressed as its ``messageCompression`` says.
     - ``protocols=("zt/1", "grpc")``, for programs in other languages: the port also takes gRPC
       clients, who reach the same handlers. They know no cluster: anyone who may connect may call.
+    - ``reuse_port``, to use several cores: processes that all set it share one TCP port, and the
+      kernel spreads connections over them. Such a node cannot be a member of a cluster.
     - ``idle``, to trade processor time for latency: ``"spin"`` looks for work for up to 150 µs
       before it sleeps, ``"adaptive"`` only where that pays, ``"sleep"`` never.
     - ``handler_budget_ms``, to find slow plain handlers: longer calls are counted and logged.
@@ -540,6 +606,7 @@ def open_node(
     check_type("advertise", advertise, str)
     check_range("handler_budget_ms", handler_budget_ms, 0, COUNT_MAX)
     check_type("expose_errors", expose_errors, bool)
+    check_type("reuse_port", reuse_port, bool)
     check_type("tls", tls, TLSConfig)
     check_type("limits", limits, Limits)
     check_choice("idle", idle, get_args(IdleStrategy))
@@ -558,4 +625,5 @@ def open_node(
         "protocols": list(protocols),
         "zeebe_compression": zeebe_compression,
     }
-    return _opened(address, tls, idle, check_seconds("drain_timeout", drain_timeout), settings)
+    check_seconds("drain_timeout", drain_timeout)
+    return _opened(address, tls, idle, drain_timeout, bool(reuse_port), settings)

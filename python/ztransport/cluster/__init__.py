@@ -98,6 +98,7 @@ async def open_cluster(
         raise ConfigurationError(f"transport is 'udp' or 'tcp', not {transport!r}")
     check_range("key_epoch", key_epoch, 0, 0xFF)
     # The engine waits for the name server when it looks this up: only after it has answered here.
+    node._check_own_port()
     await _names.places(node._advertised()[0], node._driver.look_up)
     cluster = NativeCluster(
         node,

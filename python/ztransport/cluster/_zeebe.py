@@ -324,6 +324,7 @@ def _address(host: str, port: int) -> str:
 
 def _addresses(node: Node) -> tuple[tuple[str, int], tuple[str, int]]:
     """What others are told, and what was bound."""
+    node._check_own_port()
     address, takes_zeebe = node._advertised()
     if not node.address:
         raise ConfigurationError("a member must listen: open its node with an address")

@@ -48,7 +48,7 @@ LATER: Final[Any] = ...
 """A placeholder for the handler when `Node.handle` is used as a decorator."""
 
 Handling = TypeVar("Handling", bound="Callable[[Message], Payload | None]")
-HandlingStreams = TypeVar("HandlingStreams", bound="Callable[[Stream], None]")
+HandlingStreams = TypeVar("HandlingStreams", bound="Callable[[Stream], Payload | None]")
 
 
 class Node(Opened[awaited.Node]):
@@ -159,6 +159,23 @@ class Node(Opened[awaited.Node]):
         )
         return registered
 
+    @overload
+    def handle_stream_prefix(self, prefix: str) -> Callable[[HandlingStreams], HandlingStreams]: ...
+    @overload
+    def handle_stream_prefix(self, prefix: str, handler: HandlingStreams) -> HandlingStreams: ...
+    def handle_stream_prefix(
+        self, prefix: str, handler: HandlingStreams = LATER
+    ) -> HandlingStreams | Callable[[HandlingStreams], HandlingStreams]:
+        """Serve streams on all subjects that begin with ``prefix``; the longest prefix wins."""
+        registered: HandlingStreams = self._register(
+            self._inner.handle_stream_prefix, prefix, handler, Stream
+        )
+        return registered
+
+    def set_health(self, serving: bool | None, service: str = "") -> None:
+        """Set what gRPC health checks report for a service, or for the whole node."""
+        self._loop.call(self._inner.set_health, serving, service)
+
     def remove_handler(self, subject: str) -> None:
         """Remove the handler of ``subject``. Callers then get `NoHandler`."""
         self._loop.do(self._inner.remove_handler, subject)
@@ -170,6 +187,10 @@ class Node(Opened[awaited.Node]):
     def remove_stream_handler(self, subject: str) -> None:
         """Remove the stream handler of ``subject``."""
         self._loop.do(self._inner.remove_stream_handler, subject)
+
+    def remove_stream_prefix_handler(self, prefix: str) -> None:
+        """Remove the stream handler of a prefix."""
+        self._loop.do(self._inner.remove_stream_prefix_handler, prefix)
 
     def subscribe(
         self, subject: str, *, buffer_bytes_max: int = SUBSCRIPTION_BUFFER_BYTES
@@ -267,6 +288,7 @@ def open_node(
     zeebe_compression: ZeebeCompression = "none",
     handler_threads: int = HANDLER_THREADS,
     stream_threads: int | None = None,
+    reuse_port: bool = False,
 ) -> Node:
     """Open a node in the background loop of this process.
 
@@ -297,6 +319,7 @@ def open_node(
         dial=dial,
         protocols=protocols,
         zeebe_compression=zeebe_compression,
+        reuse_port=reuse_port,
     )
     return loop.run(_open, loop, opened, handler_threads, stream_threads)
 

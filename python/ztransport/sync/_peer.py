@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from typing import Self
 
     from ztransport._core.peer import Metadata
+
+    Pairs = Iterable[tuple[str, bytes]]
     from ztransport._core.stream import Payload
     from ztransport._errors import Error
     from ztransport.security import Identity, TLSSession
@@ -162,13 +164,26 @@ class Message(Handle[awaited.Message]):
         """The sender's metadata, as a new dictionary."""
         return self._inner.metadata
 
-    def set_headers(self, headers: Metadata) -> None:
+    def set_headers(self, headers: Metadata | Pairs) -> None:
         """Set the initial metadata for a gRPC client."""
         self._loop.call(self._inner.set_headers, headers)
 
-    def set_trailers(self, trailers: Metadata) -> None:
+    def set_trailers(self, trailers: Metadata | Pairs) -> None:
         """Set the trailing metadata for a gRPC client."""
         self._loop.call(self._inner.set_trailers, trailers)
+
+    def send_headers(self, headers: Metadata | Pairs = ()) -> None:
+        """Send these headers, and those that were set, to a gRPC client now."""
+        self._loop.call(self._inner.send_headers, headers)
+
+    def set_compression(self, encoding: str | None) -> None:
+        """Compress what a gRPC client gets with ``"gzip"`` or ``"deflate"``, if it accepts that."""
+        self._loop.call(self._inner.set_compression, encoding)
+
+    @property
+    def metadata_pairs(self) -> list[tuple[str, bytes]]:
+        """The metadata as pairs, in which a gRPC client may repeat a name."""
+        return self._inner.metadata_pairs
 
     def defer(self) -> Reply:
         """Return a `Reply` to send later. The handler's return value is then ignored.
@@ -240,13 +255,26 @@ class Stream(Block[awaited.Stream]):
         """A gRPC client's deadline on the clock of `time.monotonic`, or `None`."""
         return self._loop.call(lambda: self._inner.deadline)
 
-    def set_headers(self, headers: Metadata) -> None:
+    def set_headers(self, headers: Metadata | Pairs) -> None:
         """Send headers to a gRPC client before the first message."""
         self._loop.call(self._inner.set_headers, headers)
 
-    def set_trailers(self, trailers: Metadata) -> None:
+    def set_trailers(self, trailers: Metadata | Pairs) -> None:
         """Send headers to a gRPC client after the last message."""
         self._loop.call(self._inner.set_trailers, trailers)
+
+    def send_headers(self, headers: Metadata | Pairs = ()) -> None:
+        """Send these headers, and those that were set, to a gRPC client now."""
+        self._loop.call(self._inner.send_headers, headers)
+
+    def set_compression(self, encoding: str | None) -> None:
+        """Compress what a gRPC client gets with ``"gzip"`` or ``"deflate"``, if it accepts that."""
+        self._loop.call(self._inner.set_compression, encoding)
+
+    @property
+    def metadata_pairs(self) -> list[tuple[str, bytes]]:
+        """The metadata as pairs, in which a gRPC client may repeat a name."""
+        return self._inner.metadata_pairs
 
     @property
     def sent_count(self) -> int:

@@ -10,7 +10,7 @@ use ztransport_proto::Dialect;
 use ztransport_proto::event::Body;
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::flow_control::{Blocked, Progress};
-use ztransport_proto::guest::Host;
+use ztransport_proto::guest::{CallOption, Host};
 use ztransport_proto::time::Time;
 use ztransport_tls as tls;
 
@@ -140,6 +140,12 @@ impl<O: Os> Engine<O> {
         self.turn.links.reactor.now()
     }
 
+    /// Reads the clock.
+    #[must_use]
+    pub fn clock(&self) -> Time {
+        self.turn.links.reactor.clock()
+    }
+
     /// The bound of an idle spin that makes sense now; none if the host loop should block.
     #[must_use]
     pub fn spin_nanos(&self) -> Option<u64> {
@@ -212,7 +218,17 @@ impl<O: Os> Engine<O> {
     pub fn listen(&mut self, node: NodeKey, address: &str) -> Result<String, Failure> {
         let slot = self.turn.nodes.slot_of(node)?;
         let Turn { links, nodes, .. } = &mut self.turn;
-        nodes.listen(&links.reactor, slot, address)
+        nodes.listen(&links.reactor, slot, address, false)
+    }
+
+    /// Listens with `SO_REUSEPORT`: the kernel spreads connections over all sockets that do so.
+    ///
+    /// # Errors
+    /// Those of [`listen`](Engine::listen); `Configuration` for a Unix socket.
+    pub fn listen_shared(&mut self, node: NodeKey, address: &str) -> Result<String, Failure> {
+        let slot = self.turn.nodes.slot_of(node)?;
+        let Turn { links, nodes, .. } = &mut self.turn;
+        nodes.listen(&links.reactor, slot, address, true)
     }
 
     /// The address others are told, empty if there is none, and whether listeners take Zeebe's
@@ -583,20 +599,29 @@ impl<O: Os> Engine<O> {
         }
     }
 
-    /// Gives metadata to such a peer with the answer to a request or with a stream, before its first
-    /// message or, if it `is_last`, after the last.
+    /// Whether the peer still waits for the response to a call.
+    #[must_use]
+    pub fn is_awaited(&self, from: ConnectionKey, id: u64) -> bool {
+        let codec = self
+            .turn
+            .links
+            .get(from)
+            .and_then(|link| link.codec.as_ref());
+        codec.is_some_and(|codec| codec.is_awaited(id))
+    }
+
+    /// Sets something about the response to such a peer's request or stream.
     ///
     /// # Errors
-    /// `Unsupported` for other peers, for pairs that cannot be carried and for those that are late;
-    /// `Unknown` if it has ended or its caller is gone.
-    pub fn set_metadata(
+    /// `Unsupported` for other peers, for invalid metadata and for headers that are late; `Unknown` if
+    /// the call has ended or its caller is gone.
+    pub fn set_call_option(
         &mut self,
         from: ConnectionKey,
         id: u64,
-        metadata: &[u8],
-        is_last: bool,
+        option: CallOption<'_>,
     ) -> Result<(), Refusal> {
-        let set = |codec: &mut Dialect, _| codec.set_metadata(id, metadata, is_last);
+        let set = |codec: &mut Dialect, _| codec.set_call_option(id, option);
         self.turn.links.command(from, set)
     }
 

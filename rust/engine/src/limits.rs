@@ -1,5 +1,7 @@
 //! Every bound of the engine as a named value with its unit last.
 
+use ztransport_proto::limits::GRPC_PATIENCE_MS;
+
 /// Bytes read from one socket in one turn: more would starve the other connections.
 pub const READ_BYTES_PER_TURN: usize = 256 * 1024;
 /// Bytes read over all connections in one turn.
@@ -82,6 +84,8 @@ pub struct LinkLimits {
     pub connect_timeout_ms: u64,
     /// How long a peer may leave written bytes unread before it is cut off.
     pub write_stall_ms: u64,
+    /// The same for a gRPC client; 0 for [`LinkLimits::grpc_write_stall`]'s choice.
+    pub grpc_write_stall_ms: u64,
     /// How long a refused or closing peer is read so that it learns why.
     pub linger_ms: u64,
     /// Age by which a connection is replaced, without a call noticing; 0 for none. Dialled
@@ -111,6 +115,7 @@ impl Default for LinkLimits {
             handshake_timeout_ms: 5_000,
             connect_timeout_ms: 5_000,
             write_stall_ms: 10_000,
+            grpc_write_stall_ms: 0,
             linger_ms: 1_000,
             connection_age_max_ms: 0,
             retire_timeout_ms: 60_000,
@@ -121,6 +126,19 @@ impl Default for LinkLimits {
             handshakes_per_source_max: 1_024,
             pending_calls_max: 65_536,
             pending_bytes_max: 64 * 1024 * 1024,
+        }
+    }
+}
+
+impl LinkLimits {
+    /// Milliseconds that a gRPC client may leave bytes unread: its own limit if that is set, otherwise
+    /// the general one if that was changed, otherwise [`GRPC_PATIENCE_MS`].
+    #[must_use]
+    pub fn grpc_write_stall(&self) -> u64 {
+        match (self.grpc_write_stall_ms, self.write_stall_ms) {
+            (0, general) if general == Self::default().write_stall_ms => GRPC_PATIENCE_MS.into(),
+            (0, general) => general,
+            (own, _) => own,
         }
     }
 }

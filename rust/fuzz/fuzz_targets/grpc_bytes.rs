@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
-use ztransport_grpc::Server;
+use ztransport_grpc::{Kind, Pattern, Server};
 use ztransport_proto::{Body, Event, FaultCode, Guest, Host, Limits, Retry, Settings, Time};
 
 const EVENTS_MAX: usize = 16;
@@ -24,7 +24,8 @@ fn prepared(choice: u8) -> Box<dyn Guest> {
         limits: Limits::default(),
     });
     let server = Arc::<Server>::default();
-    server.set_stream("a/b", choice & 1 != 0);
+    let kind = [Kind::Unary, Kind::Stream][usize::from(choice & 1)];
+    server.set_handler(Pattern::Exact("a/b"), kind, true);
     let preface = server.preface();
     let mut guest = server.accept(settings, Time::ZERO);
     let call = [&[0, 0, CALL.len() as u8, 1, 4, 0, 0, 0, 1], CALL].concat();
@@ -49,6 +50,7 @@ fn act(guest: &mut dyn Guest, event: &Event) {
         }
         Event::StreamData { id, payload } => {
             guest.release_stream(*id, 1, payload.len() as u64);
+            guest.await_stream(*id);
             guest.stream_send(*id, Body::Borrowed(&[7; 100]))
         }
         Event::StreamEnd { id } => guest.stream_finish(*id),

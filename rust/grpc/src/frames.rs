@@ -1,23 +1,39 @@
-//! Looks at the heads of the peer's frames as they pass, and counts those that carry nothing.
+//! Watches the peer's frames before `h2` gets them, for two things that `h2` does not report.
 //!
-//! HTTP/2 lets a peer send any number of them, and each costs its receiver work (RFC 9113 section
-//! 10.5). Whoever sends more than its messages and ours explain loses the connection.
+//! One is the number of control frames: HTTP/2 lets a peer send any number, and each costs its
+//! receiver work (RFC 9113 section 10.5). The other is a fragment in a request's path.
 
-/// Bytes of a frame's head.
+use std::collections::BTreeSet;
+
+use crate::hpack::Paths;
+
+/// Bytes of a frame header.
 const HEAD_BYTES: usize = 9;
-/// What a client says first (RFC 9113 section 3.4).
+/// The client's connection preface (RFC 9113 section 3.4).
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const CONTINUATION: u8 = 9;
+const END_HEADERS: u8 = 0x04;
+const PADDED: u8 = 0x08;
+const PRIORITY: u8 = 0x20;
+const PRIORITY_BYTES: usize = 5;
 
-/// Where in the peer's bytes we are.
+/// The position in the peer's bytes.
 #[derive(Debug)]
 pub(crate) struct Frames {
     head: [u8; HEAD_BYTES],
     head_bytes: usize,
-    /// Bytes until the next head.
+    /// Bytes until the next frame header.
     rest: usize,
+    /// Whether they belong to a header block.
+    is_in_block: bool,
+    /// The header block so far. `h2` ends the connection if it grows too long.
+    block: Vec<u8>,
+    paths: Paths,
+    /// Streams whose paths have fragments.
+    fragments: BTreeSet<u32>,
 }
 
 impl Frames {
@@ -26,18 +42,28 @@ impl Frames {
             head: [0; HEAD_BYTES],
             head_bytes: 0,
             rest: PREFACE.len(),
+            is_in_block: false,
+            block: Vec::new(),
+            paths: Paths::default(),
+            fragments: BTreeSet::new(),
         }
     }
 
-    /// Passes over input; returns how many frames without content began in it.
+    /// Scans input; returns how many control frames began in it.
     pub(crate) fn pass(&mut self, mut input: &[u8]) -> usize {
-        let mut empty = 0;
+        let mut control = 0;
         loop {
-            let skipped = self.rest.min(input.len());
-            self.rest -= skipped;
-            input = &input[skipped..];
+            let (payload, after) = input.split_at(self.rest.min(input.len()));
+            self.rest -= payload.len();
+            input = after;
+            if self.is_in_block {
+                self.block.extend_from_slice(payload);
+                if self.rest == 0 {
+                    self.end_block_frame();
+                }
+            }
             if input.is_empty() {
-                return empty;
+                return control;
             }
             let taken = input.len().min(HEAD_BYTES - self.head_bytes);
             self.head[self.head_bytes..][..taken].copy_from_slice(&input[..taken]);
@@ -47,9 +73,38 @@ impl Frames {
                 let [high, middle, low, kind, ..] = self.head;
                 self.rest = u32::from_be_bytes([0, high, middle, low]) as usize;
                 self.head_bytes = 0;
-                empty += usize::from(!(kind == HEADERS || kind == DATA && self.rest > 0));
+                self.is_in_block = matches!(kind, HEADERS | CONTINUATION);
+                control += usize::from(!(kind == HEADERS || kind == DATA && self.rest > 0));
             }
         }
+    }
+
+    fn end_block_frame(&mut self) {
+        self.is_in_block = false;
+        let [_, _, _, kind, flags, id @ ..] = self.head;
+        if kind == HEADERS && flags & PADDED != 0 && !self.block.is_empty() {
+            let padding = usize::from(self.block.remove(0));
+            self.block
+                .truncate(self.block.len().saturating_sub(padding));
+        }
+        if kind == HEADERS && flags & PRIORITY != 0 {
+            self.block.drain(..PRIORITY_BYTES.min(self.block.len()));
+        }
+        if flags & END_HEADERS != 0 {
+            if self.paths.has_fragment(&self.block) {
+                self.fragments
+                    .insert(u32::from_be_bytes(id) & u32::MAX >> 1);
+            }
+            self.block.clear();
+        }
+    }
+
+    /// Whether this stream's path has a fragment. Streams are asked for in ascending order.
+    pub(crate) fn take_fragment(&mut self, id: u32) -> bool {
+        while self.fragments.first().is_some_and(|first| *first < id) {
+            self.fragments.pop_first();
+        }
+        self.fragments.remove(&id)
     }
 }
 
@@ -63,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_without_content_are_counted_however_they_are_cut() {
+    fn control_frames_are_counted_however_they_are_cut() {
         let kinds = [
             (4, 6),
             (1, 20),
@@ -82,6 +137,19 @@ mod tests {
             let mut frames = Frames::new();
             let counted: usize = wire.chunks(size).map(|piece| frames.pass(piece)).sum();
             assert_eq!(counted, 5, "pieces of {size}");
+        }
+    }
+
+    #[test]
+    fn a_header_block_is_put_together_without_its_padding() {
+        let headers = [0, 0, 11, HEADERS, PADDED | PRIORITY, 0, 0, 0, 3];
+        let continuation = [0, 0, 1, CONTINUATION, END_HEADERS, 0, 0, 0, 3];
+        let first = b"\x02\0\0\0\0\x07\x04\x02/\0\0";
+        let wire = [PREFACE, &headers, first, &continuation, b"#"].concat();
+        for size in 1..wire.len() {
+            let mut frames = Frames::new();
+            wire.chunks(size).for_each(|piece| _ = frames.pass(piece));
+            assert!(!frames.take_fragment(1) && frames.take_fragment(3));
         }
     }
 }

@@ -1,26 +1,34 @@
-//! gRPC's side of a server as a codec: bytes and a time in, bytes and events out.
+//! A gRPC server as a codec: bytes and a time in, bytes and events out.
 //!
-//! HTTP/2 is the `h2` crate's, which gets its bytes from memory: no runtime, socket or thread. This
-//! crate adds what gRPC asks for on top, and the bounds that a server owes its other clients.
+//! HTTP/2 comes from the `h2` crate, fed from memory: no runtime, socket or thread. This crate adds
+//! the gRPC protocol, flow control, and the limits that protect a server's other clients.
 // No clock, socket or thread: clippy.toml lists what this bans.
 #![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 
-// The order of imports, total: a module may name only modules before its own.
+// Import order: a module may name only modules before its own.
 //
-//   limits, status, metadata, message, pipe, frames, names, answer, call, connection (arrival
-//   and serve add methods to its type)
-mod answer;
-mod arrival;
+//   limits, status, metadata, message, pipe, hpack, frames, names, flow_control, counters, server,
+//   request, response, call, connection (admit, guard and guest add methods to its type)
+mod admit;
 mod call;
 mod connection;
+mod counters;
+mod flow_control;
 mod frames;
+mod guard;
+mod guest;
+mod hpack;
 mod limits;
 mod message;
 mod metadata;
 mod names;
 mod pipe;
-mod serve;
+mod request;
+mod response;
+mod server;
 mod status;
 
-pub use connection::Server;
-pub use status::status_code;
+pub use counters::{LATENCY_BOUNDS_MICROS, MethodCounters};
+pub use metadata::joined;
+pub use server::{Kind, Pattern, Server};
+pub use status::{STATUS_NAMES, status_code};

@@ -1,171 +1,199 @@
-//! Messages in the bytes of a stream: a flag, a length, and what may be packed with gzip.
+//! Length-prefixed messages and their compression.
 
-use std::io::Read;
+use std::io::{Read, Write};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flate2::read::GzDecoder;
+use flate2::Compression;
+use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
+use flate2::write::{GzEncoder, ZlibEncoder};
 
-use crate::limits::{PREFIX_BYTES, UNPACK_RATIO_MAX};
+use crate::limits::PREFIX_BYTES;
 use crate::status::{INTERNAL, RESOURCE_EXHAUSTED, Status, UNIMPLEMENTED};
 
-/// Memory for a message is reserved up to here; a longer one gets more as its bytes arrive.
-const RESERVED_BYTES_MAX: usize = 64 * 1024;
+/// A value of `grpc-encoding` other than `identity`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Encoding {
+    Gzip,
+    Deflate,
+}
 
-/// Cuts the bytes of one stream into messages.
+impl Encoding {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Gzip => "gzip",
+            Self::Deflate => "deflate",
+        }
+    }
+
+    pub(crate) fn parse(name: &[u8]) -> Result<Option<Self>, Status> {
+        match name {
+            b"identity" => Ok(None),
+            b"gzip" => Ok(Some(Self::Gzip)),
+            b"deflate" => Ok(Some(Self::Deflate)),
+            other => {
+                let name = String::from_utf8_lossy(other);
+                let text = format!("the compression {name} is not supported: use gzip or deflate");
+                Err(Status::new(UNIMPLEMENTED, text))
+            }
+        }
+    }
+
+    /// The compressed message, framed; none if it would not be shorter.
+    pub(crate) fn compress(self, message: &[u8]) -> Option<Bytes> {
+        let (wire, level) = (vec![0; PREFIX_BYTES], Compression::fast());
+        let wire = match self {
+            Self::Gzip => {
+                let mut encoder = GzEncoder::new(wire, level);
+                encoder.write_all(message).and_then(|()| encoder.finish())
+            }
+            Self::Deflate => {
+                let mut encoder = ZlibEncoder::new(wire, level);
+                encoder.write_all(message).and_then(|()| encoder.finish())
+            }
+        };
+        let mut wire = wire.ok()?;
+        let length = wire.len() - PREFIX_BYTES;
+        wire[..PREFIX_BYTES].copy_from_slice(&prefix(true, length));
+        (length < message.len()).then(|| wire.into())
+    }
+
+    /// Decompresses a message; none if it has more than `max` bytes, which are never produced.
+    fn inflate(self, mut compressed: &[u8], max: u64) -> Result<Option<Vec<u8>>, Status> {
+        let (mut message, input) = (Vec::new(), &mut compressed);
+        let read = match self {
+            Self::Gzip => (MultiGzDecoder::new(input).take(max + 1)).read_to_end(&mut message),
+            Self::Deflate => (ZlibDecoder::new(input).take(max + 1)).read_to_end(&mut message),
+        };
+        match read {
+            Ok(count) if count as u64 > max => Ok(None),
+            Ok(_) if compressed.is_empty() => Ok(Some(message)),
+            _ => {
+                let text = format!("a message is not valid {}", self.name());
+                Err(Status::new(INTERNAL, text))
+            }
+        }
+    }
+}
+
+/// Cuts the bytes of one stream into messages, one at a time.
 #[derive(Debug, Default)]
 pub(crate) struct Reader {
     prefix: [u8; PREFIX_BYTES],
-    /// Bytes of the prefix that have come.
+    /// Bytes of the prefix that have arrived.
     prefix_bytes: usize,
     message: Vec<u8>,
-    /// Whether the client packs the messages that it marks.
-    is_gzip: bool,
-    /// Bytes that were unpacked since this was last asked, less what their packed ones explain.
-    swollen: u64,
+    encoding: Option<Encoding>,
 }
 
 impl Reader {
-    /// A reader for what `grpc-encoding` says.
+    /// A reader for this value of `grpc-encoding`.
     pub(crate) fn new(encoding: Option<&[u8]>) -> Result<Self, Status> {
-        let is_gzip = match encoding {
-            None | Some(b"identity") => false,
-            Some(b"gzip") => true,
-            Some(other) => {
-                let name = String::from_utf8_lossy(other);
-                let text = format!("messages may be packed with gzip, not with {name}");
-                return Err(Status::new(UNIMPLEMENTED, text));
-            }
-        };
         Ok(Self {
-            is_gzip,
+            encoding: encoding.map_or(Ok(None), Encoding::parse)?,
             ..Self::default()
         })
     }
 
-    /// Bytes of the present message, once its length has come.
-    pub(crate) fn announced(&self) -> Option<u64> {
+    /// The length of the present message, once its prefix has arrived.
+    pub(crate) fn length(&self) -> Option<usize> {
         let [_, length @ ..] = self.prefix;
         let is_known = self.prefix_bytes == PREFIX_BYTES;
-        is_known.then(|| u32::from_be_bytes(length).into())
+        is_known.then(|| u32::from_be_bytes(length) as usize)
     }
 
-    /// Bytes of a message that is not complete.
+    /// Bytes of the present message that have arrived, with its prefix.
     pub(crate) fn partial_bytes(&self) -> usize {
         self.prefix_bytes + self.message.len()
     }
 
-    /// Whether the client may pack messages: then its windows do not bound what they become.
-    pub(crate) fn may_unpack(&self) -> bool {
-        self.is_gzip
+    pub(crate) fn is_complete(&self) -> bool {
+        self.length() == Some(self.message.len())
     }
 
-    /// How much more was unpacked than packed bytes explain, since this was last asked.
-    pub(crate) fn take_swollen(&mut self) -> u64 {
-        std::mem::take(&mut self.swollen)
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.prefix[0] != 0
     }
 
-    /// Takes bytes up to the end of a message, which is returned with at most `max` bytes.
-    pub(crate) fn take(&mut self, bytes: &mut Bytes, max: u32) -> Result<Option<Vec<u8>>, Status> {
-        while self.prefix_bytes < PREFIX_BYTES {
-            if bytes.is_empty() {
-                return Ok(None);
-            }
+    /// Allocates the whole message. Without this, memory grows only as bytes arrive.
+    pub(crate) fn reserve(&mut self) {
+        let missing = self.length().unwrap_or(0) - self.message.len();
+        self.message.reserve_exact(missing);
+    }
+
+    /// Consumes bytes up to the end of the present message, which may have at most `max`.
+    pub(crate) fn fill(&mut self, bytes: &mut impl Buf, max: u32) -> Result<(), Status> {
+        while self.prefix_bytes < PREFIX_BYTES && bytes.has_remaining() {
             self.prefix[self.prefix_bytes] = bytes.get_u8();
             self.prefix_bytes += 1;
         }
-        let [flag, length @ ..] = self.prefix;
-        let length = u32::from_be_bytes(length);
-        if length > max {
-            return Err(too_long(&length.to_string(), max));
+        let Some(length) = self.length() else {
+            return Ok(());
+        };
+        if length > max as usize {
+            return Err(too_long(&format!("a message of {length} bytes"), max));
         }
-        let length = length as usize;
-        if self.message.is_empty() {
-            self.message.reserve_exact(length.min(RESERVED_BYTES_MAX));
+        let invalid = |text| Err(Status::new(INTERNAL, text));
+        match (self.prefix[0], self.encoding) {
+            (0, _) | (1, Some(_)) => {}
+            (1, None) => return invalid("a message is compressed, but grpc-encoding is missing"),
+            _ => return invalid("a message has unknown flags"),
         }
-        let taken = bytes.len().min(length - self.message.len());
-        self.message.extend_from_slice(&bytes[..taken]);
-        bytes.advance(taken);
-        if self.message.len() < length {
-            return Ok(None);
-        }
-        self.prefix_bytes = 0;
-        let message = std::mem::take(&mut self.message);
-        self.unpacked(flag, message, max).map(Some)
+        self.message.put(bytes.take(length - self.message.len()));
+        Ok(())
     }
 
-    fn unpacked(&mut self, flag: u8, message: Vec<u8>, max: u32) -> Result<Vec<u8>, Status> {
-        match (flag, self.is_gzip) {
-            (0, _) => Ok(message),
-            (1, true) => {
-                let unpacked = unpack(&message, max);
-                let bytes = unpacked.as_ref().map_or(max as usize, Vec::len) as u64;
-                let explained = message.len() as u64 * UNPACK_RATIO_MAX;
-                self.swollen += bytes.saturating_sub(explained);
-                unpacked
-            }
-            (1, false) => {
-                let text = "a message is marked as packed, and no grpc-encoding says how";
-                Err(Status::new(INTERNAL, text))
-            }
-            _ => Err(Status::new(INTERNAL, "a message has unknown flags")),
+    /// Takes the complete message, decompressed. If that has more than `max` bytes it stays.
+    pub(crate) fn finish(&mut self, max: u64) -> Result<Option<Vec<u8>>, Status> {
+        let message = match self.encoding.filter(|_| self.is_compressed()) {
+            Some(encoding) => encoding.inflate(&self.message, max)?,
+            None => Some(std::mem::take(&mut self.message)),
+        };
+        if message.is_some() {
+            (self.prefix_bytes, self.message) = (0, Vec::new());
         }
+        Ok(message)
     }
 }
 
-/// Unpacks at most `max` bytes: what would be more is not made.
-fn unpack(packed: &[u8], max: u32) -> Result<Vec<u8>, Status> {
-    let mut message = Vec::new();
-    let bound = u64::from(max) + 1;
-    let read = GzDecoder::new(packed).take(bound).read_to_end(&mut message);
-    if read.is_err() {
-        return Err(Status::new(INTERNAL, "a message is not well-formed gzip"));
-    }
-    match message.len() as u64 == bound {
-        true => Err(too_long("the unpacked", max)),
-        false => Ok(message),
-    }
-}
-
-fn too_long(bytes: &str, max: u32) -> Status {
-    let text = format!("{bytes} bytes of a message are more than the {max} of message_bytes_max");
+pub(crate) fn too_long(what: &str, max: u32) -> Status {
+    let text = format!("{what} exceeds message_bytes_max, which is {max}");
     Status::new(RESOURCE_EXHAUSTED, text)
 }
 
-/// A message as it stands on the wire.
+pub(crate) fn prefix(is_compressed: bool, length: usize) -> [u8; PREFIX_BYTES] {
+    let [a, b, c, d] = (length as u32).to_be_bytes();
+    [is_compressed.into(), a, b, c, d]
+}
+
+/// An uncompressed message in its wire form.
 pub(crate) fn framed(message: &[u8]) -> Bytes {
     let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.len());
-    framed.put_u8(0);
-    framed.put_u32(message.len() as u32);
+    framed.put_slice(&prefix(false, message.len()));
     framed.put_slice(message);
     framed.freeze()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
-    use flate2::Compression;
-    use flate2::write::GzEncoder;
-
     use super::*;
 
-    fn packed(message: &[u8]) -> Bytes {
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-        encoder.write_all(message).unwrap();
-        let mut bytes = framed(&encoder.finish().unwrap()).to_vec();
-        bytes[0] = 1;
-        bytes.into()
+    fn read(encoding: Option<&[u8]>, mut wire: &[u8], max: u32) -> Result<Option<Vec<u8>>, Status> {
+        let mut reader = Reader::new(encoding)?;
+        reader.fill(&mut wire, max)?;
+        reader.finish(max.into())
     }
 
     #[test]
-    fn messages_come_whole_however_their_bytes_are_cut() {
+    fn messages_are_whole_however_their_bytes_are_cut() {
         let wire = [framed(b"one"), framed(b""), framed(&[7; 300])].concat();
         for size in [1, 2, 5, 8, 100, wire.len()] {
             let (mut reader, mut messages) = (Reader::new(None).unwrap(), Vec::new());
-            for piece in wire.chunks(size) {
-                let mut piece = Bytes::copy_from_slice(piece);
-                while let Some(message) = reader.take(&mut piece, 300).unwrap() {
-                    messages.push(message);
+            for mut piece in wire.chunks(size) {
+                while !piece.is_empty() {
+                    reader.fill(&mut piece, 300).unwrap();
+                    if reader.is_complete() {
+                        messages.extend(reader.finish(300).unwrap());
+                    }
                 }
             }
             assert_eq!(messages, [b"one".to_vec(), Vec::new(), vec![7; 300]]);
@@ -174,35 +202,29 @@ mod tests {
     }
 
     #[test]
-    fn a_bomb_is_not_unpacked() {
-        let mut reader = Reader::new(Some(b"gzip")).unwrap();
-        let fits = reader.take(&mut packed(&[0; 1_000]), 1_000).unwrap();
-        assert_eq!(fits, Some(vec![0; 1_000]));
-        let refused = reader
-            .take(&mut packed(&vec![0; 10 << 20]), 100_000)
-            .unwrap_err();
-        assert_eq!(refused.code, RESOURCE_EXHAUSTED);
-        assert!(
-            refused.text.contains("message_bytes_max"),
-            "{}",
-            refused.text
-        );
+    fn decompression_stops_at_the_limit() {
+        for encoding in [Encoding::Gzip, Encoding::Deflate] {
+            let name = Some(encoding.name().as_bytes());
+            let wire = encoding.compress(&[0; 1_000]).unwrap();
+            assert_eq!(read(name, &wire, 1_000), Ok(Some(vec![0; 1_000])));
+            assert_eq!(read(name, &wire, 999), Ok(None));
+            assert_eq!(encoding.compress(b"short"), None);
+        }
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused() {
-        let told = |encoding, bytes: Bytes| {
-            let mut reader = Reader::new(encoding)?;
-            reader.take(&mut bytes.clone(), 1_000).map(drop)
-        };
-        assert_eq!(
-            told(Some(b"snappy"), Bytes::new()).unwrap_err().code,
-            UNIMPLEMENTED
-        );
-        assert_eq!(told(None, packed(b"x")).unwrap_err().code, INTERNAL);
-        let garbage = Bytes::from_static(&[1, 0, 0, 0, 2, 9, 9]);
-        assert_eq!(told(Some(b"gzip"), garbage).unwrap_err().code, INTERNAL);
-        let long = Bytes::from_static(&[0, 0, 0, 4, 0]);
-        assert_eq!(told(None, long).unwrap_err().code, RESOURCE_EXHAUSTED);
+    fn every_gzip_member_is_read() {
+        let member = &Encoding::Gzip.compress(&[7; 100]).unwrap()[PREFIX_BYTES..];
+        let wire = [&prefix(true, 2 * member.len()), member, member].concat();
+        assert_eq!(read(Some(b"gzip"), &wire, 1_000), Ok(Some(vec![7; 200])));
+    }
+
+    #[test]
+    fn invalid_messages_are_refused() {
+        let code = |encoding, wire: &[u8]| read(encoding, wire, 1_000).unwrap_err().code;
+        assert_eq!(code(Some(b"snappy"), &[]), UNIMPLEMENTED);
+        assert_eq!(code(None, &[1, 0, 0, 0, 0]), INTERNAL);
+        assert_eq!(code(Some(b"gzip"), &[1, 0, 0, 0, 2, 9, 9]), INTERNAL);
+        assert_eq!(code(None, &[0, 0, 0, 4, 0]), RESOURCE_EXHAUSTED);
     }
 }

@@ -1,4 +1,4 @@
-//! Headers of a call: what gRPC says with them, and the user's own.
+//! Headers of a call: gRPC's own, and the application's metadata.
 
 use std::borrow::Cow;
 
@@ -12,18 +12,31 @@ use ztransport_proto::time::Time;
 
 use crate::status::{INTERNAL, Status};
 
-/// Those that belong to HTTP and gRPC; the user gets all others.
-const RESERVED: [&str; 7] = [
+/// Request headers that belong to HTTP and gRPC; the application gets all others.
+const RESERVED: [&str; 6] = [
     "accept-encoding",
     "content-type",
     "grpc-accept-encoding",
     "grpc-encoding",
     "grpc-timeout",
     "te",
-    "user-agent",
 ];
 
-/// Padding may be there or not.
+/// What the application cannot send either: the codec writes it, or HTTP/2 forbids it.
+const FORBIDDEN: [&str; 8] = [
+    "connection",
+    "content-length",
+    "grpc-message",
+    "grpc-status",
+    "keep-alive",
+    "proxy-connection",
+    "transfer-encoding",
+    "upgrade",
+];
+
+const BINARY: &[u8] = b"-bin";
+
+/// Padding is optional.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new()
@@ -31,47 +44,74 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// The user's own headers as our pairs; none if there are none. Several values of one name are one
-/// with commas (RFC 9110 section 5.3). Those whose name ends in `-bin` are bytes in base64.
+/// The application's headers as a block of pairs; none if there are none. The values of one name are
+/// adjacent and in order. Those of a name that ends in `-bin` are split at commas and decoded.
 pub(crate) fn read(headers: &HeaderMap) -> Option<Metadata> {
     let mut block = Vec::new();
-    for name in headers.keys() {
+    for (name, value) in headers {
         if RESERVED.contains(&name.as_str()) {
             continue;
         }
-        let values: Vec<_> = headers
-            .get_all(name)
-            .iter()
-            .map(HeaderValue::as_bytes)
-            .collect();
-        let value = match &values[..] {
-            [value] => Cow::Borrowed(*value),
-            values => Cow::Owned(values.join(&b","[..])),
-        };
-        let is_binary = name.as_str().ends_with("-bin");
-        // What is not base64, as several values are not, is given as it came.
-        let decoded = is_binary.then(|| BASE64.decode(&value).ok()).flatten();
-        let value = decoded.as_deref().unwrap_or(&value);
-        metadata::append(&mut block, name.as_str().as_bytes(), value);
+        let (key, value) = (name.as_str().as_bytes(), value.as_bytes());
+        block.reserve(3 + key.len() + value.len());
+        if !key.ends_with(BINARY) {
+            metadata::append(&mut block, key, value);
+            continue;
+        }
+        for part in value.split(|byte| *byte == b',') {
+            // What is not base64 is delivered as it came.
+            let decoded = BASE64.decode(part.trim_ascii());
+            metadata::append(&mut block, key, decoded.as_deref().unwrap_or(part));
+        }
     }
     (!block.is_empty()).then(|| Metadata::from(&block[..]))
 }
 
-/// Our pairs as headers; none if one is reserved or cannot be carried by HTTP.
+/// A gRPC client's metadata with one pair for each name, as dictionaries and other nodes need it.
+/// Several values are joined with commas (RFC 9110 section 5.3), binary ones in base64.
+#[must_use]
+pub fn joined(block: &[u8]) -> Cow<'_, [u8]> {
+    let keys = || metadata::pairs(block).map(|(key, _)| key);
+    if keys().zip(keys().skip(1)).all(|(one, next)| one != next) {
+        return Cow::Borrowed(block);
+    }
+    let (pairs, mut joined) = (metadata::pairs(block).collect::<Vec<_>>(), Vec::new());
+    for group in pairs.chunk_by(|one, next| one.0 == next.0) {
+        let key = group[0].0;
+        let encode = |(_, value): &(_, &[u8])| match group.len() > 1 && key.ends_with(BINARY) {
+            true => BASE64.encode(value).into_bytes(),
+            false => value.to_vec(),
+        };
+        let values: Vec<_> = group.iter().map(encode).collect();
+        metadata::append(&mut joined, key, &values.join(&b','));
+    }
+    Cow::Owned(joined)
+}
+
+/// A block of pairs as headers; none if one is reserved or invalid.
 pub(crate) fn write(block: &[u8]) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (key, value) in metadata::pairs(block) {
-        let name = HeaderName::from_bytes(key).ok();
-        let name = name.filter(|name| {
-            !RESERVED.contains(&name.as_str()) && !name.as_str().starts_with("grpc-")
-        });
-        let value = match key.ends_with(b"-bin") {
+        let name = HeaderName::from_bytes(key).ok().filter(is_allowed)?;
+        let value = match name.as_str().as_bytes().ends_with(BINARY) {
             true => HeaderValue::try_from(BASE64.encode(value)),
-            false => HeaderValue::from_bytes(value),
+            false => HeaderValue::from_bytes(value.trim_ascii()),
         };
-        headers.try_append(name?, value.ok()?).ok()?;
+        headers.try_append(name, value.ok()?).ok()?;
     }
     Some(headers)
+}
+
+fn is_allowed(name: &HeaderName) -> bool {
+    let name = name.as_str();
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    name.bytes().all(is_legal) && !RESERVED.contains(&name) && !FORBIDDEN.contains(&name)
+}
+
+/// The size of headers as HTTP/2 counts it (RFC 9113 section 6.5.2).
+pub(crate) fn list_bytes(headers: &HeaderMap) -> usize {
+    let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len() + 32;
+    headers.iter().map(bytes).sum()
 }
 
 /// When the caller stops waiting.
@@ -117,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn the_user_gets_the_users_headers() {
+    fn the_application_gets_only_metadata() {
         let headers = headers(&[("te", "trailers"), ("tenant", "a"), ("trace-bin", "AAEC")]);
         let block = read(&headers).unwrap();
         let pairs: Vec<_> = metadata::pairs(&block).collect();
@@ -135,11 +175,15 @@ mod tests {
         let mut headers = headers(&[("k", "1"), ("trace-bin", "AAEC")]);
         headers.append("k", HeaderValue::from_static("2"));
         headers.append("trace-bin", HeaderValue::from_static("Ag"));
+        headers.append("trace-bin", HeaderValue::from_static("Aw==, BA"));
         let block = read(&headers).unwrap();
+        let values: Vec<_> = metadata::pairs(&block).map(|(_, value)| value).collect();
+        assert_eq!(values, [&b"1"[..], b"2", &[0, 1, 2], &[2], &[3], &[4]]);
+        let block = joined(&block);
         let pairs: Vec<_> = metadata::pairs(&block).collect();
         assert_eq!(
             pairs,
-            [(&b"k"[..], &b"1,2"[..]), (b"trace-bin", b"AAEC,Ag")]
+            [(&b"k"[..], &b"1,2"[..]), (b"trace-bin", b"AAEC,Ag,Aw,BA")]
         );
     }
 
@@ -149,6 +193,8 @@ mod tests {
             ("Bad Name", "x"),
             ("grpc-status", "0"),
             ("te", "x"),
+            ("connection", "close"),
+            ("a!b", "x"),
             ("line", "a\nb"),
         ] {
             let mut block = Vec::new();
@@ -159,19 +205,19 @@ mod tests {
 
     #[test]
     fn timeouts_have_digits_and_a_unit() {
-        let told = |text| deadline(&headers(&[("grpc-timeout", text)]), Time::ZERO);
+        let parsed = |text| deadline(&headers(&[("grpc-timeout", text)]), Time::ZERO);
         for (text, nanos) in [
             ("1n", 1),
             ("20u", 20_000),
             ("3m", 3_000_000),
             ("2S", 2_000_000_000),
         ] {
-            assert_eq!(told(text), Ok(Some(Time::from_nanos(nanos))), "{text}");
+            assert_eq!(parsed(text), Ok(Some(Time::from_nanos(nanos))), "{text}");
         }
-        assert_eq!(told("1M"), told("60S"));
-        assert!(told("99999999H").unwrap() > told("99999999M").unwrap());
+        assert_eq!(parsed("1M"), parsed("60S"));
+        assert!(parsed("99999999H").unwrap() > parsed("99999999M").unwrap());
         for bad in ["", "S", "123456789S", "1x", "-1S", "1.5S"] {
-            assert!(told(bad).is_err(), "{bad:?}");
+            assert!(parsed(bad).is_err(), "{bad:?}");
         }
         assert_eq!(deadline(&HeaderMap::new(), Time::ZERO), Ok(None));
     }

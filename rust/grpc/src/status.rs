@@ -1,14 +1,14 @@
-//! gRPC's status codes, and which one each of our faults has.
+//! gRPC's status codes, and which one each fault maps to.
 
 use http::HeaderValue;
 use ztransport_proto::fault::{FaultCode, Retry};
 
-/// The end of a call: a code of gRPC's own (<https://grpc.io/docs/guides/status-codes/>) and a text.
+/// The end of a call: a status code (<https://grpc.io/docs/guides/status-codes/>) and a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Status {
     /// 0 to 16.
     pub(crate) code: u8,
-    /// For people.
+    /// The status message.
     pub(crate) text: String,
 }
 
@@ -23,7 +23,30 @@ pub(crate) const ABORTED: u8 = 10;
 pub(crate) const UNIMPLEMENTED: u8 = 12;
 pub(crate) const INTERNAL: u8 = 13;
 pub(crate) const UNAVAILABLE: u8 = 14;
+pub(crate) const UNAUTHENTICATED: u8 = 16;
 const CODES: std::ops::RangeInclusive<u16> = 1..=16;
+const TRUNCATED: &str = "...";
+
+/// The names of the status codes, by number.
+pub const STATUS_NAMES: [&str; 17] = [
+    "OK",
+    "CANCELLED",
+    "UNKNOWN",
+    "INVALID_ARGUMENT",
+    "DEADLINE_EXCEEDED",
+    "NOT_FOUND",
+    "ALREADY_EXISTS",
+    "PERMISSION_DENIED",
+    "RESOURCE_EXHAUSTED",
+    "FAILED_PRECONDITION",
+    "ABORTED",
+    "OUT_OF_RANGE",
+    "UNIMPLEMENTED",
+    "INTERNAL",
+    "UNAVAILABLE",
+    "DATA_LOSS",
+    "UNAUTHENTICATED",
+];
 
 impl Status {
     pub(crate) fn new(code: u8, text: impl Into<String>) -> Self {
@@ -31,7 +54,7 @@ impl Status {
         Self { code, text }
     }
 
-    /// The end of a call that went well.
+    /// The end of a successful call.
     pub(crate) const fn ok() -> Self {
         Self {
             code: OK,
@@ -39,8 +62,8 @@ impl Status {
         }
     }
 
-    /// What a client is told of a fault. Clients act on it: they repeat what is UNAVAILABLE, so that
-    /// stands only for what was not begun. An application chooses its own by refusing with 1 to 16.
+    /// The status of a fault. Clients retry UNAVAILABLE, so it stands only for calls that did not start.
+    /// An application chooses its own status by rejecting with 1 to 16.
     #[must_use]
     pub(crate) fn of_fault(code: FaultCode, retry: Retry, text: &str) -> Self {
         let number = match code {
@@ -61,20 +84,30 @@ impl Status {
                 _ => UNKNOWN,
             },
         };
-        let text = match text.is_empty() {
+        let text = match text.is_empty() && !matches!(code, FaultCode::Rejected(_)) {
             true => code.to_string(),
             false => text.to_owned(),
         };
         Self::new(number, text)
     }
 
-    /// The text as a header: what is not printable ASCII, and `%`, is escaped byte by byte.
-    pub(crate) fn message(&self) -> Option<HeaderValue> {
-        let mut escaped = String::with_capacity(self.text.len());
-        for byte in self.text.bytes() {
-            match byte {
-                b' '..=b'~' if byte != b'%' => escaped.push(char::from(byte)),
-                _ => escaped.push_str(&format!("%{byte:02X}")),
+    /// The message as a header of at most `max` bytes. It is percent-encoded, outer spaces included,
+    /// and truncated between characters.
+    pub(crate) fn message(&self, max: usize) -> Option<HeaderValue> {
+        let mut escaped = String::new();
+        for (at, character) in self.text.char_indices() {
+            let before = escaped.len();
+            let is_outer = at == 0 || at + 1 == self.text.len();
+            match character {
+                '!'..='~' if character != '%' => escaped.push(character),
+                ' ' if !is_outer => escaped.push(character),
+                _ => (character.encode_utf8(&mut [0; 4]).bytes())
+                    .for_each(|byte| escaped.push_str(&format!("%{byte:02X}"))),
+            }
+            if escaped.len() + TRUNCATED.len() > max {
+                escaped.truncate(before);
+                escaped.push_str(TRUNCATED);
+                break;
             }
         }
         let is_empty = escaped.is_empty();
@@ -93,12 +126,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_not_begun_is_repeated() {
+    fn only_calls_that_did_not_start_are_unavailable() {
         for code in [FaultCode::ShuttingDown, FaultCode::Unavailable] {
-            let told = |retry| Status::of_fault(code, retry, "").code;
-            assert_eq!(told(Retry::NotStarted), UNAVAILABLE);
+            let status = |retry| Status::of_fault(code, retry, "").code;
+            assert_eq!(status(Retry::NotStarted), UNAVAILABLE);
             assert_eq!(
-                (told(Retry::Unknown), told(Retry::Failed)),
+                (status(Retry::Unknown), status(Retry::Failed)),
                 (ABORTED, ABORTED)
             );
         }
@@ -106,19 +139,24 @@ mod tests {
 
     #[test]
     fn an_application_chooses_a_status_by_its_number() {
-        let told = |code| {
+        let status = |code| {
             let code = FaultCode::from_wire(FaultCode::REJECTED_MIN + code);
             Status::of_fault(code, Retry::Failed, "x").code
         };
-        assert_eq!((told(0), told(1), told(5)), (UNKNOWN, 1, 5));
-        assert_eq!((told(16), told(17), told(900)), (16, UNKNOWN, UNKNOWN));
+        assert_eq!((status(0), status(1), status(5)), (UNKNOWN, 1, 5));
+        assert_eq!(
+            (status(16), status(17), status(900)),
+            (16, UNKNOWN, UNKNOWN)
+        );
     }
 
     #[test]
     fn a_text_survives_its_header() {
         let status = Status::new(5, "no café\n50%");
-        let message = status.message().unwrap();
+        let message = status.message(100).unwrap();
         assert_eq!(message.to_str().unwrap(), "no caf%C3%A9%0A50%25");
-        assert_eq!(Status::ok().message(), None);
+        assert_eq!(Status::ok().message(100), None);
+        assert_eq!(Status::new(5, " a b ").message(100).unwrap(), "%20a b%20");
+        assert_eq!(status.message(14).unwrap(), "no caf...");
     }
 }

@@ -1,8 +1,8 @@
-//! Calls in virtual time: what a client says frame by frame, and what becomes of it.
+//! Calls in virtual time: what a client sends frame by frame, and what becomes of it.
 
 use std::sync::Arc;
 
-use ztransport_grpc::Server;
+use ztransport_grpc::{Kind, Pattern, Server};
 use ztransport_proto::event::SendError;
 use ztransport_proto::{Body, Event, FaultCode, Guest, Host, Limits, Settings, State, Time};
 
@@ -11,14 +11,15 @@ const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
-const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
+const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
-/// POST, http, and the headers of a call to `a/b`, none of them packed.
+/// POST, http, and the headers of a call to `a/b`, without Huffman coding.
 const CALL: &[u8] = b"\x83\x86\x00\x05:path\x04/a/b\x00\x0ccontent-type\x10application/grpc";
 
 /// A server's connection and its client.
 struct Side {
+    server: Arc<Server>,
     guest: Box<dyn Guest>,
     now: Time,
     events: Vec<Event>,
@@ -31,48 +32,46 @@ impl Side {
             node_id: "server".into(),
             advertise: String::new(),
             roles: Vec::new(),
-            limits: Limits {
-                // The client here answers no pings.
-                ping_interval_ms: 60_000,
-                liveness_timeout_ms: 120_000,
-                ..Limits::default()
-            },
+            limits: Limits::default(),
         };
         let server = Arc::<Server>::default();
-        server.set_stream("a/b", is_stream);
+        let kind = if is_stream { Kind::Stream } else { Kind::Unary };
+        server.set_handler(Pattern::Exact("a/b"), kind, true);
         let preface = server.preface();
         let mut side = Self {
+            server: Arc::clone(&server),
             guest: server.accept(settings.into(), Time::ZERO),
             now: Time::ZERO,
             events: Vec::new(),
         };
-        side.hear(preface);
-        side.say(SETTINGS, 0, 0, &[]);
+        side.input(preface);
+        side.frame(SETTINGS, 0, 0, &[]);
+        side.frame(SETTINGS, ACK, 0, &[]);
         assert_eq!(side.take_events(), [Event::Greeted]);
         side
     }
 
-    fn hear(&mut self, bytes: &[u8]) {
+    fn input(&mut self, bytes: &[u8]) {
         let taken = self
             .guest
             .handle_input(self.now, bytes, &mut self.events, 1_024);
         assert_eq!(taken, Ok(bytes.len()));
     }
 
-    fn say(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+    fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let length = (payload.len() as u32).to_be_bytes();
         let head = [&length[1..], &[kind, flags], &stream.to_be_bytes()].concat();
-        self.hear(&[&head, payload].concat());
+        self.input(&[&head, payload].concat());
     }
 
     /// Begins a call and sends this much of a message that is announced with `length` bytes.
     fn upload(&mut self, stream: u32, length: u32, sent: usize, flags: u8) {
-        self.say(HEADERS, END_HEADERS, stream, CALL);
+        self.frame(HEADERS, END_HEADERS, stream, CALL);
         let message = [&[0][..], &length.to_be_bytes(), &vec![7; sent]].concat();
         let pieces = message.chunks(16_000);
         let last = pieces.len() - 1;
         for (index, piece) in pieces.enumerate() {
-            self.say(DATA, if index == last { flags } else { 0 }, stream, piece);
+            self.frame(DATA, if index == last { flags } else { 0 }, stream, piece);
         }
     }
 
@@ -99,6 +98,10 @@ impl Side {
         self.now = self.now.after_millis(millis);
         let passed = self.guest.handle_timeout(self.now, &mut self.events);
         assert_eq!(passed, Ok(()));
+    }
+
+    fn held_bytes(&self) -> u64 {
+        self.guest.statistics().held_bytes
     }
 
     fn take_events(&mut self) -> Vec<Event> {
@@ -143,28 +146,74 @@ fn an_answer_above_the_limit_does_not_leave() {
 }
 
 #[test]
-fn a_long_message_that_stops_makes_room_for_others() {
+fn a_large_message_that_stalls_gives_its_memory_to_the_next() {
     let mut side = Side::new(false);
-    // Two of them are as much as may come at a time.
-    for stream in [1, 3, 5] {
-        side.upload(stream, 4 << 20, 31_000, 0);
+    // Three of them are as much as is admitted at a time.
+    for stream in [1, 3, 5, 7] {
+        side.upload(stream, 4 << 20, 1_000, 0);
     }
+    assert_eq!(side.held_bytes(), (12 << 20) + 1_005);
+    side.frames();
+    side.pass(10_000);
     let frames = side.frames();
-    let has_credit = |frames: &[(u8, u32)], stream| frames.contains(&(WINDOW_UPDATE, stream));
-    assert!(has_credit(&frames, 1) && has_credit(&frames, 3) && !has_credit(&frames, 5));
-    side.pass(9_000);
-    assert!(!has_credit(&side.frames(), 5));
-    side.pass(1_001);
-    let frames = side.frames();
-    assert!(
-        frames.contains(&(HEADERS, 1)) && frames.contains(&(HEADERS, 3)),
-        "{frames:?}"
-    );
-    assert!(
-        has_credit(&frames, 5) && !frames.contains(&(HEADERS, 5)),
-        "{frames:?}"
-    );
+    let has_status = |stream| frames.contains(&(HEADERS, stream));
+    assert_eq!([1, 3, 5, 7].map(has_status), [true, true, true, false]);
+    assert_eq!(side.held_bytes(), 4 << 20);
     assert!(side.take_events().is_empty());
+}
+
+#[test]
+fn a_slow_message_completes_while_it_keeps_the_minimum_rate() {
+    let mut side = Side::new(false);
+    side.upload(1, 500_000, 0, 0);
+    for second in 1..=100 {
+        side.pass(1_000);
+        side.frame(DATA, u8::from(second == 100), 1, &[7; 5_000]);
+        side.frames();
+    }
+    assert!(matches!(side.take_events()[..], [Event::Request { .. }]));
+}
+
+#[test]
+fn a_stream_reserves_memory_only_when_its_handler_reads() {
+    let mut side = Side::new(true);
+    side.upload(1, 3 << 20, 1_000, 0);
+    assert_eq!(side.held_bytes(), 1_005);
+    side.guest.await_stream(1);
+    side.pass(0);
+    assert_eq!(side.held_bytes(), 3 << 20);
+    side.frame(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
+    assert_eq!(side.held_bytes(), 0);
+}
+
+#[test]
+fn streams_beyond_the_limit_start_when_others_end() {
+    let mut side = Side::new(true);
+    let last = 2 * Limits::default().streams_max + 1;
+    for stream in (1..=last).step_by(2) {
+        side.frame(HEADERS, END_HEADERS, stream, CALL);
+        assert_eq!(side.take_events().len(), usize::from(stream < last));
+    }
+    side.guest.stream_finish(1).unwrap();
+    side.pass(0);
+    let opened = side.take_events().pop();
+    assert!(matches!(opened, Some(Event::StreamOpened { id, .. }) if id == last.into()));
+}
+
+#[test]
+fn an_unknown_method_waits_only_during_the_grace() {
+    let mut side = Side::new(false);
+    side.server
+        .set_handler(Pattern::Exact("a/b"), Kind::Unary, false);
+    side.server.set_grace(side.now.after_millis(100));
+    side.frame(HEADERS, END_HEADERS, 1, CALL);
+    side.pass(90);
+    assert!(!side.frames().contains(&(HEADERS, 1)));
+    side.pass(10);
+    assert!(side.frames().contains(&(HEADERS, 1)));
+    side.frame(HEADERS, END_HEADERS, 3, CALL);
+    assert!(side.frames().contains(&(HEADERS, 3)));
+    assert_eq!(side.server.statistics()["other"].statuses[12], 2);
 }
 
 #[test]
@@ -172,7 +221,7 @@ fn a_request_that_was_cancelled_keeps_its_place_until_its_handler_has_ended() {
     let mut side = Side::new(false);
     side.upload(1, 0, 0, END_STREAM);
     side.take_events();
-    side.say(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
+    side.frame(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
     assert_eq!(side.take_events(), [Event::Cancelled { id: 1 }]);
     assert!(!side.guest.is_awaited(1) && !side.guest.is_drained());
     side.guest.reply(1, Body::Borrowed(b"late")).unwrap();
@@ -184,7 +233,7 @@ fn a_request_that_was_cancelled_keeps_its_place_until_its_handler_has_ended() {
 fn a_client_that_leaves_ends_the_connection_without_another_word() {
     let mut side = Side::new(false);
     side.upload(1, 0, 0, END_STREAM);
-    side.say(GOAWAY, 0, 0, &[0; 8]);
+    side.frame(GOAWAY, 0, 0, &[0; 8]);
     side.frames();
     assert_eq!(side.guest.state(), State::Open);
     side.guest.reply(1, Body::Borrowed(b"last")).unwrap();
@@ -209,7 +258,7 @@ fn a_stream_that_the_client_resets_is_over_at_once() {
             Event::StreamData { id: 1, .. }
         ]
     ));
-    side.say(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
+    side.frame(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
     let events = side.take_events();
     let [
         Event::StreamReset {

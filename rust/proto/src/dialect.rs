@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::event::{Asker, Body, Event, SendError};
 use crate::fault::{FaultCode, Retry};
 use crate::flow_control::{Blocked, Limit, Progress};
-use crate::guest::{Guest, Host, ONLY_ANSWERS};
+use crate::guest::{CallOption, Guest, Host, ONLY_ANSWERS};
 use crate::hello::{Hello, Settings};
 use crate::limits::REQUESTS_AT_ONCE;
 use crate::statistics::Statistics;
@@ -18,7 +18,7 @@ use crate::zeebe::{self, Compression};
 
 const NO_STREAMS: SendError = SendError::Unsupported("Zeebe's protocol has no streams");
 const NO_ANSWER_METADATA: SendError =
-    SendError::Unsupported("only the answers to gRPC clients carry headers and trailers");
+    SendError::Unsupported("only responses to gRPC clients have headers, trailers and compression");
 
 /// What becomes of a peer's running requests when it closes its sending side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -452,15 +452,10 @@ impl Dialect {
             codec.fault(id, code, retry, text))
     }
 
-    /// Gives metadata to the peer with an answer. Only guests' protocols carry any.
-    pub fn set_metadata(
-        &mut self,
-        id: u64,
-        metadata: &[u8],
-        is_last: bool,
-    ) -> Result<(), SendError> {
+    /// Sets something about a response that only guests' protocols carry.
+    pub fn set_call_option(&mut self, id: u64, option: CallOption<'_>) -> Result<(), SendError> {
         match self {
-            Self::Guest(codec) => codec.set_metadata(id, metadata, is_last),
+            Self::Guest(codec) => codec.set_call_option(id, option),
             _ => Err(NO_ANSWER_METADATA),
         }
     }
@@ -575,9 +570,7 @@ impl Dialect {
 
     /// The application waits for the next message of a stream.
     pub fn await_stream(&mut self, id: u64) {
-        if let Some(codec) = self.zt() {
-            codec.await_stream(id);
-        }
+        which!(self, codec => codec.await_stream(id), (), codec.await_stream(id));
     }
 
     /// Tells the peer now what has been consumed on a stream.

@@ -16,6 +16,24 @@ pub(crate) const ONLY_ANSWERS: SendError = SendError::Unsupported(
     "a peer that has dialled with this protocol is answered and cannot be asked",
 );
 
+/// What only a guest's responses carry.
+#[derive(Clone, Copy, Debug)]
+pub enum CallOption<'a> {
+    /// Metadata before the first message.
+    Headers {
+        /// The pairs.
+        block: &'a [u8],
+        /// Whether they leave with the next output, instead of waiting for the first message.
+        flush: bool,
+    },
+    /// Metadata after the last message.
+    Trailers(&'a [u8]),
+    /// The name of the compression for the next messages.
+    Compression(&'a str),
+    /// The status message if the call succeeds.
+    OkMessage(&'a str),
+}
+
 /// Makes the connections of one guest. All listeners of a node share it.
 pub trait Host: fmt::Debug + Send + Sync {
     /// How every connection of this protocol begins.
@@ -107,9 +125,8 @@ pub trait Guest: fmt::Debug + Send {
         text: &str,
     ) -> Result<(), SendError>;
 
-    /// Gives metadata to the peer with the answer to a request or with a stream: `is_last` says
-    /// whether after its last message or before its first.
-    fn set_metadata(&mut self, id: u64, metadata: &[u8], is_last: bool) -> Result<(), SendError>;
+    /// Sets something about the response to a request or a stream.
+    fn set_call_option(&mut self, id: u64, option: CallOption<'_>) -> Result<(), SendError>;
 
     /// Sends a message on a stream.
     fn stream_send(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError>;
@@ -122,6 +139,9 @@ pub trait Guest: fmt::Debug + Send {
 
     /// The application has consumed messages of a stream.
     fn release_stream(&mut self, id: u64, count: u32, bytes: u64);
+
+    /// The application waits for the next message of a stream.
+    fn await_stream(&mut self, id: u64);
 
     /// Guests confirm nothing.
     fn unconfirmed(&self) -> u64 {

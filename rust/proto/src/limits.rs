@@ -78,6 +78,10 @@ pub const REQUESTS_AT_ONCE: usize = 32;
 /// A call later than this after its deadline shows that the driver itself stood still.
 pub const LATE_MS: u32 = 100;
 
+/// How long a gRPC client may be silent or not read, unless a limit is set. A proxy stops reading while
+/// its own client does, and a PING waits behind the data.
+pub const GRPC_PATIENCE_MS: u32 = 120_000;
+
 /// Bytes of a Zeebe handshake.
 pub const ZEEBE_HANDSHAKE_BYTES: usize = 6;
 /// Bytes of a Zeebe subject at most, where it stands on the wire: its length has 15 bits.
@@ -166,6 +170,16 @@ pub struct Limits {
     /// Time between two heartbeats that a Zeebe dialer offers, 0 for none. A third of
     /// `liveness_timeout_ms`, the silence that ends such a connection, is used if that is shorter.
     pub zeebe_heartbeat_interval_ms: u32,
+    /// The largest HTTP/2 stream window of a gRPC connection: 1 KiB to 1 GiB.
+    pub grpc_stream_window_bytes: u32,
+    /// Bytes of a message to a gRPC client; 0 for `message_bytes_max`.
+    pub grpc_response_bytes_max: u32,
+    /// Concurrent calls of a gRPC connection; 0 for as many as requests and streams together.
+    pub grpc_calls_max: u32,
+    /// `ping_interval_ms` for gRPC connections; 0 for [`Limits::grpc_ping_interval`]'s choice.
+    pub grpc_ping_interval_ms: u32,
+    /// `liveness_timeout_ms` for gRPC connections; 0 for [`Limits::grpc_liveness_timeout`]'s choice.
+    pub grpc_liveness_timeout_ms: u32,
 }
 
 impl Default for Limits {
@@ -192,6 +206,11 @@ impl Default for Limits {
             unknown_ids_max: 1_000,
             zeebe_message_bytes_max: 4 << 20,
             zeebe_heartbeat_interval_ms: 5_000,
+            grpc_stream_window_bytes: 2 << 20,
+            grpc_response_bytes_max: 0,
+            grpc_calls_max: 0,
+            grpc_ping_interval_ms: 0,
+            grpc_liveness_timeout_ms: 0,
         }
     }
 }
@@ -254,11 +273,35 @@ impl Limits {
         self.subjects_max.min(SUBJECTS_TOLD_MAX)
     }
 
+    /// Milliseconds of silence that end a gRPC connection: its own limit if that is set, otherwise the
+    /// general one if that was changed, otherwise [`GRPC_PATIENCE_MS`].
+    #[must_use]
+    pub fn grpc_liveness_timeout(&self) -> u32 {
+        match (self.grpc_liveness_timeout_ms, self.liveness_timeout_ms) {
+            (0, general) if general == Self::default().liveness_timeout_ms => GRPC_PATIENCE_MS,
+            (0, general) => general,
+            (own, _) => own,
+        }
+    }
+
+    /// Milliseconds of silence before a gRPC client is pinged, chosen likewise; by default half of the
+    /// liveness timeout.
+    #[must_use]
+    pub fn grpc_ping_interval(&self) -> u32 {
+        let half = self.grpc_liveness_timeout() / 2;
+        match (self.grpc_ping_interval_ms, self.ping_interval_ms) {
+            (0, general) if general == Self::default().ping_interval_ms => half,
+            (0, general) => general.min(half),
+            (own, _) => own,
+        }
+    }
+
     /// Checks every limit and their relations; the first that is out of range is told.
     pub fn validate(&self) -> Result<(), LimitOutOfRange> {
         self.validate_windows()?;
         self.validate_output()?;
         self.validate_times()?;
+        self.validate_grpc()?;
         self.validate_tolerance()
     }
 
@@ -305,6 +348,16 @@ impl Limits {
         in_range("ping_interval_ms", self.ping_interval_ms, LIVENESS_TIMEOUT_MS_MIN / 4, liveness / 2)?;
         in_range("zeebe_heartbeat_interval_ms", self.zeebe_heartbeat_interval_ms, 0_u32, TIMEOUT_MS_CEILING)?;
         in_range("assembly_grace_ms", self.assembly_grace_ms, 1_u32, TIMEOUT_MS_CEILING)
+    }
+
+    #[rustfmt::skip]
+    fn validate_grpc(&self) -> Result<(), LimitOutOfRange> {
+        let liveness = self.grpc_liveness_timeout();
+        in_range("grpc_stream_window_bytes", self.grpc_stream_window_bytes, 1_024_u32, MESSAGE_BYTES_CEILING)?;
+        in_range("grpc_response_bytes_max", self.grpc_response_bytes_max, 0_u32, MESSAGE_BYTES_CEILING)?;
+        in_range("grpc_calls_max", self.grpc_calls_max, 0_u32, REQUEST_WINDOW_COUNT_CEILING)?;
+        in_range("grpc_liveness_timeout_ms", liveness, LIVENESS_TIMEOUT_MS_MIN, TIMEOUT_MS_CEILING)?;
+        in_range("grpc_ping_interval_ms", self.grpc_ping_interval(), LIVENESS_TIMEOUT_MS_MIN / 4, liveness - 1)
     }
 
     #[rustfmt::skip]

@@ -86,13 +86,25 @@ pub(crate) fn metadata_block(mapping: Option<&Bound<'_, PyAny>>) -> PyResult<Vec
 
 #[cold]
 fn metadata_of(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
-    let mut block = Vec::new();
     let Ok(pairs) = mapping.cast::<PyMapping>() else {
         let text = format!("metadata maps str to bytes; it is not {}", mapping.repr()?);
         return Err(PyTypeError::new_err(text));
     };
-    for pair in pairs.items()? {
-        let (key, value): (Bound<'_, PyAny>, Bound<'_, PyAny>) = pair.extract()?;
+    block_of(pairs.items()?.as_any())
+}
+
+/// The wire form of a mapping, or of pairs that may repeat a name.
+pub(crate) fn header_block(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+    match pairs.cast::<PyMapping>() {
+        Ok(mapping) => block_of(mapping.items()?.as_any()),
+        Err(_) => block_of(pairs),
+    }
+}
+
+fn block_of(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+    let mut block = Vec::new();
+    for pair in pairs.try_iter()? {
+        let (key, value): (Bound<'_, PyAny>, Bound<'_, PyAny>) = pair?.extract()?;
         let Ok(key) = key.extract::<String>() else {
             let text = format!("the keys of metadata are str, not {}", key.repr()?);
             return Err(PyTypeError::new_err(text));
@@ -100,7 +112,7 @@ fn metadata_of(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
         let value = body_under(&value, Some(&key))?;
         if !metadata::append(&mut block, key.as_bytes(), value.as_slice()) {
             let text = format!("the metadata pair {key:?} has an empty key or is too long");
-            return Err(errors::configuration(mapping.py(), &text));
+            return Err(errors::configuration(pairs.py(), &text));
         }
     }
     Ok(block)
@@ -109,10 +121,24 @@ fn metadata_of(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
 /// The pairs of a block as a fresh dictionary. Bytes of a key that are no UTF-8 are replaced.
 pub(crate) fn metadata_dict<'py>(py: Python<'py>, block: &[u8]) -> PyResult<Bound<'py, PyDict>> {
     let pairs = PyDict::new(py);
-    for (key, value) in metadata::pairs(block) {
+    for (key, value) in metadata::pairs(&ztransport_grpc::joined(block)) {
         pairs.set_item(String::from_utf8_lossy(key), PyBytes::new(py, value))?;
     }
     Ok(pairs)
+}
+
+/// A key and a value of metadata.
+pub(crate) type Pair<'py> = (Bound<'py, PyString>, Bound<'py, PyBytes>);
+
+/// The pairs of a block, in order.
+pub(crate) fn metadata_pairs<'py>(py: Python<'py>, block: &[u8]) -> Vec<Pair<'py>> {
+    let pair = |(key, value)| {
+        (
+            PyString::new(py, &String::from_utf8_lossy(key)),
+            PyBytes::new(py, value),
+        )
+    };
+    metadata::pairs(block).map(pair).collect()
 }
 
 /// Whether a handler has returned something to wait for and not an answer.

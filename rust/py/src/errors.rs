@@ -139,8 +139,8 @@ pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
         Refusal::Oversize { limit } => {
             let text = format!(
                 "the message is larger than the {limit} bytes that its receiver takes: raise \
-                 Limits.message_bytes_max there (for gRPC's clients here; Zeebe's protocol: \
-                 zeebe_message_bytes_max of both)"
+                 Limits.message_bytes_max there (gRPC clients: grpc_response_bytes_max here; Zeebe's \
+                 protocol: zeebe_message_bytes_max of both)"
             );
             error(py, "LimitExceeded", &text, None)
         }

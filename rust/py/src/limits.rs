@@ -50,6 +50,11 @@ fields!(
     overhead_burst,
     overhead_per_second,
     unknown_ids_max,
+    grpc_stream_window_bytes,
+    grpc_response_bytes_max,
+    grpc_calls_max,
+    grpc_ping_interval_ms,
+    grpc_liveness_timeout_ms,
 );
 
 fields!(
@@ -59,6 +64,7 @@ fields!(
     handshake_timeout_ms,
     connect_timeout_ms,
     write_stall_ms,
+    grpc_write_stall_ms,
     linger_ms,
     connection_age_max_ms,
     retire_timeout_ms,
@@ -97,6 +103,7 @@ pub(crate) fn from_dict(given: &Bound<'_, PyDict>) -> PyResult<(Limits, LinkLimi
     }
     for (name, value) in [
         ("write_stall_ms", links.write_stall_ms),
+        ("grpc_write_stall_ms", links.grpc_write_stall()),
         ("redial_base_ms", links.redial_base_ms),
         ("redial_cap_ms", links.redial_cap_ms),
     ] {

@@ -6,6 +6,8 @@ use std::sync::atomic::Ordering;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use ztransport_engine::{Accept, DialOptions, Dialling, NodeSettings, Protocol, ZeebeSettings};
+use ztransport_grpc::Kind;
+use ztransport_grpc::Pattern::{Exact, Prefix};
 use ztransport_proto::zeebe::Compression;
 
 use crate::errors;
@@ -128,11 +130,11 @@ impl NodeCore {
     }
 
     /// Listens and returns the address that was bound.
-    fn _listen(&self, py: Python<'_>, address: &str) -> PyResult<String> {
-        let bound = self
-            .engine
-            .get()
-            .with(py, |core| core.engine.listen(self.key, address))?;
+    fn _listen(&self, py: Python<'_>, address: &str, reuse_port: bool) -> PyResult<String> {
+        let bound = self.engine.get().with(py, |core| match reuse_port {
+            true => core.engine.listen_shared(self.key, address),
+            false => core.engine.listen(self.key, address),
+        })?;
         bound.map_err(|failure| errors::failure(py, &failure, None))
     }
 
@@ -184,6 +186,7 @@ impl NodeCore {
         function: Py<PyAny>,
         is_async: bool,
     ) -> PyResult<()> {
+        self.grpc.set_handler(Exact(&subject), Kind::Unary, true);
         self.change(py, |routes| routes.set(subject, function, is_async))
             .map(drop)
     }
@@ -196,15 +199,40 @@ impl NodeCore {
         function: Py<PyAny>,
         is_async: bool,
     ) -> PyResult<()> {
+        self.grpc.set_handler(Prefix(&prefix), Kind::Unary, true);
         self.change(py, |routes| routes.set_prefix(prefix, function, is_async))
             .map(drop)
     }
 
     /// Sets a subject's stream handler.
     fn _handle_stream(&self, py: Python<'_>, subject: String, function: Py<PyAny>) -> PyResult<()> {
-        self.grpc.set_stream(&subject, true);
+        self.grpc.set_handler(Exact(&subject), Kind::Stream, true);
         self.change(py, |routes| routes.set_stream(subject, function))
             .map(drop)
+    }
+
+    /// Sets the stream handler of all subjects that begin with `prefix`.
+    fn _handle_stream_prefix(
+        &self,
+        py: Python<'_>,
+        prefix: String,
+        function: Py<PyAny>,
+    ) -> PyResult<()> {
+        self.grpc.set_handler(Prefix(&prefix), Kind::Stream, true);
+        self.change(py, |routes| routes.set_stream_prefix(prefix, function))
+            .map(drop)
+    }
+
+    /// For so long, gRPC calls of unknown methods wait for their handlers.
+    fn _set_grace(&self, py: Python<'_>, seconds: f64) -> PyResult<()> {
+        let now = self.engine.get().with(py, |core| core.engine.clock())?;
+        self.grpc.set_grace(now.after_nanos((seconds * 1e9) as u64));
+        Ok(())
+    }
+
+    /// Wakes the tasks that wait in `_handlers_changed`.
+    fn _notify_handlers_changed(&self, py: Python<'_>) -> PyResult<()> {
+        self.notify_handlers(py)
     }
 
     /// Sets what takes calls for which there is no handler yet; none when all are set.
@@ -250,18 +278,26 @@ impl NodeCore {
 
     /// Takes a handler away; `False` if there is none.
     fn _remove_handler(&self, py: Python<'_>, subject: &str) -> PyResult<bool> {
+        self.grpc.set_handler(Exact(subject), Kind::Unary, false);
         self.change(py, |routes| routes.remove(subject))
             .map(|old| old.is_some())
     }
 
     fn _remove_prefix_handler(&self, py: Python<'_>, prefix: &str) -> PyResult<bool> {
+        self.grpc.set_handler(Prefix(prefix), Kind::Unary, false);
         self.change(py, |routes| routes.remove_prefix(prefix))
             .map(|old| old.is_some())
     }
 
     fn _remove_stream_handler(&self, py: Python<'_>, subject: &str) -> PyResult<bool> {
-        self.grpc.set_stream(subject, false);
+        self.grpc.set_handler(Exact(subject), Kind::Stream, false);
         self.change(py, |routes| routes.remove_stream(subject))
+            .map(|old| old.is_some())
+    }
+
+    fn _remove_stream_prefix_handler(&self, py: Python<'_>, prefix: &str) -> PyResult<bool> {
+        self.grpc.set_handler(Prefix(prefix), Kind::Stream, false);
+        self.change(py, |routes| routes.remove_stream_prefix(prefix))
             .map(|old| old.is_some())
     }
 
@@ -356,7 +392,11 @@ impl NodeCore {
     fn statistics(&self, py: Python<'_>) -> PyResult<NodeStatistics> {
         let both = self.engine.get().with(py, |core| {
             let counted = core.engine.node_statistics(self.key)?;
-            Some(NodeStatistics::new(counted, &core.node(self.key)?.counters))
+            Some(NodeStatistics::new(
+                counted,
+                &core.node(self.key)?.counters,
+                &self.grpc,
+            ))
         })?;
         both.ok_or_else(|| errors::closed(py, "node"))
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
+use ztransport_grpc::{LATENCY_BOUNDS_MICROS, MethodCounters, STATUS_NAMES, Server};
 use ztransport_proto::statistics as proto;
 
 /// Subjects with slow handlers that are told apart; more are not counted by name.
@@ -107,6 +108,13 @@ dataclasses! {
         max_ms: f64,
     }
 
+    /// The finished gRPC calls of one method.
+    pub(crate) struct GrpcMethod {
+        statuses: BTreeMap<&'static str, u64>,
+        seconds: f64,
+        buckets: Vec<(f64, u64)>,
+    }
+
     /// A node's counters since it was opened.
     pub(crate) struct NodeStatistics {
         connections: u64,
@@ -130,6 +138,7 @@ dataclasses! {
         unanswered: u64,
         handler_failures: u64,
         slow_handlers: BTreeMap<String, SlowHandler>,
+        grpc_calls: BTreeMap<String, GrpcMethod>,
     }
 }
 
@@ -192,11 +201,33 @@ impl From<&Slow> for SlowHandler {
     }
 }
 
+impl From<MethodCounters> for GrpcMethod {
+    fn from(counted: MethodCounters) -> GrpcMethod {
+        let statuses = STATUS_NAMES.into_iter().zip(counted.statuses);
+        let bounds = LATENCY_BOUNDS_MICROS.map(|micros| micros as f64 / 1e6);
+        let sums = counted.buckets.into_iter().scan(0, |sum, count| {
+            *sum += count;
+            Some(*sum)
+        });
+        GrpcMethod {
+            statuses: statuses.filter(|(_, count)| *count > 0).collect(),
+            seconds: counted.micros as f64 / 1e6,
+            buckets: bounds
+                .into_iter()
+                .chain([f64::INFINITY])
+                .zip(sums)
+                .collect(),
+        }
+    }
+}
+
 impl NodeStatistics {
     pub(crate) fn new(
         counted: ztransport_engine::NodeStatistics,
         own: &Counters,
+        grpc: &Server,
     ) -> NodeStatistics {
+        let grpc = grpc.statistics().into_iter();
         let slow = own
             .slow
             .iter()
@@ -223,6 +254,9 @@ impl NodeStatistics {
             unanswered: own.unanswered,
             handler_failures: own.handler_failures,
             slow_handlers: slow.collect(),
+            grpc_calls: grpc
+                .map(|(name, calls)| (name.into(), calls.into()))
+                .collect(),
         }
     }
 }

@@ -251,8 +251,9 @@ impl<O: Os> Links<O> {
             let text =
                 "the peer did not read what was sent to it in time: it is overloaded or stuck";
             link.socket.abandon();
-            let failure = Failure::new(FailureKind::SlowConsumer, text)
-                .remedied("raise Limits.write_stall_ms if it only needs more time");
+            let failure = Failure::new(FailureKind::SlowConsumer, text).remedied(
+                "raise Limits.write_stall_ms (gRPC: grpc_write_stall_ms) if it needs more time",
+            );
             return Verdict::Close(Close::Lost(failure));
         }
         let codec = link.codec.as_mut();

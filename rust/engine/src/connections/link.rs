@@ -160,8 +160,17 @@ impl<O: Os> Link<O> {
 
     /// Sets the socket's options. One that refuses them is broken: the first read will tell.
     pub(super) fn tune(&self) {
-        let dead_after = self.protocol.limits.liveness_timeout_ms;
-        let _ = self.socket.tune(Duration::from_millis(dead_after.into()));
+        let limits = &self.protocol.limits;
+        // The kernel also counts the time in which the peer's receive window is closed.
+        let dead_after = match self.is_grpc() {
+            true => (self.limits.grpc_write_stall()).max(limits.grpc_liveness_timeout().into()),
+            false => limits.liveness_timeout_ms.into(),
+        };
+        let _ = self.socket.tune(Duration::from_millis(dead_after));
+    }
+
+    fn is_grpc(&self) -> bool {
+        matches!(self.codec, Some(Dialect::Guest(_)))
     }
 
     /// The bytes below the protocol are ready: starts it.
@@ -431,7 +440,10 @@ impl<O: Os> Link<O> {
         let WriteHalf::Blocked(since) = self.write_half else {
             return None;
         };
-        Some(since.after_millis(self.limits.write_stall_ms))
+        Some(since.after_millis(match self.is_grpc() {
+            true => self.limits.grpc_write_stall(),
+            false => self.limits.write_stall_ms,
+        }))
     }
 
     /// Whether anything may be begun here: the peer has greeted, and the link is not being replaced. A
@@ -488,6 +500,9 @@ impl<O: Os> Link<O> {
     /// began together.
     pub(super) fn greet(&mut self, now: Time, earlier: impl FnOnce(u64) -> u64) {
         self.greeted = true;
+        if self.is_grpc() {
+            self.tune();
+        }
         let age_nanos = self.limits.connection_age_max_ms.saturating_mul(1_000_000);
         self.retire_at = (age_nanos > 0).then(|| {
             let spread = age_nanos / 100 * CONNECTION_AGE_SPREAD_PERCENT;

@@ -82,6 +82,14 @@ pub trait Os {
     /// Those of the system.
     fn listen(&self, address: &SockAddr) -> io::Result<Self::Socket>;
 
+    /// Listens on an address that other sockets may share.
+    ///
+    /// # Errors
+    /// Those of the system.
+    fn listen_shared(&self, _address: &SockAddr) -> io::Result<Self::Socket> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Watches a socket for input, and also for room to write if `writable`.
     ///
     /// # Errors

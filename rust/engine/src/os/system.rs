@@ -98,7 +98,11 @@ impl Os for System {
     }
 
     fn listen(&self, address: &SockAddr) -> io::Result<SystemSocket> {
-        SystemSocket::listen(address)
+        SystemSocket::listen(address, false)
+    }
+
+    fn listen_shared(&self, address: &SockAddr) -> io::Result<SystemSocket> {
+        SystemSocket::listen(address, true)
     }
 
     fn add(&self, socket: &SystemSocket, source: Source, writable: bool) -> io::Result<()> {
@@ -187,10 +191,11 @@ impl SystemSocket {
         }
     }
 
-    pub(crate) fn listen(address: &SockAddr) -> io::Result<SystemSocket> {
+    pub(crate) fn listen(address: &SockAddr, reuse_port: bool) -> io::Result<SystemSocket> {
         let socket = SystemSocket::new(address)?;
         if !address.is_unix() {
             socket.0.set_reuse_address(true)?;
+            socket.0.set_reuse_port(reuse_port)?;
         }
         if address.is_ipv6() {
             // `[::]` stands for every address of the machine, those of IPv4 too.

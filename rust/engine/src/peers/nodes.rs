@@ -208,12 +208,18 @@ impl<O: Os> Nodes<O> {
         reactor: &Reactor<O>,
         slot: u32,
         address: &str,
+        reuse_port: bool,
     ) -> Result<String, Failure> {
         self.check_can_listen(slot)?;
         let address = Address::parse(address)?;
         let (socket, path) = match &address {
+            Address::Unix(_) if reuse_port => {
+                let text =
+                    "reuse_port needs a TCP address: processes cannot share a Unix socket's path";
+                return Err(Failure::new(FailureKind::Configuration, text));
+            }
             Address::Unix(path) => (listen_unix(&reactor.os, path)?, Some(path.clone())),
-            _ => (listen_ip(&reactor.os, &address)?, None),
+            _ => (listen_ip(&reactor.os, &address, reuse_port)?, None),
         };
         let ip = socket.local_ip().map(|ip| ip.to_string());
         let bound = ip.unwrap_or_else(|| address.to_string());
@@ -489,12 +495,16 @@ fn add_counts<O: Os>(statistics: &mut NodeStatistics, link: &Link<O>) {
     }
 }
 
-fn listen_ip<O: Os>(os: &O, address: &Address) -> Result<O::Socket, Failure> {
+fn listen_ip<O: Os>(os: &O, address: &Address, reuse_port: bool) -> Result<O::Socket, Failure> {
     let text = address.to_string();
     let failed = |error| Failure::listening(&text, &error);
     let mut last = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for candidate in text.to_socket_addrs().map_err(failed)? {
-        match os.listen(&candidate.into()) {
+        let listening = match reuse_port {
+            true => os.listen_shared(&candidate.into()),
+            false => os.listen(&candidate.into()),
+        };
+        match listening {
             Ok(socket) => return Ok(socket),
             Err(error) => last = error,
         }

@@ -45,15 +45,14 @@ pub(crate) fn accept(
             core.engine.stream_reset(key.0, key.1, code, retry, &text);
         });
     };
-    let pairs = opening
-        .metadata
-        .map(|block| convert::metadata_dict(py, &block))
-        .transpose()?;
     let made = class
         .bind(py)
-        .call1((link, &route.subject, opening.payload, pairs))?;
+        .call1((link, &route.subject, opening.payload))?;
     let stream = made.cast_into::<StreamCore>()?;
     stream.get().begin(key);
+    if let Some(block) = opening.metadata {
+        stream.get().received_metadata.get_or_init(|| block);
+    }
     if let Some(deadline) = opening.deadline {
         stream.get().deadline.get_or_init(|| deadline);
     }

@@ -6,10 +6,12 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString};
 use ztransport_engine::{ConnectionKey, Forward, Refusal};
 use ztransport_proto::event::{Body, Metadata};
+use ztransport_proto::guest::CallOption;
 use ztransport_proto::time::Time;
 
 use crate::convert;
 use crate::errors::{self, Fault};
+use crate::handlers::response::Response;
 use crate::peer::link::Link;
 use crate::runtime::Key;
 use crate::runtime::core::{Engine, Forgotten, collected};
@@ -72,16 +74,39 @@ impl Message {
         convert::metadata_dict(py, self.metadata_block())
     }
 
-    /// Sends headers to a gRPC client before the answer.
-    fn set_headers(&self, headers: &Bound<'_, PyAny>) -> PyResult<()> {
-        let key = self.request_key().ok_or_else(|| one_way(headers.py()))?;
-        set_metadata(self.link.get(), key, headers, false)
+    /// The metadata as pairs, in which a gRPC client may repeat a name.
+    #[getter]
+    fn metadata_pairs<'py>(&self, py: Python<'py>) -> Vec<convert::Pair<'py>> {
+        convert::metadata_pairs(py, self.metadata_block())
     }
 
-    /// Sends headers to a gRPC client after the answer.
-    fn set_trailers(&self, trailers: &Bound<'_, PyAny>) -> PyResult<()> {
-        let key = self.request_key().ok_or_else(|| one_way(trailers.py()))?;
-        set_metadata(self.link.get(), key, trailers, true)
+    /// Sets headers for a gRPC client, which leave with the reply.
+    fn set_headers(&self, py: Python<'_>, headers: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.response(py)?.set_headers(Some(headers), false)
+    }
+
+    /// Sends the headers to a gRPC client now.
+    #[pyo3(signature = (headers = None))]
+    fn send_headers(&self, py: Python<'_>, headers: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
+        self.response(py)?.set_headers(headers, true)
+    }
+
+    /// Sets trailers for a gRPC client.
+    fn set_trailers(&self, py: Python<'_>, trailers: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.response(py)?.set_trailers(trailers)
+    }
+
+    /// Compresses the next messages to a gRPC client.
+    fn set_compression(&self, py: Python<'_>, encoding: Option<&str>) -> PyResult<()> {
+        self.response(py)?.set_compression(encoding)
+    }
+
+    fn _set_ok_message(&self, py: Python<'_>, text: &str) -> PyResult<()> {
+        self.response(py)?.set(CallOption::OkMessage(text))
+    }
+
+    fn _is_awaited(&self, py: Python<'_>) -> PyResult<bool> {
+        self.response(py)?.is_awaited()
     }
 
     /// Takes the answer out of the handler's hands.
@@ -163,6 +188,14 @@ impl Message {
         self.state.load(Ordering::Relaxed) == PASSED_ON
     }
 
+    fn response<'py>(&self, py: Python<'py>) -> PyResult<Response<'_, 'py>> {
+        let (link, key) = (
+            self.link.get(),
+            self.request_key().ok_or_else(|| one_way(py))?,
+        );
+        Ok(Response { py, link, key })
+    }
+
     fn metadata_block(&self) -> &[u8] {
         self.envelope.metadata.as_deref().unwrap_or_default()
     }
@@ -202,7 +235,7 @@ impl Message {
     }
 
     fn relay(&self, py: Python<'_>, to: &Link, subject: &str, body: Body<'_>) -> PyResult<()> {
-        let block = self.metadata_block();
+        let block = &ztransport_grpc::joined(self.metadata_block());
         let from = self.envelope.from;
         let forward = Forward {
             from,
@@ -349,24 +382,6 @@ fn reply(py: Python<'_>, link: &Link, key: Key, body: Body<'_>) -> PyResult<()> 
 
 pub(crate) fn fault(py: Python<'_>, link: &Link, key: Key, chosen: &Fault) -> PyResult<()> {
     link.engine.get().with(py, |core| core.fault(key, chosen))
-}
-
-/// Gives metadata to a gRPC client with an answer; one that has gone meanwhile is no error.
-pub(crate) fn set_metadata(
-    link: &Link,
-    key: Key,
-    metadata: &Bound<'_, PyAny>,
-    is_last: bool,
-) -> PyResult<()> {
-    let py = metadata.py();
-    let block = convert::metadata_block(Some(metadata))?;
-    let set = link.engine.get().with(py, |core| {
-        core.engine.set_metadata(key.0, key.1, &block, is_last)
-    })?;
-    match set {
-        Ok(()) | Err(Refusal::Unknown) => Ok(()),
-        Err(refusal) => Err(errors::refusal(py, &refusal)),
-    }
 }
 
 fn already_answered(py: Python<'_>) -> PyErr {

@@ -4,4 +4,5 @@ pub(crate) mod early;
 pub(crate) mod inbox;
 pub(crate) mod message;
 pub(crate) mod pool;
+pub(crate) mod response;
 pub(crate) mod workers;

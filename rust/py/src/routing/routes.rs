@@ -12,6 +12,9 @@ use crate::routing::ambient::Ambient;
 
 /// How the package's own subjects begin.
 const RESERVED_PREFIX: &str = "zt/";
+const HEALTH_PREFIX: &str = "grpc.health.v1.Health/";
+
+type Prefixes = BTreeMap<Vec<u8>, Arc<Handler>>;
 
 /// A function that answers messages or serves streams.
 pub(crate) struct Handler {
@@ -60,7 +63,8 @@ pub(crate) struct Route {
 pub(crate) struct Routes {
     ambient: Arc<Ambient>,
     exact: HashMap<String, Arc<Handler>>,
-    prefixes: BTreeMap<Vec<u8>, Arc<Handler>>,
+    prefixes: Prefixes,
+    stream_prefixes: Prefixes,
     streams: HashMap<String, Arc<Handler>>,
     inboxes: HashMap<String, Arc<Py<PyAny>>>,
 }
@@ -72,6 +76,7 @@ impl Routes {
             ambient: Arc::new(ambient),
             exact: HashMap::new(),
             prefixes: BTreeMap::new(),
+            stream_prefixes: BTreeMap::new(),
             streams: HashMap::new(),
             inboxes: HashMap::new(),
         }
@@ -92,29 +97,17 @@ impl Routes {
             handler: self
                 .exact
                 .get(name)
-                .or_else(|| self.by_prefix(name))
+                .or_else(|| by_prefix(&self.prefixes, name))
                 .cloned(),
             inbox: self.inboxes.get(name).cloned(),
-            stream: self.streams.get(name).cloned(),
+            stream: self.stream_of(name).cloned(),
             is_untaken: AtomicBool::new(false),
         }
     }
 
-    /// The package's own subjects belong to no prefix.
-    fn by_prefix(&self, name: &str) -> Option<&Arc<Handler>> {
-        if name.starts_with(RESERVED_PREFIX) {
-            return None;
-        }
-        // The nearest key at or before the name is its longest prefix, or begins with that prefix.
-        let mut name = name.as_bytes();
-        loop {
-            let mut before = self.prefixes.range::<[u8], _>((Unbounded, Included(name)));
-            let (nearest, handler) = before.next_back()?;
-            if name.starts_with(nearest) {
-                return Some(handler);
-            }
-            name = &name[..name.iter().zip(nearest).take_while(|(a, b)| a == b).count()];
-        }
+    fn stream_of(&self, name: &str) -> Option<&Arc<Handler>> {
+        let exact = self.streams.get(name);
+        exact.or_else(|| by_prefix(&self.stream_prefixes, name))
     }
 
     /// Sets a handler; returns the one it replaces.
@@ -147,20 +140,36 @@ impl Routes {
         self.prefixes.insert(prefix.into_bytes(), handler)
     }
 
+    pub(crate) fn set_stream_prefix(
+        &mut self,
+        prefix: String,
+        function: Py<PyAny>,
+    ) -> Option<Arc<Handler>> {
+        let handler = self.handler(function, true);
+        self.stream_prefixes.insert(prefix.into_bytes(), handler)
+    }
+
     /// The function that answers on a subject, or serves streams there.
     pub(crate) fn function(&self, py: Python<'_>, name: &str, streams: bool) -> Option<Py<PyAny>> {
         let found = match streams {
-            true => self.streams.get(name),
-            false => self.exact.get(name).or_else(|| self.by_prefix(name)),
+            true => self.stream_of(name),
+            false => self
+                .exact
+                .get(name)
+                .or_else(|| by_prefix(&self.prefixes, name)),
         };
         found.map(|handler| handler.function.clone_ref(py))
     }
 
-    /// Whether any handler is for subjects that begin with `prefix`.
+    /// Whether any handler is for subjects that begin with `prefix`. For the empty prefix the package's
+    /// own do not count.
     pub(crate) fn serves(&self, prefix: &str) -> bool {
-        let mut names = self.exact.keys().chain(self.streams.keys());
-        let is_part = |known: &Vec<u8>| known.iter().zip(prefix.as_bytes()).all(|(a, b)| a == b);
-        names.any(|name| name.starts_with(prefix)) || self.prefixes.keys().any(is_part)
+        let mut names = (self.exact.keys().chain(self.streams.keys())).chain(self.inboxes.keys());
+        let is_own =
+            |name: &str| name.starts_with(RESERVED_PREFIX) || name.starts_with(HEALTH_PREFIX);
+        let mut prefixes = self.prefixes.keys().chain(self.stream_prefixes.keys());
+        names.any(|name| name.starts_with(prefix) && !(prefix.is_empty() && is_own(name)))
+            || prefixes.any(|known| known.iter().zip(prefix.as_bytes()).all(|(a, b)| a == b))
     }
 
     /// Takes a subject's handler away; none if it has none.
@@ -174,6 +183,10 @@ impl Routes {
 
     pub(crate) fn remove_prefix(&mut self, prefix: &str) -> Option<Arc<Handler>> {
         self.prefixes.remove(prefix.as_bytes())
+    }
+
+    pub(crate) fn remove_stream_prefix(&mut self, prefix: &str) -> Option<Arc<Handler>> {
+        self.stream_prefixes.remove(prefix.as_bytes())
     }
 
     /// Adds a subscription unless the subject has one.
@@ -191,5 +204,22 @@ impl Routes {
 
     pub(crate) fn inboxes(&self) -> impl Iterator<Item = &Arc<Py<PyAny>>> {
         self.inboxes.values()
+    }
+}
+
+/// The handler of the longest prefix. The package's own subjects belong to no prefix.
+fn by_prefix<'a>(prefixes: &'a Prefixes, name: &str) -> Option<&'a Arc<Handler>> {
+    if name.starts_with(RESERVED_PREFIX) {
+        return None;
+    }
+    // The nearest key at or before the name is its longest prefix, or begins with that prefix.
+    let mut name = name.as_bytes();
+    loop {
+        let mut before = prefixes.range::<[u8], _>((Unbounded, Included(name)));
+        let (nearest, handler) = before.next_back()?;
+        if name.starts_with(nearest) {
+            return Some(handler);
+        }
+        name = &name[..name.iter().zip(nearest).take_while(|(a, b)| a == b).count()];
     }
 }

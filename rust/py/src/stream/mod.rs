@@ -9,11 +9,12 @@ use std::sync::OnceLock;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString};
 use ztransport_engine::Refusal;
+use ztransport_proto::guest::CallOption;
 use ztransport_proto::time::Time;
 
 use crate::convert;
 use crate::errors;
-use crate::handlers::message;
+use crate::handlers::response::Response;
 use crate::peer::link::Link;
 use crate::peer::ticket::Ticket;
 use crate::routing::node::NodeEntry;
@@ -44,6 +45,7 @@ impl StreamCore {
             subject,
             payload: payload.unbind(),
             metadata,
+            received_metadata: OnceLock::new(),
             state: Guarded::default(),
         })
     }
@@ -73,17 +75,42 @@ impl StreamCore {
 
     #[getter]
     fn metadata<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        convert::metadata_dict(py, &self.metadata)
+        convert::metadata_dict(py, self.metadata_block())
     }
 
-    /// Sends headers to a gRPC client before the first message.
-    fn set_headers(&self, headers: &Bound<'_, PyAny>) -> PyResult<()> {
-        message::set_metadata(self.link(), self.key(headers.py())?, headers, false)
+    /// The metadata as pairs, in which a gRPC client may repeat a name.
+    #[getter]
+    fn metadata_pairs<'py>(&self, py: Python<'py>) -> Vec<convert::Pair<'py>> {
+        convert::metadata_pairs(py, self.metadata_block())
     }
 
-    /// Sends headers to a gRPC client after the last message.
-    fn set_trailers(&self, trailers: &Bound<'_, PyAny>) -> PyResult<()> {
-        message::set_metadata(self.link(), self.key(trailers.py())?, trailers, true)
+    /// Sets headers for a gRPC client, which leave when the handler next waits.
+    fn set_headers(&self, py: Python<'_>, headers: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.response(py)?.set_headers(Some(headers), true)
+    }
+
+    /// Sends the headers to a gRPC client now.
+    #[pyo3(signature = (headers = None))]
+    fn send_headers(&self, py: Python<'_>, headers: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
+        self.response(py)?.set_headers(headers, true)
+    }
+
+    /// Sets trailers for a gRPC client.
+    fn set_trailers(&self, py: Python<'_>, trailers: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.response(py)?.set_trailers(trailers)
+    }
+
+    /// Compresses the next messages to a gRPC client.
+    fn set_compression(&self, py: Python<'_>, encoding: Option<&str>) -> PyResult<()> {
+        self.response(py)?.set_compression(encoding)
+    }
+
+    fn _set_ok_message(&self, py: Python<'_>, text: &str) -> PyResult<()> {
+        self.response(py)?.set(CallOption::OkMessage(text))
+    }
+
+    fn _is_awaited(&self, py: Python<'_>) -> PyResult<bool> {
+        self.response(py)?.is_awaited()
     }
 
     /// Messages sent so far.
@@ -318,5 +345,18 @@ impl StreamCore {
 
     fn __repr__(&self, py: Python<'_>) -> String {
         format!("<Stream {:?}>", self.subject.bind(py).to_string())
+    }
+}
+
+impl StreamCore {
+    fn metadata_block(&self) -> &[u8] {
+        self.received_metadata
+            .get()
+            .map_or(&self.metadata, |block| block)
+    }
+
+    fn response<'py>(&self, py: Python<'py>) -> PyResult<Response<'_, 'py>> {
+        let (link, key) = (self.link(), self.key(py)?);
+        Ok(Response { py, link, key })
     }
 }

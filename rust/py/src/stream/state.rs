@@ -7,6 +7,7 @@ use pyo3::exceptions::PyStopAsyncIteration;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 use ztransport_engine::{ConnectionKey, Failure};
+use ztransport_proto::event::Metadata;
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::flow_control::StreamLedger;
 use ztransport_proto::time::Time;
@@ -49,7 +50,9 @@ pub(crate) struct StreamCore {
     pub(crate) deadline: OnceLock<Time>,
     pub(crate) subject: Py<PyString>,
     pub(crate) payload: Py<PyBytes>,
+    /// The metadata of a stream that this side opens, and of one that the peer has opened.
     pub(crate) metadata: Box<[u8]>,
+    pub(crate) received_metadata: OnceLock<Metadata>,
     pub(crate) state: Guarded<State>,
 }
 

@@ -1,0 +1,130 @@
+"""Serve gRPC clients: with existing servicers, or with a node's own handlers.
+
+::
+
+    server = ztransport.grpc.server()  # in place of grpc.aio.server()
+    add_OrdersServicer_to_server(Orders(), server)
+    server.add_insecure_port("[::]:50051")
+    await server.start()
+    await server.wait_for_termination()
+
+`server` and `mount` need the package ``grpcio``, as generated code does; `Status` does not.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import TYPE_CHECKING, Any, Final
+
+from ztransport._core import health
+from ztransport._ztransport import grpc_status
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from concurrent.futures import Executor
+
+    import grpc
+
+    from ztransport._core.node import Node
+    from ztransport.config import Limits
+    from ztransport.grpc._server import Server
+    from ztransport.grpc._services import Services
+
+__all__ = ["HEALTH", "Status", "mount", "serve_health", "server"]
+
+HEALTH: Final = health.HEALTH
+
+
+class Status(enum.IntEnum):
+    """How a call may fail (https://grpc.io/docs/guides/status-codes/).
+
+    A handler chooses one with ``raise Rejected(Status.NOT_FOUND, "no such order")``. Clients act on
+    the code: many retry calls that ended with ``UNAVAILABLE``.
+    """
+
+    CANCELLED = 1
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    ALREADY_EXISTS = 6
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    ABORTED = 10
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+    DATA_LOSS = 15
+    UNAUTHENTICATED = 16
+
+    @classmethod
+    def of(cls, error: BaseException) -> Status:
+        """Return what a client gets when a handler raises ``error``."""
+        return cls(grpc_status(error))
+
+
+def server(
+    migration_thread_pool: Executor | None = None,
+    handlers: Sequence[grpc.GenericRpcHandler] | None = None,
+    interceptors: Sequence[Any] | None = None,
+    options: Sequence[tuple[str, Any]] | None = None,
+    maximum_concurrent_rpcs: int | None = None,
+    compression: grpc.Compression | None = None,
+    *,
+    limits: Limits | None = None,
+    expose_errors: bool = True,
+) -> Server:
+    """Make a server for asyncio, with the arguments and methods of ``grpc.aio.server``.
+
+    ``options`` override ``limits``. With ``expose_errors=False`` clients do not get the text of an
+    unexpected exception, which ``grpc.aio`` sends them.
+
+    Raises `ConfigurationError` that names an unsupported option.
+    """
+    from ztransport.grpc._options import parse
+    from ztransport.grpc._server import Server
+
+    made = Server(
+        parse(options or (), limits),
+        thread_pool=migration_thread_pool,
+        interceptors=interceptors or (),
+        maximum_concurrent_rpcs=maximum_concurrent_rpcs,
+        compression=compression,
+        expose_errors=expose_errors,
+    )
+    made.add_generic_rpc_handlers(handlers or ())
+    return made
+
+
+def mount(
+    node: Node,
+    *,
+    interceptors: Sequence[Any] = (),
+    thread_pool: Executor | None = None,
+    maximum_concurrent_rpcs: int | None = None,
+    compression: grpc.Compression | None = None,
+    expose_errors: bool = True,
+) -> Services:
+    """Return what ``add_XServicer_to_server`` takes to serve on a node, under Trio or asyncio.
+
+    The node needs ``"grpc"`` in its ``protocols``, and its own `Limits` apply. The other arguments
+    are those of `server`.
+    """
+    from ztransport.grpc._services import Services
+
+    services = Services(
+        thread_pool=thread_pool,
+        interceptors=interceptors,
+        maximum_concurrent_rpcs=maximum_concurrent_rpcs,
+        compression=compression,
+        expose_errors=expose_errors,
+    )
+    services._attach(node)
+    return services
+
+
+def serve_health(node: Node) -> None:
+    """Serve the built-in health service, as `open_node` does; see `Node.set_health`."""
+    health.serve(node, node._health)

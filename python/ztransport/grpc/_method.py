@@ -1,0 +1,65 @@
+"""A ``grpc.RpcMethodHandler``, examined once."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from typing import TYPE_CHECKING, Any, Final
+
+from ztransport._errors import Rejected
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+RESOURCE_EXHAUSTED: Final = 8
+
+
+class Method:
+    """How to call a servicer's method."""
+
+    __slots__ = (
+        "behavior",
+        "deserialize",
+        "handler",
+        "is_async",
+        "is_async_unary",
+        "is_unary",
+        "request_streaming",
+        "response_streaming",
+        "serialize",
+    )
+
+    def __init__(self, handler: Any, request_bytes_max: int | None) -> None:
+        self.handler = handler
+        self.request_streaming: bool = handler.request_streaming
+        self.response_streaming: bool = handler.response_streaming
+        kinds = (
+            "stream" if one else "unary"
+            for one in (self.request_streaming, self.response_streaming)
+        )
+        self.behavior: Callable[[Any, Any], Any] = getattr(handler, "_".join(kinds))
+        self.is_async = _is_async(self.behavior)
+        self.is_unary = not (self.request_streaming or self.response_streaming)
+        self.is_async_unary = self.is_async and self.is_unary
+        self.serialize: Callable[[Any], bytes] = handler.response_serializer or _unchanged
+        self.deserialize: Callable[[bytes], Any] = handler.request_deserializer or bytes
+        if request_bytes_max is not None:
+            self.deserialize = functools.partial(_bounded, request_bytes_max, self.deserialize)
+
+
+def _unchanged(response: bytes | None) -> bytes:
+    return b"" if response is None else response
+
+
+def _bounded(limit: int, deserialize: Callable[[bytes], Any], payload: bytes) -> Any:
+    if len(payload) > limit:
+        text = f"a message of {len(payload)} bytes exceeds grpc.max_receive_message_length"
+        raise Rejected(RESOURCE_EXHAUSTED, f"{text}, which is {limit}")
+    return deserialize(payload)
+
+
+def _is_async(behavior: Any) -> bool:
+    return any(
+        inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+        for function in (behavior, type(behavior).__call__)
+    )

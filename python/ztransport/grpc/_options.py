@@ -1,0 +1,101 @@
+"""grpcio's channel options, as the settings of a node."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import TYPE_CHECKING, Any, Final
+
+from ztransport._errors import ConfigurationError
+from ztransport.config import COUNT_MAX, DAY_MS, Limits, check_range, check_type
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+MESSAGE_BYTES_MIN: Final = 64 << 10
+MESSAGE_BYTES_MAX: Final = 1 << 30
+MESSAGES_PER_CONNECTION: Final = 4
+"""The range of `Limits.message_bytes_max`, and how often it fits ``connection_bytes_max``."""
+
+KEEPALIVE_TIME_MS: Final = 60_000
+KEEPALIVE_TIMEOUT_MS: Final = 20_000
+
+LIMITS: Final = {
+    "grpc.max_send_message_length": ("grpc_response_bytes_max", 1, MESSAGE_BYTES_MAX),
+    "grpc.max_concurrent_streams": ("grpc_calls_max", 1, 1 << 16),
+    "grpc.http2.lookahead_bytes": ("grpc_stream_window_bytes", 1 << 10, MESSAGE_BYTES_MAX),
+    "grpc.max_connection_age_ms": ("connection_age_max_ms", 1, COUNT_MAX),
+    "grpc.max_connection_age_grace_ms": ("retire_timeout_ms", 0, (1 << 31) - 1),
+    "grpc.server_handshake_timeout_ms": ("handshake_timeout_ms", 1, DAY_MS),
+}
+"""Options that are a field of `Limits`: its name, its minimum, and what larger values become."""
+
+PING_POLICY: Final = (
+    "grpc.keepalive_permit_without_calls",
+    "grpc.http2.max_pings_without_data",
+    "grpc.http2.max_ping_strikes",
+    "grpc.http2.min_ping_interval_without_data_ms",
+    "grpc.http2.min_recv_ping_interval_without_data_ms",
+    "grpc.http2.min_time_between_pings_ms",
+)
+"""Servers set these to permit keepalive pings, which a node always does."""
+
+
+@dataclasses.dataclass(frozen=True)
+class Options:
+    """What the options of a server come to."""
+
+    limits: Limits
+    reuse_port: bool
+    compression: Any
+    request_bytes_max: int | None
+    """A receive limit below what `Limits` allows."""
+
+
+def parse(options: Iterable[tuple[str, Any]], limits: Limits | None) -> Options:
+    """Raises `ConfigurationError` that names an unsupported option or a bad value."""
+    check_type("limits", limits, Limits)
+    given = dict(options)
+    limits = limits or Limits()
+    # As in grpcio, responses have no limit unless one is set.
+    fields = {"grpc_response_bytes_max": limits.grpc_response_bytes_max or MESSAGE_BYTES_MAX}
+    for option, (field, least, most) in LIMITS.items():
+        if (value := _take(given, option, least, most)) is not None:
+            fields[field] = value
+    received = _take(given, "grpc.max_receive_message_length", 0, MESSAGE_BYTES_MAX)
+    if received is not None:
+        fields["message_bytes_max"] = max(received, MESSAGE_BYTES_MIN)
+        needed = MESSAGES_PER_CONNECTION * received
+        fields["connection_bytes_max"] = max(needed, limits.connection_bytes_max)
+    fields |= _keepalive(given)
+    parsed = Options(
+        limits=dataclasses.replace(limits, **fields),
+        reuse_port=_take(given, "grpc.so_reuseport", 0, 1) != 0,
+        compression=given.pop("grpc.default_compression_algorithm", None),
+        request_bytes_max=received
+        if received is not None and received < MESSAGE_BYTES_MIN
+        else None,
+    )
+    if unknown := [str(option) for option in given if option not in PING_POLICY]:
+        text = f"ztransport.grpc.server() does not support the option {', '.join(unknown)}"
+        raise ConfigurationError(f"{text}: remove it, or use its counterpart in limits=Limits(…)")
+    return parsed
+
+
+def _keepalive(given: dict[str, Any]) -> dict[str, int]:
+    time = _take(given, "grpc.keepalive_time_ms", 50, DAY_MS // 2)
+    timeout = _take(given, "grpc.keepalive_timeout_ms", 50, DAY_MS // 2)
+    if time is None and timeout is None:
+        return {}
+    time = time or KEEPALIVE_TIME_MS
+    silence = time + (timeout or KEEPALIVE_TIMEOUT_MS)
+    return {"grpc_ping_interval_ms": time, "grpc_liveness_timeout_ms": silence}
+
+
+def _take(given: dict[str, Any], option: str, least: int, most: int) -> int | None:
+    """Remove an option. grpcio means "unlimited" by -1 and by very large numbers."""
+    if option not in given:
+        return None
+    if (value := given.pop(option)) == -1:
+        return most
+    check_range(option, value, least, COUNT_MAX)
+    return min(int(value), most)

@@ -1,0 +1,322 @@
+//! A call's way from its headers to its handler: validation, routing, admission and the start.
+
+use std::task::Waker;
+
+use bytes::Bytes;
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::{HeaderValue, StatusCode};
+use ztransport_proto::event::{Event, Payload};
+use ztransport_proto::limits::SUBJECT_NAME_BYTES_MAX;
+use ztransport_proto::time::Time;
+
+use crate::call::{Call, Stage};
+use crate::connection::{Connection, Http, calls_max};
+use crate::counters::Method;
+use crate::limits::REROUTE_INTERVAL_MS;
+use crate::message::Reader;
+use crate::metadata;
+use crate::request::Request;
+use crate::response::{self, GRPC_ENCODING, Response};
+use crate::server::{Kind, Route};
+use crate::status::{
+    ABORTED, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, Status, UNAVAILABLE, UNIMPLEMENTED,
+};
+
+/// Its responses are tiny, so it need not wait for a client that reads others slowly.
+const HEALTH_CHECK: &str = "grpc.health.v1.Health/Check";
+
+const EXHAUSTED: &str = "too many calls wait on this connection: send fewer at once, or raise the \
+    server's connection_bytes_max";
+
+impl Connection {
+    /// The headers of a call have arrived.
+    pub(crate) fn begin(
+        &mut self,
+        request: http::Request<RecvStream>,
+        mut respond: SendResponse<Bytes>,
+        events: &mut Vec<Event>,
+    ) {
+        self.is_dirty = true;
+        let ((head, body), id) = (request.into_parts(), respond.stream_id().as_u32());
+        let has_fragment = self.frames.take_fragment(id);
+        if let Err(status) = check_http(&head) {
+            return response::refuse_http(&mut respond, status);
+        }
+        let name = method_of(&head).filter(|_| !has_fragment);
+        let method = Method {
+            name: name.unwrap_or_default().into(),
+            is_registered: false,
+        };
+        // Cancelled calls count until their handlers have ended.
+        if self.calls.len() >= calls_max(&self.settings.limits) as usize {
+            self.count(method, &Status::new(UNAVAILABLE, ""), self.now);
+            return response::refuse_unstarted(&mut respond);
+        }
+        let mut response = Response::new(respond, &head.headers);
+        let (reader, deadline) = match read_head(&head, name, self.now) {
+            Ok(read) => read,
+            Err(status) => {
+                response.abort(&status);
+                return self.count(method, &status, self.now);
+            }
+        };
+        let request = Request::new(body, reader, &mut self.memory);
+        let mut call = Box::new(Call::new(method, request, response, self.now));
+        (call.deadline, call.metadata) = (deadline, metadata::read(&head.headers));
+        self.calls.insert(id, call);
+        self.fresh.push(id);
+        self.route(id, events);
+        self.receive(id, Waker::noop(), events);
+        if let Some(deadline) = deadline {
+            self.schedule(id, deadline);
+        }
+    }
+
+    fn route(&mut self, id: u32, events: &mut Vec<Event>) {
+        let Some(call) = self.calls.get_mut(&id) else {
+            return;
+        };
+        let route = self.server.route(call.name(), self.now);
+        if let Some(method) = &mut call.method {
+            method.is_registered = matches!(route, Route::Exact(_));
+        }
+        match route {
+            Route::Exact(Kind::Unary) | Route::Prefix(Kind::Unary) => call.stage = Stage::Arriving,
+            Route::Exact(Kind::Stream) | Route::Prefix(Kind::Stream) => {
+                (call.stage, call.is_stream) = (Stage::Queued, true);
+                self.queued_streams.insert(id);
+            }
+            Route::Later => self.check_in(id, REROUTE_INTERVAL_MS),
+            Route::Unimplemented => {
+                let text = format!("no handler for {}", call.name());
+                self.abort(id, &Status::new(UNIMPLEMENTED, text), events);
+            }
+        }
+    }
+
+    /// Moves what has arrived for a call towards its handler, and credits the client.
+    pub(crate) fn advance(&mut self, id: u32, events: &mut Vec<Event>) {
+        if let Err(status) = self.deliver(id, events) {
+            return self.abort(id, &status, events);
+        }
+        let Some(call) = self.calls.get_mut(&id) else {
+            return;
+        };
+        self.is_dirty |= call.request.credit(&mut self.memory);
+        let is_waiting = call.is_unstarted() && call.request.is_buffering();
+        if is_waiting && self.memory.windows.is_exhausted() {
+            self.abort(id, &Status::new(RESOURCE_EXHAUSTED, EXHAUSTED), events);
+        } else if call.stage == Stage::Arriving || call.request.is_arriving() {
+            self.check_in(id, self.settings.limits.assembly_grace_ms.into());
+        }
+    }
+
+    fn deliver(&mut self, id: u32, events: &mut Vec<Event>) -> Result<(), Status> {
+        let Some(call) = self.calls.get_mut(&id) else {
+            return Ok(());
+        };
+        if call.stage == Stage::Arriving {
+            if let Some(message) = call.request.only_message(id, &mut self.memory)? {
+                (call.stage, call.message) = (Stage::Queued, message);
+                match call.name() == HEALTH_CHECK {
+                    true => self.start(id, events),
+                    false => _ = self.queued_requests.insert(id),
+                }
+            }
+        } else if call.is_running() && call.is_stream && !call.is_end_delivered {
+            while let Some(message) = call.request.next_message(id, &mut self.memory)? {
+                self.statistics.received.streams.add(message.len());
+                let (id, payload) = (id.into(), Payload::Whole(message.into()));
+                events.push(Event::StreamData { id, payload });
+            }
+            if call.request.is_drained() {
+                call.is_end_delivered = true;
+                events.push(Event::StreamEnd { id: id.into() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Admits the messages that fit now.
+    pub(crate) fn admit_waiting(&mut self, events: &mut Vec<Event>) {
+        while let Some((id, charge)) = self.memory.admission.grant() {
+            let Some(call) = self.calls.get_mut(&id) else {
+                self.memory.admission.release(Some(charge));
+                continue;
+            };
+            call.request.grant(charge);
+            // Its time to arrive begins now.
+            call.check = None;
+            self.advance(id, events);
+        }
+    }
+
+    /// The oldest queued call that may start. None does while the client leaves too much unread;
+    /// what running streams have sent holds up only further streams.
+    pub(crate) fn startable(&self) -> Option<u32> {
+        let limits = &self.settings.limits;
+        let unread_max = limits.connection_bytes_max / 2;
+        let unread = (self.backlog.finished + self.unwritten) as u64;
+        let request = self
+            .queued_requests
+            .first()
+            .filter(|_| unread <= unread_max);
+        let stream = self.queued_streams.first().filter(|_| {
+            unread + self.backlog.running as u64 <= unread_max
+                && self.streams_running < limits.streams_max
+        });
+        request.into_iter().chain(stream).min().copied()
+    }
+
+    pub(crate) fn start_queued(&mut self, events: &mut Vec<Event>, max: usize) {
+        while let Some(id) = self.startable().filter(|_| events.len() < max) {
+            if !self.queued_requests.remove(&id) {
+                self.queued_streams.remove(&id);
+            }
+            self.start(id, events);
+        }
+    }
+
+    /// Hands a call to the application.
+    fn start(&mut self, id: u32, events: &mut Vec<Event>) {
+        let Some(call) = self.calls.get_mut(&id) else {
+            return;
+        };
+        let (subject, is_new) = self.names.number(call.name());
+        if is_new {
+            events.push(Event::SubjectAnnounced { subject });
+        }
+        call.stage = Stage::Running;
+        let (deadline, metadata) = (call.deadline, call.metadata.take());
+        if call.is_stream {
+            self.streams_running += 1;
+            events.push(Event::StreamOpened {
+                id: id.into(),
+                subject,
+                deadline,
+                metadata,
+                payload: Payload::EMPTY,
+            });
+            return self.advance(id, events);
+        }
+        let message = std::mem::take(&mut call.message);
+        self.statistics.received.requests.add(message.len());
+        events.push(Event::Request {
+            id: id.into(),
+            subject,
+            deadline,
+            metadata,
+            payload: Payload::Whole(message.into()),
+        });
+    }
+
+    /// Announces the windows that suit what the calls hold now.
+    pub(crate) fn resize_windows(&mut self) {
+        let (Http::Open(http), windows) = (&mut self.http, &mut self.memory.windows) else {
+            return;
+        };
+        let stream = windows.stream_target();
+        // This fails while the client has not acknowledged the last SETTINGS.
+        if stream != windows.stream && http.set_initial_window_size(stream).is_ok() {
+            (windows.stream, self.is_dirty) = (stream, true);
+        }
+        let connection = windows.connection_target();
+        // With a stream window that is too large, more credit would go to calls that only wait.
+        let may_grow = windows.stream <= stream;
+        if connection < windows.connection || connection > windows.connection && may_grow {
+            http.set_target_window_size(connection);
+            (windows.connection, self.is_dirty) = (connection, true);
+        }
+    }
+
+    fn schedule(&mut self, id: u32, at: Time) {
+        let calls = &self.calls;
+        let is_live = |id| calls.contains_key(&(id as u32));
+        self.deadlines.push(at, id.into(), 2 * calls.len(), is_live);
+    }
+
+    /// Schedules a check of the call's route or progress, unless one is pending.
+    fn check_in(&mut self, id: u32, millis: u64) {
+        if let Some(call) = self.calls.get_mut(&id).filter(|call| call.check.is_none()) {
+            let at = self.now.after_millis(millis);
+            call.check = Some((at, call.request.received));
+            self.schedule(id, at);
+        }
+    }
+
+    /// A call's deadline or check may be due. If the driver `was_stalled`, the client is not to blame.
+    pub(crate) fn due(&mut self, id: u32, was_stalled: bool, events: &mut Vec<Event>) {
+        let Some(call) = self.calls.get_mut(&id) else {
+            return;
+        };
+        if call.deadline.is_some_and(|at| at <= self.now) {
+            let status = Status::new(DEADLINE_EXCEEDED, "the call's deadline has passed");
+            return self.abort(id, &status, events);
+        }
+        let Some((_, before)) = call.check.take_if(|(at, _)| *at <= self.now) else {
+            return;
+        };
+        if call.stage == Stage::Unrouted {
+            self.route(id, events);
+        } else if !was_stalled && self.is_stalled(&self.calls[&id], before) {
+            let text =
+                "the message of the call came too slowly: see the server's assembly_grace_ms";
+            self.abort(id, &Status::new(ABORTED, text), events);
+        }
+        self.advance(id, events);
+    }
+
+    /// Whether the client has sent too little since it had sent `before`. The calls of a connection
+    /// share the minimum rate. A stream may pause inside a message as long as nobody needs its memory.
+    fn is_stalled(&self, call: &Call, before: u64) -> bool {
+        let (limits, request) = (&self.settings.limits, &call.request);
+        let expected = u64::from(limits.assembly_bytes_per_second_min)
+            * u64::from(limits.assembly_grace_ms)
+            / 1_000
+            / self.memory.windows.receiving.max(1);
+        let is_owed = match call.is_stream {
+            true => request.is_arriving() && self.memory.admission.has_waiting(),
+            false => call.stage == Stage::Arriving && !request.is_queued(),
+        };
+        is_owed && request.received - before <= expected
+    }
+}
+
+/// Whether this is a gRPC request at all. `application/grpc-web` is not.
+fn check_http(head: &Parts) -> Result<(), StatusCode> {
+    let content = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    let suffix = content.and_then(|content| content.strip_prefix(b"application/grpc"));
+    match suffix {
+        _ if head.method != http::Method::POST => Err(StatusCode::METHOD_NOT_ALLOWED),
+        Some([] | [b'+' | b';', ..]) => Ok(()),
+        _ => Err(StatusCode::UNSUPPORTED_MEDIA_TYPE),
+    }
+}
+
+/// The service and method, which are our subject. A method has exactly one path, and subjects below
+/// `zt/` are for the nodes of the cluster.
+fn method_of(head: &Parts) -> Option<&str> {
+    let method = head.uri.path().strip_prefix('/')?;
+    let is_valid = (1..=SUBJECT_NAME_BYTES_MAX).contains(&method.len())
+        && head.uri.query().is_none()
+        && !method.starts_with('/')
+        && !method.starts_with("zt/");
+    is_valid.then_some(method)
+}
+
+/// How the messages of a call are read, and its deadline.
+fn read_head(
+    head: &Parts,
+    method: Option<&str>,
+    now: Time,
+) -> Result<(Reader, Option<Time>), Status> {
+    if method.is_none() {
+        return Err(Status::new(UNIMPLEMENTED, "no method has this path"));
+    }
+    let encoding = head.headers.get(GRPC_ENCODING);
+    let reader = Reader::new(encoding.map(HeaderValue::as_bytes))?;
+    Ok((reader, metadata::deadline(&head.headers, now)?))
+}

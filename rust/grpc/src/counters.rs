@@ -1,0 +1,84 @@
+//! Calls by method and status, and how long they took.
+
+use std::collections::BTreeMap;
+
+use crate::limits::COUNTED_METHODS_MAX;
+use crate::status::{PERMISSION_DENIED, STATUS_NAMES, UNAUTHENTICATED, UNIMPLEMENTED};
+
+/// Upper bounds of the latency histogram's buckets. One more bucket has no bound.
+pub const LATENCY_BOUNDS_MICROS: [u64; 16] = [
+    500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
+    2_500_000, 5_000_000, 10_000_000, 30_000_000, 60_000_000,
+];
+
+/// Stands for names that clients have made up, so that they cannot add time series.
+const OTHER: &str = "other";
+
+/// The finished calls of one method.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MethodCounters {
+    /// Calls by status code.
+    pub statuses: [u64; STATUS_NAMES.len()],
+    /// Calls by latency bucket; not cumulative.
+    pub buckets: [u64; LATENCY_BOUNDS_MICROS.len() + 1],
+    /// The sum of their latencies.
+    pub micros: u64,
+}
+
+/// A call's method.
+#[derive(Debug, Default)]
+pub(crate) struct Method {
+    pub(crate) name: Box<str>,
+    /// Whether the program has registered exactly this name.
+    pub(crate) is_registered: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Counters(pub(crate) BTreeMap<Box<str>, MethodCounters>);
+
+impl Counters {
+    pub(crate) fn record(&mut self, method: Method, code: u8, micros: u64) {
+        if let Some(counters) = self.0.get_mut(&method.name) {
+            return counters.record(code, micros);
+        }
+        let was_served = !matches!(code, UNIMPLEMENTED | UNAUTHENTICATED | PERMISSION_DENIED);
+        let is_named = method.is_registered || was_served && self.0.len() < COUNTED_METHODS_MAX;
+        let name = match is_named && !method.name.is_empty() {
+            true => method.name,
+            false => OTHER.into(),
+        };
+        self.0.entry(name).or_default().record(code, micros);
+    }
+}
+
+impl MethodCounters {
+    fn record(&mut self, code: u8, micros: u64) {
+        self.statuses[usize::from(code)] += 1;
+        self.buckets[LATENCY_BOUNDS_MICROS.partition_point(|bound| *bound < micros)] += 1;
+        self.micros += micros;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_cannot_add_names_without_bound() {
+        let mut counters = Counters::default();
+        let mut record = |name: String, is_registered, code| {
+            let name = name.into();
+            let method = Method {
+                name,
+                is_registered,
+            };
+            counters.record(method, code, 1_000);
+        };
+        record("a/missing".into(), false, UNIMPLEMENTED);
+        (0..2_000).for_each(|index| record(format!("a/{index}"), false, 0));
+        record("a/own".into(), true, UNIMPLEMENTED);
+        assert_eq!(counters.0.len(), COUNTED_METHODS_MAX + 1);
+        assert_eq!(counters.0[OTHER].statuses[usize::from(UNIMPLEMENTED)], 1);
+        assert_eq!(counters.0["a/own"].buckets[..3], [0, 1, 0]);
+    }
+}

@@ -1,0 +1,377 @@
+//! The connection as its driver sees it: the events and commands that all codecs share.
+
+use std::fmt;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
+use h2::Reason as Http2Reason;
+use ztransport_proto::error::{Error, Reason};
+use ztransport_proto::event::{Body, Event, SendError};
+use ztransport_proto::fault::{FaultCode, Retry};
+use ztransport_proto::guest::{CallOption, Guest, Host};
+use ztransport_proto::hello::{Hello, Settings};
+use ztransport_proto::limits::{LATE_MS, REQUESTS_AT_ONCE};
+use ztransport_proto::statistics::Statistics;
+use ztransport_proto::table::State;
+use ztransport_proto::time::Time;
+
+use crate::call::{Call, Stage};
+use crate::connection::{Connection, Http};
+use crate::frames::PREFACE;
+use crate::limits::GOAWAY_TIMEOUT_MS;
+use crate::message::Encoding;
+use crate::metadata;
+use crate::server::Server;
+use crate::status::{ABORTED, Status, UNAVAILABLE};
+
+const INVALID_HEADER: SendError = SendError::Unsupported(
+    "metadata names have only a-z, 0-9, \"-\", \"_\" and \".\", and cannot be those of the protocol, such \
+     as grpc-status, content-type or connection; values are text unless the name ends in -bin",
+);
+const LATE_HEADER: SendError =
+    SendError::Unsupported("the headers were sent with the first message: use trailers");
+const INVALID_ENCODING: SendError =
+    SendError::Unsupported("the compression is \"gzip\", \"deflate\" or None");
+
+impl Host for Server {
+    fn preface(&self) -> &'static [u8] {
+        PREFACE
+    }
+
+    fn accept(self: Arc<Self>, settings: Arc<Settings>, now: Time) -> Box<dyn Guest> {
+        Box::new(Connection::new(self, settings, now))
+    }
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("Connection")
+            .field("calls", &self.calls.len())
+            .field("statistics", &self.statistics)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Guest for Connection {
+    fn handle_input(
+        &mut self,
+        now: Time,
+        input: &[u8],
+        events: &mut Vec<Event>,
+        events_max: usize,
+    ) -> Result<usize, Error> {
+        self.set_time(now);
+        self.watch_fresh(events);
+        if !input.is_empty() {
+            self.guard.received_at = now;
+            self.statistics.received.wire_bytes += input.len() as u64;
+            self.pipe.ends().input.extend_from_slice(input);
+            self.check_flood(input)?;
+        }
+        self.drive(events, events_max)?;
+        if let Http::Closed = self.http {
+            self.pipe.ends().input.clear();
+        }
+        Ok(input.len())
+    }
+
+    fn handle_end(&mut self, now: Time, _: usize, events: &mut Vec<Event>) -> Result<(), Error> {
+        self.set_time(now);
+        self.has_ended = true;
+        self.pipe.ends().has_ended = true;
+        // An error in the client's last frames adds nothing to the fact that it is gone.
+        let _ = self.drive(events, REQUESTS_AT_ONCE);
+        match self.http {
+            Http::Handshake(_) => Err(Error::new(Reason::NoHello, "no HTTP/2 preface came")),
+            _ => Ok(()),
+        }
+    }
+
+    fn handle_timeout(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Error> {
+        let late = now.saturating_since(self.next_deadline());
+        let was_stalled = late > u64::from(LATE_MS) * 1_000_000;
+        if was_stalled {
+            // The driver itself was stalled: that is not held against the client.
+            self.guard.received_at = self.guard.received_at.after_nanos(late).min(now);
+        }
+        self.set_time(now);
+        self.check_keepalive()?;
+        self.watch_fresh(events);
+        while let Some(id) = self.deadlines.pop_due(now) {
+            self.due(id as u32, was_stalled, events);
+        }
+        self.drive(events, REQUESTS_AT_ONCE)
+    }
+
+    fn poll_timeout(&self) -> Option<Time> {
+        let has_work = self.is_cut_short
+            || !self.later.is_empty()
+            || !self.woken.is_empty()
+            || self.startable().is_some()
+            || self.memory.admission.grantable().is_some();
+        Some(if has_work {
+            Time::ZERO
+        } else {
+            self.next_deadline()
+        })
+    }
+
+    fn poll_output(&mut self, now: Time) -> &[u8] {
+        if self.lent.is_empty() {
+            self.flush_counters(now);
+            self.resize_windows();
+            for id in std::mem::take(&mut self.headers_due) {
+                if let Ok(call) = self.running(id.into()) {
+                    call.response.send_headers();
+                }
+            }
+            self.is_dirty = false;
+            if let Http::Open(http) = &mut self.http {
+                // New calls in input that `h2` reads only now, and its end, are for the next turn.
+                let unread = self.pipe.ends().input.len();
+                let context = &mut Context::from_waker(Waker::noop());
+                self.is_cut_short |= http.poll_closed(context).is_ready();
+                self.is_cut_short |= self.pipe.ends().input.len() < unread;
+            }
+            self.lent = self.take_output();
+        }
+        &self.lent
+    }
+
+    fn consume_output(&mut self) {
+        self.statistics.sent.wire_bytes += self.lent.len() as u64;
+        self.lent.clear();
+    }
+
+    fn output_bytes(&self) -> usize {
+        let ends = self.pipe.ends();
+        let unknown = self.is_dirty || ends.is_blocked;
+        (self.lent.len() + ends.output.len()).max(unknown.into())
+    }
+
+    fn is_full(&self) -> bool {
+        !self.pipe.ends().input.is_empty()
+    }
+
+    fn protocol(&self) -> &'static str {
+        "grpc"
+    }
+
+    fn state(&self) -> State {
+        match self.http {
+            Http::Handshake(_) => State::Greeting,
+            Http::Closed => State::Closed,
+            Http::Open(_) if self.goaway_until.is_some() || self.has_ended => State::Draining,
+            Http::Open(_) => State::Open,
+        }
+    }
+
+    fn peer(&self) -> Option<&Hello> {
+        (!matches!(self.http, Http::Handshake(_))).then_some(&self.hello)
+    }
+
+    fn peer_subject(&self, subject: u16) -> &str {
+        self.names.name(subject)
+    }
+
+    fn peer_subjects_count(&self) -> u16 {
+        self.names.len()
+    }
+
+    fn is_drained(&self) -> bool {
+        let is_quiet = match &self.http {
+            Http::Open(http) => {
+                !http.has_streams() && self.goaway_until.is_none_or(|until| until <= self.now)
+            }
+            Http::Handshake(_) | Http::Closed => true,
+        };
+        is_quiet && self.calls.is_empty() && self.output_bytes() == 0
+    }
+
+    fn statistics(&self) -> Statistics {
+        let mut statistics = self.statistics;
+        statistics.held_bytes = self.memory.admission.held_bytes() + self.memory.windows.buffered;
+        for call in self.calls.values() {
+            let is_open = u64::from(call.stage != Stage::Finishing);
+            match call.is_stream {
+                true => statistics.streams_open += is_open,
+                false => statistics.requests_running += is_open,
+            }
+        }
+        statistics.output_bytes = self.output_bytes() as u64;
+        statistics
+    }
+
+    fn refuse(&mut self, error: &Error) {
+        self.end_abruptly(match error.kind() {
+            Reason::IdentityNotAllowed => Http2Reason::INADEQUATE_SECURITY,
+            _ => Http2Reason::PROTOCOL_ERROR,
+        });
+    }
+
+    /// The client starts its next calls elsewhere. `h2` sends no text with GOAWAY.
+    fn goaway(&mut self, _: FaultCode, _: &str) {
+        if self.goaway_until.is_some() {
+            return;
+        }
+        self.goaway_until = Some(self.now.after_millis(GOAWAY_TIMEOUT_MS));
+        self.is_dirty = true;
+        if let Http::Open(http) = &mut self.http {
+            http.graceful_shutdown();
+        }
+    }
+
+    /// Only calls that have not started are safe to retry.
+    fn end_all(&mut self) {
+        let aborted = Status::new(ABORTED, "the server closed during the call");
+        let unavailable = Status::new(UNAVAILABLE, "the server closed before the call started");
+        for id in self.calls.keys().copied().collect::<Vec<_>>() {
+            let status = match self.calls[&id].is_unstarted() {
+                true => &unavailable,
+                false => &aborted,
+            };
+            self.abort(id, status, &mut Vec::new());
+            self.remove(id);
+        }
+    }
+
+    fn is_awaited(&self, id: u64) -> bool {
+        (self.calls.get(&(id as u32))).is_some_and(|call| call.is_running())
+    }
+
+    fn reply(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError> {
+        let length = self.check_size(&body)?;
+        if let Some(call) = self.answerable(id)? {
+            call.response.send(body, true);
+            self.statistics.sent.replies.add(length);
+            self.finish(id as u32, Status::ok());
+        }
+        Ok(())
+    }
+
+    fn fault(
+        &mut self,
+        id: u64,
+        code: FaultCode,
+        retry: Retry,
+        text: &str,
+    ) -> Result<(), SendError> {
+        if self.answerable(id)?.is_some() {
+            self.finish(id as u32, Status::of_fault(code, retry, text));
+        }
+        Ok(())
+    }
+
+    fn set_call_option(&mut self, id: u64, option: CallOption<'_>) -> Result<(), SendError> {
+        let call = self.running(id)?;
+        let headers = |block| metadata::write(block).ok_or(INVALID_HEADER);
+        match option {
+            CallOption::Headers { block, flush } => {
+                if !call.response.add_headers(headers(block)?) {
+                    return Err(LATE_HEADER);
+                }
+                if flush {
+                    self.headers_due.push(id as u32);
+                    self.is_dirty = true;
+                }
+            }
+            CallOption::Trailers(block) => call.response.add_trailers(headers(block)?),
+            CallOption::Compression(name) => {
+                let encoding = Encoding::parse(name.as_bytes()).map_err(|_| INVALID_ENCODING)?;
+                call.response.set_compression(encoding);
+            }
+            CallOption::OkMessage(text) => text.clone_into(&mut call.response.ok_message),
+        }
+        Ok(())
+    }
+
+    fn stream_send(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError> {
+        let length = self.check_size(&body)?;
+        let call = self.running(id)?;
+        if call.response.waiting_bytes() > 0 {
+            call.is_blocked = true;
+            return Err(SendError::WouldBlock);
+        }
+        call.response.send(body, false);
+        self.statistics.sent.streams.add(length);
+        self.send_now(id as u32);
+        Ok(())
+    }
+
+    /// In gRPC the server's end is the end of the call.
+    fn stream_finish(&mut self, id: u64) -> Result<(), SendError> {
+        self.running(id)?;
+        self.finish(id as u32, Status::ok());
+        self.later
+            .extend([Event::StreamEnd { id }, Event::StreamClosed { id }]);
+        Ok(())
+    }
+
+    fn stream_reset(&mut self, id: u64, code: FaultCode, retry: Retry, text: &str) {
+        if self.running(id).is_ok() {
+            self.finish(id as u32, Status::of_fault(code, retry, text));
+        }
+    }
+
+    fn release_stream(&mut self, id: u64, count: u32, _: u64) {
+        if let Some(call) = self.calls.get_mut(&(id as u32)).filter(|_| count > 0) {
+            call.request.consume(count as usize, &mut self.memory);
+            self.is_dirty |= call.request.credit(&mut self.memory);
+        }
+    }
+
+    fn await_stream(&mut self, id: u64) {
+        if let Ok(call) = self.running(id) {
+            call.request.is_awaited = true;
+            if call.request.has_input() {
+                self.woken.note(id as u32);
+            }
+        }
+    }
+}
+
+impl Connection {
+    /// Clients do not announce their limit, so this node has its own.
+    fn check_size(&self, body: &Body<'_>) -> Result<usize, SendError> {
+        let (length, limits) = (body.as_slice().len(), &self.settings.limits);
+        let limit = match limits.grpc_response_bytes_max {
+            0 => limits.message_bytes_max,
+            own => own,
+        };
+        let fits = length <= limit as usize;
+        fits.then_some(length).ok_or(SendError::Oversize { limit })
+    }
+
+    fn running(&mut self, id: u64) -> Result<&mut Call, SendError> {
+        let call = self.calls.get_mut(&(id as u32)).map(Box::as_mut);
+        call.filter(|call| call.is_running())
+            .ok_or(SendError::Unknown)
+    }
+
+    /// The request that the application answers; none if its client is gone, which frees its slot.
+    fn answerable(&mut self, id: u64) -> Result<Option<&mut Call>, SendError> {
+        let call = self.calls.get(&(id as u32));
+        match call.map(|call| (call.stage, call.is_stream)) {
+            Some((Stage::Running, false)) => self.running(id).map(Some),
+            Some((Stage::Abandoned, false)) => {
+                self.remove(id as u32);
+                Ok(None)
+            }
+            _ => Err(SendError::Unknown),
+        }
+    }
+
+    fn set_time(&mut self, now: Time) {
+        self.memory.elapse(now.saturating_since(self.now));
+        self.now = self.now.max(now);
+    }
+
+    fn next_deadline(&self) -> Time {
+        let goaway = self.goaway_until.filter(|until| *until > self.now);
+        let throttle = self.memory.throttled_millis();
+        let throttle = throttle.map(|millis| self.now.after_millis(millis));
+        let others = [self.deadlines.next(), goaway, throttle];
+        (others.into_iter().flatten()).fold(self.keepalive_at(), Time::min)
+    }
+}

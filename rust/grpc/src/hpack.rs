@@ -1,0 +1,139 @@
+//! Finds a `#` in the `:path` of a header block (RFC 7541).
+//!
+//! `h2` drops a path's fragment before we see it, so `/a.B/C#x` would reach the handler of `/a.B/C`,
+//! past a proxy's rule for that path. This skims the block for that one fact and decodes nothing else.
+//! Malformed blocks are left to `h2`, which ends the connection.
+
+const STATIC_ENTRIES: usize = 61;
+const PATH_INDICES: [usize; 2] = [4, 5];
+const PATH_HUFFMAN: &[u8] = &[0xb9, 0x58, 0xd3, 0x3f];
+/// The Huffman code of `#`, and its bits.
+const HASH: (u32, usize) = (0xffa, 12);
+/// How many symbols the canonical Huffman code has of each length in bits (appendix B).
+const CODES_BY_LENGTH: [u32; 31] = [
+    0, 0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19,
+    29, 0, 4,
+];
+
+/// One bit for each entry of the dynamic table, the newest lowest. A table of 4,096 bytes has at most
+/// 128 entries, and eviction does not renumber them.
+#[derive(Debug, Default)]
+pub(crate) struct Paths {
+    is_path: u128,
+    has_fragment: u128,
+}
+
+impl Paths {
+    /// Whether the block's path has a fragment. It must see every block of the connection, in order.
+    pub(crate) fn has_fragment(&mut self, mut block: &[u8]) -> bool {
+        let mut found = false;
+        while let Some(has_fragment) = self.field(&mut block) {
+            found |= has_fragment;
+        }
+        found
+    }
+
+    fn field(&mut self, block: &mut &[u8]) -> Option<bool> {
+        let (index, is_inserted) = match block.first()? {
+            0x80.. => return Some(dynamic(self.has_fragment, integer(block, 7)?)),
+            0x40.. => (integer(block, 6)?, true),
+            // The table's size changes.
+            0x20.. => return integer(block, 5).map(|_| false),
+            _ => (integer(block, 4)?, false),
+        };
+        let is_path = match index {
+            0 => matches!(string(block)?, (b":path", false) | (PATH_HUFFMAN, true)),
+            _ => PATH_INDICES.contains(&index) || dynamic(self.is_path, index),
+        };
+        let has_fragment = match string(block)? {
+            (value, true) => is_path && huffman_has_hash(value),
+            (value, false) => is_path && value.contains(&b'#'),
+        };
+        if is_inserted {
+            self.is_path = self.is_path << 1 | u128::from(is_path);
+            self.has_fragment = self.has_fragment << 1 | u128::from(has_fragment);
+        }
+        Some(has_fragment)
+    }
+}
+
+fn dynamic(bits: u128, index: usize) -> bool {
+    let age = index.wrapping_sub(STATIC_ENTRIES + 1);
+    age < 128 && bits >> age & 1 == 1
+}
+
+/// An integer whose first byte has so many bits of it (section 5.1).
+fn integer(block: &mut &[u8], bits: u32) -> Option<usize> {
+    let mask = (1 << bits) - 1;
+    let mut value = usize::from(*block.split_off_first()?) & mask;
+    if value < mask {
+        return Some(value);
+    }
+    for shift in (0..=28).step_by(7) {
+        let byte = *block.split_off_first()?;
+        value += usize::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(value);
+        }
+    }
+    None
+}
+
+/// A string, and whether it is Huffman-coded (section 5.2).
+fn string<'a>(block: &mut &'a [u8]) -> Option<(&'a [u8], bool)> {
+    let is_huffman = *block.first()? >= 0x80;
+    let length = integer(block, 7)?;
+    Some((block.split_off(..length)?, is_huffman))
+}
+
+fn huffman_has_hash(coded: &[u8]) -> bool {
+    // The bits of the present symbol, how many they are, and the first code of that length.
+    let (mut code, mut length, mut first) = (0, 0, 0);
+    for bit in (0..coded.len() * 8).map(|at| coded[at / 8] >> (7 - at % 8) & 1) {
+        first = (first + CODES_BY_LENGTH[length]) << 1;
+        (code, length) = (code << 1 | u32::from(bit), length + 1);
+        if (code, length) == HASH {
+            return true;
+        }
+        if code < first + CODES_BY_LENGTH[length] {
+            (code, length, first) = (0, 0, 0);
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fragment_is_found_in_every_representation() {
+        let mut paths = Paths::default();
+        for (block, expected) in [
+            (&b"\x83\x04\x04/a/b"[..], false),
+            (b"\x83\x04\x04/a#b", true),
+            (b"\x00\x05:path\x02/#", true),
+            (b"\x10\x84\xb9\x58\xd3\x3f\x02/#", true),
+            (b"\x40\x01x\x02/#", false),
+            // "/a#" and "/a>" in Huffman code.
+            (b"\x44\x83\x60\x7f\xf5", true),
+            (b"\x04\x83\x60\x7f\xf7", false),
+            // The two entries of the dynamic table, whole and by name.
+            (b"\xbe", true),
+            (b"\x3f\xe1\x1f\xbf", false),
+            (b"\x7e\x02/b\xbe", false),
+            (b"\x0f\x2f\x02/#", true),
+            (b"\x04\x85\xff\xff\xff\xff\xff", false),
+            (b"\x04\x7f", false),
+        ] {
+            assert_eq!(paths.has_fragment(block), expected, "{block:x?}");
+        }
+    }
+
+    #[test]
+    fn the_huffman_code_is_complete() {
+        let space = |(length, count): (usize, &u32)| u64::from(*count) << (30 - length);
+        let used: u64 = CODES_BY_LENGTH.iter().enumerate().map(space).sum();
+        assert_eq!(used, 1 << 30);
+    }
+}

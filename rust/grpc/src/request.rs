@@ -1,0 +1,374 @@
+//! The receiving half of a call: its bytes, their admission, and the client's credit.
+
+use std::collections::VecDeque;
+use std::task::{Context, Poll};
+
+use bytes::BytesMut;
+use h2::RecvStream;
+use ztransport_proto::limits::Limits;
+
+use crate::flow_control::{
+    Admission, Charge, Class, SMALL_BYTES_MAX, TINY_BYTES_MAX, Ticket, Windows,
+};
+use crate::limits::{INFLATE_RATIO_MAX, UNREAD_MESSAGES_MAX};
+use crate::message::{Reader, too_long};
+use crate::status::{INTERNAL, Status};
+
+/// The memory accounts of one connection.
+#[derive(Debug)]
+pub(crate) struct Memory {
+    pub(crate) admission: Admission,
+    pub(crate) windows: Windows,
+    /// Bytes decompressed beyond [`INFLATE_RATIO_MAX`], less what time has paid for.
+    pub(crate) inflated: u64,
+    inflated_max: u64,
+    message_max: u32,
+}
+
+impl Memory {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        Self {
+            admission: Admission::new(limits),
+            windows: Windows::new(limits),
+            inflated: 0,
+            inflated_max: limits.connection_bytes_max,
+            message_max: limits.message_bytes_max,
+        }
+    }
+
+    fn set_inflated(&mut self, bytes: u64) {
+        self.inflated = bytes;
+        self.admission.is_throttled = bytes > self.inflated_max;
+    }
+
+    /// Time pays for decompression: `connection_bytes_max` in a second.
+    pub(crate) fn elapse(&mut self, nanos: u64) {
+        if self.inflated > 0 {
+            let paid = u128::from(nanos) * u128::from(self.inflated_max) / 1_000_000_000;
+            self.set_inflated(self.inflated - paid.min(self.inflated.into()) as u64);
+        }
+    }
+
+    /// How long decompression has to pause.
+    pub(crate) fn throttled_millis(&self) -> Option<u64> {
+        let debt = self.inflated.saturating_sub(self.inflated_max);
+        (debt > 0).then(|| debt * 1_000 / self.inflated_max + 1)
+    }
+}
+
+/// Why no more can be received.
+#[derive(Debug)]
+pub(crate) enum Broken {
+    Cancelled,
+    Invalid(Status),
+}
+
+/// What a message that the application has not consumed yet holds.
+#[derive(Debug, Default)]
+struct Unread {
+    /// Its bytes in the stream window.
+    withheld: usize,
+    charge: Option<Charge>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Request {
+    /// None once the call needs no more.
+    body: Option<RecvStream>,
+    has_ended: bool,
+    /// The present message, and the bytes after it.
+    reader: Reader,
+    following: BytesMut,
+    /// Whether the present message is admitted, so that its bytes are credited on arrival.
+    is_admitted: bool,
+    /// The memory for its wire form, and that for decompressing it.
+    charge: Option<Charge>,
+    inflation: Option<Charge>,
+    ticket: Option<Ticket>,
+    /// The request of a unary call, which is held until the handler ends.
+    held: Option<Charge>,
+    unread: VecDeque<Unread>,
+    unread_bytes: usize,
+    /// Bytes that have arrived and were not credited.
+    withheld: usize,
+    /// All bytes that have arrived.
+    pub(crate) received: u64,
+    /// Whether the handler of a stream waits for a message.
+    pub(crate) is_awaited: bool,
+}
+
+impl Request {
+    pub(crate) fn new(body: RecvStream, reader: Reader, memory: &mut Memory) -> Self {
+        memory.windows.receiving += 1;
+        Self {
+            body: Some(body),
+            has_ended: false,
+            reader,
+            following: BytesMut::new(),
+            is_admitted: false,
+            charge: None,
+            inflation: None,
+            ticket: None,
+            held: None,
+            unread: VecDeque::new(),
+            unread_bytes: 0,
+            withheld: 0,
+            received: 0,
+            is_awaited: false,
+        }
+    }
+
+    /// Takes all that `h2` has for this call. Its buffers must not wait for the application: they hold
+    /// whole reads in memory, and too many small frames end the connection.
+    pub(crate) fn receive(
+        &mut self,
+        context: &mut Context<'_>,
+        memory: &mut Memory,
+    ) -> Result<(), Broken> {
+        while let Some(body) = self.body.as_mut().filter(|_| !self.has_ended) {
+            match body.poll_data(context) {
+                Poll::Pending => break,
+                Poll::Ready(Some(Err(_))) => return Err(Broken::Cancelled),
+                Poll::Ready(None) => self.end(memory),
+                Poll::Ready(Some(Ok(mut chunk))) => {
+                    self.withheld += chunk.len();
+                    self.received += chunk.len() as u64;
+                    memory.windows.buffered += chunk.len() as u64;
+                    let filled = self.reader.fill(&mut chunk, memory.message_max);
+                    filled.map_err(Broken::Invalid)?;
+                    self.following.extend_from_slice(&chunk);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn end(&mut self, memory: &mut Memory) {
+        memory.windows.receiving -= u64::from(!self.has_ended);
+        self.has_ended = true;
+    }
+
+    /// Whether the client has finished and every message was taken.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.has_ended && self.reader.partial_bytes() == 0
+    }
+
+    pub(crate) fn is_buffering(&self) -> bool {
+        self.withheld > 0
+    }
+
+    /// Whether it waits for memory, and not for its client.
+    pub(crate) fn is_queued(&self) -> bool {
+        self.ticket.is_some()
+    }
+
+    /// Whether memory is reserved for bytes that have not arrived.
+    pub(crate) fn is_arriving(&self) -> bool {
+        self.charge.is_some() && !self.reader.is_complete()
+    }
+
+    /// Whether more could be delivered without further input.
+    pub(crate) fn has_input(&self) -> bool {
+        self.reader.partial_bytes() > 0
+    }
+
+    /// The only message of a unary call, once it is admitted and the client has finished.
+    pub(crate) fn only_message(
+        &mut self,
+        id: u32,
+        memory: &mut Memory,
+    ) -> Result<Option<Vec<u8>>, Status> {
+        self.check_end()?;
+        if !self.following.is_empty() || self.is_drained() {
+            return Err(Status::new(
+                INTERNAL,
+                "a unary call needs exactly one message",
+            ));
+        }
+        self.admit(id, Class::Large, memory);
+        if !(self.is_admitted && self.has_ended) {
+            return Ok(None);
+        }
+        let taken = self.take(id, memory)?;
+        Ok(taken.map(|(message, unread)| {
+            self.held = unread.charge;
+            message
+        }))
+    }
+
+    /// The next message of a stream. What fits the window is delivered ahead of the handler. Anything
+    /// that needs more memory waits until the handler asks, so that unread streams reserve nothing.
+    pub(crate) fn next_message(
+        &mut self,
+        id: u32,
+        memory: &mut Memory,
+    ) -> Result<Option<Vec<u8>>, Status> {
+        self.check_end()?;
+        let is_awaited = self.is_awaited && self.unread.is_empty();
+        if !self.reader.is_complete() {
+            if is_awaited {
+                self.admit(id, Class::Awaited, memory);
+            }
+            return Ok(None);
+        }
+        if self.unread.len() >= UNREAD_MESSAGES_MAX || self.reader.is_compressed() && !is_awaited {
+            return Ok(None);
+        }
+        let Some((message, unread)) = self.take(id, memory)? else {
+            return Ok(None);
+        };
+        self.is_awaited = false;
+        self.unread_bytes += unread.withheld;
+        self.unread.push_back(unread);
+        self.reader.fill(&mut self.following, memory.message_max)?;
+        if self.following.is_empty() {
+            self.following = BytesMut::new();
+        }
+        Ok(Some(message))
+    }
+
+    fn check_end(&self) -> Result<(), Status> {
+        match self.has_ended && self.has_input() && !self.reader.is_complete() {
+            true => Err(Status::new(INTERNAL, "the call ends inside a message")),
+            false => Ok(()),
+        }
+    }
+
+    /// Asks for the memory of the present message; `class` is for one that is not small.
+    fn admit(&mut self, id: u32, class: Class, memory: &mut Memory) {
+        let is_new = !self.is_admitted && self.ticket.is_none();
+        let Some(length) = self.reader.length().filter(|_| is_new) else {
+            return;
+        };
+        let length = length as u64;
+        if length <= TINY_BYTES_MAX {
+            self.is_admitted = true;
+        } else if length <= SMALL_BYTES_MAX {
+            self.reserve(id, Class::Small, length, memory);
+        } else {
+            self.reserve(id, class, length, memory);
+        }
+    }
+
+    fn reserve(&mut self, id: u32, class: Class, bytes: u64, memory: &mut Memory) {
+        match memory.admission.try_reserve(class, bytes) {
+            Some(charge) => self.grant(charge),
+            None => self.ticket = Some(memory.admission.enqueue(id, class, bytes)),
+        }
+    }
+
+    /// Takes the memory that it has asked for.
+    pub(crate) fn grant(&mut self, charge: Charge) {
+        self.ticket = None;
+        if charge.class == Class::Inflate {
+            self.inflation = Some(charge);
+        } else {
+            (self.is_admitted, self.charge) = (true, Some(charge));
+            self.reader.reserve();
+        }
+    }
+
+    /// Takes the complete message, unless it waits for memory to be decompressed.
+    fn take(&mut self, id: u32, memory: &mut Memory) -> Result<Option<(Vec<u8>, Unread)>, Status> {
+        if self.ticket.as_ref().is_some_and(Ticket::is_for_inflation) {
+            return Ok(None);
+        }
+        // The message may have fitted the window while it was queued.
+        memory.admission.cancel(self.ticket.take());
+        let withheld = self.partial_withheld();
+        let message = match self.reader.is_compressed() {
+            true => self.inflate(id, memory)?,
+            false => self.reader.finish(u64::MAX)?,
+        };
+        Ok(message.map(|message| {
+            self.is_admitted = false;
+            let charge = self.charge.take();
+            (message, Unread { withheld, charge })
+        }))
+    }
+
+    /// The size is unknown beforehand: it tries as a small message, then reserves the largest.
+    fn inflate(&mut self, id: u32, memory: &mut Memory) -> Result<Option<Vec<u8>>, Status> {
+        let max = memory.message_max;
+        if self.inflation.is_none() {
+            let small = memory.admission.try_reserve(Class::Small, SMALL_BYTES_MAX);
+            let limit = small.as_ref().map_or(TINY_BYTES_MAX, |_| SMALL_BYTES_MAX);
+            if let Some(message) = self.inflate_within(limit, small, memory)? {
+                return Ok(Some(message));
+            }
+            self.reserve(id, Class::Inflate, max.into(), memory);
+        }
+        let Some(charge) = self.inflation.take() else {
+            return Ok(None);
+        };
+        let earned = self.reader.partial_bytes() as u64 * INFLATE_RATIO_MAX;
+        let message = self.inflate_within(max.into(), Some(charge), memory);
+        let bytes = match &message {
+            Ok(Some(message)) => message.len() as u64,
+            _ => max.into(),
+        };
+        memory.set_inflated(memory.inflated + bytes.saturating_sub(earned));
+        let message = message?.ok_or_else(|| too_long("a decompressed message", max));
+        message.map(Some)
+    }
+
+    /// On success `charge` replaces that of the wire form; otherwise it is released.
+    fn inflate_within(
+        &mut self,
+        limit: u64,
+        mut charge: Option<Charge>,
+        memory: &mut Memory,
+    ) -> Result<Option<Vec<u8>>, Status> {
+        let message = self.reader.finish(limit);
+        if let Ok(Some(message)) = &message {
+            if let Some(charge) = &mut charge {
+                memory.admission.shrink(charge, message.len() as u64);
+            }
+            std::mem::swap(&mut self.charge, &mut charge);
+        }
+        memory.admission.release(charge);
+        message
+    }
+
+    /// The application has consumed messages of a stream.
+    pub(crate) fn consume(&mut self, count: usize, memory: &mut Memory) {
+        self.is_awaited = false;
+        for unread in self.unread.drain(..count.min(self.unread.len())) {
+            self.unread_bytes -= unread.withheld;
+            memory.admission.release(unread.charge);
+        }
+    }
+
+    fn partial_withheld(&self) -> usize {
+        match self.is_admitted {
+            true => 0,
+            false => self.reader.partial_bytes(),
+        }
+    }
+
+    /// Credits what is admitted or consumed; returns whether there was anything.
+    pub(crate) fn credit(&mut self, memory: &mut Memory) -> bool {
+        let kept = self.unread_bytes + self.partial_withheld() + self.following.len();
+        let bytes = self.withheld - kept;
+        if let Some(body) = self.body.as_mut().filter(|_| bytes > 0) {
+            // It fails only if the stream is gone, and then `h2` has released everything.
+            let _ = body.flow_control().release_capacity(bytes);
+        }
+        self.withheld = kept;
+        memory.windows.buffered -= bytes as u64;
+        bytes > 0
+    }
+
+    /// Gives back all memory. What still arrives is discarded.
+    pub(crate) fn close(&mut self, memory: &mut Memory) {
+        self.end(memory);
+        self.consume(usize::MAX, memory);
+        memory.admission.cancel(self.ticket.take());
+        for charge in [&mut self.charge, &mut self.inflation, &mut self.held] {
+            memory.admission.release(charge.take());
+        }
+        (self.reader, self.following) = (Reader::default(), BytesMut::new());
+        self.credit(memory);
+        self.body = None;
+    }
+}

@@ -1,0 +1,235 @@
+//! The sending half of a call: headers, messages as far as the client's window allows, and a status.
+
+use std::collections::VecDeque;
+use std::task::{Context, Poll, Waker, ready};
+
+use bytes::Bytes;
+use h2::server::SendResponse;
+use h2::{Reason, SendStream};
+use http::header::{CONTENT_TYPE, HeaderName};
+use http::{HeaderMap, HeaderValue, StatusCode};
+use ztransport_proto::event::Body;
+
+use crate::limits::{SMALL_BYTES_MAX, STATUS_MESSAGE_BYTES_MIN, TRAILER_BYTES_MAX};
+use crate::message::{Encoding, framed, prefix};
+use crate::metadata::list_bytes;
+use crate::status::Status;
+
+const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+pub(crate) const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+pub(crate) const GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
+
+#[derive(Debug)]
+pub(crate) struct Response {
+    respond: SendResponse<Bytes>,
+    /// Exists once the headers were sent.
+    stream: Option<SendStream<Bytes>>,
+    has_message: bool,
+    /// Bytes that wait for the client's window.
+    waiting: VecDeque<Bytes>,
+    waiting_bytes: usize,
+    /// Whether the trailers hold the status and wait to be sent.
+    is_finishing: bool,
+    /// The client's `grpc-accept-encoding`.
+    accepted: [bool; 2],
+    /// The encoding in the headers, and whether the next message uses it.
+    encoding: Option<Encoding>,
+    compresses: bool,
+    headers: HeaderMap,
+    trailers: HeaderMap,
+    /// The status message of a call that succeeds.
+    pub(crate) ok_message: String,
+}
+
+impl Response {
+    pub(crate) fn new(respond: SendResponse<Bytes>, request: &HeaderMap) -> Self {
+        let mut accepted = [false; 2];
+        for value in request.get_all(GRPC_ACCEPT_ENCODING) {
+            for name in value.as_bytes().split(|byte| *byte == b',') {
+                for encoding in [Encoding::Gzip, Encoding::Deflate] {
+                    accepted[encoding as usize] |= name.trim_ascii() == encoding.name().as_bytes();
+                }
+            }
+        }
+        Self {
+            respond,
+            stream: None,
+            has_message: false,
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            is_finishing: false,
+            accepted,
+            encoding: None,
+            compresses: false,
+            headers: HeaderMap::new(),
+            trailers: HeaderMap::new(),
+            ok_message: String::new(),
+        }
+    }
+
+    /// Bytes that wait for the client's window.
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
+    /// Adds headers; `false` after the first message. If the headers were sent ahead of it, the
+    /// client gets these with the trailers.
+    pub(crate) fn add_headers(&mut self, headers: HeaderMap) -> bool {
+        match self.stream {
+            _ if self.has_message => return false,
+            None => self.headers.extend(headers),
+            Some(_) => self.trailers.extend(headers),
+        }
+        true
+    }
+
+    pub(crate) fn add_trailers(&mut self, trailers: HeaderMap) {
+        self.trailers.extend(trailers);
+    }
+
+    /// Compresses the next messages, if the client accepts the encoding and the headers can name it.
+    pub(crate) fn set_compression(&mut self, encoding: Option<Encoding>) {
+        let encoding = encoding.filter(|encoding| self.accepted[*encoding as usize]);
+        if self.stream.is_none() {
+            self.encoding = encoding.or(self.encoding);
+        }
+        self.compresses = encoding.is_some();
+    }
+
+    /// Sends the headers unless that was done. They were validated, so an error of `h2` means that
+    /// the client is gone, which [`poll_cancelled`](Self::poll_cancelled) reports.
+    pub(crate) fn send_headers(&mut self) {
+        if self.stream.is_none() {
+            let mut headers = std::mem::take(&mut self.headers);
+            if let Some(encoding) = self.encoding {
+                headers.insert(GRPC_ENCODING, HeaderValue::from_static(encoding.name()));
+            }
+            self.stream = self.respond.send_response(head(headers), false).ok();
+        }
+    }
+
+    /// Sends a message as far as the client's window allows. A small one that `is_only` need not wait
+    /// for it: there are no more of those than calls.
+    pub(crate) fn send(&mut self, body: Body<'_>, is_only: bool) {
+        self.send_headers();
+        self.has_message = true;
+        let encoding = self.encoding.filter(|_| self.compresses);
+        let compressed = encoding.and_then(|encoding| encoding.compress(body.as_slice()));
+        let wire = match (compressed, body) {
+            (Some(wire), _) => wire,
+            (None, Body::Owned(message)) if message.len() > SMALL_BYTES_MAX => {
+                self.queue(Bytes::copy_from_slice(&prefix(false, message.len())));
+                message
+            }
+            (None, body) => framed(body.as_slice()),
+        };
+        match &mut self.stream {
+            Some(stream) if is_only && wire.len() <= SMALL_BYTES_MAX => {
+                let _ = stream.send_data(wire, false);
+            }
+            _ => self.queue(wire),
+        }
+    }
+
+    fn queue(&mut self, bytes: Bytes) {
+        self.waiting_bytes += bytes.len();
+        self.waiting.push_back(bytes);
+    }
+
+    /// Ends the call with a status once all messages were sent.
+    pub(crate) fn finish(&mut self, status: &Status) {
+        if !self.headers.is_empty() {
+            self.send_headers();
+        }
+        let space = TRAILER_BYTES_MAX.saturating_sub(list_bytes(&self.trailers));
+        let code = HeaderValue::from(u16::from(status.code));
+        self.trailers.insert(GRPC_STATUS, code);
+        if let Some(message) = status.message(space.max(STATUS_MESSAGE_BYTES_MIN)) {
+            self.trailers.insert(GRPC_MESSAGE, message);
+        }
+        self.is_finishing = true;
+    }
+
+    /// Ends the call now: a client that gets a failure does not need the rest of a response.
+    pub(crate) fn abort(&mut self, status: &Status) {
+        self.waiting.clear();
+        self.waiting_bytes = 0;
+        self.finish(status);
+        let _ = self.poll_sent(&mut Context::from_waker(Waker::noop()));
+    }
+
+    /// Sends what the client's window allows; `Ready` once the call has ended. Otherwise the context
+    /// is woken when there is more credit.
+    pub(crate) fn poll_sent(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if let Some(stream) = &mut self.stream {
+            while let Some(message) = self.waiting.front_mut() {
+                ready!(poll_sent(stream, message, &mut self.waiting_bytes, context));
+                self.waiting.pop_front();
+            }
+        }
+        if !std::mem::take(&mut self.is_finishing) {
+            return Poll::Pending;
+        }
+        let trailers = std::mem::take(&mut self.trailers);
+        match &mut self.stream {
+            Some(stream) => drop(stream.send_trailers(trailers)),
+            // A trailers-only response.
+            None => drop(self.respond.send_response(head(trailers), true)),
+        }
+        Poll::Ready(())
+    }
+
+    /// `Ready` when the client has cancelled the call; until then the context is woken for it.
+    pub(crate) fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let reset = match &mut self.stream {
+            Some(stream) => stream.poll_reset(context),
+            None => self.respond.poll_reset(context),
+        };
+        reset.map(drop)
+    }
+}
+
+/// Sends a message piece by piece. One that the client no longer wants counts as sent.
+fn poll_sent(
+    stream: &mut SendStream<Bytes>,
+    message: &mut Bytes,
+    waiting_bytes: &mut usize,
+    context: &mut Context<'_>,
+) -> Poll<()> {
+    while !message.is_empty() {
+        stream.reserve_capacity(message.len());
+        let count = stream.capacity().min(message.len());
+        if count > 0 {
+            *waiting_bytes -= count;
+            let _ = stream.send_data(message.split_to(count), false);
+        } else if !matches!(ready!(stream.poll_capacity(context)), Some(Ok(_))) {
+            *waiting_bytes -= message.len();
+            message.clear();
+        }
+    }
+    Poll::Ready(())
+}
+
+fn head(mut headers: HeaderMap) -> http::Response<()> {
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert(
+        GRPC_ACCEPT_ENCODING,
+        HeaderValue::from_static("identity,deflate,gzip"),
+    );
+    let mut response = http::Response::new(());
+    *response.headers_mut() = headers;
+    response
+}
+
+/// Refuses a request that is not gRPC, as any HTTP server would.
+pub(crate) fn refuse_http(respond: &mut SendResponse<Bytes>, status: StatusCode) {
+    let mut response = http::Response::new(());
+    *response.status_mut() = status;
+    let _ = respond.send_response(response, true);
+}
+
+/// Refuses a call that has not started: the client may retry it (RFC 9113 section 8.7).
+pub(crate) fn refuse_unstarted(respond: &mut SendResponse<Bytes>) {
+    respond.send_reset(Reason::REFUSED_STREAM);
+}
