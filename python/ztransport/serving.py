@@ -1,7 +1,7 @@
-"""What servers share: their tasks, how they shut down, and basic options for one's own.
+"""What servers share: their tasks, how they shut down, and basic options for a custom server.
 
-A program says where it listens in one line of JSON on standard output, serves until it is told to
-end by SIGTERM, SIGINT or (if asked to) the end of its standard input, drains, and exits with 0.
+A program prints its address as one line of JSON on standard output. It serves until SIGTERM, SIGINT
+or (optionally) the end of its standard input, then drains and exits with 0.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ STDIN_BYTES = 4_096
 async def tasks() -> AsyncIterator[trio.Nursery]:
     """Open a nursery whose failure is the first exception itself and not a group.
 
-    Tasks that serve one connection fail of one cause, so that the first tells all there is to
-    tell; the others stand behind it as its cause. An exception of the block leaves it unchanged.
+    Tasks that serve one connection fail of one cause, so the first exception is enough;
+    the group is its cause. An exception of the block leaves it unchanged.
 
     Raises `NotSupported` under asyncio.
     """
@@ -69,7 +69,7 @@ def _first(error: BaseException) -> BaseException:
 
 
 def options(program: str, description: str) -> argparse.ArgumentParser:
-    """Return a parser of the basic options, for a server of one's own; see `tls_of` and `run`."""
+    """Return a parser of the basic options, for a custom server; see `tls_of` and `run`."""
     parser = argparse.ArgumentParser(program, description=description)
     parser.add_argument("--listen", default="127.0.0.1:0", help="host:port; port 0 takes any")
     parser.add_argument("--cluster", required=True, help="members of another one are refused")
@@ -120,7 +120,7 @@ def tls_of(arguments: argparse.Namespace) -> zt.TLSConfig | None:
 
 
 async def ended(address: str, *, with_stdin: bool, **more: object) -> None:
-    """Say where the program listens, and what `more` there is, then wait until it is to end."""
+    """Print the address and `more` as JSON, then wait for the signal to shut down."""
     async with trio.open_nursery() as nursery:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             sys.stdout.write(json.dumps({"address": address, **more}) + "\n")

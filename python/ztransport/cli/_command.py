@@ -12,6 +12,7 @@ from typer.core import TyperCommand
 from ztransport._errors import ConfigurationError
 from ztransport.cli import _run, _zeebe
 from ztransport.cli._settings import Settings
+from ztransport.cli._workers import WORKERS, fork_workers
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -57,6 +58,8 @@ def run_with_settings(
         elif settings.zeebe_files:
             raise ConfigurationError("--config is TOML here: only broker and gateway read YAML")
         settings.check_required()
+        if WORKERS in table:
+            fork_workers(settings)
         trio.run(body, settings, *(options[one.name] for one in positional))
 
     parameters = [*positional, *(setting.parameter() for setting in table)]

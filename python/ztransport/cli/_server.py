@@ -39,6 +39,8 @@ BROKERS: Final = (
 def server_arguments(settings: Settings) -> dict[str, Any]:
     """Return the keyword arguments that `open_broker`, `open_gateway` and `open_edge` share."""
     own = {name: settings[name] for name in ("advertise", "drain_timeout")}
+    if settings.given.get("workers", 1) > 1:
+        own["reuse_port"] = True
     return {"address": settings["listen"], **own, **node_arguments(settings)}
 
 

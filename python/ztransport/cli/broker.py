@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Final
 
+from ztransport._errors import ConfigurationError
 from ztransport.broker import CREDIT_TIMEOUT_SECONDS, open_broker
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import node_table
@@ -28,10 +29,16 @@ CREDIT: Final = Setting(
     "Drop a subscriber that is behind and acknowledges nothing for this long.",
     CREDIT_TIMEOUT_SECONDS,
 )
+ONE_WORKER: Final = Setting("workers", COUNT, "Must be 1: queues live in one process.", 1)
 
 
 async def _broker(settings: Settings) -> None:
     """Queue and push messages, and reply to requests on the subject echo."""
+    if settings["workers"] != 1:
+        raise ConfigurationError(
+            "a broker cannot have --workers: each process would have its own queues. Run several"
+            " brokers behind `ztransport gateway`"
+        )
     topics = Topics(**settings.fields(TOPICS))
     async with open_broker(
         topics=topics, credit_timeout=settings["credit_timeout"], **server_arguments(settings)
@@ -44,5 +51,5 @@ async def _broker(settings: Settings) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run a broker until it is stopped."""
-    table = (*SERVER, *TOPICS, CREDIT, *node_table("broker"))
+    table = (*SERVER, *TOPICS, CREDIT, ONE_WORKER, *node_table("broker"))
     run_with_settings("broker", _broker, table, arguments, "broker")

@@ -9,6 +9,7 @@ from ztransport.cli._node import node_table
 from ztransport.cli._server import BROKERS, SERVER, serve, server_arguments
 from ztransport.cli._settings import Setting, Settings
 from ztransport.cli._values import COUNT
+from ztransport.cli._workers import WORKERS
 from ztransport.gateway import RELAYS_MAX, WAITING_MAX, open_gateway
 
 if TYPE_CHECKING:
@@ -29,5 +30,5 @@ async def _gateway(settings: Settings) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run a gateway until it is stopped."""
-    table = (*SERVER, *GATEWAY, *node_table("gateway"))
+    table = (*SERVER, WORKERS, *GATEWAY, *node_table("gateway"))
     run_with_settings("gateway", _gateway, table, arguments, "gateway")
