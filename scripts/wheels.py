@@ -13,6 +13,7 @@ import re
 import shutil
 import subprocess
 import sys
+import zipfile
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -45,6 +46,9 @@ def checked(wheel: Path) -> str:
     told = run(TOOLS / "auditwheel", "show", wheel)
     if f'"{GLIBC}_' not in re.sub(r"\s+", " ", told):
         raise SystemExit(f"{wheel.name} is no {GLIBC} wheel:\n{told}")
+    with zipfile.ZipFile(wheel) as archive:
+        if not any(name.endswith("/THIRD-PARTY-LICENSES.txt") for name in archive.namelist()):
+            raise SystemExit(f"{wheel.name} lacks the licences of its dependencies")
     size = wheel.stat().st_size
     if size >= WHEEL_BYTES_MAX:
         raise SystemExit(f"{wheel.name} has {size:,} bytes, which is {WHEEL_BYTES_MAX:,} or more")
