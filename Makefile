@@ -108,8 +108,10 @@ lint: develop ## check formatting, lints, types and import layers
 	$(BIN)/mypy --strict python bench/ztransport_bench scripts
 	$(BIN)/python -m mypy.stubtest ztransport._ztransport
 
-lint-tools: prerequisites #+ cargo-deny on licences, bans and sources; actionlint on the workflows
+lint-tools: prerequisites #+ cargo-deny without advisories, actionlint, and the list of licences
 	deny=$$(scripts/tool.sh cargo-deny) && $$deny --locked check licenses bans sources
+	lint=$$(scripts/tool.sh actionlint) && $$lint
+	$(PYTHON) scripts/licences.py --check
 
 audit: lint-tools $(AUDIT_TOOLS)/.installed ## check the dependencies' licences and known vulnerabilities
 	deny=$$(scripts/tool.sh cargo-deny) && $$deny --locked check advisories
@@ -203,8 +205,9 @@ fuzz: prerequisites $(TOOLS)/bin/cargo-fuzz #+ run each fuzz target for FUZZ_SEC
 	        -- -max_total_time=$(FUZZ_SECONDS) -max_len=65536 -print_final_stats=1; \
 	done
 
-lock: $(VENV_STAMP) ## regenerate the locked requirements
+lock: $(VENV_STAMP) ## regenerate the locked requirements and the third-party licences
 	scripts/lock.sh $(BIN)/python
+	$(BIN)/python scripts/licences.py
 
 clean: ## remove what make created
 	cargo clean --quiet
