@@ -7,9 +7,9 @@ use std::time::Instant;
 use pyo3::prelude::*;
 use ztransport_engine::{self as engine, EngineSettings, IdleStrategy};
 
+use crate::runtime::backend::Host;
 use crate::runtime::core::{Engine, Waiter};
-use crate::runtime::ending::{self, Busy};
-use crate::runtime::hooks::Host;
+use crate::runtime::shutdown::{self, Busy};
 use crate::{dispatch, errors};
 
 #[pymethods]
@@ -47,7 +47,7 @@ impl Engine {
         let is_in_turn = slf.get().with(slf.py(), |core| {
             if core.batch.is_some() {
                 core.engine.flush();
-                core.streak.end();
+                core.send_budget.end();
             }
             core.batch.is_none()
         })?;
@@ -94,7 +94,7 @@ impl Engine {
     /// The interpreter ends: threads that still run a loop come to rest first.
     #[staticmethod]
     fn end_threads(py: Python<'_>) {
-        ending::begin(py);
+        shutdown::begin(py);
     }
 
     /// Ends what was forgotten while the engine could not be used.

@@ -59,21 +59,21 @@ mod _ztransport {
     #[pymodule_export]
     use crate::material::Material;
     #[pymodule_export]
-    use crate::peer::link::Link;
+    use crate::peer::handle::Link;
     #[pymodule_export]
-    use crate::peer::link::Seed;
+    use crate::peer::handle::Seed;
     #[pymodule_export]
     use crate::peer::ticket::Ticket;
     #[pymodule_export]
-    use crate::runtime::bell::Bell;
+    use crate::runtime::backend::Host;
     #[pymodule_export]
     use crate::runtime::core::Engine;
     #[pymodule_export]
     use crate::runtime::core::Waiter;
     #[pymodule_export]
-    use crate::runtime::hooks::Host;
-    #[pymodule_export]
     use crate::runtime::node::NodeCore;
+    #[pymodule_export]
+    use crate::runtime::notifier::Bell;
     #[pymodule_export]
     use crate::stream::state::StreamCore;
 }

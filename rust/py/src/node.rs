@@ -15,8 +15,8 @@ use crate::handlers::inbox::Inbox;
 use crate::limits;
 use crate::material::Material;
 use crate::peer::entry::{Held, PeerEntry, new_link};
-use crate::peer::link::Link;
-use crate::routing::ambient::Ambient;
+use crate::peer::handle::Link;
+use crate::routing::context::Context;
 use crate::routing::node::NodeEntry;
 use crate::routing::routes::Routes;
 use crate::runtime::core::{Engine, Waiter};
@@ -65,7 +65,7 @@ impl NodeCore {
             zeebe: zeebe(py, &protocols, zeebe_compression)?,
         };
         let entry = NodeEntry {
-            routes: Routes::new(Ambient::here(py)?),
+            routes: Routes::new(Context::here(py)?),
             counters: Counters::default(),
             peer_class,
             stream_class,

@@ -25,7 +25,7 @@ use crate::handlers::message::{self, Envelope};
 use crate::handlers::pool;
 use crate::routing::routes::Handler;
 use crate::runtime::core::Engine;
-use crate::runtime::ending::Busy;
+use crate::runtime::shutdown::Busy;
 use crate::stream::table;
 
 /// Runs one turn and writes what it produced. `True` if there is more to do.
@@ -35,7 +35,7 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let begun = engine.get().with(py, |core| {
         let batch = core.batch.take()?;
         core.turn_began = core.waiters.latest();
-        core.streak.end();
+        core.send_budget.end();
         pool::begin_turn(core);
         engine.get().end_forgotten(core);
         let senders = core.senders.release_backlog();

@@ -11,7 +11,7 @@ use crate::dispatch::{long_waits, streams};
 use crate::errors;
 use crate::handlers::pool;
 use crate::peer::entry::{Held, PeerEntry, new_link};
-use crate::peer::link::{Link, Seed};
+use crate::peer::handle::{Link, Seed};
 use crate::runtime::core::Engine;
 use crate::runtime::waiters::{Entry, results_list};
 use crate::stream::table::ConnectionEntry;

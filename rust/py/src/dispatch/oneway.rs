@@ -10,7 +10,7 @@ use ztransport_proto::event::Payload;
 use crate::dispatch::turn::Turn;
 use crate::handlers::early::Early;
 use crate::handlers::message::Envelope;
-use crate::peer::link::Link;
+use crate::peer::handle::Link;
 use crate::routing::routes::Route;
 
 #[inline]

@@ -10,11 +10,11 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
 use crate::convert;
-use crate::peer::link::Link;
+use crate::peer::handle::Link;
 use crate::routing::routes::Route;
 use crate::runtime::Key;
 use crate::runtime::core::Engine;
-use crate::stream::state::{StreamCore, Trouble};
+use crate::stream::state::{StreamCore, StreamError};
 use crate::stream::table::{ConnectionEntry, QueuedHandler, forget, start_handlers};
 
 /// What a peer said when it opened a stream.
@@ -88,7 +88,7 @@ pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) ->
             with(engine, (on, id), |stream| stream.acknowledge(py, count))
         }
         Event::StreamReset { id, code, text } => {
-            let why = Trouble::Reset(code, convert::text(batch.bytes(&text)));
+            let why = StreamError::Reset(code, convert::text(batch.bytes(&text)));
             forget(engine, (on, id))?.map_or(Ok(()), |stream| stream.get().fail(py, why))
         }
         Event::StreamClosed { id } => {
@@ -125,7 +125,7 @@ pub(crate) fn lose_all(
     for (_, stream) in entry.streams.drain() {
         stream
             .get()
-            .fail(engine.py(), Trouble::Lost(error.cloned()))?;
+            .fail(engine.py(), StreamError::Lost(error.cloned()))?;
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::errors::Fault;
 use crate::handlers::inbox::Run;
 use crate::handlers::message::{Envelope, Message};
 use crate::handlers::pool;
-use crate::peer::link::Link;
+use crate::peer::handle::Link;
 use crate::routing::routes::{Handler, Route};
 use crate::runtime::core::Engine;
 
@@ -101,7 +101,7 @@ impl<'a, 'py> Turn<'a, 'py> {
         }
         let mut has_ended = true;
         let called = handler
-            .ambient
+            .context
             .call(handler.function.bind(self.py), message.as_any());
         match called {
             Ok(result) if convert::is_awaitable(&result)? => {

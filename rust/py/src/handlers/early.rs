@@ -4,7 +4,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyString;
 
 use crate::handlers::message::Envelope;
-use crate::peer::link::Link;
+use crate::peer::handle::Link;
 use crate::runtime::core::Core;
 
 /// A message that came before its node had a handler. It holds its sender's credit.

@@ -12,7 +12,7 @@ use ztransport_proto::flow_control::{Credit, SubscriptionLedger};
 
 use crate::errors;
 use crate::handlers::message::{Envelope, Message};
-use crate::peer::link::Link;
+use crate::peer::handle::Link;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::node::NodeCore;

@@ -12,7 +12,7 @@ use ztransport_proto::time::Time;
 use crate::convert;
 use crate::errors::{self, Fault};
 use crate::handlers::response::Response;
-use crate::peer::link::Link;
+use crate::peer::handle::Link;
 use crate::runtime::Key;
 use crate::runtime::core::{Engine, Forgotten, collected};
 

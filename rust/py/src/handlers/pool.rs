@@ -230,7 +230,7 @@ impl Task {
                 waiter.get().resume(py, Ok(pair.into_any().unbind()))
             }
             None => handler
-                .ambient
+                .context
                 .start(py, (&host.spawn, &self.worker, function, argument)),
         }
     }
@@ -261,7 +261,7 @@ impl Core {
         if self.workers().changes_left == 0 || self.workers().count >= WORKERS_MAX {
             return Ok(None);
         }
-        let worker = Py::new(engine.py(), Worker::new(engine, node, &handler.ambient))?;
+        let worker = Py::new(engine.py(), Worker::new(engine, node, &handler.context))?;
         self.workers().changes_left -= 1;
         self.workers().count += 1;
         Ok(Some(Task {
@@ -395,7 +395,7 @@ impl Worker {
     fn park(slf: &Bound<'_, Self>) -> PyResult<Option<Py<Waiter>>> {
         let (py, own) = (slf.py(), slf.get());
         // The next handler must neither be cancelled with the last one nor see what that has set.
-        if own.state.lock().cancelled || !own.ambient.is_here(py)? {
+        if own.state.lock().cancelled || !own.context.is_here(py)? {
             return Ok(None);
         }
         let sleeper = own.engine.get().host().sleeper(py)?;

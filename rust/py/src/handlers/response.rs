@@ -4,7 +4,7 @@ use pyo3::prelude::*;
 use ztransport_engine::Refusal;
 use ztransport_proto::guest::CallOption;
 
-use crate::peer::link::Link;
+use crate::peer::handle::Link;
 use crate::runtime::Key;
 use crate::{convert, errors};
 

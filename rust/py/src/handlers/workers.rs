@@ -8,7 +8,7 @@ use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::errors::Fault;
 use crate::handlers::message::Message;
-use crate::routing::ambient::Ambient;
+use crate::routing::context::Context;
 use crate::runtime::Key;
 use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
@@ -101,16 +101,16 @@ pub(crate) struct Worker {
     pub(crate) engine: Py<Engine>,
     pub(crate) node: NodeKey,
     /// What the context variables of its task were at first.
-    pub(crate) ambient: Arc<Ambient>,
+    pub(crate) context: Arc<Context>,
     pub(crate) state: Guarded<State>,
 }
 
 impl Worker {
-    pub(crate) fn new(engine: &Bound<'_, Engine>, node: NodeKey, ambient: &Arc<Ambient>) -> Worker {
+    pub(crate) fn new(engine: &Bound<'_, Engine>, node: NodeKey, context: &Arc<Context>) -> Worker {
         Worker {
             engine: engine.clone().unbind(),
             node,
-            ambient: Arc::clone(ambient),
+            context: Arc::clone(context),
             state: Guarded::default(),
         }
     }

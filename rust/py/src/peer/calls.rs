@@ -5,7 +5,7 @@ use ztransport_engine::Refusal;
 use ztransport_proto::event::Body;
 
 use crate::convert;
-use crate::peer::link::Link;
+use crate::peer::handle::Link;
 use crate::runtime::core::{Core, Waiter};
 use crate::runtime::senders::Flow;
 use crate::runtime::waiters::{Entry, results_list};
@@ -23,7 +23,7 @@ impl Link {
         let (py, engine) = (payload.py(), self.engine.get());
         let body = convert::body(payload)?;
         let sent = engine.with(py, |core| {
-            if engine.host().has_turns() && !core.streak.goes_on(body.as_slice().len()) {
+            if engine.host().has_turns() && !core.send_budget.goes_on(body.as_slice().len()) {
                 return Ok(false);
             }
             self.send_now(core, subject, body, block, is_last)

@@ -8,7 +8,7 @@ use ztransport_engine::{NodeKey, PeerKey};
 use ztransport_proto::flow_control::Limit;
 
 use crate::errors;
-use crate::peer::link::{Link, Seed};
+use crate::peer::handle::{Link, Seed};
 use crate::runtime::core::{Core, Engine};
 
 /// Who keeps the link object of a peer.

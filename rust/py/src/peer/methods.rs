@@ -6,7 +6,7 @@ use pyo3::types::{PyDict, PyList, PyTuple};
 use ztransport_proto::event::Body;
 
 use crate::peer::entry::PeerEntry;
-use crate::peer::link::{Link, Seed, name};
+use crate::peer::handle::{Link, Seed, name};
 use crate::peer::ticket::Ticket;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::senders::Flow;

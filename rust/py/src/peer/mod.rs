@@ -2,6 +2,6 @@
 
 mod calls;
 pub(crate) mod entry;
-pub(crate) mod link;
+pub(crate) mod handle;
 mod methods;
 pub(crate) mod ticket;

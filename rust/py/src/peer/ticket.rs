@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use ztransport_proto::fault::Retry;
 
 use crate::errors;
-use crate::peer::link::Link;
+use crate::peer::handle::Link;
 use crate::runtime::core::Engine;
 use crate::runtime::senders::Flow;
 
@@ -27,7 +27,7 @@ impl Ticket {
         let (link, number) = (self.link.get(), self.number.get().copied());
         let engine = link.engine.bind(py);
         let is_next = engine.get().with(py, |core| {
-            let only_yields = number.is_none() && core.streak.is_over();
+            let only_yields = number.is_none() && core.send_budget.is_over();
             only_yields || core.senders.take_turn(&self.flow, number)
         })?;
         if is_next {

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
-use crate::routing::ambient::Ambient;
+use crate::routing::context::Context;
 
 /// How the package's own subjects begin.
 const RESERVED_PREFIX: &str = "zt/";
@@ -21,7 +21,7 @@ pub(crate) struct Handler {
     pub(crate) function: Py<PyAny>,
     /// Whether it needs a task of its own.
     pub(crate) is_async: bool,
-    pub(crate) ambient: Arc<Ambient>,
+    pub(crate) context: Arc<Context>,
 }
 
 impl Handler {
@@ -32,7 +32,7 @@ impl Handler {
         Ok(Arc::new(Handler {
             function,
             is_async: true,
-            ambient: Arc::clone(&self.ambient),
+            context: Arc::clone(&self.context),
         }))
     }
 }
@@ -61,7 +61,7 @@ pub(crate) struct Route {
 
 /// What a node does with what arrives, by subject.
 pub(crate) struct Routes {
-    ambient: Arc<Ambient>,
+    context: Arc<Context>,
     exact: HashMap<String, Arc<Handler>>,
     prefixes: Prefixes,
     stream_prefixes: Prefixes,
@@ -71,9 +71,9 @@ pub(crate) struct Routes {
 
 impl Routes {
     /// No routes yet; handlers will begin with these context variables.
-    pub(crate) fn new(ambient: Ambient) -> Routes {
+    pub(crate) fn new(context: Context) -> Routes {
         Routes {
-            ambient: Arc::new(ambient),
+            context: Arc::new(context),
             exact: HashMap::new(),
             prefixes: BTreeMap::new(),
             stream_prefixes: BTreeMap::new(),
@@ -86,7 +86,7 @@ impl Routes {
         Arc::new(Handler {
             function,
             is_async,
-            ambient: Arc::clone(&self.ambient),
+            context: Arc::clone(&self.context),
         })
     }
 

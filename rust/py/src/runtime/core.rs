@@ -20,13 +20,13 @@ use ztransport_proto::time::Time;
 use crate::errors::{self, Fault};
 use crate::routing::node::NodeEntry;
 use crate::runtime::Key;
-use crate::runtime::ending;
+use crate::runtime::backend::Host;
 use crate::runtime::guarded::Guarded;
-use crate::runtime::hooks::Host;
 use crate::runtime::long_waits::Waits;
 use crate::runtime::pacer::Pacer;
+use crate::runtime::send_budget::SendBudget;
 use crate::runtime::senders::{Flow, Senders};
-use crate::runtime::streak::Streak;
+use crate::runtime::shutdown;
 use crate::runtime::waiters::{Entry, Waiters};
 
 /// Forks of this process so far, as counted in the children.
@@ -51,7 +51,7 @@ pub(crate) struct Core {
     /// The flusher's token while it is parked.
     pub(crate) flusher: Option<u64>,
     /// What one task sends without a wait.
-    pub(crate) streak: Streak,
+    pub(crate) send_budget: SendBudget,
     pub(crate) senders: Senders,
     pub(crate) waits: Waits,
     /// Separate, so that an acknowledgement does not delay the message that follows it.
@@ -97,7 +97,7 @@ impl Engine {
             turn_began: 0,
             read_at,
             flusher: None,
-            streak: Streak::new(),
+            send_budget: SendBudget::new(),
             senders: Senders::default(),
             waits: Waits::default(),
             send_pacer: Pacer::default(),
@@ -220,7 +220,7 @@ impl Engine {
     #[inline]
     pub(crate) fn check_caller(&self, py: Python<'_>) -> PyResult<()> {
         let is_here = self.thread == this_thread() && self.forks == FORKS.load(Ordering::Relaxed);
-        match is_here && !ending::has_begun() {
+        match is_here && !shutdown::has_begun() {
             true => Ok(()),
             false => self.check_odd_caller(py),
         }
@@ -228,7 +228,7 @@ impl Engine {
 
     #[cold]
     fn check_odd_caller(&self, py: Python<'_>) -> PyResult<()> {
-        ending::stay(py);
+        shutdown::stay(py);
         if self.forks != FORKS.load(Ordering::Relaxed) {
             let text = "a node cannot be used after fork: open one in the child";
             return Err(errors::error(py, "UsedAfterFork", text, None));
@@ -267,9 +267,9 @@ impl Engine {
     /// What a task that has sent for long awaits, so that others run; none if it may go on.
     pub(crate) fn pause(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         let is_over = self.with(py, |core| {
-            let is_over = core.streak.is_over();
+            let is_over = core.send_budget.is_over();
             if is_over {
-                core.streak.end();
+                core.send_budget.end();
             }
             is_over
         })?;

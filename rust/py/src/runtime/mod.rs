@@ -1,15 +1,15 @@
 //! The engine of one event loop, and how waiting tasks are woken.
 
-pub(crate) mod bell;
+pub(crate) mod backend;
 pub(crate) mod core;
-pub(crate) mod ending;
 pub(crate) mod guarded;
-pub(crate) mod hooks;
 pub(crate) mod long_waits;
 pub(crate) mod node;
+pub(crate) mod notifier;
 pub(crate) mod pacer;
+pub(crate) mod send_budget;
 pub(crate) mod senders;
-pub(crate) mod streak;
+pub(crate) mod shutdown;
 pub(crate) mod waiters;
 
 use ztransport_engine::ConnectionKey;

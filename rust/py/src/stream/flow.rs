@@ -13,7 +13,7 @@ use crate::handlers::workers::{JobKey, StreamJob};
 use crate::runtime::Key;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::senders::Flow;
-use crate::stream::state::{State, StreamCore, Trouble};
+use crate::stream::state::{State, StreamCore, StreamError};
 use crate::stream::table;
 
 impl StreamCore {
@@ -24,7 +24,7 @@ impl StreamCore {
             return Ok(true);
         }
         let bytes = payload.len().unwrap_or_default();
-        engine.with(payload.py(), |core| core.streak.goes_on(bytes))
+        engine.with(payload.py(), |core| core.send_budget.goes_on(bytes))
     }
 
     /// Sends a message unless it would have to wait. It `is_last` of those in one call.
@@ -32,7 +32,7 @@ impl StreamCore {
         let py = payload.py();
         let body = convert::body(payload)?;
         let Some(id) = self.state.lock().id else {
-            return Err(self.raised(py, &Trouble::NotOpen));
+            return Err(self.raised(py, &StreamError::NotOpen));
         };
         let flow = || Flow::Stream((self.connection(), id));
         let sent = self.engine().with(py, |core| {
@@ -60,8 +60,8 @@ impl StreamCore {
     }
 
     pub(crate) fn check_open(&self, py: Python<'_>) -> PyResult<()> {
-        let trouble = self.state.lock().trouble_sending();
-        trouble.map_or(Ok(()), |trouble| Err(self.raised(py, &trouble)))
+        let error = self.state.lock().send_error();
+        error.map_or(Ok(()), |error| Err(self.raised(py, &error)))
     }
 
     pub(crate) fn park(
@@ -100,14 +100,14 @@ impl StreamCore {
         take: impl FnOnce(&mut State) -> Option<T>,
     ) -> PyResult<Option<T>> {
         self.engine().check_caller(py)?;
-        let (taken, trouble, progress) = self.state.with(|state| {
+        let (taken, error, progress) = self.state.with(|state| {
             state.ledger.finish();
             let taken = take(state);
-            let trouble = taken.is_none().then(|| state.trouble_taking()).flatten();
-            (taken, trouble, state.id.zip(state.ledger.progress()))
+            let error = taken.is_none().then(|| state.read_error()).flatten();
+            (taken, error, state.id.zip(state.ledger.progress()))
         });
         self.report(py, progress)?;
-        trouble.map_or(Ok(taken), |trouble| Err(self.raised(py, &trouble)))
+        error.map_or(Ok(taken), |error| Err(self.raised(py, &error)))
     }
 
     /// Before the reader sleeps the peer learns of all that was consumed, and that more is wanted.
@@ -123,7 +123,7 @@ impl StreamCore {
     pub(crate) fn reset(&self, py: Python<'_>, why: &Fault) -> PyResult<()> {
         let id = self.engine().with(py, |core| {
             let mut state = self.state.lock();
-            state.failure.get_or_insert(Trouble::Closed);
+            state.failure.get_or_insert(StreamError::Closed);
             state.id.inspect(|&id| {
                 core.engine
                     .stream_reset(self.connection(), id, why.code, why.retry, &why.text);
@@ -215,7 +215,7 @@ impl StreamCore {
     }
 
     /// The peer is gone: whoever uses the stream learns that, and a handler that does not is cancelled.
-    pub(crate) fn fail(&self, py: Python<'_>, why: Trouble) -> PyResult<()> {
+    pub(crate) fn fail(&self, py: Python<'_>, why: StreamError) -> PyResult<()> {
         let key = self.job_key();
         self.engine().with(py, |core| {
             let mut state = self.state.lock();

@@ -15,7 +15,7 @@ use ztransport_proto::time::Time;
 use crate::convert;
 use crate::errors;
 use crate::handlers::response::Response;
-use crate::peer::link::Link;
+use crate::peer::handle::Link;
 use crate::peer::ticket::Ticket;
 use crate::routing::node::NodeEntry;
 use crate::runtime::core::{Engine, Waiter};
@@ -322,9 +322,9 @@ impl StreamCore {
         if self.state.lock().acknowledged >= count {
             return Ok(None);
         }
-        let failure = self.state.lock().tell_failure();
+        let failure = self.state.lock().report_failure();
         match failure {
-            Some(trouble) => Err(self.raised(py, &trouble)),
+            Some(error) => Err(self.raised(py, &error)),
             None => self
                 .park(py, |state, token| {
                     state.acknowledgements.insert((count, token));

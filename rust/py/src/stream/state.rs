@@ -14,7 +14,7 @@ use ztransport_proto::time::Time;
 
 use crate::errors;
 use crate::handlers::workers::JobKey;
-use crate::peer::link::Link;
+use crate::peer::handle::Link;
 use crate::runtime::Key;
 use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
@@ -30,7 +30,7 @@ pub(crate) struct State {
     pub(crate) finished: bool,
     /// Our user has left: what still arrives is for nobody.
     pub(crate) left: bool,
-    pub(crate) failure: Option<Trouble>,
+    pub(crate) failure: Option<StreamError>,
     /// The failure was raised to our user.
     pub(crate) is_known: bool,
     pub(crate) sent: u64,
@@ -61,7 +61,7 @@ pub(crate) struct StreamCore {
 /// It is kept in place of an exception: that would hold the frames it has gone through, and they hold
 /// the stream.
 #[derive(Clone)]
-pub(crate) enum Trouble {
+pub(crate) enum StreamError {
     NotOpen,
     /// The peer sends no more, and all was taken.
     Ended,
@@ -75,20 +75,20 @@ pub(crate) enum Trouble {
     Lost(Option<Failure>),
 }
 
-impl Trouble {
+impl StreamError {
     /// A new exception. The stream's state must not be locked: this runs Python.
     #[cold]
     fn raised(&self, py: Python<'_>) -> PyErr {
         match self {
-            Trouble::NotOpen => {
+            StreamError::NotOpen => {
                 errors::configuration(py, "use the stream inside its `async with` block")
             }
-            Trouble::Ended => PyStopAsyncIteration::new_err(()),
-            Trouble::Finished => errors::closed(py, "stream's sending side"),
-            Trouble::Closed => errors::closed(py, "stream"),
-            Trouble::Reset(code, text) => errors::fault(py, *code, Retry::Unknown, text),
-            Trouble::Lost(Some(failure)) => errors::failure(py, failure, Some(Retry::Unknown)),
-            Trouble::Lost(None) => {
+            StreamError::Ended => PyStopAsyncIteration::new_err(()),
+            StreamError::Finished => errors::closed(py, "stream's sending side"),
+            StreamError::Closed => errors::closed(py, "stream"),
+            StreamError::Reset(code, text) => errors::fault(py, *code, Retry::Unknown, text),
+            StreamError::Lost(Some(failure)) => errors::failure(py, failure, Some(Retry::Unknown)),
+            StreamError::Lost(None) => {
                 errors::error(py, "ConnectionLost", "the connection has ended", None)
             }
         }
@@ -104,25 +104,25 @@ impl State {
     }
 
     /// Why there is nothing more to take; none if there may be more later.
-    pub(crate) fn trouble_taking(&mut self) -> Option<Trouble> {
+    pub(crate) fn read_error(&mut self) -> Option<StreamError> {
         match &self.failure {
-            _ if self.ended => Some(Trouble::Ended),
-            None if self.id.is_none() => Some(Trouble::NotOpen),
-            _ => self.tell_failure(),
+            _ if self.ended => Some(StreamError::Ended),
+            None if self.id.is_none() => Some(StreamError::NotOpen),
+            _ => self.report_failure(),
         }
     }
 
     /// Why nothing more can be sent.
-    pub(crate) fn trouble_sending(&mut self) -> Option<Trouble> {
+    pub(crate) fn send_error(&mut self) -> Option<StreamError> {
         match &self.failure {
-            None if self.id.is_none() => Some(Trouble::NotOpen),
-            None if self.finished => Some(Trouble::Finished),
-            _ => self.tell_failure(),
+            None if self.id.is_none() => Some(StreamError::NotOpen),
+            None if self.finished => Some(StreamError::Finished),
+            _ => self.report_failure(),
         }
     }
 
     /// The failure, for our user.
-    pub(crate) fn tell_failure(&mut self) -> Option<Trouble> {
+    pub(crate) fn report_failure(&mut self) -> Option<StreamError> {
         self.is_known = self.failure.is_some();
         self.failure.clone()
     }
@@ -155,7 +155,7 @@ impl StreamCore {
 
     pub(crate) fn key(&self, py: Python<'_>) -> PyResult<Key> {
         let id = self.state.lock().id;
-        let id = id.ok_or_else(|| self.raised(py, &Trouble::NotOpen))?;
+        let id = id.ok_or_else(|| self.raised(py, &StreamError::NotOpen))?;
         Ok((self.connection(), id))
     }
 
@@ -169,8 +169,8 @@ impl StreamCore {
     }
 
     /// A new exception that names the stream. The state must not be locked.
-    pub(crate) fn raised(&self, py: Python<'_>, trouble: &Trouble) -> PyErr {
-        self.named(py, trouble.raised(py))
+    pub(crate) fn raised(&self, py: Python<'_>, error: &StreamError) -> PyErr {
+        self.named(py, error.raised(py))
     }
 
     /// The same exception with the name of the stream.

@@ -16,16 +16,16 @@ fn copy_context(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
 }
 
 /// The context in which a node was opened. Each of its handlers runs in a copy.
-pub(crate) struct Ambient {
+pub(crate) struct Context {
     context: Py<PyAny>,
     /// A copy that no plain handler has changed: the next one runs in it.
     copy: Mutex<Option<Py<PyAny>>>,
 }
 
-impl Ambient {
+impl Context {
     /// The context variables as they are here and now.
-    pub(crate) fn here(py: Python<'_>) -> PyResult<Ambient> {
-        Ok(Ambient {
+    pub(crate) fn here(py: Python<'_>) -> PyResult<Context> {
+        Ok(Context {
             context: copy_context(py)?.unbind(),
             copy: Mutex::default(),
         })

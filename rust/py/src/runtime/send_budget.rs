@@ -12,16 +12,16 @@ const MESSAGES_PER_LOOK: usize = 8;
 const BYTES_PER_MESSAGE: usize = 16 * 1024;
 
 /// Messages that were sent since the loop last ran something else.
-pub(crate) struct Streak {
+pub(crate) struct SendBudget {
     began: Instant,
     messages: usize,
     look_at: usize,
     is_over: bool,
 }
 
-impl Streak {
-    pub(crate) fn new() -> Streak {
-        Streak {
+impl SendBudget {
+    pub(crate) fn new() -> SendBudget {
+        SendBudget {
             began: Instant::now(),
             messages: 0,
             look_at: MESSAGES_PER_LOOK,

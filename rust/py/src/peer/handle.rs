@@ -69,7 +69,7 @@ pub(crate) struct Link {
     /// Whether its connection ended while the next one was being dialled, which has not failed yet.
     is_changing: AtomicBool,
     /// Whether it ever was.
-    has_greeted: AtomicBool,
+    was_up: AtomicBool,
     /// Whether the connection is to end with this object.
     is_users: AtomicBool,
 }
@@ -111,7 +111,7 @@ impl Link {
             known: Guarded::default(),
             up: AtomicBool::new(false),
             is_changing: AtomicBool::new(false),
-            has_greeted: AtomicBool::new(false),
+            was_up: AtomicBool::new(false),
             is_users: AtomicBool::new(false),
         }
     }
@@ -124,7 +124,7 @@ impl Link {
 
     /// Whether it ever was.
     pub(crate) fn was_up(&self) -> bool {
-        self.has_greeted.load(Ordering::Relaxed)
+        self.was_up.load(Ordering::Relaxed)
     }
 
     /// Whether it has no connection, and not only because one is being replaced by the next.
@@ -180,7 +180,7 @@ impl Link {
 
     /// Notes that the peer has greeted, or that it has no connection; returns what held before.
     pub(crate) fn set_up(&self, up: bool) -> bool {
-        self.has_greeted.fetch_or(up, Ordering::Relaxed);
+        self.was_up.fetch_or(up, Ordering::Relaxed);
         self.set_changing(false);
         self.up.swap(up, Ordering::Relaxed)
     }
