@@ -237,7 +237,7 @@ def test_a_lost_connection_is_told_from_a_lack_of_room(face: Face) -> None:
                 subscription = server.subscribe("order")
                 peer = await client.connect(server.address)
                 await peer.send_many("order", [b""] * limits.subject_window_count)
-                with pytest.raises(face.zt.WouldBlock, match="there is no room") as caught:
+                with pytest.raises(face.zt.WouldBlock, match="no flow-control credit") as caught:
                     peer.send_nowait("order", b"")
                 assert names(caught.value, "send 'order'", server)
                 assert subscription.subject == "order"

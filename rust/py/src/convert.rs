@@ -1,4 +1,4 @@
-//! Bytes, metadata and times across the border.
+//! Conversions of bytes, metadata and times between Python and Rust.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::errors;
 /// Payloads up to this size are copied into the output during the call; larger ones are kept.
 const BORROW_BYTES_MAX: usize = 64 * 1024;
 
-/// The longest wait that is told to the engine. Longer ones are cut: a day outlives any request.
+/// The longest wait that the engine is given. Longer ones are capped: a day outlives any request.
 const TIMEOUT_SECONDS_MAX: f64 = 86_400.0;
 
 /// The shortest: the wire counts milliseconds, and 0 means no deadline there.

@@ -36,8 +36,8 @@ pub(crate) fn closed(py: Python<'_>, what: &str) -> PyErr {
 /// Nothing can be sent now; `is_up` tells which of the two reasons it has.
 pub(crate) fn would_block(py: Python<'_>, is_up: bool) -> PyErr {
     let text = match is_up {
-        true => "there is no room now: wait for room and send again",
-        false => "there is no connection now: wait for room and send again",
+        true => "no flow-control credit now: use `await send()` to wait for it",
+        false => "there is no connection now: use `await send()` to wait for it",
     };
     error(py, "WouldBlock", text, None)
 }
@@ -146,14 +146,19 @@ pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
         }
         // What waits for the peer goes away again; the other limits refuse the same call again.
         Refusal::Limit(name @ ("pending_calls_max" | "pending_bytes_max")) => {
-            let text = format!("too much waits for the peer: the limit {name} is reached");
+            let text = format!("too much is queued for the peer: the limit {name} is reached");
             error(py, "Overloaded", &text, None)
         }
         Refusal::Limit(name) => {
             let text = format!("the peer's limit {name} is reached");
             remedied(py, error(py, "LimitExceeded", &text, None), &above(name))
         }
-        Refusal::Draining => error(py, "ShuttingDown", "the peer takes nothing new", None),
+        Refusal::Draining => error(
+            py,
+            "ShuttingDown",
+            "the peer is shutting down and accepts no new calls",
+            None,
+        ),
         Refusal::Unsupported(text) => error(py, "NotSupported", text, None),
         other => error(py, "Error", &format!("refused: {other:?}"), not_started),
     }
@@ -214,7 +219,7 @@ fn retry_from_name(name: &str) -> Retry {
     }
 }
 
-/// What a caller is told about an exception.
+/// What a caller receives for an exception.
 pub(crate) struct Fault {
     pub(crate) code: FaultCode,
     pub(crate) retry: Retry,

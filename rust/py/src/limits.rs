@@ -1,4 +1,4 @@
-//! The bounds a node can be given, by name.
+//! A node's limits, by name.
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;

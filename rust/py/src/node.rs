@@ -338,7 +338,7 @@ impl NodeCore {
         }
     }
 
-    /// Takes nothing new and finishes what runs.
+    /// Accepts no new calls and finishes those that run.
     fn _drain(&self, py: Python<'_>) -> PyResult<()> {
         self.notify_handlers(py)?;
         self.with(py, |node| node.is_leaving = true)?;
@@ -352,7 +352,7 @@ impl NodeCore {
         self.park(py, |node| (!node.drained).then_some(&mut node.draining))
     }
 
-    /// Cuts everything; what still waits fails in the next turn.
+    /// Aborts everything; what still waits fails in the next turn.
     fn _close(&self, py: Python<'_>) -> PyResult<()> {
         let closed = self.engine.get().with(py, |core| {
             let mut entry = core.engine.close_node(self.key).take::<NodeEntry>()?;

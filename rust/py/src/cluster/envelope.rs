@@ -74,7 +74,7 @@ pub(crate) fn gossip_open<'py>(
     let header = Header::decode(datagram);
     let header = header.ok_or_else(|| malformed(py, "the header is not gossip's"))?;
     if header.kind.is_plain() != key.is_none() {
-        let text = "the datagram is in the clear, and a sealed one is expected, or the reverse";
+        let text = "the datagram is plaintext, and a sealed one is expected, or the reverse";
         return Err(malformed(py, text));
     }
     if key.is_some() && header.epoch != epoch {
@@ -89,7 +89,7 @@ pub(crate) fn gossip_open<'py>(
     let body = body.ok_or_else(|| {
         malformed(
             py,
-            "the tag does not fit: forged, or sealed for somebody else",
+            "authentication failed: forged, or sealed for another member",
         )
     })?;
     let name = KINDS

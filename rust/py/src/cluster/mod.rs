@@ -163,7 +163,7 @@ impl Membership {
     }
 }
 
-/// Calls the membership of a node that has news.
+/// Calls the membership of a node that has changes.
 pub(crate) fn changed(engine: &Bound<'_, Engine>, node: NodeKey) -> PyResult<()> {
     let py = engine.py();
     let changed = engine.get().with_node(py, node, |entry| {

@@ -1,4 +1,4 @@
-//! Zeebe's membership as Python drives it, and what a broker says of itself.
+//! Zeebe's membership as Python drives it, and the description that a broker advertises.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,7 +13,7 @@ use ztransport_gossip::{Misuse, Time};
 
 use crate::errors;
 
-/// Token, host, port, subject, payload and time-out in seconds.
+/// Token, host, port, subject, payload and timeout in seconds.
 type Asked<'py> = (u64, String, u16, &'static str, Bound<'py, PyBytes>, f64);
 
 /// Name, host, port, state, generation, incarnation and properties.

@@ -43,7 +43,7 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     })?;
     let Some((mut batch, early, senders)) = begun else {
         return Err(PyRuntimeError::new_err(
-            "a turn is running: a handler cannot run another",
+            "the engine is dispatching messages: a handler cannot re-enter it",
         ));
     };
     let host = engine.get().host();
@@ -68,7 +68,7 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     turn.fatal.map_or(more, Err)
 }
 
-/// A plain handler runs the loop inside its turn. Nothing that it waits for can come before it returns:
+/// A synchronous handler runs the loop inside its turn. Nothing that it waits for can come before it returns:
 /// the waits it began end with an error, and not in a loop without end.
 pub(crate) fn refuse_nested(engine: &Bound<'_, Engine>) -> PyResult<()> {
     let py = engine.py();
@@ -77,7 +77,8 @@ pub(crate) fn refuse_nested(engine: &Bound<'_, Engine>) -> PyResult<()> {
         .with(py, |core| core.waiters.begun_since(py, core.turn_began))?;
     for (token, waiter) in begun {
         engine.get().abort(py, token)?;
-        let text = "a plain handler cannot run the event loop: make it an `async def` and await";
+        let text =
+            "a synchronous handler cannot run the event loop: make it an `async def` and await";
         let raised = errors::error(py, "NotSupported", text, None);
         waiter.get().resume(py, Err(raised))?;
     }

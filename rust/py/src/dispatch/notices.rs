@@ -68,7 +68,7 @@ pub(crate) fn handle(
             count,
             error,
         } => {
-            let text = format!("{count} one-way messages that were passed on are lost: {error}");
+            let text = format!("{count} forwarded one-way messages were lost: {error}");
             let lost = errors::error(py, "ConnectionLost", &text, None).into_value(py);
             engine.get().host().log(py, "failed", (subject, lost))
         }
@@ -83,8 +83,8 @@ pub(crate) fn handle(
     }
 }
 
-/// Tells what happened to the connection of a peer: to the log, and to who waits for that.
-fn tell(
+/// Reports a change of a peer's connection to the log and to waiting tasks.
+fn report(
     engine: &Bound<'_, Engine>,
     node: NodeKey,
     link: Option<&Py<Link>>,
@@ -141,7 +141,7 @@ fn accepted(
     engine.get().with(engine.py(), |core| {
         core.keep_peer(peer, PeerEntry::new(held, node));
     })?;
-    tell(engine, node, Some(&link), "came", None)
+    report(engine, node, Some(&link), "came", None)
 }
 
 fn up(engine: &Bound<'_, Engine>, peer: PeerKey, info: Option<Box<PeerInfo>>) -> PyResult<()> {
@@ -157,7 +157,7 @@ fn up(engine: &Bound<'_, Engine>, peer: PeerKey, info: Option<Box<PeerInfo>>) ->
         core.wake(opening.unwrap_or_default());
     })?;
     if !was_up {
-        tell(engine, node, link.as_ref(), "came", None)?;
+        report(engine, node, link.as_ref(), "came", None)?;
     }
     wake_senders(engine, peer)
 }
@@ -258,7 +258,7 @@ fn gone(
         }
     }
     if left {
-        tell(engine, entry.node, link.as_ref(), "left", error)?;
+        report(engine, entry.node, link.as_ref(), "left", error)?;
     }
     wake_senders(engine, peer)?;
     engine

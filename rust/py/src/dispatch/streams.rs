@@ -24,7 +24,7 @@ pub(crate) struct Opening {
     pub(crate) deadline: Option<Time>,
 }
 
-/// A peer opened a stream: its handler gets it, or the peer is told that there is none.
+/// A peer opened a stream: its handler gets it, or the stream is reset.
 pub(crate) fn accept(
     py: Python<'_>,
     link: &Py<Link>,

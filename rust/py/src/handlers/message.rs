@@ -20,7 +20,7 @@ use crate::runtime::core::{Engine, Forgotten, collected};
 const OPEN: u8 = 0;
 /// Answered, deferred or forwarded: the handler's result means nothing.
 const CLAIMED: u8 = 1;
-/// A one-way message that was passed on: the engine gives its sender the credit back.
+/// A one-way message that was forwarded: the engine gives its sender the credit back.
 const PASSED_ON: u8 = 2;
 
 /// What a message is apart from its payload.
@@ -120,7 +120,7 @@ impl Message {
         })
     }
 
-    /// Passes the message on; its answer goes back without another visit here.
+    /// Forwards the message; the engine returns the reply without involving Python.
     #[pyo3(signature = (peer, subject = None))]
     fn forward(
         &self,

@@ -38,7 +38,7 @@ impl Held {
 pub(crate) struct PeerEntry {
     pub(crate) held: Held,
     pub(crate) node: NodeKey,
-    /// Wait until the peer has greeted.
+    /// Wait until the peer has completed the handshake.
     pub(crate) opening: Vec<u64>,
     /// Limits for which a long wait was logged.
     pub(crate) logged_limits: BTreeSet<Limit>,

@@ -64,7 +64,7 @@ pub(crate) struct Link {
     peer: PeerKey,
     pub(crate) node: NodeKey,
     known: Guarded<Known>,
-    /// Whether the peer is connected and has greeted: asked for every message that is routed.
+    /// Whether the peer is connected and has completed the handshake: read for every message that is routed.
     up: AtomicBool,
     /// Whether its connection ended while the next one was being dialled, which has not failed yet.
     is_changing: AtomicBool,
@@ -178,7 +178,7 @@ impl Link {
         }
     }
 
-    /// Notes that the peer has greeted, or that it has no connection; returns what held before.
+    /// Notes that the peer has completed the handshake, or that it has no connection; returns what held before.
     pub(crate) fn set_up(&self, up: bool) -> bool {
         self.was_up.fetch_or(up, Ordering::Relaxed);
         self.set_changing(false);
@@ -205,7 +205,7 @@ impl Link {
     }
 
     /// The peer in the words of `repr` and of an error's `peer`. They are kept: an error is raised for
-    /// each message that finds no room.
+    /// each message that finds no credit.
     pub(crate) fn words(&self, py: Python<'_>) -> Words {
         let copy = |(shown, named): &Words| {
             (

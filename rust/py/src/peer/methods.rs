@@ -127,7 +127,7 @@ impl Link {
     /// What to wait for until the peer has connected for the first time; none if it has.
     ///
     /// A peer that was lost is dialled again for as long as it takes: its calls wait, each until its
-    /// time-out.
+    /// timeout.
     fn _opening(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
         if self.was_up() {
             return Ok(None);

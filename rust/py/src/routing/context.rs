@@ -1,4 +1,4 @@
-//! Context variables: what one handler sets is not there for the next.
+//! Context variables: each handler runs in its own copy.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -18,7 +18,7 @@ fn copy_context(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
 /// The context in which a node was opened. Each of its handlers runs in a copy.
 pub(crate) struct Context {
     context: Py<PyAny>,
-    /// A copy that no plain handler has changed: the next one runs in it.
+    /// A copy that no synchronous handler has changed: the next one runs in it.
     copy: Mutex<Option<Py<PyAny>>>,
 }
 
@@ -31,7 +31,7 @@ impl Context {
         })
     }
 
-    /// Calls a plain handler.
+    /// Calls a synchronous handler.
     pub(crate) fn call<'py>(
         &self,
         handler: &Bound<'py, PyAny>,

@@ -21,9 +21,9 @@ pub(crate) struct NodeEntry {
     pub(crate) handler_bytes_max: u64,
     /// Its name in the log.
     pub(crate) node_id: String,
-    /// Whether callers are told what a handler raised.
+    /// Whether callers learn what a handler raised.
     pub(crate) expose_errors: bool,
-    /// Called when the node's membership has news.
+    /// Called when the node's membership has changes.
     pub(crate) members_changed: Option<Py<PyAny>>,
     /// Wait for the end of a drain.
     pub(crate) draining: Vec<u64>,

@@ -25,7 +25,7 @@ pub(crate) struct Handler {
 }
 
 impl Handler {
-    /// Handles one message further with what a plain handler has returned to wait for.
+    /// Handles one message further with what a synchronous handler has returned to wait for.
     pub(crate) fn going_on(&self, awaitable: Bound<'_, PyAny>) -> PyResult<Arc<Handler>> {
         let py = awaitable.py();
         let function = Py::new(py, Awaited(awaitable.unbind()))?.into_any();

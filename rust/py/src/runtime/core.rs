@@ -396,7 +396,7 @@ impl Core {
         time.after_nanos(instant.elapsed().as_nanos() as u64)
     }
 
-    /// Nobody can answer any more: the caller is told instead of waiting for its deadline.
+    /// Nobody can answer any more: the caller gets an error instead of waiting for its deadline.
     fn end_reply(&mut self, node: NodeKey, request: Key) {
         if let Some(node) = self.node(node) {
             node.counters.unanswered += 1;

@@ -1,4 +1,4 @@
-//! How long one task has kept its loop by sending: at some point others have their turn.
+//! The send budget: a task that has sent for 100 µs yields to others.
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,7 @@ impl SendBudget {
         self.is_over
     }
 
-    /// Counts a message that is to be sent; `false`: others have their turn first.
+    /// Counts a message that is to be sent; `false`: the task must yield first.
     #[inline]
     pub(crate) fn goes_on(&mut self, bytes: usize) -> bool {
         if self.messages == 0 {
