@@ -26,7 +26,8 @@ def test_the_site_builds_without_a_warning(tmp_path: Path) -> None:
 
 def test_the_reference_has_every_public_name() -> None:
     pages = "".join(
-        (DOCS / name).read_text(encoding="utf-8") for name in ("api.rst", "modules.rst")
+        (DOCS / name).read_text(encoding="utf-8")
+        for name in ("reference/api.rst", "reference/modules.rst")
     )
     named = set(re.findall(r"^\.\. auto\w+:: (?:ztransport\.)?(\w+)", pages, re.MULTILINE))
     assert not set(zt.__all__) - named - ALIASES
