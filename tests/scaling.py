@@ -4,6 +4,7 @@ import argparse
 import asyncio
 import gc
 import logging
+import statistics
 import sys
 import time
 from functools import partial
@@ -75,20 +76,22 @@ async def cpu_seconds(load, count):
         return time.process_time() - began
 
 
+def ratio(run, load, count):
+    """Ten small runs take as long as the large one, so a busy machine disturbs both alike."""
+    few = statistics.mean(run(partial(cpu_seconds, load, count)) for _ in range(10))
+    return run(partial(cpu_seconds, load, 10 * count)) / few
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3, help="the least time counts (default: 3)")
+    parser.add_argument("--rounds", type=int, default=3, help="the median counts (default: 3)")
     rounds, worst = range(parser.parse_args().rounds), 0
     logging.disable()
     for load, count in LOADS.items():
         for loop, run in LOOPS.items():
-            few, many = (
-                min(run(partial(cpu_seconds, load, size)) for _ in rounds)
-                for size in (count, 10 * count)
-            )
-            worst = max(worst, ratio := many / few)
-            sizes = f"{count} in {few:.3f} s, {10 * count} in {many:.3f} s"
-            print(f"{load.__name__} ({loop}): {sizes}: {ratio:.1f} times", flush=True)
+            times = statistics.median(ratio(run, load, count) for _ in rounds)
+            print(f"{load.__name__} ({loop}), {count} to {10 * count}: {times:.1f} times the CPU")
+            worst = max(worst, times)
     return worst > RATIO_MAX
 
 
