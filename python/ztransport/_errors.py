@@ -1,7 +1,7 @@
-"""What can go wrong: one class for each thing a caller would handle differently.
+"""Exceptions: one class for each case that a caller would handle differently.
 
-Every class says whose fault it is and whether calling again is safe. Where a built-in exception
-means the same, the class is below it too, so that ``except TimeoutError`` works.
+Each class documents whether a retry is safe. Where a built-in exception has the same meaning, the
+class also derives from it, so that ``except TimeoutError`` works.
 """
 
 import re
@@ -10,7 +10,7 @@ from typing import ClassVar, Final, Literal, Self
 RetryClass = Literal["not_started", "unknown", "failed"]
 
 REJECTED_WIRE_MIN: Final = 0x1000
-"""Where the codes of applications begin among the codes on the wire."""
+"""The offset of application codes on the wire."""
 
 REJECTED_CODE_MAX: Final = 0xFFFF - REJECTED_WIRE_MIN
 """The largest code of a rejection."""
@@ -29,22 +29,22 @@ def redacted(text: str) -> str:
 
 
 class Error(Exception):
-    """The root of everything this package raises on purpose.
+    """The base class of all exceptions of this package.
 
-    ``retry`` says what is known about the work: ``"not_started"`` (calling again is safe),
-    ``"unknown"`` or ``"failed"`` (it was started and has failed).
+    ``retry`` is the state of the work: ``"not_started"`` (a retry is safe), ``"unknown"`` or
+    ``"failed"`` (it started and failed).
     """
 
     fault_code: int = 1
-    """The number a peer is told when a handler raises this."""
+    """The code that is sent to the peer when a handler raises this."""
 
     retry_default: ClassVar[RetryClass] = "failed"
 
     peer: str | None = None
-    """With whom it happened: an address, and the node id where one was told."""
+    """The peer involved: its address, and its node id if known."""
 
     remedy: str = ""
-    """What can be done about it; empty where there is nothing to be said."""
+    """A suggested fix; may be empty."""
 
     _call: tuple[str, str, str] | tuple[str, str, str, float | None] | None = None
     """The call that it ended: its kind, its subject, its peer and the time-out of a request."""
@@ -60,10 +60,7 @@ class Error(Exception):
 
     @property
     def request(self) -> str:
-        """The call that it ended, such as a request or a stream; empty for all else.
-
-        It has the subject and the peer, and the time-out of a request.
-        """
+        """The failed request, message or stream, with its subject, peer and timeout; may be empty."""
         if self._call is None:
             return ""
         kind, subject, peer, *timeout = self._call
@@ -78,16 +75,16 @@ class Error(Exception):
 
     @property
     def retry_safe(self) -> bool:
-        """Whether the work was never started, so that calling again cannot do it twice."""
+        """Whether the work was never started, so that a retry cannot do it twice."""
         return self.retry == "not_started"
 
     def passed_on(self) -> Self:
-        """Make this error the answer of a handler that only relays: ``raise error.passed_on()``.
+        """Propagate this error unchanged to a handler's caller: ``raise error.passed_on()``.
 
-        Otherwise, an error that escapes from a handler's own call is logged, and the handler's
-        caller never finds `retry_safe` true: the handler may have done work before that call.
-        Unless the node has ``expose_errors``, the caller gets its class but not its text.
-        `Rejected` is always passed on.
+        By default, an error that escapes from a handler's nested call is logged, and the caller
+        gets it with `retry_safe` false, because the handler may have done work before that call.
+        The caller gets its text only with ``expose_errors``. `Rejected` is always propagated
+        unchanged.
         """
         self._is_passed_on = True
         return self
@@ -108,14 +105,14 @@ class Error(Exception):
 class HandlerFailure(Error):
     """The peer's handler raised something that is not an `Error`, or returned no bytes.
 
-    The peer's fault. The work was started: call again only if doing it twice is harmless.
+    The work was started: retry only if it is idempotent.
     """
 
 
 class NoHandler(Error, LookupError):
-    """Nobody at the peer handles this subject. The caller's or the peer's fault.
+    """The peer has no handler for this subject.
 
-    Nothing was started: calling again is safe and useful once a handler is there.
+    Nothing was started: a retry is safe, and succeeds once a handler is registered.
     """
 
     fault_code = 2
@@ -123,52 +120,52 @@ class NoHandler(Error, LookupError):
 
 
 class NotAuthorized(Error, PermissionError):
-    """The peer may not do this. The caller's fault. Nothing was started."""
+    """The caller is not allowed to do this. Nothing was started."""
 
     fault_code = 3
     retry_default: ClassVar[RetryClass] = "not_started"
 
 
 class DeadlineExceeded(Error, TimeoutError):
-    """The deadline passed before the answer came. Nobody knows whether the work was done."""
+    """The deadline passed before the reply arrived. The work may or may not have been done."""
 
     fault_code = 4
     retry_default: ClassVar[RetryClass] = "unknown"
 
 
 class Overloaded(Error):
-    """The peer has no capacity now. Call again later if ``retry_safe`` is true, as is usual."""
+    """The peer has no capacity now. Retry later if ``retry_safe`` is true, as it usually is."""
 
     fault_code = 5
     retry_default: ClassVar[RetryClass] = "not_started"
 
 
 class ShuttingDown(Error):
-    """The peer, or this node, takes nothing new. Nothing was started: ask another peer."""
+    """The peer or this node is shutting down. Nothing was started: call another peer."""
 
     fault_code = 6
     retry_default: ClassVar[RetryClass] = "not_started"
 
 
 class ProtocolError(Error):
-    """One side broke the protocol, and the connection was closed. Not the caller's fault."""
+    """One side violated the protocol, and the connection was closed."""
 
     fault_code = 7
     retry_default: ClassVar[RetryClass] = "unknown"
 
 
 class WrongCluster(Error, ConnectionError):
-    """The peer belongs to another cluster. A matter of configuration; nothing was started."""
+    """The peer has another cluster name. Nothing was started."""
 
     fault_code = 9
     retry_default: ClassVar[RetryClass] = "not_started"
 
 
 class LimitExceeded(Error):
-    """A named limit was reached, for example by a message larger than the peer takes.
+    """A named limit was reached, for example by a message larger than the peer accepts.
 
-    If the call itself passed the limit, nothing was started and the same call fails again. If its
-    answer did, the handler has run.
+    If the call itself exceeded the limit, nothing was started and a retry fails again. If its reply
+    did, the handler has run.
     """
 
     fault_code = 10
@@ -180,11 +177,10 @@ def _is_code(code: object) -> bool:
 
 
 class Rejected(Error):
-    """A handler said no, with a code and a text of its own.
+    """A handler rejected the call, with an application-defined code and text.
 
-    A handler raises it and the caller gets an equal one, so a
-    rejection passes through any number of nodes unchanged. The code is from 0 to 61,439. The work
-    was refused: calling again gives the same answer unless the cause is gone.
+    The caller gets an equal exception, unchanged through any number of hops. The code is from 0 to
+    61,439. A retry gets the same result until the cause is gone.
     """
 
     _is_passed_on = True
@@ -210,9 +206,9 @@ Reject = Rejected
 
 
 class ConnectionLost(Error, ConnectionError):
-    """The connection ended before the answer came. Nobody's fault, or the network's.
+    """The connection closed before the reply arrived.
 
-    ``retry_safe`` says whether the request had left this process: if not, calling again is safe.
+    ``retry_safe`` is true if the request had not left this process.
     """
 
     fault_code = 11
@@ -220,7 +216,7 @@ class ConnectionLost(Error, ConnectionError):
 
 
 class Closed(ConnectionLost):
-    """This side has closed the peer, the stream or the node. The caller's fault."""
+    """This side has closed the peer, the stream or the node."""
 
     retry_default: ClassVar[RetryClass] = "not_started"
 
@@ -233,20 +229,20 @@ class ConnectFailed(Error, ConnectionError):
 
 
 class WouldBlock(Error, BlockingIOError):
-    """There is no room now. Nothing was sent: wait for room and call again."""
+    """There is no credit, buffer space or connection now. Nothing was sent: wait and retry."""
 
     fault_code = 5
     retry_default: ClassVar[RetryClass] = "not_started"
 
 
 class NotSupported(Error, NotImplementedError):
-    """The peer or this host loop cannot do this. Nothing was started."""
+    """The peer or this event loop does not support the operation. Nothing was started."""
 
     retry_default: ClassVar[RetryClass] = "not_started"
 
 
 class ConfigurationError(Error, ValueError):
-    """A value given by the caller cannot work. The text says how to mend it."""
+    """An argument or setting is invalid. The message says how to fix it."""
 
     retry_default: ClassVar[RetryClass] = "not_started"
 
@@ -260,17 +256,17 @@ class ConfigurationError(Error, ValueError):
 
 
 class AlreadyAnswered(Error, RuntimeError):
-    """The message was answered, deferred or forwarded before. The handler's fault."""
+    """The message was already replied to, deferred or forwarded."""
 
 
 class WrongThread(Error, RuntimeError):
-    """A node was used from another thread than the one its loop runs in. The caller's fault."""
+    """A node was used from a thread other than that of its event loop."""
 
     retry_default: ClassVar[RetryClass] = "not_started"
 
 
 class UsedAfterFork(Error, RuntimeError):
-    """A node was used in a child process after ``os.fork``. The caller's fault.
+    """A node was used in a child process after ``os.fork``.
 
     Both processes would use the same sequence numbers and nonces: open a node in the child.
     """
@@ -279,13 +275,13 @@ class UsedAfterFork(Error, RuntimeError):
 
 
 class TLSError(Error, ConnectionError):
-    """TLS failed in a way that none of the classes below describes. Nothing was started."""
+    """A TLS failure; the base class of the more specific ones. Nothing was started."""
 
     retry_default: ClassVar[RetryClass] = "not_started"
 
 
 class UntrustedIssuer(TLSError):
-    """A certificate is not signed by a trusted authority."""
+    """A certificate is not signed by a trusted CA."""
 
 
 class CertificateExpired(TLSError):
@@ -309,18 +305,18 @@ class WrongKeyUsage(TLSError):
 
 
 class CertificateVersion(TLSError):
-    """A certificate is of an X.509 version before 3, which cannot say what it is for.
+    """A certificate has an X.509 version below 3, which has no extensions.
 
     The other side learns only that its certificate is unacceptable and raises `TLSError`.
     """
 
 
 class IdentityNotAllowed(TLSError):
-    """A certificate is sound, but none of its names is let in."""
+    """None of the peer's verified names is allowed, or matches its node id or role."""
 
 
 class ClientCertificateRequired(TLSError):
-    """The listener insists on a certificate and the dialer has none."""
+    """The listener requires a certificate and the dialer has none."""
 
 
 class PlaintextPeer(TLSError):
@@ -332,7 +328,7 @@ class TLSPeer(TLSError):
 
 
 class ProtocolVersionRefused(TLSError):
-    """The two sides share no version of TLS, of which this package speaks 1.3 alone, or of ZT."""
+    """The two sides share no version of TLS (only 1.3 is supported) or of ZT."""
 
 
 class ALPNRefused(TLSError):
@@ -340,4 +336,4 @@ class ALPNRefused(TLSError):
 
 
 class HandshakeTimeout(TLSError, TimeoutError):
-    """The TLS handshake or the greeting did not finish in time."""
+    """The TLS handshake or the HELLO exchange did not finish in time."""

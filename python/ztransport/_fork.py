@@ -1,4 +1,4 @@
-"""What the child of a fork gives up: it must neither use its parent's nodes nor keep them open."""
+"""Cleans up after a fork: the child must neither use its parent's nodes nor keep them open."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ class Log:
 
     def slow(self, subject: str, milliseconds: int) -> None:
         """A sync handler kept everything else waiting."""
-        words = "the sync handler of %r took %d ms", subject, milliseconds
+        words = "the synchronous handler of %r took %d ms", subject, milliseconds
         self._handlers.write(logging.WARNING, words, subject)
 
     def threads_busy(self, node: str, setting: str, count: int) -> None:
@@ -88,7 +88,7 @@ class Log:
     def lost(self, node: str, peer: str | None, reason: str | None, next_ms: int | None) -> None:
         """A connection ended, and its peer is dialled again: now, or after so many milliseconds."""
         when = "now" if next_ms is None else f"in {next_ms} ms"
-        words = "%s: lost %s and dials it again %s: %s", node, peer, when, reason or CLOSED
+        words = "%s: lost %s and redials %s: %s", node, peer, when, reason or CLOSED
         self._connections.write(logging.WARNING, words, object())
 
     def unreached(
@@ -105,7 +105,7 @@ class Log:
         """
         if level == logging.WARNING and not self._is_new_reason((node, peer), reason):
             level = logging.DEBUG
-        words = "%s: cannot reach %s, and dials again in %d ms: %s", node, peer, next_ms, reason
+        words = "%s: cannot reach %s, and redials in %d ms: %s", node, peer, next_ms, reason
         self._connections.write(level, words, (node, peer, reason, level))
 
     def _is_new_reason(self, outage: tuple[str, str | None], reason: str) -> bool:

@@ -1,5 +1,5 @@
 # ruff: noqa: PYI021 - the stub is where the docstrings live.
-"""The engine as Python sees it. `Node`, `Peer`, `Stream` and `Subscription` derive from it."""
+"""The interface of the Rust extension. `Node`, `Peer`, `Stream` and `Subscription` build on it."""
 
 from asyncio import Future
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
@@ -167,7 +167,7 @@ class Engine:
 
 @final
 class Bell:
-    """Resumes everybody who waits for it each time it rings, on either host loop."""
+    """Resumes everybody who waits for it each time it rings, on any event loop."""
 
     def __new__(cls, engine: Engine) -> Self: ...
     def wait(self) -> Waiter:
@@ -212,7 +212,7 @@ class Membership:
 
 @final
 class Waiter:
-    """One sleep of one task, and its outcome. A task awaits it once, on either host loop.
+    """One sleep of one task, and its outcome. A task awaits it once, on any event loop.
 
     The ``await`` raises an error and returns nothing; `unwrap` returns a value.
     """
@@ -289,7 +289,7 @@ class Material:
         """Raise what a handshake with a peer that presents this chain would."""
     @property
     def warnings(self) -> list[str]:
-        """What works, but should be mended; a sentence each."""
+        """What works, but should be fixed; a sentence each."""
 
 @disjoint_base
 class Link:
@@ -302,36 +302,36 @@ class Link:
         payload: bytes | bytearray | memoryview,
         metadata: Mapping[str, bytes] | None = None,
     ) -> None:
-        """Send a one-way message now.
+        """Send a one-way message without waiting.
 
-        Raises `WouldBlock` when there is no room or no connection; nothing is sent then.
+        Without credit or a connection, it sends nothing and raises `WouldBlock`.
         """
     @property
     def is_up(self) -> bool:
-        """Whether the peer is connected and has greeted."""
+        """Whether the peer is connected and the handshake is complete."""
     @property
     def is_away(self) -> bool:
-        """Whether it has no connection, and not only because one is being replaced by the next."""
+        """Whether the peer is disconnected, other than for a connection being replaced."""
     @property
     def address(self) -> str | None:
-        """The address that was dialled, or the one the peer came from."""
+        """The dialled address, or the source address of an inbound peer."""
     @property
     def node_id(self) -> str | None:
-        """The name the peer greeted with."""
+        """The name that the peer sent in the handshake."""
     @property
     def roles(self) -> tuple[str, ...] | None:
-        """What the peer says it is for; empty where its protocol or its node says nothing."""
+        """The roles that the peer advertised; may be empty."""
     @property
     def advertised_address(self) -> str | None:
-        """The address the peer can be dialled at; none if it cannot be."""
+        """The address at which the peer can be dialled, or `None`."""
     @property
     def protocol(self) -> str | None:
-        """What it speaks, `zt/1` or `zeebe`; none before the first connection."""
+        """The peer's protocol, such as ``zt/1`` or ``zeebe``; `None` before it connects."""
     @property
     def inbound(self) -> bool | None:
         """Whether the peer has dialled us."""
     def statistics(self) -> PeerStatistics:
-        """Return the counters of the present connection."""
+        """Return the counters of the current connection."""
     def _request(
         self,
         subject: str,
@@ -375,25 +375,25 @@ class Message:
 
     @property
     def payload(self) -> bytes:
-        """What was sent."""
+        """The message body."""
     @property
     def subject(self) -> str:
-        """What it is about."""
+        """The subject that it was sent on."""
     @property
     def peer(self) -> Peer:
-        """Who sent it, to be asked and sent to in turn."""
+        """The sender, which you can call in turn."""
     @property
     def deadline(self) -> float | None:
-        """When the caller stops waiting, on the host loop's clock; none if it does not."""
+        """The caller's deadline on the event loop's clock, or `None`."""
     @property
     def metadata(self) -> dict[str, bytes]:
-        """The sender's pairs, in a fresh dictionary."""
+        """The sender's metadata, as a new dictionary."""
     def set_headers(self, headers: _Headers) -> None:
-        """Send headers to a gRPC client before the answer: its initial metadata.
+        """Send headers to a gRPC client before the reply: its initial metadata.
 
         Give a mapping, or pairs to repeat a name. Names are lower-case; values are text, or any
-        bytes if the name ends in ``-bin``. Raises
-        `NotSupported` for what HTTP/2 cannot carry and for callers that are no gRPC clients.
+        bytes if the name ends in ``-bin``. Raises `NotSupported` for what HTTP/2 cannot carry, and
+        if the caller is not a gRPC client.
         """
     def send_headers(self, headers: _Headers | None = None) -> None:
         """Send these headers, and those that were set, to a gRPC client now."""
@@ -408,35 +408,34 @@ class Message:
     def _set_ok_message(self, text: str) -> None: ...
     def _is_awaited(self) -> bool: ...
     def set_trailers(self, trailers: _Headers) -> None:
-        """Send headers to a gRPC client after the answer: its trailing metadata.
+        """Send headers to a gRPC client after the reply: its trailing metadata.
 
         Raises what `set_headers` does.
         """
     def defer(self) -> Reply:
-        """Take the answer out of the handler's hands; what the handler returns is ignored.
+        """Return a `Reply` to send later. The handler's return value is then ignored.
 
         Raises `AlreadyAnswered` the second time and `NotSupported` for a one-way message.
         """
     def forward(self, peer: Link, subject: str | None = None) -> None:
-        """Pass the message on to another peer of the same loop.
+        """Forward the message to another peer of the same event loop.
 
-        Its reply, fault, cancellation and deadline are relayed without another visit to Python. A
-        one-way message is sent on, in order with the others that this node passes on. Raises
-        `AlreadyAnswered` the second time, and what a request or a send would raise; the message is
-        still unanswered then.
+        The engine relays its reply, error, cancellation and deadline without running Python.
+        One-way messages are forwarded in order. Raises `AlreadyAnswered` the second time, and
+        whatever a request or send would raise; the message then still awaits a reply.
         """
 
 @final
 class Reply:
-    """The answer of a request, to be given once, at any time.
+    """A deferred reply, to be sent once.
 
-    If it is dropped without an answer, the caller gets a `HandlerFailure` and it is counted.
+    If it is dropped unsent, the caller gets a `HandlerFailure`, and it counts as ``unanswered``.
     """
 
     def send(self, payload: bytes | bytearray | memoryview) -> None:
-        """Answer with a payload. Raises `AlreadyAnswered` the second time."""
+        """Reply with a payload. Raises `AlreadyAnswered` the second time."""
     def fault(self, reason: Exception | int, text: str = "") -> None:
-        """Answer with an `Error`, or with the code and text of a rejection."""
+        """Reply with an `Error`, or with the code and text of a rejection."""
 
 @final
 class Ticket:
@@ -462,16 +461,16 @@ class StreamCore:
         """The other side."""
     @property
     def subject(self) -> str:
-        """What the stream is about."""
+        """The subject that the stream was opened on."""
     @property
     def payload(self) -> bytes:
-        """What the stream was opened with."""
+        """The payload that the stream was opened with."""
     @property
     def metadata(self) -> dict[str, bytes]:
-        """The pairs it was opened with, in a fresh dictionary."""
+        """The metadata that the stream was opened with, as a new dictionary."""
     @property
     def deadline(self) -> float | None:
-        """When a gRPC client stops waiting, on the host loop's clock; none if it does not."""
+        """A gRPC client's deadline on the event loop's clock, or `None`."""
     def set_headers(self, headers: _Headers) -> None:
         """Send headers to a gRPC client when the handler next waits, as `Message.set_headers`."""
     def send_headers(self, headers: _Headers | None = None) -> None:
@@ -493,13 +492,13 @@ class StreamCore:
         """Messages sent so far."""
     @property
     def acknowledged_count(self) -> int:
-        """Messages the peer has consumed, of those sent."""
+        """The number of sent messages that the peer has acknowledged."""
     def send_nowait(self, payload: bytes | bytearray | memoryview) -> None:
-        """Send a message now. Raises `WouldBlock` when there is no room; nothing is sent then."""
+        """Send a message without waiting. Without credit, it raises `WouldBlock` instead."""
     def send_many_nowait(self, payloads: list[bytes] | list[bytes | bytearray | memoryview]) -> int:
-        """Send messages in order while there is room; return how many were sent.
+        """Send messages in order while there is credit, and return how many were sent.
 
-        After fewer than all of them, `wait_room` waits for room.
+        If some are left, `wait_room` waits for more credit.
         """
     @property
     def is_peer_finished(self) -> bool:
@@ -514,11 +513,11 @@ class StreamCore:
     ) -> int: ...
     def _finish(self) -> None: ...
     def acknowledge(self, count: int) -> None:
-        """Acknowledge all messages up to and including number ``count``, from the first.
+        """Acknowledge the first ``count`` messages of the stream.
 
-        For messages taken with ``batches(hold=True)``: the peer learns of it at once.
-        A count that was given before has no effect; one beyond what was taken raises
-        `ConfigurationError`. After the end of the stream nobody is told.
+        Use it with ``batches(hold=True)``. The peer is notified immediately, unless the stream has
+        ended. Repeating a count has no effect; one beyond the messages received raises
+        `ConfigurationError`.
         """
     def _next(self) -> bytes | None: ...
     def _batch(self, hold: bool = False) -> list[bytes] | None: ...
@@ -541,7 +540,7 @@ class Inbox:
         """The subject whose one-way messages arrive here."""
     @property
     def buffered_bytes(self) -> int:
-        """Bytes that wait to be taken."""
+        """The number of unread bytes."""
     def close(self) -> None:
         """End the subscription; unread messages are dropped and counted as ``unroutable``."""
     def _next(self) -> Message | None: ...
@@ -580,7 +579,7 @@ class NodeCore:
         """The cluster it belongs to; peers of another are refused."""
     @property
     def node_id(self) -> str:
-        """The name it greets with."""
+        """The name that it sends in the handshake."""
     def statistics(self) -> NodeStatistics:
         """Return the counters since the node was opened."""
     def _advertised(self) -> tuple[str, bool]: ...
@@ -645,7 +644,7 @@ class ZeebeMembers:
         """Whether the last list that a member sent is what is known here."""
     @property
     def is_departed(self) -> bool:
-        """Whether it has left and all farewells have ended."""
+        """Whether it has left and all leave announcements have ended."""
     def update_properties(self, now: float, properties: Mapping[str, str]) -> None:
         """Tell all members other properties."""
     def leave(self) -> None:
@@ -663,7 +662,7 @@ class ZeebeMembers:
     def poll_timeout(self) -> float | None:
         """Return when `handle_timeout` is due."""
     def poll_request(self) -> tuple[int, str, int, str, bytes, float] | None:
-        """Return the next request: token, host, port, subject, payload and time-out."""
+        """Return the next request: token, host, port, subject, payload and timeout."""
     def poll_transmit(self) -> tuple[str, int, bytes] | None:
         """Return the next datagram and where it goes."""
     def poll_event(self) -> tuple[Any, ...] | None:

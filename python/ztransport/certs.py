@@ -1,7 +1,7 @@
-"""Certificates for development: an authority that lives in memory and the leaves it issues.
+"""Development certificates: an in-memory CA and the leaves that it issues.
 
-For tests, benchmarks and trying things out. Nothing is written to disk unless asked for, and only
-the owner of a key file can read it.
+For tests, benchmarks and experiments. Nothing is written to disk unless requested, and key files
+are readable only by their owner.
 """
 
 from __future__ import annotations
@@ -43,8 +43,7 @@ AUTHORITY_NAMES = ("ca.pem", "ca.key")
 class Leaf:
     """One issued certificate with its chain and key, both PEM.
 
-    The chain holds the leaf first and its authority last, so that a peer that trusts "chain"
-    trusts the authority.
+    The chain has the leaf first and its CA last, so a node with ``trust=("chain",)`` trusts the CA.
     """
 
     chain_pem: bytes = field(repr=False)
@@ -70,7 +69,7 @@ class Authority:
 
     @property
     def certificate_pem(self) -> bytes:
-        """The authority's own certificate, to be trusted by peers."""
+        """The CA's certificate, for peers to trust."""
         return self._certificate.public_bytes(serialization.Encoding.PEM)
 
     def issue(
@@ -84,8 +83,8 @@ class Authority:
     ) -> Leaf:
         """Issue a leaf for host names, IP addresses and URIs, usable in both roles or in one.
 
-        Without bounds it is valid from five minutes ago for thirty days. Raises ValueError
-        when `names` is empty, or has a name that nobody could dial.
+        By default it is valid from five minutes ago for thirty days. Raises ValueError if `names`
+        is empty or has an invalid name.
         """
         if not names:
             raise ValueError("a leaf needs at least one host name or address")
@@ -98,7 +97,7 @@ class Authority:
         return Leaf(chain_pem=pem + self.certificate_pem, key_pem=_key_pem(leaf_key))
 
     def revoke(self, leaves: Sequence[Leaf], *, days: float = VALIDITY_DAYS) -> bytes:
-        """Return the list of the revoked among its leaves as PEM, good for ``days`` from now."""
+        """Return a CRL of the given leaves as PEM, valid for ``days`` from now."""
         now = datetime.datetime.now(datetime.UTC)
         builder = x509.CertificateRevocationListBuilder(
             self._certificate.subject,
@@ -124,7 +123,7 @@ class Authority:
 
 
 def create_authority(common_name: str, *, days: float = VALIDITY_DAYS) -> Authority:
-    """Create a self-signed ECDSA P-256 authority that may issue leaves but no further authority."""
+    """Create a self-signed ECDSA P-256 CA that can issue leaves but no intermediate CAs."""
     key = _new_key("ecdsa")
     end = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=days)
     builder = _builder(common_name, _name(common_name), key, None, end)

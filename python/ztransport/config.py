@@ -1,4 +1,4 @@
-"""The bounds of a node: each has a name, a unit and a default."""
+"""The limits and settings of a node, each with its unit and default."""
 
 from __future__ import annotations
 
@@ -15,28 +15,30 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 IdleStrategy = Literal["adaptive", "sleep", "spin"]
-"""What a loop with nothing to do does: ``"sleep"`` blocks in the kernel, ``"spin"`` looks for work
-for `SPIN_MICROSECONDS` before. ``"adaptive"`` does so for at most 100 µs, and only in a rally:
-while single messages go back and forth so fast that sleeping would cost more processor time."""
+"""Whether an idle event loop busy-polls before it sleeps.
+
+``"sleep"`` never does. ``"spin"`` polls for `SPIN_MICROSECONDS`. ``"adaptive"`` polls for up to 100
+µs, and only during ping-pong traffic that is so fast that sleeping would cost more CPU.
+"""
 
 Protocol = Literal["zt/1", "zeebe"]
 """What a connection speaks: the native protocol, or Zeebe's cluster messaging."""
 
 ServedProtocol = Literal["zt/1", "zeebe", "grpc"]
-"""What listeners take: those, and gRPC, whose clients are answered and cannot be asked."""
+"""What listeners accept: those protocols, and gRPC, whose clients cannot be called."""
 
 Accept = Literal["plaintext", "permissive", "tls"]
-"""What listeners take: plaintext, TLS, or both, told by a connection's first bytes."""
+"""What listeners accept: plaintext, TLS, or both, detected from the first bytes."""
 
 Dial = Literal["plaintext", "tls"]
 """How a node dials. One that dials with TLS never falls back to plaintext."""
 
 ZeebeCompression = Literal["none", "gzip", "snappy"]
-"""How the bytes of Zeebe's protocol are compressed, as its ``messageCompression`` says."""
+"""The compression of Zeebe's protocol. It must match Zeebe's ``messageCompression``."""
 
 
 class NodeSettings(TypedDict, total=False):
-    """What `ztransport.open_node` takes for programs that need more, and others pass on to it."""
+    """The optional settings of `ztransport.open_node`, which servers pass through."""
 
     roles: Sequence[str]
     advertise: str | None
@@ -61,13 +63,13 @@ SPINS: Final[Mapping[IdleStrategy, int | None]] = {
 """Microseconds by idle strategy, as the engine takes them."""
 
 REQUEST_TIMEOUT_SECONDS: Final = 5.0
-"""How long a request waits for its answer unless told otherwise."""
+"""The default timeout of a request."""
 
 DRAIN_TIMEOUT_SECONDS: Final = 5.0
-"""How long leaving ``open_node`` waits for what is in flight unless told otherwise."""
+"""The default time that ``open_node`` waits on exit for running calls."""
 
 HANDLER_BUDGET_MILLISECONDS: Final = 50
-"""A sync handler that takes longer is counted by subject and logged."""
+"""A synchronous handler that takes longer is counted by subject and logged."""
 
 SUBSCRIPTION_BUFFER_BYTES: Final = 64 << 20
 """Default for the unread bytes at which a subscription withholds credit."""
@@ -75,66 +77,66 @@ SUBSCRIPTION_BUFFER_BYTES: Final = 64 << 20
 
 @dataclass(frozen=True, kw_only=True)
 class Limits:
-    """What a node tolerates. Names end in their unit; a value out of range is refused at start.
+    """A node's limits and timeouts. Names end in their unit; invalid values fail at startup.
 
-    Windows are told to the peer, which keeps within them; the rest is enforced here. Most programs
-    set none. Who sets which:
+    Windows are advertised to the peer; the other limits are enforced locally. Most programs
+    need no changes. Adjust these as needed:
 
     - With large messages, or many small peers on little memory: ``message_bytes_max`` and the
       other sizes in bytes.
     - With many calls at a time that take long: ``request_window_count``, ``pending_calls_max``.
     - With many subjects or streams at a time: ``subjects_max``, ``streams_max``.
-    - To keep less than the bytes allow: ``subject_window_count``, ``stream_window_count``.
+    - To buffer fewer messages than the byte limits allow: ``subject_window_count``, ``stream_window_count``.
     - To notice a dead peer sooner, or on a network that is slow: ``ping_interval_ms``,
       ``liveness_timeout_ms``, ``connect_timeout_ms``, ``handshake_timeout_ms``,
       ``hello_timeout_ms``, ``write_stall_ms``.
     - Where certificates or load balancers ask for new connections: ``connection_age_max_ms``,
       ``retire_timeout_ms``.
-    - On a port that strangers reach: ``connections_max``, ``handshakes_max``,
+    - On a port that untrusted clients can reach: ``connections_max``, ``handshakes_max``,
       ``handshakes_per_source_max``, ``linger_ms``.
-    - Beside Zeebe, as its own settings say: ``zeebe_message_bytes_max`` and
+    - To match Zeebe's settings: ``zeebe_message_bytes_max`` and
       ``zeebe_heartbeat_interval_ms``.
     """
 
     message_bytes_max: int = 4 << 20
-    """Bytes of one message: 64 KiB to 1 GiB."""
+    """Maximum size of a message: 64 KiB to 1 GiB."""
     connection_bytes_max: int = 32 << 20
-    """Bytes of one peer's unread messages and unanswered requests.
+    """Maximum bytes of one peer's unread messages and outstanding requests.
 
     It is at least four times ``message_bytes_max``. When it is reached, the peer waits. Replies and
-    messages that the application has taken come on top.
+    messages that the application has received are not included.
     """
     handler_bytes_max: int = 256 << 20
-    """Bytes that the handlers of one peer's streams have taken and not acknowledged.
+    """Maximum bytes that one peer's stream handlers have received and not acknowledged.
 
-    Beyond it, the handlers of new streams wait. Running streams go on.
+    Beyond it, the handlers of new streams wait. Running streams continue.
     """
     request_window_count: int = 1_024
-    """Requests of one peer on one subject that are not answered yet; four times as many in all."""
+    """Maximum outstanding requests per peer and subject; four times as many in total."""
     subjects_max: int = 8_192
-    """Subjects that one peer uses at a time. It may use any number of them in turn.
+    """Maximum subjects that one peer uses at a time. It may use any number in turn.
 
-    One-way messages that are not taken yet can be of three quarters of them; those of other
-    subjects wait. Each subject can take about 1 KiB of memory.
+    Three quarters of them may have unread one-way messages; messages on further subjects wait. Each
+    subject can use about 1 KiB of memory.
     """
     subject_window_count: int = 65_536
-    """One-way messages of one peer and subject that are not taken yet, if their bytes fit."""
+    """Maximum unread one-way messages per peer and subject."""
     streams_max: int = 1_024
-    """Streams one peer may have open."""
+    """Maximum streams that one peer may have open."""
     stream_window_count: int = 65_536
-    """Messages of one stream that are not acknowledged yet, if their bytes fit."""
+    """Maximum unacknowledged messages per stream."""
     metadata_bytes_max: int = 4_096
-    """Bytes of metadata taken with one message."""
+    """Maximum size of a message's metadata."""
     hello_timeout_ms: int = 2_000
-    """Time from the end of the TLS handshake to the peer's greeting."""
+    """Timeout for the peer's HELLO after the TLS handshake."""
     ping_interval_ms: int = 5_000
-    """Time between two pings."""
+    """Interval between keepalive pings."""
     liveness_timeout_ms: int = 15_000
-    """Silence after which a peer is taken for dead."""
+    """Silence after which a peer is disconnected."""
     zeebe_message_bytes_max: int = 4 << 20
-    """Bytes of one message of Zeebe's protocol, both ways: 64 KiB to 1 GiB."""
+    """Maximum size of a Zeebe message, in both directions: 64 KiB to 1 GiB."""
     zeebe_heartbeat_interval_ms: int = 5_000
-    """Time between two heartbeats offered when dialling with Zeebe's protocol; 0 offers none."""
+    """Heartbeat interval when dialling with Zeebe's protocol; 0 turns heartbeats off."""
     grpc_stream_window_bytes: int = 2 << 20
     """The largest HTTP/2 stream window for gRPC clients; it shrinks as their calls increase."""
     grpc_response_bytes_max: int = 0
@@ -148,37 +150,37 @@ class Limits:
     grpc_write_stall_ms: int = 0
     """Time that a gRPC client may not read; 0 for 120 s, or ``write_stall_ms`` if changed."""
     handshake_timeout_ms: int = 5_000
-    """Time from the connection to the end of the TLS handshake."""
+    """Timeout for the TLS handshake."""
     connect_timeout_ms: int = 5_000
-    """Time to connect, for each address tried."""
+    """Timeout for connecting, per address."""
     write_stall_ms: int = 10_000
     """Time after which a peer that reads nothing from its socket is disconnected."""
     linger_ms: int = 1_000
-    """How long a refused peer is read, so that it learns why."""
+    """How long a refused peer's input is discarded, so that it can read the error."""
     connection_age_max_ms: int = 0
-    """Age by which a connection is replaced by a new one, without a call noticing; 0 for none.
+    """Maximum age of a connection before it is replaced without failing calls; 0 for none.
 
-    Each is replaced at a random moment in the last fifth of it. It holds for dialled connections of
-    pooled peers and for accepted ones; for accepted ones of Zeebe's protocol it does not.
+    The replacement happens at a random time in the last fifth of that age. It applies to pooled
+    peers and to accepted connections, except accepted Zeebe connections.
     """
     retire_timeout_ms: int = 60_000
-    """How long what runs on a connection that is being replaced may take.
+    """Time for running calls to finish on a connection that is being replaced.
 
-    It also bounds the handlers of one-way messages whose sender of Zeebe's protocol has left.
+    It also limits the handlers of one-way messages whose Zeebe sender has shut down.
     """
     connections_max: int = 10_000
-    """Accepted connections."""
+    """Maximum accepted connections."""
     handshakes_max: int = 2_048
-    """Accepted connections that have not greeted yet."""
+    """Maximum accepted connections whose handshake is not complete."""
     handshakes_per_source_max: int = 1_024
-    """The same from one source address."""
+    """Maximum incomplete handshakes from one source address."""
     pending_calls_max: int = 65_536
-    """Calls that wait for a connection or for credit, for each peer.
+    """Maximum calls per peer that wait for a connection or for credit.
 
     If they are forwarded, one client can use at most half of this and of ``pending_bytes_max``.
     """
     pending_bytes_max: int = 64 << 20
-    """Bytes of such calls, for each peer."""
+    """Maximum bytes per peer of calls that wait for a connection or for credit."""
     redial_base_ms: int = 50
     """Upper bound of the random delay before the first reconnect. It doubles with each failure."""
     redial_cap_ms: int = 2_000
@@ -237,41 +239,41 @@ CLUSTER_RANGES: Final[Mapping[str, tuple[int, int]]] = {
     "failure_timeout_ms": (0, DAY_MS),
     "sync_interval_ms": (10, DAY_MS),
 }
-"""The least and the greatest value of each number in `ClusterSettings`."""
+"""The minimum and maximum of each number in `ClusterSettings`."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class ClusterSettings:
-    """How a membership probes and tells, under Zeebe's names and with Zeebe's defaults.
+    """The timing of probes and gossip, with Zeebe's names and defaults.
 
-    They are Zeebe's ``zeebe.broker.cluster.membership``, with the unit behind each name. Without
-    settings the native protocol has defaults of its own; with them it takes what it has a use for.
-    Raises `ConfigurationError` for a number out of its range.
+    The fields are those of ``zeebe.broker.cluster.membership``, with a unit suffix. The native
+    protocol uses those that apply to it, and has its own defaults if no settings are given. Raises
+    `ConfigurationError` for a number out of range.
     """
 
     broadcast_updates: bool = False
-    """Tell changed properties to all members at once. The native protocol spreads them anyway."""
+    """Broadcast changed properties immediately. The native protocol ignores this."""
     broadcast_disputes: bool = True
-    """Tell a refutation to all members at once. The native protocol spreads them anyway."""
+    """Broadcast refutations immediately. The native protocol ignores this."""
     notify_suspect: bool = False
-    """Tell a suspected member of it. The native protocol always does."""
+    """Notify a member that it is suspected. The native protocol always does."""
     gossip_interval_ms: int = 250
     """Time between two rounds of gossip: 10 to 60,000."""
     gossip_fanout: int = 2
-    """Members told in one round: 1 to 16."""
+    """Members contacted per round of gossip: 1 to 16."""
     probe_interval_ms: int = 1_000
     """Time between two probes: 10 to 60,000."""
     probe_timeout_ms: int = 100
-    """The longest wait for an answer before others are asked to probe: 1 to 60,000. The native
-    protocol takes at most the probe interval."""
+    """Maximum wait before an indirect probe: 1 to 60,000; natively at most the probe interval."""
     suspect_probes: int = 3
-    """Members asked to probe one that did not answer: 0 to 16."""
+    """Members that are asked for an indirect probe: 0 to 16."""
     failure_timeout_ms: int = 10_000
-    """How long a suspected member may refute: 0 to 86,400,000. The native protocol takes at most
-    600,000, and adds the time that two rumours need to spread."""
+    """Time for a suspected member to refute: 0 to 86,400,000.
+
+    The native protocol accepts at most 600,000, and adds two dissemination times.
+    """
     sync_interval_ms: int = 10_000
-    """Time between two exchanges of views: 10 to 86,400,000. The native protocol takes 100 or
-    more."""
+    """Time between anti-entropy exchanges: 10 to 86,400,000; natively at least 100."""
 
     def __post_init__(self) -> None:
         """Refuse the first number that is out of its range."""
@@ -280,7 +282,7 @@ class ClusterSettings:
 
 
 COUNT_MAX: Final = (1 << 63) - 1
-"""The greatest number of anything, where no smaller one is a limit."""
+"""The maximum of any count that has no smaller limit."""
 
 
 def check_range(name: str, value: object, least: int, greatest: int) -> None:

@@ -1,4 +1,4 @@
-"""TLS: what a node shows of itself, whom it trusts, and what was agreed on."""
+"""TLS settings, and the negotiated session."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ClientAuth = Literal["none", "optional", "required"]
 """Whether a listener asks dialers for a certificate."""
 
 Profile = Literal["standard", "strict", "zeebe", "spiffe"]
-"""How much is asked of certificates; see `TLSConfig.profile`."""
+"""The certificate policy; see `TLSConfig.profile`."""
 
 PEM: TypeAlias = "bytes | str | Callable[[], bytes | str]"
 """Certificates or a key as bytes (PEM, DER or PKCS#12) or PEM text, or a function for them."""
@@ -42,51 +42,50 @@ _logger = logging.getLogger("ztransport")
 class TLSConfig:
     """Certificates, key and trust of a node, from files, from bytes, or fetched at run time.
 
-    Everything is read and checked when the node opens. Files that change later are read again
-    within a second, and `Node.reload_tls` fetches everything again: handshakes from then on use
-    what was found, if all of it can be used, and otherwise what was there before. Key and password
-    are never part of the ``repr`` or of an error.
+    Everything is loaded and validated when the node opens. Changed files are reloaded within a
+    second, and `Node.reload_tls` fetches everything again. New handshakes use the result if all of
+    it is valid, and the previous settings otherwise. Key and password never appear in the ``repr``
+    or in an error.
     """
 
     certificate_chain_path: str | PathLike[str] | None = None
     """The node's certificate, then its issuers: a file of PEM or DER."""
     certificate_chain: PEM | None = field(default=None, repr=False)
-    """The same as bytes, or a function that returns them."""
+    """The certificate chain as bytes, or a function that returns them."""
     private_key_path: str | PathLike[str] | None = None
     """The key of the first certificate: a file of PKCS#8, PKCS#1, SEC1 or PKCS#12.
 
-    The certificates of a PKCS#12 file serve as the chain if no other is given. A file that
-    everybody can read is a warning, and one that everybody can change is refused.
+    The certificates of a PKCS#12 file serve as the chain if no other is given. A world-readable
+    file causes a warning, and a world-writable one is refused.
     """
     private_key: PEM | None = field(default=None, repr=False)
-    """The same as bytes, or a function that returns them."""
+    """The private key as bytes, or a function that returns them."""
     private_key_password: Password | None = field(default=None, repr=False)
-    """Opens an encrypted PKCS#8 key or a PKCS#12 file.
+    """The password of an encrypted PKCS#8 key or a PKCS#12 file.
 
-    Bytes, or a text, are the password itself; ``"env:NAME"`` names an environment variable,
-    without the newlines at its end; ``"file:PATH"`` or a `Path` names a file whose first line it
-    is; a function returns it.
+    Give the password as bytes or a string, ``"env:NAME"`` for an environment variable (without
+    trailing newlines), ``"file:PATH"`` or a `Path` for a file's first line, or a function.
     """
     client_certificate_chain_path: str | PathLike[str] | None = None
-    """The certificate a node dials with, if that is another one than it listens with.
+    """A separate certificate chain for outgoing connections.
 
-    Public authorities issue certificates for servers alone. Its key is in ``client_private_key``;
-    ``private_key_password`` opens that, too.
+    Public CAs issue certificates only for servers. Its key is ``client_private_key``, which also
+    uses ``private_key_password``.
     """
     client_certificate_chain: PEM | None = field(default=None, repr=False)
-    """The same as bytes, or a function that returns them."""
+    """The chain for outgoing connections as bytes, or a function that returns them."""
     client_private_key_path: str | PathLike[str] | None = None
-    """The key of that certificate."""
+    """The key of the certificate for outgoing connections."""
     client_private_key: PEM | None = field(default=None, repr=False)
-    """The same as bytes, or a function that returns them."""
+    """The key for outgoing connections as bytes, or a function that returns them."""
     trust: tuple[str | PathLike[str] | bytes | Callable[[], bytes], ...] = field(
         default=("chain",), repr=False
     )
-    """What peers are judged by: ``"chain"`` (one's own chain), ``"system"`` (the machine's
-    authorities), files, bytes, or functions that return bytes.
+    """The certificates that peers are verified against.
 
-    Only version 3 certificates with CA:TRUE vouch for others; the rest match as exactly the bytes
-    a peer presents, and such a match stands in for the host name.
+    Each item is ``"chain"`` (the node's own chain), ``"system"`` (the system's CAs), a file, bytes,
+    or a function that returns bytes. Only version 3 certificates with CA:TRUE act as CAs. Others
+    are pins: they match exactly the peer's certificate, and replace the host name check.
     """
     client_auth: ClientAuth = "none"
     """Whether a listener asks dialers for a certificate."""
@@ -95,59 +94,57 @@ class TLSConfig:
     allowed_identities: tuple[str, ...] = ()
     """Globs of DNS names, addresses or URIs; a peer must have a name that matches one.
 
-    With a leading ``!`` it must have none that matches. ``*`` is any part of a DNS label or of a
-    URI's path segment, ``**`` anything. They hold for dialers and listeners; a listener with any
-    of them insists on a certificate, whatever ``client_auth`` says. A denial that can never match
-    is refused, and such a grant is a warning.
+    A leading ``!`` denies. ``*`` matches within a DNS label or URI path segment, and ``**`` across
+    them. The patterns apply to dialers and listeners, and make a client certificate mandatory
+    regardless of ``client_auth``. A denial that can never match is refused, and such a grant is a
+    warning.
     """
     node_identities: Mapping[str, str] = field(default_factory=dict, hash=False)
-    """By node id, the glob one name of that node's certificate must match.
+    """Maps a node id to the glob that a name in its certificate must match.
 
-    ``"*"`` stands for nodes without an entry and ``{node_id}`` in a glob for the id, as in
-    ``{"*": "spiffe://cluster/broker/{node_id}"}``. If there are any, a node without an entry is
-    refused, and a listener insists on a certificate. Empty: ids are taken as they are claimed.
+    The key ``"*"`` is the default, and ``{node_id}`` in a glob stands for the id, as in ``{"*":
+    "spiffe://cluster/broker/{node_id}"}``. If it is not empty, nodes without an entry are refused,
+    and a client certificate is mandatory. If it is empty, ids are not verified.
     """
     role_identities: Mapping[str, str] = field(default_factory=dict, hash=False)
-    """By role, the glob one name of the certificate of whoever claims that role must match.
+    """Maps a role to the glob that a name in the certificate of its claimants must match.
 
-    ``"*"`` stands for roles without an entry, ``{role}`` and ``{node_id}`` in a glob for what is
-    claimed, as in ``{"*": "spiffe://cluster/{role}/{node_id}"}``. If there are any, a listener
-    insists on a certificate. Empty: roles are taken as they are claimed, but where
-    ``node_identities`` has entries, whoever claims a role is refused.
+    The key ``"*"`` is the default, and ``{role}`` and ``{node_id}`` in a glob stand for the claims,
+    as in ``{"*": "spiffe://cluster/{role}/{node_id}"}``. If it is not empty, a client certificate
+    is mandatory. If it is empty, roles are not verified, but with ``node_identities`` any peer that
+    claims a role is refused.
     """
     profile: Profile = "standard"
-    """How much is asked of certificates, one's own among them.
+    """The policy for certificates, including the node's own.
 
-    ``"standard"``: X.509 version 3, keys and signatures of today's strength, and an extended key
-    usage, where there is one, that allows the role. ``"strict"``: also an extended key usage for
-    the role and the key usage digitalSignature must be there, and ``trust`` must name authorities
-    other than one's own chain. ``"spiffe"``: an X.509-SVID of one's own trust domain; names of
-    hosts are not compared. ``"zeebe"``: what a Zeebe cluster accepts, also leaves of version 1
-    directly below a trusted authority; host names are compared if the certificate has
-    alternative names, and a key others can change is only a warning.
+    - ``"standard"``: X.509 version 3, strong keys and signatures, and an extended key usage, if
+      present, that allows the role.
+    - ``"strict"``: also requires the extended key usage, digitalSignature, and a ``trust`` other
+      than the node's own chain.
+    - ``"spiffe"``: an X.509-SVID of the node's trust domain. Host names are not checked.
+    - ``"zeebe"``: what Zeebe accepts, including version 1 leaves directly below a trusted CA. Host
+      names are checked if the certificate has any, and a writable key is only a warning.
     """
     crl_paths: tuple[str | PathLike[str], ...] = ()
     """Files of revocation lists. If there are any, a certificate that none covers is refused."""
     accept: Accept = "tls"
-    """What a node's listeners take, unless ``open_node`` says otherwise."""
+    """What a node's listeners accept, unless ``open_node`` overrides it."""
     dial: Dial = "tls"
-    """How a node dials, unless ``open_node`` says otherwise."""
+    """How a node dials, unless ``open_node`` overrides it."""
     close_at_expiry: bool = False
-    """Whether connections end with the peer's certificate.
+    """Whether a connection is retired when the peer's certificate expires.
 
-    Then nothing new is begun over one whose time is up: it is replaced as after
-    `Limits.connection_age_max_ms`, and what runs on it may end.
+    It is replaced as with `Limits.connection_age_max_ms`, and its running calls may finish.
     """
     require_alpn: bool = True
-    """Whether a dialer refuses a listener that does not answer ``zt/1``.
+    """Whether a dialer refuses a listener that does not negotiate ``zt/1``.
 
-    ``False`` is only for dialling through a proxy that ends TLS and cannot answer ALPN.
+    Use ``False`` only to dial through a TLS-terminating proxy without ALPN support.
     """
     accept_absent_alpn: bool = False
-    """Whether a listener takes dialers that offer no ALPN, as scanners do.
+    """Whether a listener accepts dialers that offer no ALPN, such as scanners.
 
-    For the time of an audit: without ALPN another protocol's client could be made to speak to a
-    node (RFC 9325 section 3.8).
+    Enable it only during an audit: it allows cross-protocol attacks (RFC 9325 section 3.8).
     """
     cipher_suites: tuple[str, ...] = ()
     """TLS 1.3 cipher suites by IANA name, preferred first; empty for the default."""
@@ -189,8 +186,8 @@ class TLSConfig:
     def load(self) -> Material:
         """Fetch, read and check everything; warnings go to the logger ``ztransport``.
 
-        Raises `ConfigurationError` that names the file or option at fault. What a function of the
-        caller raises goes through.
+        Raises `ConfigurationError` that names the file or option at fault. Exceptions from the
+        caller's functions propagate.
         """
         material = Material(
             certificate_chain=self._own("certificate_chain"),
@@ -217,7 +214,7 @@ class TLSConfig:
         return material
 
     def files(self) -> tuple[Path, ...]:
-        """Return the files it names, whether they are there or not."""
+        """Return the configured files, whether or not they exist."""
         trusted = [
             item for item in self.trust if item not in ("chain", "system") and not is_pem(item)
         ]
@@ -310,22 +307,22 @@ class Identity:
 
 @dataclass(frozen=True)
 class TLSSession:
-    """What a TLS handshake agreed on."""
+    """The negotiated parameters of a TLS connection."""
 
     version: str
     """``TLSv1.3``."""
     cipher_suite: str
-    """By IANA name."""
+    """The cipher suite, by IANA name."""
     group: str
     """The key exchange group, by IANA name."""
     alpn: str | None
     """The application protocol, if one was agreed on."""
     certificate_not_after: datetime | None
-    """When the peer's certificate ends to be valid, if it showed one."""
+    """When the peer's certificate expires, if it presented one."""
     identity: Identity | None
-    """Whom the peer's certificate names, if it showed one and it was verified."""
+    """The names in the peer's certificate, if it presented one that was verified."""
     certificate: bytes | None = field(default=None, repr=False)
-    """The peer's certificate in DER, if it showed one."""
+    """The peer's certificate in DER, if it presented one."""
 
 
 def session(facts: dict[str, Any]) -> TLSSession:

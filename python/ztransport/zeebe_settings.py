@@ -1,4 +1,4 @@
-"""Settings out of a Zeebe configuration: its YAML sections and its environment variables.
+"""Reads settings from Zeebe's YAML file and environment variables.
 
 A setting means what it means in Zeebe, or is refused. docs/reference/settings.md lists the forms.
 """
@@ -301,7 +301,7 @@ class _Section:
         store = self.text("keyStore.filePath")
         if store and (chain or key):
             other = "certificateChainPath and privateKeyPath"
-            raise self._error("keyStore.filePath", f"cannot be given beside {other}; choose one")
+            raise self._error("keyStore.filePath", f"cannot be combined with {other}; choose one")
         if store:
             password = self.text("keyStore.password")
             return {

@@ -1,4 +1,4 @@
-"""Nodes: opened in a running loop of Trio or asyncio, they listen, dial and answer."""
+"""Nodes, which listen, dial and handle calls in a running Trio or asyncio loop."""
 
 from __future__ import annotations
 
@@ -62,17 +62,17 @@ SUBJECT_BYTES_MAX: Final = 255
 RESERVED_PREFIX: Final = "zt/"
 
 NOT_THERE: Final = (ConnectFailed, ConnectionLost, HandshakeTimeout, ShuttingDown)
-"""What dialling a peer that starts, stops or is away comes to: it may be there later."""
+"""The errors of dialling a peer that is down, starting or stopping, and may come back."""
 
 FIRST_HANDLER_SECONDS: Final = 1.0
-"""How long after opening a node without a handler keeps calls for it."""
+"""How long a new node holds calls for which it has no handler yet."""
 
 NEXT_HANDLER_SECONDS: Final = 0.1
-"""How long after a handler it keeps calls for the next: programs set one after the other."""
+"""How long it keeps holding them after a handler is registered, since more may follow."""
 
 REDIAL_SECONDS_MIN: Final = 0.05
 REDIAL_SECONDS_MAX: Final = 1.0
-"""Time between two attempts of `Node.connect`, which doubles from one to the next."""
+"""The maximum backoff between the attempts of `Node.connect`."""
 
 _Handler = TypeVar("_Handler", bound="Handler")
 _StreamHandler = TypeVar("_StreamHandler", bound="StreamHandler")
@@ -85,7 +85,7 @@ atexit.register(Engine.end_threads)
 
 
 class Node(Rotating):
-    """One member of a cluster: it listens, dials, and answers what is asked of it."""
+    """An endpoint that listens, dials and handles calls. Create one with `open_node`."""
 
     address: str = ""
     """The address it listens on, with the port that was bound; empty if it only dials."""
@@ -118,11 +118,11 @@ class Node(Rotating):
         return {}
 
     async def listen(self, address: str) -> str:
-        """Begin to listen, and return the address that was bound.
+        """Start listening, and return the bound address.
 
-        For a node that was opened with ``None``: nobody can call it before its handlers are set.
+        Use it on a node that was opened with ``None``, to register handlers before calls arrive.
 
-        Raises `ConfigurationError` if this machine cannot listen there.
+        Raises `ConfigurationError` if the address cannot be bound.
         """
         check_text("address", address, "127.0.0.1:9000")
         places = await _names.places(address, self._driver.look_up)
@@ -142,22 +142,21 @@ class Node(Rotating):
     def handle(
         self, subject: str, handler: _Handler = _LATER
     ) -> _Handler | Callable[[_Handler], _Handler]:
-        """Answer requests and one-way messages on ``subject`` with what ``handler`` returns.
+        """Register ``handler`` for requests and one-way messages on ``subject``.
 
-        Without ``handler`` it is a decorator: ``@node.handle("orders")``. A handler set before for
-        the same subject is replaced.
+        The handler takes a `Message` and returns the reply. It replaces an earlier handler of the
+        subject. Without ``handler``, this is a decorator: ``@node.handle("orders")``.
 
-        A plain function runs inside the engine's turn, which is the fastest. It must not wait; one
-        that takes long is counted in the statistics and logged. An ``async def`` runs in a task of
-        its own and is cancelled when its caller gives up. So does an awaitable that a plain
-        function returns.
+        A synchronous handler runs inline on the event loop, which is fastest. It must not block;
+        slow ones are counted and logged. An ``async def`` handler, or an awaitable that a
+        synchronous one returns, runs in its own task and is cancelled when its caller cancels or
+        times out.
 
-        Calls may arrive before the program has set its handlers. In the first second of a node they
-        wait for theirs, until none has been set for 0.1 seconds. So do one-way messages, if they
-        begin to arrive before the first handler or subscription.
+        During a node's first second, requests wait for their handler until none has been registered
+        for 0.1 seconds. So do one-way messages that start to arrive before the first handler or
+        subscription.
 
-        Every call begins with the context variables that were set where the node was opened, and
-        what it sets is gone with it. (`contextvars`)
+        Each call runs in a copy of the `contextvars` context in which the node was opened.
         """
         name = _subject(subject)
 
@@ -173,10 +172,10 @@ class Node(Rotating):
     def handle_prefix(
         self, prefix: str, handler: _Handler = _LATER
     ) -> _Handler | Callable[[_Handler], _Handler]:
-        """Do the same for all subjects that begin with ``prefix``.
+        """Register ``handler``, like `handle`, for all subjects that start with ``prefix``.
 
-        The longest prefix wins, and a subject's own handler over any prefix. Subjects below ``zt/``
-        belong to the package: no prefix takes them.
+        A subject's own handler wins over any prefix, and a longer prefix over a shorter one. No
+        prefix matches the reserved subjects below ``zt/``.
         """
         check_text("prefix", prefix, "orders.")
         _check_reserved(prefix)
@@ -198,10 +197,9 @@ class Node(Rotating):
         When it returns the stream is finished; when it raises the stream is reset. Bytes that it
         returns are sent to a gRPC client as the last message.
 
-        If the peer resets the stream, or its connection ends, the handler gets an error where it
-        uses the stream, and can clean up. A handler that waits for something else is cancelled,
-        unless the peer has sent messages and finished its side: then it goes on with them. A gRPC
-        client that gives up always cancels its handler.
+        If the peer resets the stream or disconnects, the handler gets an error at its next use of
+        the stream. A handler that is waiting for something else is cancelled, unless the peer has
+        sent messages and finished its side. A gRPC client that cancels always cancels the handler.
         """
         name = _subject(subject)
 
@@ -257,18 +255,18 @@ class Node(Rotating):
             raise ConfigurationError(f'{what} needs a node with protocols=("zt/1", "grpc")')
 
     def remove_handler(self, subject: str) -> None:
-        """Answer no more on ``subject``, unless a prefix has it; callers get `NoHandler`.
+        """Remove the handler of ``subject``. Callers get `NoHandler` unless a prefix matches.
 
-        Calls that run go on. Raises `ConfigurationError` if nothing handles it.
+        Running calls continue. Raises `ConfigurationError` if there is no such handler.
         """
         _check_removed(self._remove_handler(subject), f"the subject {subject!r}")
 
     def remove_prefix_handler(self, prefix: str) -> None:
-        """Do the same for all subjects that begin with ``prefix``."""
+        """Remove the handler that `handle_prefix` registered for ``prefix``."""
         _check_removed(self._remove_prefix_handler(prefix), f"the prefix {prefix!r}")
 
     def remove_stream_handler(self, subject: str) -> None:
-        """Serve no more streams on ``subject``; those that are open go on."""
+        """Remove the stream handler of ``subject``. Open streams continue."""
         _check_removed(self._remove_stream_handler(subject), f"streams on {subject!r}")
 
     def remove_stream_prefix_handler(self, prefix: str) -> None:
@@ -277,11 +275,11 @@ class Node(Rotating):
 
     @property
     def peers(self) -> tuple[Peer, ...]:
-        """Who is connected now, dialled by either side."""
+        """The connected peers, inbound and outbound."""
         return tuple(self._peers())
 
     async def peers_changed(self) -> None:
-        """Wait until a peer comes or goes.
+        """Wait until a peer connects or disconnects.
 
         To wait for three of them: ``while len(node.peers) < 3: await node.peers_changed()``.
         """
@@ -343,7 +341,7 @@ class Node(Rotating):
     def subscribe(
         self, subject: str, *, buffer_bytes_max: int = SUBSCRIPTION_BUFFER_BYTES
     ) -> Subscription:
-        """Take the one-way messages of a subject; a subject has one subscriber at a time.
+        """Receive the one-way messages of a subject, which can have one subscription at a time.
 
         While ``buffer_bytes_max`` or more are unread, senders get no further credit. What they
         send with earlier credit is kept as well: nothing is dropped.
@@ -366,30 +364,28 @@ class Node(Rotating):
         protocol: Protocol = "zt/1",
         server_name: str | None = None,
     ) -> Peer:
-        """Dial ``host:port``, ``[v6]:port`` or ``unix:path``; return when the peer has greeted.
+        """Dial ``host:port``, ``[v6]:port`` or ``unix:path``, and return after the handshake.
 
         A link-local address has its zone, by name or index: ``[fe80::1%eth0]:9000``.
 
-        With ``wait=30`` a peer that is not there yet is dialled again for 30 seconds, so that
-        programs can start in any order. Without, the first failure is raised.
+        With ``wait=30``, an unreachable peer is retried for 30 seconds, so that programs can start
+        in any order. By default, the first failure is raised.
 
-        With ``pooled`` the same address gives the same peer, which is dialled again whenever its
-        connection is lost. It is returned at once then, and calls wait until their time-outs.
-        Without, the peer has its own connection and is gone with it; the connection is closed once
-        nothing refers to the peer, its messages or its streams.
+        With ``pooled``, the same address returns the same peer, which reconnects automatically.
+        While it reconnects it is returned immediately, and calls wait until their timeouts. An
+        unpooled peer has its own connection and ends with it; the connection closes once nothing
+        refers to the peer, its messages or its streams.
 
-        Peers are shared only within a ``pool``. Another name gives a second connection to the same
-        address, with bounds of its own, which is dialled again like the first.
+        Peers are shared only within a ``pool``. Another pool name gives a second connection to the
+        same address, with its own flow control.
 
-        ``protocol="zeebe"`` dials a Zeebe node, or a node that takes Zeebe's protocol. Such a peer
-        can be asked and sent to, and knows no streams, metadata or cancelling: `NotSupported` is
-        raised for the first two, and a cancelled request is only forgotten here.
+        ``protocol="zeebe"`` dials with Zeebe's protocol. It supports requests and one-way messages.
+        Streams and metadata raise `NotSupported`, and cancellation does not reach the peer.
 
-        ``server_name`` is the name or address that the listener's certificate must hold, where that
-        is not the one dialled: through a tunnel, a forwarded port or NAT. A member of a cluster is
-        dialled by `Member.address` without it.
+        ``server_name`` is the name or address to verify in the listener's certificate, if it
+        differs from the dialled one, as with a tunnel or NAT. `Member.address` does not need it.
 
-        Cancelled, a pooled dial goes on for the next caller; any other is given up.
+        If the call is cancelled, a pooled dial continues for the next caller; any other is aborted.
 
         Raises `ConnectFailed`, `WrongCluster`, `HandshakeTimeout` or another `TLSError`.
         """
@@ -429,12 +425,12 @@ class Node(Rotating):
         return peer
 
     async def drain(self, timeout: float = DRAIN_TIMEOUT_SECONDS) -> bool:
-        """Take nothing new, tell the peers, and finish what runs for at most ``timeout`` seconds.
+        """Shut down gracefully, giving running calls up to ``timeout`` seconds.
 
-        Returns `True` if everything was finished and the peers have confirmed every one-way message
-        of this node: a handler or a subscription there has it. Otherwise ``statistics()`` tells how
-        many are ``unconfirmed``, and how many that were passed on are ``undelivered``. Cancelled,
-        the node stays in this state.
+        The node stops accepting connections and notifies its peers. Returns `True` if all calls
+        finished and every one-way message was confirmed as delivered to a handler or subscription.
+        Otherwise ``statistics()`` counts the ``unconfirmed`` messages, and the forwarded ones that
+        are ``undelivered``. If the call is cancelled, the node keeps draining.
         """
         check_seconds("timeout", timeout)
         self._drain()
@@ -470,7 +466,7 @@ def _subject(name: str) -> str:
 
 def _check_reserved(name: str) -> None:
     if name.startswith(RESERVED_PREFIX):
-        raise ConfigurationError(f"subjects below {RESERVED_PREFIX} are the package's own")
+        raise ConfigurationError(f"subjects below {RESERVED_PREFIX} are reserved")
 
 
 def _check_removed(was_there: bool, what: str) -> None:
@@ -571,33 +567,33 @@ def open_node(
     zeebe_compression: ZeebeCompression = "none",
     reuse_port: bool = False,
 ) -> AbstractAsyncContextManager[Node]:
-    """Open a node for the time of an ``async with`` block, in a running loop.
+    """Open a node in the running loop, for the duration of an ``async with`` block.
 
-    Every program says where it listens, ``host:port``, ``[v6]:port`` or ``unix:path``; port 0 takes
-    any, and ``None`` only dials. It names its ``cluster``, whose members alone it meets, and itself
-    in it: ``node_id``. ``tls`` is a `TLSConfig`; ``None`` means plaintext.
+    The address is ``host:port``, ``[v6]:port`` or ``unix:path``. Port 0 picks a free port, and
+    ``None`` opens a node that only dials. Peers must have the same ``cluster`` name. ``node_id``
+    names this node. ``tls`` is a `TLSConfig`, or ``None`` for plaintext.
 
-    Some programs need more:
+    Optional settings:
 
-    - ``advertise``, behind NAT or a load balancer: what others dial; port 0 means the bound port.
-    - ``drain_timeout``, with long calls: what runs at the end of the block has so many seconds,
-      whatever is cancelled around it, and is cut then.
-    - ``limits``, with large messages or many peers: see `Limits`.
-    - ``expose_errors``, where callers may see it: they are told what handlers raised.
-    - ``roles``, with certificates that grant them: what the node is for. Peers see it.
-    - ``accept`` and ``dial``, while a cluster changes to TLS node by node: ``accept="permissive"``
-      takes both on one port. A plaintext peer has no verified identity. (docs/reference/tls.md)
-    - ``protocols=("zt/1", "zeebe")`` and ``zeebe_compression``, beside Zeebe: the port also takes
-      its cluster messaging, compressed as its ``messageCompression`` says.
-    - ``protocols=("zt/1", "grpc")``, for programs in other languages: the port also takes gRPC
-      clients, who reach the same handlers. They know no cluster: anyone who may connect may call.
-    - ``reuse_port``, to use several cores: processes that all set it share one TCP port, and the
-      kernel spreads connections over them. Such a node cannot be a member of a cluster.
-    - ``idle``, to trade processor time for latency: ``"spin"`` looks for work for up to 150 µs
-      before it sleeps, ``"adaptive"`` only where that pays, ``"sleep"`` never.
-    - ``handler_budget_ms``, to find slow plain handlers: longer calls are counted and logged.
+    - ``advertise``: the address that others should dial, behind NAT or a load balancer. Port 0
+      means the bound port.
+    - ``drain_timeout``: seconds to wait for running calls on exit, even if the block is cancelled.
+      Remaining calls are then aborted.
+    - ``limits``: message sizes, flow-control windows and timeouts; see `Limits`.
+    - ``expose_errors``: send the text of a handler's exception to its caller.
+    - ``roles``: roles to advertise to peers, which can verify them against the certificate.
+    - ``accept``, ``dial``: the mode of incoming and outgoing connections during a migration to TLS.
+      ``accept="permissive"`` accepts both on one port. A plaintext peer has no verified identity.
+    - ``protocols``: add ``"zeebe"`` to accept Zeebe's cluster messaging on the same port, or
+      ``"grpc"`` for gRPC clients. These name no cluster, so anyone who can connect can call.
+    - ``zeebe_compression``: must match Zeebe's ``messageCompression``.
+    - ``reuse_port``: share one TCP port among all processes that set it; the kernel spreads
+      connections over them. Such a node cannot be a member of a cluster.
+    - ``idle``: whether the loop busy-polls before it sleeps. ``"spin"`` polls for up to 150 µs,
+      ``"adaptive"`` only during ping-pong traffic, and ``"sleep"`` never.
+    - ``handler_budget_ms``: synchronous handlers that take longer are counted and logged.
 
-    Raises `ConfigurationError` for what cannot work, such as ``accept="tls"`` without ``tls``.
+    Raises `ConfigurationError` for invalid settings, such as ``accept="tls"`` without ``tls``.
     """
     if address is not None:
         check_text("address", address, "127.0.0.1:9000")

@@ -1,4 +1,4 @@
-"""Peers: what can be asked of the other side of a connection and sent to it."""
+"""Peers: sending requests, one-way messages and streams."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 class Peer(Link):
     """The other side of a connection.
 
-    A peer that was dialled with ``pooled=True`` is dialled again whenever its connection is lost;
-    any other is gone with its connection.
+    A peer that was dialled with ``pooled=True`` reconnects automatically. Any other ends with its
+    connection.
     """
 
     __slots__ = ("_users",)
@@ -36,7 +36,7 @@ class Peer(Link):
     """How many have connected and not left: a pooled peer is one for all."""
 
     async def __aenter__(self) -> Self:
-        """Connected already: return the peer."""
+        """Return the peer, which is already connected."""
         return self
 
     async def __aexit__(
@@ -45,7 +45,7 @@ class Peer(Link):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Close the connection in order, unless others have connected to the same peer."""
+        """Close the connection gracefully, unless the pooled peer has other users."""
         self._users = getattr(self, "_users", 1) - 1
         if self._users <= 0:
             await self.aclose()
@@ -58,17 +58,17 @@ class Peer(Link):
         timeout: float | None = REQUEST_TIMEOUT_SECONDS,
         metadata: Metadata | None = None,
     ) -> bytes:
-        """Ask the peer and return its answer.
+        """Send a request and return the reply.
 
-        ``timeout`` is in seconds and travels with the request; under Trio the deadline of the
-        scopes around the call does too. While the peer is dialled again the call waits.
+        ``timeout`` is in seconds and is propagated to the peer, as is the deadline of enclosing
+        Trio cancel scopes. The call waits while the peer reconnects.
 
-        Cancelling tells the peer, whose handler is cancelled; an answer that comes nevertheless is
-        dropped. Whether the handler had done its work is not known then.
+        Cancelling the call cancels the peer's handler, and a late reply is dropped. The handler may
+        or may not have done its work.
 
-        Raises `DeadlineExceeded`, `ConnectionLost`, or what the peer answered: `NoHandler`,
-        `HandlerFailure`, `Rejected`, `NotAuthorized`, `Overloaded`, `ShuttingDown`. `Overloaded`
-        is raised here if too many calls wait for the peer already (`Limits.pending_calls_max`).
+        Raises `DeadlineExceeded`, `ConnectionLost`, or the peer's error: `NoHandler`,
+        `HandlerFailure`, `Rejected`, `NotAuthorized`, `Overloaded`, `ShuttingDown`. `Overloaded` is
+        also raised locally if too many calls are queued (`Limits.pending_calls_max`).
         """
         try:
             waiter = self._request(subject, payload, timeout, metadata)
@@ -95,10 +95,9 @@ class Peer(Link):
         timeout: float | None = REQUEST_TIMEOUT_SECONDS,
         metadata: Metadata | None = None,
     ) -> list[bytes | Error]:
-        """Ask many things at once and return the answers in order, each `bytes` or an `Error`.
+        """Send concurrent requests and return the replies in order, each `bytes` or an `Error`.
 
-        One wait for all makes this the fastest way to ask. Cancelling cancels every request that
-        is not answered yet.
+        This is the fastest way to send many requests. Cancelling cancels all that are outstanding.
         """
         try:
             answers = self._request_many(subject, payloads, timeout, metadata)
@@ -124,8 +123,8 @@ class Peer(Link):
         Returns when the message is queued, not when it has arrived. After ``timeout`` seconds it
         raises `DeadlineExceeded`. If it times out or is cancelled, it has sent nothing.
 
-        Under Trio a task that sends on and on lets others run, and notices a cancellation, every
-        0.1 ms. Under asyncio it does so only when it waits.
+        Under Trio, a task that sends continuously yields, and notices cancellation, every 0.1 ms.
+        Under asyncio it yields only when it has to wait.
         """
         if timeout is not None:
             check_seconds("timeout", timeout)
@@ -140,9 +139,9 @@ class Peer(Link):
         *,
         metadata: Metadata | None = None,
     ) -> None:
-        """Send one-way messages in order, waiting for room as often as needed.
+        """Send one-way messages in order, waiting for credit as needed.
 
-        Cancelled while it waits, it has sent some of the messages and not the rest.
+        If it is cancelled, it may have sent only the first messages.
         """
         items, sent = list(payloads), 0
         while (sent := self._send_many(subject, items, sent, metadata)) < len(items):
@@ -153,7 +152,7 @@ class Peer(Link):
     async def wait_room(self, subject: str) -> None:
         """Wait until a message on ``subject`` may be sent again after `WouldBlock`.
 
-        Returns at once if none was refused since there last was room. Cancelling has no effect.
+        Returns immediately if no send is blocked. Cancelling has no side effects.
         """
         await in_turn(self._ticket(subject))
 
@@ -174,32 +173,32 @@ class Peer(Link):
         return Stream(self, subject, payload, metadata)._opened_within(timeout)
 
     async def wait_closed(self) -> None:
-        """Wait until the peer is gone for good. Cancelling has no effect on the peer."""
+        """Wait until the peer is permanently closed. Cancelling has no effect on the peer."""
         if (waiter := self._closing()) is not None:
             await waiter
 
     async def aclose(self) -> None:
-        """Close the connection in order and wait until it is gone.
+        """Close the connection gracefully, and wait until it is closed.
 
-        What waits for this peer fails with `Closed`. Cancelled, it goes on closing.
+        Pending calls to this peer fail with `Closed`. Cancelling does not stop the close.
         """
         self._close()
         await self.wait_closed()
 
     @property
     def tls(self) -> security.TLSSession | None:
-        """What TLS agreed on; none in plaintext or before the first connection."""
+        """The negotiated TLS session; `None` in plaintext or before the first connection."""
         facts = self._tls()
         return None if facts is None else security.session(facts)
 
     @property
     def identity(self) -> security.Identity | None:
-        """Whom the peer's verified certificate names; none if it showed none."""
+        """The names in the peer's verified certificate; `None` if it presented none."""
         tls = self.tls
         return None if tls is None else tls.identity
 
     @property
     def certificate_not_after(self) -> datetime | None:
-        """When the peer's certificate ends to be valid; none if it showed none."""
+        """When the peer's certificate expires; `None` if it presented none."""
         tls = self.tls
         return None if tls is None else tls.certificate_not_after

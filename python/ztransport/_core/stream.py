@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Done:
-    """The result of something that has been done: it may be awaited, and need not be."""
+    """The result of a completed operation. Awaiting it is optional."""
 
     __slots__ = ()
 
@@ -32,14 +32,14 @@ class Done:
 
 
 class Stream(StreamCore):
-    """Messages both ways on one subject, each way with its own credit and end.
+    """A bidirectional stream. Each direction has its own flow control and end.
 
-    Iterating yields the peer's messages as `bytes` until the peer finishes. Asking for the next
-    message acknowledges the ones before, so only one task may read. A handler that returns
+    Iterating yields the peer's messages as `bytes` until the peer finishes. Requesting the next
+    message acknowledges the previous ones, so only one task may read. A handler that returns
     finishes its side.
 
-    Leaving through an exception, with unread messages, or before either side has finished
-    acknowledges nothing more and resets the stream: the peer's next use of it raises.
+    Exiting the block through an exception, with unread messages, or before either side has finished
+    acknowledges nothing more and resets the stream. The peer's next use of it raises.
     """
 
     __slots__ = ("_open_timeout",)
@@ -60,7 +60,7 @@ class Stream(StreamCore):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Leave the stream; what is not over yet is reset."""
+        """Close the stream, and reset it if it is incomplete."""
         if kind is not None:
             self._abort()
         self._leave()
@@ -70,17 +70,16 @@ class Stream(StreamCore):
         return self
 
     async def __anext__(self) -> bytes:
-        """Return the next message. Cancelled while it waits, it has taken none."""
+        """Return the next message. A cancelled call consumes none."""
         while (chunk := self._next()) is None:
             await self._readable()
         return chunk
 
     def batches(self, *, hold: bool = False) -> Batches[bytes]:
-        """Iterate over lists of all messages that have arrived, which is cheaper.
+        """Iterate over lists of the messages that have arrived, which is faster.
 
-        With ``hold`` asking for more acknowledges nothing: `acknowledge` does, once the messages
-        are where they are safe. The sender goes on meanwhile. A stream that is left with messages
-        held is reset.
+        With ``hold``, only `acknowledge` acknowledges messages, for example once they are stored.
+        The sender continues meanwhile. Closing a stream with held messages resets it.
         """
         take = functools.partial(self._batch, hold)
         return Batches(take, self._readable)
@@ -97,9 +96,9 @@ class Stream(StreamCore):
             await in_turn(self._ticket(), functools.partial(self._send, payload), timeout)
 
     async def send_many(self, payloads: Iterable[Payload]) -> None:
-        """Send messages in order, waiting for room as often as needed.
+        """Send messages in order, waiting for credit as needed.
 
-        Cancelled while it waits, it has sent some of the messages and not the rest.
+        If it is cancelled, it may have sent only the first messages.
         """
         items, sent = list(payloads), 0
         while (sent := self._send_many(items, sent)) < len(items):
@@ -129,19 +128,19 @@ class Stream(StreamCore):
             await self._node_changed()
 
     async def wait_room(self) -> None:
-        """Wait until a message may be sent again after a refusal. Cancelling has no effect."""
+        """Wait until there is credit again after a send that would have blocked."""
         await in_turn(self._ticket())
 
     def finish(self) -> Done:
-        """Say that this side sends no more; the peer's side goes on.
+        """End this side's direction. The peer can keep sending.
 
-        It takes effect at once; the result may be awaited.
+        It takes effect immediately; awaiting the result is optional.
         """
         self._finish()
         return Done()
 
     async def acknowledged(self, count: int) -> None:
-        """Wait until the peer has consumed ``count`` of the messages sent on this stream.
+        """Wait until the peer has acknowledged the first ``count`` messages.
 
         Cancelling has no effect on the stream.
         """
@@ -149,18 +148,18 @@ class Stream(StreamCore):
             await waiter
 
     def acknowledgements(self) -> Acknowledgements:
-        """Iterate over how many messages the peer has consumed, each time it is more."""
+        """Iterate over the peer's acknowledged count each time it increases."""
         return Acknowledgements(self)
 
     async def aclose(self) -> None:
-        """Leave the stream as the end of its block does, also while an exception is handled."""
+        """Close the stream as the end of its block does, also during exception handling."""
         if sys.exception() is not None:
             self._abort()
         self._leave()
 
 
 class Acknowledgements:
-    """An asynchronous iterator over a growing count. It misses none, however late it begins."""
+    """An asynchronous iterator over a growing count. It starts with the current value."""
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
@@ -171,7 +170,7 @@ class Acknowledgements:
         return self
 
     async def __anext__(self) -> int:
-        """Return the next count. Cancelled while it waits, it has taken none."""
+        """Return the next count. A cancelled call consumes none."""
         await self._stream.acknowledged(self._count + 1)
         self._count = self._stream.acknowledged_count
         return self._count
@@ -181,7 +180,7 @@ Item = TypeVar("Item")
 
 
 class Batches(Generic[Item]):
-    """An asynchronous iterator over everything that has arrived, list by list."""
+    """An asynchronous iterator over lists of received messages."""
 
     def __init__(
         self, take: Callable[[], list[Item] | None], readable: Callable[[], Waiter]
@@ -194,7 +193,7 @@ class Batches(Generic[Item]):
         return self
 
     async def __anext__(self) -> list[Item]:
-        """Return the next list, never an empty one. Cancelled while it waits, it took nothing."""
+        """Return the next nonempty list. A cancelled call consumes nothing."""
         while (batch := self._take()) is None:
             await self._readable()
         return batch
@@ -203,15 +202,15 @@ class Batches(Generic[Item]):
 class Subscription(Inbox):
     """The one-way messages of one subject, from all peers.
 
-    Iterating yields the messages one by one. A message that is taken gives its sender credit for
-    another, so a slow reader slows the senders of this subject and nobody else. Use it as
-    ``async with node.subscribe(…) as subscription``, or close it yourself.
+    Iterating yields the messages one by one. Consuming a message returns credit to its sender, so a
+    slow reader slows only the senders of this subject. Use it as ``async with node.subscribe(…) as
+    subscription``, or close it explicitly.
     """
 
     __slots__ = ()
 
     async def __aenter__(self) -> Self:
-        """Subscribed already: return the subscription."""
+        """Return the subscription, which is already active."""
         return self
 
     async def __aexit__(
@@ -228,7 +227,7 @@ class Subscription(Inbox):
         return self
 
     async def __anext__(self) -> Message:
-        """Return the next message. Cancelled while it waits, it has taken none."""
+        """Return the next message. A cancelled call consumes none."""
         while (message := self._next()) is None:
             await self._readable()
         return message
@@ -238,9 +237,9 @@ class Subscription(Inbox):
         return Batches(self._messages, self._readable)
 
     def payloads(self) -> Batches[bytes]:
-        """Iterate over lists of payloads, which is the cheapest way.
+        """Iterate over lists of payloads, which is the fastest way to receive.
 
-        From the first list on this subscription keeps nothing but payloads.
+        From the first list on, the subscription keeps only payloads.
         """
         return Batches(self._payloads, self._readable)
 

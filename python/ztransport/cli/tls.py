@@ -26,11 +26,11 @@ AUTHORITY_DAYS = 3650
 LEAF_DAYS = 365
 DAYS_MAX = 36_500
 
-certs = typer.Typer(no_args_is_help=True, help="Certificates for a cluster of your own.")
-tls = typer.Typer(no_args_is_help=True, help="What is wrong with certificates and listeners.")
+certs = typer.Typer(no_args_is_help=True, help="Create and inspect development certificates.")
+tls = typer.Typer(no_args_is_help=True, help="Diagnose certificates and TLS servers.")
 
 Folder = Annotated[Path, typer.Argument(help="Folder of the CA and its certificates.")]
-Json = Annotated[bool, typer.Option("--json", help="One JSON document instead of lines.")]
+Json = Annotated[bool, typer.Option("--json", help="Print JSON instead of text.")]
 Days = Annotated[
     int, typer.Option(min=1, max=DAYS_MAX, help="Validity of the certificates in days.")
 ]
@@ -45,10 +45,10 @@ def _tls() -> None:
 def certs_init(
     folder: Folder,
     nodes: Annotated[list[str] | None, typer.Argument(metavar="NODE=NAME[,NAME]...")] = None,
-    name: Annotated[str, typer.Option(help="The authority's common name.")] = "cluster.local",
+    name: Annotated[str, typer.Option(help="The CA's common name.")] = "cluster.local",
     days: Days = LEAF_DAYS,
 ) -> None:
-    """Make an authority and, for each NODE, a chain and a key for both roles.
+    """Create a CA, and a chain and key for each NODE.
 
     NAME is a host name, an address or a URI: ztransport certs init pki a=127.0.0.1 b=b.example
     """
@@ -78,18 +78,21 @@ def certs_init(
 @certs.command("issue")
 def certs_issue(
     folder: Folder,
-    node: Annotated[str, typer.Argument(help="Name of the two files.")],
+    node: Annotated[str, typer.Argument(help="Base name of the chain and key files.")],
     names: Annotated[list[str], typer.Argument(help="Host names, addresses and URIs.")],
     days: Days = LEAF_DAYS,
     replace: Annotated[bool, typer.Option(help="Replace the node's chain and key.")] = False,
 ) -> None:
-    """Issue NODE.chain.pem and NODE.key.pem for NAMES by the authority in FOLDER."""
+    """Issue a certificate with the CA in FOLDER.
+
+    It writes NODE.chain.pem and NODE.key.pem, for NAMES.
+    """
     from ztransport.certs import load_authority
 
     try:
         authority = load_authority(folder)
     except ValueError as error:
-        raise ConfigurationError(f"{folder}: no authority can be read: {error}") from None
+        raise ConfigurationError(f"{folder}: cannot read the CA: {error}") from None
     if not replace:
         _refuse_replacement(folder, node)
     _say(_issue(authority, node, names, days).write(folder, node))
@@ -144,14 +147,17 @@ def _facts(path: Path, found: x509.Certificate) -> dict[str, str]:
 @tls.command("check")
 def tls_check_command(
     targets: Annotated[list[str], typer.Argument(metavar="FILES | HOST:PORT")],
-    profile: Annotated[str, typer.Option(help="standard, strict, zeebe or spiffe.")] = "standard",
+    profile: Annotated[
+        str, typer.Option(help="Policy: standard, strict, zeebe or spiffe.")
+    ] = "standard",
     trust: Annotated[
-        list[str] | None, typer.Option(help="chain, system or a file; default: chain, or system.")
+        list[str] | None,
+        typer.Option(help="Trusted CAs: a file, chain (default) or system (default for servers)."),
     ] = None,
     password: Annotated[
         str | None, typer.Option(help="env:NAME or file:PATH of the key's password.")
     ] = None,
-    verify_hostname: Annotated[bool, typer.Option(help="Compare names when dialling.")] = True,
+    verify_hostname: Annotated[bool, typer.Option(help="Verify the server's host name.")] = True,
     crl: Annotated[
         list[Path] | None, typer.Option(help="Certificate revocation list; repeatable.")
     ] = None,
@@ -160,7 +166,10 @@ def tls_check_command(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Check a node's chain and key, or dial HOST:PORT; exit code 1 if anything will not work."""
+    """Check a chain and key, or the server at HOST:PORT.
+
+    The exit code is 1 if it finds an error.
+    """
     from ztransport.cli import tls_check
 
     if password is not None and not password.startswith(("env:", "file:")):

@@ -1,7 +1,7 @@
-"""What is wrong with certificates, keys and TLS listeners: every problem at once, with its remedy.
+"""Diagnoses certificates, keys and TLS listeners, and reports every problem with its remedy.
 
-Files are looked through one by one and then loaded as a node would load them, so that what passes
-here opens there. A listener is dialled as a node would dial it.
+Files are inspected one by one and then loaded as a node would load them. A listener is dialled as a
+node would dial it.
 """
 
 from __future__ import annotations
@@ -49,14 +49,14 @@ Trust = tuple["str | Path | bytes", ...]
 
 @dataclass(frozen=True)
 class Finding:
-    """One thing that was found."""
+    """One result of a check."""
 
     severity: Severity
-    """``"error"``: it will not work; ``"warning"``: it works and should be mended."""
+    """``"error"``: it will not work; ``"warning"``: it works but should be fixed."""
     subject: str
     """The file, or the address and what was found there."""
     problem: str
-    """What is the matter."""
+    """The problem."""
     remedy: str = ""
     """What to do about it."""
 
@@ -72,11 +72,11 @@ def has_errors(findings: Sequence[Finding]) -> bool:
 
 @dataclass(frozen=True)
 class Choices:
-    """What a check goes by."""
+    """The options of a check."""
 
     profile: Profile = "standard"
     trust: Trust = ()
-    """Empty: one's own chain for files, the machine's authorities for a listener."""
+    """If empty: the chain itself for files, and the system's CAs for a listener."""
     password: Password | None = None
     verify_hostname: bool = True
     crl_paths: tuple[str | Path, ...] = ()
@@ -196,7 +196,7 @@ def _judge(path: Path, found: x509.Certificate, number: int, profile: Profile) -
     if number == 0:
         yield from _judge_leaf(subject, found, profile)
     elif not _is_authority(found):
-        remedy = "leave it out; put the leaf first and its issuers behind it"
+        remedy = "remove it; put the leaf first and its issuers after it"
         yield Finding("warning", subject, "can issue nothing: it has no CA:TRUE", remedy)
 
 
@@ -216,7 +216,7 @@ def _weakness(found: x509.Certificate) -> str | None:
         if key.curve.name not in ("secp256r1", "secp384r1", "secp521r1"):
             return f"has a key on the curve {key.curve.name}"
     elif not isinstance(key, ed25519.Ed25519PublicKey):
-        return "has a key that TLS 1.3 does not know"
+        return "has a key that TLS 1.3 does not support"
     return None
 
 
@@ -247,8 +247,8 @@ def _judge_leaf(subject: str, found: x509.Certificate, profile: Profile) -> Iter
         remedy = "issue it with keyUsage = digitalSignature"
         yield Finding(strict, subject, "may not sign handshakes", remedy)
     if _is_authority(found):
-        remedy = "issue leaves with an authority of their own"
-        yield Finding(strict, subject, "is an authority's own (CA:TRUE)", remedy)
+        remedy = "issue leaves from a separate CA"
+        yield Finding(strict, subject, "is a CA certificate (CA:TRUE)", remedy)
     if (names := _extension(found, x509.SubjectAlternativeName)) is None:
         remedy = "issue it with subjectAltName, or switch the name check off at dialers"
         yield Finding("warning", subject, "has no names to compare with what is dialled", remedy)
@@ -308,9 +308,9 @@ def _split(severity: Severity, text: str) -> Finding:
 
 
 def check_listener(address: str, choices: Choices) -> list[Finding]:
-    """Dial ``host:port`` as a node would, and look at what it shows.
+    """Dial ``host:port`` as a node would, and inspect its certificate and parameters.
 
-    The dial ends with the greeting: nothing is asked of the listener.
+    The connection ends after the handshake, without a request.
     """
     config = zt.TLSConfig(
         trust=choices.trust or ("system",),
@@ -354,7 +354,7 @@ async def _plaintext_door(address: str) -> list[Finding]:
                 await node.connect(address, pooled=False)
     except zt.WrongCluster:
         remedy = 'set accept="tls" once every node dials with TLS'
-        return [Finding("warning", address, "takes plaintext as well as TLS", remedy)]
+        return [Finding("warning", address, "accepts plaintext as well as TLS", remedy)]
     except (zt.Error, trio.TooSlowError):
         pass
     return []

@@ -1,4 +1,4 @@
-"""What every membership offers, whichever protocol speaks: members, their changes, and commands."""
+"""The membership interface that both protocols share: members, events and commands."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from ztransport.cluster._broker_info import BrokerInfo
 
 MemberState = Literal["alive", "suspect", "dead", "left"]
-"""What is known of a member: ``alive`` and ``suspect`` count as present."""
+"""A member's state. ``alive`` and ``suspect`` count as present."""
 
 EventKind = Literal["joined", "left", "failed", "suspected", "updated"]
 """What happened to a member; ``updated`` also stands for the end of a suspicion."""
@@ -37,38 +37,38 @@ EventKind = Literal["joined", "left", "failed", "suspected", "updated"]
 _PRESENT: Final = frozenset({"alive", "suspect"})
 
 LEAVE_TIMEOUT_SECONDS: Final = 5.0
-"""How long leaving ``open_cluster`` waits until the others were told, unless told otherwise."""
+"""The default time that ``open_cluster`` waits on exit for the leave to be announced."""
 
 ALONE_SECONDS: Final = 5
-"""How long a member with seeds is alone until it logs that."""
+"""The time after which a member that has reached no seed logs a warning."""
 
 ALONE: Final = (
-    "%s has found no other member for %d s and tries on. Its seeds are %s. Unless it is the first "
+    "%s has found no other member for %d s and keeps trying. Its seeds: %s. Unless it is the first "
     "member, check that one of them runs, has the same cluster name and key, and can be reached"
 )
 
 _logger = logging.getLogger("ztransport")
 
 PASSED_MEMBERS_MAX: Final = 65_536
-"""Members that came and went unread, which one reader still hears of; the oldest is forgotten."""
+"""How many members that joined and ended unread a reader remembers. The oldest is dropped."""
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One member as this one sees it."""
+    """A member's entry in the local view."""
 
     name: str
-    """Its name, one of its kind in the cluster: 1 to 255 bytes of UTF-8."""
+    """Its unique name: 1 to 255 bytes of UTF-8."""
     address: str
-    """Where it takes membership traffic, ``host:port``."""
+    """Its address, ``host:port``."""
     state: MemberState
-    """What is known of it."""
+    """Its state."""
     generation: int
-    """Which life of the name it is; a later life has a greater number."""
+    """Its generation, which increases when it restarts."""
     incarnation: int
-    """How often it has spoken up in this life, as far as this member was told."""
+    """Its incarnation, which increases with each refutation or update."""
     properties: Mapping[str, bytes] = field(hash=False)
-    """What it tells about itself."""
+    """The properties that it advertises."""
 
     @property
     def is_present(self) -> bool:
@@ -77,9 +77,9 @@ class Member:
 
     @property
     def broker_info(self) -> BrokerInfo | None:
-        """What it says as a Zeebe broker: partitions, roles, terms; none if it is none.
+        """Its partitions, roles and terms if it is a Zeebe broker, else `None`.
 
-        Raises `ProtocolError` if it says so and cannot be read.
+        Raises `ProtocolError` if the property is malformed.
         """
         return broker_info(self.properties)
 
@@ -96,7 +96,7 @@ class MemberEvent:
 
 @dataclass(frozen=True, slots=True)
 class RotationProgress:
-    """How far the replacement of the cluster key is, as this member sees it."""
+    """The progress of a key rotation, as this member sees it."""
 
     epoch: int
     """The number of the newest key, modulo 256."""
@@ -105,55 +105,55 @@ class RotationProgress:
     present: int
     """Members present, this one among them."""
     installed: int
-    """Those that hold the newest key."""
+    """Members that have the newest key."""
     ready: int
-    """Those that have seen all others hold it."""
+    """Members that have seen all others install it."""
     laggards: tuple[str, ...]
-    """Names of members without it, at most 32: they hold the rotation up and are not cut off."""
+    """The names of up to 32 members without the newest key, which block the rotation."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterStatistics:
-    """Counters since the cluster was opened. A protocol leaves at 0 what it does not have."""
+    """Counters since the cluster was opened. Those that a protocol lacks stay 0."""
 
     members: int = 0
     """Members present now, this one among them."""
     health: int = 0
-    """The local health score of Lifeguard: 0 is sound, 8 the worst."""
+    """Lifeguard's local health score, from 0 (healthy) to 8."""
     loop_lag_ms: float = 0.0
-    """How long the host loop took to answer when it was last asked, or is silent already."""
+    """The event loop's response time at the last check, or its current delay."""
     datagrams_sent: int = 0
     """Messages sent, over either transport."""
     bytes_sent: int = 0
-    """Their bytes, without those of lower layers."""
+    """Bytes sent, excluding lower layers."""
     datagrams_received: int = 0
     """Messages received, dropped ones included."""
     bytes_received: int = 0
-    """Their bytes."""
+    """Bytes received, excluding lower layers."""
     dropped: Mapping[str, int] = field(default_factory=lambda: MappingProxyType({}), hash=False)
     """Messages dropped, by reason; reasons that did not occur are left out."""
     probes: int = 0
-    """Probes begun."""
+    """Probes started."""
     probes_failed: int = 0
-    """Probes that nobody answered."""
+    """Probes without a reply."""
     suspicions: int = 0
-    """Members suspected, by this one or on hearing."""
+    """Suspicions raised by this member or learned from others."""
     refutations: int = 0
     """Accusations against this member that it refuted."""
     deaths: int = 0
-    """Members taken for dead after their time to refute."""
+    """Members declared dead after their suspicion timed out."""
     syncs: int = 0
-    """Exchanges of views begun."""
+    """Anti-entropy exchanges started."""
     rumours_sent: int = 0
     """Rumours written into messages."""
     streams: int = 0
     """Connections in use for this membership that it has dialled."""
     rotation: RotationProgress | None = None
-    """How far a key rotation is; none where nothing is sealed."""
+    """The progress of key rotation; `None` for plaintext gossip."""
 
 
 class Roster:
-    """The members present, and whoever reads their changes."""
+    """The present members, and the readers of their events."""
 
     def __init__(self, own: Member) -> None:
         self.own_name: Final = own.name
@@ -201,11 +201,10 @@ class Roster:
 class MemberEvents:
     """An asynchronous iterator over changes of other members.
 
-    It begins with ``joined`` for every member that is present already, so that nothing is missed
-    in between. Changes of one member that were not read yet become one: what lies between what was
-    read and what is. So a slow reader costs no more than the members themselves, and up to 65,536
-    that came and went, and still learns how each of them ended up: of one that came and went it
-    reads both. Iterating ends when this member has left.
+    It starts with ``joined`` for every present member, so that no change is missed. Unread changes
+    of one member are coalesced, so a slow reader uses bounded memory and still sees each member's
+    final state. A member that joined and ended unread yields both events; up to 65,536 of those are
+    kept. Iteration ends when this member has left.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -222,7 +221,7 @@ class MemberEvents:
         return self
 
     async def __anext__(self) -> MemberEvent:
-        """Return the next change. Cancelled while it waits, it has taken none."""
+        """Return the next change. A cancelled call consumes none."""
         while (event := self._take()) is None:
             if self._cluster._ended:
                 raise self._cluster._failure or StopAsyncIteration
@@ -273,24 +272,24 @@ def changes(before: Member | None, now: Member) -> tuple[MemberEvent, ...]:
 
 
 class KeyRotation(ABC):
-    """A replacement of the cluster key that was begun here.
+    """A key rotation that was started on this member.
 
-    It goes on by itself; awaiting it waits until the old key is forgotten here.
+    It proceeds in the background. Await it to wait until the old key is discarded.
     """
 
     @property
     @abstractmethod
     def progress(self) -> RotationProgress:
-        """How far it is."""
+        """The rotation's progress."""
 
     @property
     def laggards(self) -> tuple[str, ...]:
-        """Names of the members it waits for, at most 32."""
+        """The names of up to 32 members that lack the new key."""
         return self.progress.laggards
 
     @abstractmethod
     def __await__(self) -> Generator[Any, Any, None]:
-        """Wait until all members hold the new key and the old one is forgotten."""
+        """Wait until all members have the new key and the old one is discarded."""
 
 
 class Cluster(ABC):
@@ -318,25 +317,25 @@ class Cluster(ABC):
     def events(self) -> MemberEvents:
         """Read the changes of other members: ``async for event in cluster.events()``.
 
-        The first events tell the members that are present already. There may be several readers.
+        The first events report the members that are already present. There may be several readers.
         """
         return MemberEvents(self)
 
     @abstractmethod
     async def converged(self) -> None:
-        """Wait until this member has joined and all it hears from have the same view."""
+        """Wait until this member has joined and its view matches those it receives."""
 
     @abstractmethod
     def update_properties(self, properties: Mapping[str, bytes | str]) -> Done:
-        """Tell all members other properties. It takes effect at once; it may be awaited."""
+        """Replace this member's properties, effective immediately. Awaiting is optional."""
 
     @abstractmethod
     async def leave(self) -> None:
-        """Leave for good and wait until that was told. Cancelled, it goes on leaving."""
+        """Leave the cluster, and wait until that is announced. Cancelling does not stop it."""
 
     @abstractmethod
     def rotate_key(self, key: bytes) -> KeyRotation:
-        """Begin to replace the cluster key here."""
+        """Start replacing the cluster key on this member with ``key``, 32 random bytes."""
 
     @abstractmethod
     def statistics(self) -> ClusterStatistics:
@@ -366,7 +365,7 @@ class Cluster(ABC):
     def _node_closed(self) -> None:
         """The node is gone, and nothing will come any more."""
         if not self._ended:
-            text = "the node was closed under its membership: leave open_cluster first"
+            text = "the node was closed before its membership: exit open_cluster first"
             self._end(Closed(text))
 
     def _end(self, failure: Error | None) -> None:
@@ -413,4 +412,4 @@ def key_bytes(key: object) -> bytes:
     if isinstance(key, bytes | bytearray | memoryview):
         return bytes(key)
     kind = type(key).__name__
-    raise ConfigurationError(f"a key is 32 bytes, not a {kind}: bytes.fromhex makes them of digits")
+    raise ConfigurationError(f"a key is 32 bytes, not a {kind}: convert hex with bytes.fromhex")
