@@ -60,7 +60,7 @@ class Error(Exception):
 
     @property
     def request(self) -> str:
-        """The failed request, message or stream, with its subject, peer and timeout; may be empty."""
+        """The failed call, with its subject, peer and timeout; may be empty."""
         if self._call is None:
             return ""
         kind, subject, peer, *timeout = self._call

@@ -86,14 +86,14 @@ class Limits:
       other sizes in bytes.
     - With many calls at a time that take long: ``request_window_count``, ``pending_calls_max``.
     - With many subjects or streams at a time: ``subjects_max``, ``streams_max``.
-    - To buffer fewer messages than the byte limits allow: ``subject_window_count``, ``stream_window_count``.
+    - To buffer fewer messages: ``subject_window_count``, ``stream_window_count``.
     - To notice a dead peer sooner, or on a network that is slow: ``ping_interval_ms``,
       ``liveness_timeout_ms``, ``connect_timeout_ms``, ``handshake_timeout_ms``,
       ``hello_timeout_ms``, ``write_stall_ms``.
     - Where certificates or load balancers ask for new connections: ``connection_age_max_ms``,
       ``retire_timeout_ms``.
-    - On a port that untrusted clients can reach: ``connections_max``, ``handshakes_max``,
-      ``handshakes_per_source_max``, ``linger_ms``.
+    - On a port that untrusted clients can reach: ``connections_max``,
+      ``handshakes_max``, ``handshakes_per_source_max``, ``linger_ms``.
     - To match Zeebe's settings: ``zeebe_message_bytes_max`` and
       ``zeebe_heartbeat_interval_ms``.
     """

@@ -173,7 +173,7 @@ async def test_a_listener_that_takes_both_is_found(made: Path) -> None:
     async with zt.open_node("127.0.0.1:0", tls=config(made, "a"), **settings) as node:  # type: ignore[arg-type]
         result = await checked(node.address, "--trust", made / "ca.pem")
     assert result.exit_code == 0
-    assert "takes plaintext as well as TLS" in problems(result)["warning"]
+    assert "accepts plaintext as well as TLS" in problems(result)["warning"]
 
 
 async def test_a_listener_that_wants_a_certificate_is_no_error(made: Path) -> None:

@@ -367,7 +367,7 @@ def test_a_membership_ends_with_its_node(face: Face, protocol: str) -> None:
         async with opened as node, face.zt.open_cluster(node, **chosen) as cluster:
             events = cluster.events()
             await node._shut(0.0)
-            ended = pytest.raises(_errors.Closed, match="leave open_cluster first")
+            ended = pytest.raises(_errors.Closed, match="exit open_cluster first")
             for waiting in (cluster.converged(), anext(events)):
                 with ended:
                     await waiting

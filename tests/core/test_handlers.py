@@ -184,7 +184,7 @@ def test_no_prefix_takes_reserved_subjects(face: Face) -> None:
     async def main() -> None:
         async with pair(face) as (server, peer):
             for prefix in ("zt/", "zt/gossip"):
-                with pytest.raises(face.zt.ConfigurationError, match="the package's own"):
+                with pytest.raises(face.zt.ConfigurationError, match="are reserved"):
                     server.handle_prefix(prefix, note)
             server.handle_prefix("", note)
             await peer.request("orders", b"")

@@ -132,9 +132,11 @@ def test_connections_that_come_and_go_are_logged(
     told = [f"{record.levelname} {record.getMessage()}" for record in caplog.records]
     # What a draining node tells may come after the next connection.
     assert told.count(f"INFO client: connected with server at {addresses[0]}") == 2
-    assert any(f"WARNING client: lost server at {addresses[0]} and dials" in line for line in told)
+    assert any(
+        f"WARNING client: lost server at {addresses[0]} and redials" in line for line in told
+    )
     assert sum("INFO server: connected with client at " in line for line in told) == 2
-    lost = f"WARNING client: cannot reach server at {addresses[0]}, and dials again in "
+    lost = f"WARNING client: cannot reach server at {addresses[0]}, and redials in "
     assert any(line.startswith(lost) for line in told)
 
 
@@ -144,7 +146,7 @@ def test_the_end_of_a_killed_peer_is_not_called_orderly(caplog: pytest.LogCaptur
         log.lost("client", "server at 127.0.0.1:9000", None, 20)
         log.left("client", "server at 127.0.0.1:9000", None)
     assert [line.rpartition(": ")[2] for line in caplog.messages] == [CLOSED] * 2
-    assert "dials it again in 20 ms" in caplog.messages[0]
+    assert "redials in 20 ms" in caplog.messages[0]
 
 
 @every_face

@@ -233,9 +233,9 @@ def _encrypted() -> list[Cell]:
     return [
         Cell("encrypted PKCS#8 PEM, right passphrase", LOADS, pem, password=PASSWORD),
         Cell("encrypted PKCS#8 DER, right passphrase", LOADS, der, password=PASSWORD),
-        Cell("encrypted PKCS#8, wrong passphrase", "another one", pem, password=b"wrong"),
+        Cell("encrypted PKCS#8, wrong passphrase", "it is wrong", pem, password=b"wrong"),
         Cell("encrypted PKCS#8, no passphrase", "give private_key_password", pem),
-        Cell("encrypted PKCS#8, empty passphrase", "another one", pem, password=b""),
+        Cell("encrypted PKCS#8, empty passphrase", "it is wrong", pem, password=b""),
         Cell("PBES1 with 3DES", "is encrypted", forms.sealed_by_pbes1, password=PASSWORD),
         Cell(
             "PBES2 with 3DES",
@@ -258,9 +258,9 @@ def _stores() -> list[Cell]:
 
     return [
         Cell("PKCS#12, right passphrase", LOADS, store, password=PASSWORD),
-        Cell("PKCS#12, wrong passphrase", "another one", store, password=b"wrong"),
+        Cell("PKCS#12, wrong passphrase", "it is wrong", store, password=b"wrong"),
         Cell("PKCS#12, no passphrase", "give private_key_password", store),
-        Cell("PKCS#12, empty passphrase", "another one", store, password=b""),
+        Cell("PKCS#12, empty passphrase", "it is wrong", store, password=b""),
         Cell("PKCS#12 that is not encrypted", LOADS, lambda: p256().store(None)),
         Cell(
             "PKCS#12 with 3DES",

@@ -65,7 +65,7 @@ async def test_c5_a_certificate_no_list_covers(authority: Authority, tmp_path: P
 def test_c5_lists_that_cannot_be_used_are_named(authority: Authority, tmp_path: Path) -> None:
     crl, leaf = tmp_path / "ca.crl", authority.issue(LOOPBACK)
     for content, words in [
-        (authority.revoke([], days=-0.001), "was good until"),
+        (authority.revoke([], days=-0.001), "expired at"),
         (leaf.chain_pem, "X509 CRL"),
         (b"", "is empty"),
         (create_authority("ztransport tests").revoke([]), "did not sign"),

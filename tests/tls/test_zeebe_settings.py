@@ -136,7 +136,7 @@ def test_a_key_store_serves_both(folder: Path, authority: Authority) -> None:
     changed = {BROKER + "KEYSTORE_PASSWORD": "another"}
     wrong = read(folder, yaml, environ=changed)
     assert wrong is not None
-    with pytest.raises(zt.ConfigurationError, match="store.p12.*another one"):
+    with pytest.raises(zt.ConfigurationError, match="store.p12.*it is wrong"):
         wrong.load()
     with pytest.raises(zt.ConfigurationError, match="keyStore.filePath.*choose one"):
         read(folder, yaml + "\n" + " " * 8 + "certificateChainPath: chain.pem")

@@ -1,4 +1,4 @@
-//! What one turn hands to the binding.
+//! The output of one loop iteration for the binding.
 
 use ztransport_proto::event::{Event, Payload};
 use ztransport_proto::fault::Retry;
@@ -9,7 +9,7 @@ use crate::keys::{ConnectionKey, NodeKey, PeerKey};
 use crate::node::PeerInfo;
 use crate::value::Value;
 
-/// What happened to a peer besides messages.
+/// An event of a peer other than a message.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Notice {
@@ -126,7 +126,7 @@ pub enum Poll {
     Yield,
 }
 
-/// Notices and messages of one peer, and the bytes the messages lie in.
+/// The events and messages of one peer, and the buffer that holds the messages.
 #[derive(Debug)]
 pub struct Batch {
     /// Whose they are.

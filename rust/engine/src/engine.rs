@@ -1,5 +1,5 @@
-//! The engine as its user sees it. Each command goes down to the part that it concerns; what the parts
-//! have to say comes up with the next turn.
+//! The engine's public interface. Commands go down to the layer that they concern, and events come
+//! up with the next iteration.
 
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -33,7 +33,7 @@ pub struct EngineSettings {
     pub idle: IdleStrategy,
 }
 
-/// The engine of one host loop: every socket, the clock, and the protocol state of each peer.
+/// The engine of one event loop: all sockets, the clock, and each peer's protocol state.
 ///
 /// Commands only queue; [`poll`](Engine::poll) reads, [`flush`](Engine::flush) writes. It never
 /// blocks and knows nothing of Python.

@@ -1,4 +1,4 @@
-//! What went wrong with a peer, a listener or a call, by whose fault it is.
+//! Errors of peers, listeners and calls.
 
 use std::fmt;
 
@@ -46,7 +46,7 @@ pub enum FailureKind {
     WrongCluster,
 }
 
-/// A failure: with whom, why, and what to do about it.
+/// A failure, with its peer, cause and remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     kind: FailureKind,
@@ -90,8 +90,10 @@ impl Failure {
     /// This machine cannot listen at an address: a matter of settings, whatever the reason is.
     pub(crate) fn listening(address: &str, error: &std::io::Error) -> Failure {
         let remedy = match error.kind() {
-            std::io::ErrorKind::AddrInUse => "end what listens there, or choose another port",
-            std::io::ErrorKind::PermissionDenied => "choose a port or path that is open to all",
+            std::io::ErrorKind::AddrInUse => {
+                "stop the program that listens there, or choose another port"
+            }
+            std::io::ErrorKind::PermissionDenied => "choose a port or path that this user may bind",
             _ => "choose an address of this machine",
         };
         let failure = Failure::os(&format!("cannot listen on {address}"), error).remedied(remedy);
@@ -222,7 +224,7 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Why a command was not taken. Nothing has changed when one is returned.
+/// Why a command was refused. A refused command has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {

@@ -1,4 +1,4 @@
-//! Names for what an engine holds. A key never comes to mean something else.
+//! Handles for the engine's objects. A key is never reused.
 
 /// A peer, dialled or accepted. A dialled one keeps its key while its connections change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -7,8 +7,8 @@ pub struct PeerKey {
     pub(crate) serial: u32,
 }
 
-/// One connection. Ids of requests and streams and numbers of subjects begin anew on each, so they
-/// are always named together with it.
+/// One connection. Request ids, stream ids and subject numbers restart on each connection, so they
+/// always travel with this key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionKey {
     pub(crate) slot: u32,

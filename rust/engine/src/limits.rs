@@ -1,4 +1,4 @@
-//! Every bound of the engine as a named value with its unit last.
+//! The engine's limits. Each name ends in its unit.
 
 use ztransport_proto::limits::GRPC_PATIENCE_MS;
 
@@ -75,7 +75,7 @@ pub const NEXT_ADDRESS_CONNECTED_NANOS: u64 = 1_000_000_000;
 /// Peers of one engine, dialled and accepted.
 pub const PEERS_MAX: usize = 1 << 20;
 
-/// The bounds of a node's connections that a user may set.
+/// The configurable limits of a node's connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkLimits {
     /// From the accepted or connected socket to the end of the TLS handshake. A total, not an idle time.

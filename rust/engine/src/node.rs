@@ -1,4 +1,4 @@
-//! Nodes: one cluster name and identity with its listeners and peers, and what they counted.
+//! A node's settings and statistics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use ztransport_tls as tls;
 use crate::error::{Failure, FailureKind};
 use crate::limits::LinkLimits;
 
-/// What a node is and how its connections are bounded.
+/// A node's identity and connection limits.
 #[derive(Clone, Debug)]
 pub struct NodeSettings {
     /// Peers of another cluster are refused.
@@ -37,7 +37,7 @@ pub struct NodeSettings {
     pub zeebe: ZeebeSettings,
 }
 
-/// What listeners take.
+/// What listeners accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accept {
     /// Plaintext alone.
@@ -48,7 +48,7 @@ pub enum Accept {
     Tls,
 }
 
-/// How a node dials. One that is told to use TLS never falls back.
+/// How a node dials. TLS never falls back to plaintext.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialling {
     /// In plaintext.
@@ -57,7 +57,7 @@ pub enum Dialling {
     Tls,
 }
 
-/// Zeebe's protocol beside ZT/1.
+/// The settings for Zeebe's protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ZeebeSettings {
     /// Whether the listeners take it. Dialling with it is always possible.
@@ -117,7 +117,7 @@ pub struct PeerStatistics {
     pub unconfirmed: u64,
 }
 
-/// Who a peer is.
+/// A peer's identity and addresses.
 #[derive(Clone, Debug)]
 pub struct PeerInfo {
     /// The address that was dialled, or the one the peer came from.

@@ -1,5 +1,5 @@
-//! The parts of the engine, and the one loop over them. Calls go down, from calls to peers to links; what
-//! those above must hear waits in the queues of the parts, and [`Turn::settle`] empties them.
+//! The engine's layers, and one loop iteration over them. Commands go down from calls to peers to
+//! connections. Events wait in each layer's queue until [`Turn::settle`] drains them.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ use crate::os::{Idle, IdleStrategy, Os, Owner, Reactor, Ready, Source};
 use crate::peers::{Nodes, Peers, check_claim, displace_unproven, down};
 use crate::value::Value;
 
-/// All parts of an engine, and where its loop over them stands.
+/// All layers of an engine, and the state of its current iteration.
 pub(crate) struct Turn<O: Os> {
     pub(crate) links: Links<O>,
     pub(crate) nodes: Nodes<O>,
@@ -524,7 +524,7 @@ impl<O: Os> Turn<O> {
     /// The greeting makes the peer, if it may call itself what it does.
     fn greeted(&mut self, connection: ConnectionKey, batch: &mut Batch) {
         if let Err(failure) = check_claim(&self.links, &self.nodes, connection) {
-            let detail = "the node id or a role is not borne out by a certificate";
+            let detail = "the node id or a role does not match the certificate";
             return self.links.refuse_identity(connection, detail, failure);
         }
         // Its handshake may have begun before the lists that are in force now.
@@ -541,7 +541,7 @@ impl<O: Os> Turn<O> {
         let (node, dialled) = (link.node, link.peer);
         let made = dialled.or_else(|| self.peers.accept(links, node, connection));
         let Some(peer) = made else {
-            let text = "as many peers as there may be are connected";
+            let text = "the maximum number of peers is connected";
             let failure = Failure::new(FailureKind::Limit("peers_max"), text);
             return links.close(connection, Close::Lost(failure));
         };

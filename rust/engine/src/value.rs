@@ -1,4 +1,4 @@
-//! Values of the engine's user, so that it needs no tables beside the engine's own.
+//! User data on engine objects, so that the binding needs no tables of its own.
 
 use std::any::Any;
 

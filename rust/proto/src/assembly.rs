@@ -1,4 +1,4 @@
-//! Messages put together from fragments.
+//! Reassembles fragmented messages.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use crate::error::{Error, Reason};
 use crate::event::Metadata;
 use crate::time::{NANOS_PER_SECOND, Time};
 
-/// What a fragment belongs to. One message at most is under way for each.
+/// What a fragment belongs to. Each key has at most one message in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Key {
     /// A request by its id.
@@ -21,7 +21,7 @@ pub(crate) enum Key {
     Stream(u64),
 }
 
-/// How slowly a frame or a message may come.
+/// The minimum rate of a frame or message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
     /// The time for which nothing is asked.
@@ -44,7 +44,7 @@ impl Pace {
 /// Complete messages whose memory is kept: while the driver has one, the next arrives.
 const MESSAGES_KEPT_MAX: usize = 2;
 
-/// A message of which fragments are missing.
+/// A partially received message.
 #[derive(Debug)]
 pub(crate) struct Message {
     /// What has come.
@@ -82,7 +82,7 @@ fn answer_bytes(key: Key, message: &Message) -> u64 {
     }
 }
 
-/// All messages of which fragments are missing.
+/// All partially received messages.
 #[derive(Debug)]
 pub(crate) struct Assembly {
     messages: HashMap<Key, Message>,
@@ -190,7 +190,7 @@ impl Assembly {
         if answers > self.answers_max {
             return Err(Error::new(
                 Reason::AssemblyFull,
-                "too many bytes in unfinished answers",
+                "too many bytes in unfinished replies",
             ));
         }
         self.answers = answers;

@@ -8,7 +8,7 @@ use crate::time::Time;
 /// Entries that are kept although their id is gone, beside as many as are live.
 const STALE_MAX: usize = 64;
 
-/// A heap that forgets lazily: an id that is gone stays until its time or the next clean-up.
+/// A heap with lazy deletion: a removed id stays until its deadline or the next compaction.
 #[derive(Clone, Debug, Default)]
 pub struct Deadlines {
     heap: BinaryHeap<Reverse<(Time, u64)>>,

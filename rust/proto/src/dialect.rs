@@ -1,5 +1,5 @@
-//! Which protocol a connection speaks: one of the codecs behind the same events and commands, found
-//! by the first bytes where it is not known before.
+//! Dispatches to a connection's codec, which is detected from the first bytes if necessary. All
+//! codecs have the same events and commands.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub enum HalfClose {
     Finish,
 }
 
-/// What a new connection may speak.
+/// The protocols that a new connection may use.
 #[derive(Clone, Debug)]
 pub enum Door {
     /// ZT/1 and nothing else.
@@ -71,7 +71,7 @@ pub enum Dialect {
     Undecided(Connection, Box<Undecided>),
 }
 
-/// What a connection is made from once its protocol is known.
+/// The settings from which a codec is built once the protocol is known.
 #[derive(Debug)]
 pub struct Undecided {
     settings: Arc<Settings>,

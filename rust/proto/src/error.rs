@@ -1,4 +1,4 @@
-//! Why a connection ends, by whose fault it is.
+//! The reasons for which a connection closes, and the side at fault.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -142,10 +142,10 @@ impl Reason {
             Self::Truncated => {
                 "the connection was cut: look for a crash or a middlebox at the peer"
             }
-            Self::PeerFault => "look at the peer's log for the reason",
+            Self::PeerFault => "check the peer's log for the reason",
             _ => match self.blame() {
                 Blame::Limit => "raise the limit on this node or make the peer send less",
-                _ => "the peer does not keep to docs/protocol/zt1.md: check its version",
+                _ => "the peer violates docs/protocol/zt1.md: check its version",
             },
         }
     }

@@ -1,4 +1,4 @@
-//! What a connection tells its driver and takes from it, the same for every codec.
+//! The events and commands that all codecs share.
 
 use std::fmt;
 use std::ops::{Deref, Range};
@@ -132,7 +132,7 @@ impl Deref for Metadata {
     }
 }
 
-/// What happened, in the order it happened.
+/// An event of a connection. Events are delivered in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The peer's HELLO is accepted.
@@ -260,7 +260,7 @@ pub enum Event {
     },
 }
 
-/// Who waits for the answer to a request.
+/// The caller that waits for a request's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asker {
     /// The answer comes with it.
@@ -313,11 +313,11 @@ impl fmt::Display for SendError {
             Self::NoShare => f.write_str("the caller's share of the peer's window is full"),
             Self::WouldBlock => f.write_str("the output is full"),
             Self::Unknown => f.write_str("no such request, stream or subject"),
-            Self::Oversize { limit } => write!(f, "longer than the {limit} bytes the peer takes"),
+            Self::Oversize { limit } => write!(f, "longer than the {limit} bytes the peer accepts"),
             Self::Limit(name) => write!(f, "the peer's limit {name} is reached"),
             Self::BadMetadata => f.write_str("the metadata is not a short list of pairs"),
             Self::Closed => f.write_str("the connection is closed"),
-            Self::GoingAway => f.write_str("the peer takes nothing new"),
+            Self::GoingAway => f.write_str("the peer is shutting down"),
             Self::Unsupported(text) => f.write_str(text),
         }
     }

@@ -1,4 +1,4 @@
-//! Fault codes and retry classes: what a peer is told when something did not work.
+//! Fault codes and retry classes.
 
 use std::fmt;
 
@@ -99,10 +99,10 @@ impl fmt::Display for FaultCode {
             Self::DeadlineExceeded => f.write_str("deadline exceeded"),
             Self::Overloaded => f.write_str("overloaded"),
             Self::ShuttingDown => f.write_str("shutting down"),
-            Self::Protocol => f.write_str("protocol broken"),
+            Self::Protocol => f.write_str("protocol violation"),
             Self::Cancelled => f.write_str("cancelled"),
             Self::WrongCluster => f.write_str("wrong cluster"),
-            Self::Limit => f.write_str("limit passed"),
+            Self::Limit => f.write_str("limit exceeded"),
             Self::Unavailable => f.write_str("unavailable"),
             Self::VersionRefused => f.write_str("version refused"),
             Self::Rejected(code) => write!(f, "rejected with code {code:#06x}"),
@@ -111,7 +111,7 @@ impl fmt::Display for FaultCode {
     }
 }
 
-/// Whether asking again is safe, told with every fault (W-42).
+/// Whether a retry is safe. Every fault carries it (W-42).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Retry {
     /// The work was never started: asking again is safe.

@@ -1,4 +1,4 @@
-//! HELLO: what each side tells the other first.
+//! The HELLO frame.
 
 use crate::codec::Reader;
 use crate::error::{Error, Reason};
@@ -11,7 +11,7 @@ pub const VERSION: u16 = 1;
 /// The capability of a node for which the credited bytes of a stream are independent of its count (W-31).
 pub const BYTE_CREDIT: u64 = 1;
 
-/// What a connection says of its node.
+/// What a node advertises in HELLO.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// The name of the cluster, 1 to 255 bytes: both sides must have the same.
@@ -26,7 +26,7 @@ pub struct Settings {
     pub limits: Limits,
 }
 
-/// What the peer said of itself.
+/// What the peer advertised.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// The oldest version of ZT that the peer speaks.
@@ -153,7 +153,8 @@ impl Hello {
         let mut reader = Reader::new(body);
         let mut last = 0;
         while !reader.rest().is_empty() {
-            let (tag, value) = field(&mut reader).ok_or_else(|| bad("a field of HELLO is cut"))?;
+            let (tag, value) =
+                field(&mut reader).ok_or_else(|| bad("a field of HELLO is truncated"))?;
             if tag <= last {
                 return Err(bad("the fields of HELLO do not ascend"));
             }
@@ -205,7 +206,7 @@ impl Hello {
         if !(self.version_min..=self.version).contains(&VERSION) {
             return Err(Error::new(
                 Reason::BadVersion,
-                "no version is spoken by both sides",
+                "the two sides share no protocol version",
             ));
         }
         match self.limits().validate() {

@@ -1,4 +1,4 @@
-//! Messages of more than one fragment, and messages that must stay behind them.
+//! Send queues for fragmented messages, and for the messages that must follow them.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -122,8 +122,8 @@ struct Lane {
     started: bool,
 }
 
-/// One queue for each subject, request, reply and stream that has something to queue. They take
-/// turns, a fragment at a time.
+/// One queue per subject, request, reply and stream with pending output. They are served
+/// round-robin, one fragment at a time.
 #[derive(Debug)]
 pub(crate) struct Lanes {
     lanes: HashMap<Key, Lane>,

@@ -1,8 +1,8 @@
-//! The ZT/1 message protocol, and Zeebe's beside it, as pure state machines.
+//! ZT/1 and Zeebe's messaging protocol as sans-I/O state machines.
 //!
-//! A [`Connection`] or a [`zeebe::Connection`], and a [`Dialect`] of either, turns bytes, commands and a [`Time`] into bytes, [`Event`]s and a next
-//! deadline. It has no clock, no socket and no thread: a driver owns those. The rules it keeps
-//! are the numbered clauses of docs/protocol/zt1.md.
+//! A [`Connection`], a [`zeebe::Connection`] or a [`Dialect`] turns bytes, commands and a [`Time`]
+//! into bytes, [`Event`]s and a next deadline. The driver owns the clock, sockets and threads.
+//! docs/protocol/zt1.md has the numbered clauses.
 // No clock, socket or thread: clippy.toml lists what this bans.
 #![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 

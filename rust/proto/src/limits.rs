@@ -1,4 +1,4 @@
-//! Every bound of the protocol, and the part of them that a node configures.
+//! The limits of the protocol, fixed and configurable.
 
 use std::fmt;
 
@@ -119,8 +119,8 @@ const _: () = {
     assert!(OUTPUT_MARK_BYTES <= OUTPUT_LENT_BYTES_MAX);
 };
 
-/// What one connection tolerates and how long it waits. Counts and bytes of windows are told to
-/// the peer in HELLO and bind what the peer sends.
+/// One connection's limits and timeouts. The windows are advertised in HELLO and constrain what the
+/// peer sends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Bytes of a message: 64 KiB to 1 GiB.

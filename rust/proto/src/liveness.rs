@@ -1,18 +1,18 @@
-//! Signs of life: HELLO in time, pings and their answers, and frames that make progress.
+//! Liveness: the HELLO timeout, keepalive pings, and the minimum rate of frames.
 
 use crate::assembly::Pace;
 use crate::error::{Error, Reason};
 use crate::limits::Limits;
 use crate::time::Time;
 
-/// A frame of which bytes are missing.
+/// A partially received frame.
 #[derive(Clone, Copy, Debug)]
 struct Partial {
     began: Time,
     bytes: usize,
 }
 
-/// What is known of the peer's life.
+/// The liveness state of the peer.
 #[derive(Debug)]
 pub(crate) struct Liveness {
     pace: Pace,

@@ -1,4 +1,4 @@
-//! What waits to be sent: control frames, frames in order, and the order in which they leave.
+//! The send buffer: control frames first, then the other frames in order.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use crate::limits::{HEADER_BYTES, OUTPUT_CHUNK_BYTES, OUTPUT_LENT_BYTES_MAX, OUT
 /// Memory that an idle output keeps.
 const IDLE_BYTES: usize = 4 * 1024;
 
-/// What was given to the driver last.
+/// The output that was last lent to the driver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Lent {
     #[default]

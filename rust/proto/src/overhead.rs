@@ -1,8 +1,8 @@
-//! The budget for frames that carry nothing.
+//! The rate limit for frames without content (W-50).
 
 use crate::time::{NANOS_PER_SECOND, Time};
 
-/// A bucket of tokens that fills with time and with messages that arrive.
+/// A token bucket that refills with time and with received messages.
 #[derive(Clone, Copy, Debug)]
 pub struct Overhead {
     burst: u32,

@@ -17,7 +17,7 @@ fn slot_of(id: u64) -> usize {
     (id as u16).into()
 }
 
-/// One of our requests.
+/// An outgoing request.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     /// 0 while the slot is free.
@@ -40,7 +40,7 @@ struct Load {
     since: u64,
 }
 
-/// Our requests without an answer.
+/// Outgoing requests that await a reply.
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing {
     slots: Vec<Asked>,
@@ -291,7 +291,7 @@ impl Outgoing {
     }
 }
 
-/// What became of a request of the peer so far.
+/// The progress of an incoming request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     /// The slot is free.
@@ -306,7 +306,7 @@ pub(crate) enum Work {
     Answering,
 }
 
-/// One request of the peer.
+/// An incoming request.
 #[derive(Clone, Copy, Debug)]
 struct Taken {
     id: u64,
@@ -336,7 +336,7 @@ pub(crate) enum Admission {
     OverWindow,
 }
 
-/// The peer's requests without an answer.
+/// Incoming requests that await a reply.
 #[derive(Debug, Default)]
 pub(crate) struct Incoming {
     slots: Vec<Taken>,

@@ -1,4 +1,4 @@
-//! What a connection counts.
+//! A connection's counters.
 
 /// Messages and their payload bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Which frame is allowed in which state, and with which fields: the one place that decides.
+//! The state table: which frame is allowed in which state, and with which fields.
 
 use crate::error::{Error, Reason};
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA, SKIPPABLE_MIN};
@@ -15,7 +15,7 @@ pub enum Role {
     Acceptor,
 }
 
-/// Where a connection stands.
+/// A connection's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// The peer's HELLO has not come.

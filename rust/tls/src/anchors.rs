@@ -1,14 +1,13 @@
-//! Whom to believe: authorities that may vouch for others, and certificates known by their bytes.
+//! The trust store: CAs, and certificates that are pinned by their bytes.
 //!
-//! webpki takes any certificate it is handed as an anchor, CA flag or not, and then believes what
-//! that certificate's key signs. A trust file often holds nodes' own certificates, and one's chain
-//! always begins with one; were they anchors, the key of any node could mint peers. So only
-//! version 3 certificates with CA:TRUE become anchors, none of one's own key does, and all others
-//! match as exactly the bytes a peer presents.
+//! webpki accepts any certificate as an anchor, with or without the CA flag. A trust file often has
+//! nodes' own certificates, and a node's chain always starts with one; as anchors, they would let
+//! any node's key issue identities. So only version 3 certificates with CA:TRUE become anchors,
+//! never one with the node's own key. All others are pins.
 //!
-//! An authority whose issuer is trusted too is no anchor either. webpki ends a path at the first
-//! anchor and never asks whether that one was revoked. Here the path goes on to the issuer, whose
-//! revocation lists and limits hold, as they do with OpenSSL.
+//! A CA whose issuer is also trusted is not an anchor. webpki ends a path at the first anchor
+//! without checking its revocation. Here the path continues to the issuer, whose CRLs and
+//! constraints apply, as in OpenSSL.
 
 use std::sync::Arc;
 
@@ -26,7 +25,7 @@ use crate::source;
 
 const TRUST_OPTION: &str = "trust";
 
-/// A certificate that may vouch for others.
+/// A CA certificate.
 #[derive(Debug)]
 pub(crate) struct Authority {
     der: CertificateDer<'static>,
@@ -48,7 +47,7 @@ impl Authority {
     }
 }
 
-/// The certificates that decide about peers.
+/// The trusted CAs and pins.
 #[derive(Debug, Default)]
 pub(crate) struct Anchors {
     /// Where paths end, as webpki takes them: the first of `authorities`, in the same order.
@@ -111,9 +110,7 @@ impl Anchors {
             return Ok(None);
         }
         if webpki::anchor_from_trusted_cert(&der).is_err() {
-            return Ok(Some(
-                "is left out: it cannot be used as an authority; remove it",
-            ));
+            return Ok(Some("is left out: it cannot be used as a CA; remove it"));
         }
         let is_over = certificate.not_after() < keys::now(options)?;
         let has_expired = is_over && options.profile != Profile::Zeebe;
@@ -122,7 +119,7 @@ impl Anchors {
             certificate,
             has_expired,
         }));
-        Ok(has_expired.then_some("has expired and vouches for nobody; remove it"))
+        Ok(has_expired.then_some("has expired and is ignored; remove it"))
     }
 
     /// Puts those authorities first in which paths end: who issued themselves, or have no trusted
@@ -260,7 +257,7 @@ fn system() -> Result<Vec<CertificateDer<'static>>, Error> {
     match found.is_empty() {
         true => Err(Error::configuration(
             TRUST_OPTION,
-            "names the system's authorities, but none were found; install ca-certificates or set \
+            "names the system's CAs, but none were found; install ca-certificates or set \
              SSL_CERT_FILE",
         )),
         false => Ok(found),

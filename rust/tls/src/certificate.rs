@@ -1,4 +1,4 @@
-//! The fields of an X.509 certificate that rustls does not hand out (RFC 5280).
+//! The X.509 fields that rustls does not expose (RFC 5280).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -237,7 +237,7 @@ impl Certificate {
     }
 }
 
-/// What a peer presents, as whom, and when.
+/// The chain that a peer presents, with its purpose and the current time.
 pub(crate) struct Presented<'a> {
     pub(crate) der: &'a CertificateDer<'a>,
     pub(crate) leaf: Certificate,
@@ -265,8 +265,8 @@ fn content(der: &[u8]) -> Vec<u8> {
     any.map(|any| any.value().to_vec()).unwrap_or_default()
 }
 
-/// The subject alternative names, read one by one: one of a kind or an encoding that nobody here
-/// knows does not hide the others.
+/// The subject alternative names. Each is parsed separately, so an unknown kind or encoding does
+/// not hide the others.
 struct Names(Vec<Name>);
 
 impl AssociatedOid for Names {

@@ -1,4 +1,4 @@
-//! The reading of certificates and revocation lists from PEM, DER and PKCS#12.
+//! Reads certificates and CRLs from PEM, DER and PKCS#12.
 
 use rustls::pki_types::CertificateDer;
 use x509_cert::der::{Encode, Header, Reader, SliceReader};

@@ -1,4 +1,4 @@
-//! What a caller chooses: where certificates, key and trust come from, and how strict to be.
+//! TLS options: the sources of certificates, key and trust, and the policy.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ pub const REKEY_RECORDS_MAX: u64 = 1 << 24;
 
 const _: () = assert!(REKEY_RECORDS_DEFAULT < REKEY_RECORDS_MAX);
 
-/// Where certificates, keys or lists come from: PEM, DER or PKCS#12, told apart by their bytes.
+/// A source of certificates, keys or CRLs. PEM, DER and PKCS#12 are detected from the content.
 #[derive(Clone)]
 pub enum Source {
     /// A regular file of at most [`SOURCE_BYTES_MAX`] bytes, read when the material is loaded.
@@ -79,7 +79,7 @@ impl fmt::Debug for Password {
     }
 }
 
-/// A set of certificates to judge peers by.
+/// A set of certificates to verify peers against.
 #[derive(Clone, Debug)]
 pub enum TrustSource {
     /// The certificates of one's own chain.
@@ -90,7 +90,7 @@ pub enum TrustSource {
     Source(Source),
 }
 
-/// How much is asked of certificates beyond a sound path.
+/// The certificate policy beyond a valid path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
     /// X.509 version 3, sound key sizes and algorithms, and an extended key usage, where there is
@@ -120,7 +120,7 @@ pub enum ClientAuth {
     Required,
 }
 
-/// What is asked of the peer's ALPN.
+/// The requirements on the peer's ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alpn {
     /// `zt/1`, unless the options say otherwise.

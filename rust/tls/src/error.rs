@@ -1,4 +1,4 @@
-//! Failures, typed by what happened and by whose fault it is.
+//! TLS errors, typed by cause and by the side at fault.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ pub enum Fault {
     Local,
 }
 
-/// What happened.
+/// The cause of an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
     /// A certificate is not signed by any trusted authority.
@@ -157,7 +157,7 @@ impl Error {
 
     fn what(&self) -> &'static str {
         match &self.kind {
-            ErrorKind::UntrustedIssuer => "certificate is not signed by a trusted authority",
+            ErrorKind::UntrustedIssuer => "certificate is not signed by a trusted CA",
             // One alert stands for both ends of the validity (RFC 8446 section 6.2).
             ErrorKind::CertificateExpired if self.told => "certificate is not valid at this time",
             ErrorKind::CertificateExpired => "certificate has expired",
@@ -166,7 +166,7 @@ impl Error {
             ErrorKind::CertificateRevoked => "certificate was revoked",
             ErrorKind::WrongKeyUsage => "certificate is not for this use",
             ErrorKind::CertificateVersion => "certificate is not of X.509 version 3",
-            ErrorKind::IdentityNotAllowed => "certificate names nobody who is let in",
+            ErrorKind::IdentityNotAllowed => "no name in the peer's certificate is allowed",
             ErrorKind::ClientCertificateRequired => "a certificate is required and none was given",
             ErrorKind::PlaintextPeer => "the peer does not speak TLS",
             ErrorKind::TLSPeer => "the peer speaks TLS where plaintext is expected",
@@ -178,14 +178,14 @@ impl Error {
             // No alert says so; the one that stands for it has the meaning (RFC 8446 section 6.1)
             // that the peer wanted no more of the handshake, whatever it was.
             ErrorKind::HandshakeTimeout if self.told => {
-                "the TLS handshake was given up, as when it takes too long"
+                "the TLS handshake was cancelled, probably after a timeout"
             }
             ErrorKind::HandshakeTimeout => "the TLS handshake took too long",
             ErrorKind::Truncated => "the connection ended without close_notify",
             ErrorKind::BadCertificate => "certificate is unacceptable",
             ErrorKind::Configuration { .. } => "TLS configuration is unusable",
-            ErrorKind::PeerAlert(_) => "the peer gave up",
-            ErrorKind::Protocol => "the peer broke the TLS protocol",
+            ErrorKind::PeerAlert(_) => "the peer aborted",
+            ErrorKind::Protocol => "the peer violated the TLS protocol",
             ErrorKind::EarlyBytesExceeded => "too much was sent before the handshake ended",
             ErrorKind::Closed => "this side has already closed the TLS connection",
         }
@@ -201,8 +201,8 @@ impl ErrorKind {
     fn remedy(&self) -> &'static str {
         match self {
             ErrorKind::UntrustedIssuer => "add the issuing CA to the verifier's trust",
-            ErrorKind::CertificateExpired => "renew it or set the clock right",
-            ErrorKind::CertificateNotYetValid => "set the clock right or wait",
+            ErrorKind::CertificateExpired => "renew it or correct the clock",
+            ErrorKind::CertificateNotYetValid => "correct the clock or wait",
             ErrorKind::NameMismatch => {
                 "dial a name the certificate holds or add the name to its subject alternative names"
             }
@@ -216,7 +216,7 @@ impl ErrorKind {
                  which makes it version 3, or choose the profile zeebe"
             }
             ErrorKind::IdentityNotAllowed => {
-                "add a name of it to allowed_identities, or issue one for an allowed name"
+                "add one of its names to allowed_identities, or issue one for an allowed name"
             }
             ErrorKind::ClientCertificateRequired => {
                 "give the dialer a certificate chain and private key"
@@ -233,7 +233,7 @@ impl ErrorKind {
             ErrorKind::Truncated => "treat what was received as incomplete",
             ErrorKind::BadCertificate => "issue another certificate for this use",
             ErrorKind::Configuration { .. } => "correct it and start again",
-            ErrorKind::PeerAlert(_) => "look into the peer's log",
+            ErrorKind::PeerAlert(_) => "check the peer's log",
             ErrorKind::Protocol => "check what listens at that address",
             ErrorKind::EarlyBytesExceeded => "wait until the connection is established",
             ErrorKind::Closed => "open a new connection",

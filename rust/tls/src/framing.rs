@@ -9,7 +9,7 @@ const HEADER_BYTES: usize = 5;
 /// Longest body rustls takes: 2^14 bytes and the expansion TLS 1.2 allowed.
 const BODY_BYTES_MAX: usize = (1 << 14) + 2048;
 
-/// Follows the record boundaries of one direction.
+/// Tracks the record boundaries of one direction.
 #[derive(Debug, Default)]
 pub(crate) struct Framing {
     header: [u8; HEADER_BYTES],

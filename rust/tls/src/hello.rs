@@ -1,7 +1,7 @@
-//! A listener's first step: the ClientHello.
+//! A listener's check of the ClientHello.
 //!
-//! ALPN is judged here and before any cryptography, because rustls lets a dialer pass that offers
-//! none, and then another protocol's client could be made to speak to us (RFC 9325 section 3.8).
+//! ALPN is checked here, before any cryptography, because rustls accepts a client that offers none.
+//! That would allow cross-protocol attacks (RFC 9325 section 3.8).
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ const ALERT_INTERNAL_ERROR: u8 = 80;
 const ALERT_USER_CANCELED: u8 = 90;
 const ALERT_NO_APPLICATION_PROTOCOL: u8 = 120;
 
-/// Why a dialer is turned away, and the alert record that tells it.
+/// Why a dialer is refused, and the alert record to send.
 pub(crate) struct Refusal {
     pub(crate) error: Error,
     pub(crate) alert: Vec<u8>,

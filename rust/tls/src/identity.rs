@@ -1,4 +1,4 @@
-//! Who is let in: globs over the names of a verified certificate, and SPIFFE ids.
+//! Identity rules: globs over the names of a verified certificate, and SPIFFE ids.
 
 use std::net::IpAddr;
 
@@ -18,7 +18,7 @@ const SCHEME: &str = "spiffe://";
 /// Longest SPIFFE id, in bytes (SPIFFE-ID section 2.3).
 const ID_BYTES_MAX: usize = 2048;
 
-/// Lists of whom to let in and whom not; who is on both stays out.
+/// The allow and deny lists. A denial wins.
 #[derive(Debug)]
 pub(crate) struct Allowed {
     allow: Vec<Glob>,
@@ -62,7 +62,7 @@ impl Allowed {
     }
 }
 
-/// Which names a certificate must have for its owner to be believed a node's id and its roles.
+/// The names that a certificate needs for a claimed node id and roles.
 #[derive(Debug)]
 pub(crate) struct Claims {
     nodes: Vec<(String, String)>,
@@ -290,7 +290,7 @@ pub(crate) fn spiffe_domain(names: &[Name]) -> Result<&str, Error> {
     };
     domain.ok_or_else(|| {
         let detail = format!(
-            "exactly one SPIFFE id is wanted; its names: {}",
+            "exactly one SPIFFE id is required; its names: {}",
             listed(names)
         );
         Error::with_detail(ErrorKind::IdentityNotAllowed, detail)

@@ -1,4 +1,4 @@
-//! One's own certificate chain and private key, checked before anybody sees them.
+//! Loads and validates the node's own certificate chain and private key.
 
 use std::sync::Arc;
 
@@ -17,17 +17,17 @@ use crate::unsupported;
 
 const CHAIN_OPTION: &str = "certificate_chain";
 const KEY_OPTION: &str = "private_key";
-const READ_BY_OTHERS: &str = "can be read by everybody on this machine; take their rights away with \
-     chmod 600, or give the mounted secret the mode 0440";
+const READ_BY_OTHERS: &str = "can be read by everybody on this machine; restrict it with chmod \
+     600, or give the mounted secret the mode 0440";
 const CHANGED_BY_OTHERS: &str = "can be changed by everybody on this machine; chmod 600 it";
 const OPEN_TO_GROUP: &str = "can be read or changed by its group; chmod 600 it";
 
-const TOO_MANY: &str = "has more than 16 certificates, which no peer of ours reads; leave in it the \
-     leaf and its issuers, and name further authorities in trust";
-const TOO_LONG: &str = "has more than 64 KiB of certificates, which no peer reads; leave in it the \
-     leaf and its issuers";
-const TOO_DEEP: &str = "has more than 6 authorities between leaf and root, which no peer of ours \
-     follows; let a higher one issue the leaf, or leave out those that every peer trusts";
+const TOO_MANY: &str = "has more than 16 certificates, which peers refuse; keep only the leaf and \
+     its issuers, and put other CAs into trust";
+const TOO_LONG: &str =
+    "has more than 64 KiB of certificates, which peers refuse; keep only the leaf and its issuers";
+const TOO_DEEP: &str = "has more than 6 intermediate CAs, which peers refuse; let a higher one \
+     issue the leaf, or omit those that every peer trusts";
 /// Most of them that path building follows.
 const ISSUERS_MAX: usize = 6;
 /// Most bytes of a handshake message that rustls takes, less what stands before the chain.
@@ -35,7 +35,7 @@ const CHAIN_BYTES_MAX: usize = 0xffff - 4;
 /// What stands around each certificate (RFC 8446 section 4.4.2).
 const ENTRY_BYTES: usize = 5;
 
-/// What a node shows of itself.
+/// The chains and keys that a node presents.
 #[derive(Debug)]
 pub(crate) struct Own {
     pub(crate) certified: Arc<CertifiedKey>,
@@ -244,7 +244,7 @@ fn depth(leaf: &Certificate, mut issuers: Vec<Certificate>) -> usize {
 
 /// What time certificates are judged at.
 pub(crate) fn now(options: &Options) -> Result<UnixTime, Error> {
-    let unknown = || Error::configuration("clock", "does not say what time it is");
+    let unknown = || Error::configuration("clock", "cannot be read");
     options.clock.current_time().ok_or_else(unknown)
 }
 

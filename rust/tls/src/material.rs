@@ -1,4 +1,4 @@
-//! What connections share: options turned into rustls configurations, once.
+//! The state that connections share: options compiled into rustls configurations.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -40,8 +40,8 @@ const SUITES_OF_RING: [SupportedCipherSuite; 3] = [
     ring::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
 ];
 
-/// Validated certificates, key, trust and choices, to be shared by any number of connections.
-/// Loading anew and handing the new one to later connections is all that a rotation needs.
+/// Validated certificates, key, trust and options, shared by any number of connections. To rotate,
+/// load a new one and use it for later connections.
 pub struct Material {
     pub(crate) server: Option<Arc<ServerConfig>>,
     pub(crate) client: Arc<ClientConfig>,

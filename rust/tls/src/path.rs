@@ -1,4 +1,4 @@
-//! From a presented leaf to somebody we believe.
+//! Builds and verifies the path from a presented leaf to a trust anchor.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::profile::{check_authority, check_form, check_issuer};
 use crate::revocation::{self, Lists};
 use crate::unsupported;
 
-/// Whom a node believes, and what it asks of a path to them.
+/// A node's trust anchors and its path policy.
 #[derive(Debug)]
 pub(crate) struct Trust {
     pub(crate) anchors: Anchors,
@@ -24,8 +24,8 @@ pub(crate) struct Trust {
     pub(crate) profile: Profile,
 }
 
-/// Over whom a leaf was believed: its issuer, that one's issuer, and so on. Revocation lists that
-/// come later are compared with these alone, not with all that the peer presents.
+/// The issuers on a leaf's verified path. Later CRLs are checked against only these, not against
+/// everything that the peer presented.
 #[derive(Debug, Default)]
 pub(crate) struct Issuers {
     between: Vec<CertificateDer<'static>>,
@@ -283,17 +283,16 @@ fn describe(error: &PathError, leaf: &Certificate) -> Error {
             ErrorKind::WrongKeyUsage,
             "its extended key usage lacks the role",
         ),
-        PathError::CaUsedAsEndEntity => Error::with_detail(
-            ErrorKind::WrongKeyUsage,
-            "it is an authority's own (CA:TRUE)",
-        ),
+        PathError::CaUsedAsEndEntity => {
+            Error::with_detail(ErrorKind::WrongKeyUsage, "it is a CA certificate (CA:TRUE)")
+        }
         PathError::NameConstraintViolation => {
-            let detail = "its names are outside the name constraints of an authority above it";
+            let detail = "its names are outside the name constraints of a CA above it";
             Error::with_detail(ErrorKind::BadCertificate, detail)
-                .remedied("issue it for names that its authorities may sign for")
+                .remedied("issue it for names that its CAs may sign for")
         }
         PathError::MaximumPathDepthExceeded => {
-            let detail = "more than 6 authorities lead from it to a trusted one";
+            let detail = "more than 6 intermediate CAs lead from it to a trusted one";
             Error::with_detail(ErrorKind::BadCertificate, detail)
                 .remedied("put one of them into the verifiers' trust, in place of its root")
         }

@@ -1,8 +1,8 @@
 //! PEM (RFC 7468), and the older headers of encrypted keys (RFC 1421).
 //!
-//! Own, because keys must be decoded into memory that is wiped, and because labels that TLS cannot
-//! use still have to be told apart to say why. Errors are fixed words and never quote the text,
-//! which may be a key.
+//! This parser exists because keys must be decoded into memory that is wiped, and because unusable
+//! labels must be recognized to explain the error. Errors never quote the input, which may be a
+//! key.
 
 use base64ct::{Base64, Encoding};
 use zeroize::Zeroizing;

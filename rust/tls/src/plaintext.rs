@@ -1,4 +1,4 @@
-//! Opened bytes on their way out of rustls.
+//! Moves decrypted bytes out of rustls.
 
 use std::io::{self, BufRead};
 

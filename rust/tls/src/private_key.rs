@@ -1,4 +1,4 @@
-//! Private keys in the forms tools write them: told apart, opened, and refused with the reason.
+//! Detects, decrypts and validates private keys in the formats that tools write.
 
 use p12_keystore::Pkcs12Archive;
 use p12_keystore::error::Error as StoreError;
@@ -30,17 +30,17 @@ const NO_KEY: &str = "holds no private key: neither a PEM section of one nor DER
 const NOT_DER: &str = "holds a private key that is not well-formed";
 const NO_PASSWORD: &str = "is encrypted; give private_key_password";
 const WRONG_PASSWORD: &str =
-    "cannot be opened with this private_key_password: it is another one, or the file is damaged";
-const OLD_PASSWORD_FORMAT: &str = "is encrypted in an old way (PBES1 or DEK-Info) that guards it \
-     badly; write it anew with openssl pkcs8 -topk8 -v2 aes-256-cbc";
-const OLD_STORE: &str = "is a PKCS#12 store sealed in an old way (RC2 or 3DES with SHA-1); write it \
-     anew with openssl pkcs12 -export, or keytool of Java 17 and later";
-const DSA: &str = "is a DSA key, which TLS 1.3 has no use for; make an ECDSA, Ed25519 or RSA key";
+    "cannot be opened with this private_key_password: it is wrong, or the file is damaged";
+const OLD_PASSWORD_FORMAT: &str = "is encrypted with a weak legacy scheme (PBES1 or DEK-Info); \
+     convert it with openssl pkcs8 -topk8 -v2 aes-256-cbc";
+const OLD_STORE: &str = "is a PKCS#12 store with legacy encryption (RC2 or 3DES with SHA-1); \
+     convert it with openssl pkcs12 -export, or keytool of Java 17 and later";
+const DSA: &str = "is a DSA key, which TLS 1.3 does not support; make an ECDSA, Ed25519 or RSA key";
 const RSASSA_PSS: &str = "is an RSASSA-PSS key, which is not supported; make a plain RSA key, which \
      TLS 1.3 uses with PSS as well, or an ECDSA one";
 const OPENSSH: &str = "is an OpenSSH key; convert a copy with ssh-keygen -p -m PKCS8";
 
-/// An open key, and the certificates that came with it in one store, leaf first.
+/// A decrypted key, and the certificates from the same store, leaf first.
 pub(crate) struct PrivateKey {
     form: Form,
     der: Zeroizing<Vec<u8>>,
@@ -125,7 +125,7 @@ fn from_pem(text: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'st
     keys.retain(|section| section.label.ends_with("PRIVATE KEY"));
     match keys.pop() {
         None => Err("holds no PEM section of a private key"),
-        Some(_) if !keys.is_empty() => Err("holds more than one private key; leave one"),
+        Some(_) if !keys.is_empty() => Err("holds more than one private key; keep one"),
         Some(key) => from_section(key, password),
     }
 }

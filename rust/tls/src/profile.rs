@@ -1,4 +1,4 @@
-//! What a certificate must say of itself, beyond lying on a sound path.
+//! The checks of each certificate profile, beyond a valid path.
 
 use crate::certificate::{Certificate, Presented, Purpose};
 use crate::config::Profile;
@@ -80,7 +80,7 @@ pub(crate) fn check_authority(
     };
     let depth = between.iter().filter(|one| !one.is_self_issued()).count();
     if authority.path_length().is_some_and(|most| depth > most) {
-        return refused("allows fewer authorities below it");
+        return refused("allows fewer CAs below it");
     }
     match authority.allows(presented.purpose) {
         Some(false) => refused("may not issue for this role, by its extended key usage"),
@@ -121,7 +121,7 @@ fn check_svid(leaf: &Certificate) -> Result<(), Error> {
 
 fn check_not_authority(leaf: &Certificate) -> Result<(), Error> {
     match leaf.has_authority_flag() {
-        true => Err(wrong_usage("it is an authority's own (CA:TRUE)")),
+        true => Err(wrong_usage("it is a CA certificate (CA:TRUE)")),
         false => Ok(()),
     }
 }

@@ -1,7 +1,7 @@
 //! Certificate revocation lists (RFC 5280 section 5).
 //!
-//! Along a path webpki consults them. Leaves that have no path, known by their bytes or of
-//! version 1, are looked up here.
+//! webpki checks them along a path. Leaves without a path, pinned or of version 1, are checked
+//! here.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use crate::source::Content;
 
 const LISTS_OPTION: &str = "crl_paths";
 
-/// The lists of one node.
+/// The CRLs of one node.
 #[derive(Debug)]
 pub(crate) struct Lists {
     /// The newest first: of several that cover a certificate webpki looks at the first.
@@ -45,7 +45,7 @@ struct List {
     since: Duration,
 }
 
-/// Whose list it is. The name does not tell: a renewed authority has that of the old one.
+/// The CA that signed a CRL. Its name is not enough, because a renewed CA keeps the old name.
 #[derive(Debug)]
 enum Signer {
     /// The key of a trusted authority.
@@ -178,7 +178,7 @@ fn read(
         ));
     }
     let warning = format!(
-        "holds a list of {issuer}, who is no trusted authority; trust it, or remove the list"
+        "holds a list of {issuer}, which is not a trusted CA; trust it, or remove the list"
     );
     let warning = signer.is_none().then_some(warning);
     let list = List {
@@ -194,9 +194,9 @@ fn read(
 
 fn check_end(next_update: Option<&Time>, now: UnixTime) -> Result<(), String> {
     match next_update {
-        None => Err("holds a list that does not say until when it is good".to_owned()),
+        None => Err("holds a list without a nextUpdate time".to_owned()),
         Some(end) if end.to_unix_duration().as_secs() < now.as_secs() => Err(format!(
-            "holds a list that was good until {end}; fetch the next one"
+            "holds a list that expired at {end}; fetch the next one"
         )),
         Some(_) => Ok(()),
     }

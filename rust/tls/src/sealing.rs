@@ -1,4 +1,4 @@
-//! The way out: records queued in a rustls connection, counted in bytes and per key.
+//! Outgoing records in a rustls connection, counted in bytes and per key.
 
 use std::io::{self, Write};
 
@@ -18,7 +18,7 @@ const KEY_UPDATE_BYTES: usize = RECORD_OVERHEAD_BYTES + 5;
 /// A sealed alert: level and description.
 const ALERT_BYTES: usize = RECORD_OVERHEAD_BYTES + 2;
 
-/// Seals, and keeps the count of what waits: rustls itself would walk its queue to tell.
+/// Encrypts, and counts the pending bytes, for which rustls would walk its queue.
 #[derive(Debug)]
 pub(crate) struct Sealing {
     rekey_records: u64,

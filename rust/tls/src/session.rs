@@ -1,4 +1,4 @@
-//! What a finished handshake agreed on, and whom it proved.
+//! The negotiated parameters and the verified identity of a handshake.
 
 use rustls::{CipherSuite, CommonState, NamedGroup};
 

@@ -1,7 +1,7 @@
-//! The signature over a certificate or revocation list, checked by itself.
+//! Verifies the signature of a single certificate or CRL.
 //!
-//! webpki does this as part of building a path and reads only version 3; both structures have the
-//! same outer shape (RFC 5280 sections 4.1 and 5.1): what is signed, an algorithm, a signature.
+//! webpki does this only while building a path, and only for version 3. Both structures have the
+//! same outer shape (RFC 5280 sections 4.1 and 5.1): signed data, algorithm and signature.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use x509_cert::der::asn1::{AnyRef, BitStringRef};

@@ -1,4 +1,4 @@
-//! The reading of files and bytes: bounded, whole, and wiped when done.
+//! Reads files and bytes completely, within a size limit, into memory that is wiped.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read};

@@ -1,6 +1,5 @@
-//! Under which second name a listener may be verified, and whether a connection that stands may go
-//! on: what time, new revocation lists and the peer's own claims have to say of the certificates it
-//! was made with.
+//! Checks beyond the handshake's own: an alternative name for a listener, and whether an
+//! established connection's certificates still satisfy the clock, new CRLs and the peer's claims.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! What authorities put into certificates and path building cannot follow.
+//! Names the certificate extensions that path building does not support.
 //!
-//! webpki refuses a path with any of it, rightly, and says no more than that. An operator needs to
-//! know which extension of which certificate it was: a new leaf would have the same issuer.
+//! webpki refuses such a path without details. An operator needs to know the certificate and the
+//! extension, because a new leaf would have the same issuer.
 
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::ext::pkix::name::GeneralName;
@@ -13,10 +13,10 @@ use crate::error::{Error, ErrorKind};
 /// nameConstraints, cRLDistributionPoints, extKeyUsage.
 const FOLLOWED: [u32; 6] = [15, 17, 19, 30, 31, 37];
 
-const TRUST_IT: &str = "put that authority into the verifiers' trust in place of its root, or have it \
+const TRUST_IT: &str = "put that CA into the verifiers' trust in place of its root, or have it \
      issued without this extension, or with the extension not critical";
 const LIMIT_HOSTS: &str =
-    "use an authority that is limited to host names and addresses alone, or not at all";
+    "use a CA without name constraints, or with constraints only on host names and addresses";
 
 /// The first thing on a chain, leaf first, for which no peer of ours will take it.
 pub(crate) fn of_chain(chain: &[&Certificate]) -> Option<Error> {

@@ -1,8 +1,8 @@
-//! How a judgement travels through rustls.
+//! Carries a precise verification error past rustls.
 //!
-//! A verifier can answer rustls only with its own few errors, each of which is also an alert. What
-//! we found is more precise than either, so it waits here until the call that led to the judgement
-//! returns. rustls verifies on the thread, and within the call, that hands it the records.
+//! A verifier can return only rustls' few errors, each of which maps to an alert. The precise error
+//! is kept here until the call returns. That works because rustls verifies synchronously, on the
+//! calling thread.
 
 use std::cell::RefCell;
 use std::sync::Arc;

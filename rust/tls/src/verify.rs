@@ -1,8 +1,7 @@
-//! The judgement over a presented certificate: a path to trust, a form, a name, an identity.
+//! Verifies a presented certificate: path, profile, host name and identity.
 //!
-//! A leaf that is known by its exact bytes needs no issuer and no name, but still its dates, its
-//! purpose, an identity that is let in and, because rustls asks for it through
-//! `verify_tls13_signature`, proof that the peer holds its key.
+//! A pinned leaf needs no issuer or host name. It still needs valid dates, the right purpose, an
+//! allowed identity, and proof of the key, which rustls requests through `verify_tls13_signature`.
 
 use std::net::IpAddr;
 
@@ -24,7 +23,7 @@ use crate::path::{Issuers, Trust};
 use crate::profile::check_leaf;
 use crate::verdict;
 
-/// Judges listeners for dialers and dialers for listeners.
+/// Verifies listeners for dialers, and dialers for listeners.
 #[derive(Debug)]
 pub(crate) struct PeerVerifier {
     trust: Trust,

@@ -1,4 +1,4 @@
-//! Keys and signatures too weak to believe, which path building alone lets pass.
+//! Refuses weak keys and signatures that path building accepts.
 //!
 //! RFC 9325 section 4.5 and NIST SP 800-57: RSA from 2048 bits, elliptic curves from 224 bits,
 //! SHA-2. Exponent 3 and lengths that are no multiple of 8 come from broken generators.

@@ -1,10 +1,10 @@
-//! Calls that wait, by who asked and then by subject: nobody waits behind another caller.
+//! Queued calls by caller and then by subject, so that no caller waits behind another.
 
 use std::collections::{HashMap, VecDeque};
 
 use super::lanes::{Lanes, Offered, REFUSALS_MAX};
 
-/// What waits for one peer. Callers have the names that the peer's codec knows them by.
+/// The queued calls for one peer, under the caller ids of that peer's codec.
 #[derive(Debug)]
 pub(super) struct Callers<T> {
     lanes: HashMap<u64, Lanes<T>>,

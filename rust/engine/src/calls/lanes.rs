@@ -1,4 +1,4 @@
-//! Queues by subject that take turns: one whose first entry is refused lets the others go on.
+//! Round-robin queues by subject. A blocked queue does not hold up the others.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub(super) enum Offered {
     Full,
 }
 
-/// What waits, by subject and in order.
+/// Queued entries, by subject and in order.
 #[derive(Debug)]
 pub(super) struct Lanes<T> {
     lanes: HashMap<Arc<str>, VecDeque<T>>,

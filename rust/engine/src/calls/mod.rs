@@ -1,5 +1,5 @@
-//! Calls: who asked, where each is now, and what waits for a connection or for credit. A node that
-//! passes a call on asks for the connection that it came by: when that ends, its calls do.
+//! Calls: their callers, their location, and the queues for a connection or credit. A forwarded
+//! call belongs to the connection that it arrived on, and ends with it.
 
 mod callers;
 mod lanes;
@@ -39,7 +39,7 @@ pub(crate) struct Request<'a> {
     pub(crate) deadline: Option<Time>,
 }
 
-/// Who waits for an answer.
+/// The caller that waits for a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Asker {
     /// The engine's user, by its token.
@@ -491,7 +491,7 @@ impl Calls {
         ended: &Ended,
     ) {
         let error = ended.failure.clone().unwrap_or_else(|| {
-            let text = "the peer closed before it answered";
+            let text = "the peer closed before it replied";
             Failure::new(FailureKind::ConnectionLost, text)
         });
         self.fail_sent(links, nodes, &ended.unanswered, &error);
@@ -576,7 +576,7 @@ fn find(calls: &Slab<Call>, key: CallKey) -> Option<&Call> {
 fn overdue(limit: Limit, cause: Option<&Failure>) -> Failure {
     let text = match cause.filter(|_| limit == Limit::Connection) {
         Some(cause) => format!(
-            "the deadline passed while the peer was dialled again; the last attempt failed: {cause}"
+            "the deadline passed while reconnecting to the peer; the last attempt failed: {cause}"
         ),
         None => format!("the deadline passed while the call waited for {limit}"),
     };

@@ -1,5 +1,5 @@
-//! Messages that are passed on to another peer without a visit to the binding: a call, whose answer
-//! comes back, and a one-way message, which waits here for room.
+//! Forwards messages to another peer without involving the binding: requests with their replies,
+//! and one-way messages, which wait here for credit.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::peers::{Nodes, Peers};
 
 const LATE: &str = "the deadline passed at the node that forwarded the request";
 
-/// A message to pass on.
+/// A message to forward.
 #[derive(Debug)]
 pub struct Forward<'a> {
     /// The connection it came by.
@@ -34,7 +34,7 @@ pub struct Forward<'a> {
     pub metadata: &'a [u8],
 }
 
-/// A one-way message that waits for room. Its sender gets the credit back when it has left.
+/// A one-way message that waits for credit. Its sender gets credit once it is forwarded.
 #[derive(Debug)]
 pub(super) struct Passed {
     from: ConnectionKey,
@@ -163,7 +163,7 @@ impl Calls {
             }
             message.release(links);
             if let Err(refusal) = sent {
-                let text = format!("the next node does not take it: {refusal:?}");
+                let text = format!("the next hop refused it: {refusal:?}");
                 let node = peers.get(to).map_or(u32::MAX, |peer| peer.node);
                 let failure = Failure::new(FailureKind::Closed, text);
                 tell_undelivered(nodes, node, to, subject, 1, &failure);
@@ -230,7 +230,7 @@ pub(super) fn pass_back<O: Os>(
             };
             let replied = links.command(to, |codec, _| codec.reply(id, body));
             if let Err(Refusal::Oversize { limit }) = replied {
-                let text = format!("the reply is longer than the {limit} bytes the caller takes");
+                let text = format!("the reply is longer than the {limit} bytes the caller accepts");
                 fault(links, to, id, FaultCode::Limit, Retry::Failed, &text);
             }
         }

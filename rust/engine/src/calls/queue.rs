@@ -1,4 +1,4 @@
-//! What waits for one peer, and how much of it there may be.
+//! The bounded queue of calls for one peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::keys::{CallKey, PeerKey};
 use crate::limits::LinkLimits;
 use crate::os::{Os, Owner};
 
-/// What waits for one peer: for a connection, or for credit.
+/// The calls to one peer that wait for a connection or for credit.
 #[derive(Default)]
 pub(super) struct Queue {
     /// Some may have ended meanwhile.

@@ -219,7 +219,7 @@ impl<O: Os> Link<O> {
             ),
             Graceful::Displaced(failure) => {
                 (code, timeout_ms) = (FaultCode::NotAuthorized, self.limits.handshake_timeout_ms);
-                let text = "another peer has proven by certificate to be this node";
+                let text = "another peer has authenticated with this node id";
                 (Shutdown::Draining, CloseReason::Failed(failure), text)
             }
             Graceful::Closed => (

@@ -1,4 +1,4 @@
-//! What stands between a socket and the protocol: nothing, or TLS, with the same verbs.
+//! The layer between a socket and its codec: plaintext or TLS, behind one interface.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(crate) enum Filter {
     Undecided(Box<Undecided>),
 }
 
-/// What a filter is made from once the first bytes are there.
+/// The settings from which a filter is built once the first bytes have arrived.
 pub(crate) struct Undecided {
     material: Arc<tls::Material>,
     alpn: tls::Alpn,

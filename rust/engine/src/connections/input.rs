@@ -1,4 +1,4 @@
-//! How input arrives: read, opened and parsed, one connection at a time; and what their deadlines bring.
+//! Reads, decrypts and parses input, one connection at a time, and handles connection timeouts.
 
 use slab::Slab;
 use ztransport_proto::codec::append;
@@ -54,7 +54,7 @@ impl<O: Os> Links<O> {
 
     /// A socket has broken while it was not read.
     fn broke_unread(&mut self, slot: usize) -> Verdict {
-        let text = "the peer went away while its answers were being made";
+        let text = "the peer disconnected while its requests were running";
         let failure = Failure::new(FailureKind::ConnectionLost, text);
         self.links[slot].break_write_half(self.reactor.now(), failure);
         Verdict::GoesOn
@@ -175,7 +175,7 @@ impl<O: Os> Links<O> {
         link.note_progress(now);
         let leftover = link.carry.len();
         let Some(codec) = &mut link.codec else {
-            let text = "the peer closed the connection before it greeted";
+            let text = "the peer closed the connection before the handshake was complete";
             let early = || Failure::new(FailureKind::ConnectionLost, text);
             return Verdict::Close(Close::Lost(link.take_failure().unwrap_or_else(early)));
         };
@@ -196,7 +196,7 @@ impl<O: Os> Links<O> {
             FailureKind::ConnectionLost => Verdict::Close(Close::Lost(failure)),
             FailureKind::TlsPeer if link.role == Role::Acceptor => {
                 // The answer is a ZT/1 fault in plaintext, by which the dialer knows what it met.
-                let detail = "TLS came to a plaintext listener";
+                let detail = "a plaintext listener received TLS";
                 if let Some(codec) = &mut link.codec {
                     codec.refuse(&ProtocolError::new(Reason::BadPreface, detail));
                 }
@@ -281,7 +281,7 @@ impl<O: Os> Links<O> {
             }
             Phase::Handshaking => {
                 let text = "the TLS handshake did not finish in time";
-                let remedy = "look whether the peer is stuck, or does not speak TLS at all";
+                let remedy = "check whether the peer is stuck, or does not speak TLS at all";
                 let failure = Failure::new(FailureKind::HandshakeTimeout, text).remedied(remedy);
                 // A dialer has no means to tell why it goes, before the listener has answered.
                 if link.role == Role::Dialer {
@@ -291,7 +291,7 @@ impl<O: Os> Links<O> {
                 Verdict::Close(Close::Refused(failure))
             }
             Phase::Open if matches!(link.close_reason, Some(CloseReason::Retired(_))) => {
-                let text = "the connection was replaced, and what ran on it did not end in time: raise retire_timeout_ms";
+                let text = "the connection was replaced, and its running calls did not finish in time: raise retire_timeout_ms";
                 let failure = Failure::new(FailureKind::ConnectionLost, text);
                 link.close_reason = Some(CloseReason::Failed(failure));
                 Verdict::Close(Close::Cancelled)

@@ -29,7 +29,7 @@ const CARRY_BYTES_KEPT: usize = 4 * 1024;
 /// Plaintext of so many bytes is written from where it lies; less is gathered, to be written at once.
 const DIRECT_BYTES_MIN: usize = 16 * 1024;
 
-/// What a connection is made from.
+/// The parts from which a connection is built.
 pub(crate) struct Made<O: Os> {
     pub(crate) socket: O::Socket,
     pub(crate) filter: Filter,
@@ -91,7 +91,7 @@ pub(crate) struct Link<O: Os> {
     pub(super) value: Value,
 }
 
-/// What a look at the socket has brought.
+/// The result of reading the socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Arrived {
     Nothing,
@@ -570,15 +570,16 @@ fn check_first_bytes(role: Role, input: &[u8]) -> Result<(), Failure> {
     let (content, text) = match role {
         Role::Acceptor => (
             0x16,
-            "the peer dials with TLS and this listener takes plaintext",
+            "the peer dials with TLS and this listener expects plaintext",
         ),
         Role::Dialer => (
             0x15,
-            "the listener takes TLS and this side dialled in plaintext",
+            "the listener expects TLS and this side dialled in plaintext",
         ),
     };
     if input.len() >= 2 && input[0] == content && input[1] == 0x03 {
-        let remedy = "give both sides TLS, or neither; in between a listener can be permissive";
+        let remedy =
+            "give both sides TLS, or neither; during a migration, a listener can be permissive";
         return Err(Failure::new(FailureKind::TlsPeer, text).remedied(remedy));
     }
     Ok(())

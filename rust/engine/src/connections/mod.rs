@@ -1,7 +1,7 @@
-//! All connections. Whoever needs one comes through [`Links::with`]: afterwards the list of those with
-//! output, the poller and the alarm follow what the connection needs now.
+//! All connections. Every access goes through [`Links::with`], which then updates the
+//! pending-output list, the poller and the timer.
 //!
-//! What those above must hear waits in one queue, [`Links::news`], which the turn empties.
+//! Events for the layers above wait in one queue, [`Links::news`], which each iteration drains.
 
 mod ending;
 mod filter;
@@ -31,7 +31,7 @@ use crate::limits::OUTPUT_AGE_NANOS_MAX;
 use crate::os::{Os, Owner, Reactor, Socket, Source};
 use crate::value::Value;
 
-/// What those above must hear of a connection.
+/// A connection event for the layers above.
 pub(crate) enum News {
     /// The TCP handshake of a dialled one has ended well.
     Connected(ConnectionKey),
@@ -44,7 +44,7 @@ pub(crate) enum News {
     Ended(Box<Ended>),
 }
 
-/// The last that is known of a connection.
+/// The final state of a closed connection.
 pub(crate) struct Ended {
     pub(crate) connection: ConnectionKey,
     pub(crate) node: u32,
@@ -69,14 +69,14 @@ pub(crate) struct Ended {
     pub(crate) value: Value,
 }
 
-/// What is to become of a connection once what it has brought was handed out.
+/// What happens to a connection after its input has been delivered.
 #[derive(Debug)]
 pub(crate) enum Verdict {
     GoesOn,
     Close(Close),
 }
 
-/// What connections have used up of a turn.
+/// The part of an iteration's budget that connections have used.
 #[derive(Default)]
 pub(crate) struct Used {
     pub(crate) bytes: usize,

@@ -4,7 +4,7 @@ use ztransport_proto::time::Time;
 
 use crate::error::Failure;
 
-/// Where a connection is in its life.
+/// A connection's lifecycle phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// The TCP handshake is under way.

@@ -1,4 +1,4 @@
-//! What the engine does while nothing is ready: whether a host loop looks again before it sleeps.
+//! The idle strategy: whether the event loop busy-polls before it sleeps.
 
 use std::os::fd::BorrowedFd;
 
@@ -41,7 +41,7 @@ impl IdleStrategy {
     }
 }
 
-/// An idle strategy and what it goes by.
+/// An idle strategy and its state.
 #[derive(Debug)]
 pub(crate) struct Idle {
     strategy: IdleStrategy,
@@ -78,12 +78,11 @@ impl Idle {
     }
 }
 
-/// Tells a rally, in which each side waits for the other's one message, from all other traffic.
+/// Detects ping-pong traffic, in which each side waits for the other's single message.
 ///
-/// In a rally every turn has one message and the next comes soon; in a stream of independent
-/// messages some turn in a few has two. What a spin then costs is checked by what it finds: one
-/// that finds nothing, or many that find something late, are followed by turns without a spin,
-/// twice as many each time. So a guess that is wrong costs little however long it stays wrong.
+/// Every iteration then has one message and the next follows soon, whereas pipelined traffic often
+/// has two. A poll that finds nothing, or several that find something late, cause an exponentially
+/// growing number of iterations without polling. A wrong guess therefore costs little.
 #[derive(Debug)]
 struct Rally {
     /// When the last turn with messages ended.

@@ -1,7 +1,7 @@
-//! What the engine needs from the system below it: sockets, a poller, a clock and a random seed.
+//! The engine's interface to the system: sockets, a poller, a clock and a random seed.
 //!
-//! [`System`](crate::System) is the real one. A simulator implements the same trait and so drives
-//! the engine that ships.
+//! [`System`](crate::System) is the real implementation. The simulator provides another, and so
+//! runs the production engine.
 
 mod idle;
 mod reactor;
@@ -22,7 +22,7 @@ pub(crate) use idle::Idle;
 pub(crate) use reactor::{Owner, Reactor};
 pub(crate) use system::{entropy, remove_socket_file, wall_clock_ms};
 
-/// What a registered socket is: its slot and the serial that tells it from an earlier owner.
+/// A registered socket: its slot, and a serial that distinguishes it from the slot's earlier users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// A connection.
@@ -199,7 +199,7 @@ pub trait Socket: io::Write + Sized {
     }
 }
 
-/// A clock with one alarm.
+/// A clock with one timer.
 pub trait Clock {
     /// The time since the clock was made.
     fn now(&self) -> Time;

@@ -1,4 +1,4 @@
-//! The system as one engine uses it: its sockets, one clock with all deadlines, and random numbers.
+//! One engine's use of the system: its sockets, its deadlines and random numbers.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -10,7 +10,7 @@ use super::{Clock, Os, Source};
 use crate::error::Failure;
 use crate::keys::{ConnectionKey, PeerKey};
 
-/// Whose deadline it is.
+/// The owner of a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Owner {
     Connection(ConnectionKey),
@@ -21,7 +21,7 @@ pub(crate) enum Owner {
     Wake,
 }
 
-/// A system and what an engine keeps of it.
+/// A system and the engine's state for it.
 pub(crate) struct Reactor<O: Os> {
     pub(crate) os: O,
     deadlines: Deadlines<O::Clock>,
@@ -136,7 +136,7 @@ impl<O: Os> Reactor<O> {
     }
 }
 
-/// One alarm for all deadlines, set only when the earliest one moves earlier.
+/// One timer for all deadlines, rearmed only when the earliest moves earlier.
 struct Deadlines<C> {
     clock: C,
     due: BinaryHeap<Reverse<(Time, Owner)>>,

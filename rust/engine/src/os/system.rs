@@ -1,5 +1,5 @@
-//! The real system: Linux's stream sockets, TCP over IPv4 and IPv6 and Unix, a timer descriptor, and
-//! one epoll descriptor in level mode, which is the only thing a host loop waits for.
+//! The Linux implementation: TCP and Unix sockets, a timer descriptor, and one level-triggered
+//! epoll descriptor, which is all that the event loop watches.
 
 use std::io;
 use std::mem::MaybeUninit;

@@ -1,4 +1,4 @@
-//! What comes in at the listeners, what is turned away, and how accepting survives a system in trouble.
+//! Accepts and refuses connections, and recovers from accept errors.
 
 use std::io;
 use std::net::IpAddr;
@@ -32,7 +32,7 @@ impl<O: Os> Nodes<O> {
                 AcceptFailure::Pause => {
                     self.count_closed(node, "accept_paused");
                     let remedy = "raise the limit of open files, or lower connections_max";
-                    let what = "nobody can connect";
+                    let what = "cannot accept connections";
                     let error = Failure::os(what, &error).remedied(remedy);
                     self.tell(node, PeerKey::default(), Notice::Refused { error });
                     self.drop_oldest_unproven(links, None);
@@ -132,7 +132,7 @@ impl<O: Os> Nodes<O> {
             Some(_) => "handshakes_per_source_max",
         };
         if let Some(oldest) = self.unproven.remove(index) {
-            let text = "too many handshakes are under way: the oldest made room";
+            let text = "too many handshakes are in progress: the oldest was closed";
             let failure = Failure::new(FailureKind::Limit(name), text);
             links.close(oldest, Close::Lost(failure));
         }

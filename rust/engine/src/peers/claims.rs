@@ -1,4 +1,4 @@
-//! Who a peer says it is, and whether it may: judged when it has greeted and before it is answered.
+//! Verifies a peer's claimed identity, after its HELLO and before ours.
 
 use ztransport_proto::table::Role;
 use ztransport_tls::ErrorKind;
@@ -44,7 +44,7 @@ fn check_not_held<O: Os>(links: &Links<O>, link: &Link<O>, node_id: &str) -> Res
         return Ok(());
     }
     let cause = format!(
-        "the peer shows no certificate and claims to be node {node_id:?}, which is connected with one"
+        "the peer presents no certificate and claims to be node {node_id:?}, which is connected with one"
     );
     Err(not_allowed(
         cause,
@@ -72,7 +72,7 @@ pub(crate) fn displace_unproven<O: Os>(
     };
     let found = links.iter().filter(displaced);
     let found: Vec<ConnectionKey> = found.map(|other| other.key).collect();
-    let text = "another peer has proven by certificate to be this node";
+    let text = "another peer has authenticated with this node id";
     for other in found {
         let failure = not_allowed(text.to_owned(), "let it dial with TLS");
         links.shut_down(other, Graceful::Displaced(failure));
@@ -86,7 +86,7 @@ fn check_unproven(settings: &NodeSettings, node_id: &str) -> Result<(), Failure>
             format!(
                 "the peer speaks plaintext, so that nothing proves that it is node {node_id:?}"
             ),
-            "let both sides use TLS, or ask for identities when all nodes do",
+            "let both sides use TLS, or require identities only once all nodes do",
         )),
         _ => Ok(()),
     }

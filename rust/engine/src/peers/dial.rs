@@ -1,4 +1,4 @@
-//! How a peer is dialled, again and again: its addresses in a race, and a random wait between attempts.
+//! Dialling and redialling: an address race, and jittered backoff between attempts.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -55,7 +55,7 @@ impl DialOptions<'_> {
     };
 }
 
-/// A dialled peer's way to its next connection.
+/// The dialling state of a peer.
 pub(super) struct Dial {
     pub(super) address: Address,
     pub(super) is_pooled: bool,
@@ -84,8 +84,8 @@ pub(super) enum Attempt {
     BackingOff(Time),
 }
 
-/// Addresses of one name that are tried one after the other, without waiting for one that is silent:
-/// the next begins after a short time (RFC 8305, section 5). The first that greets wins.
+/// A race among the addresses of one name, with staggered starts (RFC 8305, section 5). The first
+/// to complete the handshake wins.
 pub(super) struct Race {
     pub(super) runners: Vec<ConnectionKey>,
     pub(super) candidates: VecDeque<SockAddr>,

@@ -1,6 +1,5 @@
-//! Peers: what a user talks to. A dialled peer keeps its key while its connections change: it has the
-//! one in use, the one that is being dialled, and those that were replaced and finish what runs. An
-//! accepted peer has one connection.
+//! Peers. A dialled peer keeps its key while its connections change: the current one, the one being
+//! dialled, and replaced ones that are draining. An accepted peer has one connection.
 
 mod accept;
 mod claims;
@@ -59,7 +58,7 @@ impl Peer {
     }
 }
 
-/// A peer that is gone for good.
+/// A peer that is permanently closed.
 pub(crate) struct Gone {
     pub(crate) peer: PeerKey,
     pub(crate) node: u32,

@@ -1,5 +1,5 @@
-//! By which names peers are verified, where their certificates do not hold their addresses: in
-//! Kubernetes they name hosts.
+//! The names by which peers are verified when their certificates lack their addresses, as in
+//! Kubernetes.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Nodes: what they are, where they listen, whom they turn away, and what they have counted.
+//! Nodes with their listeners and counters.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
@@ -47,7 +47,7 @@ pub(crate) struct Node {
     pub(crate) value: Value,
 }
 
-/// What a node counted since it was opened.
+/// A node's counters since it was opened.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counters {
     pub(super) accepted: u64,
@@ -72,7 +72,7 @@ pub(super) struct Listener<O: Os> {
     pub(super) paused: bool,
 }
 
-/// All nodes and listeners of an engine, and what its user is to be told.
+/// All nodes and listeners of an engine, and their pending events.
 pub(crate) struct Nodes<O: Os> {
     pub(super) nodes: Slab<Node>,
     pub(super) listeners: Slab<Listener<O>>,
@@ -263,7 +263,7 @@ impl<O: Os> Nodes<O> {
         let needs_chain = entry.settings.accepts() != Accept::Plaintext && is_listening;
         let refuse = |text| Err(Failure::new(FailureKind::Configuration, text));
         if entry.settings.tls.is_none() {
-            return refuse("this node was opened without TLS: there is nothing to load again");
+            return refuse("this node was opened without TLS: there is nothing to reload");
         }
         if needs_chain && !material.can_listen() {
             return refuse("a node that listens needs a certificate chain and its private key");
@@ -534,7 +534,7 @@ fn check_cluster(cluster: &str) -> Result<(), Failure> {
     let bytes = ztransport_proto::zeebe::preamble(cluster);
     if bytes.starts_with(&TLS_HELLO) || bytes == ztransport_proto::frame::PREFACE[..4] {
         let text = format!(
-            "the cluster name {cluster:?} cannot be told from another protocol's first bytes: choose another name"
+            "the cluster name {cluster:?} cannot be distinguished from another protocol's first bytes: choose another name"
         );
         return Err(Failure::new(FailureKind::Configuration, text));
     }

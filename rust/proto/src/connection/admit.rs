@@ -1,4 +1,4 @@
-//! Whether a message may begin: ids, windows and subjects.
+//! Admission of an incoming message: checks its id, window and subject.
 
 use super::Connection;
 use super::message::{First, key_of};

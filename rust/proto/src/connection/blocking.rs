@@ -1,4 +1,4 @@
-//! The sender's side of flow control: what is refused, and when it may try again.
+//! The sender's side of flow control: what is blocked, and when it may retry.
 
 use super::Connection;
 use crate::event::{Event, SendError};
@@ -6,7 +6,7 @@ use crate::flow_control::{Blocked, Claim, Flow, Limit, Need, Sender, Waiters, Wi
 use crate::frame::{Header, Kind};
 use crate::time::Time;
 
-/// Everything that was refused. Each gets one event.
+/// Everything that is blocked. Each entry gets one event.
 #[derive(Debug, Default)]
 pub(super) struct Blocking {
     pub(super) flows: Waiters,
@@ -20,7 +20,7 @@ pub(super) struct Blocking {
     last: Blocked,
 }
 
-/// What refused requests wait for. The driver queues them.
+/// What blocked requests wait for. The driver queues the requests.
 #[derive(Debug, Default)]
 pub(super) struct RequestWaits {
     pub(super) credit: bool,

@@ -1,4 +1,4 @@
-//! Commands: requests, answers, one-way messages and GOAWAY; and bytes out.
+//! Outgoing requests, replies, one-way messages and GOAWAY.
 
 use bytes::Bytes;
 

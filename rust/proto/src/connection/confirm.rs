@@ -1,5 +1,5 @@
-//! One-way messages when a side leaves: each side confirms at once what it has delivered, so that the
-//! side that leaves knows when it may close (W-43).
+//! CONFIRM during a graceful shutdown: each side reports the one-way messages that it has
+//! delivered, so that the closing side knows when it may close (W-43).
 
 use super::Connection;
 use super::input::Frame;
@@ -8,7 +8,7 @@ use crate::error::{Error, Reason};
 use crate::frame::{Header, Kind, LAST};
 use crate::table::Phase;
 
-/// What both sides have said with CONFIRM.
+/// The CONFIRM counts of both sides.
 #[derive(Debug, Default)]
 pub(super) struct Farewell {
     /// The peer's one-way messages that our application has.

@@ -1,4 +1,4 @@
-//! Frames in that are not messages: HELLO, SUBJECT, FAULT, CANCEL, PING, PONG and GOAWAY.
+//! Incoming control frames: HELLO, SUBJECT, FAULT, CANCEL, PING, PONG and GOAWAY.
 
 use super::Connection;
 use super::input::Frame;

@@ -11,7 +11,7 @@ use crate::frame::{Header, Kind, credit_body, read_credit};
 use crate::stream::Demand;
 use crate::time::Time;
 
-/// What the peer has not been sent yet.
+/// Credit that has not been sent to the peer yet.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     /// Flows with something to report after BLOCKED.

@@ -1,4 +1,4 @@
-//! What is done with a message when all of it is there.
+//! Delivers complete messages.
 
 use super::Connection;
 use crate::assembly::Key;
@@ -73,7 +73,7 @@ impl Connection {
             return self.decline(
                 id,
                 FaultCode::DeadlineExceeded,
-                "the deadline passed on the way",
+                "the deadline passed in transit",
             );
         }
         self.taken.start(id, deadline);
@@ -119,7 +119,7 @@ impl Connection {
         if self.output.lanes.contains(Key::Request(id)) {
             return Err(Error::new(
                 Reason::WrongState,
-                "an answer comes before all of its request",
+                "a reply arrived before its request was fully sent",
             ));
         }
         match self.asked.answer(id, &mut self.ours) {

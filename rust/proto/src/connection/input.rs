@@ -1,4 +1,4 @@
-//! Bytes in: the preface, the cut into frames, and the short ways for the common ones.
+//! Input: the preface, framing, and fast paths for common frames.
 
 use std::ops::Range;
 
@@ -19,7 +19,7 @@ const REQUEST: u8 = Kind::Request as u8;
 const REPLY: u8 = Kind::Reply as u8;
 const SEND: u8 = Kind::Send as u8;
 
-/// A whole frame where it stands in the input.
+/// A complete frame in the input buffer.
 #[derive(Clone, Copy)]
 pub(super) struct Frame<'a> {
     pub(super) header: Header,
@@ -108,11 +108,11 @@ impl Connection {
         if leftover > 0 || !self.assembly.is_empty() {
             return Err(Error::new(
                 Reason::Truncated,
-                "the bytes end inside a message",
+                "the input ends inside a message",
             ));
         }
         if !self.greeted {
-            return Err(Error::new(Reason::NoHello, "the bytes end before HELLO"));
+            return Err(Error::new(Reason::NoHello, "the input ends before HELLO"));
         }
         Ok(())
     }
@@ -168,7 +168,7 @@ impl Connection {
         if length > FRAME_BODY_BYTES_MAX {
             return Err(Error::new(
                 Reason::Oversize,
-                "a frame is longer than any may be",
+                "a frame exceeds the maximum length",
             ));
         }
         if input.len() - start < length {

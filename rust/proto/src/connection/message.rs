@@ -1,4 +1,4 @@
-//! Messages in: first fragments and the fragments behind them.
+//! Incoming first and continuation fragments.
 
 use std::ops::Range;
 

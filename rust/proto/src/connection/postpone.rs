@@ -1,5 +1,4 @@
-//! Requests of a peer that does not read its answers wait, so that what it makes us hold stays bounded
-//! (W-59).
+//! Holds back the requests of a peer that does not read its replies, to bound memory (W-59).
 
 use super::Connection;
 use crate::event::Event;

@@ -1,4 +1,4 @@
-//! Deadlines: what is due at a time, and when to come back.
+//! Fires due timers and computes the next deadline.
 
 use super::Connection;
 use crate::error::Error;

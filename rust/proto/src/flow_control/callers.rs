@@ -29,7 +29,7 @@ impl Load {
     }
 }
 
-/// What a peer holds of all requests, and may.
+/// The current and maximum load of all requests at a peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     window: u32,
@@ -57,7 +57,7 @@ impl Bounds {
     }
 }
 
-/// Requests that are passed on and have no answer, cancelled ones included.
+/// Forwarded requests without a reply, including cancelled ones.
 #[derive(Debug, Default)]
 pub(crate) struct Callers {
     /// By caller and subject. `NOBODY` has those of all callers, `None` those of all subjects.

@@ -1,4 +1,4 @@
-//! Blocked flows, and the order in which they go on. No step looks at all of them.
+//! Blocked flows, and the order in which they resume. No operation scans all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

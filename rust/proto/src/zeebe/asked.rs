@@ -1,4 +1,4 @@
-//! Our requests without an answer, by the ids they have on the wire: 1, 2, 3 and so on.
+//! Outgoing requests that await a reply, by wire id.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,7 @@ struct Entry {
     position: u64,
 }
 
-/// What an answer belongs to.
+/// What a reply belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answered {
     /// The request with this token.
@@ -24,7 +24,7 @@ pub(super) enum Answered {
     Unknown,
 }
 
-/// The table.
+/// The table of outgoing requests.
 #[derive(Debug, Default)]
 pub(super) struct Asked {
     waiting: HashMap<u64, Entry>,

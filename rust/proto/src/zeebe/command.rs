@@ -1,4 +1,4 @@
-//! Commands: requests, answers and one-way messages; and bytes out.
+//! Outgoing requests, replies and one-way messages.
 
 use super::deliver::status;
 use super::{Connection, Stage, heartbeat, wire};

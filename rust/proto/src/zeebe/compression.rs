@@ -1,4 +1,4 @@
-//! GZIP and SNAPPY over all bytes behind the handshake, as a node is told: nothing is negotiated.
+//! GZIP and SNAPPY over all bytes after the handshake. Compression is configured, not negotiated.
 
 use std::io::Read;
 
@@ -7,7 +7,7 @@ use flate2::{Compress, Crc, Decompress, FlushCompress, FlushDecompress, Status};
 use crate::error::{Error, Reason};
 use crate::limits::{ZEEBE_UNPACK_BYTES, ZEEBE_UNPACK_RATIO_MAX};
 
-/// How the bytes behind the handshake are compressed, both ways.
+/// The compression of both directions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Compression {
     /// Not at all.
@@ -98,8 +98,7 @@ fn deflate(state: &mut Compress, bytes: &[u8], packed: &mut Vec<u8>) {
     }
 }
 
-/// Unpacks what the peer sends, a bounded step at a time, and refuses what unpacks to far more than
-/// it is.
+/// Decompresses input in bounded steps, and refuses decompression bombs.
 pub(super) struct Unpacker {
     stream: Stream,
     /// Bytes before and after.
@@ -174,7 +173,7 @@ impl Unpacker {
         self.packed += taken as u64;
         self.unpacked += (out.len() - before) as u64;
         if self.unpacked > self.packed * ZEEBE_UNPACK_RATIO_MAX + self.allowance {
-            let detail = "compressed bytes unpack to more than a hundred times as many";
+            let detail = "the input expands more than a hundredfold";
             return Err(Error::new(Reason::Oversize, detail));
         }
         Ok(taken)
@@ -208,7 +207,7 @@ impl Gunzip {
         };
         if header[..=GZIP_FLAGS_AT] != GZIP_HEADER[..=GZIP_FLAGS_AT] {
             return Err(bad(
-                "the peer's stream is not plain gzip: do both sides compress alike?",
+                "the peer's stream is not plain gzip: do both sides use the same compression?",
             ));
         }
         self.stage = Stage::Body;
@@ -256,7 +255,8 @@ fn unpack_chunk(
     };
     let length = u32::from_le_bytes([*low, *middle, *high, 0]) as usize;
     if length > SNAPPY_CHUNK_BYTES_MAX {
-        let detail = "a Snappy chunk is longer than any may be: do both sides compress alike?";
+        let detail =
+            "a Snappy chunk exceeds the maximum length: do both sides use the same compression?";
         return Err(Error::new(Reason::Oversize, detail));
     }
     let Some(chunk) = input.get(..SNAPPY_HEADER_BYTES + length) else {
@@ -265,9 +265,9 @@ fn unpack_chunk(
     let source = decoder.get_mut();
     (source.bytes, source.at) = (chunk.to_vec(), 0);
     // A chunk never has more than 64 KiB inside: the decoder refuses it.
-    decoder
-        .read_to_end(out)
-        .map_err(|_| bad("the peer's stream is not Snappy: do both sides compress alike?"))?;
+    decoder.read_to_end(out).map_err(|_| {
+        bad("the peer's stream is not Snappy: do both sides use the same compression?")
+    })?;
     Ok(chunk.len())
 }
 

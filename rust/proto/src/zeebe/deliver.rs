@@ -1,4 +1,4 @@
-//! What arrived: requests, replies, heartbeats, and what is refused of them.
+//! Delivers or refuses incoming requests, replies and heartbeats.
 
 use super::asked::Answered;
 use super::input::{Came, WRONG_DIRECTION};

@@ -1,4 +1,4 @@
-//! Bytes in: the handshake, unpacking, and the cut into frames.
+//! Input: the handshake, decompression and framing.
 
 use super::heartbeat;
 use super::wire::{self, Head, Kind};
@@ -10,7 +10,8 @@ use crate::limits::{INPUT_BYTES_MAX, ZEEBE_GATHER_BYTES, ZEEBE_HANDSHAKE_BYTES};
 use crate::table::Role;
 use crate::time::Time;
 
-pub(super) const WRONG_DIRECTION: &str = "a dialer only asks and a listener only answers";
+pub(super) const WRONG_DIRECTION: &str =
+    "only a dialer sends requests, and only a listener replies";
 
 /// A frame whose head was consumed and whose payload or tail is still to come.
 #[derive(Debug)]
@@ -34,14 +35,14 @@ impl Partial {
     }
 }
 
-/// Bytes to parse, and whether payloads may be told as spans of them.
+/// Bytes to parse, and whether payloads may be returned as spans of them.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     bytes: &'a [u8],
     is_input: bool,
 }
 
-/// A payload that has come.
+/// A received payload.
 pub(super) enum Came<'a> {
     /// It stands at `start` of what was parsed.
     Here {
@@ -134,14 +135,14 @@ impl Connection {
                     "the listener closed without a Zeebe handshake: it may belong to another \
                      cluster, expect TLS, or not speak Zeebe"
                 }
-                Role::Acceptor => "the bytes end before the Zeebe handshake",
+                Role::Acceptor => "the input ends before the Zeebe handshake",
             };
             return Err(Error::new(Reason::NoHello, detail));
         }
         if leftover > 0 || self.partial.is_some() || !self.unpacked.is_empty() {
             return Err(Error::new(
                 Reason::Truncated,
-                "the bytes end inside a message",
+                "the input ends inside a message",
             ));
         }
         Ok(())

@@ -1,9 +1,7 @@
-//! Zeebe's cluster messaging, the second codec: what Zeebe 8.x brokers and gateways say to each
-//! other over TCP, in both roles and both versions.
+//! The codec for Zeebe 8's cluster messaging, in both roles and both versions.
 //!
-//! A connection has one direction: its dialer asks and its acceptor answers. The protocol has no
-//! window, no limit and no way to cancel; all bounds here are one's own. The rules stand in
-//! docs/protocol/zeebe.md from W-70 on.
+//! Only the dialer sends requests. The protocol has no windows, limits or cancellation, so all
+//! bounds are local. docs/protocol/zeebe.md has the clauses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,7 +39,7 @@ use output::Output;
 use pulse::Pulse;
 use served::Served;
 
-/// How far a connection has come.
+/// A connection's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// The peer's handshake is still to come.
@@ -52,7 +50,7 @@ enum Stage {
     Closed,
 }
 
-/// One Zeebe connection, driven like [`crate::Connection`]: mutate, drain, wait.
+/// One Zeebe connection, driven like [`crate::Connection`].
 #[derive(Debug)]
 pub struct Connection {
     role: Role,
@@ -272,7 +270,7 @@ impl Connection {
     fn refusal(&self) -> Option<SendError> {
         match self.stage {
             _ if self.role == Role::Acceptor => Some(SendError::Unsupported(
-                "a Zeebe peer that has dialled is answered and not asked: dial it to ask it",
+                "an inbound Zeebe peer cannot be called: dial it to send requests",
             )),
             Stage::Open if !self.ended => None,
             _ => Some(SendError::Closed),

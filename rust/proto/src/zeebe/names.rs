@@ -1,4 +1,4 @@
-//! Subjects and the numbers that stand for them inside this process: on the wire they are text.
+//! Local numbers for subjects, which are text on the wire.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What waits to be sent: bytes in order, packed as they leave.
+//! The send buffer. Bytes are compressed as they are sent.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use crate::limits::OUTPUT_CHUNK_BYTES;
 /// Memory that an idle output keeps.
 const IDLE_BYTES: usize = 4 * 1024;
 
-/// The output of a connection. Its positions count bytes before they are packed.
+/// The output of a connection. Its positions count uncompressed bytes.
 #[derive(Debug)]
 pub(super) struct Output {
     ready: Vec<u8>,

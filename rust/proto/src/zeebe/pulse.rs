@@ -1,12 +1,11 @@
-//! Signs of life: the handshake in time, silence where heartbeats are agreed, and frames that make
-//! progress.
+//! Liveness: the handshake timeout, the heartbeat timeout, and the minimum rate of frames.
 
 use crate::assembly::Pace;
 use crate::error::{Error, Reason};
 use crate::limits::Limits;
 use crate::time::Time;
 
-/// A frame of which bytes are missing.
+/// A partially received frame.
 #[derive(Clone, Copy, Debug)]
 struct Partial {
     /// Which frame it is, counted from the start.
@@ -15,7 +14,7 @@ struct Partial {
     bytes: usize,
 }
 
-/// What is known of the peer's life.
+/// The liveness state of the peer.
 #[derive(Debug)]
 pub(super) struct Pulse {
     pace: Pace,
@@ -127,11 +126,11 @@ impl Pulse {
         if is_due(self.handshake_by) {
             return Err(Error::new(
                 Reason::NoHello,
-                "no Zeebe handshake came in time",
+                "no Zeebe handshake arrived in time",
             ));
         }
         if is_due(self.silent_at(timeout_ms)) {
-            let detail = "no heartbeat and no other byte of the peer came for too long";
+            let detail = "the peer sent no heartbeat or other data for too long";
             return Err(Error::new(Reason::Silent, detail));
         }
         if is_due(self.slow_at()) {

@@ -1,5 +1,5 @@
-//! The peer's requests: each keeps its place until its answer has left, so that a peer that asks
-//! and never reads is held to the window.
+//! Incoming requests. Each holds its slot until its reply is sent, so a peer that never reads is
+//! limited to the window.
 
 use std::collections::VecDeque;
 
@@ -42,7 +42,7 @@ impl Load {
     }
 }
 
-/// The table.
+/// The table of incoming requests.
 #[derive(Debug, Default)]
 pub(super) struct Served {
     slots: Vec<Entry>,

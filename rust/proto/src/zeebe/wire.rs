@@ -1,5 +1,5 @@
-//! What stands on the wire: the handshake, the address blocks and the frames. All fixed-width
-//! numbers are big-endian; others have seven bits in a byte, the lowest first.
+//! The wire format: handshake, address blocks and frames. Fixed-width integers are big-endian;
+//! varints have seven bits per byte, least significant first.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -60,14 +60,14 @@ pub(super) fn read_handshake(
     Ok(version.map(|bytes| Version::from_wire(u16::from_be_bytes([bytes[0], bytes[1]]))))
 }
 
-/// Whether a frame asks or answers.
+/// Whether a frame is a request or a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Request = 1,
     Reply = 2,
 }
 
-/// What stands before the payload of a frame.
+/// The fields before a frame's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) kind: Kind,
@@ -124,7 +124,8 @@ pub(super) fn read_head(bytes: &[u8]) -> Result<Option<Head>, Error> {
         1 => Kind::Request,
         2 => Kind::Reply,
         _ => {
-            let detail = "a frame is neither a request nor a reply: do both sides compress alike?";
+            let detail =
+                "a frame is neither a request nor a reply: do both sides use the same compression?";
             return Err(Error::new(Reason::UnknownFrame, detail));
         }
     };

@@ -263,7 +263,7 @@ fn w_74_a_dialer_only_asks_and_a_listener_only_answers() {
 }
 
 fn unsupported() -> Result<u64, SendError> {
-    let text = "a Zeebe peer that has dialled is answered and not asked: dial it to ask it";
+    let text = "an inbound Zeebe peer cannot be called: dial it to send requests";
     Err(SendError::Unsupported(text))
 }
 

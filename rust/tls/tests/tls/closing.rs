@@ -141,7 +141,7 @@ fn a_listener_that_waited_too_long_says_so_before_there_are_keys() {
         assert_eq!(end.kind(), Some(&ErrorKind::HandshakeTimeout));
     }
     let error = pair.dialer.error.unwrap();
-    assert!(error.told_by_peer() && error.cause().contains("was given up"));
+    assert!(error.told_by_peer() && error.cause().contains("was cancelled"));
 }
 
 /// Behind ServerHello rustls sends no alert of our choice: an orderly end before any greeting.

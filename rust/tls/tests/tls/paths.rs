@@ -195,7 +195,7 @@ fn a_node_opened_with_a_chain_that_no_peer_takes() {
     assert_eq!(verdict(&trusting(&[&root], &[]), &with(6)), None);
     let error = Material::load(&with(7).options()).unwrap_err();
     assert!(
-        error.to_string().contains("more than 6 authorities"),
+        error.to_string().contains("more than 6 intermediate CAs"),
         "{error}"
     );
 }

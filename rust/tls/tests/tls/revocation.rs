@@ -104,7 +104,7 @@ fn c5_a_leaf_that_no_list_covers_is_refused() {
     let (authority, other) = (Authority::new("ca"), Authority::new("other"));
     let judge = judging(&authority.issue(), vec![other.revoke(&current())]);
     let material = load(&judge);
-    assert!(material.warnings()[0].contains("no trusted authority"));
+    assert!(material.warnings()[0].contains("not a trusted CA"));
     let (unknown, told) = (ErrorKind::BadCertificate, ErrorKind::BadCertificate);
     assert_judged(
         &judge,
@@ -166,7 +166,7 @@ fn c5_lists_are_checked_when_loaded() {
     let (authority, namesake) = (Authority::new("ca"), Authority::new("ca"));
     let node = authority.issue();
     for (source, words) in [
-        (authority.revoke(&list((2001, 2002))), "was good until"),
+        (authority.revoke(&list((2001, 2002))), "expired at"),
         (namesake.revoke(&current()), "did not sign"),
         (
             crate::authority::bytes(&node.leaf),
