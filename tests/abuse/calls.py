@@ -162,6 +162,6 @@ ROWS = (
         "storm of open and cancel",
         "≤ window handlers live",
         cancel_storm,
-        ("t25_a_million_cancels_that_are_reaped_are_no_offence",),
+        ("a_million_cancels_that_are_reaped_are_no_offence",),
     ),
 )

@@ -223,7 +223,7 @@ ROWS = (
         descriptors,
         descriptors_max=DESCRIPTORS_MAX,
     ),
-    Row("T7", "10,000 injected accept errors", "0 exits", None, ("t7_no_errno_ends_a_listener",)),
+    Row("T7", "10,000 injected accept errors", "0 exits", None, ("no_errno_ends_a_listener",)),
     Row("T16", f"{RESETS:,} resets in mid-frame, both directions", "0 hung calls", resets),
     Row("T17", "frozen peer, both directions", "found ≤ 15 s, 1 s to notice", frozen),
     Row("T18", "half-close with replies outstanding", "0 lost replies", half_closed),

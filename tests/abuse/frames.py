@@ -313,8 +313,8 @@ ROWS = (
         "skippable or fatal",
         headers,
         (
-            "t22_every_header_value_of_an_open_connection",
-            "t22_every_header_value_before_hello",
+            "every_header_value_of_an_open_connection",
+            "every_header_value_before_hello",
         ),
     ),
     Row("T27", "fragments that are never finished", "memory ≤ cap, closed ≤ 12 s", unfinished),

@@ -157,7 +157,7 @@ ROWS = (
         "refused after ≤ limit bytes",
         None,
         (
-            "t26_a_bomb_is_refused_before_it_has_unpacked",
+            "a_bomb_is_refused_before_it_has_unpacked",
             "w_84_what_unpacks_to_far_more_than_it_is_is_refused",
         ),
     ),

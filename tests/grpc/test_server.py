@@ -487,7 +487,7 @@ def test_a_client_cannot_be_asked(face: Face) -> None:
             node.handle("shop.Orders/Keep", keep)
             await in_thread(face, lambda: client.call("shop.Orders/Keep"))
             assert (peers[0].protocol, peers[0].node_id) == ("grpc", "")
-            with pytest.raises(face.zt.NotSupported, match="answered and cannot be asked"):
+            with pytest.raises(face.zt.NotSupported, match="cannot be called"):
                 await peers[0].request("any", b"")
 
     face.run(main)

@@ -264,7 +264,7 @@ def _stores() -> list[Cell]:
         Cell("PKCS#12 that is not encrypted", LOADS, lambda: p256().store(None)),
         Cell(
             "PKCS#12 with 3DES",
-            "old way",
+            "legacy",
             lambda: p256().store(PASSWORD, old=True),
             password=PASSWORD,
         ),

@@ -12,7 +12,7 @@ use crate::value::Value;
 /// An event of a peer other than a message.
 #[derive(Debug)]
 #[non_exhaustive]
-pub enum Notice {
+pub enum PeerEvent {
     /// A new peer came in through a listener and has greeted.
     Accepted,
     /// A listener of the node has turned a dialer away, or was turned away by it.
@@ -104,12 +104,12 @@ pub enum Notice {
     Drained,
 }
 
-impl Notice {
+impl PeerEvent {
     /// What comes back with the end of its owner.
     pub(crate) fn value(&mut self) -> Option<&mut Value> {
         match self {
-            Notice::Ended { value, .. } | Notice::ConnectFailed { value, .. } => Some(value),
-            Notice::Down { gone, .. } => gone.as_mut(),
+            PeerEvent::Ended { value, .. } | PeerEvent::ConnectFailed { value, .. } => Some(value),
+            PeerEvent::Down { gone, .. } => gone.as_mut(),
             _ => None,
         }
     }
@@ -136,7 +136,7 @@ pub struct Batch {
     /// The node the peer belongs to.
     pub node: NodeKey,
     /// Handle these first, in order.
-    pub notices: Vec<Notice>,
+    pub notices: Vec<PeerEvent>,
     /// Then these, in order.
     pub events: Vec<Event>,
     /// Who the peer is, with `Accepted` and `Up`. It may be gone by now.

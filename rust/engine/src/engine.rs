@@ -6,17 +6,17 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ztransport_proto::Dialect;
+use ztransport_proto::Codec;
 use ztransport_proto::event::Body;
+use ztransport_proto::external::{CallOption, CodecFactory};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::flow_control::{Blocked, Progress};
-use ztransport_proto::guest::{CallOption, Host};
 use ztransport_proto::time::Time;
 use ztransport_tls as tls;
 
 use crate::batch::{Batch, Poll};
 use crate::calls::{Forward, Request};
-use crate::connections::Link;
+use crate::connections::Connection;
 use crate::error::{Failure, Refusal};
 use crate::keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
 use crate::members::{Member, MembershipSettings};
@@ -60,13 +60,17 @@ impl Engine {
     /// The same descriptor, for whoever waits for it without the engine at hand.
     #[must_use]
     pub fn descriptor(&self) -> Arc<OwnedFd> {
-        self.turn.links.reactor.os.descriptor()
+        self.turn.connections.reactor.os.descriptor()
     }
 
     /// The descriptors of all sockets, which the child of a fork must not keep open.
     #[must_use]
     pub fn sockets(&self) -> Vec<RawFd> {
-        let streams = self.turn.links.sockets().chain(self.turn.nodes.sockets());
+        let streams = self
+            .turn
+            .connections
+            .sockets()
+            .chain(self.turn.nodes.sockets());
         let streams = streams.map(|socket| socket.as_fd().as_raw_fd());
         streams.chain(self.turn.members.sockets()).collect()
     }
@@ -74,7 +78,7 @@ impl Engine {
     /// The descriptor that is readable whenever [`poll`](Engine::poll) has work.
     #[must_use]
     pub fn as_fd(&self) -> BorrowedFd<'_> {
-        self.turn.links.reactor.os.as_fd()
+        self.turn.connections.reactor.os.as_fd()
     }
 }
 
@@ -118,17 +122,17 @@ impl<O: Os> Engine<O> {
 
     /// Makes the descriptor readable: the host has work of its own for the next turn.
     pub fn wake(&mut self) {
-        self.turn.links.reactor.wake();
+        self.turn.connections.reactor.wake();
     }
 
     /// Makes the descriptor readable at a time of the engine's clock.
     pub fn wake_at(&mut self, at: Time) {
-        self.turn.links.reactor.schedule(at, Owner::Wake);
+        self.turn.connections.reactor.schedule(at, Owner::Wake);
     }
 
     /// Flushes for a host that may have been busy for long since the last turn.
     pub fn flush_now(&mut self) {
-        self.turn.links.reactor.renew();
+        self.turn.connections.reactor.renew();
         self.turn.flush();
     }
 
@@ -137,38 +141,41 @@ impl<O: Os> Engine<O> {
     /// The engine's clock, as of this turn.
     #[must_use]
     pub fn now(&self) -> Time {
-        self.turn.links.reactor.now()
+        self.turn.connections.reactor.now()
     }
 
     /// Reads the clock.
     #[must_use]
     pub fn clock(&self) -> Time {
-        self.turn.links.reactor.clock()
+        self.turn.connections.reactor.clock()
     }
 
     /// The bound of an idle spin that makes sense now; none if the host loop should block.
     #[must_use]
     pub fn spin_nanos(&self) -> Option<u64> {
-        let links = &self.turn.links;
-        let quiet = links.reactor.clock().saturating_since(links.last_traffic);
+        let connections = &self.turn.connections;
+        let quiet = connections
+            .reactor
+            .clock()
+            .saturating_since(connections.last_traffic);
         self.turn.idle.spin_nanos(quiet)
     }
 
     /// Tells what became of such a spin: how long it lasted, and whether work came.
     pub fn note_spin(&mut self, nanos: u64, found: bool) {
-        let draw = self.turn.links.reactor.random_below(u64::MAX);
+        let draw = self.turn.connections.reactor.random_below(u64::MAX);
         self.turn.idle.note_spin(nanos, found, draw);
     }
 
     /// Whether output was queued outside of a turn since this was last asked.
     pub fn wants_flush(&mut self) -> bool {
-        self.turn.links.wants_flush()
+        self.turn.connections.wants_flush()
     }
 
     /// Whether output has waited for longer than a turn should keep it.
     pub fn flush_overdue(&mut self) -> bool {
-        self.turn.links.reactor.read_clock();
-        self.turn.links.has_aged_output()
+        self.turn.connections.reactor.read_clock();
+        self.turn.connections.has_aged_output()
     }
 
     // What the user keeps.
@@ -189,15 +196,20 @@ impl<O: Os> Engine<O> {
     /// What is kept with a connection; none when the user was told of its end.
     #[inline]
     pub fn connection_value(&mut self, connection: ConnectionKey) -> Option<&mut Value> {
-        let Turn { links, nodes, .. } = &mut self.turn;
-        (links.value(connection)).or_else(|| nodes.value_of_ended_connection(connection))
+        let Turn {
+            connections, nodes, ..
+        } = &mut self.turn;
+        (connections.value(connection)).or_else(|| nodes.value_of_ended_connection(connection))
     }
 
     /// Takes back all that is kept, for a user that ends.
     pub fn take_values(&mut self) -> Vec<Value> {
         let turn = &mut self.turn;
-        let (links, peers) = (turn.links.take_values(), turn.peers.take_values());
-        links.chain(peers).chain(turn.nodes.take_values()).collect()
+        let (connections, peers) = (turn.connections.take_values(), turn.peers.take_values());
+        connections
+            .chain(peers)
+            .chain(turn.nodes.take_values())
+            .collect()
     }
 
     // Nodes.
@@ -207,7 +219,9 @@ impl<O: Os> Engine<O> {
     /// # Errors
     /// `Configuration` if the cluster's name or the limits cannot work.
     pub fn open_node(&mut self, settings: NodeSettings) -> Result<NodeKey, Failure> {
-        self.turn.nodes.open(&mut self.turn.links.reactor, settings)
+        self.turn
+            .nodes
+            .open(&mut self.turn.connections.reactor, settings)
     }
 
     /// Listens on `address` and returns it with the port that was bound. A node that advertises
@@ -217,8 +231,10 @@ impl<O: Os> Engine<O> {
     /// `AddressInUse`, `Configuration` for any other address or node that cannot listen.
     pub fn listen(&mut self, node: NodeKey, address: &str) -> Result<String, Failure> {
         let slot = self.turn.nodes.slot_of(node)?;
-        let Turn { links, nodes, .. } = &mut self.turn;
-        nodes.listen(&links.reactor, slot, address, false)
+        let Turn {
+            connections, nodes, ..
+        } = &mut self.turn;
+        nodes.listen(&connections.reactor, slot, address, false)
     }
 
     /// Listens with `SO_REUSEPORT`: the kernel spreads connections over all sockets that do so.
@@ -227,8 +243,10 @@ impl<O: Os> Engine<O> {
     /// Those of [`listen`](Engine::listen); `Configuration` for a Unix socket.
     pub fn listen_shared(&mut self, node: NodeKey, address: &str) -> Result<String, Failure> {
         let slot = self.turn.nodes.slot_of(node)?;
-        let Turn { links, nodes, .. } = &mut self.turn;
-        nodes.listen(&links.reactor, slot, address, true)
+        let Turn {
+            connections, nodes, ..
+        } = &mut self.turn;
+        nodes.listen(&connections.reactor, slot, address, true)
     }
 
     /// The address others are told, empty if there is none, and whether listeners take Zeebe's
@@ -244,7 +262,7 @@ impl<O: Os> Engine<O> {
     #[must_use]
     pub fn node_statistics(&self, node: NodeKey) -> Option<NodeStatistics> {
         let slot = self.turn.nodes.slot_of(node).ok()?;
-        Some(self.turn.nodes.statistics(&self.turn.links, slot))
+        Some(self.turn.nodes.statistics(&self.turn.connections, slot))
     }
 
     /// Gives a node other keys and trust: handshakes that begin from now on use them, accepted and
@@ -260,13 +278,15 @@ impl<O: Os> Engine<O> {
         material: Arc<tls::Material>,
     ) -> Result<usize, Failure> {
         let slot = self.turn.nodes.slot_of(node)?;
-        let Turn { links, nodes, .. } = &mut self.turn;
-        let refused = nodes.reload_tls(links, slot, material)?;
+        let Turn {
+            connections, nodes, ..
+        } = &mut self.turn;
+        let refused = nodes.reload_tls(connections, slot, material)?;
         self.turn.settle();
         Ok(refused)
     }
 
-    /// Takes nothing new, tells the peers, and finishes what runs. Ends in `Notice::Drained`.
+    /// Takes nothing new, tells the peers, and finishes what runs. Ends in `PeerEvent::Drained`.
     pub fn drain_node(&mut self, node: NodeKey) {
         self.turn.drain_node(node);
     }
@@ -278,7 +298,7 @@ impl<O: Os> Engine<O> {
 
     // Peers.
 
-    /// Starts to dial `address`. Ends in `Notice::Up` or `Notice::ConnectFailed`.
+    /// Starts to dial `address`. Ends in `PeerEvent::Up` or `PeerEvent::ConnectFailed`.
     ///
     /// # Errors
     /// `Configuration` for a malformed address, and for a server's name without TLS; `ShuttingDown` if
@@ -291,21 +311,27 @@ impl<O: Os> Engine<O> {
     ) -> Result<PeerKey, Failure> {
         let slot = self.turn.nodes.slot_of(node)?;
         let turn = &mut self.turn;
-        turn.links.reactor.renew();
-        let peer = (turn.peers).connect(&mut turn.links, &mut turn.nodes, slot, address, options);
+        turn.connections.reactor.renew();
+        let peer = (turn.peers).connect(
+            &mut turn.connections,
+            &mut turn.nodes,
+            slot,
+            address,
+            options,
+        );
         self.turn.settle();
         peer
     }
 
-    /// The answer to `Notice::Resolve`.
+    /// The answer to `PeerEvent::Resolve`.
     pub fn resolved(&mut self, peer: PeerKey, addresses: Result<Vec<SocketAddr>, String>) {
         let turn = &mut self.turn;
-        turn.links.reactor.renew();
-        (turn.peers).resolved(&mut turn.links, &mut turn.nodes, peer, addresses);
+        turn.connections.reactor.renew();
+        (turn.peers).resolved(&mut turn.connections, &mut turn.nodes, peer, addresses);
         turn.settle();
     }
 
-    /// Closes a peer in order; it is not dialled again. Ends in `Notice::Down` with `gone`.
+    /// Closes a peer in order; it is not dialled again. Ends in `PeerEvent::Down` with `gone`.
     pub fn close_peer(&mut self, peer: PeerKey) {
         self.turn.close_peer(peer);
     }
@@ -321,19 +347,19 @@ impl<O: Os> Engine<O> {
     #[must_use]
     pub fn is_up(&self, peer: PeerKey) -> bool {
         let current = self.turn.peers.get(peer).ok().and_then(|peer| peer.current);
-        current.is_some_and(|current| self.turn.links.get(current).is_some())
+        current.is_some_and(|current| self.turn.connections.get(current).is_some())
     }
 
     /// Who a peer is, as far as its present connection tells.
     #[must_use]
     pub fn peer_info(&self, peer: PeerKey) -> Option<PeerInfo> {
-        self.turn.peers.info(&self.turn.links, peer)
+        self.turn.peers.info(&self.turn.connections, peer)
     }
 
     /// The counters of a peer.
     #[must_use]
     pub fn peer_statistics(&self, peer: PeerKey) -> Option<PeerStatistics> {
-        let statistics = self.turn.peers.statistics(&self.turn.links, peer)?;
+        let statistics = self.turn.peers.statistics(&self.turn.connections, peer)?;
         let pending_calls = self.turn.calls.waiting_count(peer);
         Some(PeerStatistics {
             pending_calls,
@@ -345,7 +371,11 @@ impl<O: Os> Engine<O> {
     /// that have arrived in part, and what is to be passed on and waits for its receiver.
     #[must_use]
     pub fn held_bytes(&self, from: ConnectionKey) -> usize {
-        let input = self.turn.links.get(from).map_or(0, Link::input_bytes);
+        let input = self
+            .turn
+            .connections
+            .get(from)
+            .map_or(0, Connection::input_bytes);
         input + self.turn.calls.passed_bytes(from)
     }
 
@@ -354,7 +384,7 @@ impl<O: Os> Engine<O> {
     /// Sends a request, or queues it while the peer is dialled again or out of credit.
     ///
     /// Ends exactly once for `token`: `Event::Reply`, `Event::Fault`, `Event::Expired` or
-    /// `Notice::Failed`, unless [`cancel`](Engine::cancel) comes first.
+    /// `PeerEvent::Failed`, unless [`cancel`](Engine::cancel) comes first.
     ///
     /// # Errors
     /// `NoPeer`, `Draining`, `Oversize` beyond what the peer takes, `Limit` if the queue is full.
@@ -371,16 +401,16 @@ impl<O: Os> Engine<O> {
         if turn.nodes.is_leaving(turn.peers.get(peer)?.node) {
             return Err(Refusal::Draining);
         }
-        let now = turn.links.reactor.renew();
+        let now = turn.connections.reactor.renew();
         let request = Request {
             subject,
             body,
             metadata,
             deadline: timeout.map(|timeout| now.after_nanos(timeout.as_nanos() as u64)),
         };
-        let (links, nodes, peers) = (&mut turn.links, &turn.nodes, &turn.peers);
-        let call = (turn.calls).request(links, nodes, peers, peer, request, token)?;
-        if !turn.links.reactor.is_in_turn() {
+        let (connections, nodes, peers) = (&mut turn.connections, &turn.nodes, &turn.peers);
+        let call = (turn.calls).request(connections, nodes, peers, peer, request, token)?;
+        if !turn.connections.reactor.is_in_turn() {
             turn.hurry(call);
         }
         Ok(call)
@@ -388,8 +418,8 @@ impl<O: Os> Engine<O> {
 
     /// Gives up on a call. After `true` nothing is heard of its token again.
     pub fn cancel(&mut self, call: CallKey) -> bool {
-        self.turn.links.reactor.renew();
-        self.turn.calls.cancel(&mut self.turn.links, call)
+        self.turn.connections.reactor.renew();
+        self.turn.calls.cancel(&mut self.turn.connections, call)
     }
 
     /// Answers a request.
@@ -397,8 +427,8 @@ impl<O: Os> Engine<O> {
     /// # Errors
     /// `Unknown` if it was answered or its caller is gone, `Oversize` beyond what the peer takes.
     pub fn reply(&mut self, from: ConnectionKey, id: u64, body: Body<'_>) -> Result<(), Refusal> {
-        let answer = |codec: &mut Dialect, _| codec.reply(id, body);
-        self.turn.links.command(from, answer)
+        let answer = |codec: &mut Codec, _| codec.reply(id, body);
+        self.turn.connections.command(from, answer)
     }
 
     /// Answers a request with a fault. The text is cut to the protocol's bound.
@@ -413,21 +443,21 @@ impl<O: Os> Engine<O> {
         retry: Retry,
         text: &str,
     ) -> Result<(), Refusal> {
-        let answer = |codec: &mut Dialect, _| codec.fault(id, code, retry, text);
-        self.turn.links.command(from, answer)
+        let answer = |codec: &mut Codec, _| codec.fault(id, code, retry, text);
+        self.turn.connections.command(from, answer)
     }
 
     /// Takes a request as a one-way message, where the peer's protocol does not tell them apart:
     /// then it is not answered, and is given back with [`release`](Engine::release).
     pub fn take_as_send(&mut self, from: ConnectionKey, id: u64) -> bool {
-        let take = |codec: &mut Dialect, _| Ok(codec.take_as_send(id));
-        self.turn.links.command(from, take) == Ok(true)
+        let take = |codec: &mut Codec, _| Ok(codec.take_as_send(id));
+        self.turn.connections.command(from, take) == Ok(true)
     }
 
     /// Sends a one-way message.
     ///
     /// # Errors
-    /// `WouldBlock` without credit, room or connection: wait for `Event::Room` or `Notice::Up`.
+    /// `WouldBlock` without credit, room or connection: wait for `Event::Room` or `PeerEvent::Up`.
     #[inline]
     pub fn send(
         &mut self,
@@ -436,17 +466,21 @@ impl<O: Os> Engine<O> {
         body: Body<'_>,
         metadata: &[u8],
     ) -> Result<(), Refusal> {
-        let Turn { links, peers, .. } = &mut self.turn;
-        peers.send(links, peer, subject, body, metadata)
+        let Turn {
+            connections, peers, ..
+        } = &mut self.turn;
+        peers.send(connections, peer, subject, body, metadata)
     }
 
     /// Why [`send`](Engine::send) or [`open_stream`](Engine::open_stream) has just returned
     /// `WouldBlock`.
     pub fn take_blocked(&mut self, peer: PeerKey) -> Blocked {
-        let Turn { links, peers, .. } = &mut self.turn;
-        let connection = peers.open_connection(links, peer);
-        let blocked =
-            connection.and_then(|key| links.command(key, |codec, _| Ok(codec.take_blocked())));
+        let Turn {
+            connections, peers, ..
+        } = &mut self.turn;
+        let connection = peers.open_connection(connections, peer);
+        let blocked = connection
+            .and_then(|key| connections.command(key, |codec, _| Ok(codec.take_blocked())));
         blocked.unwrap_or_default()
     }
 
@@ -456,8 +490,8 @@ impl<O: Os> Engine<O> {
     }
 
     /// Gives the codec of a connection something that nobody needs when it has ended.
-    fn tell(&mut self, connection: ConnectionKey, say: impl FnOnce(&mut Dialect)) {
-        let said = (self.turn.links).command(connection, |codec, _| {
+    fn tell(&mut self, connection: ConnectionKey, say: impl FnOnce(&mut Codec)) {
+        let said = (self.turn.connections).command(connection, |codec, _| {
             say(codec);
             Ok(())
         });
@@ -476,9 +510,9 @@ impl<O: Os> Engine<O> {
         deadline: Option<Time>,
     ) -> Result<(), Refusal> {
         let turn = &mut self.turn;
-        turn.links.reactor.renew();
-        let (links, nodes, peers) = (&mut turn.links, &turn.nodes, &turn.peers);
-        (turn.calls).forward(links, nodes, peers, forward, id, deadline)
+        turn.connections.reactor.renew();
+        let (connections, nodes, peers) = (&mut turn.connections, &turn.nodes, &turn.peers);
+        (turn.calls).forward(connections, nodes, peers, forward, id, deadline)
     }
 
     /// Passes a one-way message on, at once or as soon as there is room. Its sender gets the credit
@@ -488,7 +522,7 @@ impl<O: Os> Engine<O> {
     /// Those of [`send`](Engine::send) but `WouldBlock`; the credit is still to be released then.
     pub fn forward_send(&mut self, forward: Forward<'_>, number: u16) -> Result<(), Refusal> {
         let turn = &mut self.turn;
-        (turn.calls).forward_send(&mut turn.links, &turn.peers, forward, number)
+        (turn.calls).forward_send(&mut turn.connections, &turn.peers, forward, number)
     }
 
     // Streams.
@@ -510,9 +544,9 @@ impl<O: Os> Engine<O> {
         if turn.nodes.is_leaving(turn.peers.get(peer)?.node) {
             return Err(Refusal::Draining);
         }
-        turn.links.reactor.renew();
-        let connection = turn.peers.open_connection(&turn.links, peer)?;
-        let opened = turn.links.command(connection, |codec, now| {
+        turn.connections.reactor.renew();
+        let connection = turn.peers.open_connection(&turn.connections, peer)?;
+        let opened = turn.connections.command(connection, |codec, now| {
             let subject = codec.subject(subject)?;
             codec.open_stream(now, subject, body, metadata)
         });
@@ -529,8 +563,8 @@ impl<O: Os> Engine<O> {
         id: u64,
         body: Body<'_>,
     ) -> Result<(), Refusal> {
-        let send = |codec: &mut Dialect, _| codec.stream_send(id, body);
-        self.turn.links.command(on, send)
+        let send = |codec: &mut Codec, _| codec.stream_send(id, body);
+        self.turn.connections.command(on, send)
     }
 
     /// Says that this side sends no more on the stream.
@@ -538,8 +572,8 @@ impl<O: Os> Engine<O> {
     /// # Errors
     /// `Unknown` once it is reset or finished.
     pub fn stream_finish(&mut self, on: ConnectionKey, id: u64) -> Result<(), Refusal> {
-        let finish = |codec: &mut Dialect, _| codec.stream_finish(id);
-        self.turn.links.command(on, finish)
+        let finish = |codec: &mut Codec, _| codec.stream_finish(id);
+        self.turn.connections.command(on, finish)
     }
 
     /// Gives the stream up, both ways.
@@ -558,7 +592,7 @@ impl<O: Os> Engine<O> {
     pub fn take_stream_blocked(&mut self, on: ConnectionKey) -> Blocked {
         let blocked = self
             .turn
-            .links
+            .connections
             .command(on, |codec, _| Ok(codec.take_blocked()));
         blocked.unwrap_or_default()
     }
@@ -570,7 +604,7 @@ impl<O: Os> Engine<O> {
 
     /// Sends the acknowledgements of all streams of a connection without delay.
     pub fn flush_acknowledgements(&mut self, on: ConnectionKey) {
-        self.tell(on, Dialect::flush_acknowledgements);
+        self.tell(on, Codec::flush_acknowledgements);
     }
 
     /// Acknowledges `count` more messages of the stream, and credits `bytes` more.
@@ -592,10 +626,10 @@ impl<O: Os> Engine<O> {
 
     /// Has the listeners of a node take a protocol over HTTP/2, too, whose connections `host` makes.
     /// They are peers like others: TLS, limits and draining hold for them.
-    pub fn take_guests(&mut self, node: NodeKey, host: Arc<dyn Host>) {
+    pub fn accept_external(&mut self, node: NodeKey, host: Arc<dyn CodecFactory>) {
         let slot = self.turn.nodes.slot_of(node).ok();
         if let Some(node) = slot.and_then(|slot| self.turn.nodes.get_mut(slot)) {
-            node.guests = Some(host);
+            node.external = Some(host);
         }
     }
 
@@ -604,7 +638,7 @@ impl<O: Os> Engine<O> {
     pub fn is_awaited(&self, from: ConnectionKey, id: u64) -> bool {
         let codec = self
             .turn
-            .links
+            .connections
             .get(from)
             .and_then(|link| link.codec.as_ref());
         codec.is_some_and(|codec| codec.is_awaited(id))
@@ -621,14 +655,14 @@ impl<O: Os> Engine<O> {
         id: u64,
         option: CallOption<'_>,
     ) -> Result<(), Refusal> {
-        let set = |codec: &mut Dialect, _| codec.set_call_option(id, option);
-        self.turn.links.command(from, set)
+        let set = |codec: &mut Codec, _| codec.set_call_option(id, option);
+        self.turn.connections.command(from, set)
     }
 
     // Membership.
 
     /// Makes a listening node a member of its cluster, under its node id. What happens is told by
-    /// `Notice::Members`.
+    /// `PeerEvent::Members`.
     ///
     /// # Errors
     /// `Configuration` for a node that does not listen on an IP address or is a member already,
@@ -641,7 +675,7 @@ impl<O: Os> Engine<O> {
     ) -> Result<(), Failure> {
         let slot = self.turn.nodes.slot_of(node)?;
         let turn = &mut self.turn;
-        (turn.members).open(&turn.links.reactor, &turn.nodes, slot, settings)
+        (turn.members).open(&turn.connections.reactor, &turn.nodes, slot, settings)
     }
 
     /// The membership of a node.
@@ -653,7 +687,7 @@ impl<O: Os> Engine<O> {
         self.turn.members.get(slot)
     }
 
-    /// The answer to `Notice::ResolveSeed`.
+    /// The answer to `PeerEvent::ResolveSeed`.
     pub fn resolved_seed(&mut self, node: NodeKey, host: &str, addresses: &[SocketAddr]) {
         let Turn { members, nodes, .. } = &mut self.turn;
         if let Ok(slot) = nodes.slot_of(node) {
@@ -665,7 +699,7 @@ impl<O: Os> Engine<O> {
     pub fn close_membership(&mut self, node: NodeKey) {
         let turn = &mut self.turn;
         if let Ok(slot) = turn.nodes.slot_of(node) {
-            for peer in turn.members.close(&turn.links.reactor, slot) {
+            for peer in turn.members.close(&turn.connections.reactor, slot) {
                 turn.close_peer(peer);
             }
         }

@@ -18,14 +18,15 @@ mod peers;
 mod turn;
 pub mod value;
 
-pub use batch::{Batch, Notice, Poll};
+pub use batch::{Batch, PeerEvent, Poll};
 pub use calls::Forward;
 pub use engine::{Engine, EngineSettings};
 pub use error::{Failure, FailureKind, Refusal};
 pub use keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
-pub use limits::LinkLimits;
+pub use limits::ConnectionLimits;
 pub use members::{
-    End, GOSSIP_SUBJECT, Member, MemberNews, MemberStatus, MembershipSettings, NAME_PROPERTY, Seen,
+    End, GOSSIP_SUBJECT, Member, MemberChanges, MemberStatus, MembershipSettings, NAME_PROPERTY,
+    Seen,
 };
 pub use node::{
     Accept, Dialling, NodeSettings, NodeStatistics, PeerInfo, PeerStatistics, ZeebeSettings,

@@ -47,22 +47,22 @@ pub const SPIN_TRAFFIC_NANOS_MAX: u64 = 1_000_000;
 pub const SPIN_MICROS_MAX: u32 = 150;
 /// Longest spin in a rally, in which single messages go back and forth. It has to reach over the
 /// other side's sleep, so that both sides can begin.
-pub const RALLY_SPIN_NANOS_MAX: u64 = 100_000;
+pub const PING_PONG_SPIN_NANOS_MAX: u64 = 100_000;
 /// What a spin in a rally may last for long: about what falling asleep and waking cost both sides,
 /// cold caches included. Trio alone takes half of it for an answer on a slow machine.
-pub const RALLY_QUICK_NANOS_MAX: u64 = 80_000;
+pub const PING_PONG_QUICK_NANOS_MAX: u64 = 80_000;
 /// Longest pause between two messages of a rally whose sides sleep.
-pub const RALLY_GAP_NANOS_MAX: u64 = 250_000;
+pub const PING_PONG_GAP_NANOS_MAX: u64 = 250_000;
 /// Turns of one message each that make a rally.
-pub const RALLY_TURNS_MIN: u32 = 16;
+pub const PING_PONG_TURNS_MIN: u32 = 16;
 /// Turns that the first failed spin costs: the turn it failed in, and no other.
-pub const RALLY_REST_TURNS_MIN: u32 = 1;
+pub const PING_PONG_REST_TURNS_MIN: u32 = 1;
 /// Turns without a spin after a failed one at most: they double with each failure.
-pub const RALLY_REST_TURNS_MAX: u32 = 1_024;
+pub const PING_PONG_REST_TURNS_MAX: u32 = 1_024;
 /// Half of it are late finds in a row that count as a failure.
-pub const RALLY_PATIENCE_MAX: u32 = 8;
+pub const PING_PONG_PATIENCE_MAX: u32 = 8;
 /// Early finds after which the next failure counts as the first.
-pub const RALLY_QUICK_TURNS: u32 = 64;
+pub const PING_PONG_QUICK_TURNS: u32 = 64;
 /// Entries of settled links kept in the order of arrival before they are swept out.
 pub const UNPROVEN_STALE_MAX: usize = 64;
 /// The last part of a connection's greatest age, in percent: it is replaced at a random moment
@@ -77,14 +77,14 @@ pub const PEERS_MAX: usize = 1 << 20;
 
 /// The configurable limits of a node's connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LinkLimits {
+pub struct ConnectionLimits {
     /// From the accepted or connected socket to the end of the TLS handshake. A total, not an idle time.
     pub handshake_timeout_ms: u64,
     /// From the first SYN to a connected socket, for each address tried.
     pub connect_timeout_ms: u64,
     /// How long a peer may leave written bytes unread before it is cut off.
     pub write_stall_ms: u64,
-    /// The same for a gRPC client; 0 for [`LinkLimits::grpc_write_stall`]'s choice.
+    /// The same for a gRPC client; 0 for [`ConnectionLimits::grpc_write_stall`]'s choice.
     pub grpc_write_stall_ms: u64,
     /// How long a refused or closing peer is read so that it learns why.
     pub linger_ms: u64,
@@ -109,9 +109,9 @@ pub struct LinkLimits {
     pub pending_bytes_max: usize,
 }
 
-impl Default for LinkLimits {
-    fn default() -> LinkLimits {
-        LinkLimits {
+impl Default for ConnectionLimits {
+    fn default() -> ConnectionLimits {
+        ConnectionLimits {
             handshake_timeout_ms: 5_000,
             connect_timeout_ms: 5_000,
             write_stall_ms: 10_000,
@@ -130,7 +130,7 @@ impl Default for LinkLimits {
     }
 }
 
-impl LinkLimits {
+impl ConnectionLimits {
     /// Milliseconds that a gRPC client may leave bytes unread: its own limit if that is set, otherwise
     /// the general one if that was changed, otherwise [`GRPC_PATIENCE_MS`].
     #[must_use]
@@ -149,7 +149,7 @@ const _: () = {
     assert!(OUTPUT_BYTES_MID_TURN <= SEAL_AHEAD_BYTES_MAX);
     assert!(HANDSHAKES_PER_BUSY_TURN <= HANDSHAKES_PER_IDLE_TURN);
     assert!(CONNECTION_AGE_SPREAD_PERCENT < 100);
-    assert!(RALLY_QUICK_NANOS_MAX <= RALLY_SPIN_NANOS_MAX);
-    assert!(RALLY_SPIN_NANOS_MAX <= RALLY_GAP_NANOS_MAX);
-    assert!(RALLY_REST_TURNS_MIN <= RALLY_REST_TURNS_MAX);
+    assert!(PING_PONG_QUICK_NANOS_MAX <= PING_PONG_SPIN_NANOS_MAX);
+    assert!(PING_PONG_SPIN_NANOS_MAX <= PING_PONG_GAP_NANOS_MAX);
+    assert!(PING_PONG_REST_TURNS_MIN <= PING_PONG_REST_TURNS_MAX);
 };

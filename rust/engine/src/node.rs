@@ -10,7 +10,7 @@ use ztransport_proto::zeebe::Compression;
 use ztransport_tls as tls;
 
 use crate::error::{Failure, FailureKind};
-use crate::limits::LinkLimits;
+use crate::limits::ConnectionLimits;
 
 /// A node's identity and connection limits.
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ pub struct NodeSettings {
     /// How it dials; none: with TLS where there is trust, else in plaintext.
     pub dial: Option<Dialling>,
     /// The connections' bounds.
-    pub links: LinkLimits,
+    pub links: ConnectionLimits,
     /// How this node speaks Zeebe's protocol.
     pub zeebe: ZeebeSettings,
 }

@@ -3,15 +3,15 @@
 
 use std::collections::VecDeque;
 
-use ztransport_proto::Dialect;
+use ztransport_proto::Codec;
 use ztransport_proto::event::Event;
 use ztransport_proto::fault::FaultCode;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
-use crate::batch::{Batch, Notice, Poll};
+use crate::batch::{Batch, PeerEvent, Poll};
 use crate::calls::Calls;
-use crate::connections::{Close, Graceful, Links, News, Used, Verdict};
+use crate::connections::{Close, ConnectionEvent, Connections, Graceful, Used, Verdict};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
 use crate::limits::{
@@ -25,7 +25,7 @@ use crate::value::Value;
 
 /// All layers of an engine, and the state of its current iteration.
 pub(crate) struct Turn<O: Os> {
-    pub(crate) links: Links<O>,
+    pub(crate) connections: Connections<O>,
     pub(crate) nodes: Nodes<O>,
     pub(crate) peers: Peers,
     pub(crate) calls: Calls,
@@ -50,7 +50,7 @@ impl<O: Os> Turn<O> {
     pub(crate) fn new(reactor: Reactor<O>, idle: IdleStrategy) -> Turn<O> {
         Turn {
             began: reactor.now(),
-            links: Links::new(reactor),
+            connections: Connections::new(reactor),
             nodes: Nodes::new(),
             peers: Peers::default(),
             calls: Calls::default(),
@@ -72,10 +72,10 @@ impl<O: Os> Turn<O> {
     /// `Os` if the poller itself fails.
     pub(crate) fn poll(&mut self, batch: &mut Batch) -> Result<Poll, Failure> {
         batch.clear();
-        let now = self.links.reactor.read_clock();
-        if !self.links.reactor.is_in_turn() {
-            self.links.reactor.begin_turn();
-            self.links.used = Used::default();
+        let now = self.connections.reactor.read_clock();
+        if !self.connections.reactor.is_in_turn() {
+            self.connections.reactor.begin_turn();
+            self.connections.used = Used::default();
             (self.began, self.polled) = (now, false);
             (self.messages, self.tasks) = (0, 0);
         }
@@ -87,7 +87,7 @@ impl<O: Os> Turn<O> {
                 return Ok(Poll::Yield);
             }
             if let Some(connection) = batch.link {
-                let verdict = self.links.parse(batch);
+                let verdict = self.connections.parse(batch);
                 self.take(connection, verdict, batch);
             }
             if !batch.is_empty() || self.take_notices(batch) {
@@ -106,42 +106,42 @@ impl<O: Os> Turn<O> {
     /// The host has dealt with the last batch. Where a side leaves, the peer learns what was delivered.
     fn confirm_delivered(&mut self) {
         if let Some(connection) = self.delivering.take() {
-            let codec = self.links.with(connection, |link, _| {
-                link.codec.as_mut().map(Dialect::confirm);
+            let codec = self.connections.with(connection, |link, _| {
+                link.codec.as_mut().map(Codec::confirm);
             });
             codec.unwrap_or_default();
         }
     }
 
     fn is_turn_over(&self) -> bool {
-        self.links.used.bytes >= TURN_BYTES_MAX
+        self.connections.used.bytes >= TURN_BYTES_MAX
             || self.messages >= TURN_MESSAGES_MAX
             || self.tasks >= TURN_TASKS_MAX
-            || self.links.reactor.now().saturating_since(self.began) >= TURN_NANOS_MAX
+            || self.connections.reactor.now().saturating_since(self.began) >= TURN_NANOS_MAX
     }
 
     fn end_turn(&mut self, batch: &mut Batch) {
-        self.links.keep_rest(batch);
-        let now = self.links.reactor.now();
+        self.connections.keep_rest(batch);
+        let now = self.connections.reactor.now();
         self.nodes.note_turn(now.saturating_since(self.began));
         self.idle.note_turn(self.messages, self.began, now);
         self.members.beat();
-        self.links.reactor.end_turn();
+        self.connections.reactor.end_turn();
         if !self.nodes.notices.is_empty() {
-            self.links.reactor.wake();
+            self.connections.reactor.wake();
         }
     }
 
     /// Writes everything that waits, one write for each connection.
     pub(crate) fn flush(&mut self) {
-        self.links.flush_all();
+        self.connections.flush_all();
         self.settle();
         if self.nodes.draining > 0 {
             self.check_drained();
         }
-        self.links.flush_all();
-        if !self.links.reactor.is_in_turn() {
-            self.links.reactor.arm();
+        self.connections.flush_all();
+        if !self.connections.reactor.is_in_turn() {
+            self.connections.reactor.arm();
         }
     }
 
@@ -149,10 +149,11 @@ impl<O: Os> Turn<O> {
     /// answered many, more calls are about to come: the first of them is not lone.
     pub(crate) fn hurry(&mut self, call: CallKey) {
         let connection = self.calls.connection_of(call);
-        let lone = connection.filter(|key| self.messages <= 1 && self.links.has_lone_call(*key));
+        let lone =
+            connection.filter(|key| self.messages <= 1 && self.connections.has_lone_call(*key));
         if let Some(connection) = lone {
-            self.links.flush_one(connection);
-        } else if self.links.has_aged_output() {
+            self.connections.flush_one(connection);
+        } else if self.connections.has_aged_output() {
             self.flush();
         }
     }
@@ -176,12 +177,12 @@ impl<O: Os> Turn<O> {
     /// Does one thing that is ready: due deadlines first, then connections with unparsed frames, then
     /// sockets, which are asked for once in a turn. `false` when nothing is left.
     fn advance(&mut self, batch: &mut Batch) -> Result<bool, Failure> {
-        if let Some(owner) = self.links.reactor.pop_due() {
+        if let Some(owner) = self.connections.reactor.pop_due() {
             self.due(owner, batch);
             return Ok(true);
         }
-        if let Some(connection) = self.links.pop_backlog() {
-            let verdict = self.links.resume(connection, batch);
+        if let Some(connection) = self.connections.pop_backlog() {
+            let verdict = self.connections.resume(connection, batch);
             self.take(connection, verdict, batch);
             return Ok(true);
         }
@@ -202,15 +203,15 @@ impl<O: Os> Turn<O> {
         let Some(connection) = self.alone.0.filter(|_| self.began < self.alone.1) else {
             return false;
         };
-        let before = self.links.used.bytes;
+        let before = self.connections.used.bytes;
         let ready = Ready {
-            source: Source::Link(connection.slot, connection.serial),
+            source: Source::Connection(connection.slot, connection.serial),
             readable: true,
             writable: false,
             broken: false,
         };
         self.serve(ready, batch);
-        let has_read = self.links.used.bytes > before;
+        let has_read = self.connections.used.bytes > before;
         if !has_read {
             self.alone = (None, Time::ZERO);
         }
@@ -221,11 +222,11 @@ impl<O: Os> Turn<O> {
     /// Asks the poller. Established links come before handshakes, which cost more and can wait.
     fn wait_ready(&mut self) -> Result<(), Failure> {
         self.found.clear();
-        let waited = self.links.reactor.os.wait(&mut self.found);
+        let waited = self.connections.reactor.os.wait(&mut self.found);
         waited.map_err(|error| Failure::os("the poller failed", &error))?;
         let is_proven = |ready: &&Ready| match ready.source {
-            Source::Link(slot, serial) => {
-                let link = self.links.get(ConnectionKey { slot, serial });
+            Source::Connection(slot, serial) => {
+                let link = self.connections.get(ConnectionKey { slot, serial });
                 link.is_some_and(|link| link.greeted)
             }
             Source::Listener(_) => false,
@@ -237,7 +238,7 @@ impl<O: Os> Turn<O> {
         let alone = match self.found[..] {
             [
                 Ready {
-                    source: Source::Link(slot, serial),
+                    source: Source::Connection(slot, serial),
                     ..
                 },
             ] => Some(ConnectionKey { slot, serial }),
@@ -251,44 +252,44 @@ impl<O: Os> Turn<O> {
     fn serve(&mut self, ready: Ready, batch: &mut Batch) {
         match ready.source {
             // The due deadlines have been run already: only the wake-up is left to take.
-            Source::Timer => self.links.reactor.acknowledge(),
+            Source::Timer => self.connections.reactor.acknowledge(),
             Source::Listener(slot) => {
                 for _ in 0..ACCEPTS_PER_TURN {
-                    if !self.nodes.accept(&mut self.links, slot) {
+                    if !self.nodes.accept(&mut self.connections, slot) {
                         return;
                     }
                     self.settle();
                 }
             }
             Source::Gossip(slot) => {
-                let (links, nodes) = (&mut self.links, &mut self.nodes);
-                for peer in self.members.pump(links, nodes, &mut self.peers, slot) {
+                let (connections, nodes) = (&mut self.connections, &mut self.nodes);
+                for peer in self.members.pump(connections, nodes, &mut self.peers, slot) {
                     self.close_peer(peer);
                 }
                 self.settle();
             }
-            Source::Link(slot, serial) => {
+            Source::Connection(slot, serial) => {
                 let connection = ConnectionKey { slot, serial };
-                let verdict = self.links.serve(ready, connection, batch);
+                let verdict = self.connections.serve(ready, connection, batch);
                 self.take(connection, verdict, batch);
             }
         }
     }
 
     fn due(&mut self, owner: Owner, batch: &mut Batch) {
-        let (links, nodes) = (&mut self.links, &mut self.nodes);
+        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
         match owner {
             Owner::Connection(connection) => {
-                let verdict = links.due(connection, batch);
+                let verdict = connections.due(connection, batch);
                 self.take(connection, verdict, batch);
             }
             Owner::Peer(peer) => {
-                self.calls.expire(links, nodes, &self.peers, peer);
-                self.calls.go_on(links, nodes, &self.peers, peer);
-                self.peers.due(links, nodes, peer);
+                self.calls.expire(connections, nodes, &self.peers, peer);
+                self.calls.go_on(connections, nodes, &self.peers, peer);
+                self.peers.due(connections, nodes, peer);
                 self.settle();
             }
-            Owner::Listener(listener) => nodes.resume(&links.reactor, listener),
+            Owner::Listener(listener) => nodes.resume(&connections.reactor, listener),
             Owner::Wake => {}
         }
     }
@@ -299,11 +300,11 @@ impl<O: Os> Turn<O> {
             self.messages += batch.events.len();
             self.hand_out(connection, batch);
         }
-        self.links.conclude(connection, verdict);
-        let link = self.links.get(connection);
+        self.connections.conclude(connection, verdict);
+        let link = self.connections.get(connection);
         let replaced = link.filter(|link| link.is_shutting_down());
         if let Some(peer) = replaced.and_then(|link| link.peer)
-            && self.peers.may_follow(&self.links, peer)
+            && self.peers.may_follow(&self.connections, peer)
         {
             self.follow(peer);
         }
@@ -312,56 +313,57 @@ impl<O: Os> Turn<O> {
 
     /// Empties the queues of the parts.
     pub(crate) fn settle(&mut self) {
-        let (links, nodes) = (&mut self.links, &mut self.nodes);
-        if links.news.is_empty() && self.peers.gone.is_empty() && nodes.notices.is_empty() {
+        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
+        if connections.news.is_empty() && self.peers.gone.is_empty() && nodes.notices.is_empty() {
             return;
         }
         loop {
-            if let Some(news) = self.links.news.pop_front() {
+            if let Some(news) = self.connections.news.pop_front() {
                 self.hear(news);
             } else if let Some(gone) = self.peers.gone.pop_front() {
                 self.members.peer_gone(gone.node, gone.peer);
-                self.calls.peer_gone(&mut self.links, &mut self.nodes, gone);
+                self.calls
+                    .peer_gone(&mut self.connections, &mut self.nodes, gone);
             } else {
                 break;
             }
         }
         if !self.nodes.notices.is_empty() {
-            self.links.reactor.wake();
+            self.connections.reactor.wake();
         }
     }
 
-    fn hear(&mut self, news: News) {
-        let (links, nodes) = (&mut self.links, &mut self.nodes);
+    fn hear(&mut self, news: ConnectionEvent) {
+        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
         match news {
-            News::Connected(connection) => {
-                let link = links.get(connection);
+            ConnectionEvent::Connected(connection) => {
+                let link = connections.get(connection);
                 let Some((peer, node)) = link.and_then(|link| Some((link.peer?, link.node))) else {
                     return;
                 };
                 if let Some(node) = nodes.get_mut(node) {
                     node.counters.dialled += 1;
                 }
-                self.peers.connected(links, peer);
+                self.peers.connected(connections, peer);
             }
-            News::Old {
+            ConnectionEvent::Old {
                 connection,
                 is_expired,
             } => self.replace(connection, is_expired),
-            News::Ended(mut ended) => {
+            ConnectionEvent::Ended(mut ended) => {
                 nodes.note_end(&ended);
-                self.calls.connection_ended(links, nodes, &ended);
+                self.calls.connection_ended(connections, nodes, &ended);
                 let Some(peer) = ended.peer else { return };
                 if ended.greeted {
-                    let notice = Notice::Ended {
+                    let notice = PeerEvent::Ended {
                         connection: ended.connection,
                         error: ended.failure.clone(),
                         value: std::mem::take(&mut ended.value),
                     };
                     nodes.tell(ended.node, peer, notice);
                 }
-                self.peers.ended(links, nodes, peer, &ended);
-                if self.peers.may_follow(links, peer) {
+                self.peers.ended(connections, nodes, peer, &ended);
+                if self.peers.may_follow(connections, peer) {
                     self.follow(peer);
                 }
             }
@@ -371,59 +373,59 @@ impl<O: Os> Turn<O> {
     /// A connection has lived long enough. A dialler has the next one first; an acceptor tells the
     /// dialler, where the protocol can say so without losing a call.
     fn replace(&mut self, connection: ConnectionKey, is_expired: bool) {
-        let (links, nodes) = (&mut self.links, &mut self.nodes);
-        let Some(link) = links.get(connection) else {
+        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
+        let Some(link) = connections.get(connection) else {
             return;
         };
         let is_accepted = link.role == Role::Acceptor;
-        let can_tell = link.codec.as_ref().is_some_and(Dialect::has_goaway);
+        let can_tell = link.codec.as_ref().is_some_and(Codec::has_goaway);
         let peer = link.peer.filter(|_| !is_accepted);
-        let has_successor = peer.is_some_and(|peer| self.peers.replace(links, nodes, peer));
+        let has_successor = peer.is_some_and(|peer| self.peers.replace(connections, nodes, peer));
         if is_expired {
             // Nothing new is begun over an identity that has run out: calls wait for the next one.
-            links.shut_down(connection, Graceful::Expired { has_successor });
+            connections.shut_down(connection, Graceful::Expired { has_successor });
         } else if is_accepted && can_tell {
-            links.shut_down(connection, Graceful::Replaced);
+            connections.shut_down(connection, Graceful::Replaced);
         }
     }
 
     /// One-way messages that had to wait for those on the connection before may go.
     fn follow(&mut self, peer: PeerKey) {
-        let (links, nodes) = (&mut self.links, &mut self.nodes);
-        self.calls.pump(links, nodes, &self.peers, peer);
+        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
+        self.calls.pump(connections, nodes, &self.peers, peer);
         if let Ok(entry) = self.peers.get(peer) {
-            nodes.tell(entry.node, peer, Notice::Room);
+            nodes.tell(entry.node, peer, PeerEvent::Room);
         }
     }
 
     // How it ends.
 
-    /// Takes nothing new, tells the peers, and finishes what runs. Ends in `Notice::Drained`.
+    /// Takes nothing new, tells the peers, and finishes what runs. Ends in `PeerEvent::Drained`.
     pub(crate) fn drain_node(&mut self, node: NodeKey) {
         let Ok(slot) = self.nodes.slot_of(node) else {
             return;
         };
-        let (links, nodes) = (&mut self.links, &mut self.nodes);
+        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
         match nodes.get_mut(slot) {
             Some(node) if !node.draining => node.draining = true,
             _ => return,
         }
         nodes.draining += 1;
-        links.reactor.renew();
-        nodes.close_listeners(&links.reactor, slot);
+        connections.reactor.renew();
+        nodes.close_listeners(&connections.reactor, slot);
         // Calls that were not sent yet are something new.
         let failure = Failure::new(FailureKind::ShuttingDown, "this node is draining");
         for peer in self.peers.of_node(slot) {
-            self.calls.fail_waiting(links, nodes, peer, &failure);
-            self.peers.drain(links, peer, &failure);
+            self.calls.fail_waiting(connections, nodes, peer, &failure);
+            self.peers.drain(connections, peer, &failure);
         }
-        for connection in links.of_node(slot) {
-            links.with(connection, |link, _| {
+        for connection in connections.of_node(slot) {
+            connections.with(connection, |link, _| {
                 if let Some(codec) = &mut link.codec {
                     codec.goaway(FaultCode::ShuttingDown, "the node is shutting down");
                 }
             });
-            links.flush_one(connection);
+            connections.flush_one(connection);
         }
         self.settle();
         self.check_drained();
@@ -435,29 +437,35 @@ impl<O: Os> Turn<O> {
     fn check_drained(&mut self) {
         for slot in self.nodes.leaving() {
             let is_over = !self.has_work(slot);
-            for connection in self.links.of_node(slot) {
-                let has_greeted = self.links.get(connection).is_some_and(|link| link.greeted);
+            for connection in self.connections.of_node(slot) {
+                let has_greeted = self
+                    .connections
+                    .get(connection)
+                    .is_some_and(|link| link.greeted);
                 if is_over || !has_greeted {
                     let failure = Failure::new(FailureKind::ShuttingDown, "this node was drained");
-                    self.links.close(connection, Close::Finished(Some(failure)));
+                    self.connections
+                        .close(connection, Close::Finished(Some(failure)));
                 }
             }
             self.settle();
-            if self.links.of_node(slot).is_empty() {
+            if self.connections.of_node(slot).is_empty() {
                 if let Some(node) = self.nodes.get_mut(slot) {
                     node.drained = true;
                 }
                 self.nodes.draining -= 1;
-                self.nodes.tell(slot, PeerKey::default(), Notice::Drained);
-                self.links.reactor.wake();
+                self.nodes
+                    .tell(slot, PeerKey::default(), PeerEvent::Drained);
+                self.connections.reactor.wake();
             }
         }
     }
 
     fn has_work(&self, node: u32) -> bool {
-        let mut links = self.links.iter().filter(|link| link.node == node);
+        let mut connections = self.connections.iter().filter(|link| link.node == node);
         let awaits = |peer| self.peers.get(peer).is_ok_and(|peer| peer.node == node);
-        links.any(|link| link.greeted && !link.is_settled()) || self.calls.awaited().any(awaits)
+        connections.any(|link| link.greeted && !link.is_settled())
+            || self.calls.awaited().any(awaits)
     }
 
     /// Ends a node at once: what still waits fails, and its keys are dead. Returns what was kept with it.
@@ -465,28 +473,29 @@ impl<O: Os> Turn<O> {
         let Ok(slot) = self.nodes.slot_of(node) else {
             return Value::default();
         };
-        self.links.reactor.renew();
-        self.members.close(&self.links.reactor, slot);
-        self.nodes.close_listeners(&self.links.reactor, slot);
-        for connection in self.links.of_node(slot) {
-            self.links.close(connection, Close::Cancelled);
+        self.connections.reactor.renew();
+        self.members.close(&self.connections.reactor, slot);
+        self.nodes.close_listeners(&self.connections.reactor, slot);
+        for connection in self.connections.of_node(slot) {
+            self.connections.close(connection, Close::Cancelled);
         }
         self.settle();
         for peer in self.peers.of_node(slot) {
             self.peers.remove(peer, down(Some(Failure::closed())));
         }
         self.settle();
-        self.links.drop_lingering(slot);
+        self.connections.drop_lingering(slot);
         self.nodes.remove(slot)
     }
 
-    /// Closes a peer in order; it is not dialled again. Ends in `Notice::Down` with `gone`.
+    /// Closes a peer in order; it is not dialled again. Ends in `PeerEvent::Down` with `gone`.
     pub(crate) fn close_peer(&mut self, peer: PeerKey) {
-        let (links, nodes) = (&mut self.links, &mut self.nodes);
-        links.reactor.renew();
-        let unanswered = self.peers.close(links, peer);
+        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
+        connections.reactor.renew();
+        let unanswered = self.peers.close(connections, peer);
         let failure = Failure::closed();
-        self.calls.fail_sent(links, nodes, &unanswered, &failure);
+        self.calls
+            .fail_sent(connections, nodes, &unanswered, &failure);
         self.settle();
     }
 
@@ -494,7 +503,7 @@ impl<O: Os> Turn<O> {
 
     /// Sets whose batch it is, and takes out what is the engine's own business.
     fn hand_out(&mut self, connection: ConnectionKey, batch: &mut Batch) {
-        let link = self.links.get(connection);
+        let link = self.connections.get(connection);
         if link.is_some_and(|link| !link.greeted) {
             let greeting = batch
                 .events
@@ -505,7 +514,7 @@ impl<O: Os> Turn<O> {
                 self.greeted(connection, batch);
             }
         }
-        let link = self.links.get(connection).filter(|link| link.greeted);
+        let link = self.connections.get(connection).filter(|link| link.greeted);
         let Some((peer, node)) = link.and_then(|link| Some((link.peer?, link.node))) else {
             return batch.events.clear();
         };
@@ -513,49 +522,53 @@ impl<O: Os> Turn<O> {
         self.delivering = Some(connection);
         self.name_subjects(connection, batch);
         self.note_goaway(connection, batch);
-        self.members.take_sealed(&mut self.links, node, batch);
-        self.calls.take_answers(&mut self.links, batch);
+        self.members.take_sealed(&mut self.connections, node, batch);
+        self.calls.take_answers(&mut self.connections, batch);
         if self.calls.is_anything_waiting() {
-            let (links, nodes) = (&mut self.links, &mut self.nodes);
-            self.calls.pump(links, nodes, &self.peers, peer);
+            let (connections, nodes) = (&mut self.connections, &mut self.nodes);
+            self.calls.pump(connections, nodes, &self.peers, peer);
         }
     }
 
     /// The greeting makes the peer, if it may call itself what it does.
     fn greeted(&mut self, connection: ConnectionKey, batch: &mut Batch) {
-        if let Err(failure) = check_claim(&self.links, &self.nodes, connection) {
+        if let Err(failure) = check_claim(&self.connections, &self.nodes, connection) {
             let detail = "the node id or a role does not match the certificate";
-            return self.links.refuse_identity(connection, detail, failure);
+            return self
+                .connections
+                .refuse_identity(connection, detail, failure);
         }
         // Its handshake may have begun before the lists that are in force now.
-        let (links, nodes) = (&mut self.links, &mut self.nodes);
-        let node = links.get(connection).and_then(|link| nodes.get(link.node));
+        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
+        let node = connections
+            .get(connection)
+            .and_then(|link| nodes.get(link.node));
         let material = node.and_then(|node| node.settings.tls.as_ref());
-        if material.is_some_and(|material| links.refuse_revoked(connection, material)) {
+        if material.is_some_and(|material| connections.refuse_revoked(connection, material)) {
             return;
         }
-        let Some(link) = links.get(connection) else {
+        let Some(link) = connections.get(connection) else {
             return;
         };
         nodes.note_proof(link);
         let (node, dialled) = (link.node, link.peer);
-        let made = dialled.or_else(|| self.peers.accept(links, node, connection));
+        let made = dialled.or_else(|| self.peers.accept(connections, node, connection));
         let Some(peer) = made else {
             let text = "the maximum number of peers is connected";
             let failure = Failure::new(FailureKind::Limit("peers_max"), text);
-            return links.close(connection, Close::Lost(failure));
+            return connections.close(connection, Close::Lost(failure));
         };
-        links.greet(connection, peer);
-        displace_unproven(links, nodes, connection);
+        connections.greet(connection, peer);
+        displace_unproven(connections, nodes, connection);
         if dialled.is_some() {
-            self.peers.up(links, peer, connection);
-            self.members.peer_up(links, &self.peers, node, peer);
+            self.peers.up(connections, peer, connection);
+            self.members.peer_up(connections, &self.peers, node, peer);
         }
         batch.notices.push(match dialled {
-            Some(_) => Notice::Up,
-            None => Notice::Accepted,
+            Some(_) => PeerEvent::Up,
+            None => PeerEvent::Accepted,
         });
-        batch.info = self.peers.info(links, peer).map(Box::new);
+        batch.info = self.peers.info(connections, peer).map(Box::new);
     }
 
     /// Names go with the messages: when the host asks for one the connection may be gone.
@@ -567,7 +580,7 @@ impl<O: Os> Turn<O> {
         if !batch.events.iter().any(|event| named(event).is_some()) {
             return;
         }
-        self.links.with(connection, |link, _| {
+        self.connections.with(connection, |link, _| {
             let Some(codec) = &link.codec else { return };
             for number in batch.events.iter().filter_map(named) {
                 let name = codec.peer_subject(number).to_owned();
@@ -587,9 +600,9 @@ impl<O: Os> Turn<O> {
         if !batch.events.iter().any(is_goaway) {
             return;
         }
-        if self.links.note_goaway(connection) {
-            let (links, nodes) = (&mut self.links, &mut self.nodes);
-            self.peers.replace(links, nodes, batch.peer);
+        if self.connections.note_goaway(connection) {
+            let (connections, nodes) = (&mut self.connections, &mut self.nodes);
+            self.peers.replace(connections, nodes, batch.peer);
         }
     }
 }

@@ -59,7 +59,7 @@ fn check(node: &mut Node) {
     while node.poll_event().is_some() {}
 }
 
-fn door(node: &mut Node, now: Time, datagram: &[u8]) {
+fn deliver(node: &mut Node, now: Time, datagram: &[u8]) {
     let before = (node.view().digest(), node.sid());
     let from = Address::v4([127, 0, 0, 2], 2);
     if node
@@ -83,7 +83,7 @@ fuzz_target!(|input: &[u8]| {
     let ring = Keyring::new(Label::of(CLUSTER), &sealing(none), SENDER);
     let mut now = Time::ZERO;
     if choice & 2 != 0 {
-        door(&mut node, now, rest);
+        deliver(&mut node, now, rest);
         return check(&mut node);
     }
     // Bodies of a member that holds the key, parted by FE.
@@ -99,7 +99,7 @@ fuzz_target!(|input: &[u8]| {
         let kind = [Kind::Sealed, Kind::Hello][usize::from(choice & 4 != 0)];
         let receiver = if kind == Kind::Hello { 0 } else { node.sid() };
         ring.seal(kind, 0, counter, receiver, &mut datagram);
-        door(&mut node, now, &datagram);
+        deliver(&mut node, now, &datagram);
         if node.is_departed() {
             return;
         }

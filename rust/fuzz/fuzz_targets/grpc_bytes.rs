@@ -8,14 +8,16 @@ use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
 use ztransport_grpc::{Kind, Pattern, Server};
-use ztransport_proto::{Body, Event, FaultCode, Guest, Host, Limits, Retry, Settings, Time};
+use ztransport_proto::{
+    Body, CodecFactory, Event, ExternalCodec, FaultCode, Limits, Retry, Settings, Time,
+};
 
 const EVENTS_MAX: usize = 16;
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 /// POST, http, and the headers of a call to `a/b` without their huffman code.
 const CALL: &[u8] = b"\x83\x86\x00\x05:path\x04/a/b\x00\x0ccontent-type\x10application/grpc";
 
-fn prepared(choice: u8) -> Box<dyn Guest> {
+fn prepared(choice: u8) -> Box<dyn ExternalCodec> {
     let settings = Arc::new(Settings {
         cluster: "orders".into(),
         node_id: "node-b".into(),
@@ -40,7 +42,7 @@ fn prepared(choice: u8) -> Box<dyn Guest> {
 }
 
 /// What an application does with an event.
-fn act(guest: &mut dyn Guest, event: &Event) {
+fn act(guest: &mut dyn ExternalCodec, event: &Event) {
     let _ = match event {
         Event::Request { id, payload, .. } if payload.len() % 2 == 0 => {
             guest.reply(*id, Body::Borrowed(payload.as_slice(&[])))

@@ -13,7 +13,9 @@ use ztransport_gossip::kryo::{
     Datagram, Host, Record, Release, decode_list, decode_pair, decode_record, encode_list,
     encode_pair, encode_record, preamble,
 };
-use ztransport_gossip::zeebe::{Answer, GOSSIP, Identity, Node, PROBE, PROBE_REQUEST, SYNC, Settings};
+use ztransport_gossip::zeebe::{
+    Answer, GOSSIP, Identity, Node, PROBE, PROBE_REQUEST, SYNC, Settings,
+};
 
 const CLUSTER: &str = "zeebe-cluster";
 const MEMBERS_MAX: u32 = 8;
@@ -72,13 +74,13 @@ fn drive(node: &mut Node) {
 }
 
 fuzz_target!(|data: &[u8]| {
-    let [door, bytes @ ..] = data else {
+    let [decoder, bytes @ ..] = data else {
         return;
     };
     round_trip(bytes);
     let _ = BrokerInfo::decode(bytes);
     let (mut node, now) = (member(), Time::ZERO);
-    match door % 6 {
+    match decoder % 6 {
         0 => node.handle_datagram(now, bytes),
         1 => {
             let datagram = Datagram {

@@ -9,23 +9,23 @@ use std::sync::Arc;
 use libfuzzer_sys::fuzz_target;
 use ztransport_proto::zeebe::{Compression, preamble};
 use ztransport_proto::{
-    Body, Dialect, Door, Event, FaultCode, Limits, Retry, Role, Settings, State, Time,
+    Body, Codec, Event, FaultCode, Limits, Protocols, Retry, Role, Settings, State, Time,
 };
 
 const EVENTS_MAX: usize = 16;
 const CLUSTER: &str = "zeebe-cluster";
 const MESSAGE_BYTES_MAX: u32 = 64 * 1024;
 
-fn prepared(choice: u8) -> Dialect {
+fn prepared(choice: u8) -> Codec {
     let compression = match choice >> 2 & 3 {
         1 => Compression::Gzip,
         2 => Compression::Snappy,
         _ => Compression::None,
     };
-    let (role, door) = match choice & 3 {
-        0 => (Role::Acceptor, Door::Zeebe(compression)),
-        1 => (Role::Acceptor, Door::Any(Some(compression), None)),
-        _ => (Role::Dialer, Door::Zeebe(compression)),
+    let (role, protocols) = match choice & 3 {
+        0 => (Role::Acceptor, Protocols::Zeebe(compression)),
+        1 => (Role::Acceptor, Protocols::Any(Some(compression), None)),
+        _ => (Role::Dialer, Protocols::Zeebe(compression)),
     };
     let settings = Arc::new(Settings {
         cluster: CLUSTER.into(),
@@ -39,38 +39,38 @@ fn prepared(choice: u8) -> Dialect {
             ..Limits::default()
         },
     });
-    let mut dialect = Dialect::new(role, door, settings, Time::ZERO);
+    let mut codec = Codec::new(role, protocols, settings, Time::ZERO);
     if choice & 16 != 0 {
         let handshake = [&preamble(CLUSTER)[..], &[0, 1 + (choice >> 5 & 1)]].concat();
-        let taken = dialect.handle_input(Time::ZERO, &handshake, &mut Vec::new(), EVENTS_MAX);
+        let taken = codec.handle_input(Time::ZERO, &handshake, &mut Vec::new(), EVENTS_MAX);
         assert_eq!(taken.unwrap(), handshake.len());
-        ask(&mut dialect);
+        ask(&mut codec);
     }
-    dialect
+    codec
 }
 
 /// Work of our own that replies can be for.
-fn ask(dialect: &mut Dialect) {
-    let subject = dialect.subject("own").unwrap();
+fn ask(codec: &mut Codec) {
+    let subject = codec.subject("own").unwrap();
     for token in 0..4 {
-        let _ = dialect.request(Time::ZERO, subject, Body::Borrowed(b"q"), None, &[], token);
-        let _ = dialect.send(subject, Body::Borrowed(b"x"), &[]);
+        let _ = codec.request(Time::ZERO, subject, Body::Borrowed(b"q"), None, &[], token);
+        let _ = codec.send(subject, Body::Borrowed(b"x"), &[]);
     }
 }
 
 /// Does what an application would do, so that more states are reached.
-fn react(dialect: &mut Dialect, event: &Event, input: &[u8]) {
+fn react(codec: &mut Codec, event: &Event, input: &[u8]) {
     match event {
         Event::Request { id, payload, .. } => {
             let bytes = payload.as_slice(input);
             assert!(bytes.len() <= MESSAGE_BYTES_MAX as usize);
             match id >> 16 & 3 {
                 // The bytes behind the request may have ended the connection.
-                0 => drop(dialect.reply(*id, Body::Borrowed(bytes))),
-                1 => drop(dialect.fault(*id, FaultCode::NoHandler, Retry::NotStarted, "")),
+                0 => drop(codec.reply(*id, Body::Borrowed(bytes))),
+                1 => drop(codec.fault(*id, FaultCode::NoHandler, Retry::NotStarted, "")),
                 2 => {
-                    if dialect.take_as_send(*id) {
-                        dialect.release_subject(1, 1, bytes.len() as u64);
+                    if codec.take_as_send(*id) {
+                        codec.release_subject(1, 1, bytes.len() as u64);
                     }
                 }
                 _ => {}
@@ -87,33 +87,33 @@ fuzz_target!(|data: &[u8]| {
     let [choice, piece, bytes @ ..] = data else {
         return;
     };
-    let mut dialect = prepared(*choice);
+    let mut codec = prepared(*choice);
     let (mut inbox, mut now) = (Vec::new(), Time::ZERO);
     for arrived in bytes.chunks(usize::from(*piece).max(1) * 4) {
         inbox.extend_from_slice(arrived);
         now = now.after_micros(50);
         loop {
             let mut events = Vec::new();
-            let taken = dialect.handle_input(now, &inbox, &mut events, EVENTS_MAX);
+            let taken = codec.handle_input(now, &inbox, &mut events, EVENTS_MAX);
             assert!(events.len() <= EVENTS_MAX + 2);
             for event in &events {
-                react(&mut dialect, event, &inbox);
+                react(&mut codec, event, &inbox);
             }
             let Ok(taken) = taken else {
-                assert_eq!(dialect.state(), State::Closed);
+                assert_eq!(codec.state(), State::Closed);
                 return;
             };
             inbox.drain(..taken);
-            let was_full = dialect.is_full();
-            while !dialect.poll_output(now).is_empty() {
-                dialect.consume_output();
+            let was_full = codec.is_full();
+            while !codec.poll_output(now).is_empty() {
+                codec.consume_output();
             }
-            if events.len() < EVENTS_MAX && (!was_full || dialect.is_full()) {
+            if events.len() < EVENTS_MAX && (!was_full || codec.is_full()) {
                 break;
             }
         }
-        let _ = dialect.handle_timeout(now, &mut Vec::new());
+        let _ = codec.handle_timeout(now, &mut Vec::new());
     }
-    let _ = dialect.handle_end(now, inbox.len(), &mut Vec::new());
-    dialect.take_outstanding();
+    let _ = codec.handle_end(now, inbox.len(), &mut Vec::new());
+    codec.take_outstanding();
 });

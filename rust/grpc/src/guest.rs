@@ -7,8 +7,8 @@ use std::task::{Context, Waker};
 use h2::Reason as Http2Reason;
 use ztransport_proto::error::{Error, Reason};
 use ztransport_proto::event::{Body, Event, SendError};
+use ztransport_proto::external::{CallOption, CodecFactory, ExternalCodec};
 use ztransport_proto::fault::{FaultCode, Retry};
-use ztransport_proto::guest::{CallOption, Guest, Host};
 use ztransport_proto::hello::{Hello, Settings};
 use ztransport_proto::limits::{LATE_MS, REQUESTS_AT_ONCE};
 use ztransport_proto::statistics::Statistics;
@@ -33,12 +33,12 @@ const LATE_HEADER: SendError =
 const INVALID_ENCODING: SendError =
     SendError::Unsupported("the compression is \"gzip\", \"deflate\" or None");
 
-impl Host for Server {
+impl CodecFactory for Server {
     fn preface(&self) -> &'static [u8] {
         PREFACE
     }
 
-    fn accept(self: Arc<Self>, settings: Arc<Settings>, now: Time) -> Box<dyn Guest> {
+    fn accept(self: Arc<Self>, settings: Arc<Settings>, now: Time) -> Box<dyn ExternalCodec> {
         Box::new(Connection::new(self, settings, now))
     }
 }
@@ -53,7 +53,7 @@ impl fmt::Debug for Connection {
     }
 }
 
-impl Guest for Connection {
+impl ExternalCodec for Connection {
     fn handle_input(
         &mut self,
         now: Time,

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use ztransport_grpc::{Kind, Pattern, Server};
 use ztransport_proto::event::SendError;
-use ztransport_proto::{Body, Event, FaultCode, Guest, Host, Limits, Settings, State, Time};
+use ztransport_proto::{
+    Body, CodecFactory, Event, ExternalCodec, FaultCode, Limits, Settings, State, Time,
+};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -20,7 +22,7 @@ const CALL: &[u8] = b"\x83\x86\x00\x05:path\x04/a/b\x00\x0ccontent-type\x10appli
 /// A server's connection and its client.
 struct Side {
     server: Arc<Server>,
-    guest: Box<dyn Guest>,
+    guest: Box<dyn ExternalCodec>,
     now: Time,
     events: Vec<Event>,
 }

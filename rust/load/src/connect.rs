@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use ztransport_engine::{Batch, DialOptions, Engine, NodeKey, Notice, PeerKey};
+use ztransport_engine::{Batch, DialOptions, Engine, NodeKey, PeerEvent, PeerKey};
 use ztransport_proto::event::Event;
 
 use crate::names;
@@ -106,14 +106,14 @@ impl Pattern for Connects {
         let peer = batch.peer;
         for notice in &batch.notices {
             match notice {
-                Notice::Up => self.ask(engine, peer, window),
-                Notice::Resolve { .. } => engine.resolved(peer, Ok(self.target.leads.clone())),
-                Notice::ConnectFailed { error, .. }
-                | Notice::Failed { error, .. }
-                | Notice::Down {
+                PeerEvent::Up => self.ask(engine, peer, window),
+                PeerEvent::Resolve { .. } => engine.resolved(peer, Ok(self.target.leads.clone())),
+                PeerEvent::ConnectFailed { error, .. }
+                | PeerEvent::Failed { error, .. }
+                | PeerEvent::Down {
                     error: Some(error), ..
                 } => self.failed(engine, peer, names::failure(error.kind()), window),
-                Notice::Down { error: None, .. } => {
+                PeerEvent::Down { error: None, .. } => {
                     self.failed(engine, peer, names::LOST, window);
                 }
                 _ => {}

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use ztransport_engine::{Batch, DialOptions, Engine, Notice, PeerKey};
+use ztransport_engine::{Batch, DialOptions, Engine, PeerEvent, PeerKey};
 
 use crate::host::Host;
 use crate::names;
@@ -103,12 +103,12 @@ fn newly_up(
     let mut up = 0;
     for notice in &batch.notices {
         match notice {
-            Notice::Up => up += 1,
-            Notice::Resolve { .. } => engine.resolved(batch.peer, Ok(target.leads.clone())),
-            Notice::ConnectFailed { error, .. } => {
+            PeerEvent::Up => up += 1,
+            PeerEvent::Resolve { .. } => engine.resolved(batch.peer, Ok(target.leads.clone())),
+            PeerEvent::ConnectFailed { error, .. } => {
                 *failure = Some(format!("{}: {error}", names::failure(error.kind())));
             }
-            Notice::Down { error, .. } => {
+            PeerEvent::Down { error, .. } => {
                 let why = error
                     .as_ref()
                     .map_or_else(String::new, |error| format!(": {error}"));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use ztransport_engine::{Batch, DialOptions, Engine, Notice, PeerKey};
+use ztransport_engine::{Batch, DialOptions, Engine, PeerEvent, PeerKey};
 use ztransport_proto::event::{Body, Event};
 use ztransport_proto::limits::FRAGMENT_BYTES_MAX;
 
@@ -95,11 +95,11 @@ impl Driver {
     fn take(&mut self, engine: &mut Engine, batch: &Batch) {
         for notice in &batch.notices {
             match notice {
-                Notice::Up => self.begin(engine, batch.peer),
-                Notice::ConnectFailed { error, .. } | Notice::Failed { error, .. } => {
+                PeerEvent::Up => self.begin(engine, batch.peer),
+                PeerEvent::ConnectFailed { error, .. } | PeerEvent::Failed { error, .. } => {
                     self.failure = Some(error.to_string());
                 }
-                Notice::Down { .. } => self.failure = Some("the server went away".to_owned()),
+                PeerEvent::Down { .. } => self.failure = Some("the server went away".to_owned()),
                 _ => {}
             }
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rustix::event::{PollFd, PollFlags, poll};
-use ztransport_engine::{Batch, Engine, EngineSettings, LinkLimits, NodeKey, NodeSettings};
+use ztransport_engine::{Batch, ConnectionLimits, Engine, EngineSettings, NodeKey, NodeSettings};
 use ztransport_engine::{Poll, spin};
 use ztransport_proto::Limits;
 use ztransport_tls as tls;
@@ -34,7 +34,7 @@ impl Host {
             tls,
             accept: None,
             dial: None,
-            links: LinkLimits::default(),
+            links: ConnectionLimits::default(),
             zeebe: ztransport_engine::ZeebeSettings::default(),
         };
         let node = engine

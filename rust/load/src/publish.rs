@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use ztransport_engine::{Batch, ConnectionKey, Engine, Notice, Refusal};
+use ztransport_engine::{Batch, ConnectionKey, Engine, PeerEvent, Refusal};
 use ztransport_proto::event::{Body, Event};
 use ztransport_proto::limits::FRAGMENT_BYTES_MAX;
 
@@ -187,7 +187,7 @@ impl Messages {
         window: &mut Window,
     ) {
         for notice in &batch.notices {
-            if let Notice::Down { error, .. } = notice {
+            if let PeerEvent::Down { error, .. } = notice {
                 let failure = error.as_ref().map(|error| names::failure(error.kind()));
                 let name = failure.unwrap_or(names::LOST);
                 let lost = self.lost(number, name, window);

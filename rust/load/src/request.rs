@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use slab::Slab;
-use ztransport_engine::{Batch, Engine, Notice};
+use ztransport_engine::{Batch, Engine, PeerEvent};
 use ztransport_proto::event::Event;
 
 use crate::dialled::Dialled;
@@ -107,10 +107,10 @@ impl Pattern for Requests {
     fn take(&mut self, _: &mut Engine, batch: &Batch, window: &mut Window, now: u64) {
         for notice in &batch.notices {
             match notice {
-                Notice::Failed { token, error, .. } => {
+                PeerEvent::Failed { token, error, .. } => {
                     self.failed(*token, names::failure(error.kind()), window);
                 }
-                Notice::Down { error, .. } => {
+                PeerEvent::Down { error, .. } => {
                     let failure = error.as_ref().map(|error| names::failure(error.kind()));
                     self.lost(batch, failure.unwrap_or(names::LOST), window);
                 }

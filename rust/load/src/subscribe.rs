@@ -1,6 +1,6 @@
 //! The subscribers of a window and what they were delivered.
 
-use ztransport_engine::{Batch, ConnectionKey, Engine, Notice, PeerKey};
+use ztransport_engine::{Batch, ConnectionKey, Engine, PeerEvent, PeerKey};
 use ztransport_proto::event::{Body, Event};
 
 use crate::dialled::Dialled;
@@ -82,7 +82,7 @@ impl Subscriptions {
         (now, sent): (u64, u64),
     ) {
         for notice in &batch.notices {
-            if let Notice::Down { error, .. } = notice {
+            if let PeerEvent::Down { error, .. } = notice {
                 let failure = error.as_ref().map(|error| names::failure(error.kind()));
                 self.ended(number, failure.unwrap_or(names::LOST), window, sent);
             }

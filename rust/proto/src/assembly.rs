@@ -283,7 +283,7 @@ mod tests {
 
     /// W-54.
     #[test]
-    fn t27_announced_bytes_at_their_limit() {
+    fn announced_bytes_at_their_limit() {
         for (total, taken) in [(89, true), (90, true), (91, false)] {
             let mut assembly = Assembly::new(100, PACE);
             assembly.begin(Key::Send(1), message(1_000)).unwrap();
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn t27_what_is_given_up_makes_room() {
+    fn what_is_given_up_makes_room() {
         let mut assembly = Assembly::new(100, PACE);
         for _ in 0..1_000 {
             assembly.begin(Key::Request(7), message(100)).unwrap();
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn t20_the_pace_is_asked_for_after_the_grace() {
+    fn the_pace_is_asked_for_after_the_grace() {
         let at = |millis| Time::ZERO.after_millis(millis);
         assert_eq!(PACE.deadline(Time::ZERO, 0), at(10_000));
         assert_eq!(PACE.deadline(Time::ZERO, 40_960), at(10_000));
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn t20_a_slow_message_is_found_when_it_falls_behind() {
+    fn a_slow_message_is_found_when_it_falls_behind() {
         let mut assembly = Assembly::new(1 << 20, PACE);
         assembly.begin(Key::Send(1), message(100_000)).unwrap();
         assembly.extend(Key::Send(1), &[0; 45_046], false).unwrap();

@@ -262,14 +262,14 @@ pub enum Event {
 
 /// The caller that waits for a request's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asker {
+pub struct Caller {
     /// The answer comes with it.
     pub token: u64,
     /// Whom the request is passed on for: callers share what the peer takes. 0 is the node itself.
     pub caller: u64,
 }
 
-impl From<u64> for Asker {
+impl From<u64> for Caller {
     fn from(token: u64) -> Self {
         Self { token, caller: 0 }
     }

@@ -1,6 +1,6 @@
 //! ZT/1 and Zeebe's messaging protocol as sans-I/O state machines.
 //!
-//! A [`Connection`], a [`zeebe::Connection`] or a [`Dialect`] turns bytes, commands and a [`Time`]
+//! A [`Connection`], a [`zeebe::Connection`] or a [`Codec`] turns bytes, commands and a [`Time`]
 //! into bytes, [`Event`]s and a next deadline. The driver owns the clock, sockets and threads.
 //! docs/protocol/zt1.md has the numbered clauses.
 // No clock, socket or thread: clippy.toml lists what this bans.
@@ -10,21 +10,19 @@
 //
 //   time, limits, fault, error, metadata, event, codec, frame, table, flow_control, overhead, deadlines,
 //   hello, request, subjects, stream, assembly, lanes, output, liveness, statistics,
-//   connection (its parts are one room: each adds methods to one type), zeebe (another),
-//   guest, dialect
+//   connection and zeebe (the files of each add methods to one type), external, protocol
 //
 // `event` knows nothing of ZT/1, so that another codec can give the same events.
 mod assembly;
 pub mod codec;
 pub mod connection;
 pub mod deadlines;
-pub mod dialect;
 pub mod error;
 pub mod event;
+pub mod external;
 pub mod fault;
 pub mod flow_control;
 pub mod frame;
-pub mod guest;
 pub mod hello;
 mod lanes;
 pub mod limits;
@@ -32,6 +30,7 @@ mod liveness;
 pub mod metadata;
 mod output;
 pub mod overhead;
+pub mod protocol;
 mod request;
 pub mod statistics;
 mod stream;
@@ -41,13 +40,13 @@ pub mod time;
 pub mod zeebe;
 
 pub use connection::Connection;
-pub use dialect::{Dialect, Door};
 pub use error::{Blame, Error, Reason};
 pub use event::{Body, Event, Metadata, Payload, SendError};
+pub use external::{CodecFactory, ExternalCodec};
 pub use fault::{FaultCode, Retry};
-pub use guest::{Guest, Host};
 pub use hello::{Hello, Settings};
 pub use limits::Limits;
+pub use protocol::{Codec, Protocols};
 pub use statistics::Statistics;
 pub use table::{Role, State};
 pub use time::Time;

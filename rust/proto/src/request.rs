@@ -4,7 +4,7 @@
 //! either side finds a request by its index, and the number of all needs no bookkeeping.
 
 use crate::deadlines::Deadlines;
-use crate::event::Asker;
+use crate::event::Caller;
 use crate::fault::Retry;
 use crate::flow_control::{
     Bounds, Callers, Claim, Held, NOBODY, Shares, cost, is_fair, request_slots,
@@ -22,7 +22,7 @@ fn slot_of(id: u64) -> usize {
 struct Asked {
     /// 0 while the slot is free.
     id: u64,
-    asker: Asker,
+    asker: Caller,
     /// Where in the output its first byte stands.
     position: u64,
     bytes: u32,
@@ -134,7 +134,7 @@ impl Outgoing {
     pub(crate) fn insert(
         &mut self,
         subject: u16,
-        asker: Asker,
+        asker: Caller,
         deadline: Option<Time>,
         bytes: usize,
         position: u64,

@@ -2,7 +2,7 @@
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use ztransport_engine::LinkLimits;
+use ztransport_engine::ConnectionLimits;
 use ztransport_proto::limits::{Limits, TIMEOUT_MS_CEILING};
 
 use crate::errors;
@@ -60,7 +60,7 @@ fields!(
 fields!(
     read_links,
     write_links,
-    LinkLimits,
+    ConnectionLimits,
     handshake_timeout_ms,
     connect_timeout_ms,
     write_stall_ms,
@@ -82,7 +82,7 @@ fields!(
 pub(crate) fn limit_defaults(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     let defaults = PyDict::new(py);
     read_protocol(&Limits::default(), &defaults)?;
-    read_links(&LinkLimits::default(), &defaults)?;
+    read_links(&ConnectionLimits::default(), &defaults)?;
     Ok(defaults)
 }
 
@@ -90,8 +90,8 @@ pub(crate) fn limit_defaults(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
 ///
 /// # Errors
 /// `ConfigurationError` for a name that is none, or a value that does not fit its field.
-pub(crate) fn from_dict(given: &Bound<'_, PyDict>) -> PyResult<(Limits, LinkLimits)> {
-    let (mut protocol, mut links) = (Limits::default(), LinkLimits::default());
+pub(crate) fn from_dict(given: &Bound<'_, PyDict>) -> PyResult<(Limits, ConnectionLimits)> {
+    let (mut protocol, mut links) = (Limits::default(), ConnectionLimits::default());
     for (name, value) in given {
         let name: String = name.extract()?;
         let known = write_protocol(&mut protocol, &name, &value)

@@ -93,7 +93,7 @@ impl NodeCore {
                 value.set(entry);
             }
             if protocols.iter().any(|name| name == PROTOCOLS[2]) {
-                core.engine.take_guests(key, Arc::clone(&grpc) as _);
+                core.engine.accept_external(key, Arc::clone(&grpc) as _);
             }
         })?;
         Ok(NodeCore {

@@ -19,7 +19,7 @@ use crate::certificate::{Certificate, subject_of};
 use crate::certificates;
 use crate::config::{Options, Profile, TrustSource};
 use crate::error::Error;
-use crate::keys::{self, Own};
+use crate::keys::{self, Credentials};
 use crate::signed::is_signed_by;
 use crate::source;
 
@@ -65,7 +65,7 @@ impl Anchors {
     /// Collects the trust that `options` name.
     pub(crate) fn load(
         options: &Options,
-        own: &[Own],
+        own: &[Credentials],
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Result<Self, Error> {
         let mut anchors = Self::default();
@@ -97,7 +97,7 @@ impl Anchors {
         &mut self,
         der: CertificateDer<'static>,
         options: &Options,
-        own: &[Own],
+        own: &[Credentials],
     ) -> Result<Option<&'static str>, Error> {
         let Some(certificate) = Certificate::parse(&der) else {
             return Ok(Some("is left out: it is malformed; remove it"));
@@ -226,14 +226,18 @@ fn nobody(warnings: &[String]) -> Error {
 }
 type Collected = (Vec<CertificateDer<'static>>, String);
 
-fn collect(source: &TrustSource, options: &Options, own: &[Own]) -> Result<Collected, Error> {
+fn collect(
+    source: &TrustSource,
+    options: &Options,
+    own: &[Credentials],
+) -> Result<Collected, Error> {
     match source {
         TrustSource::Chain if options.profile == Profile::Strict => {
             let reason = "is one's own chain; the profile strict wants authorities to be named";
             Err(Error::configuration(TRUST_OPTION, reason))
         }
         TrustSource::Chain => {
-            let chain = own.iter().flat_map(Own::chain).cloned().collect();
+            let chain = own.iter().flat_map(Credentials::chain).cloned().collect();
             Ok((chain, "certificate_chain".to_owned()))
         }
         TrustSource::System => Ok((system()?, "system".to_owned())),

@@ -37,7 +37,7 @@ const ENTRY_BYTES: usize = 5;
 
 /// The chains and keys that a node presents.
 #[derive(Debug)]
-pub(crate) struct Own {
+pub(crate) struct Credentials {
     pub(crate) certified: Arc<CertifiedKey>,
     pub(crate) leaf: Certificate,
     /// In which roles it is shown.
@@ -48,7 +48,7 @@ pub(crate) struct Own {
     pub(crate) warnings: Vec<String>,
 }
 
-impl Own {
+impl Credentials {
     /// The chain, leaf first.
     pub(crate) fn chain(&self) -> &[CertificateDer<'static>] {
         &self.certified.cert
@@ -65,7 +65,7 @@ struct Given<'a> {
 
 /// Reads each chain with its key, and checks that they belong together: one for both roles, or one
 /// for each, or none.
-pub(crate) fn load(options: &Options) -> Result<Vec<Own>, Error> {
+pub(crate) fn load(options: &Options) -> Result<Vec<Credentials>, Error> {
     let dialling = Given {
         chain: options.client_certificate_chain.as_ref(),
         key: options.client_private_key.as_ref(),
@@ -85,7 +85,7 @@ pub(crate) fn load(options: &Options) -> Result<Vec<Own>, Error> {
     loaded.into_iter().filter_map(Result::transpose).collect()
 }
 
-fn load_one(given: &Given<'_>, options: &Options) -> Result<Option<Own>, Error> {
+fn load_one(given: &Given<'_>, options: &Options) -> Result<Option<Credentials>, Error> {
     let [chain_option, key_option] = given.names;
     let Some(source) = given.key else {
         return match given.chain {
@@ -106,7 +106,7 @@ fn load_one(given: &Given<'_>, options: &Options) -> Result<Option<Own>, Error> 
     check_leaf(&leaf, &name, options.profile, given.purposes, &mut warnings)?;
     let unsupported = find_unsupported(&leaf, &chain);
     warnings.extend(unsupported.iter().map(|error| format!("{name}: {error}")));
-    Ok(Some(Own {
+    Ok(Some(Credentials {
         purposes: given.purposes,
         certified: Arc::new(CertifiedKey::new(chain, signing)),
         leaf,

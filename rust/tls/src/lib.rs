@@ -67,7 +67,7 @@ mod sealing;
 
 mod filter;
 
-mod standing;
+mod recheck;
 
 pub use certificates::read_certificates;
 pub use config::{

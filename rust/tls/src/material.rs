@@ -198,7 +198,11 @@ impl fmt::Debug for Material {
     }
 }
 
-fn trust(options: &Options, own: &[keys::Own], provider: &CryptoProvider) -> Result<Trust, Error> {
+fn trust(
+    options: &Options,
+    own: &[keys::Credentials],
+    provider: &CryptoProvider,
+) -> Result<Trust, Error> {
     let algorithms = provider.signature_verification_algorithms;
     let anchors = Anchors::load(options, own, &algorithms)?;
     Ok(Trust {

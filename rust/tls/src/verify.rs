@@ -18,7 +18,7 @@ use crate::certificate::{Certificate, Name, Presented, Purpose, listed, malforme
 use crate::config::{ClientAuth, Options, Profile};
 use crate::error::{Error, ErrorKind};
 use crate::identity::{Allowed, spiffe_domain};
-use crate::keys::Own;
+use crate::keys::Credentials;
 use crate::path::{Issuers, Trust};
 use crate::profile::check_leaf;
 use crate::verdict;
@@ -35,7 +35,7 @@ pub(crate) struct PeerVerifier {
 }
 
 impl PeerVerifier {
-    pub(crate) fn new(options: &Options, trust: Trust, own: &[Own]) -> Result<Self, Error> {
+    pub(crate) fn new(options: &Options, trust: Trust, own: &[Credentials]) -> Result<Self, Error> {
         let allowed = Allowed::parse(&options.allowed_identities)?;
         Ok(Self {
             domain: domain(options, &allowed, own)?,
@@ -163,7 +163,11 @@ fn other_name(dialled: &str, names: &[Name]) -> Error {
     Error::with_detail(ErrorKind::NameMismatch, detail)
 }
 
-fn domain(options: &Options, allowed: &Allowed, own: &[Own]) -> Result<Option<String>, Error> {
+fn domain(
+    options: &Options,
+    allowed: &Allowed,
+    own: &[Credentials],
+) -> Result<Option<String>, Error> {
     if options.profile != Profile::Spiffe || allowed.is_restricted() {
         return Ok(None);
     }

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn c9_rsa_is_judged_at_each_limit() {
+    fn rsa_is_judged_at_each_limit() {
         for bits in [2048, 2056, 3072, 4096, 8192] {
             assert_eq!(rsa(bits, &[1, 0, 1]), None, "{bits} bits");
         }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn c9_curves_and_kinds_are_those_of_tls_1_3() {
+    fn curves_and_kinds_are_those_of_tls_1_3() {
         for curve in CURVES {
             assert_eq!(of_key(&key(EC, Some(curve), &[4])), None);
         }
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn c9_signatures_older_than_sha_2_are_weak() {
+    fn signatures_older_than_sha_2_are_weak() {
         for old in OLD_SIGNATURES {
             assert!(of_signature(old).is_some());
         }

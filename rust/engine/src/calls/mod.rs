@@ -2,8 +2,8 @@
 //! call belongs to the connection that it arrived on, and ends with it.
 
 mod callers;
+mod forwarding;
 mod lanes;
-mod passing;
 mod queue;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -15,16 +15,16 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::flow_control::{LONG_WAIT_MS, Limit};
 use ztransport_proto::time::Time;
 
-pub use passing::Forward;
+pub use forwarding::Forward;
 
-use crate::batch::{Batch, Notice};
-use crate::connections::{Ended, Links};
+use crate::batch::{Batch, PeerEvent};
+use crate::connections::{Connections, Ended};
 use crate::error::{Failure, FailureKind, Refusal};
 use crate::keys::{CallKey, ConnectionKey, PeerKey};
 use crate::os::{Os, Owner};
 use crate::peers::{Gone, Nodes, Peers};
+use forwarding::{fault, pass_back};
 use lanes::Offered;
-use passing::{fault, pass_back};
 use queue::Queue;
 
 /// Calls that have ended while they waited may keep so many more places in their lanes than there are
@@ -41,24 +41,24 @@ pub(crate) struct Request<'a> {
 
 /// The caller that waits for a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asker {
+enum Caller {
     /// The engine's user, by its token.
     Host(u64),
     /// The peer whose request was passed on.
     Peer(ConnectionKey, u64),
 }
 
-impl Asker {
+impl Caller {
     /// What the codec of the peer knows it by.
     fn caller(self) -> u64 {
         match self {
-            Asker::Host(_) => 0,
-            Asker::Peer(connection, _) => connection.to_caller(),
+            Caller::Host(_) => 0,
+            Caller::Peer(connection, _) => connection.to_caller(),
         }
     }
 
-    fn of(self, call: CallKey) -> event::Asker {
-        event::Asker {
+    fn of(self, call: CallKey) -> event::Caller {
+        event::Caller {
             token: call.to_token(),
             caller: self.caller(),
         }
@@ -82,7 +82,7 @@ struct Unsent {
 
 struct Call {
     serial: u32,
-    asker: Asker,
+    asker: Caller,
     peer: PeerKey,
     node: u32,
     deadline: Option<Time>,
@@ -106,34 +106,41 @@ impl Calls {
     /// `NoPeer`, `Oversize` beyond what the peer takes, `Limit` if the queue is full.
     pub(crate) fn request<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &Nodes<O>,
         peers: &Peers,
         peer: PeerKey,
         request: Request<'_>,
         token: u64,
     ) -> Result<CallKey, Refusal> {
-        self.ask(links, nodes, peers, peer, request, Asker::Host(token))
+        self.ask(
+            connections,
+            nodes,
+            peers,
+            peer,
+            request,
+            Caller::Host(token),
+        )
     }
 
     fn ask<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &Nodes<O>,
         peers: &Peers,
         peer: PeerKey,
         request: Request<'_>,
-        asker: Asker,
+        asker: Caller,
     ) -> Result<CallKey, Refusal> {
         let node = peers.get(peer)?.node;
-        let connection = match peers.open_connection(links, peer) {
+        let connection = match peers.open_connection(connections, peer) {
             Ok(connection) if !self.is_behind(peer, asker, request.subject) => connection,
-            _ => return self.wait(links, nodes, peers, peer, request, asker),
+            _ => return self.wait(connections, nodes, peers, peer, request, asker),
         };
         let key = self.next_key();
         // A body is cheap to keep a second handle of: it is a slice or counted.
         let (body, who) = (request.body.clone(), asker.of(key));
-        let sent = links.command(connection, |codec, now| {
+        let sent = connections.command(connection, |codec, now| {
             let subject = codec.subject(request.subject)?;
             let (deadline, metadata) = (request.deadline, request.metadata);
             codec.request(now, subject, body, deadline, metadata, who)
@@ -150,13 +157,13 @@ impl Calls {
                 });
                 Ok(key)
             }
-            Err(Refusal::WouldBlock) => self.wait(links, nodes, peers, peer, request, asker),
+            Err(Refusal::WouldBlock) => self.wait(connections, nodes, peers, peer, request, asker),
             Err(refusal) => Err(refusal),
         }
     }
 
     /// Whether others wait already that must go first.
-    fn is_behind(&self, peer: PeerKey, asker: Asker, subject: &str) -> bool {
+    fn is_behind(&self, peer: PeerKey, asker: Caller, subject: &str) -> bool {
         let has = |queue: &Queue| queue.calls.has(asker.caller(), subject);
         !self.waiting.is_empty() && self.waiting.get(&peer).is_some_and(has)
     }
@@ -185,12 +192,12 @@ impl Calls {
 
     fn wait<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &Nodes<O>,
         peers: &Peers,
         peer: PeerKey,
         request: Request<'_>,
-        asker: Asker,
+        asker: Caller,
     ) -> Result<CallKey, Refusal> {
         let slot = peers.get(peer)?.node;
         let node = nodes.get(slot).ok_or(Refusal::NoPeer)?;
@@ -205,10 +212,10 @@ impl Calls {
         queue.check(&node.limits, caller, bytes)?;
         queue.count(caller, bytes);
         queue.calls.push(caller, request.subject, key);
-        let long_at = links.reactor.now().after_millis(LONG_WAIT_MS);
+        let long_at = connections.reactor.now().after_millis(LONG_WAIT_MS);
         queue.long_waits.insert((long_at, key));
         queue.deadlines.extend(request.deadline.map(|at| (at, key)));
-        queue.schedule(links, peer);
+        queue.schedule(connections, peer);
         let unsent = Unsent {
             subject: request.subject.into(),
             long_at,
@@ -246,7 +253,7 @@ impl Calls {
     /// There may be room at a peer: sends what waits for it.
     pub(crate) fn pump<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         peers: &Peers,
         peer: PeerKey,
@@ -254,7 +261,7 @@ impl Calls {
         if let Some(queue) = self.waiting.get_mut(&peer) {
             queue.calls.renew();
             queue.messages.renew();
-            self.go_on(links, nodes, peers, peer);
+            self.go_on(connections, nodes, peers, peer);
         }
     }
 
@@ -262,7 +269,7 @@ impl Calls {
     /// credit.
     pub(crate) fn go_on<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         peers: &Peers,
         peer: PeerKey,
@@ -270,15 +277,15 @@ impl Calls {
         let Some(mut queue) = self.waiting.remove(&peer) else {
             return;
         };
-        if let Ok(connection) = peers.open_connection(links, peer) {
+        if let Ok(connection) = peers.open_connection(connections, peer) {
             let mut calls = std::mem::take(&mut queue.calls);
             let has_more = calls.offer(|subject, key| {
-                self.send_waiting(links, nodes, &mut queue, connection, subject, *key)
+                self.send_waiting(connections, nodes, &mut queue, connection, subject, *key)
             });
             queue.calls = calls;
-            if self.pass_waiting(links, nodes, peers, peer, &mut queue.messages) || has_more {
-                let soon = links.reactor.now().after_millis(1);
-                links.reactor.schedule(soon, Owner::Peer(peer));
+            if self.pass_waiting(connections, nodes, peers, peer, &mut queue.messages) || has_more {
+                let soon = connections.reactor.now().after_millis(1);
+                connections.reactor.schedule(soon, Owner::Peer(peer));
             }
         }
         if !queue.calls.is_empty() || !queue.messages.is_empty() {
@@ -288,7 +295,7 @@ impl Calls {
 
     fn send_waiting<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         queue: &mut Queue,
         connection: ConnectionKey,
@@ -303,7 +310,7 @@ impl Calls {
             return Offered::Taken;
         };
         let who = call.asker.of(key);
-        let sent = links.with(connection, |link, now| {
+        let sent = connections.with(connection, |link, now| {
             let codec = link.codec.as_mut().ok_or(SendError::Closed)?;
             let subject = codec.subject(subject)?;
             let body = Body::Owned(unsent.body.clone());
@@ -326,7 +333,7 @@ impl Calls {
                     _ => FailureKind::Limit("message_bytes_max"),
                 };
                 let failure = Failure::new(kind, error.to_string());
-                self.fail(links, nodes, key, Retry::NotStarted, &failure);
+                self.fail(connections, nodes, key, Retry::NotStarted, &failure);
             }
         }
         Offered::Taken
@@ -335,30 +342,32 @@ impl Calls {
     /// Ends the calls to a peer whose deadlines have passed while they waited, and reports long waits.
     pub(crate) fn expire<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         peers: &Peers,
         peer: PeerKey,
     ) {
-        let now = links.reactor.now();
+        let now = connections.reactor.now();
         let due = |times: &mut BTreeSet<(Time, CallKey)>| {
             times.first().filter(|(at, _)| *at <= now)?;
             times.pop_first().map(|(_, key)| key)
         };
         while let Some(queue) = self.waiting.get_mut(&peer) {
             if let Some(key) = due(&mut queue.deadlines) {
-                let limit = self.limit_of(links, peers, key).map(|(_, limit)| limit);
+                let limit = self
+                    .limit_of(connections, peers, key)
+                    .map(|(_, limit)| limit);
                 let failure = overdue(limit.unwrap_or_default(), peers.last_failure(peer));
-                self.fail(links, nodes, key, Retry::NotStarted, &failure);
+                self.fail(connections, nodes, key, Retry::NotStarted, &failure);
             } else if let Some(key) = due(&mut queue.long_waits) {
                 if let Some(((subject, limit), call)) =
-                    self.limit_of(links, peers, key).zip(self.get(key))
+                    self.limit_of(connections, peers, key).zip(self.get(key))
                 {
                     let subject = subject.to_owned();
-                    nodes.tell(call.node, peer, Notice::LongWait { subject, limit });
+                    nodes.tell(call.node, peer, PeerEvent::LongWait { subject, limit });
                 }
             } else {
-                return queue.schedule(links, peer);
+                return queue.schedule(connections, peer);
             }
         }
     }
@@ -366,7 +375,7 @@ impl Calls {
     /// The subject of a queued call, and what it waits for.
     fn limit_of<O: Os>(
         &self,
-        links: &Links<O>,
+        connections: &Connections<O>,
         peers: &Peers,
         key: CallKey,
     ) -> Option<(&str, Limit)> {
@@ -374,8 +383,8 @@ impl Calls {
         let Place::Waiting(unsent) = &call.place else {
             return None;
         };
-        let connection = peers.open_connection(links, call.peer).ok();
-        let codec = connection.and_then(|key| links.get(key)?.codec.as_ref());
+        let connection = peers.open_connection(connections, call.peer).ok();
+        let codec = connection.and_then(|key| connections.get(key)?.codec.as_ref());
         let limit = codec.map(|codec| codec.request_limit(call.asker.caller(), &unsent.subject));
         Some((&unsent.subject, limit.unwrap_or_default()))
     }
@@ -383,7 +392,7 @@ impl Calls {
     /// Ends all calls that wait for a peer.
     pub(crate) fn fail_waiting<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         peer: PeerKey,
         error: &Failure,
@@ -393,14 +402,14 @@ impl Calls {
         };
         let calls = std::mem::take(&mut queue.calls);
         for key in calls.into_entries() {
-            self.fail(links, nodes, key, Retry::NotStarted, error);
+            self.fail(connections, nodes, key, Retry::NotStarted, error);
         }
     }
 
     // Ending.
 
     /// Takes a call out of all lists.
-    fn take<O: Os>(&mut self, links: &mut Links<O>, key: CallKey) -> Option<Call> {
+    fn take<O: Os>(&mut self, connections: &mut Connections<O>, key: CallKey) -> Option<Call> {
         self.get(key)?;
         let call = self.calls.remove(key.slot as usize);
         if let Place::Waiting(unsent) = &call.place
@@ -410,8 +419,8 @@ impl Calls {
             queue.stale += 1;
             // The next one of its subject may need less room, and no event says so.
             if queue.calls.renew_one(call.asker.caller()) {
-                let now = links.reactor.now();
-                links.reactor.schedule(now, Owner::Peer(call.peer));
+                let now = connections.reactor.now();
+                connections.reactor.schedule(now, Owner::Peer(call.peer));
             }
             if queue.stale > queue.all.0 + STALE_MAX {
                 let calls = &self.calls;
@@ -422,7 +431,7 @@ impl Calls {
                 self.waiting.remove(&call.peer);
             }
         }
-        if let Asker::Peer(connection, id) = call.asker
+        if let Caller::Peer(connection, id) = call.asker
             && let Some(own) = self.passed.get_mut(&connection)
         {
             own.remove(&id);
@@ -434,13 +443,13 @@ impl Calls {
     }
 
     /// Gives up on a call. After `true` nothing is heard of it again.
-    pub(crate) fn cancel<O: Os>(&mut self, links: &mut Links<O>, key: CallKey) -> bool {
-        let Some(call) = self.take(links, key) else {
+    pub(crate) fn cancel<O: Os>(&mut self, connections: &mut Connections<O>, key: CallKey) -> bool {
+        let Some(call) = self.take(connections, key) else {
             return false;
         };
         if let Place::Sent(connection, id) = call.place {
             // Without the connection there is nothing to take back.
-            let _ = links.command(connection, |codec, now| {
+            let _ = connections.command(connection, |codec, now| {
                 codec.cancel(now, id);
                 Ok(())
             });
@@ -451,33 +460,33 @@ impl Calls {
     /// A call ends without an answer.
     fn fail<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         key: CallKey,
         retry: Retry,
         error: &Failure,
     ) {
-        let Some(call) = self.take(links, key) else {
+        let Some(call) = self.take(connections, key) else {
             return;
         };
         match call.asker {
-            Asker::Host(token) => {
+            Caller::Host(token) => {
                 let error = error.clone();
-                let notice = Notice::Failed {
+                let notice = PeerEvent::Failed {
                     token,
                     retry,
                     error,
                 };
                 nodes.tell(call.node, call.peer, notice);
             }
-            Asker::Peer(connection, id) => {
+            Caller::Peer(connection, id) => {
                 let code = match error.kind() {
                     FailureKind::DeadlineExceeded => FaultCode::DeadlineExceeded,
                     FailureKind::ShuttingDown => FaultCode::ShuttingDown,
                     FailureKind::Limit(_) => FaultCode::Overloaded,
                     _ => FaultCode::Unavailable,
                 };
-                fault(links, connection, id, code, retry, error.cause());
+                fault(connections, connection, id, code, retry, error.cause());
             }
         }
     }
@@ -486,7 +495,7 @@ impl Calls {
     /// nobody waits.
     pub(crate) fn connection_ended<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         ended: &Ended,
     ) {
@@ -494,71 +503,82 @@ impl Calls {
             let text = "the peer closed before it replied";
             Failure::new(FailureKind::ConnectionLost, text)
         });
-        self.fail_sent(links, nodes, &ended.unanswered, &error);
+        self.fail_sent(connections, nodes, &ended.unanswered, &error);
         for key in self
             .passed
             .remove(&ended.connection)
             .unwrap_or_default()
             .into_values()
         {
-            self.cancel(links, key);
+            self.cancel(connections, key);
         }
     }
 
     /// Ends calls that were sent and will have no answer, by their tokens.
     pub(crate) fn fail_sent<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         unanswered: &[(u64, Retry)],
         error: &Failure,
     ) {
         for (token, retry) in unanswered {
-            self.fail(links, nodes, CallKey::of_token(*token), *retry, error);
+            self.fail(connections, nodes, CallKey::of_token(*token), *retry, error);
         }
     }
 
     /// A peer is gone for good: all that waits for it ends.
     pub(crate) fn peer_gone<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         gone: Gone,
     ) {
         let error = match &gone.notice {
-            Notice::ConnectFailed { error, .. }
-            | Notice::Down {
+            PeerEvent::ConnectFailed { error, .. }
+            | PeerEvent::Down {
                 error: Some(error), ..
             } => error.clone(),
             _ => Failure::closed(),
         };
-        self.fail_waiting(links, nodes, gone.peer, &error);
+        self.fail_waiting(connections, nodes, gone.peer, &error);
         nodes.tell(gone.node, gone.peer, gone.notice);
         if let Some(queue) = self.waiting.remove(&gone.peer) {
-            self.lose(links, nodes, gone.node, gone.peer, queue.messages, &error);
+            self.lose(
+                connections,
+                nodes,
+                gone.node,
+                gone.peer,
+                queue.messages,
+                &error,
+            );
         }
     }
 
     /// Finds out for whom the answers in a batch are. Those of calls that were passed on leave it, as
     /// do answers for which nobody waits any more.
-    pub(crate) fn take_answers<O: Os>(&mut self, links: &mut Links<O>, batch: &mut Batch) {
+    pub(crate) fn take_answers<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        batch: &mut Batch,
+    ) {
         let mut events = std::mem::take(&mut batch.events);
         events.retain_mut(|event| match event {
             Event::Reply { token, .. } | Event::Fault { token, .. } | Event::Expired { token } => {
                 let key = CallKey::of_token(*token);
-                match self.take(links, key).map(|call| call.asker) {
-                    Some(Asker::Host(own)) => {
+                match self.take(connections, key).map(|call| call.asker) {
+                    Some(Caller::Host(own)) => {
                         *token = own;
                         true
                     }
-                    Some(Asker::Peer(connection, id)) => {
-                        pass_back(links, connection, id, event, batch);
+                    Some(Caller::Peer(connection, id)) => {
+                        pass_back(connections, connection, id, event, batch);
                         false
                     }
                     None => false,
                 }
             }
-            Event::Cancelled { id } => !self.cancel_passed(links, batch.connection, *id),
+            Event::Cancelled { id } => !self.cancel_passed(connections, batch.connection, *id),
             _ => true,
         });
         batch.events = events;

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use ztransport_proto::time::Time;
 
 use super::callers::Callers;
+use super::forwarding::Forwarded;
 use super::lanes::Lanes;
-use super::passing::Passed;
 use super::{Call, Unsent};
-use crate::connections::Links;
+use crate::connections::Connections;
 use crate::error::Refusal;
 use crate::keys::{CallKey, PeerKey};
-use crate::limits::LinkLimits;
+use crate::limits::ConnectionLimits;
 use crate::os::{Os, Owner};
 
 /// The calls to one peer that wait for a connection or for credit.
@@ -20,7 +20,7 @@ pub(super) struct Queue {
     /// Some may have ended meanwhile.
     pub(super) calls: Callers<CallKey>,
     /// One-way messages that were passed on. The windows of their senders bound them.
-    pub(super) messages: Lanes<Passed>,
+    pub(super) messages: Lanes<Forwarded>,
     pub(super) deadlines: BTreeSet<(Time, CallKey)>,
     /// When each call will have waited long, until that is reported.
     pub(super) long_waits: BTreeSet<(Time, CallKey)>,
@@ -38,7 +38,7 @@ impl Queue {
     /// much room as it has.
     pub(super) fn check(
         &self,
-        limits: &LinkLimits,
+        limits: &ConnectionLimits,
         caller: u64,
         bytes: usize,
     ) -> Result<(), Refusal> {
@@ -53,19 +53,21 @@ impl Queue {
     }
 
     /// Sets an alarm for the next deadline or long wait, unless one comes early enough.
-    pub(super) fn schedule<O: Os>(&mut self, links: &mut Links<O>, peer: PeerKey) {
+    pub(super) fn schedule<O: Os>(&mut self, connections: &mut Connections<O>, peer: PeerKey) {
         let next = self
             .deadlines
             .first()
             .into_iter()
             .chain(self.long_waits.first())
             .min();
-        let alarm = self.alarm.filter(|alarm| *alarm > links.reactor.now());
+        let alarm = self
+            .alarm
+            .filter(|alarm| *alarm > connections.reactor.now());
         if let Some(&(at, _)) = next
             && alarm.is_none_or(|alarm| alarm > at)
         {
             self.alarm = Some(at);
-            links.reactor.schedule(at, Owner::Peer(peer));
+            connections.reactor.schedule(at, Owner::Peer(peer));
         }
     }
 

@@ -1,23 +1,23 @@
-//! How connections end: gracefully by [`Links::shut_down`], or at once by [`Links::close`].
+//! How connections end: gracefully by [`Connections::shut_down`], or at once by [`Connections::close`].
 
 use std::sync::Arc;
 
-use ztransport_proto::Dialect;
+use ztransport_proto::Codec;
 use ztransport_proto::error::{Error as ProtocolError, Reason};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::table::State;
 use ztransport_proto::time::Time;
 use ztransport_tls::Material;
 
-use super::link::{Flushed, Link};
+use super::connection::{Connection, Flushed};
 use super::state::{Close, CloseReason, Graceful, Phase, ReadHalf, Shutdown, WriteHalf};
-use super::{Ended, Filter, Links, News, Verdict};
+use super::{ConnectionEvent, Connections, Ended, Filter, Verdict};
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
 use crate::limits::{LINGER_BYTES_MAX, READ_BYTES_PER_TURN};
 use crate::os::{Os, Socket};
 
-impl<O: Os> Links<O> {
+impl<O: Os> Connections<O> {
     /// Sends GOAWAY. The connection closes when what runs on it has ended, or after a timeout.
     pub(crate) fn shut_down(&mut self, key: ConnectionKey, why: Graceful) {
         self.with(key, |link, now| link.shut_down(now, why));
@@ -39,7 +39,7 @@ impl<O: Os> Links<O> {
     }
 
     /// The user has closed the peer: the connection stays only to deliver one-way messages. If it
-    /// does, its calls are returned now and not with [`News::Ended`].
+    /// does, its calls are returned now and not with [`ConnectionEvent::Ended`].
     pub(crate) fn note_peer_closed(&mut self, key: ConnectionKey) -> Vec<(u64, Retry)> {
         let cancelled = self.with(key, |link, now| {
             let codec = link.codec.as_mut();
@@ -63,7 +63,7 @@ impl<O: Os> Links<O> {
     }
 
     pub(super) fn close_slot(&mut self, slot: usize, how: Close) {
-        let (now, link) = (self.reactor.now(), &mut self.links[slot]);
+        let (now, link) = (self.reactor.now(), &mut self.connections[slot]);
         let is_graceful = matches!(how, Close::Finished(_) | Close::Cancelled);
         let lingers = link.write_half != WriteHalf::Closed && !matches!(how, Close::Lost(_));
         let failure = match how {
@@ -79,7 +79,7 @@ impl<O: Os> Links<O> {
             Close::Refused(failure) | Close::Lost(failure) => Some(failure),
         };
         let ended = link.ended(failure, is_graceful);
-        self.tell(News::Ended(Box::new(ended)));
+        self.tell(ConnectionEvent::Ended(Box::new(ended)));
         match lingers {
             true => self.linger(slot),
             false => self.drop_link(slot),
@@ -96,7 +96,7 @@ impl<O: Os> Links<O> {
         let Some(slot) = self.slot_of(key) else {
             return;
         };
-        if let Some(codec) = &mut self.links[slot].codec {
+        if let Some(codec) = &mut self.connections[slot].codec {
             codec.refuse(&ProtocolError::new(Reason::IdentityNotAllowed, detail));
         }
         self.close_slot(slot, Close::Refused(failure));
@@ -121,7 +121,7 @@ impl<O: Os> Links<O> {
 
     /// Sends what is queued and the end of our side, then reads until the peer is gone too.
     fn linger(&mut self, slot: usize) {
-        let (now, link) = (self.reactor.now(), &mut self.links[slot]);
+        let (now, link) = (self.reactor.now(), &mut self.connections[slot]);
         link.phase = Phase::Lingering;
         link.phase_deadline = Some(now.after_millis(link.limits.linger_ms));
         link.carry = Vec::new();
@@ -129,7 +129,7 @@ impl<O: Os> Links<O> {
             link.read_half = ReadHalf::Open;
         }
         self.write_last(slot);
-        if self.links.contains(slot) {
+        if self.connections.contains(slot) {
             self.watch(slot);
         }
     }
@@ -138,7 +138,7 @@ impl<O: Os> Links<O> {
     /// is over.
     pub(super) fn write_last(&mut self, slot: usize) {
         let now = self.reactor.now();
-        let link = &mut self.links[slot];
+        let link = &mut self.connections[slot];
         let flushed = link.flush(now);
         if flushed == Ok(Flushed::All) {
             link.filter.close();
@@ -155,7 +155,7 @@ impl<O: Os> Links<O> {
     /// A lingering link is looked at: its time may be over.
     pub(super) fn linger_on(&mut self, slot: usize) -> Verdict {
         let now = self.reactor.now();
-        match self.links[slot]
+        match self.connections[slot]
             .phase_deadline
             .is_some_and(|end| end <= now)
         {
@@ -168,7 +168,7 @@ impl<O: Os> Links<O> {
     /// Reads on after everything was said, so that no reset destroys what the peer has yet to read.
     pub(super) fn discard(&mut self, slot: usize) {
         self.cipher.clear();
-        let link = &mut self.links[slot];
+        let link = &mut self.connections[slot];
         match link.socket.read(&mut self.cipher, READ_BYTES_PER_TURN) {
             Ok(count) if count > 0 => {
                 link.lingered_bytes += count;
@@ -182,14 +182,14 @@ impl<O: Os> Links<O> {
     }
 
     pub(super) fn drop_link(&mut self, slot: usize) {
-        let link = self.links.remove(slot);
+        let link = self.connections.remove(slot);
         self.reactor.os.remove(&link.socket);
     }
 
     /// Drops what still lingers of a node that closes.
     pub(crate) fn drop_lingering(&mut self, node: u32) {
         let os = &self.reactor.os;
-        self.links.retain(|_, link| {
+        self.connections.retain(|_, link| {
             let goes = link.node == node && link.phase == Phase::Lingering;
             if goes {
                 os.remove(&link.socket);
@@ -199,7 +199,7 @@ impl<O: Os> Links<O> {
     }
 }
 
-impl<O: Os> Link<O> {
+impl<O: Os> Connection<O> {
     fn shut_down(&mut self, now: Time, why: Graceful) {
         let (mut code, mut timeout_ms) = (FaultCode::ShuttingDown, self.limits.retire_timeout_ms);
         let (state, reason, text) = match why {
@@ -232,7 +232,7 @@ impl<O: Os> Link<O> {
         if is_failure || self.close_reason.is_none() {
             self.close_reason = Some(reason);
         }
-        if !is_failure && self.codec.as_ref().is_some_and(Dialect::is_left) {
+        if !is_failure && self.codec.as_ref().is_some_and(Codec::is_left) {
             self.shutdown = self.shutdown.max(Shutdown::ByPeer);
             return;
         }
@@ -247,7 +247,7 @@ impl<O: Os> Link<O> {
     /// Takes out what the layers above need of a connection that closes.
     fn ended(&mut self, failure: Option<Failure>, is_graceful: bool) -> Ended {
         let failure = failure.map(|failure| failure.at(|| self.place()));
-        let unanswered = self.codec.as_mut().map(Dialect::take_outstanding);
+        let unanswered = self.codec.as_mut().map(Codec::take_outstanding);
         let unanswered = unanswered.unwrap_or_default();
         let is_lost = |failure: &Failure| *failure.kind() == FailureKind::ConnectionLost;
         let has_left = self.read_half == ReadHalf::Closed || failure.as_ref().is_some_and(is_lost);
@@ -271,7 +271,7 @@ impl<O: Os> Link<O> {
                 false => unanswered,
             },
             unconfirmed: self.unconfirmed(),
-            statistics: self.codec.as_ref().map(Dialect::statistics),
+            statistics: self.codec.as_ref().map(Codec::statistics),
             bytes_received: self.bytes_received,
             bytes_sent: self.bytes_sent,
             value: std::mem::take(&mut self.value),

@@ -2,40 +2,42 @@
 
 use slab::Slab;
 use ztransport_proto::codec::append;
-use ztransport_proto::dialect::HalfClose;
 use ztransport_proto::error::{Error as ProtocolError, Reason};
 use ztransport_proto::limits::REQUESTS_AT_ONCE;
+use ztransport_proto::protocol::HalfClose;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
-use super::link::{Arrived, Link};
+use super::connection::{Arrived, Connection};
 use super::state::{Close, CloseReason, Phase, ReadHalf};
-use super::{Links, News, Verdict};
+use super::{ConnectionEvent, Connections, Verdict};
 use crate::batch::Batch;
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
 use crate::limits::{BATCH_MESSAGES_MAX, HANDSHAKES_PER_BUSY_TURN, HANDSHAKES_PER_IDLE_TURN};
 use crate::os::{Os, Ready, Socket};
 
-impl<O: Os> Links<O> {
+impl<O: Os> Connections<O> {
     /// Takes what a connection is ready for and leaves what came in the batch. Once that was handed
     /// out, [`conclude`](Links::conclude) needs the verdict.
     pub(crate) fn serve(&mut self, ready: Ready, key: ConnectionKey, batch: &mut Batch) -> Verdict {
         let slot = key.slot as usize;
-        let is_here = |links: &Slab<Link<O>>| links.get(slot).is_some_and(|link| link.key == key);
-        if !is_here(&self.links) {
+        let is_here = |connections: &Slab<Connection<O>>| {
+            connections.get(slot).is_some_and(|link| link.key == key)
+        };
+        if !is_here(&self.connections) {
             return Verdict::GoesOn;
         }
-        if ready.writable && matches!(self.links[slot].watched, Some((_, true))) {
-            match self.links[slot].phase {
+        if ready.writable && matches!(self.connections[slot].watched, Some((_, true))) {
+            match self.connections[slot].phase {
                 Phase::Connecting => self.connected(slot),
                 _ => self.flush(slot),
             }
-            if !is_here(&self.links) {
+            if !is_here(&self.connections) {
                 return Verdict::GoesOn;
             }
         }
-        let link = &self.links[slot];
+        let link = &self.connections[slot];
         let (phase, is_unwatched) = (link.phase, link.read_half != ReadHalf::Open);
         match phase {
             Phase::Connecting => Verdict::GoesOn,
@@ -56,14 +58,14 @@ impl<O: Os> Links<O> {
     fn broke_unread(&mut self, slot: usize) -> Verdict {
         let text = "the peer disconnected while its requests were running";
         let failure = Failure::new(FailureKind::ConnectionLost, text);
-        self.links[slot].break_write_half(self.reactor.now(), failure);
+        self.connections[slot].break_write_half(self.reactor.now(), failure);
         Verdict::GoesOn
     }
 
     /// Parses on what a connection has carried over from an earlier turn.
     pub(crate) fn resume(&mut self, key: ConnectionKey, batch: &mut Batch) -> Verdict {
         let slot = self.slot_of(key);
-        match slot.filter(|slot| self.links[*slot].read_half != ReadHalf::Paused) {
+        match slot.filter(|slot| self.connections[*slot].read_half != ReadHalf::Paused) {
             Some(slot) => self.read(slot, false, batch),
             None => Verdict::GoesOn,
         }
@@ -84,7 +86,7 @@ impl<O: Os> Links<O> {
     fn read(&mut self, slot: usize, readable: bool, batch: &mut Batch) -> Verdict {
         self.keep_rest(batch);
         let now = self.reactor.now();
-        let link = &mut self.links[slot];
+        let link = &mut self.connections[slot];
         self.used.served_established |= link.greeted;
         link.take_carry(&mut batch.input);
         (batch.base, batch.parsed, batch.link) = (0, 0, Some(link.key));
@@ -100,7 +102,7 @@ impl<O: Os> Links<O> {
             (Verdict::GoesOn, Err(failure)) => self.failed(slot, failure),
             // Frames that are still to be parsed come first: the end will be read again after them.
             (Verdict::GoesOn, Ok(Arrived::End))
-                if batch.link.is_none() && self.links[slot].read_half != ReadHalf::Paused =>
+                if batch.link.is_none() && self.connections[slot].read_half != ReadHalf::Paused =>
             {
                 self.ended(slot, batch)
             }
@@ -111,12 +113,12 @@ impl<O: Os> Links<O> {
     /// Parses on where the last batch of this turn stopped.
     pub(crate) fn parse(&mut self, batch: &mut Batch) -> Verdict {
         let slot = batch.link.and_then(|key| self.slot_of(key));
-        let Some(slot) = slot.filter(|slot| self.links[*slot].codec.is_some()) else {
+        let Some(slot) = slot.filter(|slot| self.connections[*slot].codec.is_some()) else {
             batch.link = None;
             return Verdict::GoesOn;
         };
         let now = self.reactor.now();
-        let link = &mut self.links[slot];
+        let link = &mut self.connections[slot];
         let Some(codec) = &mut link.codec else {
             return Verdict::GoesOn;
         };
@@ -138,7 +140,7 @@ impl<O: Os> Links<O> {
         if let Err(error) = parsed {
             return Verdict::Close(Close::Refused(Failure::protocol(&error)));
         }
-        let link = &self.links[slot];
+        let link = &self.connections[slot];
         let is_all = batch.link.is_none() && link.read_half == ReadHalf::Open;
         if is_all && link.filter.peer_has_closed() {
             return self.ended(slot, batch);
@@ -157,7 +159,7 @@ impl<O: Os> Links<O> {
     fn carry_rest(&mut self, batch: &mut Batch) -> Option<ConnectionKey> {
         let key = batch.link.take()?;
         let slot = self.slot_of(key)?;
-        let carry = &mut self.links[slot].carry;
+        let carry = &mut self.connections[slot].carry;
         append(carry, batch.unparsed());
         Some(key)
     }
@@ -170,7 +172,7 @@ impl<O: Os> Links<O> {
     /// The peer will send no more. Answers it still waits for are sent before the link closes.
     fn ended(&mut self, slot: usize, batch: &mut Batch) -> Verdict {
         let now = self.reactor.now();
-        let link = &mut self.links[slot];
+        let link = &mut self.connections[slot];
         link.read_half = ReadHalf::Closed;
         link.note_progress(now);
         let leftover = link.carry.len();
@@ -190,7 +192,7 @@ impl<O: Os> Links<O> {
     }
 
     fn failed(&mut self, slot: usize, failure: Failure) -> Verdict {
-        let link = &mut self.links[slot];
+        let link = &mut self.connections[slot];
         let failure = link.take_failure().unwrap_or(failure);
         match failure.kind() {
             FailureKind::ConnectionLost => Verdict::Close(Close::Lost(failure)),
@@ -223,7 +225,7 @@ impl<O: Os> Links<O> {
     /// A deadline of a connection may have passed.
     pub(crate) fn due(&mut self, key: ConnectionKey, batch: &mut Batch) -> Verdict {
         let now = self.reactor.now();
-        let link = self.links.get_mut(key.slot as usize);
+        let link = self.connections.get_mut(key.slot as usize);
         let Some(link) = link.filter(|link| link.key == key) else {
             return Verdict::GoesOn;
         };
@@ -240,7 +242,7 @@ impl<O: Os> Links<O> {
             let is_expired = link.expire_at.take_if(|end| *end <= now).is_some();
             if link.phase == Phase::Open && !link.is_shutting_down() {
                 let connection = key;
-                self.tell(News::Old {
+                self.tell(ConnectionEvent::Old {
                     connection,
                     is_expired,
                 });
@@ -273,7 +275,7 @@ impl<O: Os> Links<O> {
 
     /// The time for a phase is over.
     fn overstayed(&mut self, slot: usize) -> Verdict {
-        let link = &mut self.links[slot];
+        let link = &mut self.connections[slot];
         match link.phase {
             Phase::Connecting => {
                 let error = std::io::Error::from(std::io::ErrorKind::TimedOut);

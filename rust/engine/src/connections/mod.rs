@@ -1,27 +1,27 @@
-//! All connections. Every access goes through [`Links::with`], which then updates the
+//! All connections. Every access goes through [`Connections::with`], which then updates the
 //! pending-output list, the poller and the timer.
 //!
-//! Events for the layers above wait in one queue, [`Links::news`], which each iteration drains.
+//! Events for the layers above wait in one queue, [`Connections::news`], which each iteration drains.
 
+mod connection;
 mod ending;
 mod filter;
 mod input;
-mod link;
 mod state;
 
 use std::collections::VecDeque;
 
 use slab::Slab;
-use ztransport_proto::Dialect;
-use ztransport_proto::dialect::HalfClose;
+use ztransport_proto::Codec;
 use ztransport_proto::event::SendError;
 use ztransport_proto::fault::Retry;
+use ztransport_proto::protocol::HalfClose;
 use ztransport_proto::statistics::Statistics;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
+pub(crate) use connection::{Connection, Parts};
 pub(crate) use filter::{Filter, TLS_HELLO};
-pub(crate) use link::{Link, Made};
 pub(crate) use state::{Close, Graceful};
 use state::{Phase, ReadHalf, WriteHalf};
 
@@ -32,7 +32,7 @@ use crate::os::{Os, Owner, Reactor, Socket, Source};
 use crate::value::Value;
 
 /// A connection event for the layers above.
-pub(crate) enum News {
+pub(crate) enum ConnectionEvent {
     /// The TCP handshake of a dialled one has ended well.
     Connected(ConnectionKey),
     /// It has reached its greatest age, or its peer's certificate has expired.
@@ -84,28 +84,28 @@ pub(crate) struct Used {
     served_established: bool,
 }
 
-pub(crate) struct Links<O: Os> {
+pub(crate) struct Connections<O: Os> {
     pub(crate) reactor: Reactor<O>,
-    links: Slab<Link<O>>,
+    connections: Slab<Connection<O>>,
     /// Those with output, to be written at the end of the turn.
     dirty: VecDeque<ConnectionKey>,
     dirty_since: Option<Time>,
     flush_wanted: bool,
     /// Those whose carried bytes may hold whole frames.
     backlog: VecDeque<ConnectionKey>,
-    pub(crate) news: VecDeque<News>,
+    pub(crate) news: VecDeque<ConnectionEvent>,
     pub(crate) used: Used,
     pub(crate) last_traffic: Time,
     /// Ciphertext as read: one buffer for all connections.
     cipher: Vec<u8>,
 }
 
-impl<O: Os> Links<O> {
-    pub(crate) fn new(reactor: Reactor<O>) -> Links<O> {
-        Links {
+impl<O: Os> Connections<O> {
+    pub(crate) fn new(reactor: Reactor<O>) -> Connections<O> {
+        Connections {
             last_traffic: reactor.now(),
             reactor,
-            links: Slab::new(),
+            connections: Slab::new(),
             dirty: VecDeque::new(),
             dirty_since: None,
             flush_wanted: false,
@@ -122,35 +122,35 @@ impl<O: Os> Links<O> {
     #[inline]
     pub(super) fn slot_of(&self, key: ConnectionKey) -> Option<usize> {
         let slot = key.slot as usize;
-        let link = self.links.get(slot)?;
+        let link = self.connections.get(slot)?;
         (link.key == key && link.phase != Phase::Lingering).then_some(slot)
     }
 
     #[inline]
-    pub(crate) fn get(&self, key: ConnectionKey) -> Option<&Link<O>> {
-        self.slot_of(key).map(|slot| &self.links[slot])
+    pub(crate) fn get(&self, key: ConnectionKey) -> Option<&Connection<O>> {
+        self.slot_of(key).map(|slot| &self.connections[slot])
     }
 
     /// What the user keeps with a connection.
     pub(crate) fn value(&mut self, key: ConnectionKey) -> Option<&mut Value> {
         let slot = self.slot_of(key)?;
-        Some(&mut self.links[slot].value)
+        Some(&mut self.connections[slot].value)
     }
 
     pub(crate) fn take_values(&mut self) -> impl Iterator<Item = Value> {
-        self.links
+        self.connections
             .iter_mut()
             .map(|(_, link)| std::mem::take(&mut link.value))
     }
 
     /// All connections that those above know.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Link<O>> {
-        let links = self.links.iter().map(|(_, link)| link);
-        links.filter(|link| link.phase != Phase::Lingering)
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection<O>> {
+        let connections = self.connections.iter().map(|(_, link)| link);
+        connections.filter(|link| link.phase != Phase::Lingering)
     }
 
     pub(crate) fn sockets(&self) -> impl Iterator<Item = &O::Socket> {
-        self.links.iter().map(|(_, link)| &link.socket)
+        self.connections.iter().map(|(_, link)| &link.socket)
     }
 
     pub(crate) fn of_node(&self, node: u32) -> Vec<ConnectionKey> {
@@ -163,10 +163,10 @@ impl<O: Os> Links<O> {
     pub(crate) fn with<T>(
         &mut self,
         key: ConnectionKey,
-        act: impl FnOnce(&mut Link<O>, Time) -> T,
+        act: impl FnOnce(&mut Connection<O>, Time) -> T,
     ) -> Option<T> {
         let slot = self.slot_of(key)?;
-        let result = act(&mut self.links[slot], self.reactor.now());
+        let result = act(&mut self.connections[slot], self.reactor.now());
         self.changed(slot);
         Some(result)
     }
@@ -179,7 +179,7 @@ impl<O: Os> Links<O> {
     pub(crate) fn command<T>(
         &mut self,
         key: ConnectionKey,
-        command: impl FnOnce(&mut Dialect, Time) -> Result<T, SendError>,
+        command: impl FnOnce(&mut Codec, Time) -> Result<T, SendError>,
     ) -> Result<T, Refusal> {
         let slot = self.slot_of(key).ok_or(Refusal::Unknown)?;
         self.command_at(slot, command)
@@ -193,10 +193,10 @@ impl<O: Os> Links<O> {
     pub(crate) fn begin<T>(
         &mut self,
         key: ConnectionKey,
-        command: impl FnOnce(&mut Dialect, Time) -> Result<T, SendError>,
+        command: impl FnOnce(&mut Codec, Time) -> Result<T, SendError>,
     ) -> Result<T, Refusal> {
         let slot = self.slot_of(key);
-        let open = slot.filter(|slot| self.links[*slot].takes_new());
+        let open = slot.filter(|slot| self.connections[*slot].takes_new());
         self.command_at(open.ok_or(Refusal::WouldBlock)?, command)
     }
 
@@ -204,9 +204,12 @@ impl<O: Os> Links<O> {
     fn command_at<T>(
         &mut self,
         slot: usize,
-        command: impl FnOnce(&mut Dialect, Time) -> Result<T, SendError>,
+        command: impl FnOnce(&mut Codec, Time) -> Result<T, SendError>,
     ) -> Result<T, Refusal> {
-        let codec = self.links[slot].codec.as_mut().ok_or(Refusal::Unknown)?;
+        let codec = self.connections[slot]
+            .codec
+            .as_mut()
+            .ok_or(Refusal::Unknown)?;
         let commanded = command(codec, self.reactor.now()).map_err(Refusal::from);
         self.changed(slot);
         commanded
@@ -215,7 +218,7 @@ impl<O: Os> Links<O> {
     /// A connection that waits to be written is tended then, once for all that was said.
     #[inline]
     fn changed(&mut self, slot: usize) {
-        let link = &self.links[slot];
+        let link = &self.connections[slot];
         if !link.dirty || link.is_brimming() {
             self.note_output(slot);
             self.tend(slot);
@@ -227,7 +230,7 @@ impl<O: Os> Links<O> {
     /// Puts a connection with output on the list of those to be written; what is much leaves now.
     #[inline]
     pub(super) fn note_output(&mut self, slot: usize) {
-        let link = &mut self.links[slot];
+        let link = &mut self.connections[slot];
         if link.is_brimming() {
             return self.write(slot);
         }
@@ -240,13 +243,13 @@ impl<O: Os> Links<O> {
             self.dirty_since = Some(self.reactor.now());
             self.flush_wanted = !self.reactor.is_in_turn();
         }
-        self.dirty.push_back(self.links[slot].key);
+        self.dirty.push_back(self.connections[slot].key);
     }
 
     /// Brings the poller and the alarm up to what a connection needs now, and ends one that is done.
     #[inline]
     pub(super) fn tend(&mut self, slot: usize) {
-        let Some(link) = self.links.get_mut(slot) else {
+        let Some(link) = self.connections.get_mut(slot) else {
             return;
         };
         if link.is_detached() {
@@ -259,8 +262,7 @@ impl<O: Os> Links<O> {
         if link.phase == Phase::Open && link.is_done() {
             return self.close_slot(slot, Close::Finished(None));
         }
-        if link.read_half == ReadHalf::Paused && !link.codec.as_ref().is_some_and(Dialect::is_full)
-        {
+        if link.read_half == ReadHalf::Paused && !link.codec.as_ref().is_some_and(Codec::is_full) {
             link.read_half = ReadHalf::Open;
             self.backlog.push_back(link.key);
             self.reactor.wake();
@@ -269,11 +271,11 @@ impl<O: Os> Links<O> {
     }
 
     fn watch(&mut self, slot: usize) {
-        let link = &mut self.links[slot];
+        let link = &mut self.connections[slot];
         let interest = link.interest();
         if interest != link.watched {
             let (os, socket) = (&self.reactor.os, &link.socket);
-            let source = Source::Link(link.key.slot, link.key.serial);
+            let source = Source::Connection(link.key.slot, link.key.serial);
             match (std::mem::replace(&mut link.watched, interest), interest) {
                 (_, None) => os.remove(socket),
                 // Only a broken socket comes back. If the poller is full, its deadline ends it.
@@ -297,7 +299,7 @@ impl<O: Os> Links<O> {
         }
     }
 
-    fn tell(&mut self, news: News) {
+    fn tell(&mut self, news: ConnectionEvent) {
         self.news.push_back(news);
         self.reactor.wake();
     }
@@ -306,20 +308,20 @@ impl<O: Os> Links<O> {
 
     /// Takes a connection in; none if the system cannot watch one more socket. A plaintext acceptor
     /// starts its protocol at once.
-    pub(crate) fn add(&mut self, made: Made<O>) -> Option<ConnectionKey> {
+    pub(crate) fn add(&mut self, made: Parts<O>) -> Option<ConnectionKey> {
         let serial = self.reactor.next_serial();
-        let entry = self.links.vacant_entry();
+        let entry = self.connections.vacant_entry();
         let slot = entry.key();
         let key = ConnectionKey {
             slot: slot as u32,
             serial,
         };
         let now = self.reactor.now();
-        let link = entry.insert(Link::new(key, made, now));
-        let source = Source::Link(key.slot, key.serial);
+        let link = entry.insert(Connection::new(key, made, now));
+        let source = Source::Connection(key.slot, key.serial);
         let writes = link.phase == Phase::Connecting;
         if (self.reactor.os.add(&link.socket, source, writes)).is_err() {
-            self.links.remove(slot);
+            self.connections.remove(slot);
             return None;
         }
         if link.role == Role::Acceptor {
@@ -335,12 +337,12 @@ impl<O: Os> Links<O> {
 
     /// The attempt to connect has ended.
     pub(super) fn connected(&mut self, slot: usize) {
-        let link = &mut self.links[slot];
+        let link = &mut self.connections[slot];
         let key = link.key;
         match link.socket.connected() {
             Ok(()) => {
                 link.connected(self.reactor.now());
-                self.tell(News::Connected(key));
+                self.tell(ConnectionEvent::Connected(key));
                 self.note_output(slot);
                 self.tend(slot);
             }
@@ -357,7 +359,7 @@ impl<O: Os> Links<O> {
             return;
         };
         let (now, reactor) = (self.reactor.now(), &mut self.reactor);
-        let link = &mut self.links[slot];
+        let link = &mut self.connections[slot];
         link.greet(now, |spread| reactor.random_below(spread));
         link.peer = Some(peer);
         self.tend(slot);
@@ -373,7 +375,7 @@ impl<O: Os> Links<O> {
 
     pub(super) fn write(&mut self, slot: usize) {
         let now = self.reactor.now();
-        let Some(link) = self.links.get_mut(slot) else {
+        let Some(link) = self.connections.get_mut(slot) else {
             return;
         };
         link.dirty = false;
@@ -394,8 +396,8 @@ impl<O: Os> Links<O> {
     pub(crate) fn flush_all(&mut self) {
         while let Some(key) = self.dirty.pop_front() {
             let slot = key.slot as usize;
-            let is_meant = |link: &Link<O>| link.key == key && link.dirty;
-            if self.links.get(slot).is_some_and(is_meant) {
+            let is_meant = |link: &Connection<O>| link.key == key && link.dirty;
+            if self.connections.get(slot).is_some_and(is_meant) {
                 self.flush(slot);
             }
         }

@@ -17,8 +17,8 @@ use ztransport_gossip::{self as gossip_node, Misuse};
 pub use gossip::{End, GOSSIP_SUBJECT, MemberStatus, MembershipSettings, NAME_PROPERTY, Seen};
 
 use crate::address::Address;
-use crate::batch::{Batch, Notice};
-use crate::connections::Links;
+use crate::batch::{Batch, PeerEvent};
+use crate::connections::Connections;
 use crate::error::{Failure, FailureKind};
 use crate::keys::PeerKey;
 use crate::node::NodeSettings;
@@ -29,7 +29,7 @@ use streams::Streams;
 
 /// The changes since the last poll.
 #[derive(Debug, Default)]
-pub struct MemberNews {
+pub struct MemberChanges {
     /// Members as they are now, in the order of their changes.
     pub changes: Vec<Seen>,
     /// How the membership has ended, if it has.
@@ -114,7 +114,7 @@ impl Members {
         Ok(member)
     }
 
-    /// The answer to `Notice::ResolveSeed`.
+    /// The answer to `PeerEvent::ResolveSeed`.
     pub(crate) fn resolved<O: Os>(
         &mut self,
         nodes: &mut Nodes<O>,
@@ -171,7 +171,7 @@ impl Members {
     /// Does what a membership's thread has asked for. Returns the connections it needs no more.
     pub(crate) fn pump<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         peers: &mut Peers,
         slot: u32,
@@ -191,31 +191,33 @@ impl Members {
         let news = std::mem::take(&mut outlet.news) || outlet.end.is_some();
         drop(outlet);
         for datagram in datagrams {
-            member.streams.send(links, nodes, peers, slot, datagram);
+            member
+                .streams
+                .send(connections, nodes, peers, slot, datagram);
         }
         if resolve {
             let names = member.seeds.iter().filter_map(|seed| seed.name.clone());
             for (host, port) in names {
-                let notice = Notice::ResolveSeed { host, port };
+                let notice = PeerEvent::ResolveSeed { host, port };
                 nodes.tell(slot, PeerKey::default(), notice);
             }
         }
         if news {
-            nodes.tell(slot, PeerKey::default(), Notice::Members);
+            nodes.tell(slot, PeerKey::default(), PeerEvent::Members);
         }
-        member.streams.idle(links.reactor.now())
+        member.streams.idle(connections.reactor.now())
     }
 
     /// A dialled peer has greeted: the datagrams that waited for it leave.
     pub(crate) fn peer_up<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         peers: &Peers,
         slot: u32,
         peer: PeerKey,
     ) {
         if let Some(member) = self.0.get_mut(&slot) {
-            member.streams.peer_up(links, peers, peer);
+            member.streams.peer_up(connections, peers, peer);
         }
     }
 
@@ -227,12 +229,17 @@ impl Members {
     }
 
     /// Takes sealed datagrams out of a batch: they are the membership's.
-    pub(crate) fn take_sealed<O: Os>(&self, links: &mut Links<O>, slot: u32, batch: &mut Batch) {
+    pub(crate) fn take_sealed<O: Os>(
+        &self,
+        connections: &mut Connections<O>,
+        slot: u32,
+        batch: &mut Batch,
+    ) {
         if self.0.is_empty() {
             return;
         }
         if let Some(member) = self.0.get(&slot) {
-            member.take_sealed(links, batch);
+            member.take_sealed(connections, batch);
         }
     }
 }
@@ -317,10 +324,10 @@ impl Member {
     }
 
     /// Takes what has changed since the last call.
-    pub fn take_news(&mut self) -> MemberNews {
+    pub fn take_news(&mut self) -> MemberChanges {
         let shared = &self.runner.shared;
         let mut outlet = shared.outlet();
-        let news = MemberNews {
+        let news = MemberChanges {
             changes: std::mem::take(&mut outlet.changes).into(),
             end: outlet.end,
         };

@@ -9,7 +9,7 @@ use ztransport_proto::time::Time;
 use super::Member;
 use super::gossip::{GOSSIP_SUBJECT, ROOM_BYTES, StreamDatagram, StreamInput};
 use crate::batch::Batch;
-use crate::connections::Links;
+use crate::connections::Connections;
 use crate::keys::PeerKey;
 use crate::os::Os;
 use crate::peers::{DialOptions, Nodes, Peers};
@@ -108,7 +108,7 @@ impl Streams {
     /// pooled, or over one of the membership's own. One that finds no room is lost, as in a network.
     pub(super) fn send<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         peers: &mut Peers,
         node: u32,
@@ -118,8 +118,8 @@ impl Streams {
         let own = self.by_address.get(&to).map(|dialled| dialled.peer);
         let pooled = peers.pooled(node, to.to_string());
         for peer in [back, pooled, own].into_iter().flatten() {
-            if peers.open_connection(links, peer).is_ok() {
-                return self.send_over(links, peers, peer, &bytes);
+            if peers.open_connection(connections, peer).is_ok() {
+                return self.send_over(connections, peers, peer, &bytes);
             }
         }
         let is_full = self.by_address.len() >= LINKS_MAX;
@@ -128,7 +128,7 @@ impl Streams {
                 dialled.waiting.push(bytes);
             }
             None if !is_full => {
-                self.dial(links, nodes, peers, node, to, bytes);
+                self.dial(connections, nodes, peers, node, to, bytes);
             }
             _ => self.dropped += 1,
         }
@@ -136,27 +136,39 @@ impl Streams {
 
     fn send_over<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         peers: &Peers,
         peer: PeerKey,
         bytes: &[u8],
     ) {
-        let sent = peers.send(links, peer, GOSSIP_SUBJECT, Body::Borrowed(bytes), &[]);
-        self.touch(peer, links.reactor.now());
+        let sent = peers.send(
+            connections,
+            peer,
+            GOSSIP_SUBJECT,
+            Body::Borrowed(bytes),
+            &[],
+        );
+        self.touch(peer, connections.reactor.now());
         self.dropped += u64::from(sent.is_err());
     }
 
     fn dial<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         peers: &mut Peers,
         node: u32,
         to: SocketAddr,
         bytes: Vec<u8>,
     ) {
-        let dialled = peers.connect(links, nodes, node, &to.to_string(), &DialOptions::default());
-        let used = links.reactor.now();
+        let dialled = peers.connect(
+            connections,
+            nodes,
+            node,
+            &to.to_string(),
+            &DialOptions::default(),
+        );
+        let used = connections.reactor.now();
         // A dial that fails at once has taken its peer along.
         match dialled.ok().filter(|peer| peers.get(*peer).is_ok()) {
             Some(peer) => {
@@ -173,17 +185,22 @@ impl Streams {
     }
 
     /// A dialled peer has greeted: what waited for it leaves.
-    pub(super) fn peer_up<O: Os>(&mut self, links: &mut Links<O>, peers: &Peers, peer: PeerKey) {
+    pub(super) fn peer_up<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        peers: &Peers,
+        peer: PeerKey,
+    ) {
         for bytes in self.take_waiting(peer) {
-            self.send_over(links, peers, peer, &bytes);
+            self.send_over(connections, peers, peer, &bytes);
         }
     }
 }
 
 impl Member {
     /// Takes sealed datagrams out of a batch and gives their sender the credit back.
-    pub(super) fn take_sealed<O: Os>(&self, links: &mut Links<O>, batch: &mut Batch) {
-        let Some(link) = links.get(batch.connection) else {
+    pub(super) fn take_sealed<O: Os>(&self, connections: &mut Connections<O>, batch: &mut Batch) {
+        let Some(link) = connections.get(batch.connection) else {
             return;
         };
         let (Some(number), Some(from)) = (link.sealed_subject, link.peer_ip()) else {
@@ -217,7 +234,7 @@ impl Member {
         batch.events = events;
         if count > 0 {
             // The connection stands: its messages were just read.
-            let _ = links.command(batch.connection, |codec, _| {
+            let _ = connections.command(batch.connection, |codec, _| {
                 codec.release_subject(number, count, sum);
                 Ok(())
             });

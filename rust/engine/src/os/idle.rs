@@ -7,9 +7,9 @@ use ztransport_proto::time::Time;
 use super::System;
 use crate::error::{Failure, FailureKind};
 use crate::limits::{
-    RALLY_GAP_NANOS_MAX, RALLY_PATIENCE_MAX, RALLY_QUICK_NANOS_MAX, RALLY_QUICK_TURNS,
-    RALLY_REST_TURNS_MAX, RALLY_REST_TURNS_MIN, RALLY_SPIN_NANOS_MAX, RALLY_TURNS_MIN,
-    SPIN_MICROS_MAX, SPIN_TRAFFIC_NANOS_MAX,
+    PING_PONG_GAP_NANOS_MAX, PING_PONG_PATIENCE_MAX, PING_PONG_QUICK_NANOS_MAX,
+    PING_PONG_QUICK_TURNS, PING_PONG_REST_TURNS_MAX, PING_PONG_REST_TURNS_MIN,
+    PING_PONG_SPIN_NANOS_MAX, PING_PONG_TURNS_MIN, SPIN_MICROS_MAX, SPIN_TRAFFIC_NANOS_MAX,
 };
 
 /// What the engine does while nothing is ready.
@@ -45,32 +45,32 @@ impl IdleStrategy {
 #[derive(Debug)]
 pub(crate) struct Idle {
     strategy: IdleStrategy,
-    rally: Rally,
+    ping_pong: PingPong,
 }
 
 impl Idle {
     pub(crate) fn new(strategy: IdleStrategy) -> Idle {
         Idle {
             strategy,
-            rally: Rally::new(),
+            ping_pong: PingPong::new(),
         }
     }
 
     /// A turn has ended that began then and handed out so many messages.
     pub(crate) fn note_turn(&mut self, messages: usize, began: Time, ended: Time) {
-        self.rally.note_turn(messages, began, ended);
+        self.ping_pong.note_turn(messages, began, ended);
     }
 
     /// A spin has ended. `draw` is any number: it spreads what two sides do at once.
     pub(crate) fn note_spin(&mut self, nanos: u64, found: bool, draw: u64) {
-        self.rally.note_spin(nanos, found, draw);
+        self.ping_pong.note_spin(nanos, found, draw);
     }
 
     /// The bound of a spin that makes sense now, `quiet_nanos` after the last traffic.
     pub(crate) fn spin_nanos(&self, quiet_nanos: u64) -> Option<u64> {
         match self.strategy {
             IdleStrategy::Sleep => None,
-            IdleStrategy::Adaptive => self.rally.is_on().then_some(RALLY_SPIN_NANOS_MAX),
+            IdleStrategy::Adaptive => self.ping_pong.is_on().then_some(PING_PONG_SPIN_NANOS_MAX),
             IdleStrategy::Spin { max_us } => {
                 (quiet_nanos < SPIN_TRAFFIC_NANOS_MAX).then_some(u64::from(max_us) * 1_000)
             }
@@ -84,7 +84,7 @@ impl Idle {
 /// has two. A poll that finds nothing, or several that find something late, cause an exponentially
 /// growing number of iterations without polling. A wrong guess therefore costs little.
 #[derive(Debug)]
-struct Rally {
+struct PingPong {
     /// When the last turn with messages ended.
     ended: Time,
     /// Turns of one message that still have to pass before the next spin.
@@ -100,13 +100,13 @@ struct Rally {
     is_due: bool,
 }
 
-impl Rally {
-    fn new() -> Rally {
-        Rally {
+impl PingPong {
+    fn new() -> PingPong {
+        PingPong {
             ended: Time::ZERO,
-            rest: RALLY_TURNS_MIN,
-            rest_after_failure: RALLY_REST_TURNS_MIN,
-            patience: RALLY_PATIENCE_MAX,
+            rest: PING_PONG_TURNS_MIN,
+            rest_after_failure: PING_PONG_REST_TURNS_MIN,
+            patience: PING_PONG_PATIENCE_MAX,
             quick: 0,
             is_due: false,
         }
@@ -124,9 +124,9 @@ impl Rally {
         self.ended = ended;
         self.is_due = false;
         if messages > 1 {
-            self.rest = self.rest.max(RALLY_TURNS_MIN);
-        } else if gap > RALLY_GAP_NANOS_MAX {
-            self.rest = self.rest.max(RALLY_REST_TURNS_MIN);
+            self.rest = self.rest.max(PING_PONG_TURNS_MIN);
+        } else if gap > PING_PONG_GAP_NANOS_MAX {
+            self.rest = self.rest.max(PING_PONG_REST_TURNS_MIN);
         } else if self.rest > 0 {
             self.rest -= 1;
         } else {
@@ -139,18 +139,18 @@ impl Rally {
         if !found {
             return self.fail(draw);
         }
-        if nanos > RALLY_QUICK_NANOS_MAX {
+        if nanos > PING_PONG_QUICK_NANOS_MAX {
             self.patience = self.patience.saturating_sub(2);
             if self.patience == 0 {
                 self.fail(draw);
             }
             return;
         }
-        self.patience = (self.patience + 1).min(RALLY_PATIENCE_MAX);
+        self.patience = (self.patience + 1).min(PING_PONG_PATIENCE_MAX);
         self.quick += 1;
-        if self.quick >= RALLY_QUICK_TURNS {
+        if self.quick >= PING_PONG_QUICK_TURNS {
             self.quick = 0;
-            self.rest_after_failure = RALLY_REST_TURNS_MIN;
+            self.rest_after_failure = PING_PONG_REST_TURNS_MIN;
         }
     }
 
@@ -158,8 +158,8 @@ impl Rally {
     fn fail(&mut self, draw: u64) {
         let half = self.rest_after_failure / 2;
         self.rest = half + (draw % u64::from(half + 1)) as u32;
-        self.rest_after_failure = (2 * self.rest_after_failure).min(RALLY_REST_TURNS_MAX);
-        self.patience = RALLY_PATIENCE_MAX;
+        self.rest_after_failure = (2 * self.rest_after_failure).min(PING_PONG_REST_TURNS_MAX);
+        self.patience = PING_PONG_PATIENCE_MAX;
         self.quick = 0;
     }
 }
@@ -183,12 +183,12 @@ pub fn spin(descriptor: BorrowedFd<'_>, bound_nanos: u64) -> bool {
 mod tests {
     use super::*;
 
-    const QUICK: u64 = RALLY_QUICK_NANOS_MAX;
+    const QUICK: u64 = PING_PONG_QUICK_NANOS_MAX;
     const WORK: u64 = 10_000;
 
     /// A side that takes turns on a virtual clock.
     struct Side {
-        rally: Rally,
+        ping_pong: PingPong,
         now: u64,
         spins: u64,
         spun_nanos: u64,
@@ -197,7 +197,7 @@ mod tests {
     impl Side {
         fn new() -> Side {
             Side {
-                rally: Rally::new(),
+                ping_pong: PingPong::new(),
                 now: 1,
                 spins: 0,
                 spun_nanos: 0,
@@ -206,18 +206,18 @@ mod tests {
 
         /// The loop is idle for `wait`, then a turn of so many messages comes.
         fn turn(&mut self, wait: u64, messages: usize) {
-            if self.rally.is_on() {
-                let spun = wait.min(RALLY_SPIN_NANOS_MAX);
+            if self.ping_pong.is_on() {
+                let spun = wait.min(PING_PONG_SPIN_NANOS_MAX);
                 self.spins += 1;
                 self.spun_nanos += spun;
                 let draw = self.now;
-                self.rally
-                    .note_spin(spun, wait <= RALLY_SPIN_NANOS_MAX, draw);
+                self.ping_pong
+                    .note_spin(spun, wait <= PING_PONG_SPIN_NANOS_MAX, draw);
             }
             let began = self.now + wait;
             self.now = began + WORK;
             let (began, ended) = (Time::from_nanos(began), Time::from_nanos(self.now));
-            self.rally.note_turn(messages, began, ended);
+            self.ping_pong.note_turn(messages, began, ended);
         }
 
         fn spins_of(&mut self, turns: u64, wait: u64, messages: usize) -> u64 {
@@ -237,18 +237,18 @@ mod tests {
 
     #[test]
     fn the_rest_after_a_failure_is_spread_over_its_second_half() {
-        let mut rally = Rally::new();
+        let mut ping_pong = PingPong::new();
         for draw in [0, 1, 7, 0, 1, 1_000_000_007] {
-            let longest = rally.rest_after_failure;
-            rally.fail(draw);
-            assert!((longest / 2..=longest).contains(&rally.rest), "{draw}");
+            let longest = ping_pong.rest_after_failure;
+            ping_pong.fail(draw);
+            assert!((longest / 2..=longest).contains(&ping_pong.rest), "{draw}");
         }
     }
 
     #[test]
     fn a_rally_is_spun_once_it_has_lasted() {
         let mut side = Side::new();
-        let turns = u64::from(RALLY_TURNS_MIN);
+        let turns = u64::from(PING_PONG_TURNS_MIN);
         assert_eq!(side.spins_of(turns + 1, QUICK, 1), 0);
         assert_eq!(side.spins_of(1_000, QUICK, 1), 1_000);
     }
@@ -258,7 +258,7 @@ mod tests {
         let mut side = Side::new();
         assert_eq!(side.spins_of(1_000, QUICK, 2), 0);
         for _ in 0..100 {
-            assert_eq!(side.spins_of(u64::from(RALLY_TURNS_MIN), QUICK, 1), 0);
+            assert_eq!(side.spins_of(u64::from(PING_PONG_TURNS_MIN), QUICK, 1), 0);
             side.turn(QUICK, 2);
         }
     }
@@ -267,13 +267,13 @@ mod tests {
     fn the_end_of_a_rally_costs_one_spin_and_silence_none() {
         let mut side = Side::new();
         side.spins_of(100, QUICK, 1);
-        assert!(side.rally.is_on());
-        side.rally.note_spin(RALLY_SPIN_NANOS_MAX, false, 0);
-        assert!(!side.rally.is_on());
+        assert!(side.ping_pong.is_on());
+        side.ping_pong.note_spin(PING_PONG_SPIN_NANOS_MAX, false, 0);
+        assert!(!side.ping_pong.is_on());
         // A turn without messages, such as a timer's, is no reason to look again.
         let now = Time::from_nanos(side.now);
-        side.rally.note_turn(0, now, now);
-        assert!(!side.rally.is_on());
+        side.ping_pong.note_turn(0, now, now);
+        assert!(!side.ping_pong.is_on());
     }
 
     #[test]
@@ -281,9 +281,13 @@ mod tests {
         let mut side = Side::new();
         side.spins_of(1_000, QUICK, 1);
         // A late message, and one so late that it ends a spin without a find.
-        for wait in [QUICK + 1, RALLY_SPIN_NANOS_MAX + 1, RALLY_GAP_NANOS_MAX + 1] {
+        for wait in [
+            QUICK + 1,
+            PING_PONG_SPIN_NANOS_MAX + 1,
+            PING_PONG_GAP_NANOS_MAX + 1,
+        ] {
             side.turn(wait, 1);
-            side.spins_of(1 + u64::from(RALLY_REST_TURNS_MIN), QUICK, 1);
+            side.spins_of(1 + u64::from(PING_PONG_REST_TURNS_MIN), QUICK, 1);
             assert_eq!(side.spins_of(1_000, QUICK, 1), 1_000, "{wait} ns");
         }
     }
@@ -291,7 +295,11 @@ mod tests {
     #[test]
     fn a_wrong_guess_costs_little() {
         // A peer that is always late, late for a sleeper, or late every other time.
-        for waits in [[QUICK + 1; 2], [RALLY_SPIN_NANOS_MAX + 1; 2], [1, 90_000]] {
+        for waits in [
+            [QUICK + 1; 2],
+            [PING_PONG_SPIN_NANOS_MAX + 1; 2],
+            [1, 90_000],
+        ] {
             let mut side = Side::new();
             let turns = 100_000;
             for turn in 0..turns {
@@ -305,7 +313,7 @@ mod tests {
     #[test]
     fn messages_far_apart_are_never_waited_for_awake() {
         let mut side = Side::new();
-        assert_eq!(side.spins_of(10_000, RALLY_GAP_NANOS_MAX + 1, 1), 0);
+        assert_eq!(side.spins_of(10_000, PING_PONG_GAP_NANOS_MAX + 1, 1), 0);
     }
 
     #[test]

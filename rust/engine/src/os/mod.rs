@@ -26,7 +26,7 @@ pub(crate) use system::{entropy, remove_socket_file, wall_clock_ms};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// A connection.
-    Link(u32, u32),
+    Connection(u32, u32),
     /// A listening socket.
     Listener(u32),
     /// The clock's alarm.

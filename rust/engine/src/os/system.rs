@@ -31,7 +31,7 @@ const _: () = assert!(SERIAL_MASK == (1 << (KIND_SHIFT - SERIAL_SHIFT)) - 1);
 
 fn pack(source: Source) -> epoll::EventData {
     let value = match source {
-        Source::Link(slot, serial) => {
+        Source::Connection(slot, serial) => {
             u64::from(slot) | (u64::from(serial) & SERIAL_MASK) << SERIAL_SHIFT
         }
         Source::Listener(slot) => 1 << KIND_SHIFT | u64::from(slot),
@@ -44,7 +44,7 @@ fn pack(source: Source) -> epoll::EventData {
 fn unpack(data: epoll::EventData) -> Source {
     let value = data.u64();
     match value >> KIND_SHIFT {
-        0 => Source::Link(value as u32, ((value >> SERIAL_SHIFT) & SERIAL_MASK) as u32),
+        0 => Source::Connection(value as u32, ((value >> SERIAL_SHIFT) & SERIAL_MASK) as u32),
         1 => Source::Listener(value as u32),
         2 => Source::Timer,
         _ => Source::Gossip(value as u32),
@@ -394,8 +394,8 @@ mod tests {
     #[test]
     fn sources_survive_packing() {
         for source in [
-            Source::Link(0, 0),
-            Source::Link(u32::MAX, Source::SERIAL_MASK),
+            Source::Connection(0, 0),
+            Source::Connection(u32::MAX, Source::SERIAL_MASK),
             Source::Listener(7),
             Source::Timer,
             Source::Gossip(9),

@@ -9,8 +9,8 @@ use ztransport_proto::table::Role;
 use ztransport_tls::Alpn;
 
 use super::nodes::Nodes;
-use crate::batch::Notice;
-use crate::connections::{Close, Filter, Link, Links, Made};
+use crate::batch::PeerEvent;
+use crate::connections::{Close, Connection, Connections, Filter, Parts};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, PeerKey};
 use crate::limits::{ACCEPT_PAUSE_NANOS, UNPROVEN_STALE_MAX};
@@ -19,13 +19,13 @@ use crate::os::{Os, Owner, Reactor, Socket, Source};
 
 impl<O: Os> Nodes<O> {
     /// Takes one waiting connection in, or turns it away; `false` when none waits.
-    pub(crate) fn accept(&mut self, links: &mut Links<O>, listener: u32) -> bool {
+    pub(crate) fn accept(&mut self, connections: &mut Connections<O>, listener: u32) -> bool {
         let Some(entry) = self.listeners.get(listener as usize) else {
             return false;
         };
         let node = entry.node;
         match entry.socket.accept() {
-            Ok((socket, source)) => self.accepted(links, node, socket, source),
+            Ok((socket, source)) => self.accepted(connections, node, socket, source),
             Err(error) => match classify(&error) {
                 AcceptFailure::Empty => return false,
                 AcceptFailure::Skip => self.count_closed(node, "accept_skipped"),
@@ -34,11 +34,13 @@ impl<O: Os> Nodes<O> {
                     let remedy = "raise the limit of open files, or lower connections_max";
                     let what = "cannot accept connections";
                     let error = Failure::os(what, &error).remedied(remedy);
-                    self.tell(node, PeerKey::default(), Notice::Refused { error });
-                    self.drop_oldest_unproven(links, None);
-                    self.watch_listener(&links.reactor, listener, false);
-                    let until = links.reactor.now().after_nanos(ACCEPT_PAUSE_NANOS);
-                    links.reactor.schedule(until, Owner::Listener(listener));
+                    self.tell(node, PeerKey::default(), PeerEvent::Refused { error });
+                    self.drop_oldest_unproven(connections, None);
+                    self.watch_listener(&connections.reactor, listener, false);
+                    let until = connections.reactor.now().after_nanos(ACCEPT_PAUSE_NANOS);
+                    connections
+                        .reactor
+                        .schedule(until, Owner::Listener(listener));
                     return false;
                 }
             },
@@ -64,7 +66,7 @@ impl<O: Os> Nodes<O> {
 
     fn accepted(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         slot: u32,
         socket: O::Socket,
         source: Option<IpAddr>,
@@ -74,17 +76,17 @@ impl<O: Os> Nodes<O> {
         };
         node.counters.accepted += 1;
         match node.refuses(source) {
-            Some("handshakes_max") => self.drop_oldest_unproven(links, None),
-            Some("handshakes_per_source_max") => self.drop_oldest_unproven(links, source),
+            Some("handshakes_max") => self.drop_oldest_unproven(connections, None),
+            Some("handshakes_per_source_max") => self.drop_oldest_unproven(connections, source),
             Some(reason) => return node.count_closed(reason),
             None => {}
         }
         let node = &mut self.nodes[slot as usize];
-        let (alpn, door) = node.door();
-        let made = Made {
+        let (alpn, protocols) = node.protocols();
+        let made = Parts {
             socket,
             filter: accepting_filter(&node.settings, alpn),
-            door,
+            protocols,
             role: Role::Acceptor,
             node: slot,
             peer: None,
@@ -93,35 +95,35 @@ impl<O: Os> Nodes<O> {
             protocol: Arc::clone(&node.protocol),
             limits: Arc::clone(&node.limits),
         };
-        if let Some(connection) = links.add(made) {
+        if let Some(connection) = connections.add(made) {
             node.accepted_open += 1;
             node.count_unproven(source);
-            self.remember_unproven(links, connection);
+            self.remember_unproven(connections, connection);
         }
     }
 
     /// Keeps the order of arrival; entries of links that have greeted or gone are swept out once
     /// they outnumber the rest.
-    fn remember_unproven(&mut self, links: &Links<O>, connection: ConnectionKey) {
+    fn remember_unproven(&mut self, connections: &Connections<O>, connection: ConnectionKey) {
         let standing = self.nodes.iter().map(|(_, node)| node.unproven);
         if self.unproven.len() > 2 * standing.sum::<usize>() + UNPROVEN_STALE_MAX {
-            self.unproven.retain(|key| is_unproven(links, *key));
+            self.unproven.retain(|key| is_unproven(connections, *key));
         }
         self.unproven.push_back(connection);
     }
 
     /// Makes room for a newcomer: whoever has had the longest time to prove itself goes, of all or of
     /// those from one address.
-    fn drop_oldest_unproven(&mut self, links: &mut Links<O>, source: Option<IpAddr>) {
+    fn drop_oldest_unproven(&mut self, connections: &mut Connections<O>, source: Option<IpAddr>) {
         while self
             .unproven
             .front()
-            .is_some_and(|key| !is_unproven(links, *key))
+            .is_some_and(|key| !is_unproven(connections, *key))
         {
             self.unproven.pop_front();
         }
         let is_meant = |key: &ConnectionKey| {
-            let link = links.get(*key).filter(|link| !link.greeted);
+            let link = connections.get(*key).filter(|link| !link.greeted);
             link.is_some_and(|link| source.is_none() || link.source == source)
         };
         let Some(index) = self.unproven.iter().position(is_meant) else {
@@ -134,12 +136,12 @@ impl<O: Os> Nodes<O> {
         if let Some(oldest) = self.unproven.remove(index) {
             let text = "too many handshakes are in progress: the oldest was closed";
             let failure = Failure::new(FailureKind::Limit(name), text);
-            links.close(oldest, Close::Lost(failure));
+            connections.close(oldest, Close::Lost(failure));
         }
     }
 
     /// An accepted connection has greeted: it no longer counts among the unproven.
-    pub(crate) fn note_proof(&mut self, link: &Link<O>) {
+    pub(crate) fn note_proof(&mut self, link: &Connection<O>) {
         if link.role == Role::Acceptor
             && let Some(node) = self.nodes.get_mut(link.node as usize)
         {
@@ -157,8 +159,10 @@ fn accepting_filter(settings: &NodeSettings, alpn: Alpn) -> Filter {
     }
 }
 
-fn is_unproven<O: Os>(links: &Links<O>, connection: ConnectionKey) -> bool {
-    links.get(connection).is_some_and(|link| !link.greeted)
+fn is_unproven<O: Os>(connections: &Connections<O>, connection: ConnectionKey) -> bool {
+    connections
+        .get(connection)
+        .is_some_and(|link| !link.greeted)
 }
 
 /// What a failed accept means for the listener.
@@ -199,7 +203,7 @@ mod tests {
 
     /// T7: whatever errno an accept can give, the listener goes on.
     #[test]
-    fn t7_no_errno_ends_a_listener() {
+    fn no_errno_ends_a_listener() {
         for errno in 1..=133 {
             let verdict = classify(&io::Error::from_raw_os_error(errno));
             let expected = match errno {

@@ -4,7 +4,7 @@ use ztransport_proto::table::Role;
 use ztransport_tls::ErrorKind;
 
 use super::Nodes;
-use crate::connections::{Graceful, Link, Links};
+use crate::connections::{Connection, Connections, Graceful};
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
 use crate::node::{Accept, NodeSettings};
@@ -12,13 +12,13 @@ use crate::os::Os;
 
 /// Whether the peer on a connection, which has greeted, may call itself what it does.
 pub(crate) fn check_claim<O: Os>(
-    links: &Links<O>,
+    connections: &Connections<O>,
     nodes: &Nodes<O>,
     connection: ConnectionKey,
 ) -> Result<(), Failure> {
-    let link = links.get(connection);
+    let link = connections.get(connection);
     let node = link.and_then(|link| nodes.get(link.node));
-    let hello = link.and_then(Link::hello);
+    let hello = link.and_then(Connection::hello);
     let (Some(link), Some(node), Some(hello)) = (link, node, hello) else {
         return Ok(());
     };
@@ -29,7 +29,7 @@ pub(crate) fn check_claim<O: Os>(
         link.identity().check_claim(node_id, &hello.roles)?;
     }
     match link.role == Role::Acceptor && !link.identity().is_proven() {
-        true => check_not_held(links, link, node_id),
+        true => check_not_held(connections, link, node_id),
         false => Ok(()),
     }
 }
@@ -37,10 +37,15 @@ pub(crate) fn check_claim<O: Os>(
 /// The node id of whoever has dialled in with a certificate is not to be had without one. That we have
 /// dialled a node with TLS does not matter: that same node may still dial in plaintext while a cluster
 /// is switched.
-fn check_not_held<O: Os>(links: &Links<O>, link: &Link<O>, node_id: &str) -> Result<(), Failure> {
-    let holds =
-        |other: &Link<O>| is_dialled_in(other, link.node, node_id) && other.identity().is_proven();
-    if !links.iter().any(holds) {
+fn check_not_held<O: Os>(
+    connections: &Connections<O>,
+    link: &Connection<O>,
+    node_id: &str,
+) -> Result<(), Failure> {
+    let holds = |other: &Connection<O>| {
+        is_dialled_in(other, link.node, node_id) && other.identity().is_proven()
+    };
+    if !connections.iter().any(holds) {
         return Ok(());
     }
     let cause = format!(
@@ -55,11 +60,11 @@ fn check_not_held<O: Os>(links: &Links<O>, link: &Link<O>, node_id: &str) -> Res
 /// Whoever shows a certificate takes its node id back: others who dialled in under it, without a
 /// certificate, finish what runs and leave.
 pub(crate) fn displace_unproven<O: Os>(
-    links: &mut Links<O>,
+    connections: &mut Connections<O>,
     nodes: &Nodes<O>,
     connection: ConnectionKey,
 ) {
-    let Some(link) = links.get(connection) else {
+    let Some(link) = connections.get(connection) else {
         return;
     };
     let is_meant = link.role == Role::Acceptor && link.identity().is_proven();
@@ -67,15 +72,15 @@ pub(crate) fn displace_unproven<O: Os>(
     let (true, Some(Accept::Permissive), Some(hello)) = (is_meant, accepts, link.hello()) else {
         return;
     };
-    let displaced = |other: &&Link<O>| {
+    let displaced = |other: &&Connection<O>| {
         !other.identity().is_proven() && is_dialled_in(other, link.node, &hello.node_id)
     };
-    let found = links.iter().filter(displaced);
+    let found = connections.iter().filter(displaced);
     let found: Vec<ConnectionKey> = found.map(|other| other.key).collect();
     let text = "another peer has authenticated with this node id";
     for other in found {
         let failure = not_allowed(text.to_owned(), "let it dial with TLS");
-        links.shut_down(other, Graceful::Displaced(failure));
+        connections.shut_down(other, Graceful::Displaced(failure));
     }
 }
 
@@ -92,7 +97,7 @@ fn check_unproven(settings: &NodeSettings, node_id: &str) -> Result<(), Failure>
     }
 }
 
-fn is_dialled_in<O: Os>(link: &Link<O>, node: u32, node_id: &str) -> bool {
+fn is_dialled_in<O: Os>(link: &Connection<O>, node: u32, node_id: &str) -> bool {
     let is_in = link.greeted && link.node == node && link.role == Role::Acceptor;
     let claims = || link.hello().is_some_and(|hello| hello.node_id == node_id);
     is_in && !node_id.is_empty() && claims()

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use socket2::SockAddr;
-use ztransport_proto::dialect::Door;
+use ztransport_proto::protocol::Protocols;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 use ztransport_tls::Alpn;
@@ -13,11 +13,11 @@ use ztransport_tls::Alpn;
 use super::nodes::{Node, Nodes};
 use super::{Peers, down};
 use crate::address::Address;
-use crate::batch::Notice;
-use crate::connections::{Close, Filter, Links, Made};
+use crate::batch::PeerEvent;
+use crate::connections::{Close, Connections, Filter, Parts};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, PeerKey};
-use crate::limits::{LinkLimits, NEXT_ADDRESS_CONNECTED_NANOS, NEXT_ADDRESS_NANOS};
+use crate::limits::{ConnectionLimits, NEXT_ADDRESS_CONNECTED_NANOS, NEXT_ADDRESS_NANOS};
 use crate::os::{Os, Owner};
 use crate::value::Value;
 
@@ -122,7 +122,7 @@ impl Dial {
     }
 
     /// The upper bound of the wait before the next attempt.
-    pub(super) fn back_off_ms(&self, limits: &LinkLimits) -> u64 {
+    pub(super) fn back_off_ms(&self, limits: &ConnectionLimits) -> u64 {
         let doubled = limits
             .redial_base_ms
             .saturating_mul(1 << self.failures.min(20));
@@ -141,7 +141,7 @@ impl Peers {
     /// Begins an attempt: finds out which addresses to try.
     pub(super) fn begin<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         key: PeerKey,
     ) {
@@ -151,26 +151,26 @@ impl Peers {
         let Some(dial) = &mut peer.dial else { return };
         peer.redials += u64::from(dial.was_up);
         match dial.address.clone() {
-            Address::Ip(address) => self.race(links, nodes, key, [address.into()].into()),
+            Address::Ip(address) => self.race(connections, nodes, key, [address.into()].into()),
             Address::Unix(path) => match SockAddr::unix(&path) {
-                Ok(address) => self.race(links, nodes, key, [address].into()),
+                Ok(address) => self.race(connections, nodes, key, [address].into()),
                 Err(error) => {
                     let failure = Failure::unreachable(&dial.address.to_string(), &error);
-                    self.attempt_failed(links, nodes, key, failure);
+                    self.attempt_failed(connections, nodes, key, failure);
                 }
             },
             Address::Name(host, port) => {
                 dial.attempt = Attempt::Resolving;
                 let node = peer.node;
-                nodes.tell(node, key, Notice::Resolve { host, port });
+                nodes.tell(node, key, PeerEvent::Resolve { host, port });
             }
         }
     }
 
-    /// The answer to `Notice::Resolve`.
+    /// The answer to `PeerEvent::Resolve`.
     pub(crate) fn resolved<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         key: PeerKey,
         addresses: Result<Vec<SocketAddr>, String>,
@@ -182,18 +182,18 @@ impl Peers {
             return;
         }
         match addresses {
-            Ok(addresses) => self.race(links, nodes, key, in_turns(addresses)),
+            Ok(addresses) => self.race(connections, nodes, key, in_turns(addresses)),
             Err(text) => {
                 let text = format!("the host of {} is not known: {text}", dial.address);
                 let failure = Failure::new(FailureKind::ConnectFailed, text);
-                self.attempt_failed(links, nodes, key, failure);
+                self.attempt_failed(connections, nodes, key, failure);
             }
         }
     }
 
     fn race<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         key: PeerKey,
         candidates: VecDeque<SockAddr>,
@@ -208,26 +208,26 @@ impl Peers {
             next_at: Time::ZERO,
         });
         let none = Failure::new(FailureKind::ConnectFailed, text);
-        self.try_next(links, nodes, key, none);
+        self.try_next(connections, nodes, key, none);
     }
 
     /// Tries the next address. With none left, and none under way, the attempt has failed.
     pub(super) fn try_next<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         key: PeerKey,
         mut failure: Failure,
     ) {
-        let next_at = links.reactor.now().after_nanos(NEXT_ADDRESS_NANOS);
+        let next_at = connections.reactor.now().after_nanos(NEXT_ADDRESS_NANOS);
         while let Some(race) = self.dial_mut(key).and_then(Dial::race_mut) {
             let Some(address) = race.candidates.pop_front() else {
                 if race.runners.is_empty() {
-                    self.attempt_failed(links, nodes, key, failure);
+                    self.attempt_failed(connections, nodes, key, failure);
                 }
                 return;
             };
-            match self.dial_address(links, nodes, key, &address) {
+            match self.dial_address(connections, nodes, key, &address) {
                 Err(other) => failure = other,
                 Ok(connection) => {
                     let Some(race) = self.dial_mut(key).and_then(Dial::race_mut) else {
@@ -236,7 +236,7 @@ impl Peers {
                     race.runners.push(connection);
                     race.next_at = next_at;
                     if !race.candidates.is_empty() {
-                        links.reactor.schedule(next_at, Owner::Peer(key));
+                        connections.reactor.schedule(next_at, Owner::Peer(key));
                     }
                     return;
                 }
@@ -246,7 +246,7 @@ impl Peers {
 
     fn dial_address<O: Os>(
         &self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &Nodes<O>,
         key: PeerKey,
         address: &SockAddr,
@@ -257,13 +257,13 @@ impl Peers {
         let told: Arc<str> = dial.address.to_string().into();
         let filter =
             dialling_filter(node, dial).map_err(|failure| failure.at(|| told.to_string()))?;
-        let socket = links.reactor.os.connect(address);
-        let made = Made {
+        let socket = connections.reactor.os.connect(address);
+        let made = Parts {
             socket: socket.map_err(|error| Failure::unreachable(&told, &error))?,
             filter,
-            door: match dial.protocol {
-                Protocol::Zt => Door::Zt,
-                Protocol::Zeebe => Door::Zeebe(node.settings.zeebe.compression),
+            protocols: match dial.protocol {
+                Protocol::Zt => Protocols::Zt,
+                Protocol::Zeebe => Protocols::Zeebe(node.settings.zeebe.compression),
             },
             role: Role::Dialer,
             node: peer.node,
@@ -273,7 +273,7 @@ impl Peers {
             protocol: Arc::clone(&node.protocol),
             limits: Arc::clone(&node.limits),
         };
-        links.add(made).ok_or_else(|| {
+        connections.add(made).ok_or_else(|| {
             let cause = "the system cannot watch one more socket";
             Failure::new(FailureKind::ConnectFailed, cause)
                 .remedied("raise fs.epoll.max_user_watches, or close connections")
@@ -281,21 +281,21 @@ impl Peers {
     }
 
     /// One address has taken the connection. It may still be silent: the race ends with a greeting.
-    pub(crate) fn connected<O: Os>(&mut self, links: &mut Links<O>, key: PeerKey) {
-        let next_at = links
+    pub(crate) fn connected<O: Os>(&mut self, connections: &mut Connections<O>, key: PeerKey) {
+        let next_at = connections
             .reactor
             .now()
             .after_nanos(NEXT_ADDRESS_CONNECTED_NANOS);
         let race = self.dial_mut(key).and_then(Dial::race_mut);
         if let Some(race) = race.filter(|race| !race.candidates.is_empty()) {
             race.next_at = next_at;
-            links.reactor.schedule(next_at, Owner::Peer(key));
+            connections.reactor.schedule(next_at, Owner::Peer(key));
         }
     }
 
     pub(super) fn attempt_failed<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         key: PeerKey,
         failure: Failure,
@@ -309,10 +309,10 @@ impl Peers {
         dial.last_failure = Some(failure.clone());
         if is_kept {
             let node = peer.node;
-            self.back_off(links, nodes, key);
-            let notice = Notice::Unreached {
+            self.back_off(connections, nodes, key);
+            let notice = PeerEvent::Unreached {
                 error: failure,
-                next_ms: self.next_attempt_ms(links, key).unwrap_or(0),
+                next_ms: self.next_attempt_ms(connections, key).unwrap_or(0),
             };
             nodes.tell(node, key, notice);
         } else if peer.current.is_none() {
@@ -322,7 +322,7 @@ impl Peers {
                 match was_up {
                     true => down(Some(failure)),
                     // Not pooled ones are never dialled twice.
-                    false => Notice::ConnectFailed {
+                    false => PeerEvent::ConnectFailed {
                         error: failure,
                         value: Value::default(),
                     },
@@ -342,7 +342,12 @@ impl Peers {
 
     /// Waits a random time below a doubling bound before the next attempt ("full jitter"), so that
     /// the peers of a restarted node do not all return at once.
-    pub(super) fn back_off<O: Os>(&mut self, links: &mut Links<O>, nodes: &Nodes<O>, key: PeerKey) {
+    pub(super) fn back_off<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        nodes: &Nodes<O>,
+        key: PeerKey,
+    ) {
         let Some(peer) = self.get_mut(key) else {
             return;
         };
@@ -350,44 +355,55 @@ impl Peers {
             return;
         };
         let bound_ms = dial.back_off_ms(&node.limits);
-        let wait_nanos = links.reactor.random_below(bound_ms * 1_000_000);
-        let until = links.reactor.now().after_nanos(wait_nanos);
+        let wait_nanos = connections.reactor.random_below(bound_ms * 1_000_000);
+        let until = connections.reactor.now().after_nanos(wait_nanos);
         dial.failures = dial.failures.saturating_add(1);
         dial.attempt = Attempt::BackingOff(until);
-        links.reactor.schedule(until, Owner::Peer(key));
+        connections.reactor.schedule(until, Owner::Peer(key));
     }
 
     /// Milliseconds until the peer is dialled again, if that has to wait.
-    pub(super) fn next_attempt_ms<O: Os>(&self, links: &Links<O>, key: PeerKey) -> Option<u64> {
+    pub(super) fn next_attempt_ms<O: Os>(
+        &self,
+        connections: &Connections<O>,
+        key: PeerKey,
+    ) -> Option<u64> {
         match self.get(key).ok()?.dial.as_ref()?.attempt {
             Attempt::BackingOff(until) => {
-                Some(until.saturating_since(links.reactor.now()) / 1_000_000)
+                Some(until.saturating_since(connections.reactor.now()) / 1_000_000)
             }
             _ => None,
         }
     }
 
     /// A deadline of a peer may have passed.
-    pub(crate) fn due<O: Os>(&mut self, links: &mut Links<O>, nodes: &mut Nodes<O>, key: PeerKey) {
-        let now = links.reactor.now();
+    pub(crate) fn due<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        nodes: &mut Nodes<O>,
+        key: PeerKey,
+    ) {
+        let now = connections.reactor.now();
         let Ok(peer) = self.get(key) else { return };
         match peer.dial.as_ref().map(|dial| &dial.attempt) {
-            Some(Attempt::BackingOff(until)) if *until <= now => self.begin(links, nodes, key),
+            Some(Attempt::BackingOff(until)) if *until <= now => {
+                self.begin(connections, nodes, key)
+            }
             Some(Attempt::Racing(race)) if race.next_at <= now && !race.candidates.is_empty() => {
-                self.try_next(links, nodes, key, Failure::closed());
+                self.try_next(connections, nodes, key, Failure::closed());
             }
             _ => {}
         }
     }
 
-    pub(super) fn drop_attempt<O: Os>(&mut self, links: &mut Links<O>, key: PeerKey) {
+    pub(super) fn drop_attempt<O: Os>(&mut self, connections: &mut Connections<O>, key: PeerKey) {
         let Some(dial) = self.dial_mut(key) else {
             return;
         };
         if let Attempt::Racing(race) = std::mem::replace(&mut dial.attempt, Attempt::Idle) {
             race.runners
                 .into_iter()
-                .for_each(|runner| links.close(runner, Close::Unneeded));
+                .for_each(|runner| connections.close(runner, Close::Unneeded));
         }
     }
 }
@@ -432,10 +448,10 @@ mod tests {
     #[test]
     fn back_off_doubles_up_to_its_cap() {
         let mut dial = Dial::new(Address::Name("h".into(), 1), &DialOptions::default());
-        let limits = LinkLimits {
+        let limits = ConnectionLimits {
             redial_base_ms: 50,
             redial_cap_ms: 300,
-            ..LinkLimits::default()
+            ..ConnectionLimits::default()
         };
         let bounds: Vec<_> = (0..5)
             .map(|failures| {

@@ -10,7 +10,7 @@ mod nodes;
 use std::collections::{HashMap, VecDeque};
 
 use slab::Slab;
-use ztransport_proto::Dialect;
+use ztransport_proto::Codec;
 use ztransport_proto::event::Body;
 use ztransport_proto::fault::Retry;
 
@@ -19,8 +19,8 @@ pub use dial::{DialOptions, Protocol};
 pub(crate) use nodes::Nodes;
 
 use crate::address::Address;
-use crate::batch::Notice;
-use crate::connections::{Ended, Graceful, Link, Links};
+use crate::batch::PeerEvent;
+use crate::connections::{Connection, Connections, Ended, Graceful};
 use crate::error::{Failure, FailureKind, Refusal};
 use crate::keys::{ConnectionKey, PeerKey};
 use crate::limits::PEERS_MAX;
@@ -45,15 +45,18 @@ pub(crate) struct Peer {
     /// One-way messages sent on connections that ended before the peer confirmed them.
     unconfirmed: u64,
     /// What is told of it when its last connection has ended.
-    farewell: Option<Notice>,
+    farewell: Option<PeerEvent>,
     /// What the user keeps with it.
     value: Value,
 }
 
 impl Peer {
     /// Whether the messages of a subject that were sent on earlier connections have arrived.
-    fn has_delivered_on<O: Os>(&self, links: &Links<O>, subject: &str) -> bool {
-        let mut former = self.former.iter().filter_map(|former| links.get(*former));
+    fn has_delivered_on<O: Os>(&self, connections: &Connections<O>, subject: &str) -> bool {
+        let mut former = self
+            .former
+            .iter()
+            .filter_map(|former| connections.get(*former));
         former.all(|link| link.has_delivered_on(subject))
     }
 }
@@ -63,7 +66,7 @@ pub(crate) struct Gone {
     pub(crate) peer: PeerKey,
     pub(crate) node: u32,
     /// The last that is told of it.
-    pub(crate) notice: Notice,
+    pub(crate) notice: PeerEvent,
 }
 
 /// All peers of an engine.
@@ -120,11 +123,11 @@ impl Peers {
     #[inline]
     pub(crate) fn open_connection<O: Os>(
         &self,
-        links: &Links<O>,
+        connections: &Connections<O>,
         key: PeerKey,
     ) -> Result<ConnectionKey, Refusal> {
         let current = self.get(key)?.current.ok_or(Refusal::WouldBlock)?;
-        let link = links.get(current).filter(|link| link.takes_new());
+        let link = connections.get(current).filter(|link| link.takes_new());
         link.map(|link| link.key).ok_or(Refusal::WouldBlock)
     }
 
@@ -136,7 +139,7 @@ impl Peers {
     #[inline(always)]
     pub(crate) fn send<O: Os>(
         &self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         key: PeerKey,
         subject: &str,
         body: Body<'_>,
@@ -144,10 +147,10 @@ impl Peers {
     ) -> Result<(), Refusal> {
         let peer = self.get(key)?;
         let current = peer.current.ok_or(Refusal::WouldBlock)?;
-        if peer.is_behind && !peer.has_delivered_on(links, subject) {
+        if peer.is_behind && !peer.has_delivered_on(connections, subject) {
             return Err(Refusal::WouldBlock);
         }
-        links.begin(current, |codec, _| {
+        connections.begin(current, |codec, _| {
             let number = codec.subject(subject)?;
             codec.send(number, body, metadata)
         })
@@ -182,11 +185,11 @@ impl Peers {
     /// An accepted connection has greeted: it makes its peer. None at `PEERS_MAX`.
     pub(crate) fn accept<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         node: u32,
         connection: ConnectionKey,
     ) -> Option<PeerKey> {
-        let key = self.add(links.reactor.next_serial(), node, None)?;
+        let key = self.add(connections.reactor.next_serial(), node, None)?;
         self.peers[key.slot as usize].current = Some(connection);
         Some(key)
     }
@@ -198,7 +201,7 @@ impl Peers {
     /// the node drains; `Limit` at `PEERS_MAX`.
     pub(crate) fn connect<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         slot: u32,
         address: &str,
@@ -219,7 +222,7 @@ impl Peers {
         if let Some(peer) = self.pool.get(&name).filter(|_| options.is_pooled) {
             return Ok(*peer);
         }
-        let key = self.add(links.reactor.next_serial(), slot, Some(dial));
+        let key = self.add(connections.reactor.next_serial(), slot, Some(dial));
         let key = key.ok_or_else(|| {
             let text = format!("{PEERS_MAX} peers exist");
             Failure::new(FailureKind::Limit("peers_max"), text)
@@ -227,7 +230,7 @@ impl Peers {
         if options.is_pooled {
             self.pool.insert(name, key);
         }
-        self.begin(links, nodes, key);
+        self.begin(connections, nodes, key);
         Ok(key)
     }
 
@@ -235,11 +238,16 @@ impl Peers {
 
     /// A connection that was dialled has greeted: what is begun from now on is begun there. The one
     /// before finishes what runs, and delivers its one-way messages before any is sent on the new one.
-    pub(crate) fn up<O: Os>(&mut self, links: &mut Links<O>, key: PeerKey, next: ConnectionKey) {
+    pub(crate) fn up<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        key: PeerKey,
+        next: ConnectionKey,
+    ) {
         if let Some(race) = self.dial_mut(key).and_then(Dial::race_mut) {
             race.runners.retain(|runner| *runner != next);
         }
-        self.drop_attempt(links, key);
+        self.drop_attempt(connections, key);
         let Some(peer) = self.get_mut(key) else {
             return;
         };
@@ -251,17 +259,23 @@ impl Peers {
             return;
         };
         peer.former.push(former);
-        links.shut_down(former, Graceful::Replaced);
-        peer.is_behind |= links.get(former).is_some_and(|link| !link.has_delivered());
+        connections.shut_down(former, Graceful::Replaced);
+        peer.is_behind |= connections
+            .get(former)
+            .is_some_and(|link| !link.has_delivered());
     }
 
     /// Something has come by a connection that was replaced, or it has ended. Returns whether one-way
     /// messages waited behind it, of which some may go now.
-    pub(crate) fn may_follow<O: Os>(&mut self, links: &Links<O>, key: PeerKey) -> bool {
+    pub(crate) fn may_follow<O: Os>(&mut self, connections: &Connections<O>, key: PeerKey) -> bool {
         let Some(peer) = self.get_mut(key).filter(|peer| peer.is_behind) else {
             return false;
         };
-        let has_all = |former: &ConnectionKey| links.get(*former).is_none_or(Link::has_delivered);
+        let has_all = |former: &ConnectionKey| {
+            connections
+                .get(*former)
+                .is_none_or(Connection::has_delivered)
+        };
         peer.is_behind = !peer.former.iter().all(has_all);
         true
     }
@@ -270,14 +284,14 @@ impl Peers {
     /// Returns whether there will be one: only a pooled peer that was up is dialled again.
     pub(crate) fn replace<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         key: PeerKey,
     ) -> bool {
         let is_kept = self.is_kept(nodes, key);
         let is_idle = |dial: &mut Dial| matches!(dial.attempt, Attempt::Idle);
         if is_kept && self.dial_mut(key).is_some_and(is_idle) {
-            self.begin(links, nodes, key);
+            self.begin(connections, nodes, key);
         }
         is_kept
     }
@@ -285,7 +299,7 @@ impl Peers {
     /// A connection of a peer has ended.
     pub(crate) fn ended<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         key: PeerKey,
         ended: &Ended,
@@ -304,22 +318,22 @@ impl Peers {
         }
         if peer.current == Some(ended.connection) {
             peer.current = None;
-            return self.lost(links, nodes, key, ended.failure.clone());
+            return self.lost(connections, nodes, key, ended.failure.clone());
         }
         let runner = peer.dial.as_mut().and_then(Dial::race_mut);
         let Some(race) = runner else { return };
         race.runners.retain(|runner| *runner != ended.connection);
         let failure = ended.failure.clone().unwrap_or_else(Failure::closed);
         match ended.was_connecting || !race.runners.is_empty() {
-            true => self.try_next(links, nodes, key, failure),
-            false => self.attempt_failed(links, nodes, key, failure),
+            true => self.try_next(connections, nodes, key, failure),
+            false => self.attempt_failed(connections, nodes, key, failure),
         }
     }
 
     /// The connection in use is gone: another is being dialled already, or is after a random wait.
     fn lost<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         key: PeerKey,
         failure: Option<Failure>,
@@ -336,12 +350,12 @@ impl Peers {
         if is_kept {
             let is_idle = matches!(dial.attempt, Attempt::Idle);
             if is_idle {
-                self.back_off(links, nodes, key);
+                self.back_off(connections, nodes, key);
             }
-            let notice = Notice::Down {
+            let notice = PeerEvent::Down {
                 error: failure,
                 gone: None,
-                next_ms: self.next_attempt_ms(links, key),
+                next_ms: self.next_attempt_ms(connections, key),
             };
             return nodes.tell(node, key, notice);
         }
@@ -352,15 +366,19 @@ impl Peers {
         } else {
             failure
         };
-        self.drop_attempt(links, key);
+        self.drop_attempt(connections, key);
         self.part(key, down(failure));
     }
 
     // Going.
 
     /// Closes a peer in order; it is not dialled again. Returns the calls that have no answer.
-    pub(crate) fn close<O: Os>(&mut self, links: &mut Links<O>, key: PeerKey) -> Vec<(u64, Retry)> {
-        self.drop_attempt(links, key);
+    pub(crate) fn close<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        key: PeerKey,
+    ) -> Vec<(u64, Retry)> {
+        self.drop_attempt(connections, key);
         let Some(peer) = self.get_mut(key) else {
             return Vec::new();
         };
@@ -376,7 +394,7 @@ impl Peers {
         }
         let closed = open
             .into_iter()
-            .flat_map(|connection| links.note_peer_closed(connection));
+            .flat_map(|connection| connections.note_peer_closed(connection));
         closed.collect()
     }
 
@@ -388,15 +406,20 @@ impl Peers {
     }
 
     /// The node of a peer leaves: it needs no other connection.
-    pub(crate) fn drain<O: Os>(&mut self, links: &mut Links<O>, key: PeerKey, failure: &Failure) {
-        self.drop_attempt(links, key);
+    pub(crate) fn drain<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        key: PeerKey,
+        failure: &Failure,
+    ) {
+        self.drop_attempt(connections, key);
         if self.get(key).is_ok_and(|peer| peer.current.is_none()) {
             self.part(key, down(Some(failure.clone())));
         }
     }
 
     /// A peer is gone, once all of its connections have ended.
-    fn part(&mut self, key: PeerKey, farewell: Notice) {
+    fn part(&mut self, key: PeerKey, farewell: PeerEvent) {
         if let Some(peer) = self.get_mut(key) {
             peer.farewell.get_or_insert(farewell);
             self.remove_if_over(key);
@@ -414,7 +437,7 @@ impl Peers {
     }
 
     /// Takes a peer out for good.
-    pub(crate) fn remove(&mut self, key: PeerKey, mut notice: Notice) {
+    pub(crate) fn remove(&mut self, key: PeerKey, mut notice: PeerEvent) {
         if self.get(key).is_err() {
             return;
         }
@@ -440,12 +463,16 @@ impl Peers {
     }
 
     /// Who a peer is, as far as its present connection tells.
-    pub(crate) fn info<O: Os>(&self, links: &Links<O>, key: PeerKey) -> Option<PeerInfo> {
+    pub(crate) fn info<O: Os>(
+        &self,
+        connections: &Connections<O>,
+        key: PeerKey,
+    ) -> Option<PeerInfo> {
         let peer = self.get(key).ok()?;
-        let link = peer.current.and_then(|current| links.get(current));
+        let link = peer.current.and_then(|current| connections.get(current));
         let hello = link.and_then(|link| link.hello());
         let dialled = peer.dial.as_ref().map(|dial| dial.address.to_string());
-        let address = dialled.or_else(|| link.map(Link::address));
+        let address = dialled.or_else(|| link.map(Connection::address));
         Some(PeerInfo {
             address: address.unwrap_or_else(|| "unix:".to_owned()),
             node_id: hello.map(|hello| hello.node_id.clone()).unwrap_or_default(),
@@ -464,7 +491,7 @@ impl Peers {
     /// The counters of a peer, but for the calls that wait.
     pub(crate) fn statistics<O: Os>(
         &self,
-        links: &Links<O>,
+        connections: &Connections<O>,
         key: PeerKey,
     ) -> Option<PeerStatistics> {
         let peer = self.get(key).ok()?;
@@ -473,9 +500,9 @@ impl Peers {
             unconfirmed: peer.unconfirmed,
             ..PeerStatistics::default()
         };
-        if let Some(link) = peer.current.and_then(|current| links.get(current)) {
+        if let Some(link) = peer.current.and_then(|current| connections.get(current)) {
             let codec = link.codec.as_ref();
-            statistics.protocol = codec.map(Dialect::statistics).unwrap_or_default();
+            statistics.protocol = codec.map(Codec::statistics).unwrap_or_default();
             statistics.bytes_received = link.bytes_received;
             statistics.bytes_sent = link.bytes_sent;
             statistics.queue_bytes =
@@ -487,8 +514,8 @@ impl Peers {
 }
 
 /// A peer that was up is gone.
-pub(crate) fn down(error: Option<Failure>) -> Notice {
-    Notice::Down {
+pub(crate) fn down(error: Option<Failure>) -> PeerEvent {
+    PeerEvent::Down {
         error,
         gone: Some(Value::default()),
         next_ms: None,

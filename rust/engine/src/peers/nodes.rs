@@ -8,20 +8,20 @@ use std::sync::Arc;
 
 use slab::Slab;
 use socket2::SockAddr;
-use ztransport_proto::dialect::Door;
-use ztransport_proto::guest::Host;
+use ztransport_proto::external::CodecFactory;
 use ztransport_proto::hello::Settings;
+use ztransport_proto::protocol::Protocols;
 use ztransport_proto::statistics::Statistics as ProtocolStatistics;
 use ztransport_proto::table::Role;
 use ztransport_tls::{self as tls, Alpn};
 
 use super::names::Names;
 use crate::address::Address;
-use crate::batch::Notice;
-use crate::connections::{Ended, Link, Links, TLS_HELLO};
+use crate::batch::PeerEvent;
+use crate::connections::{Connection, Connections, Ended, TLS_HELLO};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, NodeKey, PeerKey};
-use crate::limits::LinkLimits;
+use crate::limits::ConnectionLimits;
 use crate::node::{Accept, NodeSettings, NodeStatistics};
 use crate::os::{Os, Reactor, Socket, Source, remove_socket_file};
 use crate::value::Value;
@@ -32,13 +32,13 @@ pub(crate) struct Node {
     pub(crate) settings: NodeSettings,
     /// What its connections share.
     pub(crate) protocol: Arc<Settings>,
-    pub(crate) limits: Arc<LinkLimits>,
+    pub(crate) limits: Arc<ConnectionLimits>,
     /// The names that peers are verified by, where their certificates do not hold their addresses.
     pub(crate) names: Names,
     pub(crate) draining: bool,
     pub(crate) drained: bool,
     /// Makes connections of a protocol that this engine does not know; none if listeners take none.
-    pub(crate) guests: Option<Arc<dyn Host>>,
+    pub(crate) external: Option<Arc<dyn CodecFactory>>,
     pub(super) accepted_open: usize,
     pub(super) unproven: usize,
     unproven_by_source: HashMap<IpAddr, usize>,
@@ -80,7 +80,7 @@ pub(crate) struct Nodes<O: Os> {
     pub(super) unproven: VecDeque<ConnectionKey>,
     /// Nodes that drain and have not finished.
     pub(crate) draining: usize,
-    pub(crate) notices: VecDeque<(PeerKey, NodeKey, Notice)>,
+    pub(crate) notices: VecDeque<(PeerKey, NodeKey, PeerEvent)>,
 }
 
 impl<O: Os> Nodes<O> {
@@ -131,15 +131,16 @@ impl<O: Os> Nodes<O> {
     }
 
     /// Queues what the user is to be told of a peer, or of the node itself.
-    pub(crate) fn tell(&mut self, node: u32, peer: PeerKey, notice: Notice) {
+    pub(crate) fn tell(&mut self, node: u32, peer: PeerKey, notice: PeerEvent) {
         let node = self.key_of(node);
         self.notices.push_back((peer, node, notice));
     }
 
     /// What was kept with a peer that is gone, while the user was not told yet.
     pub(crate) fn value_of_ended_peer(&mut self, key: PeerKey) -> Option<&mut Value> {
-        let is_meant =
-            |peer: PeerKey, notice: &Notice| peer == key && !matches!(notice, Notice::Ended { .. });
+        let is_meant = |peer: PeerKey, notice: &PeerEvent| {
+            peer == key && !matches!(notice, PeerEvent::Ended { .. })
+        };
         let notices = self.notices.iter_mut();
         let mut own = notices.filter(|(peer, _, notice)| is_meant(*peer, notice));
         own.find_map(|(_, _, notice)| notice.value())
@@ -147,7 +148,7 @@ impl<O: Os> Nodes<O> {
 
     /// The same of a connection.
     pub(crate) fn value_of_ended_connection(&mut self, key: ConnectionKey) -> Option<&mut Value> {
-        let is_meant = |notice: &Notice| matches!(notice, Notice::Ended { connection, .. } if *connection == key);
+        let is_meant = |notice: &PeerEvent| matches!(notice, PeerEvent::Ended { connection, .. } if *connection == key);
         let mut notices = self.notices.iter_mut();
         notices.find(|(_, _, notice)| is_meant(notice))?.2.value()
     }
@@ -254,7 +255,7 @@ impl<O: Os> Nodes<O> {
     /// `Configuration` for a node without TLS, and for keys that cannot serve its listeners.
     pub(crate) fn reload_tls(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         slot: u32,
         material: Arc<tls::Material>,
     ) -> Result<usize, Failure> {
@@ -270,10 +271,10 @@ impl<O: Os> Nodes<O> {
         }
         let material = Arc::clone(entry.settings.tls.insert(material));
         entry.counters.tls_reloads += 1;
-        links.reactor.renew();
-        let revoked = links.of_node(slot).into_iter();
+        connections.reactor.renew();
+        let revoked = connections.of_node(slot).into_iter();
         Ok(revoked
-            .filter(|link| links.refuse_revoked(*link, &material))
+            .filter(|link| connections.refuse_revoked(*link, &material))
             .count())
     }
 
@@ -321,7 +322,7 @@ impl<O: Os> Nodes<O> {
             .filter(|error| is_refusal(ended, error))
         {
             let error = error.clone();
-            self.tell(ended.node, PeerKey::default(), Notice::Refused { error });
+            self.tell(ended.node, PeerKey::default(), PeerEvent::Refused { error });
         }
         let Some(node) = self.nodes.get_mut(ended.node as usize) else {
             return;
@@ -344,7 +345,7 @@ impl<O: Os> Nodes<O> {
     }
 
     /// The counters of a node, those of its open connections included.
-    pub(crate) fn statistics(&self, links: &Links<O>, slot: u32) -> NodeStatistics {
+    pub(crate) fn statistics(&self, connections: &Connections<O>, slot: u32) -> NodeStatistics {
         let node = &self.nodes[slot as usize];
         let counters = &node.counters;
         let mut statistics = NodeStatistics {
@@ -361,7 +362,7 @@ impl<O: Os> Nodes<O> {
             protocol: counters.ended,
             ..NodeStatistics::default()
         };
-        for link in links.iter().filter(|link| link.node == slot) {
+        for link in connections.iter().filter(|link| link.node == slot) {
             add_counts(&mut statistics, link);
         }
         statistics
@@ -376,7 +377,7 @@ impl Node {
             limits: Arc::new(settings.links.clone()),
             settings,
             names: Names::default(),
-            guests: None,
+            external: None,
             draining: false,
             drained: false,
             accepted_open: 0,
@@ -388,16 +389,16 @@ impl Node {
     }
 
     /// What its listeners take, told by ALPN or the first bytes. Zeebe's dialers know nothing of ALPN.
-    pub(super) fn door(&self) -> (Alpn, Door) {
+    pub(super) fn protocols(&self) -> (Alpn, Protocols) {
         let zeebe = &self.settings.zeebe;
         let zeebe = zeebe.is_accepted.then_some(zeebe.compression);
-        let alpn = match (zeebe.is_some(), self.guests.is_some()) {
-            (false, false) => return (Alpn::Expected, Door::Zt),
+        let alpn = match (zeebe.is_some(), self.external.is_some()) {
+            (false, false) => return (Alpn::Expected, Protocols::Zt),
             (true, false) => Alpn::MayBeAbsent,
             (false, true) => Alpn::OrHttp2,
             (true, true) => Alpn::Any,
         };
-        (alpn, Door::Any(zeebe, self.guests.clone()))
+        (alpn, Protocols::Any(zeebe, self.external.clone()))
     }
 
     /// Fills in what the user has left open of the advertised address: all of it, or port 0.
@@ -481,7 +482,7 @@ fn is_refusal(ended: &Ended, error: &Failure) -> bool {
         }
 }
 
-fn add_counts<O: Os>(statistics: &mut NodeStatistics, link: &Link<O>) {
+fn add_counts<O: Os>(statistics: &mut NodeStatistics, link: &Connection<O>) {
     statistics.connections += 1;
     if link.identity().is_plain() {
         let hello = link.hello().filter(|hello| !hello.node_id.is_empty());

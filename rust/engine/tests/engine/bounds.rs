@@ -6,14 +6,14 @@ use std::net::TcpListener;
 use crate::pair::raw::{connect, dialer_bytes, drive_until_closed, read_to_end, send};
 use crate::pair::{Seen, Side, ask, connected, drive};
 use ztransport_engine::{
-    ConnectionKey, DialOptions, Forward, LinkLimits, Notice, PeerKey, Refusal,
+    ConnectionKey, ConnectionLimits, DialOptions, Forward, PeerEvent, PeerKey, Refusal,
 };
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
 
 const HOUR_MS: u64 = 3_600_000;
 
-fn server(change: impl FnOnce(&mut Limits, &mut LinkLimits)) -> Side {
+fn server(change: impl FnOnce(&mut Limits, &mut ConnectionLimits)) -> Side {
     let (mut limits, mut links) = Default::default();
     change(&mut limits, &mut links);
     Side::with("server", None, limits, links)
@@ -147,7 +147,7 @@ fn a_connection_that_has_ended_frees_its_place() {
         drive(&mut sides, |sides| {
             sides[0].engine.peers(sides[0].node).is_empty()
         });
-        let is_refusal = |notice: &&Notice| matches!(notice, Notice::Refused { .. });
+        let is_refusal = |notice: &&PeerEvent| matches!(notice, PeerEvent::Refused { .. });
         assert!(!sides[0].notices().iter().any(is_refusal), "it had greeted");
     }
     let statistics = sides[0].engine.node_statistics(sides[0].node).unwrap();
@@ -167,7 +167,10 @@ fn a_stranger_is_refused_and_not_read_for_ever() {
         written.is_err_and(|error| error.kind() != ErrorKind::WouldBlock)
     });
     assert!(is_cut);
-    assert!(matches!(sides[0].notices()[..], [Notice::Refused { .. }]));
+    assert!(matches!(
+        sides[0].notices()[..],
+        [PeerEvent::Refused { .. }]
+    ));
 }
 
 #[test]

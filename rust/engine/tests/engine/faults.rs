@@ -11,7 +11,7 @@ use crate::pair::{
     Authority, Seen, Side, Standing, ask, authority, certificates, certificates_for, connected,
     drive,
 };
-use ztransport_engine::{DialOptions, Failure, FailureKind, LinkLimits, Notice};
+use ztransport_engine::{ConnectionLimits, DialOptions, Failure, FailureKind, PeerEvent};
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
 use ztransport_proto::fault::Retry;
@@ -22,7 +22,7 @@ const LONG: Duration = Duration::from_secs(30);
 fn listening(
     tls: Option<Arc<tls::Material>>,
     limits: Limits,
-    links: LinkLimits,
+    links: ConnectionLimits,
 ) -> ([Side; 1], String) {
     let mut side = Side::with("server", tls, limits, links);
     let address = side.engine.listen(side.node, "127.0.0.1:0").unwrap();
@@ -48,7 +48,7 @@ fn refused(sides: &mut [Side; 2]) -> Failure {
     let mut failure = None;
     drive(sides, |sides| {
         failure = sides[1].notices().iter().find_map(|notice| match notice {
-            Notice::ConnectFailed { error, .. } => Some(error.clone()),
+            PeerEvent::ConnectFailed { error, .. } => Some(error.clone()),
             _ => None,
         });
         failure.is_some()
@@ -72,7 +72,7 @@ fn a_refused_connection_says_so() {
         .unwrap();
     let mut sides = [side];
     drive(&mut sides, |sides| !sides[0].seen.is_empty());
-    let [Seen::Notice(_, Notice::ConnectFailed { error, .. })] = &sides[0].seen[..] else {
+    let [Seen::PeerEvent(_, PeerEvent::ConnectFailed { error, .. })] = &sides[0].seen[..] else {
         panic!("{:?}", sides[0].seen)
     };
     assert_eq!(*error.kind(), FailureKind::ConnectFailed);
@@ -98,7 +98,7 @@ fn a_call_that_waits_for_a_dial_learns_why_it_failed() {
             .notices()
             .into_iter()
             .find_map(|notice| match notice {
-                Notice::Failed {
+                PeerEvent::Failed {
                     token: 7,
                     retry,
                     error,
@@ -134,7 +134,7 @@ fn wrong_cluster_is_told_to_both_sides() {
         tls: None,
         accept: None,
         dial: None,
-        links: LinkLimits::default(),
+        links: ConnectionLimits::default(),
         zeebe: ztransport_engine::ZeebeSettings::default(),
     };
     client.node = client.engine.open_node(settings).unwrap();
@@ -144,7 +144,7 @@ fn wrong_cluster_is_told_to_both_sides() {
 }
 
 #[test]
-fn t9_a_plaintext_dialer_at_a_tls_listener_fails_typed_on_both_sides() {
+fn a_plaintext_dialer_at_a_tls_listener_fails_typed_on_both_sides() {
     let certificates = certificates();
     let server = Side::new("server", Some(certificates.server));
     let (mut sides, error) = failure(server, Side::new("client", None));
@@ -153,7 +153,7 @@ fn t9_a_plaintext_dialer_at_a_tls_listener_fails_typed_on_both_sides() {
 }
 
 #[test]
-fn t9_a_tls_dialer_at_a_plaintext_listener_fails_typed_on_both_sides() {
+fn a_tls_dialer_at_a_plaintext_listener_fails_typed_on_both_sides() {
     let certificates = certificates();
     let client = Side::new("client", Some(certificates.client));
     let (mut sides, error) = failure(Side::new("server", None), client);
@@ -197,10 +197,10 @@ fn a_wrong_name_and_a_missing_client_certificate_are_told_apart() {
 }
 
 #[test]
-fn t1_t2_silent_and_dripping_handshakes_end_at_a_total_deadline() {
-    let links = LinkLimits {
+fn silent_and_dripping_handshakes_end_at_a_total_deadline() {
+    let links = ConnectionLimits {
         handshake_timeout_ms: 50,
-        ..LinkLimits::default()
+        ..ConnectionLimits::default()
     };
     let (mut sides, address) = listening(Some(certificates().server), Limits::default(), links);
     let silent: Vec<_> = (0..20).map(|_| connect(&address)).collect();
@@ -219,13 +219,17 @@ fn t1_t2_silent_and_dripping_handshakes_end_at_a_total_deadline() {
 }
 
 #[test]
-fn t3_tls_without_a_greeting_ends_at_its_own_deadline() {
+fn tls_without_a_greeting_ends_at_its_own_deadline() {
     let certificates = certificates();
     let limits = Limits {
         hello_timeout_ms: 50,
         ..Limits::default()
     };
-    let (mut sides, address) = listening(Some(certificates.server), limits, LinkLimits::default());
+    let (mut sides, address) = listening(
+        Some(certificates.server),
+        limits,
+        ConnectionLimits::default(),
+    );
     let mut stream = connect(&address);
     let _filter = handshake(&mut sides, &mut stream, &certificates.client);
     drive_until_closed(&mut sides, "handshake_timeout", 1);
@@ -237,9 +241,9 @@ fn late(server: Option<Arc<tls::Material>>, client: Option<Arc<tls::Material>>, 
         hello_timeout_ms: 50,
         ..Limits::default()
     };
-    let links = LinkLimits {
+    let links = ConnectionLimits {
         handshake_timeout_ms: 50,
-        ..LinkLimits::default()
+        ..ConnectionLimits::default()
     };
     let (mut server, address) = listening(server, limits, links);
     let mut client = [Side::new("client", client)];
@@ -260,7 +264,7 @@ fn late(server: Option<Arc<tls::Material>>, client: Option<Arc<tls::Material>>, 
 }
 
 #[test]
-fn t1_t3_a_dialer_that_is_late_learns_it() {
+fn a_dialer_that_is_late_learns_it() {
     let certificates = certificates();
     for speaks in [false, true] {
         let server = certificates.server.clone();
@@ -271,7 +275,7 @@ fn t1_t3_a_dialer_that_is_late_learns_it() {
 
 /// Two nodes whose clocks differ: the one believes in its certificate, the other does not.
 #[test]
-fn c1_c2_a_certificate_that_is_not_valid_at_this_time_between_two_nodes() {
+fn a_certificate_that_is_not_valid_at_this_time_between_two_nodes() {
     let authority = authority();
     let (expired, early) = (
         tls::ErrorKind::CertificateExpired,
@@ -327,10 +331,10 @@ fn dated(authority: &Authority, year: i32, client_auth: tls::ClientAuth) -> Arc<
 }
 
 #[test]
-fn t5_the_oldest_handshake_makes_room_and_a_source_has_its_share() {
-    let links = LinkLimits {
+fn the_oldest_handshake_makes_room_and_a_source_has_its_share() {
+    let links = ConnectionLimits {
         handshakes_max: 8,
-        ..LinkLimits::default()
+        ..ConnectionLimits::default()
     };
     let (mut sides, address) = listening(Some(certificates().server), Limits::default(), links);
     let _sockets: Vec<_> = (0..10).map(|_| connect(&address)).collect();
@@ -344,9 +348,9 @@ fn t5_the_oldest_handshake_makes_room_and_a_source_has_its_share() {
         8
     );
 
-    let links = LinkLimits {
+    let links = ConnectionLimits {
         handshakes_per_source_max: 3,
-        ..LinkLimits::default()
+        ..ConnectionLimits::default()
     };
     let (mut sides, address) = listening(Some(certificates().server), Limits::default(), links);
     let _sockets: Vec<_> = (0..5).map(|_| connect(&address)).collect();
@@ -354,10 +358,10 @@ fn t5_the_oldest_handshake_makes_room_and_a_source_has_its_share() {
 }
 
 #[test]
-fn t5_connections_that_have_greeted_are_no_handshakes() {
-    let links = LinkLimits {
+fn connections_that_have_greeted_are_no_handshakes() {
+    let links = ConnectionLimits {
         handshakes_max: 8,
-        ..LinkLimits::default()
+        ..ConnectionLimits::default()
     };
     let ([server], address) = listening(None, Limits::default(), links);
     let mut sides = [server, Side::new("client", None)];
@@ -379,7 +383,7 @@ fn t5_connections_that_have_greeted_are_no_handshakes() {
 
 #[test]
 fn a_refused_peer_that_talks_on_still_learns_why() {
-    let (mut sides, address) = listening(None, Limits::default(), LinkLimits::default());
+    let (mut sides, address) = listening(None, Limits::default(), ConnectionLimits::default());
     let mut stream = connect(&address);
     send(&mut stream, b"GET / HTTP/1.1\r\n\r\n");
     drive_until_closed(&mut sides, "bad_preface", 1);
@@ -395,7 +399,7 @@ fn a_refused_peer_that_talks_on_still_learns_why() {
 
 #[test]
 fn what_has_arrived_in_part_counts_as_held() {
-    let (mut sides, address) = listening(None, Limits::default(), LinkLimits::default());
+    let (mut sides, address) = listening(None, Limits::default(), ConnectionLimits::default());
     let mut stream = connect(&address);
     let bytes = dialer_bytes(&[&[b'x'; 5_000]]);
     send(&mut stream, &bytes[..bytes.len() - 1]);
@@ -409,7 +413,7 @@ fn what_has_arrived_in_part_counts_as_held() {
 }
 
 #[test]
-fn t8_other_protocols_are_refused_and_counted() {
+fn other_protocols_are_refused_and_counted() {
     let hello: [&[u8]; 3] = [
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
         b"SSH-2.0-OpenSSH_9.2\r\n",
@@ -419,7 +423,7 @@ fn t8_other_protocols_are_refused_and_counted() {
         let (mut sides, address) = listening(
             Some(certificates().server),
             Limits::default(),
-            LinkLimits::default(),
+            ConnectionLimits::default(),
         );
         let mut stream = connect(&address);
         send(&mut stream, bytes);
@@ -431,7 +435,7 @@ fn t8_other_protocols_are_refused_and_counted() {
         );
         counted(&mut sides, "not_tls");
 
-        let (mut sides, address) = listening(None, Limits::default(), LinkLimits::default());
+        let (mut sides, address) = listening(None, Limits::default(), ConnectionLimits::default());
         let mut stream = connect(&address);
         send(&mut stream, bytes);
         read_to_end(&mut sides, &mut stream);
@@ -440,11 +444,11 @@ fn t8_other_protocols_are_refused_and_counted() {
 }
 
 #[test]
-fn t15_a_plaintext_end_inside_a_frame_is_truncation() {
+fn a_plaintext_end_inside_a_frame_is_truncation() {
     let bytes = dialer_bytes(&[b"one", b"two"]);
     let ends = frame_ends(&bytes);
     for cut in ends[0]..=bytes.len() {
-        let (mut sides, address) = listening(None, Limits::default(), LinkLimits::default());
+        let (mut sides, address) = listening(None, Limits::default(), ConnectionLimits::default());
         let mut stream = connect(&address);
         send(&mut stream, &bytes[..cut]);
         stream.shutdown(Shutdown::Write).unwrap();
@@ -479,12 +483,12 @@ fn frame_ends(bytes: &[u8]) -> Vec<usize> {
 }
 
 #[test]
-fn t15_a_fin_without_close_notify_is_never_a_clean_end() {
+fn a_fin_without_close_notify_is_never_a_clean_end() {
     let certificates = certificates();
     let (mut sides, address) = listening(
         Some(certificates.server),
         Limits::default(),
-        LinkLimits::default(),
+        ConnectionLimits::default(),
     );
     let mut stream = connect(&address);
     let mut filter = handshake(&mut sides, &mut stream, &certificates.client);
@@ -495,7 +499,7 @@ fn t15_a_fin_without_close_notify_is_never_a_clean_end() {
 }
 
 #[test]
-fn t16_a_peer_that_dies_fails_its_calls_and_is_dialled_again() {
+fn a_peer_that_dies_fails_its_calls_and_is_dialled_again() {
     let certificates = certificates();
     let server = Side::new("server", Some(certificates.server.clone()));
     let (sides, peer) = connected(
@@ -513,7 +517,7 @@ fn t16_a_peer_that_dies_fails_its_calls_and_is_dialled_again() {
     drop(server);
     let mut alone = [client];
     drive(&mut alone, |sides| {
-        let failed = |n: &&Notice| matches!(n, Notice::Failed { token: 7, error, .. } if *error.kind() == FailureKind::ConnectionLost);
+        let failed = |n: &&PeerEvent| matches!(n, PeerEvent::Failed { token: 7, error, .. } if *error.kind() == FailureKind::ConnectionLost);
         sides[0].notices().iter().any(failed)
     });
     let [mut client] = alone;
@@ -534,8 +538,8 @@ fn t16_a_peer_that_dies_fails_its_calls_and_is_dialled_again() {
 }
 
 #[test]
-fn t18_replies_reach_a_peer_that_has_closed_its_side() {
-    let (mut sides, address) = listening(None, Limits::default(), LinkLimits::default());
+fn replies_reach_a_peer_that_has_closed_its_side() {
+    let (mut sides, address) = listening(None, Limits::default(), ConnectionLimits::default());
     let mut codec = dialer();
     let subject = codec.subject("echo").unwrap();
     for token in 0..3 {
@@ -578,10 +582,10 @@ fn requests(side: &Side) -> usize {
 }
 
 #[test]
-fn t24_a_peer_that_never_reads_is_cut_off() {
-    let links = LinkLimits {
+fn a_peer_that_never_reads_is_cut_off() {
+    let links = ConnectionLimits {
         write_stall_ms: 50,
-        ..LinkLimits::default()
+        ..ConnectionLimits::default()
     };
     let (mut sides, address) = listening(None, Limits::default(), links);
     let mut codec = dialer();

@@ -1,7 +1,7 @@
 //! Answers that reached somebody else, and calls and messages that were lost or never ended.
 
 use crate::pair::{Seen, Side, answers, ask, connected, drive};
-use ztransport_engine::{ConnectionKey, DialOptions, Forward, Notice, PeerKey, Refusal};
+use ztransport_engine::{ConnectionKey, DialOptions, Forward, PeerEvent, PeerKey, Refusal};
 use ztransport_proto::Limits;
 use ztransport_proto::Time;
 use ztransport_proto::event::{Body, Event};
@@ -83,7 +83,7 @@ fn is_cancelled(side: &Side) -> bool {
 }
 
 fn is_down(side: &Side) -> bool {
-    let down = |notice: &&Notice| matches!(notice, Notice::Down { .. });
+    let down = |notice: &&PeerEvent| matches!(notice, PeerEvent::Down { .. });
     side.notices().iter().any(down)
 }
 
@@ -153,7 +153,7 @@ fn long_polls_of_one_client_stopped_the_others_behind_a_gateway() {
         request_window_count: 64,
         ..Limits::default()
     };
-    let links = ztransport_engine::LinkLimits::default();
+    let links = ztransport_engine::ConnectionLimits::default();
     let broker = Side::with("broker", None, few, links);
     let ([broker, gateway], upstream) =
         connected(broker, Side::new("gateway", None), "127.0.0.1:0");
@@ -265,7 +265,7 @@ fn an_answer_for_a_connection_that_was_lost_reached_the_next_one() {
         let mut accepted = None;
         drive(sides, |sides| {
             accepted = sides[0].seen.iter().find_map(|seen| match seen {
-                Seen::Notice(peer, Notice::Accepted) => Some(*peer),
+                Seen::PeerEvent(peer, PeerEvent::Accepted) => Some(*peer),
                 _ => None,
             });
             accepted.is_some()
@@ -309,7 +309,7 @@ fn the_last_messages_of_a_node_that_left_were_lost() {
         }
         let node = sides[1].node;
         sides[1].engine.drain_node(node);
-        let drained = |notice: &&Notice| matches!(notice, Notice::Drained);
+        let drained = |notice: &&PeerEvent| matches!(notice, PeerEvent::Drained);
         drive(&mut sides, |sides| sides[1].notices().iter().any(drained));
         let sends = |seen: &&Seen| matches!(seen, Seen::Event(_, Event::Send { .. }, _));
         assert_eq!(sides[0].seen.iter().filter(sends).count(), count);
@@ -391,7 +391,7 @@ fn messages_that_were_passed_on_were_dropped_for_want_of_room() {
         "reader",
         None,
         few,
-        ztransport_engine::LinkLimits::default(),
+        ztransport_engine::ConnectionLimits::default(),
     );
     let ([reader, gateway], onward) = connected(reader, Side::new("gateway", None), "127.0.0.1:0");
     let ([gateway, mut client], peer) =
@@ -421,9 +421,9 @@ fn messages_that_were_passed_on_were_dropped_for_want_of_room() {
 /// those that are on their way, and no others do.
 #[test]
 fn later_messages_overtook_those_that_waited_at_a_gateway() {
-    let links = ztransport_engine::LinkLimits {
+    let links = ztransport_engine::ConnectionLimits {
         connection_age_max_ms: 100,
-        ..ztransport_engine::LinkLimits::default()
+        ..ztransport_engine::ConnectionLimits::default()
     };
     let few = Limits {
         subject_window_count: 256,
@@ -433,7 +433,7 @@ fn later_messages_overtook_those_that_waited_at_a_gateway() {
         "reader",
         None,
         few,
-        ztransport_engine::LinkLimits::default(),
+        ztransport_engine::ConnectionLimits::default(),
     );
     let ([reader, gateway], onward) = connected(reader, Side::new("gateway", None), "127.0.0.1:0");
     let client = Side::with("client", None, Limits::default(), links);
@@ -447,7 +447,7 @@ fn later_messages_overtook_those_that_waited_at_a_gateway() {
         |side: &mut Side, subject| (side.engine).send(peer, subject, Body::Borrowed(b"y"), &[]);
     drive(&mut sides, |sides| {
         pass_on_messages(&mut sides[1], onward, &[]);
-        let is_up = |notice: &&Notice| matches!(notice, Notice::Up);
+        let is_up = |notice: &&PeerEvent| matches!(notice, PeerEvent::Up);
         sides[2].notices().iter().any(is_up)
     });
     assert_eq!(send(&mut sides[2], "news"), Err(Refusal::WouldBlock));
@@ -456,7 +456,7 @@ fn later_messages_overtook_those_that_waited_at_a_gateway() {
     drive(&mut sides, |sides| {
         pass_on_messages(&mut sides[1], onward, &[]);
         consume(&mut sides[0], &[]);
-        let has_room = |notice: &&Notice| matches!(notice, Notice::Room);
+        let has_room = |notice: &&PeerEvent| matches!(notice, PeerEvent::Room);
         sides[2].notices().iter().any(has_room) && send(&mut sides[2], "news").is_ok()
     });
 }
@@ -479,7 +479,7 @@ fn a_call_that_still_left_with_a_closed_peer_was_called_not_started() {
         .notices()
         .into_iter()
         .filter_map(|notice| match notice {
-            Notice::Failed { retry, .. } => Some(*retry),
+            PeerEvent::Failed { retry, .. } => Some(*retry),
             _ => None,
         });
     assert_eq!(retries.collect::<Vec<_>>(), [Retry::Unknown; 3]);
@@ -520,6 +520,6 @@ fn a_message_that_cannot_be_passed_on_is_held_then_told() {
     assert_eq!(gateway.engine.held_bytes(from), 1);
     gateway.engine.close_peer(to);
     assert_eq!(gateway.engine.held_bytes(from), 0);
-    let lost = |notice: &&Notice| matches!(notice, Notice::Undelivered { count: 1, .. });
+    let lost = |notice: &&PeerEvent| matches!(notice, PeerEvent::Undelivered { count: 1, .. });
     drive(&mut sides, |sides| sides[1].notices().iter().any(lost));
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use crate::pair::{Side, certificates, certificates_for, drive};
-use ztransport_engine::{End, FailureKind, MembershipSettings, Notice};
+use ztransport_engine::{End, FailureKind, MembershipSettings, PeerEvent};
 use ztransport_gossip::Settings;
 use ztransport_gossip::seal::Sealing;
 use ztransport_gossip::wire::{Properties, State};
@@ -177,7 +177,7 @@ fn a_seed_may_be_a_name_that_the_host_looks_up() {
             side.engine.open_membership(side.node, opened).unwrap();
         }
         drive(&mut sides, |sides| {
-            let is_asked = |notice: &&Notice| matches!(notice, Notice::ResolveSeed { host, .. } if host == "seed.example");
+            let is_asked = |notice: &&PeerEvent| matches!(notice, PeerEvent::ResolveSeed { host, .. } if host == "seed.example");
             sides[1].notices().iter().any(is_asked)
         });
         let node = sides[1].node;

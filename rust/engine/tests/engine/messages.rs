@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use crate::pair::{Seen, Side, certificates, connected, drive};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use ztransport_engine::{Batch, DialOptions, FailureKind, LinkLimits, Notice, PeerKey, Refusal};
+use ztransport_engine::{
+    Batch, ConnectionLimits, DialOptions, FailureKind, PeerEvent, PeerKey, Refusal,
+};
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
 
@@ -325,13 +327,13 @@ fn a_drain_finishes_what_runs_and_takes_nothing_new() {
         sides[0]
             .echo()
             .iter()
-            .any(|seen| matches!(seen, Seen::Notice(_, Notice::Drained)))
+            .any(|seen| matches!(seen, Seen::PeerEvent(_, PeerEvent::Drained)))
     });
     drive(&mut sides, |sides| {
         sides[1]
             .seen
             .iter()
-            .any(|seen| matches!(seen, Seen::Notice(_, Notice::Down { gone: None, .. })))
+            .any(|seen| matches!(seen, Seen::PeerEvent(_, PeerEvent::Down { gone: None, .. })))
     });
     assert_eq!(replies(&sides[1]), [(1, &b"x"[..])]);
 }
@@ -379,7 +381,7 @@ fn two_draining_nodes_are_each_told() {
         tls: None,
         accept: None,
         dial: None,
-        links: LinkLimits::default(),
+        links: ConnectionLimits::default(),
         zeebe: ztransport_engine::ZeebeSettings::default(),
     };
     let nodes = [side.node, side.engine.open_node(settings).unwrap()];
@@ -389,7 +391,7 @@ fn two_draining_nodes_are_each_told() {
     let mut batch = Batch::new();
     let mut told = Vec::new();
     while side.engine.poll(&mut batch).unwrap() == ztransport_engine::Poll::Work {
-        assert!(matches!(batch.notices[..], [Notice::Drained]));
+        assert!(matches!(batch.notices[..], [PeerEvent::Drained]));
         told.push(batch.node);
     }
     assert_eq!(told, nodes);
@@ -443,7 +445,7 @@ fn a_deadline_that_comes_before_others_is_kept() {
         liveness_timeout_ms: 120_000,
         ..Limits::default()
     };
-    let side = |name| Side::with(name, None, limits.clone(), LinkLimits::default());
+    let side = |name| Side::with(name, None, limits.clone(), ConnectionLimits::default());
     let (mut sides, peer) = connected(side("server"), side("client"), "127.0.0.1:0");
     let soon = Duration::from_millis(20);
     for (token, timeout) in [(1, SECOND), (2, soon)] {
@@ -479,7 +481,7 @@ fn a_message_that_was_never_confirmed_is_counted() {
     client.engine.flush();
     drop(server);
     let mut sides = [client];
-    let is_down = |notice: &&Notice| matches!(notice, Notice::Down { .. });
+    let is_down = |notice: &&PeerEvent| matches!(notice, PeerEvent::Down { .. });
     drive(&mut sides, |sides| sides[0].notices().iter().any(is_down));
     let told = sides[0].engine.peer_statistics(peer).unwrap();
     assert_eq!(told.unconfirmed, 1);
@@ -491,7 +493,7 @@ fn an_engine_rests_after_its_alarm() {
     // Tells it soon, by the alarm: no socket would.
     side.engine.drain_node(side.node);
     let mut sides = [side];
-    let is_drained = |notice: &&Notice| matches!(notice, Notice::Drained);
+    let is_drained = |notice: &&PeerEvent| matches!(notice, PeerEvent::Drained);
     drive(&mut sides, |sides| {
         sides[0].notices().iter().any(is_drained)
     });
@@ -514,8 +516,8 @@ fn a_lost_peer_is_dialled_less_and_less_often() {
     drive(&mut [client], |sides| {
         for seen in sides[0].seen.drain(..) {
             match seen {
-                Seen::Notice(_, Notice::Down { next_ms, .. }) => waits.extend(next_ms),
-                Seen::Notice(_, Notice::Unreached { next_ms, .. }) => waits.push(next_ms),
+                Seen::PeerEvent(_, PeerEvent::Down { next_ms, .. }) => waits.extend(next_ms),
+                Seen::PeerEvent(_, PeerEvent::Unreached { next_ms, .. }) => waits.push(next_ms),
                 _ => {}
             }
         }
@@ -536,7 +538,7 @@ fn a_node_that_leaves_calls_a_lost_peer_closed() {
             .notices()
             .into_iter()
             .find_map(|notice| match notice {
-                Notice::Down { error, .. } => error.as_ref().map(|error| error.kind().clone()),
+                PeerEvent::Down { error, .. } => error.as_ref().map(|error| error.kind().clone()),
                 _ => None,
             });
         assert!(down.is_none() || down == Some(FailureKind::Closed));

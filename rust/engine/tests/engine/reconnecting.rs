@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::pair::{Seen, Side, answers, ask, drive};
-use ztransport_engine::{DialOptions, FailureKind, LinkLimits, Notice, PeerKey};
+use ztransport_engine::{ConnectionLimits, DialOptions, FailureKind, PeerEvent, PeerKey};
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
 
@@ -18,10 +18,10 @@ struct Leaving {
 
 impl Leaving {
     fn new(address: &str) -> Leaving {
-        let links = LinkLimits {
+        let links = ConnectionLimits {
             redial_base_ms: 1,
             redial_cap_ms: 1,
-            ..LinkLimits::default()
+            ..ConnectionLimits::default()
         };
         let client = Side::with("client", None, Limits::default(), links);
         let (mut sides, peer) = crate::pair::connected(Side::new("server", None), client, address);
@@ -41,7 +41,7 @@ impl Leaving {
     fn answer(&mut self) {
         self.sides[0].echo();
         drive(&mut self.sides, |sides| {
-            let down = |n: &&Notice| matches!(n, Notice::Down { gone: None, .. });
+            let down = |n: &&PeerEvent| matches!(n, PeerEvent::Down { gone: None, .. });
             sides[1].notices().iter().any(down)
         });
         assert_eq!(answers(&self.sides[1]), [0]);
@@ -52,7 +52,7 @@ impl Leaving {
         let mut text = None;
         drive(&mut self.sides, |sides| {
             text = sides[1].notices().iter().find_map(|notice| match notice {
-                Notice::Failed {
+                PeerEvent::Failed {
                     token: of, error, ..
                 } if *of == token => Some((error.kind().clone(), error.to_string())),
                 _ => None,
@@ -145,8 +145,7 @@ fn a_look_up_outlives_the_connection_before() {
         .unwrap();
     let mut sides = [server, client];
     let resolve = |sides: &mut [Side]| {
-        let is_asked =
-            |seen: &Seen| matches!(seen, Seen::Notice(of, Notice::Resolve { .. }) if *of == peer);
+        let is_asked = |seen: &Seen| matches!(seen, Seen::PeerEvent(of, PeerEvent::Resolve { .. }) if *of == peer);
         drive(sides, |sides| sides[1].seen.iter().any(is_asked));
         sides[1].seen.retain(|seen| !is_asked(seen));
     };
@@ -238,14 +237,14 @@ fn a_draining_node_dialled_again() {
     sides[1].engine.drain_node(node);
     let server = sides[0].node;
     sides[0].engine.close_node(server);
-    let is_down = |peer: PeerKey| move |seen: &Seen| matches!(seen, Seen::Notice(of, Notice::Down { gone: Some(_), .. }) if *of == peer);
+    let is_down = |peer: PeerKey| move |seen: &Seen| matches!(seen, Seen::PeerEvent(of, PeerEvent::Down { gone: Some(_), .. }) if *of == peer);
     drive(&mut sides, |sides| sides[1].seen.iter().any(is_down(first)));
     sides[2].echo();
     drive(&mut sides, |sides| {
         sides[1]
             .notices()
             .iter()
-            .any(|n| matches!(n, Notice::Drained))
+            .any(|n| matches!(n, PeerEvent::Drained))
     });
     assert_eq!((answers(&sides[1]), dialled(&sides[1])), (vec![0], 2));
 }
@@ -253,10 +252,10 @@ fn a_draining_node_dialled_again() {
 /// The system accepts a connection for a process that stands still, and nobody greets.
 #[test]
 fn a_call_was_given_to_a_connection_that_nobody_greeted() {
-    let links = LinkLimits {
+    let links = ConnectionLimits {
         redial_base_ms: 1,
         redial_cap_ms: 1,
-        ..LinkLimits::default()
+        ..ConnectionLimits::default()
     };
     let client = Side::with("client", None, Limits::default(), links);
     let (sides, peer) = crate::pair::connected(Side::new("server", None), client, "127.0.0.1:0");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::pair::{Authority, Seen, Side, answers, ask, authority, certificates, connected};
 use crate::pair::{Standing, drive, leaf, material};
-use ztransport_engine::{DialOptions, FailureKind, LinkLimits, Notice};
+use ztransport_engine::{ConnectionLimits, DialOptions, FailureKind, PeerEvent};
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
 use ztransport_tls as tls;
@@ -50,13 +50,13 @@ fn numbered(authority: &Authority, serial: u64) -> (String, String) {
     (signed.pem(), key.serialize_pem())
 }
 
-fn revoked(notice: &&Notice) -> bool {
+fn revoked(notice: &&PeerEvent) -> bool {
     let kind = FailureKind::Tls(tls::ErrorKind::CertificateRevoked);
-    matches!(notice, Notice::Down { error: Some(error), gone: Some(_), .. } if *error.kind() == kind)
+    matches!(notice, PeerEvent::Down { error: Some(error), gone: Some(_), .. } if *error.kind() == kind)
 }
 
 #[test]
-fn c5_a_new_list_ends_the_connections_of_the_revoked_and_no_others() {
+fn a_new_list_ends_the_connections_of_the_revoked_and_no_others() {
     let authority = authority();
     let own = leaf(&authority, &["127.0.0.1"]);
     let client = |serial| {
@@ -83,7 +83,7 @@ fn c5_a_new_list_ends_the_connections_of_the_revoked_and_no_others() {
         .reload_tls(node, judge(&authority, &own, &[7]));
     assert_eq!(ended.unwrap(), 1);
     drive(&mut sides, |sides| {
-        let is_down = |n: &&Notice| matches!(n, Notice::Down { error: Some(_), .. });
+        let is_down = |n: &&PeerEvent| matches!(n, PeerEvent::Down { error: Some(_), .. });
         sides[0].notices().iter().any(revoked) && sides[1].notices().iter().any(is_down)
     });
     let statistics = sides[0].engine.node_statistics(node).unwrap();
@@ -98,7 +98,7 @@ fn c5_a_new_list_ends_the_connections_of_the_revoked_and_no_others() {
 
 /// A handshake that began before the list is in force does not slip through.
 #[test]
-fn c5_a_list_counts_for_handshakes_that_are_under_way() {
+fn a_list_counts_for_handshakes_that_are_under_way() {
     let authority = authority();
     let own = leaf(&authority, &["127.0.0.1"]);
     let mut server = Side::new("server", Some(judge(&authority, &own, &[])));
@@ -127,7 +127,7 @@ fn c5_a_list_counts_for_handshakes_that_are_under_way() {
         !sides[0]
             .notices()
             .iter()
-            .any(|n| matches!(n, Notice::Accepted))
+            .any(|n| matches!(n, PeerEvent::Accepted))
     );
 }
 
@@ -157,12 +157,12 @@ fn dialer_only() -> Arc<tls::Material> {
     tls::Material::load(&options).unwrap()
 }
 
-fn aged(age_ms: u64) -> LinkLimits {
-    LinkLimits {
+fn aged(age_ms: u64) -> ConnectionLimits {
+    ConnectionLimits {
         connection_age_max_ms: age_ms,
         redial_base_ms: 1,
         redial_cap_ms: 1,
-        ..LinkLimits::default()
+        ..ConnectionLimits::default()
     }
 }
 
@@ -185,7 +185,7 @@ fn replaced_without_a_failure(server: Side, client: Side) -> [Side; 2] {
             token += 1;
             ask(&mut sides[1], peer, token);
         }
-        let taken = |n: &&&Notice| matches!(n, Notice::Up);
+        let taken = |n: &&&PeerEvent| matches!(n, PeerEvent::Up);
         replaced = sides[1].notices().iter().filter(taken).count();
         replaced >= 3
     });
@@ -198,7 +198,7 @@ fn replaced_without_a_failure(server: Side, client: Side) -> [Side; 2] {
         sides[0].echo();
         answers(&sides[1]).contains(&0)
     });
-    let failed = |n: &&&Notice| matches!(n, Notice::Failed { .. });
+    let failed = |n: &&&PeerEvent| matches!(n, PeerEvent::Failed { .. });
     assert_eq!(
         sides[1]
             .notices()
@@ -243,9 +243,9 @@ fn an_old_connection_serves_until_the_next_is_up() {
         "server",
         None,
         Limits::default(),
-        LinkLimits {
+        ConnectionLimits {
             connections_max: 1,
-            ..LinkLimits::default()
+            ..ConnectionLimits::default()
         },
     );
     let (mut sides, peer) = connected(server, client, "127.0.0.1:0");
@@ -261,7 +261,7 @@ fn an_old_connection_serves_until_the_next_is_up() {
         let statistics = sides[0].engine.node_statistics(node).unwrap();
         statistics.closed.get("connections_max") >= Some(&3)
     });
-    let down = |n: &&Notice| matches!(n, Notice::Down { .. } | Notice::Failed { .. });
+    let down = |n: &&PeerEvent| matches!(n, PeerEvent::Down { .. } | PeerEvent::Failed { .. });
     assert!(!sides[1].notices().iter().any(down));
 }
 
@@ -287,7 +287,7 @@ fn ending(is_closed: bool) -> (Arc<tls::Material>, Arc<tls::Material>) {
 }
 
 #[test]
-fn c2_a_connection_ends_with_the_peers_certificate_without_failing_a_call() {
+fn a_connection_ends_with_the_peers_certificate_without_failing_a_call() {
     let (server, client) = ending(true);
     let server = Side::new("server", Some(server));
     let client = Side::with("client", Some(client), Limits::default(), aged(0));
@@ -297,7 +297,7 @@ fn c2_a_connection_ends_with_the_peers_certificate_without_failing_a_call() {
 }
 
 #[test]
-fn c2_a_connection_outlives_the_peers_certificate_unless_told_otherwise() {
+fn a_connection_outlives_the_peers_certificate_unless_told_otherwise() {
     let (server, client) = ending(false);
     let server = Side::new("server", Some(server));
     let (mut sides, peer) = connected(server, Side::new("client", Some(client)), "127.0.0.1:0");
@@ -312,7 +312,7 @@ fn c2_a_connection_outlives_the_peers_certificate_unless_told_otherwise() {
 /// What runs on a replaced connection may take long, but not for ever.
 #[test]
 fn what_does_not_end_on_a_replaced_connection_is_cut() {
-    let links = LinkLimits {
+    let links = ConnectionLimits {
         retire_timeout_ms: 50,
         ..aged(20)
     };
@@ -320,7 +320,7 @@ fn what_does_not_end_on_a_replaced_connection_is_cut() {
     let (mut sides, peer) = connected(Side::new("server", None), client, "127.0.0.1:0");
     ask(&mut sides[1], peer, 1);
     drive(&mut sides, |sides| {
-        let failed = |n: &&Notice| matches!(n, Notice::Failed { token: 1, error, .. } if *error.kind() == FailureKind::ConnectionLost);
+        let failed = |n: &&PeerEvent| matches!(n, PeerEvent::Failed { token: 1, error, .. } if *error.kind() == FailureKind::ConnectionLost);
         sides[1].notices().iter().any(failed)
     });
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use crate::pair::{Seen, Side, authority, drive, leaf, raw};
 use ztransport_engine::{
-    Accept, DialOptions, Dialling, Engine, EngineSettings, Failure, FailureKind, LinkLimits,
-    NodeSettings, Notice, PeerKey, Protocol, ZeebeSettings,
+    Accept, ConnectionLimits, DialOptions, Dialling, Engine, EngineSettings, Failure, FailureKind,
+    NodeSettings, PeerEvent, PeerKey, Protocol, ZeebeSettings,
 };
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
@@ -25,7 +25,7 @@ fn settings(name: &str, tls: Option<Arc<tls::Material>>) -> NodeSettings {
         tls,
         accept: None,
         dial: None,
-        links: LinkLimits::default(),
+        links: ConnectionLimits::default(),
         zeebe: ZeebeSettings {
             is_accepted: true,
             ..ZeebeSettings::default()
@@ -113,7 +113,7 @@ fn dial(
     let mut failed = None;
     drive(sides, |sides| {
         failed = sides[who].seen.iter().find_map(|seen| match seen {
-            Seen::Notice(of, Notice::ConnectFailed { error, .. }) if *of == peer => {
+            Seen::PeerEvent(of, PeerEvent::ConnectFailed { error, .. }) if *of == peer => {
                 Some(error.clone())
             }
             _ => None,
@@ -422,7 +422,7 @@ fn a_role_is_proven_by_the_certificate() {
         let address = listen(&mut sides[0]);
         assert_eq!(dial_one(&mut sides, &address), expected, "{roles:?}");
         let told = sides[0].seen.iter().find_map(|seen| match seen {
-            Seen::Notice(peer, Notice::Accepted) => sides[0].engine.peer_info(*peer),
+            Seen::PeerEvent(peer, PeerEvent::Accepted) => sides[0].engine.peer_info(*peer),
             _ => None,
         });
         assert_eq!(
@@ -456,7 +456,7 @@ fn a_listener_is_told_whom_it_refused() {
     let mut told = None;
     drive(&mut sides, |sides| {
         told = sides[0].notices().iter().find_map(|notice| match notice {
-            Notice::Refused { error } => Some(error.clone()),
+            PeerEvent::Refused { error } => Some(error.clone()),
             _ => None,
         });
         told.is_some()

@@ -1,7 +1,7 @@
 //! What the engine's user keeps with a node, a peer and a connection comes back when they end.
 
 use crate::pair::{Seen, Side, ask, connected, drive};
-use ztransport_engine::{ConnectionKey, Notice, PeerKey};
+use ztransport_engine::{ConnectionKey, PeerEvent, PeerKey};
 use ztransport_proto::event::Event;
 
 /// A server that has one request and keeps a text with whoever asked.
@@ -27,8 +27,8 @@ fn asked() -> ([Side; 2], PeerKey, ConnectionKey) {
 /// The texts that have come back, in order.
 fn returned(side: &mut Side) -> Vec<&'static str> {
     let texts = side.seen.iter_mut().filter_map(|seen| match seen {
-        Seen::Notice(_, Notice::Ended { value, .. }) => value.take(),
-        Seen::Notice(_, Notice::Down { gone, .. }) => gone.as_mut()?.take(),
+        Seen::PeerEvent(_, PeerEvent::Ended { value, .. }) => value.take(),
+        Seen::PeerEvent(_, PeerEvent::Down { gone, .. }) => gone.as_mut()?.take(),
         _ => None,
     });
     texts.collect()
@@ -40,7 +40,7 @@ fn a_value_comes_back_with_the_last_that_is_told_of_its_owner() {
     let client = sides[1].node;
     sides[1].engine.close_node(client);
     drive(&mut sides, |sides| {
-        let is_gone = |n: &&Notice| matches!(n, Notice::Down { gone: Some(_), .. });
+        let is_gone = |n: &&PeerEvent| matches!(n, PeerEvent::Down { gone: Some(_), .. });
         sides[0].notices().iter().any(is_gone)
     });
     assert_eq!(returned(&mut sides[0]), ["link", "peer"]);

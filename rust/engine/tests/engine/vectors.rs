@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use crate::pair::{Seen, Side, drive};
-use ztransport_engine::{ConnectionKey, Engine, EngineSettings, LinkLimits, NodeSettings};
+use ztransport_engine::{ConnectionKey, ConnectionLimits, Engine, EngineSettings, NodeSettings};
 use ztransport_proto::event::{Body, Event};
 use ztransport_proto::{FaultCode, Limits, Retry};
 
@@ -57,7 +57,7 @@ fn acceptor() -> Side {
         tls: None,
         accept: None,
         dial: None,
-        links: LinkLimits::default(),
+        links: ConnectionLimits::default(),
         zeebe: ztransport_engine::ZeebeSettings::default(),
     };
     side.node = side.engine.open_node(settings).unwrap();

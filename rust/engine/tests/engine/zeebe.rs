@@ -7,8 +7,8 @@ use std::sync::Arc;
 use crate::pair::{Seen, Side, certificates_for, drive, raw};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use ztransport_engine::{
-    DialOptions, Engine, EngineSettings, FailureKind, LinkLimits, NodeSettings, Notice, PeerKey,
-    Protocol, ZeebeSettings,
+    ConnectionLimits, DialOptions, Engine, EngineSettings, FailureKind, NodeSettings, PeerEvent,
+    PeerKey, Protocol, ZeebeSettings,
 };
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
@@ -39,7 +39,7 @@ fn settings(tls: Option<Arc<tls::Material>>, limits: Limits, is_accepted: bool) 
         tls,
         accept: None,
         dial: None,
-        links: LinkLimits::default(),
+        links: ConnectionLimits::default(),
         zeebe,
     }
 }
@@ -151,7 +151,7 @@ fn w_86_a_listener_without_zeebe_refuses_an_absent_alpn() {
         .connect(node, &address, &pooled(Protocol::Zeebe))
         .unwrap();
     drive(&mut sides, |sides| {
-        let failed = |notice: &&Notice| matches!(notice, Notice::ConnectFailed { error, .. } if error.reason() == "alpn_refused");
+        let failed = |notice: &&PeerEvent| matches!(notice, PeerEvent::ConnectFailed { error, .. } if error.reason() == "alpn_refused");
         sides[1].notices().iter().any(failed)
     });
     raw::drive_until_closed(&mut sides[..1], "alpn_refused", 1);
@@ -246,7 +246,7 @@ fn w_85_a_drained_node_answers_what_runs_and_closes() {
         !sides[0]
             .notices()
             .iter()
-            .any(|notice| matches!(notice, Notice::Drained))
+            .any(|notice| matches!(notice, PeerEvent::Drained))
     );
     sides[0].echo();
     let said = raw::read_to_end(&mut sides, &mut stream);
@@ -321,7 +321,7 @@ fn metadata_that_waits_for_a_zeebe_node_is_refused_by_name() {
             .notices()
             .into_iter()
             .find_map(|notice| match notice {
-                Notice::Failed { error, .. } => Some(error.kind().clone()),
+                PeerEvent::Failed { error, .. } => Some(error.kind().clone()),
                 _ => None,
             });
         assert!(failed.is_none() || failed == Some(FailureKind::Unsupported));

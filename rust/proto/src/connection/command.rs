@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Connection;
 use crate::assembly::Key;
-use crate::event::{Asker, Body, Event, SendError};
+use crate::event::{Body, Caller, Event, SendError};
 use crate::fault::{FaultCode, Retry};
 use crate::flow_control::{Bounds, Flow, Held, Limit, NOBODY, Shares};
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA, reason_body};
@@ -105,7 +105,7 @@ impl Connection {
         body: Body<'_>,
         deadline: Option<Time>,
         metadata: &[u8],
-        asker: impl Into<Asker>,
+        asker: impl Into<Caller>,
     ) -> Result<u64, SendError> {
         let asker = asker.into();
         self.now = now;

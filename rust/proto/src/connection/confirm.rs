@@ -10,7 +10,7 @@ use crate::table::Phase;
 
 /// The CONFIRM counts of both sides.
 #[derive(Debug, Default)]
-pub(super) struct Farewell {
+pub(super) struct Confirmations {
     /// The peer's one-way messages that our application has.
     delivered: u64,
     /// How many of them the peer was told of.
@@ -27,7 +27,7 @@ impl Connection {
     /// The application has all one-way messages that were handed out so far. While either side
     /// leaves, the peer is told.
     pub fn confirm(&mut self) {
-        self.farewell.delivered = self.statistics.received.sends.messages;
+        self.confirmations.delivered = self.statistics.received.sends.messages;
         self.put_confirm();
     }
 
@@ -43,7 +43,7 @@ impl Connection {
 
     /// Whether the peer will be told of more that was delivered.
     pub(super) fn owes_confirmation(&self) -> bool {
-        self.is_parting() && self.farewell.told < self.statistics.received.sends.messages
+        self.is_parting() && self.confirmations.told < self.statistics.received.sends.messages
     }
 
     /// CONFIRM stands behind everything that was begun. With LAST nothing else will be begun.
@@ -52,28 +52,28 @@ impl Connection {
             return;
         }
         let is_last = self.peer_leaves && self.output.lanes.is_empty();
-        let farewell = &mut self.farewell;
-        if farewell.told == farewell.delivered && farewell.ended >= is_last {
+        let confirmations = &mut self.confirmations;
+        if confirmations.told == confirmations.delivered && confirmations.ended >= is_last {
             return;
         }
-        farewell.told = farewell.delivered;
-        farewell.ended |= is_last;
+        confirmations.told = confirmations.delivered;
+        confirmations.ended |= is_last;
         let header = Header::new(Kind::Confirm, if is_last { LAST } else { 0 }, 0, 0);
-        let count = farewell.delivered.to_le_bytes();
+        let count = confirmations.delivered.to_le_bytes();
         self.output.put(header, &[], &count);
     }
 
     pub(super) fn take_confirm(&mut self, frame: Frame<'_>) -> Result<(), Error> {
         let count = Reader::new(frame.body()).u64().unwrap_or_default();
         let is_last = frame.header.has(LAST);
-        let farewell = &mut self.farewell;
-        if count < farewell.peer_delivered || count > self.statistics.sent.sends.messages {
+        let confirmations = &mut self.confirmations;
+        if count < confirmations.peer_delivered || count > self.statistics.sent.sends.messages {
             let text = "a confirmation goes back or exceeds what was sent";
             return Err(Error::new(Reason::BadCredit, text));
         }
-        let has_news = count > farewell.peer_delivered || is_last && !farewell.peer_ended;
-        farewell.peer_delivered = count;
-        farewell.peer_ended |= is_last;
+        let has_news = count > confirmations.peer_delivered || is_last && !confirmations.peer_ended;
+        confirmations.peer_delivered = count;
+        confirmations.peer_ended |= is_last;
         if has_news {
             Ok(())
         } else {
@@ -84,7 +84,7 @@ impl Connection {
     /// The user's one-way messages that the peer has neither consumed nor confirmed, as far as we know.
     #[must_use]
     pub fn unconfirmed(&self) -> u64 {
-        let undelivered = self.statistics.sent.sends.messages - self.farewell.peer_delivered;
+        let undelivered = self.statistics.sent.sends.messages - self.confirmations.peer_delivered;
         undelivered.min(self.subjects.unconsumed())
     }
 
@@ -97,6 +97,6 @@ impl Connection {
 
     /// Whether the peer has all one-way messages and begins nothing more.
     pub(super) fn is_confirmed(&self) -> bool {
-        self.farewell.peer_ended && self.unconfirmed() == 0
+        self.confirmations.peer_ended && self.unconfirmed() == 0
     }
 }

@@ -20,7 +20,7 @@ use crate::time::Time;
 use crate::{request, subjects};
 
 use blocking::Blocking;
-use confirm::Farewell;
+use confirm::Confirmations;
 use credit::Reports;
 use deliver::Arrived;
 
@@ -85,7 +85,7 @@ pub struct Connection {
     /// Events that commands have caused.
     pending: Vec<Event>,
     statistics: Statistics,
-    farewell: Farewell,
+    confirmations: Confirmations,
     /// STREAM_RESET and CREDIT frames for streams that were gone.
     late_frames: u64,
 }
@@ -137,7 +137,7 @@ impl Connection {
             blocking: Blocking::default(),
             pending: Vec::new(),
             statistics: Statistics::default(),
-            farewell: Farewell::default(),
+            confirmations: Confirmations::default(),
             late_frames: 0,
             settings,
         };

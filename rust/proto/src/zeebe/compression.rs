@@ -326,7 +326,7 @@ mod tests {
 
     /// T26.
     #[test]
-    fn t26_a_bomb_is_refused_before_it_has_unpacked() {
+    fn a_bomb_is_refused_before_it_has_unpacked() {
         for compression in BOTH {
             let mut packed = Vec::new();
             Packer::new(compression)

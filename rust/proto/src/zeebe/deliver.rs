@@ -1,7 +1,7 @@
 //! Delivers or refuses incoming requests, replies and heartbeats.
 
-use super::asked::Answered;
-use super::input::{Came, WRONG_DIRECTION};
+use super::input::{Received, WRONG_DIRECTION};
+use super::outgoing::Answered;
 use super::wire::{Head, Kind};
 use super::{Connection, heartbeat};
 use crate::error::{Error, Reason};
@@ -23,7 +23,7 @@ impl Connection {
     pub(super) fn take_request(
         &mut self,
         head: &Head,
-        came: Came<'_>,
+        came: Received<'_>,
         subject: &[u8],
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
@@ -39,7 +39,7 @@ impl Connection {
     }
 
     #[inline]
-    fn start(&mut self, head: &Head, subject: u16, came: Came<'_>, events: &mut Vec<Event>) {
+    fn start(&mut self, head: &Head, subject: u16, came: Received<'_>, events: &mut Vec<Event>) {
         let payload = came.into_payload();
         self.statistics.received.requests.add(head.length);
         let id = self.served.begin(head.id, subject, head.length);
@@ -54,7 +54,7 @@ impl Connection {
 
     /// A request on a subject that was not used before, on one of the heartbeats', or while nothing
     /// new is taken.
-    fn take_new(&mut self, head: &Head, name: &str, came: Came<'_>, events: &mut Vec<Event>) {
+    fn take_new(&mut self, head: &Head, name: &str, came: Received<'_>, events: &mut Vec<Event>) {
         match name {
             heartbeat::SETUP_SUBJECT => self.answer_setup(head, came.as_slice()),
             heartbeat::BEAT_SUBJECT => self.answer_beat(head),
@@ -116,7 +116,7 @@ impl Connection {
     pub(super) fn take_reply(
         &mut self,
         head: &Head,
-        came: Came<'_>,
+        came: Received<'_>,
         status: u8,
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
@@ -139,7 +139,7 @@ impl Connection {
     }
 
     #[inline]
-    fn answered(&mut self, token: u64, status: u8, came: Came<'_>, events: &mut Vec<Event>) {
+    fn answered(&mut self, token: u64, status: u8, came: Received<'_>, events: &mut Vec<Event>) {
         let bytes = came.as_slice().len();
         if status == status::OK {
             self.statistics.received.replies.add(bytes);

@@ -43,7 +43,7 @@ struct Source<'a> {
 }
 
 /// A received payload.
-pub(super) enum Came<'a> {
+pub(super) enum Received<'a> {
     /// It stands at `start` of what was parsed.
     Here {
         bytes: &'a [u8],
@@ -54,7 +54,7 @@ pub(super) enum Came<'a> {
     Gathered(Vec<u8>),
 }
 
-impl Came<'_> {
+impl Received<'_> {
     pub(super) fn as_slice(&self) -> &[u8] {
         match self {
             Self::Here { bytes, .. } => bytes,
@@ -92,11 +92,11 @@ impl Connection {
         }
         self.now = now;
         let input = &input[..input.len().min(INPUT_BYTES_MAX)];
-        self.pulse.pause(now, false);
-        self.pulse.hear(now, input.len());
+        self.liveness.pause(now, false);
+        self.liveness.hear(now, input.len());
         self.served.decide();
         let result = self.read(input, events, events_max);
-        self.pulse.pause(now, self.full);
+        self.liveness.pause(now, self.full);
         match &result {
             Ok(_) => self.push_due(events),
             Err(_) => self.fail(),
@@ -120,7 +120,7 @@ impl Connection {
         match &result {
             Ok(()) => {
                 self.ended = true;
-                self.pulse.end();
+                self.liveness.end();
                 self.push_due(events);
             }
             Err(_) => self.fail(),
@@ -172,7 +172,7 @@ impl Connection {
         } else {
             0
         };
-        self.pulse
+        self.liveness
             .leave(self.now, left, self.frames, come + waiting);
         Ok(at)
     }
@@ -192,7 +192,7 @@ impl Connection {
             (version, _) => self.version = version.unwrap_or(self.version),
         }
         self.stage = Stage::Open;
-        self.pulse.greet();
+        self.liveness.greet();
         events.push(Event::Greeted);
         match self.role {
             Role::Acceptor => self.put_handshake(),
@@ -297,7 +297,7 @@ impl Connection {
             && let Some(length) = wire::tail_bytes(head.kind, tail)?
         {
             let bytes = &rest[head.bytes..end];
-            let came = Came::Here {
+            let came = Received::Here {
                 bytes,
                 start: at + head.bytes,
                 is_input: source.is_input,
@@ -373,7 +373,7 @@ impl Connection {
             return Ok(taken);
         };
         if partial.is_wanted {
-            let came = Came::Gathered(partial.bytes);
+            let came = Received::Gathered(partial.bytes);
             self.deliver(&partial.head, came, &tail[..length], events)?;
         }
         self.frames += 1;
@@ -384,7 +384,7 @@ impl Connection {
     fn deliver(
         &mut self,
         head: &Head,
-        came: Came<'_>,
+        came: Received<'_>,
         tail: &[u8],
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {

@@ -14,30 +14,30 @@ use crate::statistics::Statistics;
 use crate::table::{Role, State};
 use crate::time::Time;
 
-mod asked;
 mod command;
 mod compression;
 mod deliver;
 mod heartbeat;
+mod incoming;
 mod input;
+mod liveness;
 mod names;
+mod outgoing;
 mod output;
-mod pulse;
-mod served;
 mod timeout;
 mod wire;
 
 pub use compression::Compression;
 pub use wire::{Version, preamble};
 
-use asked::Asked;
 use compression::Unpacker;
 use heartbeat::Heartbeat;
+use incoming::Incoming;
 use input::Partial;
+use liveness::Liveness;
 use names::Names;
+use outgoing::Outgoing;
 use output::Output;
-use pulse::Pulse;
-use served::Served;
 
 /// A connection's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,12 +78,12 @@ pub struct Connection {
     /// Frames that have begun, for telling a slow one from the next.
     frames: u64,
     output: Output,
-    asked: Asked,
-    served: Served,
+    asked: Outgoing,
+    served: Incoming,
     names: Names,
     peer_names: Names,
     heartbeat: Heartbeat,
-    pulse: Pulse,
+    liveness: Liveness,
     /// Subjects that wait for the output to drain; `None` stands for requests.
     blocked: BTreeSet<Option<u16>>,
     /// Whether a request waits for replies to earlier ones.
@@ -119,12 +119,12 @@ impl Connection {
             partial: None,
             frames: 0,
             output: Output::new(compression, ZEEBE_HANDSHAKE_BYTES),
-            asked: Asked::default(),
-            served: Served::default(),
+            asked: Outgoing::default(),
+            served: Incoming::default(),
             names: Names::default(),
             peer_names: Names::default(),
             heartbeat: Heartbeat::default(),
-            pulse: Pulse::new(limits, now),
+            liveness: Liveness::new(limits, now),
             blocked: BTreeSet::new(),
             awaits_replies: false,
             statistics: Statistics::default(),

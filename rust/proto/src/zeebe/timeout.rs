@@ -17,10 +17,10 @@ impl Connection {
             .next_deadline()
             .map_or(0, |at| now.saturating_since(at));
         if late > u64::from(LATE_MS) * 1_000_000 {
-            self.pulse.forgive(late, now);
+            self.liveness.forgive(late, now);
         }
         self.now = now;
-        let result = self.pulse.check(now, self.heartbeat.timeout_ms());
+        let result = self.liveness.check(now, self.heartbeat.timeout_ms());
         match &result {
             Ok(()) => self.do_what_is_due(events),
             Err(_) => self.fail(),
@@ -53,8 +53,8 @@ impl Connection {
 
     fn next_deadline(&self) -> Option<Time> {
         let beat = self.heartbeat.next_beat().filter(|_| !self.ended);
-        let pulse = self.pulse.next_deadline(self.heartbeat.timeout_ms());
-        [self.asked.next_deadline(), beat, pulse]
+        let liveness = self.liveness.next_deadline(self.heartbeat.timeout_ms());
+        [self.asked.next_deadline(), beat, liveness]
             .into_iter()
             .flatten()
             .min()

@@ -23,7 +23,7 @@ fn request(count: u64, slot: u64) -> Vec<u8> {
 
 /// W-56.
 #[test]
-fn t18_replies_are_delivered_after_the_peer_ended_its_side() {
+fn replies_are_delivered_after_the_peer_ended_its_side() {
     let mut pair = Pair::with_subject(Limits::default());
     for token in 0..50 {
         pair.ask(b"x", 0, token).unwrap();
@@ -47,7 +47,7 @@ fn t18_replies_are_delivered_after_the_peer_ended_its_side() {
 }
 
 #[test]
-fn t21_frames_without_content_at_their_limit() {
+fn frames_without_content_at_their_limit() {
     let floods = [
         ("ping", frame(Kind::Ping, 0, 0, 0, &[0; 8]), 1_000),
         ("pong", frame(Kind::Pong, 0, 0, 0, &[0; 8]), 1_000),
@@ -71,7 +71,7 @@ fn t21_frames_without_content_at_their_limit() {
 }
 
 #[test]
-fn t21_a_second_goaway_carries_nothing() {
+fn a_second_goaway_carries_nothing() {
     let mut end = victim_with_subject(Limits::default());
     let goaway = |_| {
         frame(
@@ -86,7 +86,7 @@ fn t21_a_second_goaway_carries_nothing() {
 }
 
 #[test]
-fn t21_the_budget_comes_back_with_time() {
+fn the_budget_comes_back_with_time() {
     let mut end = victim_with_subject(Limits::default());
     let ping = frame(Kind::Ping, 0, 0, 0, &[0; 8]);
     for count in 0..10_000_u64 {
@@ -110,7 +110,7 @@ fn w_26_forged_answers_complete_nothing() {
 }
 
 #[test]
-fn t23_unknown_ids_at_their_limit() {
+fn unknown_ids_at_their_limit() {
     let fault = fault_body(FaultCode::NoHandler, Retry::NotStarted, "");
     for (count, taken) in [(999, true), (1_000, true), (1_001, false)] {
         let mut end = victim_with_subject(Limits::default());
@@ -125,7 +125,7 @@ fn t23_unknown_ids_at_their_limit() {
 }
 
 #[test]
-fn t23_an_answered_id_is_unknown() {
+fn an_answered_id_is_unknown() {
     let mut pair = Pair::with_subject(Limits::default());
     let id = pair.ask(b"x", 0, 1).unwrap();
     pair.exchange();
@@ -136,7 +136,7 @@ fn t23_an_answered_id_is_unknown() {
 }
 
 #[test]
-fn t23_an_answer_to_a_call_of_another_connection_is_dropped() {
+fn an_answer_to_a_call_of_another_connection_is_dropped() {
     let mut one = Pair::with_subject(Limits::default());
     let mut two = Pair::with_subject(Limits::default());
     for token in 0..3 {
@@ -158,7 +158,7 @@ fn t23_an_answer_to_a_call_of_another_connection_is_dropped() {
 }
 
 #[test]
-fn t23_requests_whose_ids_do_not_ascend_are_dropped() {
+fn requests_whose_ids_do_not_ascend_are_dropped() {
     let mut end = victim_with_subject(Limits::default());
     end.read(Time::ZERO, &request(5, 0)).unwrap();
     end.events.clear();
@@ -174,7 +174,7 @@ fn t23_requests_whose_ids_do_not_ascend_are_dropped() {
 }
 
 #[test]
-fn t23_frames_of_streams_that_never_were() {
+fn frames_of_streams_that_never_were() {
     let kinds = [
         (Kind::StreamData, LAST),
         (Kind::StreamEnd, 0),
@@ -217,7 +217,7 @@ fn w_27_a_peer_that_never_reads_is_held_to_its_window() {
 }
 
 #[test]
-fn t24_a_slot_is_free_once_its_answer_has_left() {
+fn a_slot_is_free_once_its_answer_has_left() {
     let mut end = victim_with_subject(Limits::default());
     for count in 1..10_000 {
         end.read(Time::ZERO, &request(count, 0)).unwrap();
@@ -257,7 +257,7 @@ fn w_28_cancelled_work_counts_until_it_is_reaped() {
 }
 
 #[test]
-fn t25_a_million_cancels_that_are_reaped_are_no_offence() {
+fn a_million_cancels_that_are_reaped_are_no_offence() {
     let mut end = victim_with_subject(least_limits());
     for count in 0..1_000_000_u64 {
         let id = (count + 1) << 16;
@@ -274,7 +274,7 @@ fn t25_a_million_cancels_that_are_reaped_are_no_offence() {
 
 /// W-39.
 #[test]
-fn t25_streams_that_are_opened_and_reset_again_and_again() {
+fn streams_that_are_opened_and_reset_again_and_again() {
     let mut end = victim_with_subject(least_limits());
     let storm = |index: usize| {
         let id = (index as u64 + 1) << 16 | 1;
@@ -295,7 +295,7 @@ fn t25_streams_that_are_opened_and_reset_again_and_again() {
 }
 
 #[test]
-fn t27_unfinished_messages_are_bounded_together() {
+fn unfinished_messages_are_bounded_together() {
     let mut end = victim_with_subject(Limits::default());
     let begin = |index: usize| {
         let body = [&[0; 4][..], &(1_u32 << 20).to_le_bytes(), &[0; 4_096]].concat();
@@ -312,7 +312,7 @@ fn t27_unfinished_messages_are_bounded_together() {
 }
 
 #[test]
-fn t27_a_message_that_is_never_finished_is_closed() {
+fn a_message_that_is_never_finished_is_closed() {
     let mut end = victim_with_subject(Limits::default());
     let body = [&(1_u32 << 20).to_le_bytes()[..], &[0; 4_096]].concat();
     end.read(Time::ZERO, &frame(Kind::Send, 0, 1, 0, &body))
@@ -334,7 +334,7 @@ fn t27_a_message_that_is_never_finished_is_closed() {
 }
 
 #[test]
-fn t31_text_of_the_peer_stays_one_line_in_errors() {
+fn text_of_the_peer_stays_one_line_in_errors() {
     let mut end = crate::support::victim(Role::Dialer, Limits::default());
     let body = fault_body(FaultCode::Protocol, Retry::Failed, "a\nb\x1b[31m\u{202e}");
     let error = end

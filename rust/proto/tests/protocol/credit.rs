@@ -1,6 +1,6 @@
 //! Windows of requests and subjects, the high-water mark, and room.
 
-use ztransport_proto::event::Asker;
+use ztransport_proto::event::Caller;
 use ztransport_proto::frame::{Kind, LAST, credit_body};
 use ztransport_proto::{Body, Event, FaultCode, Limits, Retry, SendError, Time};
 
@@ -26,7 +26,7 @@ fn pass_all(pair: &mut Pair, caller: u64, subject: u16, bytes: &[u8]) -> (usize,
     let connection = &mut pair.dialer.connection;
     let subject = connection.subject(&format!("s{subject}")).unwrap();
     for token in 0.. {
-        let (body, asker) = (Body::Borrowed(bytes), Asker { token, caller });
+        let (body, asker) = (Body::Borrowed(bytes), Caller { token, caller });
         if let Err(error) = connection.request(pair.now, subject, body, None, &[], asker) {
             return (token as usize, error);
         }

@@ -17,7 +17,7 @@ fn header(kind: Kind, flags: u8, length: u32) -> Vec<u8> {
 }
 
 #[test]
-fn t19_a_length_is_refused_on_the_header() {
+fn a_length_is_refused_on_the_header() {
     let most = FRAME_BODY_BYTES_MAX as u32;
     for (length, reason) in [
         (u32::MAX, Some("oversize")),
@@ -38,7 +38,7 @@ fn t19_a_length_is_refused_on_the_header() {
 }
 
 #[test]
-fn t19_a_length_of_nothing_is_refused_where_something_must_be() {
+fn a_length_of_nothing_is_refused_where_something_must_be() {
     for kind in [
         Kind::Subject,
         Kind::Ping,
@@ -56,7 +56,7 @@ fn t19_a_length_of_nothing_is_refused_where_something_must_be() {
 }
 
 #[test]
-fn t19_the_longest_frame_is_taken() {
+fn the_longest_frame_is_taken() {
     let mut block = Vec::new();
     assert!(ztransport_proto::metadata::append(
         &mut block,
@@ -78,7 +78,7 @@ fn t19_the_longest_frame_is_taken() {
 }
 
 #[test]
-fn t19_the_total_of_a_message_at_its_limit() {
+fn the_total_of_a_message_at_its_limit() {
     let limit = Limits::default().message_bytes_max;
     for (total, taken) in [
         (limit - 1, true),

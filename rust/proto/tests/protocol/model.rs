@@ -191,6 +191,6 @@ fn w_60_random_operations_end_with_nothing_lost() {
 }
 
 #[test]
-fn t16_a_lost_connection_tells_who_waits() {
+fn a_lost_connection_tells_who_waits() {
     run(operations(), World::lose);
 }

@@ -103,7 +103,7 @@ fn greeting_bytes() -> usize {
 
 /// W-61.
 #[test]
-fn t11_every_split_point_gives_the_same_events_and_bytes() {
+fn every_split_point_gives_the_same_events_and_bytes() {
     let bytes = conversation();
     let (greeting, rest) = bytes.split_at(greeting_bytes());
     let whole = read_in(&[greeting, rest]);
@@ -132,7 +132,7 @@ fn w_61_single_bytes_give_the_same_events_and_bytes() {
 
 /// W-55.
 #[test]
-fn t15_the_end_of_bytes_inside_a_message_is_never_clean() {
+fn the_end_of_bytes_inside_a_message_is_never_clean() {
     let hello = hello_frame(&settings("a", Limits::default()));
     let greeting = [
         PREFACE.to_vec(),
@@ -173,7 +173,7 @@ fn w_55_an_end_between_fragments_is_truncated() {
 }
 
 #[test]
-fn t15_an_end_before_hello_is_no_clean_end() {
+fn an_end_before_hello_is_no_clean_end() {
     for bytes in [0, 8] {
         let mut end = End::new(Role::Acceptor, settings("b", Limits::default()));
         end.read(Time::ZERO, &PREFACE[..bytes]).unwrap();

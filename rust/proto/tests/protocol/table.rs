@@ -64,7 +64,7 @@ fn reason(end: &mut End, kind: u8, flags: u8) -> Option<&'static str> {
 }
 
 #[test]
-fn t22_every_header_value_of_an_open_connection() {
+fn every_header_value_of_an_open_connection() {
     for kind in 0..=u8::MAX {
         for flags in 0..=u8::MAX {
             let mut end = victim_with_subject(Limits::default());
@@ -92,7 +92,7 @@ fn t22_every_header_value_of_an_open_connection() {
 }
 
 #[test]
-fn t22_every_header_value_before_hello() {
+fn every_header_value_before_hello() {
     for kind in 0..=u8::MAX {
         for flags in 0..=u8::MAX {
             let mut end = End::new(Role::Acceptor, settings("b", Limits::default()));
@@ -110,7 +110,7 @@ fn t22_every_header_value_before_hello() {
 }
 
 #[test]
-fn t22_a_bad_header_is_refused_before_its_body() {
+fn a_bad_header_is_refused_before_its_body() {
     for (kind, flags) in [(0x12, 0), (0x01, 0), (0x07, 0x80), (0x0d, 1), (0x06, 0)] {
         let mut end = victim(Role::Acceptor, Limits::default());
         let bytes = raw_frame(kind, flags, 1, 1, &[0; 64]);

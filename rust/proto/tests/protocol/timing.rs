@@ -19,7 +19,7 @@ fn run(end: &mut End, until: Time) -> Result<(), (Time, &'static str)> {
 }
 
 #[test]
-fn t3_without_hello_the_connection_ends_after_two_seconds() {
+fn without_hello_the_connection_ends_after_two_seconds() {
     for role in [Role::Dialer, Role::Acceptor] {
         let mut end = End::new(role, settings("x", Limits::default()));
         assert_eq!(run(&mut end, at(1_999)), Ok(()));
@@ -29,7 +29,7 @@ fn t3_without_hello_the_connection_ends_after_two_seconds() {
 }
 
 #[test]
-fn t3_the_deadline_is_total_and_not_renewed_by_bytes() {
+fn the_deadline_is_total_and_not_renewed_by_bytes() {
     let mut end = End::new(Role::Acceptor, settings("b", Limits::default()));
     for (second, byte) in PREFACE.iter().enumerate() {
         end.read(at(second as u64 * 240), &[*byte]).unwrap();
@@ -46,7 +46,7 @@ fn w_46_hello_just_in_time() {
 }
 
 #[test]
-fn t17_a_silent_peer_is_found_after_fifteen_seconds() {
+fn a_silent_peer_is_found_after_fifteen_seconds() {
     let mut end = victim(Role::Acceptor, Limits::default());
     let found = run(&mut end, at(60_000));
     assert_eq!(found, Err((at(15_000), "silent")));
@@ -147,7 +147,7 @@ fn w_48_a_peer_that_is_impatient_is_pinged_more_often() {
 
 /// W-52.
 #[test]
-fn t20_a_frame_that_drips_is_closed() {
+fn a_frame_that_drips_is_closed() {
     let mut end = victim_with_subject(Limits::default());
     let bytes = frame(Kind::Send, LAST, 1, 0, &pattern(65_536));
     let mut closed = None;
@@ -166,7 +166,7 @@ fn t20_a_frame_that_drips_is_closed() {
 }
 
 #[test]
-fn t20_a_message_that_drips_in_fragments_is_closed() {
+fn a_message_that_drips_in_fragments_is_closed() {
     let mut end = victim_with_subject(Limits::default());
     let body = [&(4_u32 << 20).to_le_bytes()[..], &pattern(4_096)].concat();
     end.read(at(0), &frame(Kind::Send, 0, 1, 0, &body)).unwrap();
@@ -200,7 +200,7 @@ fn w_52_an_honest_slow_message_arrives() {
 }
 
 #[test]
-fn w_49_t29_a_driver_that_stood_still_disconnects_nobody() {
+fn w_49_a_driver_that_stood_still_disconnects_nobody() {
     for stall in [5_000, 30_000, 600_000] {
         let mut pair = Pair::with_subject(Limits::default());
         pair.dialer

@@ -4,8 +4,8 @@ use std::fmt::Write;
 
 use ztransport_proto::zeebe::Compression;
 use ztransport_proto::{
-    Body, Dialect, Door, Error, Event, FaultCode, Limits, Metadata, Payload, Reason, Retry, Role,
-    SendError, Settings, Time,
+    Body, Codec, Error, Event, FaultCode, Limits, Metadata, Payload, Protocols, Reason, Retry,
+    Role, SendError, Settings, Time,
 };
 
 /// Events taken in one call: no transcript has more.
@@ -58,7 +58,7 @@ fn retry(class: Retry) -> &'static str {
     }
 }
 
-fn zt() -> (Door, Settings) {
+fn zt() -> (Protocols, Settings) {
     let settings = Settings {
         cluster: "orders".into(),
         node_id: "node-b".into(),
@@ -66,11 +66,11 @@ fn zt() -> (Door, Settings) {
         roles: Vec::new(),
         limits: Limits::default(),
     };
-    (Door::Zt, settings)
+    (Protocols::Zt, settings)
 }
 
 /// Zeebe's protocol under its default cluster name, offering no heartbeats.
-fn zeebe(advertise: &str) -> (Door, Settings) {
+fn zeebe(advertise: &str) -> (Protocols, Settings) {
     let limits = Limits {
         zeebe_heartbeat_interval_ms: 0,
         ..Limits::default()
@@ -82,12 +82,12 @@ fn zeebe(advertise: &str) -> (Door, Settings) {
         limits,
         ..zt().1
     };
-    (Door::Zeebe(Compression::None), settings)
+    (Protocols::Zeebe(Compression::None), settings)
 }
 
 /// One connection under replay.
 struct Replay {
-    connection: Dialect,
+    connection: Codec,
     now: Time,
     inbox: Vec<u8>,
     /// Bytes of the inbox that the last step has consumed.
@@ -103,11 +103,11 @@ impl Replay {
             ["role", "acceptor"] => Role::Acceptor,
             _ => panic!("a transcript begins with a role, not {words:?}"),
         };
-        let (door, settings) = match words.get(2..) {
+        let (protocols, settings) = match words.get(2..) {
             Some(["zeebe", advertise]) => zeebe(advertise),
             _ => zt(),
         };
-        let connection = Dialect::new(role, door, settings.into(), Time::ZERO);
+        let connection = Codec::new(role, protocols, settings.into(), Time::ZERO);
         Self {
             connection,
             now: Time::ZERO,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ztransport_proto::event::Asker;
+use ztransport_proto::event::Caller;
 use ztransport_proto::{Body, FaultCode, Retry, SendError};
 
 use crate::operations::{Operation, SUBJECTS, limits};
@@ -126,7 +126,7 @@ impl World {
         let body = message(size, token);
         // Most are passed on for one of three callers.
         let caller = token % 4;
-        let asker = Asker { token, caller };
+        let asker = Caller { token, caller };
         match self
             .end(side)
             .connection

@@ -2,8 +2,8 @@
 
 use ztransport_proto::zeebe::Compression;
 use ztransport_proto::{
-    Body, Dialect, Door, Error, Event, FaultCode, Limits, Reason, Retry, Role, SendError, Settings,
-    State, Time,
+    Body, Codec, Error, Event, FaultCode, Limits, Protocols, Reason, Retry, Role, SendError,
+    Settings, State, Time,
 };
 
 const EVENTS_MAX: usize = 1_000;
@@ -13,7 +13,7 @@ const ADDRESS: [u8; 7] = [0, 1, b'a', 0, 0, 0, 1];
 
 /// One side, and what it was told with payloads copied.
 struct Side {
-    codec: Dialect,
+    codec: Codec,
     now: Time,
     inbox: Vec<u8>,
     told: Vec<(Event, Vec<u8>)>,
@@ -37,8 +37,8 @@ fn quiet() -> Limits {
 }
 
 impl Side {
-    fn new(role: Role, door: Door, limits: Limits) -> Self {
-        let codec = Dialect::new(role, door, settings(limits).into(), Time::ZERO);
+    fn new(role: Role, protocols: Protocols, limits: Limits) -> Self {
+        let codec = Codec::new(role, protocols, settings(limits).into(), Time::ZERO);
         Self {
             codec,
             now: Time::ZERO,
@@ -48,12 +48,12 @@ impl Side {
     }
 
     fn dialer() -> Self {
-        Self::new(Role::Dialer, Door::Zeebe(Compression::None), quiet())
+        Self::new(Role::Dialer, Protocols::Zeebe(Compression::None), quiet())
     }
 
     /// An acceptor that has read handshake and address.
     fn acceptor(limits: Limits) -> Self {
-        let mut side = Self::new(Role::Acceptor, Door::Zeebe(Compression::None), limits);
+        let mut side = Self::new(Role::Acceptor, Protocols::Zeebe(Compression::None), limits);
         side.read(&[&HANDSHAKE[..], &ADDRESS].concat()).unwrap();
         assert_eq!(side.write(), HANDSHAKE);
         side.told.clear();
@@ -144,9 +144,9 @@ fn exchange(left: &mut Side, right: &mut Side) {
 }
 
 fn pair(compression: Compression, limits: Limits) -> (Side, Side) {
-    let door = Door::Zeebe(compression);
-    let mut dialer = Side::new(Role::Dialer, door.clone(), limits.clone());
-    let mut acceptor = Side::new(Role::Acceptor, door, limits);
+    let protocols = Protocols::Zeebe(compression);
+    let mut dialer = Side::new(Role::Dialer, protocols.clone(), limits.clone());
+    let mut acceptor = Side::new(Role::Acceptor, protocols, limits);
     exchange(&mut dialer, &mut acceptor);
     (dialer, acceptor)
 }
@@ -158,7 +158,7 @@ fn w_70_the_first_bytes_choose_the_protocol() {
         for cut in 0..bytes.len() {
             let mut side = Side::new(
                 Role::Acceptor,
-                Door::Any(Some(Compression::None), None),
+                Protocols::Any(Some(Compression::None), None),
                 quiet(),
             );
             side.read(&bytes[..cut]).unwrap();
@@ -168,12 +168,12 @@ fn w_70_the_first_bytes_choose_the_protocol() {
     }
     let mut other = Side::new(
         Role::Acceptor,
-        Door::Any(Some(Compression::None), None),
+        Protocols::Any(Some(Compression::None), None),
         quiet(),
     );
     let error = other.read(b"\xeb\x6e\xec\x8b").unwrap_err();
     assert_eq!(error.kind(), Reason::BadPreface);
-    let mut closed = Side::new(Role::Acceptor, Door::Zt, quiet());
+    let mut closed = Side::new(Role::Acceptor, Protocols::Zt, quiet());
     assert_eq!(
         closed.read(&HANDSHAKE).unwrap_err().kind(),
         Reason::BadPreface
@@ -183,7 +183,7 @@ fn w_70_the_first_bytes_choose_the_protocol() {
 #[test]
 fn w_70_an_unknown_version_is_answered_with_the_latest() {
     for version in [0, 7, 0xffff_u16] {
-        let mut side = Side::new(Role::Acceptor, Door::Zeebe(Compression::None), quiet());
+        let mut side = Side::new(Role::Acceptor, Protocols::Zeebe(Compression::None), quiet());
         let [high, low] = version.to_be_bytes();
         side.read(&[0xeb, 0x6e, 0xec, 0x8a, high, low]).unwrap();
         assert_eq!(side.write(), HANDSHAKE);
@@ -219,7 +219,7 @@ fn w_72_every_split_point_gives_the_same() {
     let outcome = |cuts: &[usize]| {
         let mut side = Side::new(
             Role::Acceptor,
-            Door::Any(Some(Compression::None), None),
+            Protocols::Any(Some(Compression::None), None),
             quiet(),
         );
         let mut from = 0;
@@ -578,7 +578,7 @@ fn w_82_heartbeats_keep_a_quiet_connection_and_their_absence_ends_it() {
 fn w_82_a_peer_without_heartbeats_may_be_silent() {
     let mut dialer = Side::new(
         Role::Dialer,
-        Door::Zeebe(Compression::None),
+        Protocols::Zeebe(Compression::None),
         Limits::default(),
     );
     dialer.read(&HANDSHAKE).unwrap();
@@ -595,8 +595,8 @@ fn w_82_a_peer_without_heartbeats_may_be_silent() {
 
 #[test]
 fn w_82_a_listener_may_send_heartbeats_of_its_own() {
-    let door = Door::Zeebe(Compression::None);
-    let mut dialer = Side::new(Role::Dialer, door, Limits::default());
+    let protocols = Protocols::Zeebe(Compression::None);
+    let mut dialer = Side::new(Role::Dialer, protocols, Limits::default());
     let beat = request(1, b"", "internal-heartbeat");
     dialer
         .read(&[&HANDSHAKE[..], &ADDRESS, &beat].concat())
@@ -623,11 +623,11 @@ fn w_82_a_listener_may_send_heartbeats_of_its_own() {
 /// T1, T2, T3.
 #[test]
 fn w_83_a_handshake_that_does_not_come_ends_after_two_seconds() {
-    for door in [
-        Door::Zeebe(Compression::None),
-        Door::Any(Some(Compression::None), None),
+    for protocols in [
+        Protocols::Zeebe(Compression::None),
+        Protocols::Any(Some(Compression::None), None),
     ] {
-        let mut side = Side::new(Role::Acceptor, door, quiet());
+        let mut side = Side::new(Role::Acceptor, protocols, quiet());
         for (index, byte) in HANDSHAKE[..3].iter().enumerate() {
             side.now = Time::ZERO.after_millis(500 * index as u64);
             side.read(&[*byte]).unwrap();
@@ -682,7 +682,7 @@ fn w_84_what_unpacks_to_far_more_than_it_is_is_refused() {
         zeebe_message_bytes_max: 65_536,
         ..quiet()
     };
-    let mut dialer = Side::new(Role::Dialer, Door::Zeebe(Compression::Gzip), limits);
+    let mut dialer = Side::new(Role::Dialer, Protocols::Zeebe(Compression::Gzip), limits);
     let plain = [&ADDRESS[..], &[2, 0x55, 0, 0].repeat(1 << 20)].concat();
     let mut encoder = flate2::GzBuilder::new().write(Vec::new(), flate2::Compression::best());
     encoder.write_all(&plain).unwrap();

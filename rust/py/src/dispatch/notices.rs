@@ -3,7 +3,7 @@
 use std::mem::take;
 
 use pyo3::prelude::*;
-use ztransport_engine::{ConnectionKey, Failure, NodeKey, Notice, PeerInfo, PeerKey, Value};
+use ztransport_engine::{ConnectionKey, Failure, NodeKey, PeerEvent, PeerInfo, PeerKey, Value};
 use ztransport_proto::fault::Retry;
 
 use crate::cluster;
@@ -21,7 +21,7 @@ pub(crate) fn handle(
     engine: &Bound<'_, Engine>,
     peer: PeerKey,
     node: NodeKey,
-    notice: Notice,
+    notice: PeerEvent,
     info: &mut Option<Box<PeerInfo>>,
 ) -> PyResult<()> {
     let py = engine.py();
@@ -32,17 +32,17 @@ pub(crate) fn handle(
         name,
     };
     match notice {
-        Notice::Accepted => accepted(engine, peer, node, info.take()),
-        Notice::Up => up(engine, peer, info.take()),
-        Notice::Ended {
+        PeerEvent::Accepted => accepted(engine, peer, node, info.take()),
+        PeerEvent::Up => up(engine, peer, info.take()),
+        PeerEvent::Ended {
             connection,
             error,
             value,
         } => ended(engine, connection, error.as_ref(), value),
-        Notice::LongWait { subject, limit } => long_waits::report(engine, peer, &subject, limit),
-        Notice::Room => wake_senders(engine, peer),
-        Notice::ConnectFailed { error, value } => gone(engine, peer, false, Some(&error), value),
-        Notice::Failed {
+        PeerEvent::LongWait { subject, limit } => long_waits::report(engine, peer, &subject, limit),
+        PeerEvent::Room => wake_senders(engine, peer),
+        PeerEvent::ConnectFailed { error, value } => gone(engine, peer, false, Some(&error), value),
+        PeerEvent::Failed {
             token,
             retry,
             error,
@@ -50,20 +50,22 @@ pub(crate) fn handle(
             let raised = errors::failure(py, &error, Some(retry));
             complete(engine, token, Err(raised))
         }
-        Notice::Down {
+        PeerEvent::Down {
             error,
             gone: Some(value),
             ..
         } => gone(engine, peer, true, error.as_ref(), value),
-        Notice::Down {
+        PeerEvent::Down {
             error,
             gone: None,
             next_ms,
         } => lost(engine, peer, error.as_ref(), next_ms),
-        Notice::Unreached { error, next_ms } => unreached(engine, peer, &error, next_ms),
-        Notice::Resolve { host, port } => look_up(engine, seed(None), host, port),
-        Notice::ResolveSeed { host, port } => look_up(engine, seed(Some(host.clone())), host, port),
-        Notice::Undelivered {
+        PeerEvent::Unreached { error, next_ms } => unreached(engine, peer, &error, next_ms),
+        PeerEvent::Resolve { host, port } => look_up(engine, seed(None), host, port),
+        PeerEvent::ResolveSeed { host, port } => {
+            look_up(engine, seed(Some(host.clone())), host, port)
+        }
+        PeerEvent::Undelivered {
             subject,
             count,
             error,
@@ -72,13 +74,13 @@ pub(crate) fn handle(
             let lost = errors::error(py, "ConnectionLost", &text, None).into_value(py);
             engine.get().host().log(py, "failed", (subject, lost))
         }
-        Notice::Members => cluster::changed(engine, node),
-        Notice::Refused { error } => {
+        PeerEvent::Members => cluster::changed(engine, node),
+        PeerEvent::Refused { error } => {
             let raised = errors::failure(py, &error, Some(Retry::NotStarted));
             let words = (name_of(engine, node)?, raised.into_value(py));
             engine.get().host().log(py, "refused", words)
         }
-        Notice::Drained => drained(engine, node),
+        PeerEvent::Drained => drained(engine, node),
         _ => Ok(()),
     }
 }

@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString};
 use ztransport_engine::{ConnectionKey, Forward, Refusal};
 use ztransport_proto::event::{Body, Metadata};
-use ztransport_proto::guest::CallOption;
+use ztransport_proto::external::CallOption;
 use ztransport_proto::time::Time;
 
 use crate::convert;

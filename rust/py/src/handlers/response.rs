@@ -2,7 +2,7 @@
 
 use pyo3::prelude::*;
 use ztransport_engine::Refusal;
-use ztransport_proto::guest::CallOption;
+use ztransport_proto::external::CallOption;
 
 use crate::peer::handle::Link;
 use crate::runtime::Key;

@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString};
 use ztransport_engine::Refusal;
-use ztransport_proto::guest::CallOption;
+use ztransport_proto::external::CallOption;
 use ztransport_proto::time::Time;
 
 use crate::convert;

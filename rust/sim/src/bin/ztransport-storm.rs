@@ -97,10 +97,14 @@ fn run(choice: &Choice) -> Result<usize, String> {
     };
     campaign.go_on(choice.seconds, may_begin, |campaign, seed, report| {
         if choice.diary {
-            report.book.diary.iter().for_each(|line| println!("{line}"));
+            report
+                .checker
+                .diary
+                .iter()
+                .for_each(|line| println!("{line}"));
             println!("trace {:016x}", report.trace);
         }
-        if let Some(text) = &report.book.broken {
+        if let Some(text) = &report.checker.broken {
             broken.fetch_add(1, Ordering::Relaxed);
             eprintln!("{}", Campaign::accusation(seed, choice.seconds, text));
         }

@@ -65,14 +65,14 @@ impl Campaign {
         self.storms += 1;
         let seconds = report.nanos as f64 / 1e9;
         self.virtual_seconds += seconds;
-        for (rule, count) in events(&report.book.marks) {
+        for (rule, count) in events(&report.checker.marks) {
             let tally = self.rules.entry(rule.to_owned()).or_default();
             tally.add(count, seconds);
         }
-        for (mark, count) in &report.book.marks {
+        for (mark, count) in &report.checker.marks {
             *self.marks.entry((*mark).to_owned()).or_default() += count;
         }
-        if let Some(text) = &report.book.broken {
+        if let Some(text) = &report.checker.broken {
             self.broken.insert(seed, text.clone());
         }
     }

@@ -7,9 +7,9 @@ use ztransport_proto::event::Body;
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
-use super::desk::{Asked, Desk, Link, Place};
+use super::driver::{Asked, Driver, Link, Place};
 
-impl Desk {
+impl Driver {
     pub(super) fn connect(
         &mut self,
         node: NodeKey,

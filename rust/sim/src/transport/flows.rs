@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::book::Book;
+use super::checker::Checker;
 
 /// One-way messages of one sender to one peer, on one subject.
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ pub(super) struct Stream {
     is_over: bool,
 }
 
-impl Book {
+impl Checker {
     /// Something may keep messages of a place from arriving, until then.
     pub(super) fn harm(&mut self, place: u32, until: u64) {
         let harmed = self.harmed.entry(place).or_default();

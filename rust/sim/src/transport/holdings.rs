@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ztransport_engine::ConnectionKey;
 
-use super::desk::Asked;
+use super::driver::Asked;
 
 /// Bytes by request and stream.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ztransport_engine::{Failure, FailureKind};
 use ztransport_tls::ErrorKind;
 
-use super::plan::Trade;
+use super::plan::ProcessKind;
 
 /// A name and a role.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    pub(super) fn of(trade: Trade, place: u32) -> Identity {
+    pub(super) fn of(trade: ProcessKind, place: u32) -> Identity {
         Identity {
             node_id: format!("{trade:?}-{place}"),
             role: format!("{trade:?}"),
@@ -25,7 +25,7 @@ impl Identity {
 
     /// What an impostor says: it is somebody else, or may do more.
     pub(super) fn feigned(self, turn: u32) -> Identity {
-        let other = Identity::of(Trade::Client, 2);
+        let other = Identity::of(ProcessKind::Client, 2);
         match turn % 2 {
             0 => other,
             _ => Identity {

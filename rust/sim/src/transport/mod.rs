@@ -3,20 +3,20 @@
 //!
 //! One seed determines a run. [`storm`] executes it and checks the invariants from outside.
 
-mod asking;
-mod book;
 mod campaign;
+mod checker;
+mod clients;
 mod commands;
-mod desk;
+mod driver;
 mod faults;
 mod flows;
 mod holdings;
 mod identity;
 mod kernel;
 mod machine;
+mod payload;
 mod plan;
 mod process;
-mod question;
 mod schedule;
 mod serving;
 mod socket;
@@ -25,7 +25,7 @@ mod streaming;
 mod table;
 mod world;
 
-pub use book::Book;
 pub use campaign::Campaign;
+pub use checker::Checker;
 pub use storm::{Report, replay, storm};
 pub use table::Tally;

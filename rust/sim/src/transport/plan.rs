@@ -1,7 +1,7 @@
 //! The configuration that a seed selects: processes, settings, workload and fault rates.
 
 use ztransport_engine::limits::READ_BYTES_PER_TURN;
-use ztransport_engine::{LinkLimits, NodeSettings, ZeebeSettings};
+use ztransport_engine::{ConnectionLimits, NodeSettings, ZeebeSettings};
 use ztransport_gossip::random::{Random, mix};
 use ztransport_proto::Limits;
 
@@ -12,7 +12,7 @@ const MILLI: u64 = 1_000_000;
 
 /// The role of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trade {
+pub(super) enum ProcessKind {
     /// Answers what it is asked.
     Broker,
     /// Passes questions on to brokers and workers.
@@ -27,7 +27,7 @@ pub(super) enum Trade {
 
 /// The workload of callers and senders. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Habits {
+pub(super) struct Workload {
     /// Callers of each client.
     pub(super) callers: usize,
     /// Senders of one-way messages of each client.
@@ -53,11 +53,11 @@ pub(super) struct Habits {
 /// The configuration of one run.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
-    pub(super) trades: Vec<Trade>,
+    pub(super) trades: Vec<ProcessKind>,
     pub(super) paths: Paths,
-    pub(super) habits: Habits,
+    pub(super) workload: Workload,
     pub(super) limits: Limits,
-    pub(super) links: LinkLimits,
+    pub(super) links: ConnectionLimits,
     /// How often each deed is done beside the others, in the order of the storm's list.
     pub(super) weights: Vec<u64>,
     /// The longest pause between two deeds.
@@ -82,7 +82,7 @@ impl Plan {
         Plan {
             trades: trades(random),
             paths: paths(random),
-            habits: habits(random),
+            workload: workload(random),
             links: links(random, &limits),
             limits,
             // A fault that never comes lets others be seen that need a long quiet time.
@@ -121,14 +121,19 @@ impl Plan {
     }
 }
 
-fn trades(random: &mut Random) -> Vec<Trade> {
-    let mut trades = vec![Trade::Broker, Trade::Gateway, Trade::Client, Trade::Client];
+fn trades(random: &mut Random) -> Vec<ProcessKind> {
+    let mut trades = vec![
+        ProcessKind::Broker,
+        ProcessKind::Gateway,
+        ProcessKind::Client,
+        ProcessKind::Client,
+    ];
     let more = [
-        (Trade::Broker, 2),
-        (Trade::Gateway, 2),
-        (Trade::Client, 4),
-        (Trade::Worker, 3),
-        (Trade::Visitor, 3),
+        (ProcessKind::Broker, 2),
+        (ProcessKind::Gateway, 2),
+        (ProcessKind::Client, 4),
+        (ProcessKind::Worker, 3),
+        (ProcessKind::Visitor, 3),
     ];
     for (trade, bound) in more {
         let count = random.below(bound) as usize;
@@ -150,8 +155,8 @@ fn paths(random: &mut Random) -> Paths {
     }
 }
 
-fn habits(random: &mut Random) -> Habits {
-    Habits {
+fn workload(random: &mut Random) -> Workload {
+    Workload {
         callers: one_of(random, &[1, 4, 30]),
         senders: one_of(random, &[0, 1, 3]),
         writers: one_of(random, &[0, 1, 5]),
@@ -189,12 +194,12 @@ fn limits(random: &mut Random) -> Limits {
     }
 }
 
-fn links(random: &mut Random, limits: &Limits) -> LinkLimits {
-    LinkLimits {
+fn links(random: &mut Random, limits: &Limits) -> ConnectionLimits {
+    ConnectionLimits {
         connection_age_max_ms: one_of(random, &[0, 0, 700, 5_000]),
         retire_timeout_ms: one_of(random, &[5_000, 60_000]),
         write_stall_ms: u64::from(limits.liveness_timeout_ms),
         pending_calls_max: one_of(random, &[100, 65_536]),
-        ..LinkLimits::default()
+        ..ConnectionLimits::default()
     }
 }

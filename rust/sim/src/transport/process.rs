@@ -6,12 +6,12 @@ use std::rc::Rc;
 use ztransport_engine::{NodeKey, Poll, Protocol};
 use ztransport_gossip::random::Random;
 
-use super::asking::{Asker, Sender};
-use super::book::Book;
-use super::desk::{Asked, Desk, Link, News};
+use super::checker::Checker;
+use super::clients::{Asker, Sender};
+use super::driver::{AppEvent, Asked, Driver, Link};
 use super::identity::Identity;
 use super::machine::Machine;
-use super::plan::{Plan, Trade};
+use super::plan::{Plan, ProcessKind};
 use super::streaming::{Key, Part};
 
 const MILLI: u64 = 1_000_000;
@@ -54,7 +54,7 @@ pub(super) enum Stage {
 
 /// The current workload of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mood {
+pub(super) enum Activity {
     /// Everything.
     Busy,
     /// Nothing that takes long.
@@ -67,7 +67,7 @@ pub(super) enum Mood {
 pub(super) struct Process {
     pub(super) owner: u32,
     pub(super) place: u32,
-    pub(super) trade: Trade,
+    pub(super) trade: ProcessKind,
     /// Who it says it is.
     claim: Identity,
     /// Whether it dials with Zeebe's protocol, which cannot cancel, confirm or stream.
@@ -75,12 +75,12 @@ pub(super) struct Process {
     pub(super) stage: Stage,
     pub(super) plan: Rc<Plan>,
     pub(super) random: Random,
-    pub(super) desk: Desk,
+    pub(super) driver: Driver,
     pub(super) back: NodeKey,
     pub(super) front: Option<NodeKey>,
     /// Whom it dials, by place, and the peers behind their addresses.
     pub(super) dials: Vec<(u32, Option<Link>)>,
-    pub(super) mood: Mood,
+    pub(super) activity: Activity,
     pub(super) senders: Vec<Sender>,
     /// Calls by token: who asked and the number of the question.
     pub(super) asked: BTreeMap<u64, (Asker, u64)>,
@@ -99,14 +99,14 @@ impl Process {
     pub(super) fn new(
         machine: Machine,
         place: u32,
-        trade: Trade,
+        trade: ProcessKind,
         claim: Identity,
         plan: &Rc<Plan>,
         random: Random,
     ) -> Process {
         let owner = machine.owner;
-        let mut desk = Desk::new(machine);
-        let back = desk.open(plan.settings(&claim));
+        let mut driver = Driver::new(machine);
+        let back = driver.open(plan.settings(&claim));
         Process {
             owner,
             place,
@@ -116,11 +116,11 @@ impl Process {
             stage: Stage::Working,
             plan: Rc::clone(plan),
             random,
-            desk,
+            driver,
             back,
             front: None,
             dials: Vec::new(),
-            mood: Mood::Busy,
+            activity: Activity::Busy,
             senders: Vec::new(),
             asked: BTreeMap::new(),
             handling: BTreeMap::new(),
@@ -133,8 +133,8 @@ impl Process {
     }
 
     pub(super) fn listen(&mut self, address: &str) {
-        let node = self.desk.open(self.plan.settings(&self.claim));
-        let bound = self.desk.engine.listen(node, address);
+        let node = self.driver.open(self.plan.settings(&self.claim));
+        let bound = self.driver.engine.listen(node, address);
         bound.expect("an address of one's own is free");
         self.front = Some(node);
     }
@@ -151,15 +151,15 @@ impl Process {
     }
 
     /// Does everything that there is to do now. Returns when to go on at the latest.
-    pub(super) fn run(&mut self, book: &mut Book) -> Option<u64> {
+    pub(super) fn run(&mut self, checker: &mut Checker) -> Option<u64> {
         let mut news = Vec::new();
         let more = loop {
-            let polled = self.desk.poll(&mut news);
-            for text in self.desk.diary.drain(..) {
-                book.tell(&format!("  {:?} {}: {text}", self.trade, self.owner));
+            let polled = self.driver.poll(&mut news);
+            for text in self.driver.diary.drain(..) {
+                checker.tell(&format!("  {:?} {}: {text}", self.trade, self.owner));
             }
             for said in news.drain(..) {
-                self.hear(book, said);
+                self.hear(checker, said);
             }
             match polled {
                 Poll::Work => {}
@@ -167,53 +167,53 @@ impl Process {
                 Poll::Yield => break true,
             }
         };
-        self.desk.engine.flush();
-        self.do_tasks(book);
-        if self.desk.engine.wants_flush() {
-            self.desk.engine.flush();
+        self.driver.engine.flush();
+        self.do_tasks(checker);
+        if self.driver.engine.wants_flush() {
+            self.driver.engine.flush();
         }
-        if let Some(offence) = self.desk.offence.take() {
-            book.accuse("answers", &offence);
+        if let Some(offence) = self.driver.offence.take() {
+            checker.accuse("answers", &offence);
         }
-        if book.now >= self.weighed_at {
-            self.weighed_at = book.now + WEIGH_NANOS;
-            self.check_memory(book, self.plan.held_bytes_max());
+        if checker.now >= self.weighed_at {
+            self.weighed_at = checker.now + WEIGH_NANOS;
+            self.check_memory(checker, self.plan.held_bytes_max());
         }
         match self.tasks.first_key_value() {
-            _ if more => Some(book.now),
+            _ if more => Some(checker.now),
             Some(((at, _), _)) => Some(*at),
             None => None,
         }
     }
 
-    fn do_tasks(&mut self, book: &mut Book) {
+    fn do_tasks(&mut self, checker: &mut Checker) {
         while let Some(entry) = self.tasks.first_entry() {
-            if entry.key().0 > book.now {
+            if entry.key().0 > checker.now {
                 return;
             }
             let task = entry.remove();
-            self.act(book, task);
+            self.act(checker, task);
         }
     }
 
-    fn act(&mut self, book: &mut Book, task: Task) {
+    fn act(&mut self, checker: &mut Checker, task: Task) {
         match task {
-            Task::Dial(index) => self.connect(book, index),
-            Task::Ask(caller) => self.ask(book, caller),
-            Task::GiveUp(token) => self.give_up(book, token),
-            Task::Answer(asked) => self.answer(book, asked),
-            Task::Abort(asked) => self.abort(book, asked),
-            Task::Send(sender) => self.send(book, sender),
-            Task::Register(index) => self.register(book, index),
-            Task::Open(writer) => self.open_stream(book, writer),
-            Task::Resume(key) => self.resume_stream(book, key),
-            Task::Try => self.try_core(book),
-            Task::Cut => self.cut(book),
+            Task::Dial(index) => self.connect(checker, index),
+            Task::Ask(caller) => self.ask(checker, caller),
+            Task::GiveUp(token) => self.give_up(checker, token),
+            Task::Answer(asked) => self.answer(checker, asked),
+            Task::Abort(asked) => self.abort(checker, asked),
+            Task::Send(sender) => self.send(checker, sender),
+            Task::Register(index) => self.register(checker, index),
+            Task::Open(writer) => self.open_stream(checker, writer),
+            Task::Resume(key) => self.resume_stream(checker, key),
+            Task::Try => self.try_core(checker),
+            Task::Cut => self.cut(checker),
             Task::Exit => self.stage = Stage::Over,
         }
     }
 
-    fn connect(&mut self, book: &mut Book, index: usize) {
+    fn connect(&mut self, checker: &mut Checker, index: usize) {
         if self.stage != Stage::Working {
             return;
         }
@@ -222,108 +222,108 @@ impl Process {
             true => Protocol::Zeebe,
             false => Protocol::Zt,
         };
-        match self.desk.connect(self.back, &address, protocol) {
+        match self.driver.connect(self.back, &address, protocol) {
             Ok(link) => self.dials[index].1 = Some(link),
-            Err(_) => self.later(book.now, REDIAL_NANOS, Task::Dial(index)),
+            Err(_) => self.later(checker.now, REDIAL_NANOS, Task::Dial(index)),
         }
     }
 
-    fn hear(&mut self, book: &mut Book, news: News) {
+    fn hear(&mut self, checker: &mut Checker, news: AppEvent) {
         match news {
-            News::Up(link) => self.is_up(book, link),
-            News::Gone(link) => self.is_gone(book, link),
-            News::Room(link) => self.send_again(book, link),
-            News::Request {
+            AppEvent::Up(link) => self.is_up(checker, link),
+            AppEvent::Gone(link) => self.is_gone(checker, link),
+            AppEvent::Room(link) => self.send_again(checker, link),
+            AppEvent::Request {
                 asked,
                 link,
                 subject,
                 payload,
                 deadline,
-            } => self.serve(book, asked, link, &subject, &payload, deadline),
-            News::Cancelled(asked) => {
+            } => self.serve(checker, asked, link, &subject, &payload, deadline),
+            AppEvent::Cancelled(asked) => {
                 // A cancelled task ends when the loop comes to it.
                 let nanos = self.random.below(3 * MILLI);
-                self.later(book.now, nanos, Task::Abort(asked));
+                self.later(checker.now, nanos, Task::Abort(asked));
             }
-            News::Message {
+            AppEvent::Message {
                 subject,
                 payload,
                 place,
-            } => self.take(book, &subject, &payload, place),
+            } => self.take(checker, &subject, &payload, place),
             // Nothing confirms what was on its way, and a listener cannot say that it closes.
-            News::Closed if self.speaks_zeebe => book.harm(self.place, book.now),
-            News::Closed => {}
-            News::Refused => book.mark("an impostor was refused"),
-            News::Undelivered => book.lose(self.place),
-            News::Stream(key, news) => self.hear_stream(book, key, news),
-            News::Ended(token, result) => self.ended(book, token, result),
-            News::Drained(node) => self.drained(book, node),
+            AppEvent::Closed if self.speaks_zeebe => checker.harm(self.place, checker.now),
+            AppEvent::Closed => {}
+            AppEvent::Refused => checker.mark("an impostor was refused"),
+            AppEvent::Undelivered => checker.lose(self.place),
+            AppEvent::Stream(key, news) => self.hear_stream(checker, key, news),
+            AppEvent::Ended(token, result) => self.ended(checker, token, result),
+            AppEvent::Drained(node) => self.drained(checker, node),
         }
     }
 
-    fn is_up(&mut self, book: &mut Book, link: Link) {
-        book.mark("a peer was up");
+    fn is_up(&mut self, checker: &mut Checker, link: Link) {
+        checker.mark("a peer was up");
         let dialled = self.dials.iter().position(|(_, peer)| *peer == Some(link));
         // Zeebe's listeners claim nothing.
         if let Some(index) = dialled.filter(|_| !self.speaks_zeebe) {
-            book.check_standing(self.place, "has dialled");
-            book.check_standing(self.dials[index].0, "was dialled");
+            checker.check_standing(self.place, "has dialled");
+            checker.check_standing(self.dials[index].0, "was dialled");
         }
-        if let (Some(index), Trade::Worker) = (dialled, self.trade) {
-            self.later(book.now, 0, Task::Register(index));
+        if let (Some(index), ProcessKind::Worker) = (dialled, self.trade) {
+            self.later(checker.now, 0, Task::Register(index));
         }
     }
 
-    fn is_gone(&mut self, book: &mut Book, link: Link) {
+    fn is_gone(&mut self, checker: &mut Checker, link: Link) {
         let dialled = self.dials.iter().position(|(_, peer)| *peer == Some(link));
         if let Some(index) = dialled {
             self.dials[index].1 = None;
-            self.later(book.now, REDIAL_NANOS, Task::Dial(index));
+            self.later(checker.now, REDIAL_NANOS, Task::Dial(index));
         }
     }
 
     /// No connection makes this process hold more than that.
-    fn check_memory(&self, book: &mut Book, bytes_max: u64) {
-        for (connection, bytes) in self.desk.held_bytes() {
-            book.mark("a connection was weighed");
+    fn check_memory(&self, checker: &mut Checker, bytes_max: u64) {
+        for (connection, bytes) in self.driver.held_bytes() {
+            checker.mark("a connection was weighed");
             if bytes > bytes_max {
                 let (trade, place) = (self.trade, self.place);
                 let text = format!(
                     "{connection:?} makes the {trade:?} of place {place} hold {bytes} bytes of {bytes_max}"
                 );
-                book.accuse("memory", &text);
+                checker.accuse("memory", &text);
             } else if bytes > MUCH_BYTES {
-                book.mark("a peer made a node hold much");
+                checker.mark("a peer made a node hold much");
             }
         }
     }
 
     /// Nothing is left of any work: no credit is held, and nothing waits.
-    pub(super) fn check_quiet(&self, book: &mut Book) {
+    pub(super) fn check_quiet(&self, checker: &mut Checker) {
         // A client of Zeebe's that lost its power in a message has left its part: nothing but the pace of
         // that message ends the connection.
         let left = if self.plan.zeebe > 0 {
-            self.plan.habits.bytes
+            self.plan.workload.bytes
         } else {
             0
         };
-        self.check_memory(book, HELLO_BYTES_MAX + left);
-        if let Some(found) = self.desk.engine.node_statistics(self.back) {
-            book.check_losses(self.owner, found.protocol.unconfirmed);
+        self.check_memory(checker, HELLO_BYTES_MAX + left);
+        if let Some(found) = self.driver.engine.node_statistics(self.back) {
+            checker.check_losses(self.owner, found.protocol.unconfirmed);
             if found.closed.contains_key("certificate_expired") {
-                book.mark("a certificate expired");
+                checker.mark("a certificate expired");
             }
         }
         let window = u64::from(self.plan.limits.request_window_count);
-        for peer in self.desk.peers() {
-            let Some(found) = self.desk.engine.peer_statistics(peer) else {
+        for peer in self.driver.peers() {
+            let Some(found) = self.driver.engine.peer_statistics(peer) else {
                 continue;
             };
-            book.mark("a peer was looked at after quiet");
+            checker.mark("a peer was looked at after quiet");
             let credit = found.protocol.request_credit;
-            let protocol = self.desk.engine.peer_info(peer).map(|info| info.protocol);
+            let protocol = self.driver.engine.peer_info(peer).map(|info| info.protocol);
             let missing = match protocol {
-                Some("zt/1") if self.desk.engine.is_up(peer) => window.saturating_sub(credit),
+                Some("zt/1") if self.driver.engine.is_up(peer) => window.saturating_sub(credit),
                 _ => 0,
             };
             let left = [
@@ -339,7 +339,7 @@ impl Process {
             };
             let (trade, place) = (self.trade, self.place);
             let text = format!("{count} {what} at the {trade:?} of place {place}, with {peer:?}");
-            book.accuse("credit", &text);
+            checker.accuse("credit", &text);
         }
     }
 
@@ -361,27 +361,27 @@ impl Process {
     /// Those who dial in are finished with first: a gateway needs its brokers for that.
     fn drain_next(&mut self) {
         let node = self.front.unwrap_or(self.back);
-        self.desk.engine.drain_node(node);
+        self.driver.engine.drain_node(node);
     }
 
-    fn drained(&mut self, book: &mut Book, node: NodeKey) {
-        book.mark("a node was drained");
-        self.desk.engine.close_node(node);
+    fn drained(&mut self, checker: &mut Checker, node: NodeKey) {
+        checker.mark("a node was drained");
+        self.driver.engine.close_node(node);
         if self.front.take().is_some() {
             return self.drain_next();
         }
         let nanos = self.random.below(50 * MILLI);
-        self.later(book.now, nanos, Task::Exit);
+        self.later(checker.now, nanos, Task::Exit);
     }
 
     /// What runs has had enough time.
-    fn cut(&mut self, book: &mut Book) {
-        book.mark("a node was cut");
-        self.desk.engine.close_node(self.back);
+    fn cut(&mut self, checker: &mut Checker) {
+        checker.mark("a node was cut");
+        self.driver.engine.close_node(self.back);
         if let Some(front) = self.front {
-            self.desk.engine.close_node(front);
+            self.driver.engine.close_node(front);
         }
-        self.later(book.now, MILLI, Task::Exit);
+        self.later(checker.now, MILLI, Task::Exit);
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use super::book::Book;
-use super::plan::{Plan, Trade, one_of};
-use super::process::{Mood, Process, Stage, Task};
+use super::checker::Checker;
+use super::plan::{Plan, ProcessKind, one_of};
+use super::process::{Activity, Process, Stage, Task};
 use super::world::{CORE, World};
 
 const MILLI: u64 = 1_000_000;
@@ -41,7 +41,7 @@ pub struct Report {
     /// Virtual nanoseconds.
     pub nanos: u64,
     /// What was written down.
-    pub book: Book,
+    pub checker: Checker,
 }
 
 /// Lives through one storm with so many seconds of faults.
@@ -49,11 +49,11 @@ pub struct Report {
 pub fn storm(seed: u64, seconds: u64) -> Report {
     let mut world = World::new(seed, Plan::new(seed, DEEDS.len()));
     let plan = Rc::clone(&world.plan);
-    world.tell(&format!("{:?} {:?}", plan.paths, plan.habits));
+    world.tell(&format!("{:?} {:?}", plan.paths, plan.workload));
     world.tell(&format!("{:?} {:?}", plan.limits, plan.links));
     let phases: [fn(&mut World, u64); 3] = [rage, heal, rest];
     for phase in phases {
-        if world.book.broken.is_none() {
+        if world.checker.broken.is_none() {
             phase(&mut world, seconds);
         }
     }
@@ -61,7 +61,7 @@ pub fn storm(seed: u64, seconds: u64) -> Report {
     Report {
         trace: kernel.trace,
         nanos: kernel.now,
-        book: std::mem::take(&mut world.book),
+        checker: std::mem::take(&mut world.checker),
     }
 }
 
@@ -73,7 +73,7 @@ pub fn replay(seed: u64, seconds: u64) -> String {
 
 fn rage(world: &mut World, seconds: u64) {
     let end = seconds * SECOND;
-    while world.now() < end && world.book.broken.is_none() {
+    while world.now() < end && world.checker.broken.is_none() {
         let pause = world.random.below(world.plan.calm * 2);
         world.run((world.now() + pause).min(end));
         let place = world.random.below(world.places.len() as u64) as u32;
@@ -92,7 +92,7 @@ fn harm(world: &mut World, place: u32) {
     for ((name, deed), weight) in DEEDS.iter().zip(&plan.weights) {
         if drawn < *weight {
             world.tell(&format!("{name}: place {place}"));
-            world.book.mark(name);
+            world.checker.mark(name);
             return deed(world, place);
         }
         drawn -= weight;
@@ -117,9 +117,9 @@ fn heal(world: &mut World, _: u64) {
             entry.returns = Some(0);
         }
     }
-    world.mood = Mood::Brief;
+    world.activity = Activity::Brief;
     for process in world.processes.values_mut() {
-        process.mood = Mood::Brief;
+        process.activity = Activity::Brief;
     }
     break_for_good(world);
     let liveness = u64::from(world.plan.limits.liveness_timeout_ms) * MILLI;
@@ -127,7 +127,7 @@ fn heal(world: &mut World, _: u64) {
     world.run(world.now() + liveness + 15 * SECOND);
     world.tell("every call of the core must succeed");
     let (end, mut asked) = (world.now() + TRIAL_NANOS, 0);
-    while world.now() < end && world.book.broken.is_none() {
+    while world.now() < end && world.checker.broken.is_none() {
         asked += 1;
         ask_core(world, asked);
         world.run(world.now() + 100 * MILLI);
@@ -184,10 +184,10 @@ fn rest(world: &mut World, _: u64) {
             world.places[place as usize].returns = Some(world.now());
         }
     }
-    world.book.now = world.now();
-    world.mood = Mood::Silent;
+    world.checker.now = world.now();
+    world.activity = Activity::Silent;
     for process in world.processes.values_mut() {
-        process.fall_silent(&mut world.book);
+        process.fall_silent(&mut world.checker);
         world.kernel.borrow_mut().run_at(process.owner, 0);
     }
     let liveness = u64::from(world.plan.limits.liveness_timeout_ms) * MILLI;
@@ -196,13 +196,13 @@ fn rest(world: &mut World, _: u64) {
         world.run(world.now() + SECOND / 2);
         world.check_certificates();
     }
-    if world.book.broken.is_some() {
+    if world.checker.broken.is_some() {
         return;
     }
-    world.book.now = world.now();
-    world.book.check_quiet();
+    world.checker.now = world.now();
+    world.checker.check_quiet();
     for process in world.processes.values() {
-        process.check_quiet(&mut world.book);
+        process.check_quiet(&mut world.checker);
     }
 }
 
@@ -220,7 +220,7 @@ fn time_below(world: &mut World, bound: u64) -> u64 {
 
 fn harmed(world: &mut World, place: u32, nanos: u64) {
     let until = world.now() + nanos;
-    world.book.harm(place, until);
+    world.checker.harm(place, until);
 }
 
 fn crash(world: &mut World, place: u32) {
@@ -301,7 +301,7 @@ fn leave(world: &mut World, place: u32) {
         return;
     };
     if let Some(process) = world.processes.get_mut(&owner) {
-        world.book.changing.insert(place, u64::MAX);
+        world.checker.changing.insert(place, u64::MAX);
         process.leave(now);
         world.kernel.borrow_mut().run_at(owner, now);
     }
@@ -311,7 +311,7 @@ fn leave(world: &mut World, place: u32) {
 fn deploy(world: &mut World, place: u32) {
     let old = owner_at(world, place);
     let trade = world.places[place as usize].trade;
-    if old.is_none() || !matches!(trade, Trade::Broker | Trade::Gateway) {
+    if old.is_none() || !matches!(trade, ProcessKind::Broker | ProcessKind::Gateway) {
         return;
     }
     world.places[place as usize].machine += 1;

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 
 use ztransport_proto::fault::FaultCode;
 
-use super::book::Book;
-use super::desk::{Asked, StreamNews};
+use super::checker::Checker;
+use super::driver::{Asked, StreamEvent};
 use super::flows::opposite;
-use super::plan::{Trade, one_of};
-use super::process::{Mood, Process, Stage, Task};
-use super::question::{Wish, number_of, question};
+use super::payload::{Behaviour, number_of, question};
+use super::plan::{ProcessKind, one_of};
+use super::process::{Activity, Process, Stage, Task};
 
 const MILLI: u64 = 1_000_000;
 
@@ -61,17 +61,17 @@ enum Mishap {
 
 impl Process {
     pub(super) fn hire_writers(&mut self, now: u64) {
-        for opener in 0..self.plan.habits.writers {
+        for opener in 0..self.plan.workload.writers {
             self.later(now, 0, Task::Open(opener));
         }
     }
 
-    pub(super) fn open_stream(&mut self, book: &mut Book, opener: usize) {
-        if self.stage != Stage::Working || self.mood == Mood::Silent {
+    pub(super) fn open_stream(&mut self, checker: &mut Checker, opener: usize) {
+        if self.stage != Stage::Working || self.activity == Activity::Silent {
             return;
         }
         let pause = 300 * MILLI + self.random.below(2_000 * MILLI);
-        self.later(book.now, pause, Task::Open(opener));
+        self.later(checker.now, pause, Task::Open(opener));
         let is_own =
             |part: &Part| matches!(&part.role, Role::Endpoint(end) if end.opener == Some(opener));
         let dial = self.random.below(self.dials.len() as u64) as usize;
@@ -82,20 +82,27 @@ impl Process {
             return;
         }
         let shape = one_of(&mut self.random, &[[1, 0], [0, 1], [1, 1]]);
-        let planned = shape.map(|used| used * (1 + self.random.below(self.plan.habits.burst * 2)));
-        let upload = book.open_stream([self.place, place], planned);
+        let planned =
+            shape.map(|used| used * (1 + self.random.below(self.plan.workload.burst * 2)));
+        let upload = checker.open_stream([self.place, place], planned);
         match self
-            .desk
-            .open_stream(link, "publish", &question(upload, Wish::Now, 0))
+            .driver
+            .open_stream(link, "publish", &question(upload, Behaviour::Now, 0))
         {
-            Ok(key) => self.begin_endpoint(book, key, Some(opener), upload),
-            Err(_) => book.reset_stream(upload),
+            Ok(key) => self.begin_endpoint(checker, key, Some(opener), upload),
+            Err(_) => checker.reset_stream(upload),
         }
     }
 
-    fn begin_endpoint(&mut self, book: &mut Book, key: Key, opener: Option<usize>, writes: u64) {
+    fn begin_endpoint(
+        &mut self,
+        checker: &mut Checker,
+        key: Key,
+        opener: Option<usize>,
+        writes: u64,
+    ) {
         let mishaps = [None, None, None, Some(Mishap::Stall), Some(Mishap::Leave)];
-        let at = 1 + self.random.below(self.plan.habits.burst);
+        let at = 1 + self.random.below(self.plan.workload.burst);
         let endpoint = Endpoint {
             opener,
             writes,
@@ -105,7 +112,7 @@ impl Process {
             is_paused: false,
         };
         self.begin_part(key, Role::Endpoint(endpoint));
-        self.write_on(book, key, writes);
+        self.write_on(checker, key, writes);
     }
 
     fn begin_part(&mut self, key: Key, role: Role) {
@@ -115,20 +122,20 @@ impl Process {
             role,
         };
         self.streams.insert(key, part);
-        self.desk.await_stream(key);
+        self.driver.await_stream(key);
     }
 
-    fn stream_opened(&mut self, book: &mut Book, key: Key, opening: &[u8]) {
+    fn stream_opened(&mut self, checker: &mut Checker, key: Key, opening: &[u8]) {
         match self.trade {
-            Trade::Broker => {
-                book.mark("a stream was opened");
-                self.begin_endpoint(book, key, None, opposite(number_of(opening)));
+            ProcessKind::Broker => {
+                checker.mark("a stream was opened");
+                self.begin_endpoint(checker, key, None, opposite(number_of(opening)));
             }
-            Trade::Gateway => {
+            ProcessKind::Gateway => {
                 let broker = self.dials.first().and_then(|(_, link)| *link);
-                let opened = broker.map(|link| self.desk.open_stream(link, "publish", opening));
+                let opened = broker.map(|link| self.driver.open_stream(link, "publish", opening));
                 let Some(Ok(onward)) = opened else {
-                    return self.desk.reset_stream(key, FaultCode::Unavailable);
+                    return self.driver.reset_stream(key, FaultCode::Unavailable);
                 };
                 for (key, other) in [(key, onward), (onward, key)] {
                     self.begin_part(
@@ -140,54 +147,54 @@ impl Process {
                     );
                 }
             }
-            _ => self.desk.reset_stream(key, FaultCode::NoHandler),
+            _ => self.driver.reset_stream(key, FaultCode::NoHandler),
         }
     }
 
-    pub(super) fn hear_stream(&mut self, book: &mut Book, key: Key, news: StreamNews) {
+    pub(super) fn hear_stream(&mut self, checker: &mut Checker, key: Key, news: StreamEvent) {
         let Some(part) = self.streams.get_mut(&key) else {
-            if let StreamNews::Opened(opening) = news {
-                self.stream_opened(book, key, &opening);
+            if let StreamEvent::Opened(opening) = news {
+                self.stream_opened(checker, key, &opening);
             }
             return;
         };
         match (news, &mut part.role) {
-            (StreamNews::Opened(_), _) => book.accuse("streams", "one was opened twice"),
-            (StreamNews::Data(payload), role) => {
+            (StreamEvent::Opened(_), _) => checker.accuse("streams", "one was opened twice"),
+            (StreamEvent::Data(payload), role) => {
                 if let Role::Endpoint(end) = role {
-                    book.read(opposite(end.writes), number_of(&payload));
+                    checker.read(opposite(end.writes), number_of(&payload));
                 }
                 part.unread.push_back(payload);
-                self.read_on(book, key);
+                self.read_on(checker, key);
             }
-            (StreamNews::End, role) => {
+            (StreamEvent::End, role) => {
                 if let Role::Endpoint(end) = role {
-                    book.end_stream(opposite(end.writes));
+                    checker.end_stream(opposite(end.writes));
                 }
                 part.has_ended = true;
-                self.read_on(book, key);
+                self.read_on(checker, key);
             }
-            (StreamNews::Room, &mut Role::Endpoint(Endpoint { writes, .. })) => {
-                self.write_on(book, key, writes);
+            (StreamEvent::Room, &mut Role::Endpoint(Endpoint { writes, .. })) => {
+                self.write_on(checker, key, writes);
             }
-            (StreamNews::Room, &mut Role::Relay { other, .. }) => self.read_on(book, other),
-            (StreamNews::Acknowledged(count), Role::Endpoint(end)) => {
-                book.acknowledged(end.writes, count);
+            (StreamEvent::Room, &mut Role::Relay { other, .. }) => self.read_on(checker, other),
+            (StreamEvent::Acknowledged(count), Role::Endpoint(end)) => {
+                checker.acknowledged(end.writes, count);
             }
             (
-                StreamNews::Acknowledged(count),
+                StreamEvent::Acknowledged(count),
                 Role::Relay {
                     other,
                     acknowledged,
                 },
             ) => {
                 let more = count - std::mem::replace(acknowledged, count);
-                self.desk.release_stream(*other, more as u32, 0);
+                self.driver.release_stream(*other, more as u32, 0);
             }
-            (StreamNews::Reset(code), _) => self.stream_lost(book, key, code),
-            (StreamNews::Closed, role) => {
+            (StreamEvent::Reset(code), _) => self.stream_lost(checker, key, code),
+            (StreamEvent::Closed, role) => {
                 if let Role::Endpoint(end) = role {
-                    book.close_stream(end.writes);
+                    checker.close_stream(end.writes);
                 }
                 self.streams.remove(&key);
             }
@@ -195,26 +202,26 @@ impl Process {
     }
 
     /// Writes until there is no credit or nothing left.
-    fn write_on(&mut self, book: &mut Book, key: Key, direction: u64) {
-        while let Some(number) = book.next_in(direction) {
-            let payload = question(number, Wish::Now, self.length());
-            if self.desk.stream_send(key, &payload).is_err() {
-                return book.mark("a stream had to wait");
+    fn write_on(&mut self, checker: &mut Checker, key: Key, direction: u64) {
+        while let Some(number) = checker.next_in(direction) {
+            let payload = question(number, Behaviour::Now, self.length());
+            if self.driver.stream_send(key, &payload).is_err() {
+                return checker.mark("a stream had to wait");
             }
-            book.wrote(direction);
+            checker.wrote(direction);
         }
-        self.desk.finish_stream(key);
+        self.driver.finish_stream(key);
     }
 
-    pub(super) fn resume_stream(&mut self, book: &mut Book, key: Key) {
+    pub(super) fn resume_stream(&mut self, checker: &mut Checker, key: Key) {
         if let Some(Role::Endpoint(end)) = self.streams.get_mut(&key).map(|part| &mut part.role) {
             end.is_paused = false;
-            self.read_on(book, key);
+            self.read_on(checker, key);
         }
     }
 
     /// Takes messages until there are none, or the reader stops.
-    fn read_on(&mut self, book: &mut Book, key: Key) {
+    fn read_on(&mut self, checker: &mut Checker, key: Key) {
         let Some(part) = self.streams.get_mut(&key) else {
             return;
         };
@@ -224,22 +231,22 @@ impl Process {
         };
         while !end.is_paused {
             if end.held == end.commit_count || (part.has_ended && part.unread.is_empty()) {
-                book.consume(opposite(end.writes), end.held);
-                self.desk
+                checker.consume(opposite(end.writes), end.held);
+                self.driver
                     .release_stream(key, std::mem::take(&mut end.held), 0);
             }
             let Some(payload) = part.unread.pop_front() else {
-                return self.desk.await_stream(key);
+                return self.driver.await_stream(key);
             };
-            self.desk.release_stream(key, 0, payload.len() as u64);
+            self.driver.release_stream(key, 0, payload.len() as u64);
             end.held += 1;
             let pause_max = match end.mishap.filter(|(at, _)| *at == number_of(&payload)) {
                 Some((_, Mishap::Leave)) => {
-                    book.reset_stream(end.writes);
+                    checker.reset_stream(end.writes);
                     return self.give_up_stream(key, LEFT);
                 }
                 Some((_, Mishap::Stall)) => {
-                    book.mark("a reader stalled");
+                    checker.mark("a reader stalled");
                     3_000 * MILLI
                 }
                 None if self.random.below(20) == 0 => 5 * MILLI,
@@ -247,7 +254,7 @@ impl Process {
             };
             end.is_paused = true;
             let pause = self.random.below(pause_max);
-            return self.later(book.now, pause, Task::Resume(key));
+            return self.later(checker.now, pause, Task::Resume(key));
         }
     }
 
@@ -257,23 +264,23 @@ impl Process {
             return;
         };
         while let Some(payload) = part.unread.front() {
-            if self.desk.stream_send(other, payload).is_err() {
+            if self.driver.stream_send(other, payload).is_err() {
                 return;
             }
-            self.desk.release_stream(key, 0, payload.len() as u64);
+            self.driver.release_stream(key, 0, payload.len() as u64);
             part.unread.pop_front();
         }
         match part.has_ended {
-            true => self.desk.finish_stream(other),
-            false => self.desk.await_stream(key),
+            true => self.driver.finish_stream(other),
+            false => self.driver.await_stream(key),
         }
     }
 
     /// The peer has reset a stream, or its connection is gone.
-    fn stream_lost(&mut self, book: &mut Book, key: Key, code: FaultCode) {
+    fn stream_lost(&mut self, checker: &mut Checker, key: Key, code: FaultCode) {
         match self.streams.remove(&key).map(|part| part.role) {
-            Some(Role::Endpoint(end)) if code == LEFT => book.reader_left(end.writes),
-            Some(Role::Endpoint(end)) => book.reset_stream(end.writes),
+            Some(Role::Endpoint(end)) if code == LEFT => checker.reader_left(end.writes),
+            Some(Role::Endpoint(end)) => checker.reset_stream(end.writes),
             Some(Role::Relay { other, .. }) => self.give_up_stream(other, code),
             None => {}
         }
@@ -281,7 +288,7 @@ impl Process {
 
     fn give_up_stream(&mut self, key: Key, code: FaultCode) {
         if self.streams.remove(&key).is_some() {
-            self.desk.reset_stream(key, code);
+            self.driver.reset_stream(key, code);
         }
     }
 }

@@ -7,12 +7,12 @@ use std::rc::Rc;
 
 use ztransport_gossip::random::{Random, mix};
 
-use super::book::Book;
+use super::checker::Checker;
 use super::identity::{Certificate, Identity, Shown};
 use super::kernel::Kernel;
 use super::machine::Machine;
-use super::plan::{Plan, Trade, one_of};
-use super::process::{Mood, Process, Stage};
+use super::plan::{Plan, ProcessKind, one_of};
+use super::process::{Activity, Process, Stage};
 use super::socket::{End, Phase};
 
 const MILLI: u64 = 1_000_000;
@@ -29,7 +29,7 @@ const PACE_NANOS: u64 = 500;
 /// A position in the cluster. It keeps its address when its process restarts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
-    pub(super) trade: Trade,
+    pub(super) trade: ProcessKind,
     /// The process that its address leads to.
     pub(super) owner: Option<u32>,
     /// How often it moved to another machine.
@@ -47,12 +47,12 @@ pub(super) struct Place {
 /// The cluster, its network and its invariant checker.
 pub(super) struct World {
     pub(super) kernel: Rc<RefCell<Kernel>>,
-    pub(super) book: Book,
+    pub(super) checker: Checker,
     pub(super) plan: Rc<Plan>,
     pub(super) random: Random,
     pub(super) places: Vec<Place>,
     pub(super) processes: BTreeMap<u32, Process>,
-    pub(super) mood: Mood,
+    pub(super) activity: Activity,
     owners: u32,
 }
 
@@ -64,12 +64,12 @@ impl World {
             is_possible && random.below(plan.impostors) == 0
         };
         let mut dice = Random::new(mix(seed ^ 0x2EEB));
-        let mut is_zeebe = |number, trade: &Trade| {
+        let mut is_zeebe = |number, trade: &ProcessKind| {
             let is_possible = plan.zeebe > 0 && number >= CORE;
-            let dials = matches!(trade, Trade::Client | Trade::Visitor);
+            let dials = matches!(trade, ProcessKind::Client | ProcessKind::Visitor);
             is_possible && dials && dice.below(plan.zeebe) == 0
         };
-        let place = |(number, trade): (u32, &Trade)| Place {
+        let place = |(number, trade): (u32, &ProcessKind)| Place {
             is_impostor: lies(number),
             speaks_zeebe: is_zeebe(number, trade),
             trade: *trade,
@@ -80,11 +80,11 @@ impl World {
         };
         World {
             kernel: Rc::new(RefCell::new(Kernel::new(seed, plan.paths))),
-            book: Book::default(),
+            checker: Checker::default(),
             random: Random::new(mix(seed ^ 0x57_0431)),
             places: (0..).zip(&plan.trades).map(place).collect(),
             processes: BTreeMap::new(),
-            mood: Mood::Busy,
+            activity: Activity::Busy,
             owners: 0,
             plan: Rc::new(plan),
         }
@@ -96,13 +96,13 @@ impl World {
 
     /// Writes down what happened.
     pub(super) fn tell(&mut self, text: &str) {
-        self.book.now = self.now();
-        self.book.tell(text);
+        self.checker.now = self.now();
+        self.checker.tell(text);
     }
 
     /// Lets everything happen up to a time, or to the first broken rule.
     pub(super) fn run(&mut self, end: u64) {
-        while self.book.broken.is_none() {
+        while self.checker.broken.is_none() {
             let returns = self.places.iter().filter_map(|place| place.returns).min();
             let until = returns.map_or(end, |at| at.min(end));
             let step = self.kernel.borrow_mut().step(until);
@@ -131,8 +131,8 @@ impl World {
         let Some(process) = self.processes.get_mut(&owner) else {
             return;
         };
-        self.book.now = self.kernel.borrow().now;
-        let next = process.run(&mut self.book);
+        self.checker.now = self.kernel.borrow().now;
+        let next = process.run(&mut self.checker);
         if process.stage == Stage::Over {
             return self.end(owner);
         }
@@ -154,7 +154,7 @@ impl World {
         let found = open.filter_map(|end| end.shown.as_ref().filter(is_over));
         let found = found.map(|shown| format!("a connection has outlived {shown:?}"));
         if let Some(text) = found.min() {
-            self.book.accuse("identity", &text);
+            self.checker.accuse("identity", &text);
         }
     }
 
@@ -177,7 +177,7 @@ impl World {
         let random = Random::new(self.random.word());
         let claim = self.certify(owner, place);
         let mut process = Process::new(machine, place, trade, claim, &self.plan, random);
-        if matches!(trade, Trade::Broker | Trade::Gateway) {
+        if matches!(trade, ProcessKind::Broker | ProcessKind::Gateway) {
             process.listen(&format!("{ip}:{PORT}"));
             let service = Ipv4Addr::new(10, 0, place as u8, 1);
             let (service, own) = (service.into(), SocketAddr::new(ip, PORT));
@@ -188,11 +188,11 @@ impl World {
         for dialled in self.dialled_by(place, trade) {
             process.dial(now, dialled);
         }
-        if matches!(trade, Trade::Client | Trade::Visitor) {
+        if matches!(trade, ProcessKind::Client | ProcessKind::Visitor) {
             process.hire(now);
         }
-        process.mood = self.mood;
-        self.book.changing.insert(place, now + CHANGE_NANOS);
+        process.activity = self.activity;
+        self.checker.changing.insert(place, now + CHANGE_NANOS);
         self.processes.insert(owner, process);
         self.places[place as usize].owner = Some(owner);
         self.tell(&format!(
@@ -220,35 +220,37 @@ impl World {
             kernel.certificates.insert(owner, certificate);
         }
         if speaks_zeebe {
-            self.book.unconfirmed.insert(owner);
+            self.checker.unconfirmed.insert(owner);
         }
         // Zeebe's protocol claims nothing.
         if !is_impostor || speaks_zeebe {
             return identity;
         }
-        self.book.impostors.insert(place);
+        self.checker.impostors.insert(place);
         identity.feigned(owner)
     }
 
     /// Gateways dial all brokers. Clients dial one gateway and perhaps a broker, workers a gateway.
-    fn dialled_by(&mut self, place: u32, trade: Trade) -> Vec<u32> {
-        let all = |trade: Trade| {
+    fn dialled_by(&mut self, place: u32, trade: ProcessKind) -> Vec<u32> {
+        let all = |trade: ProcessKind| {
             let places = (0..).zip(&self.places);
             places.filter(move |(_, place)| place.trade == trade)
         };
-        let gateways: Vec<u32> = all(Trade::Gateway).map(|(number, _)| number).collect();
-        let brokers: Vec<u32> = all(Trade::Broker).map(|(number, _)| number).collect();
+        let gateways: Vec<u32> = all(ProcessKind::Gateway)
+            .map(|(number, _)| number)
+            .collect();
+        let brokers: Vec<u32> = all(ProcessKind::Broker).map(|(number, _)| number).collect();
         // Those of the core depend on nobody else.
         let choice = if place < CORE { 0 } else { place as usize };
         let gateway = gateways[choice % gateways.len()];
         let broker = brokers[choice % brokers.len()];
         match trade {
-            Trade::Broker => Vec::new(),
-            Trade::Gateway => brokers,
-            Trade::Worker => vec![gateway],
-            Trade::Visitor => vec![one_of(&mut self.random, &[gateway, broker])],
-            Trade::Client if self.random.below(2) == 0 => vec![gateway],
-            Trade::Client => vec![gateway, broker],
+            ProcessKind::Broker => Vec::new(),
+            ProcessKind::Gateway => brokers,
+            ProcessKind::Worker => vec![gateway],
+            ProcessKind::Visitor => vec![one_of(&mut self.random, &[gateway, broker])],
+            ProcessKind::Client if self.random.below(2) == 0 => vec![gateway],
+            ProcessKind::Client => vec![gateway, broker],
         }
     }
 
@@ -257,8 +259,8 @@ impl World {
         let Some(process) = self.processes.remove(&owner) else {
             return;
         };
-        self.book.now = self.now();
-        self.book.die(owner);
+        self.checker.now = self.now();
+        self.checker.die(owner);
         self.tell(&format!("process {owner} ends"));
         let place = process.place as usize;
         drop(process);

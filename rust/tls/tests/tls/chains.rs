@@ -42,7 +42,7 @@ pub(crate) fn assert_refused(authority: &Authority, shown: &Node, expected: &Err
 }
 
 #[test]
-fn c7_a_leaf_that_vouches_for_itself_is_untrusted() {
+fn a_leaf_that_vouches_for_itself_is_untrusted() {
     let authority = Authority::new("ca");
     for is_authority in [false, true] {
         let shown = Node::self_signed(is_authority, |_| {});
@@ -54,7 +54,7 @@ fn c7_a_leaf_that_vouches_for_itself_is_untrusted() {
 }
 
 #[test]
-fn c7_a_missing_intermediate_is_an_untrusted_issuer() {
+fn a_missing_intermediate_is_an_untrusted_issuer() {
     let root = Authority::new("root");
     let middle = root.intermediate("middle", |_| {});
     let mut shown = middle.issue();
@@ -64,7 +64,7 @@ fn c7_a_missing_intermediate_is_an_untrusted_issuer() {
 }
 
 #[test]
-fn c7_a_chain_of_100_kilobytes_is_refused() {
+fn a_chain_of_100_kilobytes_is_refused() {
     let authority = Authority::new("ca");
     let mut shown = authority.issue();
     let stranger = Authority::new("stranger").pem();
@@ -77,7 +77,7 @@ fn c7_a_chain_of_100_kilobytes_is_refused() {
 /// Each of the namesakes could have issued each other one, so the paths through them are without
 /// number; how much time that takes is measured in tests/abuse.
 #[test]
-fn c7_a_maze_of_namesakes_is_refused() {
+fn a_maze_of_namesakes_is_refused() {
     let root = Authority::new("root");
     let mut namesakes = vec![Authority::new("maze")];
     for _ in 1..NAMESAKES {
@@ -99,7 +99,7 @@ fn c7_a_maze_of_namesakes_is_refused() {
 
 /// One step below, at and above each bound of a chain.
 #[test]
-fn c7_the_bounds_of_a_chain_are_exact() {
+fn the_bounds_of_a_chain_are_exact() {
     let root = Authority::new("root");
     let with = |others: usize, namesakes: usize| {
         let mut shown = root.issue();
@@ -128,21 +128,21 @@ fn c7_the_bounds_of_a_chain_are_exact() {
 }
 
 #[test]
-fn c8_any_usage_is_not_this_usage() {
+fn any_usage_is_not_this_usage() {
     let authority = Authority::new("ca");
     let shown = authority.issue_with(|params| params.extended_key_usages = vec![Usage::Any]);
     assert_refused(&authority, &shown, &ErrorKind::WrongKeyUsage);
 }
 
 #[test]
-fn c8_an_authority_is_no_leaf() {
+fn an_authority_is_no_leaf() {
     let root = Authority::new("root");
     let shown = root.intermediate("middle", |_| {}).as_node();
     assert_refused(&root, &shown, &ErrorKind::WrongKeyUsage);
 }
 
 #[test]
-fn c8_an_authority_for_some_names_issues_no_others() {
+fn an_authority_for_some_names_issues_no_others() {
     let root = Authority::new("root");
     let limited = root.intermediate("limited", |params| {
         params.name_constraints = Some(NameConstraints {
@@ -166,7 +166,7 @@ fn texts(authority: &Authority, shown: &Node) -> [String; 2] {
 }
 
 #[test]
-fn c7_what_path_building_does_not_support_is_named_at_both_ends_and_at_the_start() {
+fn what_path_building_does_not_support_is_named_at_both_ends_and_at_the_start() {
     let policies = |params: &mut rcgen::CertificateParams| {
         let mut extension = CustomExtension::from_oid_content(&[2, 5, 29, 36], vec![0x30, 0]);
         extension.set_criticality(true);
@@ -200,7 +200,7 @@ fn c7_what_path_building_does_not_support_is_named_at_both_ends_and_at_the_start
 }
 
 #[test]
-fn c7_names_outside_of_an_authoritys_limits_are_told_so() {
+fn names_outside_of_an_authoritys_limits_are_told_so() {
     let root = Authority::new("root");
     let middle = root.intermediate("middle", |params| {
         params.name_constraints = Some(NameConstraints {
@@ -213,7 +213,7 @@ fn c7_names_outside_of_an_authoritys_limits_are_told_so() {
 }
 
 #[test]
-fn c7_a_chain_without_its_issuer_is_told_so() {
+fn a_chain_without_its_issuer_is_told_so() {
     let root = Authority::new("root");
     let mut shown = root.intermediate("middle", |_| {}).issue();
     shown.chain.clone_from(&shown.leaf);

@@ -26,7 +26,7 @@ fn verdict(names: Vec<SanType>, host: &str) -> Option<ErrorKind> {
 }
 
 #[test]
-fn c6_names_match_whole_and_wildcards_one_label() {
+fn names_match_whole_and_wildcards_one_label() {
     for (name, host) in [
         ("a.example", "a.example"),
         ("a.example", "A.Example"),
@@ -52,7 +52,7 @@ fn c6_names_match_whole_and_wildcards_one_label() {
 }
 
 #[test]
-fn c6_addresses_match_as_addresses_and_common_names_never() {
+fn addresses_match_as_addresses_and_common_names_never() {
     let ip = |text: &str| SanType::IpAddress(text.parse().unwrap());
     assert_eq!(verdict(vec![ip("::1")], "::1"), None);
     assert_eq!(verdict(vec![ip("127.0.0.1")], "127.0.0.1"), None);
@@ -64,7 +64,7 @@ fn c6_addresses_match_as_addresses_and_common_names_never() {
 
 /// Not even an extension that is there and empty lets the common name count.
 #[test]
-fn c6_an_empty_list_of_names_names_nobody() {
+fn an_empty_list_of_names_names_nobody() {
     let authority = Authority::new("ca");
     let node = authority.issue_with(|params| {
         let none = CustomExtension::from_oid_content(&[2, 5, 29, 17], vec![0x30, 0]);
@@ -92,7 +92,7 @@ fn c6_an_empty_list_of_names_names_nobody() {
 
 /// As many as fit into a handshake message; how long that takes is measured in tests/abuse.
 #[test]
-fn c6_ten_thousand_names_are_looked_through() {
+fn ten_thousand_names_are_looked_through() {
     let names: Vec<_> = (0..10_000).map(short_name).collect();
     let sans = || names.iter().map(|name| dns(name)).collect();
     assert_eq!(verdict(sans(), &names[9_999]), None);
@@ -109,14 +109,14 @@ fn short_name(number: u32) -> String {
 }
 
 #[test]
-fn c6_a_host_that_is_not_ascii_cannot_be_dialled() {
+fn a_host_that_is_not_ascii_cannot_be_dialled() {
     let dialer = load(&dialer_options(Authority::new("ca").trust()));
     let error = Filter::dial(&dialer, "b\u{fc}cher.example").unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::Configuration { .. }));
 }
 
 #[test]
-fn c1_a_clock_that_jumps_a_day_takes_certificates_along() {
+fn a_clock_that_jumps_a_day_takes_certificates_along() {
     let authority = Authority::new("ca");
     let (begins, ends) = (date_time_ymd(2030, 1, 1), date_time_ymd(2030, 1, 2));
     let shown = authority.issue_with(|params| {
@@ -151,7 +151,7 @@ fn c1_a_clock_that_jumps_a_day_takes_certificates_along() {
 }
 
 #[test]
-fn c1_validity_ends_and_begins_to_the_second() {
+fn validity_ends_and_begins_to_the_second() {
     let authority = Authority::new("ca");
     let (begins, ends) = (date_time_ymd(2030, 1, 1), date_time_ymd(2031, 1, 1));
     let node = authority.issue_with(|params| {
@@ -181,7 +181,7 @@ fn c1_validity_ends_and_begins_to_the_second() {
 }
 
 #[test]
-fn c7_a_missing_issuer_is_refused_and_strangers_in_the_chain_are_ignored() {
+fn a_missing_issuer_is_refused_and_strangers_in_the_chain_are_ignored() {
     let (authority, stranger) = (Authority::new("ca"), Authority::new("stranger"));
     let mut node = authority.issue();
     let dialer = load(&dialer_options(authority.trust()));
@@ -193,7 +193,7 @@ fn c7_a_missing_issuer_is_refused_and_strangers_in_the_chain_are_ignored() {
 }
 
 #[test]
-fn c6_an_address_given_as_a_dns_name_is_told_so() {
+fn an_address_given_as_a_dns_name_is_told_so() {
     let authority = Authority::new("ca");
     let node = authority.issue_with(|params| params.subject_alt_names = vec![dns("127.0.0.1")]);
     let dialer = load(&dialer_options(authority.trust()));

@@ -60,7 +60,7 @@ fn svid(uris: &[&str]) -> impl FnOnce(&mut CertificateParams) {
 }
 
 #[test]
-fn c8_strict_wants_both_usages_and_standard_does_not() {
+fn strict_wants_both_usages_and_standard_does_not() {
     let authority = Authority::new("ca");
     let judge = authority.issue_with(strict);
     let without_signature = authority.issue_with(|params| {
@@ -141,7 +141,7 @@ fn listener_with_a_list_wants_a_certificate() {
 }
 
 #[test]
-fn c11_spiffe_wants_one_id_of_its_own_trust_domain() {
+fn spiffe_wants_one_id_of_its_own_trust_domain() {
     let authority = Authority::new("ca");
     let judge = authority.issue_with(svid(&["spiffe://ours/judge"]));
     let judge = asking(&authority, Profile::Spiffe, &judge);
@@ -169,7 +169,7 @@ fn c11_spiffe_wants_one_id_of_its_own_trust_domain() {
 }
 
 #[test]
-fn c11_spiffe_refuses_signing_certificates_and_needs_a_domain() {
+fn spiffe_refuses_signing_certificates_and_needs_a_domain() {
     let authority = Authority::new("ca");
     let judge = authority.issue_with(svid(&["spiffe://ours/judge"]));
     let judge = asking(&authority, Profile::Spiffe, &judge);

@@ -6,7 +6,7 @@ use crate::authority::{Authority, load};
 use crate::peer;
 
 #[test]
-fn c10_no_certificate_no_proof_and_no_leave_are_three_reasons() {
+fn no_certificate_no_proof_and_no_leave_are_three_reasons() {
     let authority = Authority::new("ca");
     let asking = Options {
         client_auth: ClientAuth::Required,

@@ -59,7 +59,7 @@ fn dialer_resumes_nothing_with_a_generous_listener() {
 
 /// An authority that was removed is gone: a ticket from the time before opens nothing.
 #[test]
-fn c4_a_removed_authority_cannot_be_resumed() {
+fn a_removed_authority_cannot_be_resumed() {
     let (old, new) = (Authority::new("old"), Authority::new("new"));
     let member = old.issue();
     let config = peer::client_config_showing(&new, &member, &member);

@@ -70,7 +70,7 @@ fn assert_judged(
 }
 
 #[test]
-fn c5_a_revoked_leaf_is_refused_and_told_so() {
+fn a_revoked_leaf_is_refused_and_told_so() {
     let authority = Authority::new("ca");
     let judge = judging(
         &authority.issue_with(serial(GOOD)),
@@ -87,7 +87,7 @@ fn c5_a_revoked_leaf_is_refused_and_told_so() {
 }
 
 #[test]
-fn c5_a_revoked_leaf_known_by_its_bytes_is_refused_too() {
+fn a_revoked_leaf_known_by_its_bytes_is_refused_too() {
     let authority = Authority::new("ca");
     let known = authority.issue_with(serial(REVOKED));
     let mut judge = judging(&authority.issue(), vec![authority.revoke(&current())]);
@@ -100,7 +100,7 @@ fn c5_a_revoked_leaf_known_by_its_bytes_is_refused_too() {
 }
 
 #[test]
-fn c5_a_leaf_that_no_list_covers_is_refused() {
+fn a_leaf_that_no_list_covers_is_refused() {
     let (authority, other) = (Authority::new("ca"), Authority::new("other"));
     let judge = judging(&authority.issue(), vec![other.revoke(&current())]);
     let material = load(&judge);
@@ -115,7 +115,7 @@ fn c5_a_leaf_that_no_list_covers_is_refused() {
 }
 
 #[test]
-fn c5_a_revoked_intermediate_takes_its_leaves_along() {
+fn a_revoked_intermediate_takes_its_leaves_along() {
     let root = Authority::new("root");
     let good = root.intermediate("good", serial(GOOD));
     let bad = root.intermediate("bad", serial(REVOKED));
@@ -142,7 +142,7 @@ fn c5_a_revoked_intermediate_takes_its_leaves_along() {
 
 /// A list that was good when it was loaded may run out while the node runs.
 #[test]
-fn c5_a_list_that_has_run_out_covers_nobody() {
+fn a_list_that_has_run_out_covers_nobody() {
     let authority = Authority::new("ca");
     let (clock, now) = running_clock(1_000_000_000);
     let mut judge = judging(
@@ -162,7 +162,7 @@ fn c5_a_list_that_has_run_out_covers_nobody() {
 }
 
 #[test]
-fn c5_lists_are_checked_when_loaded() {
+fn lists_are_checked_when_loaded() {
     let (authority, namesake) = (Authority::new("ca"), Authority::new("ca"));
     let node = authority.issue();
     for (source, words) in [
@@ -182,7 +182,7 @@ fn c5_lists_are_checked_when_loaded() {
 
 /// A list that says it stands for one place covers those who name that place, among others too.
 #[test]
-fn c5_lists_of_several_distribution_points_cover_who_names_them() {
+fn lists_of_several_distribution_points_cover_who_names_them() {
     const POINTS: [&str; 3] = [
         "http://a.example/1",
         "http://a.example/2",

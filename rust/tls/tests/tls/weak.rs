@@ -77,7 +77,7 @@ fn with_key(authority: &Authority, key: &[u8]) -> Node {
 }
 
 #[test]
-fn c9_weak_keys_are_refused_in_the_handshake() {
+fn weak_keys_are_refused_in_the_handshake() {
     let authority = Authority::new("ca");
     let p192 = algorithm(EC, &element(6, P192));
     for (key, words) in [
@@ -98,7 +98,7 @@ fn c9_weak_keys_are_refused_in_the_handshake() {
 /// Below an authority path building refuses the algorithm; a leaf known by its bytes is not
 /// verified by it, and refused all the same.
 #[test]
-fn c9_signatures_with_sha_1_are_refused_in_the_handshake() {
+fn signatures_with_sha_1_are_refused_in_the_handshake() {
     let authority = Authority::new("ca");
     for old in [
         algorithm(SHA1_WITH_RSA, NULL),
@@ -113,7 +113,7 @@ fn c9_signatures_with_sha_1_are_refused_in_the_handshake() {
 }
 
 #[test]
-fn c9_sound_keys_of_every_kind_are_accepted() {
+fn sound_keys_of_every_kind_are_accepted() {
     let authority = Authority::new("ca");
     let judge = load(&judge(&authority, &authority.trust()));
     for kind in [

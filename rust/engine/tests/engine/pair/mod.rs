@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use ztransport_engine::{
-    Batch, ConnectionKey, DialOptions, Engine, EngineSettings, LinkLimits, NodeKey, NodeSettings,
-    Notice, PeerKey, Poll,
+    Batch, ConnectionKey, ConnectionLimits, DialOptions, Engine, EngineSettings, NodeKey,
+    NodeSettings, PeerEvent, PeerKey, Poll,
 };
 use ztransport_proto::event::{Body, Event};
 use ztransport_proto::{Limits, Payload};
@@ -22,7 +22,7 @@ const LONG: Duration = Duration::from_secs(30);
 /// What came out of an engine, with payloads copied.
 #[derive(Debug)]
 pub enum Seen {
-    Notice(PeerKey, Notice),
+    PeerEvent(PeerKey, PeerEvent),
     Event(ConnectionKey, Event, Vec<u8>),
 }
 
@@ -42,14 +42,14 @@ pub struct Certificates {
 
 impl Side {
     pub fn new(name: &str, tls: Option<Arc<tls::Material>>) -> Side {
-        Side::with(name, tls, Limits::default(), LinkLimits::default())
+        Side::with(name, tls, Limits::default(), ConnectionLimits::default())
     }
 
     pub fn with(
         name: &str,
         tls: Option<Arc<tls::Material>>,
         limits: Limits,
-        links: LinkLimits,
+        links: ConnectionLimits,
     ) -> Side {
         let mut engine = Engine::new(EngineSettings::default()).unwrap();
         let settings = NodeSettings {
@@ -92,7 +92,7 @@ impl Side {
         self.last = peer;
         let notices = self.batch.notices.drain(..);
         self.seen
-            .extend(notices.map(|notice| Seen::Notice(peer, notice)));
+            .extend(notices.map(|notice| Seen::PeerEvent(peer, notice)));
         for event in &self.batch.events {
             let bytes = payload(event)
                 .map(|p| self.batch.bytes(p).to_vec())
@@ -117,13 +117,13 @@ impl Side {
         rest
     }
 
-    pub fn notices(&self) -> Vec<&Notice> {
-        let notice = |seen: &'_ Seen| matches!(seen, Seen::Notice(..));
+    pub fn notices(&self) -> Vec<&PeerEvent> {
+        let notice = |seen: &'_ Seen| matches!(seen, Seen::PeerEvent(..));
         self.seen
             .iter()
             .filter(|seen| notice(seen))
             .map(|seen| match seen {
-                Seen::Notice(_, notice) => notice,
+                Seen::PeerEvent(_, notice) => notice,
                 Seen::Event(..) => unreachable!("only notices are left"),
             })
             .collect()
@@ -192,7 +192,7 @@ pub fn connected(server: Side, client: Side, address: &str) -> ([Side; 2], PeerK
         .unwrap();
     drive(&mut sides, |sides| {
         let failed = sides[1].notices().iter().find_map(|notice| match notice {
-            Notice::ConnectFailed { error, .. } => Some(error.to_string()),
+            PeerEvent::ConnectFailed { error, .. } => Some(error.to_string()),
             _ => None,
         });
         assert_eq!(failed, None);

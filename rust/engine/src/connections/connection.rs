@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ztransport_proto::Dialect;
+use ztransport_proto::Codec;
 use ztransport_proto::codec::append;
-use ztransport_proto::dialect::{Door, HalfClose};
 use ztransport_proto::hello::{Hello, Settings};
+use ztransport_proto::protocol::{HalfClose, Protocols};
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
@@ -17,7 +17,7 @@ use super::state::{CloseReason, Phase, ReadHalf, Shutdown, WriteHalf};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, PeerKey};
 use crate::limits::{
-    CONNECTION_AGE_SPREAD_PERCENT, LinkLimits, OUTPUT_BYTES_MID_TURN, READ_BYTES_PER_TURN,
+    CONNECTION_AGE_SPREAD_PERCENT, ConnectionLimits, OUTPUT_BYTES_MID_TURN, READ_BYTES_PER_TURN,
     SEAL_AHEAD_BYTES_MAX,
 };
 use crate::os::{Os, PeerIdentity, Socket};
@@ -30,11 +30,11 @@ const CARRY_BYTES_KEPT: usize = 4 * 1024;
 const DIRECT_BYTES_MIN: usize = 16 * 1024;
 
 /// The parts from which a connection is built.
-pub(crate) struct Made<O: Os> {
+pub(crate) struct Parts<O: Os> {
     pub(crate) socket: O::Socket,
     pub(crate) filter: Filter,
     /// What the codec may turn out to be.
-    pub(crate) door: Door,
+    pub(crate) protocols: Protocols,
     pub(crate) role: Role,
     pub(crate) node: u32,
     /// Who dialled it; none for an accepted one, whose peer is made when it has greeted.
@@ -44,24 +44,24 @@ pub(crate) struct Made<O: Os> {
     /// The peer's address, for counting handshakes by source.
     pub(crate) source: Option<IpAddr>,
     pub(crate) protocol: Arc<Settings>,
-    pub(crate) limits: Arc<LinkLimits>,
+    pub(crate) limits: Arc<ConnectionLimits>,
 }
 
 /// A connection and its buffers.
-pub(crate) struct Link<O: Os> {
+pub(crate) struct Connection<O: Os> {
     pub(crate) key: ConnectionKey,
     pub(super) socket: O::Socket,
     pub(crate) filter: Filter,
     /// Exists from the end of the TLS handshake on.
-    pub(crate) codec: Option<Dialect>,
-    door: Door,
+    pub(crate) codec: Option<Codec>,
+    protocols: Protocols,
     pub(crate) role: Role,
     pub(crate) node: u32,
     pub(crate) peer: Option<PeerKey>,
     dialled: Option<Arc<str>>,
     pub(crate) source: Option<IpAddr>,
     protocol: Arc<Settings>,
-    pub(super) limits: Arc<LinkLimits>,
+    pub(super) limits: Arc<ConnectionLimits>,
     pub(super) phase: Phase,
     pub(super) read_half: ReadHalf,
     pub(super) write_half: WriteHalf,
@@ -106,18 +106,18 @@ pub(super) enum Flushed {
     Blocked,
 }
 
-impl<O: Os> Link<O> {
-    pub(super) fn new(key: ConnectionKey, made: Made<O>, now: Time) -> Link<O> {
+impl<O: Os> Connection<O> {
+    pub(super) fn new(key: ConnectionKey, made: Parts<O>, now: Time) -> Connection<O> {
         let (phase, limit_ms) = match made.role {
             Role::Dialer => (Phase::Connecting, made.limits.connect_timeout_ms),
             Role::Acceptor => (Phase::Handshaking, made.limits.handshake_timeout_ms),
         };
-        Link {
+        Connection {
             key,
             socket: made.socket,
             filter: made.filter,
             codec: None,
-            door: made.door,
+            protocols: made.protocols,
             role: made.role,
             node: made.node,
             peer: made.peer,
@@ -170,21 +170,21 @@ impl<O: Os> Link<O> {
     }
 
     fn is_grpc(&self) -> bool {
-        matches!(self.codec, Some(Dialect::Guest(_)))
+        matches!(self.codec, Some(Codec::External(_)))
     }
 
     /// The bytes below the protocol are ready: starts it.
     pub(super) fn open_codec(&mut self, now: Time) {
         // What may follow the handshake: with TLS the agreed protocol, and without one only Zeebe's.
-        let door = match self.identity().is_alpn_agreed() {
+        let protocols = match self.identity().is_alpn_agreed() {
             Some(is_zt) => self
-                .door
+                .protocols
                 .clone()
                 .agreed(is_zt, self.filter.is_http2_agreed()),
-            None => self.door.clone(),
+            None => self.protocols.clone(),
         };
         let settings = Arc::clone(&self.protocol);
-        self.codec = Some(Dialect::new(self.role, door, settings, now));
+        self.codec = Some(Codec::new(self.role, protocols, settings, now));
         self.phase = Phase::Open;
         self.phase_deadline = None;
     }
@@ -344,7 +344,7 @@ impl<O: Os> Link<O> {
     pub(super) fn half_close(&self) -> HalfClose {
         self.codec
             .as_ref()
-            .map_or(HalfClose::Cancel, Dialect::half_close)
+            .map_or(HalfClose::Cancel, Codec::half_close)
     }
 
     /// What a peer has left behind is handled for as long as that makes progress (W-79, W-80).
@@ -412,7 +412,7 @@ impl<O: Os> Link<O> {
     /// Whether so much waits that it should leave before the end of the turn.
     #[inline]
     pub(super) fn is_brimming(&self) -> bool {
-        let queued = self.codec.as_ref().map_or(0, Dialect::output_bytes);
+        let queued = self.codec.as_ref().map_or(0, Codec::output_bytes);
         queued >= OUTPUT_BYTES_MID_TURN && self.write_half == WriteHalf::Open
     }
 
@@ -429,7 +429,7 @@ impl<O: Os> Link<O> {
         if self.phase == Phase::Lingering {
             return self.phase_deadline;
         }
-        let codec = self.codec.as_ref().and_then(Dialect::poll_timeout);
+        let codec = self.codec.as_ref().and_then(Codec::poll_timeout);
         let ends = [self.phase_deadline, self.retire_at, self.expire_at];
         let deadlines = [codec, self.stall_at()].into_iter().chain(ends);
         deadlines.flatten().min()
@@ -455,7 +455,7 @@ impl<O: Os> Link<O> {
 
     /// Whether everything that was begun here has ended.
     pub(crate) fn is_settled(&self) -> bool {
-        self.codec.as_ref().is_none_or(Dialect::is_drained)
+        self.codec.as_ref().is_none_or(Codec::is_drained)
             && (!self.has_output() || self.is_closed_both_ways())
     }
 
@@ -465,7 +465,7 @@ impl<O: Os> Link<O> {
         match (self.shutdown, self.read_half) {
             (Shutdown::Flushing, _) if !self.has_output() && self.unconfirmed() == 0 => true,
             (Shutdown::None | Shutdown::ByPeer, ReadHalf::Open | ReadHalf::Paused) => {
-                self.codec.as_ref().is_some_and(Dialect::is_over) && self.is_settled()
+                self.codec.as_ref().is_some_and(Codec::is_over) && self.is_settled()
             }
             _ => self.is_settled(),
         }
@@ -473,12 +473,12 @@ impl<O: Os> Link<O> {
 
     /// One-way messages that the peer has not confirmed.
     pub(crate) fn unconfirmed(&self) -> u64 {
-        self.codec.as_ref().map_or(0, Dialect::unconfirmed)
+        self.codec.as_ref().map_or(0, Codec::unconfirmed)
     }
 
     /// Whether one-way messages may follow on another connection without overtaking any of this one.
     pub(crate) fn has_delivered(&self) -> bool {
-        self.codec.as_ref().is_none_or(Dialect::has_delivered)
+        self.codec.as_ref().is_none_or(Codec::has_delivered)
     }
 
     /// The same for the messages of one subject.
@@ -517,7 +517,7 @@ impl<O: Os> Link<O> {
 
     /// What the peer has said of itself.
     pub(crate) fn hello(&self) -> Option<&Hello> {
-        self.codec.as_ref().and_then(Dialect::peer)
+        self.codec.as_ref().and_then(Codec::peer)
     }
 
     /// What is known of the peer apart from what it claims.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use crate::connection::Connection;
 use crate::error::Error;
-use crate::event::{Asker, Body, Event, SendError};
+use crate::event::{Body, Caller, Event, SendError};
+use crate::external::{CallOption, CodecFactory, ExternalCodec, SERVER_ONLY};
 use crate::fault::{FaultCode, Retry};
 use crate::flow_control::{Blocked, Limit, Progress};
-use crate::guest::{CallOption, Guest, Host, ONLY_ANSWERS};
 use crate::hello::{Hello, Settings};
 use crate::limits::REQUESTS_AT_ONCE;
 use crate::statistics::Statistics;
@@ -33,40 +33,40 @@ pub enum HalfClose {
 
 /// The protocols that a new connection may use.
 #[derive(Clone, Debug)]
-pub enum Door {
+pub enum Protocols {
     /// ZT/1 and nothing else.
     Zt,
     /// Zeebe's protocol and nothing else.
     Zeebe(Compression),
     /// A protocol of another crate and nothing else. Only for acceptors.
-    Guest(Arc<dyn Host>),
+    External(Arc<dyn CodecFactory>),
     /// ZT/1 and, where they are given, Zeebe's protocol and that of another crate, told by the first
     /// bytes of the dialer. Only for acceptors.
-    Any(Option<Compression>, Option<Arc<dyn Host>>),
+    Any(Option<Compression>, Option<Arc<dyn CodecFactory>>),
 }
 
-impl Door {
+impl Protocols {
     /// The protocol that TLS agreed on: ZT/1, the guest's, or neither, which leaves Zeebe's.
     #[must_use]
-    pub fn agreed(self, is_zt: bool, is_guest: bool) -> Self {
+    pub fn agreed(self, is_zt: bool, is_external: bool) -> Self {
         match self {
-            Self::Any(_, Some(host)) if is_guest => Self::Guest(host),
+            Self::Any(_, Some(host)) if is_external => Self::External(host),
             Self::Any(..) if is_zt => Self::Zt,
             Self::Any(Some(compression), _) => Self::Zeebe(compression),
-            door => door,
+            protocols => protocols,
         }
     }
 }
 
 /// A connection of one of the protocols.
 #[derive(Debug)]
-pub enum Dialect {
+pub enum Codec {
     /// ZT/1.
     Zt(Connection),
     /// Zeebe's protocol.
     Zeebe(Box<zeebe::Connection>),
     /// A protocol of another crate.
-    Guest(Box<dyn Guest>),
+    External(Box<dyn ExternalCodec>),
     /// An acceptor that has not read enough to know. It keeps the time as ZT/1 does.
     Undecided(Connection, Box<Undecided>),
 }
@@ -76,7 +76,7 @@ pub enum Dialect {
 pub struct Undecided {
     settings: Arc<Settings>,
     compression: Option<Compression>,
-    guest: Option<Arc<dyn Host>>,
+    external: Option<Arc<dyn CodecFactory>>,
     began: Time,
 }
 
@@ -84,44 +84,44 @@ pub struct Undecided {
 macro_rules! each {
     ($dialect:expr, $codec:ident => $call:expr) => {
         match $dialect {
-            Dialect::Zt($codec) | Dialect::Undecided($codec, _) => $call,
-            Dialect::Zeebe($codec) => $call,
-            Dialect::Guest($codec) => $call,
+            Codec::Zt($codec) | Codec::Undecided($codec, _) => $call,
+            Codec::Zeebe($codec) => $call,
+            Codec::External($codec) => $call,
         }
     };
 }
 
 /// Calls the codec where they differ. One that has nothing to call is not looked at.
 macro_rules! which {
-    ($dialect:expr, $codec:ident => $zt:expr, $zeebe:expr, $guest:expr) => {
+    ($dialect:expr, $codec:ident => $zt:expr, $zeebe:expr, $external:expr) => {
         match $dialect {
-            Dialect::Zt($codec) | Dialect::Undecided($codec, _) => $zt,
-            Dialect::Zeebe($codec) => {
+            Codec::Zt($codec) | Codec::Undecided($codec, _) => $zt,
+            Codec::Zeebe($codec) => {
                 let _ = &$codec;
                 $zeebe
             }
-            Dialect::Guest($codec) => {
+            Codec::External($codec) => {
                 let _ = &$codec;
-                $guest
+                $external
             }
         }
     };
 }
 
-impl Dialect {
+impl Codec {
     /// A connection over bytes that begin `now`.
     #[must_use]
-    pub fn new(role: Role, door: Door, settings: Arc<Settings>, now: Time) -> Self {
-        match door {
-            Door::Zt => Self::Zt(Connection::new(role, settings, now)),
-            Door::Zeebe(compression) => Self::zeebe(role, settings, compression, now),
-            Door::Guest(host) => Self::Guest(host.accept(settings, now)),
-            Door::Any(compression, guest) => {
+    pub fn new(role: Role, protocols: Protocols, settings: Arc<Settings>, now: Time) -> Self {
+        match protocols {
+            Protocols::Zt => Self::Zt(Connection::new(role, settings, now)),
+            Protocols::Zeebe(compression) => Self::zeebe(role, settings, compression, now),
+            Protocols::External(host) => Self::External(host.accept(settings, now)),
+            Protocols::Any(compression, external) => {
                 let zt = Connection::new(role, Arc::clone(&settings), now);
                 let undecided = Undecided {
                     settings,
                     compression,
-                    guest,
+                    external,
                     began: now,
                 };
                 Self::Undecided(zt, Box::new(undecided))
@@ -156,7 +156,7 @@ impl Dialect {
         match self {
             Self::Zt(codec) => codec.handle_input(now, input, events, events_max),
             Self::Zeebe(codec) => codec.handle_input(now, input, events, requests_max),
-            Self::Guest(codec) => codec.handle_input(now, input, events, requests_max),
+            Self::External(codec) => codec.handle_input(now, input, events, requests_max),
             Self::Undecided(..) => Ok(0),
         }
     }
@@ -177,11 +177,11 @@ impl Dialect {
             let is_it = input.starts_with(&preamble);
             found = is_it.then(|| Self::zeebe(role, Arc::clone(&settings), compression, began));
         }
-        if let Some(host) = &undecided.guest {
+        if let Some(host) = &undecided.external {
             is_open |= host.preface().starts_with(input);
             if found.is_none() && input.starts_with(host.preface()) {
-                let guest = Arc::clone(host).accept(Arc::clone(&settings), began);
-                found = Some(Self::Guest(guest));
+                let external = Arc::clone(host).accept(Arc::clone(&settings), began);
+                found = Some(Self::External(external));
             }
         }
         if let Some(found) = found {
@@ -238,7 +238,7 @@ impl Dialect {
     pub fn is_full(&self) -> bool {
         match self {
             Self::Zeebe(codec) => codec.is_full(),
-            Self::Guest(codec) => codec.is_full(),
+            Self::External(codec) => codec.is_full(),
             Self::Zt(_) | Self::Undecided(..) => false,
         }
     }
@@ -248,7 +248,7 @@ impl Dialect {
     #[must_use]
     pub fn is_over(&self) -> bool {
         match self {
-            Self::Guest(codec) => codec.state() == State::Closed,
+            Self::External(codec) => codec.state() == State::Closed,
             Self::Zt(_) | Self::Zeebe(_) | Self::Undecided(..) => false,
         }
     }
@@ -265,7 +265,7 @@ impl Dialect {
     pub fn half_close(&self) -> HalfClose {
         match self {
             Self::Zeebe(codec) if codec.has_taken_leave() => HalfClose::Finish,
-            Self::Zeebe(_) | Self::Guest(_) => HalfClose::Cancel,
+            Self::Zeebe(_) | Self::External(_) => HalfClose::Cancel,
             Self::Zt(_) | Self::Undecided(..) => HalfClose::Reply,
         }
     }
@@ -288,7 +288,7 @@ impl Dialect {
     pub fn is_left(&self) -> bool {
         match self {
             Self::Zt(codec) | Self::Undecided(codec, _) => codec.is_left(),
-            Self::Zeebe(_) | Self::Guest(_) => false,
+            Self::Zeebe(_) | Self::External(_) => false,
         }
     }
 
@@ -306,7 +306,7 @@ impl Dialect {
         match self {
             Self::Zt(codec) | Self::Undecided(codec, _) => codec.unconfirmed() == 0,
             Self::Zeebe(codec) => codec.has_delivered(),
-            Self::Guest(_) => true,
+            Self::External(_) => true,
         }
     }
 
@@ -315,7 +315,7 @@ impl Dialect {
     pub fn has_delivered_on(&self, subject: &str) -> bool {
         match self {
             Self::Zt(codec) | Self::Undecided(codec, _) => codec.has_delivered_on(subject),
-            Self::Zeebe(_) | Self::Guest(_) => self.has_delivered(),
+            Self::Zeebe(_) | Self::External(_) => self.has_delivered(),
         }
     }
 
@@ -324,7 +324,7 @@ impl Dialect {
     pub fn protocol(&self) -> &'static str {
         match self {
             Self::Zeebe(_) => "zeebe",
-            Self::Guest(codec) => codec.protocol(),
+            Self::External(codec) => codec.protocol(),
             Self::Zt(_) | Self::Undecided(..) => "zt/1",
         }
     }
@@ -406,12 +406,12 @@ impl Dialect {
         body: Body<'_>,
         deadline: Option<Time>,
         metadata: &[u8],
-        asker: impl Into<Asker>,
+        asker: impl Into<Caller>,
     ) -> Result<u64, SendError> {
         which!(self,
             codec => codec.request(now, subject, body, deadline, metadata, asker),
             codec.request(now, subject, &body, deadline, metadata, asker.into().token),
-            Err(ONLY_ANSWERS))
+            Err(SERVER_ONLY))
     }
 
     /// Cancels our request. Returns the token, or `None` when nobody waited.
@@ -455,7 +455,7 @@ impl Dialect {
     /// Sets something about a response that only guests' protocols carry.
     pub fn set_call_option(&mut self, id: u64, option: CallOption<'_>) -> Result<(), SendError> {
         match self {
-            Self::Guest(codec) => codec.set_call_option(id, option),
+            Self::External(codec) => codec.set_call_option(id, option),
             _ => Err(NO_ANSWER_METADATA),
         }
     }
@@ -466,7 +466,7 @@ impl Dialect {
         which!(self,
             codec => codec.send(subject, body, metadata),
             codec.send(subject, &body, metadata),
-            Err(ONLY_ANSWERS))
+            Err(SERVER_ONLY))
     }
 
     /// Takes a request of the peer as a one-way message, where the protocol does not tell them
@@ -474,7 +474,7 @@ impl Dialect {
     pub fn take_as_send(&mut self, id: u64) -> bool {
         match self {
             Self::Zeebe(codec) => codec.take_as_send(id),
-            Self::Zt(_) | Self::Guest(_) | Self::Undecided(..) => false,
+            Self::Zt(_) | Self::External(_) | Self::Undecided(..) => false,
         }
     }
 
@@ -539,7 +539,7 @@ impl Dialect {
             codec.release_stream(id, count, bytes));
     }
 
-    /// The reader of a stream has taken or finished messages. Guests have no acknowledgements.
+    /// The reader of a stream has taken or finished messages. External codecs have no acknowledgements.
     #[inline]
     pub fn advance_stream(&mut self, id: u64, progress: Progress) {
         let count = which!(self, _codec => progress.finished, 0, progress.taken);
@@ -584,7 +584,7 @@ impl Dialect {
     fn zt(&mut self) -> Option<&mut Connection> {
         match self {
             Self::Zt(codec) | Self::Undecided(codec, _) => Some(codec),
-            Self::Zeebe(_) | Self::Guest(_) => None,
+            Self::Zeebe(_) | Self::External(_) => None,
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) enum Answered {
 
 /// The table of outgoing requests.
 #[derive(Debug, Default)]
-pub(super) struct Asked {
+pub(super) struct Outgoing {
     waiting: HashMap<u64, Entry>,
     last: u64,
     /// Messages that may still be answered although nobody waits.
@@ -34,7 +34,7 @@ pub(super) struct Asked {
     deadlines: Deadlines,
 }
 
-impl Asked {
+impl Outgoing {
     /// The id of a request somebody waits for.
     #[inline]
     pub(super) fn insert(&mut self, token: u64, deadline: Option<Time>, position: u64) -> u64 {
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn w_77_only_what_was_asked_is_answered() {
-        let mut asked = Asked::default();
+        let mut asked = Outgoing::default();
         let (one, two) = (asked.insert(10, None, 0), asked.insert(20, None, 5));
         let third = asked.abandon();
         assert_eq!((one, two, third), (1, 2, 3));
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn w_77_what_has_not_left_was_not_started() {
-        let mut asked = Asked::default();
+        let mut asked = Outgoing::default();
         asked.insert(10, None, 0);
         asked.insert(20, None, 5);
         let lost = [(10, Retry::Unknown), (20, Retry::NotStarted)];
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn w_78_only_the_late_expire() {
-        let mut asked = Asked::default();
+        let mut asked = Outgoing::default();
         for nanos in [30, 10, 20] {
             asked.insert(nanos, Some(Time::from_nanos(nanos)), 0);
         }

@@ -45,7 +45,7 @@ struct Call {
 
 /// The history of a run, and its first invariant violation.
 #[derive(Debug, Default)]
-pub struct Book {
+pub struct Checker {
     pub(super) now: u64,
     calls: BTreeMap<u64, Call>,
     pub(super) lanes: Vec<Lane>,
@@ -66,7 +66,7 @@ pub struct Book {
     pub diary: Vec<String>,
 }
 
-impl Book {
+impl Checker {
     /// Notes that something was reached.
     pub(super) fn mark(&mut self, what: &'static str) {
         *self.marks.entry(what).or_default() += 1;

@@ -3,11 +3,11 @@
 use ztransport_engine::Refusal;
 use ztransport_proto::fault::{FaultCode, Retry};
 
-use super::book::{Book, Outcome};
-use super::desk::Link;
-use super::plan::{Habits, Trade, one_of};
-use super::process::{Mood, Process, Stage, Task};
-use super::question::{Wish, is_whole, number_of, question};
+use super::checker::{Checker, Outcome};
+use super::driver::Link;
+use super::payload::{Behaviour, is_whole, number_of, question};
+use super::plan::{ProcessKind, Workload, one_of};
+use super::process::{Activity, Process, Stage, Task};
 
 const MILLI: u64 = 1_000_000;
 /// A question that is answered late is answered after so long.
@@ -54,14 +54,14 @@ struct Burst {
 
 impl Process {
     pub(super) fn hire(&mut self, now: u64) {
-        let Habits {
+        let Workload {
             callers, senders, ..
-        } = self.plan.habits;
+        } = self.plan.workload;
         let (callers, senders) = match self.trade {
-            Trade::Visitor => (0, 1),
+            ProcessKind::Visitor => (0, 1),
             _ => (callers, senders),
         };
-        if self.trade == Trade::Client {
+        if self.trade == ProcessKind::Client {
             self.hire_writers(now);
         }
         for caller in 0..callers {
@@ -86,7 +86,7 @@ impl Process {
     /// Bytes of the next message.
     pub(super) fn length(&mut self) -> u64 {
         let longest = match self.chance(2) {
-            true => self.plan.habits.bytes,
+            true => self.plan.workload.bytes,
             false => 100,
         };
         self.random.below(longest)
@@ -94,8 +94,8 @@ impl Process {
 
     /// What a sender sends at once. Few bursts are long, and few of these fill every window.
     fn burst(&mut self) -> Burst {
-        let Habits { bytes, burst, .. } = self.plan.habits;
-        if self.mood == Mood::Busy && self.chance(3) {
+        let Workload { bytes, burst, .. } = self.plan.workload;
+        if self.activity == Activity::Busy && self.chance(3) {
             return Burst {
                 left: (FLOOD_BYTES * 2 / bytes).min(2_000),
                 bytes: Some(bytes),
@@ -109,64 +109,64 @@ impl Process {
     }
 
     fn pause(&mut self) -> u64 {
-        let pause = match self.mood {
-            Mood::Busy => self.plan.habits.pause,
+        let pause = match self.activity {
+            Activity::Busy => self.plan.workload.pause,
             _ => 100 * MILLI,
         };
         self.random.below(2 * pause + 1)
     }
 
-    pub(super) fn ask(&mut self, book: &mut Book, caller: usize) {
-        if self.stage != Stage::Working || self.mood == Mood::Silent {
+    pub(super) fn ask(&mut self, checker: &mut Checker, caller: usize) {
+        if self.stage != Stage::Working || self.activity == Activity::Silent {
             return;
         }
         let dial = self.random.below(self.dials.len() as u64) as usize;
         let Some(link) = self.dials[dial].1 else {
-            return self.later(book.now, 50 * MILLI, Task::Ask(caller));
+            return self.later(checker.now, 50 * MILLI, Task::Ask(caller));
         };
-        let habits = self.plan.habits;
+        let workload = self.plan.workload;
         // Who gives up must be able to say so.
-        let may_hold = self.mood == Mood::Busy && habits.holds > 0 && !self.speaks_zeebe;
-        let is_held = may_hold && self.random.below(habits.holds) == 0;
-        let wish = match is_held {
-            true => Wish::After(HOLD_NANOS_MAX),
+        let may_hold = self.activity == Activity::Busy && workload.holds > 0 && !self.speaks_zeebe;
+        let is_held = may_hold && self.random.below(workload.holds) == 0;
+        let behaviour = match is_held {
+            true => Behaviour::After(HOLD_NANOS_MAX),
             false => {
-                let longest = match self.mood {
-                    Mood::Busy => habits.work,
+                let longest = match self.activity {
+                    Activity::Busy => workload.work,
                     _ => MILLI,
                 };
                 let nanos = 1 + self.random.below(longest);
                 one_of(
                     &mut self.random,
                     &[
-                        Wish::Now,
-                        Wish::After(nanos),
-                        Wish::After(nanos),
-                        Wish::Fail,
+                        Behaviour::Now,
+                        Behaviour::After(nanos),
+                        Behaviour::After(nanos),
+                        Behaviour::Fail,
                     ],
                 )
             }
         };
-        let timeout = self.chance(habits.deadlines).then(|| self.patience());
+        let timeout = self.chance(workload.deadlines).then(|| self.patience());
         let subject = one_of(&mut self.random, &["work", "work", "job", "ping"]);
         let bytes = self.length();
-        let number = book.ask(self.owner, self.place, timeout);
+        let number = checker.ask(self.owner, self.place, timeout);
         // A full window of Zeebe's protocol stops everything on its connection.
-        if subject == "ping" && self.desk.is_up(link) && !self.speaks_zeebe {
-            book.expect_soon(number, self.dials[dial].0);
+        if subject == "ping" && self.driver.is_up(link) && !self.speaks_zeebe {
+            checker.expect_soon(number, self.dials[dial].0);
         }
-        let payload = question(number, wish, bytes);
-        match self.desk.request(link, subject, &payload, timeout) {
+        let payload = question(number, behaviour, bytes);
+        match self.driver.request(link, subject, &payload, timeout) {
             Ok(token) => {
                 self.asked.insert(token, (Asker::Caller(caller), number));
-                if is_held || self.chance(habits.impatience) {
+                if is_held || self.chance(workload.impatience) {
                     let patience = self.patience();
-                    self.later(book.now, patience, Task::GiveUp(token));
+                    self.later(checker.now, patience, Task::GiveUp(token));
                 }
             }
             Err(_) => {
-                book.end(number, REFUSED);
-                self.go_on(book, Asker::Caller(caller));
+                checker.end(number, REFUSED);
+                self.go_on(checker, Asker::Caller(caller));
             }
         }
     }
@@ -178,27 +178,27 @@ impl Process {
     }
 
     /// What an asker does after its call.
-    fn go_on(&mut self, book: &Book, asker: Asker) {
+    fn go_on(&mut self, checker: &Checker, asker: Asker) {
         let pause = self.pause().max(MILLI / 10);
         match asker {
-            Asker::Caller(caller) => self.later(book.now, pause, Task::Ask(caller)),
-            Asker::Registration(dial) => self.later(book.now, pause, Task::Register(dial)),
+            Asker::Caller(caller) => self.later(checker.now, pause, Task::Ask(caller)),
+            Asker::Registration(dial) => self.later(checker.now, pause, Task::Register(dial)),
             Asker::Trial(_) => {}
         }
     }
 
-    pub(super) fn give_up(&mut self, book: &mut Book, token: u64) {
+    pub(super) fn give_up(&mut self, checker: &mut Checker, token: u64) {
         let Some((asker, number)) = self.asked.remove(&token) else {
             return;
         };
-        self.desk.withdraw(token);
-        book.end(number, Outcome::GivenUp);
-        self.go_on(book, asker);
+        self.driver.withdraw(token);
+        checker.end(number, Outcome::GivenUp);
+        self.go_on(checker, asker);
     }
 
     pub(super) fn ended(
         &mut self,
-        book: &mut Book,
+        checker: &mut Checker,
         token: u64,
         result: Result<Vec<u8>, (FaultCode, Retry)>,
     ) {
@@ -208,77 +208,77 @@ impl Process {
         let outcome = match result {
             Ok(answer) => {
                 if !is_whole(&answer) {
-                    book.accuse("answers", &format!("the answer to {number} is damaged"));
+                    checker.accuse("answers", &format!("the answer to {number} is damaged"));
                 }
                 Outcome::Answer(number_of(&answer))
             }
             Err((code, retry)) => Outcome::Error(code, retry),
         };
         if self.speaks_zeebe && matches!(outcome, Outcome::Answer(_)) {
-            book.mark("a call was answered in Zeebe's protocol");
+            checker.mark("a call was answered in Zeebe's protocol");
         }
         if let Asker::Trial(began) = asker {
-            self.judge(book, book.now - began, outcome);
+            self.judge(checker, checker.now - began, outcome);
         }
-        book.end(number, outcome);
-        self.go_on(book, asker);
+        checker.end(number, outcome);
+        self.go_on(checker, asker);
     }
 
     /// Asks the core's broker through the core's gateway.
-    pub(super) fn try_core(&mut self, book: &mut Book) {
-        let number = book.ask(self.owner, self.place, Some(TRIAL_NANOS_MAX));
+    pub(super) fn try_core(&mut self, checker: &mut Checker) {
+        let number = checker.ask(self.owner, self.place, Some(TRIAL_NANOS_MAX));
         let Some(link) = self.dials[0].1 else {
-            return book.accuse("recovery", "a client of the core has no gateway");
+            return checker.accuse("recovery", "a client of the core has no gateway");
         };
-        let payload = question(number, Wish::Now, 0);
+        let payload = question(number, Behaviour::Now, 0);
         let asked = self
-            .desk
+            .driver
             .request(link, "core", &payload, Some(TRIAL_NANOS_MAX));
         match asked {
             Ok(token) => {
-                let asker = Asker::Trial(book.now);
+                let asker = Asker::Trial(checker.now);
                 self.asked.insert(token, (asker, number));
             }
             Err(refusal) => {
-                book.accuse("recovery", &format!("a call of the core: {refusal:?}"));
+                checker.accuse("recovery", &format!("a call of the core: {refusal:?}"));
             }
         }
     }
 
-    fn judge(&self, book: &mut Book, took: u64, outcome: Outcome) {
+    fn judge(&self, checker: &mut Checker, took: u64, outcome: Outcome) {
         let is_late = took > TRIAL_NANOS_MAX / 2;
         if matches!(outcome, Outcome::Answer(_)) && !is_late {
-            return book.mark("the core has answered");
+            return checker.mark("the core has answered");
         }
         let text = format!(
             "a call of the core, from place {}, ended as {outcome:?} after {} ms",
             self.place,
             took / MILLI
         );
-        book.accuse("recovery", &text);
+        checker.accuse("recovery", &text);
     }
 
     /// Nobody asks any more, and who waits gives up.
-    pub(super) fn fall_silent(&mut self, book: &mut Book) {
-        self.mood = Mood::Silent;
+    pub(super) fn fall_silent(&mut self, checker: &mut Checker) {
+        self.activity = Activity::Silent;
         for token in self.asked.keys().copied().collect::<Vec<_>>() {
-            self.give_up(book, token);
+            self.give_up(checker, token);
         }
     }
 
     // One-way messages.
 
-    pub(super) fn send(&mut self, book: &mut Book, index: usize) {
-        if self.stage != Stage::Working || self.mood == Mood::Silent {
+    pub(super) fn send(&mut self, checker: &mut Checker, index: usize) {
+        if self.stage != Stage::Working || self.activity == Activity::Silent {
             return;
         }
         let Sender { dial, lane, .. } = self.senders[index];
-        let Some(link) = self.dials[dial].1.filter(|link| self.desk.is_up(*link)) else {
-            return self.later(book.now, 50 * MILLI, Task::Send(index));
+        let Some(link) = self.dials[dial].1.filter(|link| self.driver.is_up(*link)) else {
+            return self.later(checker.now, 50 * MILLI, Task::Send(index));
         };
         let lane = match lane.filter(|(known, _)| *known == link) {
             Some((_, lane)) => lane,
-            None => book.open_lane(self.owner, [self.place, self.dials[dial].0]),
+            None => checker.open_lane(self.owner, [self.place, self.dials[dial].0]),
         };
         self.senders[index].lane = Some((link, lane));
         let subject = format!("event-{index}");
@@ -289,11 +289,11 @@ impl Process {
                 Some(longest) => self.random.below(longest),
                 None => self.length(),
             };
-            let payload = message(lane, book.next_on(lane), bytes);
-            match self.desk.send(link, &subject, &payload) {
-                Ok(()) => book.sent(lane),
+            let payload = message(lane, checker.next_on(lane), bytes);
+            match self.driver.send(link, &subject, &payload) {
+                Ok(()) => checker.sent(lane),
                 Err(Refusal::WouldBlock) => {
-                    book.mark("a one-way message had to wait");
+                    checker.mark("a one-way message had to wait");
                     let sender = &mut self.senders[index];
                     (sender.rest, sender.is_waiting) = (Some(burst), true);
                     return;
@@ -302,25 +302,25 @@ impl Process {
             }
             burst.left -= 1;
         }
-        if self.trade == Trade::Visitor {
-            return self.leave(book.now);
+        if self.trade == ProcessKind::Visitor {
+            return self.leave(checker.now);
         }
-        if self.mood == Mood::Busy && self.random.below(200) == 0 {
-            book.mark("a peer was closed");
-            self.desk.close(link);
+        if self.activity == Activity::Busy && self.random.below(200) == 0 {
+            checker.mark("a peer was closed");
+            self.driver.close(link);
         }
         let pause = 50 * MILLI + self.pause();
-        self.later(book.now, pause, Task::Send(index));
+        self.later(checker.now, pause, Task::Send(index));
     }
 
     /// There is room again: who was refused tries.
-    pub(super) fn send_again(&mut self, book: &Book, link: Link) {
+    pub(super) fn send_again(&mut self, checker: &Checker, link: Link) {
         for index in 0..self.senders.len() {
             let sender = &mut self.senders[index];
             if sender.lane.is_some_and(|(known, _)| known == link)
                 && std::mem::take(&mut sender.is_waiting)
             {
-                self.later(book.now, 0, Task::Send(index));
+                self.later(checker.now, 0, Task::Send(index));
             }
         }
     }
@@ -328,26 +328,26 @@ impl Process {
     // Workers.
 
     /// Asks a gateway for jobs. The answer comes when there are no more.
-    pub(super) fn register(&mut self, book: &mut Book, dial: usize) {
+    pub(super) fn register(&mut self, checker: &mut Checker, dial: usize) {
         let link = self.dials[dial].1.filter(|_| self.stage == Stage::Working);
-        let Some(link) = link.filter(|_| self.mood != Mood::Silent) else {
+        let Some(link) = link.filter(|_| self.activity != Activity::Silent) else {
             return;
         };
         let asker = Asker::Registration(dial);
         if self.asked.values().any(|(known, _)| *known == asker) {
             return;
         }
-        let number = book.ask(self.owner, self.place, None);
-        let payload = question(number, Wish::After(HOLD_NANOS_MAX), 0);
-        match self.desk.request(link, "register", &payload, None) {
+        let number = checker.ask(self.owner, self.place, None);
+        let payload = question(number, Behaviour::After(HOLD_NANOS_MAX), 0);
+        match self.driver.request(link, "register", &payload, None) {
             Ok(token) => drop(self.asked.insert(token, (asker, number))),
-            Err(_) => book.end(number, REFUSED),
+            Err(_) => checker.end(number, REFUSED),
         }
     }
 }
 
 /// A one-way message: the number of its lane, then its own.
 fn message(lane: u64, number: u64, bytes: u64) -> Vec<u8> {
-    let rest = question(number, Wish::Now, bytes);
+    let rest = question(number, Behaviour::Now, bytes);
     [&lane.to_le_bytes()[..], &rest].concat()
 }

@@ -9,9 +9,9 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
 use super::lanes::{Lanes, Offered, REFUSALS_MAX};
-use super::{Asker, Calls, Place, Request};
-use crate::batch::{Batch, Notice};
-use crate::connections::Links;
+use super::{Caller, Calls, Place, Request};
+use crate::batch::{Batch, PeerEvent};
+use crate::connections::Connections;
 use crate::error::{Failure, FailureKind, Refusal};
 use crate::keys::{ConnectionKey, PeerKey};
 use crate::os::Os;
@@ -36,7 +36,7 @@ pub struct Forward<'a> {
 
 /// A one-way message that waits for credit. Its sender gets credit once it is forwarded.
 #[derive(Debug)]
-pub(super) struct Passed {
+pub(super) struct Forwarded {
     from: ConnectionKey,
     /// The sender's number of its subject.
     number: u16,
@@ -44,14 +44,14 @@ pub(super) struct Passed {
     metadata: Box<[u8]>,
 }
 
-impl Passed {
+impl Forwarded {
     fn bytes(&self) -> usize {
         self.body.len() + self.metadata.len()
     }
 
     /// Gives the sender its credit back.
-    fn release<O: Os>(&self, links: &mut Links<O>) {
-        release(links, self.from, self.number, self.bytes() as u64);
+    fn release<O: Os>(&self, connections: &mut Connections<O>) {
+        release(connections, self.from, self.number, self.bytes() as u64);
     }
 }
 
@@ -63,7 +63,7 @@ impl Calls {
     /// Those of a request; this one is still unanswered then.
     pub(crate) fn forward<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &Nodes<O>,
         peers: &Peers,
         forward: Forward<'_>,
@@ -71,9 +71,16 @@ impl Calls {
         deadline: Option<Time>,
     ) -> Result<(), Refusal> {
         let from = forward.from;
-        let codec = links.get(from).and_then(|link| link.codec.as_ref());
+        let codec = connections.get(from).and_then(|link| link.codec.as_ref());
         if !codec.is_some_and(|codec| codec.is_awaited(id)) {
-            fault(links, from, id, FaultCode::Cancelled, Retry::NotStarted, "");
+            fault(
+                connections,
+                from,
+                id,
+                FaultCode::Cancelled,
+                Retry::NotStarted,
+                "",
+            );
             return Ok(());
         }
         let request = Request {
@@ -82,8 +89,8 @@ impl Calls {
             metadata: forward.metadata,
             deadline,
         };
-        let asker = Asker::Peer(from, id);
-        let call = self.ask(links, nodes, peers, forward.to, request, asker)?;
+        let asker = Caller::Peer(from, id);
+        let call = self.ask(connections, nodes, peers, forward.to, request, asker)?;
         self.passed.entry(from).or_default().insert(id, call);
         Ok(())
     }
@@ -95,7 +102,7 @@ impl Calls {
     /// Those of a one-way message but `WouldBlock`; the credit is still to be released then.
     pub(crate) fn forward_send<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         peers: &Peers,
         forward: Forward<'_>,
         number: u16,
@@ -104,17 +111,17 @@ impl Calls {
         let (body, metadata) = (forward.body, forward.metadata);
         let queue = self.waiting.get(&to);
         if !queue.is_some_and(|queue| queue.messages.has(subject)) {
-            match peers.send(links, to, subject, body.clone(), metadata) {
+            match peers.send(connections, to, subject, body.clone(), metadata) {
                 Err(Refusal::WouldBlock) => {}
                 Ok(()) => {
                     let bytes = body.as_slice().len() + metadata.len();
-                    release(links, from, number, bytes as u64);
+                    release(connections, from, number, bytes as u64);
                     return Ok(());
                 }
                 Err(refusal) => return Err(refusal),
             }
         }
-        let message = Passed {
+        let message = Forwarded {
             from,
             number,
             body: body.into_bytes(),
@@ -141,27 +148,27 @@ impl Calls {
             .values()
             .flat_map(|queue| queue.messages.iter());
         let own = messages.filter(|message| message.from == from);
-        calls.sum::<usize>() + own.map(Passed::bytes).sum::<usize>()
+        calls.sum::<usize>() + own.map(Forwarded::bytes).sum::<usize>()
     }
 
     /// Sends the one-way messages that wait for room at a peer, as far as there is some. Returns whether
     /// some had no turn.
     pub(super) fn pass_waiting<O: Os>(
         &self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         peers: &Peers,
         to: PeerKey,
-        messages: &mut Lanes<Passed>,
+        messages: &mut Lanes<Forwarded>,
     ) -> bool {
         let mut refusals = REFUSALS_MAX;
         messages.offer(&mut refusals, |subject, message| {
             let body = Body::Owned(message.body.clone());
-            let sent = peers.send(links, to, subject, body, &message.metadata);
+            let sent = peers.send(connections, to, subject, body, &message.metadata);
             if matches!(sent, Err(Refusal::WouldBlock | Refusal::NoPeer)) {
                 return Offered::Refused;
             }
-            message.release(links);
+            message.release(connections);
             if let Err(refusal) = sent {
                 let text = format!("the next hop refused it: {refusal:?}");
                 let node = peers.get(to).map_or(u32::MAX, |peer| peer.node);
@@ -176,16 +183,16 @@ impl Calls {
     /// A peer is gone for good: what was to be passed on to it is lost, which is counted and told.
     pub(super) fn lose<O: Os>(
         &self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         node: u32,
         to: PeerKey,
-        messages: Lanes<Passed>,
+        messages: Lanes<Forwarded>,
         failure: &Failure,
     ) {
         for (subject, lane) in messages.into_lanes() {
             tell_undelivered(nodes, node, to, &subject, lane.len() as u64, failure);
-            lane.iter().for_each(|message| message.release(links));
+            lane.iter().for_each(|message| message.release(connections));
         }
     }
 
@@ -193,7 +200,7 @@ impl Calls {
     /// caller's slot. Returns whether the request was passed on.
     pub(super) fn cancel_passed<O: Os>(
         &mut self,
-        links: &mut Links<O>,
+        connections: &mut Connections<O>,
         connection: ConnectionKey,
         id: u64,
     ) -> bool {
@@ -202,21 +209,21 @@ impl Calls {
             return false;
         };
         let deadline = self.get(key).and_then(|call| call.deadline);
-        self.cancel(links, key);
+        self.cancel(connections, key);
         // The caller's own clock may be behind: then it still waits, and is told why.
-        let is_late = deadline.is_some_and(|deadline| deadline <= links.reactor.now());
+        let is_late = deadline.is_some_and(|deadline| deadline <= connections.reactor.now());
         let (code, text) = match is_late {
             true => (FaultCode::DeadlineExceeded, LATE),
             false => (FaultCode::Cancelled, ""),
         };
-        fault(links, connection, id, code, Retry::Unknown, text);
+        fault(connections, connection, id, code, Retry::Unknown, text);
         true
     }
 }
 
 /// Gives the answer of a call to who asked.
 pub(super) fn pass_back<O: Os>(
-    links: &mut Links<O>,
+    connections: &mut Connections<O>,
     to: ConnectionKey,
     id: u64,
     event: &Event,
@@ -228,20 +235,20 @@ pub(super) fn pass_back<O: Os>(
                 Payload::Span { .. } => Body::Borrowed(batch.bytes(payload)),
                 Payload::Whole(bytes) => Body::Owned(Bytes::copy_from_slice(bytes)),
             };
-            let replied = links.command(to, |codec, _| codec.reply(id, body));
+            let replied = connections.command(to, |codec, _| codec.reply(id, body));
             if let Err(Refusal::Oversize { limit }) = replied {
                 let text = format!("the reply is longer than the {limit} bytes the caller accepts");
-                fault(links, to, id, FaultCode::Limit, Retry::Failed, &text);
+                fault(connections, to, id, FaultCode::Limit, Retry::Failed, &text);
             }
         }
         Event::Fault {
             code, retry, text, ..
         } => {
             let text = String::from_utf8_lossy(batch.bytes(text));
-            fault(links, to, id, *code, *retry, &text);
+            fault(connections, to, id, *code, *retry, &text);
         }
         _ => fault(
-            links,
+            connections,
             to,
             id,
             FaultCode::DeadlineExceeded,
@@ -253,19 +260,19 @@ pub(super) fn pass_back<O: Os>(
 
 /// Answers with a fault. The caller may be gone by now: then nobody waits for it.
 pub(super) fn fault<O: Os>(
-    links: &mut Links<O>,
+    connections: &mut Connections<O>,
     to: ConnectionKey,
     id: u64,
     code: FaultCode,
     retry: Retry,
     text: &str,
 ) {
-    let _ = links.command(to, |codec, _| codec.fault(id, code, retry, text));
+    let _ = connections.command(to, |codec, _| codec.fault(id, code, retry, text));
 }
 
-fn release<O: Os>(links: &mut Links<O>, from: ConnectionKey, number: u16, bytes: u64) {
+fn release<O: Os>(connections: &mut Connections<O>, from: ConnectionKey, number: u16, bytes: u64) {
     // A sender that is gone needs no credit.
-    let _ = links.command(from, |codec, _| {
+    let _ = connections.command(from, |codec, _| {
         codec.release_subject(number, 1, bytes);
         Ok(())
     });
@@ -282,7 +289,7 @@ fn tell_undelivered<O: Os>(
     if let Some(node) = nodes.get_mut(node) {
         node.counters.undelivered += count;
     }
-    let notice = Notice::Undelivered {
+    let notice = PeerEvent::Undelivered {
         subject: subject.to_owned(),
         count,
         error: failure.clone(),

@@ -16,7 +16,7 @@ struct Partial {
 
 /// The liveness state of the peer.
 #[derive(Debug)]
-pub(super) struct Pulse {
+pub(super) struct Liveness {
     pace: Pace,
     /// When the handshake must have come; `None` once it has.
     handshake_by: Option<Time>,
@@ -29,7 +29,7 @@ pub(super) struct Pulse {
     ended: bool,
 }
 
-impl Pulse {
+impl Liveness {
     pub(super) fn new(limits: &Limits, now: Time) -> Self {
         let pace = Pace {
             grace_ms: limits.assembly_grace_ms,

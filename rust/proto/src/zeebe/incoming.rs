@@ -44,7 +44,7 @@ impl Load {
 
 /// The table of incoming requests.
 #[derive(Debug, Default)]
-pub(super) struct Served {
+pub(super) struct Incoming {
     slots: Vec<Entry>,
     free: Vec<u16>,
     counter: u64,
@@ -60,7 +60,7 @@ pub(super) struct Served {
     undecided: Load,
 }
 
-impl Served {
+impl Incoming {
     /// The requests given out before are decided: new input begins.
     pub(super) fn decide(&mut self) {
         self.undecided = Load::default();
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn w_80_a_place_is_free_when_its_answer_has_left() {
-        let mut served = Served::default();
+        let mut served = Incoming::default();
         let (one, two) = (served.begin(7, 1, 10), served.begin(7, 2, 10));
         assert!(!served.fits(0, NARROW, WIDE));
         assert_eq!(
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn w_80_bytes_of_requests_at_their_limit() {
-        let mut served = Served::default();
+        let mut served = Incoming::default();
         assert!(served.fits(101, NARROW, WIDE));
         served.begin(1, 1, 60);
         for (bytes, fits) in [(39, true), (40, true), (41, false)] {
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn w_80_bytes_of_answers_count_until_they_have_left() {
-        let mut served = Served::default();
+        let mut served = Incoming::default();
         let id = served.begin(1, 1, 60);
         served.answer(id, 200, 90);
         assert!(served.fits(10, NARROW, WIDE) && !served.fits(11, NARROW, WIDE));
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn w_81_a_message_taken_as_one_way_waits_to_be_consumed() {
-        let mut served = Served::default();
+        let mut served = Incoming::default();
         for wire in 0..2 {
             let id = served.begin(wire, 1, 10);
             assert!(served.take_as_send(id) && !served.take_as_send(id));
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn what_may_yet_be_one_way_counts_as_it() {
-        let mut served = Served::default();
+        let mut served = Incoming::default();
         for wire in 0..2 {
             served.begin(wire, 1, 10);
         }

@@ -1,5 +1,5 @@
-//! The door for a codec of another crate: what it must do to stand behind the same events and
-//! commands as those of this one. A guest only answers: its peers have dialled.
+//! The interface for a server-side codec of another crate, such as gRPC. It has the same events and
+//! commands as the built-in codecs.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,9 +12,8 @@ use crate::statistics::Statistics;
 use crate::table::State;
 use crate::time::Time;
 
-pub(crate) const ONLY_ANSWERS: SendError = SendError::Unsupported(
-    "a peer that has dialled with this protocol is answered and cannot be asked",
-);
+pub(crate) const SERVER_ONLY: SendError =
+    SendError::Unsupported("a client of this protocol cannot be called: it only receives replies");
 
 /// What only a guest's responses carry.
 #[derive(Clone, Copy, Debug)]
@@ -34,17 +33,17 @@ pub enum CallOption<'a> {
     OkMessage(&'a str),
 }
 
-/// Makes the connections of one guest. All listeners of a node share it.
-pub trait Host: fmt::Debug + Send + Sync {
+/// Creates the connections of one external codec. All listeners of a node share it.
+pub trait CodecFactory: fmt::Debug + Send + Sync {
     /// How every connection of this protocol begins.
     fn preface(&self) -> &'static [u8];
 
     /// An accepted connection over bytes that begin `now`.
-    fn accept(self: Arc<Self>, settings: Arc<Settings>, now: Time) -> Box<dyn Guest>;
+    fn accept(self: Arc<Self>, settings: Arc<Settings>, now: Time) -> Box<dyn ExternalCodec>;
 }
 
-/// One connection, driven like [`crate::Connection`]: mutate, drain, wait.
-pub trait Guest: fmt::Debug + Send {
+/// One connection of an external codec, driven like [`crate::Connection`].
+pub trait ExternalCodec: fmt::Debug + Send {
     /// Takes bytes, as [`crate::Connection::handle_input`] does.
     fn handle_input(
         &mut self,
@@ -143,33 +142,33 @@ pub trait Guest: fmt::Debug + Send {
     /// The application waits for the next message of a stream.
     fn await_stream(&mut self, id: u64);
 
-    /// Guests confirm nothing.
+    /// External codecs confirm nothing.
     fn unconfirmed(&self) -> u64 {
         0
     }
 
-    /// Guests ask nothing.
+    /// External codecs send no requests.
     fn outstanding(&self) -> usize {
         0
     }
 
-    /// Guests ask nothing.
+    /// External codecs send no requests.
     fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {
         Vec::new()
     }
 
-    /// Guests ask nothing.
+    /// External codecs send no requests.
     fn find_token(&self, _token: u64) -> Option<u64> {
         None
     }
 
-    /// Guests ask nothing.
+    /// External codecs send no requests.
     fn cancel(&mut self, _now: Time, _id: u64) -> Option<u64> {
         None
     }
 
-    /// Guests ask nothing.
+    /// External codecs send no requests.
     fn subject(&mut self, _name: &str) -> Result<u16, SendError> {
-        Err(ONLY_ANSWERS)
+        Err(SERVER_ONLY)
     }
 }

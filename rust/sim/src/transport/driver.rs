@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ztransport_engine::{
     Batch, CallKey, ConnectionKey, Engine, EngineSettings, Failure, FailureKind, NodeKey,
-    NodeSettings, Notice, PeerKey, Poll, Value,
+    NodeSettings, PeerEvent, PeerKey, Poll, Value,
 };
 use ztransport_proto::event::{Event, Payload};
 use ztransport_proto::fault::{FaultCode, Retry};
@@ -48,7 +48,7 @@ impl Ord for Asked {
 
 /// An event for the application.
 #[derive(Debug)]
-pub(super) enum News {
+pub(super) enum AppEvent {
     /// A peer was accepted, or a dialled one is up.
     Up(Link),
     /// A peer is gone for good.
@@ -78,7 +78,7 @@ pub(super) enum News {
     /// Messages that were passed on are lost, and the engine says so.
     Undelivered,
     /// Something about a stream.
-    Stream(Asked, StreamNews),
+    Stream(Asked, StreamEvent),
     /// A call has ended.
     Ended(u64, Result<Vec<u8>, (FaultCode, Retry)>),
     /// A node has nothing in flight any more.
@@ -87,7 +87,7 @@ pub(super) enum News {
 
 /// An event for a stream's owner.
 #[derive(Debug)]
-pub(super) enum StreamNews {
+pub(super) enum StreamEvent {
     Opened(Vec<u8>),
     Data(Vec<u8>),
     End,
@@ -113,7 +113,7 @@ pub(super) struct Held {
 }
 
 /// An engine and the binding's state for it.
-pub(super) struct Desk {
+pub(super) struct Driver {
     pub(super) engine: Engine<Machine>,
     pub(super) batch: Batch,
     /// Subjects by connection and number.
@@ -135,10 +135,10 @@ pub(super) struct Desk {
     pub(super) offence: Option<String>,
 }
 
-impl Desk {
-    pub(super) fn new(machine: Machine) -> Desk {
+impl Driver {
+    pub(super) fn new(machine: Machine) -> Driver {
         let engine = Engine::on(machine, EngineSettings::default());
-        Desk {
+        Driver {
             engine: engine.expect("a simulated machine has a clock"),
             batch: Batch::new(),
             subjects: BTreeMap::new(),
@@ -161,7 +161,7 @@ impl Desk {
     }
 
     /// The next thing to tell the application; none when the turn is over. `true`: there is more.
-    pub(super) fn poll(&mut self, news: &mut Vec<News>) -> Poll {
+    pub(super) fn poll(&mut self, news: &mut Vec<AppEvent>) -> Poll {
         let mut batch = std::mem::take(&mut self.batch);
         let polled = self.engine.poll(&mut batch);
         let polled = polled.expect("the simulated poller does not fail");
@@ -180,52 +180,58 @@ impl Desk {
         polled
     }
 
-    fn notice(&mut self, peer: PeerKey, node: NodeKey, notice: Notice, news: &mut Vec<News>) {
-        if !matches!(notice, Notice::Room | Notice::Failed { .. }) {
+    fn notice(
+        &mut self,
+        peer: PeerKey,
+        node: NodeKey,
+        notice: PeerEvent,
+        news: &mut Vec<AppEvent>,
+    ) {
+        if !matches!(notice, PeerEvent::Room | PeerEvent::Failed { .. }) {
             self.diary.push(format!("{peer:?}: {notice:?}"));
         }
         match notice {
-            Notice::Accepted => {
+            PeerEvent::Accepted => {
                 let link = self.hold(peer);
                 self.links[link].is_up = true;
-                news.push(News::Up(link));
+                news.push(AppEvent::Up(link));
             }
-            Notice::Up => {
+            PeerEvent::Up => {
                 if let Some(link) = self.link_of(peer) {
                     self.links[link].is_up = true;
-                    news.extend([News::Up(link), News::Room(link)]);
+                    news.extend([AppEvent::Up(link), AppEvent::Room(link)]);
                 }
             }
-            Notice::Ended { connection, .. } => {
+            PeerEvent::Ended { connection, .. } => {
                 self.end(connection, news);
-                news.push(News::Closed);
+                news.push(AppEvent::Closed);
             }
-            Notice::Room => news.extend(self.link_of(peer).map(News::Room)),
-            Notice::ConnectFailed { value, .. } => self.lose(peer, value, news),
-            Notice::Down { gone: None, .. } => {
+            PeerEvent::Room => news.extend(self.link_of(peer).map(AppEvent::Room)),
+            PeerEvent::ConnectFailed { value, .. } => self.lose(peer, value, news),
+            PeerEvent::Down { gone: None, .. } => {
                 if let Some(link) = self.link_of(peer) {
                     self.links[link].is_up = false;
-                    news.push(News::Room(link));
+                    news.push(AppEvent::Room(link));
                 }
             }
-            Notice::Down {
+            PeerEvent::Down {
                 gone: Some(value), ..
             } => self.lose(peer, value, news),
-            Notice::Failed {
+            PeerEvent::Failed {
                 token,
                 retry,
                 error,
             } => self.complete(token, Err((code_of(&error), retry)), news),
-            Notice::Refused { error } if matches!(error.kind(), FailureKind::Tls(_)) => {
-                news.push(News::Refused);
+            PeerEvent::Refused { error } if matches!(error.kind(), FailureKind::Tls(_)) => {
+                news.push(AppEvent::Refused);
             }
-            Notice::Undelivered { .. } => news.push(News::Undelivered),
-            Notice::Drained => news.push(News::Drained(node)),
+            PeerEvent::Undelivered { .. } => news.push(AppEvent::Undelivered),
+            PeerEvent::Drained => news.push(AppEvent::Drained(node)),
             _ => {}
         }
     }
 
-    fn event(&mut self, batch: &Batch, event: Event, news: &mut Vec<News>) {
+    fn event(&mut self, batch: &Batch, event: Event, news: &mut Vec<AppEvent>) {
         match event {
             Event::Reply { token, payload } => {
                 self.complete(token, Ok(batch.bytes(&payload).to_vec()), news);
@@ -256,7 +262,7 @@ impl Desk {
                 let asked = self.name(batch.connection, id);
                 self.running.insert((batch.connection, id), asked);
                 self.holdings.add(asked, payload.len() as u64);
-                news.push(News::Request {
+                news.push(AppEvent::Request {
                     asked,
                     link,
                     subject,
@@ -266,7 +272,7 @@ impl Desk {
             }
             Event::Cancelled { id } => {
                 let cancelled = self.running.remove(&(batch.connection, id));
-                news.extend(cancelled.map(News::Cancelled));
+                news.extend(cancelled.map(AppEvent::Cancelled));
             }
             Event::Send {
                 subject: number,
@@ -279,13 +285,13 @@ impl Desk {
                 news.push(message(batch, subject, number, &payload));
             }
             Event::Room { .. } | Event::RequestRoom => {
-                news.extend(self.link_of(batch.peer).map(News::Room));
+                news.extend(self.link_of(batch.peer).map(AppEvent::Room));
             }
             other => self.stream_event(batch, other, news),
         }
     }
 
-    fn stream_event(&mut self, batch: &Batch, event: Event, news: &mut Vec<News>) {
+    fn stream_event(&mut self, batch: &Batch, event: Event, news: &mut Vec<AppEvent>) {
         let (id, said) = match event {
             Event::StreamOpened {
                 id,
@@ -298,31 +304,31 @@ impl Desk {
                 }
                 let stream = self.name(batch.connection, id);
                 self.streams.insert((batch.connection, id), stream);
-                (id, StreamNews::Opened(batch.bytes(&payload).to_vec()))
+                (id, StreamEvent::Opened(batch.bytes(&payload).to_vec()))
             }
             Event::StreamData { id, payload } => {
-                (id, StreamNews::Data(batch.bytes(&payload).to_vec()))
+                (id, StreamEvent::Data(batch.bytes(&payload).to_vec()))
             }
-            Event::StreamEnd { id } => (id, StreamNews::End),
-            Event::StreamRoom { id } => (id, StreamNews::Room),
-            Event::StreamAcknowledged { id, count } => (id, StreamNews::Acknowledged(count)),
-            Event::StreamReset { id, code, .. } => (id, StreamNews::Reset(code)),
-            Event::StreamClosed { id } => (id, StreamNews::Closed),
+            Event::StreamEnd { id } => (id, StreamEvent::End),
+            Event::StreamRoom { id } => (id, StreamEvent::Room),
+            Event::StreamAcknowledged { id, count } => (id, StreamEvent::Acknowledged(count)),
+            Event::StreamReset { id, code, .. } => (id, StreamEvent::Reset(code)),
+            Event::StreamClosed { id } => (id, StreamEvent::Closed),
             _ => return,
         };
         let place = (batch.connection, id);
         let found = match said {
-            StreamNews::Reset(_) | StreamNews::Closed => self.streams.remove(&place),
+            StreamEvent::Reset(_) | StreamEvent::Closed => self.streams.remove(&place),
             _ => self.streams.get(&place).copied(),
         };
         if let Some(stream) = found {
             match &said {
-                StreamNews::Data(payload) => self.holdings.add(stream, payload.len() as u64),
-                StreamNews::Reset(_) | StreamNews::Closed => self.holdings.drop_all(stream),
+                StreamEvent::Data(payload) => self.holdings.add(stream, payload.len() as u64),
+                StreamEvent::Reset(_) | StreamEvent::Closed => self.holdings.drop_all(stream),
                 _ => {}
             }
         }
-        news.extend(found.map(|stream| News::Stream(stream, said)));
+        news.extend(found.map(|stream| AppEvent::Stream(stream, said)));
     }
 
     pub(super) fn name(&mut self, connection: ConnectionKey, id: u64) -> Asked {
@@ -359,16 +365,16 @@ impl Desk {
     }
 
     /// A connection has ended, and what came by it.
-    fn end(&mut self, connection: ConnectionKey, news: &mut Vec<News>) {
+    fn end(&mut self, connection: ConnectionKey, news: &mut Vec<AppEvent>) {
         self.subjects.remove(&connection);
         for stream in take_all(&mut self.streams, connection) {
             self.holdings.drop_all(stream);
-            news.push(News::Stream(
+            news.push(AppEvent::Stream(
                 stream,
-                StreamNews::Reset(FaultCode::Unavailable),
+                StreamEvent::Reset(FaultCode::Unavailable),
             ));
         }
-        news.extend(take_all(&mut self.running, connection).map(News::Cancelled));
+        news.extend(take_all(&mut self.running, connection).map(AppEvent::Cancelled));
     }
 
     /// Bytes that each connection has brought and that this process still holds.
@@ -380,24 +386,24 @@ impl Desk {
     }
 
     /// A peer is gone for good, and what was kept with it comes back.
-    fn lose(&mut self, peer: PeerKey, mut value: Value, news: &mut Vec<News>) {
+    fn lose(&mut self, peer: PeerKey, mut value: Value, news: &mut Vec<AppEvent>) {
         let Some(link) = value.take::<Link>() else {
             let offence = format!("what was kept with {peer:?} did not come back");
             self.offence.get_or_insert(offence);
             return;
         };
         (self.links[link].is_up, self.links[link].is_gone) = (false, true);
-        news.push(News::Gone(link));
+        news.push(AppEvent::Gone(link));
     }
 
     fn complete(
         &mut self,
         token: u64,
         result: Result<Vec<u8>, (FaultCode, Retry)>,
-        news: &mut Vec<News>,
+        news: &mut Vec<AppEvent>,
     ) {
         if self.calls.remove(&token).is_some() {
-            news.push(News::Ended(token, result));
+            news.push(AppEvent::Ended(token, result));
         } else if self.withdrawn.contains(&token) || token == 0 || token > self.token {
             let offence = format!("token {token} was withdrawn and ends as {result:?}");
             self.offence.get_or_insert(offence);
@@ -405,8 +411,8 @@ impl Desk {
     }
 }
 
-fn message(batch: &Batch, subject: String, number: u16, payload: &Payload) -> News {
-    News::Message {
+fn message(batch: &Batch, subject: String, number: u16, payload: &Payload) -> AppEvent {
+    AppEvent::Message {
         subject,
         payload: batch.bytes(payload).to_vec(),
         place: Place {
