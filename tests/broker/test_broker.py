@@ -255,7 +255,7 @@ async def test_a_subscriber_without_credit_is_cut_off_and_the_others_go_on() -> 
             await roles.offset_of(stream)
             await roles.publish(fast, b"jobs", messages)
             assert await roles.take(stream, 200) == messages
-            with pytest.raises(zt.Overloaded, match="took nothing for 0 s"):
+            with pytest.raises(zt.Overloaded, match="acknowledged nothing for 0 s"):
                 await roles.drained(stuck)
             stream.finish()
             await roles.drained(stream)
@@ -323,7 +323,7 @@ def test_a_subscriber_is_cut_off_when_its_time_is_over_and_not_before() -> None:
             while taken < 64 + 4:
                 taken += len(await batches.__anext__())
             clock.jump(5.001)
-            with pytest.raises(zt.Overloaded, match="took nothing for 5 s"):
+            with pytest.raises(zt.Overloaded, match="acknowledged nothing for 5 s"):
                 await batches.__anext__()
 
     trio.run(main, clock=clock)

@@ -65,7 +65,7 @@ async def test_a_stopping_broker_says_what_it_takes_with_it() -> None:
         process.terminate()
         assert await process.wait() == 0
         assert process.stderr is not None
-        assert b"nobody took 2 messages" in await process.stderr.receive_some()
+        assert b"2 undelivered messages are lost" in await process.stderr.receive_some()
 
 
 def leaf_options(authority: certs.Authority, directory: Path) -> tuple[str, ...]:
