@@ -1,7 +1,7 @@
 //! One call: its two halves, and who is working on it.
 
 use std::sync::Arc;
-use std::task::{Wake, Waker};
+use std::task::Waker;
 
 use ztransport_proto::event::Metadata;
 use ztransport_proto::time::Time;
@@ -71,18 +71,6 @@ impl Backlog {
     }
 }
 
-/// Notes the call that `h2` has an update for.
-struct Notifier {
-    id: u32,
-    woken: Arc<Woken>,
-}
-
-impl Wake for Notifier {
-    fn wake(self: Arc<Self>) {
-        self.woken.note(self.id);
-    }
-}
-
 impl Call {
     pub(crate) fn new(method: Method, request: Request, response: Response, now: Time) -> Self {
         Self {
@@ -106,11 +94,7 @@ impl Call {
 
     /// Wakes the connection for this call. One that is answered at once never needs it.
     pub(crate) fn waker(&mut self, id: u32, woken: &Arc<Woken>) -> Waker {
-        let notifier = || {
-            let woken = Arc::clone(woken);
-            Waker::from(Arc::new(Notifier { id, woken }))
-        };
-        self.waker.get_or_insert_with(notifier).clone()
+        self.waker.get_or_insert_with(|| woken.waker(id)).clone()
     }
 
     pub(crate) fn name(&self) -> &str {

@@ -8,9 +8,10 @@
 // Import order: a module may name only modules before its own.
 //
 //   limits, status, metadata, message, pipe, hpack, frames, names, flow_control, counters, server,
-//   request, response, call, connection (admit, guard and guest add methods to its type)
+//   request, response, call, connection (admit, guard and guest add methods to its type), client
 mod admit;
 mod call;
+pub mod client;
 mod connection;
 mod counters;
 mod flow_control;

@@ -3,7 +3,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Wake, Waker};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -43,12 +43,25 @@ impl Woken {
         self.ids().push(id);
     }
 
+    /// A waker that notes this call.
+    pub(crate) fn waker(self: &Arc<Self>, id: u32) -> Waker {
+        Arc::new(CallWaker(id, Arc::clone(self))).into()
+    }
+
     pub(crate) fn take(&self) -> Vec<u32> {
         std::mem::take(&mut self.ids())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.ids().is_empty()
+    }
+}
+
+struct CallWaker(u32, Arc<Woken>);
+
+impl Wake for CallWaker {
+    fn wake(self: Arc<Self>) {
+        self.1.note(self.0);
     }
 }
 

@@ -13,6 +13,7 @@ mod built;
 mod cluster;
 mod convert;
 mod dispatch;
+mod edge;
 mod engine;
 mod errors;
 mod handlers;
@@ -44,6 +45,10 @@ mod _ztransport {
     use crate::cluster::zeebe_members::ZeebeMembers;
     #[pymodule_export]
     use crate::cluster::zeebe_members::decode_broker_info;
+    #[pymodule_export]
+    use crate::edge::GrpcClient;
+    #[pymodule_export]
+    use crate::edge::TlsFilter;
     #[pymodule_export]
     use crate::errors::grpc_status;
     #[pymodule_export]

@@ -13,6 +13,9 @@ pub const ALPN_PROTOCOL: &[u8] = b"zt/1";
 /// The name of HTTP/2 (RFC 9113 section 3.2).
 pub const ALPN_HTTP2: &[u8] = b"h2";
 
+/// The name of HTTP/1.1 (RFC 7301 section 6).
+pub(crate) const ALPN_HTTP1: &[u8] = b"http/1.1";
+
 /// Largest certificate, key or trust source accepted, in bytes. A full public CA bundle is a
 /// quarter of this.
 pub const SOURCE_BYTES_MAX: usize = 1 << 20;
@@ -132,11 +135,15 @@ pub enum Alpn {
     OrHttp2,
     /// A listener takes dialers that offer `zt/1`, `h2` or nothing.
     Any,
+    /// A dialer offers `h2` alone. The HTTP/2 preface shows whether the listener speaks it.
+    Http2,
+    /// A listener accepts dialers that offer `http/1.1` or nothing, and no others.
+    Http1,
 }
 
 impl Alpn {
     pub(crate) fn may_be_absent(self) -> bool {
-        matches!(self, Self::MayBeAbsent | Self::Any)
+        matches!(self, Self::MayBeAbsent | Self::Any | Self::Http1)
     }
 
     pub(crate) fn takes_http2(self) -> bool {

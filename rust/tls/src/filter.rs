@@ -84,11 +84,14 @@ impl Filter {
     pub fn dial_with(material: &Arc<Material>, host: &str, alpn: Alpn) -> Result<Self, Error> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| Error::configuration(host, "is neither a DNS name nor an IP address"))?;
-        let config = match alpn.may_be_absent() {
-            false => &material.client,
-            true => &material.client_without_alpn,
+        let mut config = match alpn.may_be_absent() {
+            false => material.client.clone(),
+            true => material.client_without_alpn.clone(),
         };
-        let connection = ClientConnection::new(config.clone(), name)?;
+        if alpn == Alpn::Http2 {
+            Arc::make_mut(&mut config).alpn_protocols = vec![ALPN_HTTP2.to_vec()];
+        }
+        let connection = ClientConnection::new(config, name)?;
         let mut filter = Self::new(material, alpn, Stage::Refused);
         filter.open(connection.into())?;
         Ok(filter)

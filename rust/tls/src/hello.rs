@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rustls::server::{Accepted, AcceptedAlert, Acceptor, ClientHello};
 use rustls::{CipherSuite, Connection, ServerConfig};
 
-use crate::config::{ALPN_HTTP2, ALPN_PROTOCOL, Alpn};
+use crate::config::{ALPN_HTTP1, ALPN_HTTP2, ALPN_PROTOCOL, Alpn};
 use crate::error::{Error, ErrorKind};
 use crate::material::Material;
 
@@ -73,6 +73,9 @@ pub(crate) fn answer(
             .alpn_protocols
             .push(ALPN_HTTP2.to_vec());
     }
+    if alpn == Alpn::Http1 {
+        Arc::make_mut(&mut config).alpn_protocols = vec![ALPN_HTTP1.to_vec()];
+    }
     match accepted.into_connection(config) {
         Ok(connection) => Ok(Some(connection.into())),
         Err((error, alert)) => Err(Refusal::from_rustls(error, alert)),
@@ -87,7 +90,10 @@ fn server_config(material: &Material) -> Result<Arc<ServerConfig>, Refusal> {
 }
 
 fn check_alpn(accepted: &Accepted, may_be_absent: bool, alpn: Alpn) -> Result<(), Refusal> {
-    let is_ours = |offer| offer == ALPN_PROTOCOL || alpn.takes_http2() && offer == ALPN_HTTP2;
+    let is_ours = |offer| match alpn {
+        Alpn::Http1 => offer == ALPN_HTTP1,
+        _ => offer == ALPN_PROTOCOL || alpn.takes_http2() && offer == ALPN_HTTP2,
+    };
     let hello = accepted.client_hello();
     let is_acceptable = match hello.alpn() {
         // Its version is refused next, which tells more than its ALPN.
