@@ -255,7 +255,7 @@ def _source(name: str, given: PEM | PathLike[str]) -> bytes | str | PathLike[str
     return found
 
 
-def read_password(given: Password | None) -> bytes | None:
+def read_password(given: Password | None, name: str = "private_key_password") -> bytes | None:
     """Find the password where ``given`` says it is."""
     if callable(given):
         given = given()
@@ -264,9 +264,9 @@ def read_password(given: Password | None) -> bytes | None:
     if (path := _password_file(given)) is not None:
         return _first_line(path)
     if not isinstance(given, str):
-        raise ConfigurationError("private_key_password is a string, bytes, a path or a function")
+        raise ConfigurationError(f"{name} is a string, bytes, a path or a function")
     if given.startswith("env:"):
-        return _variable(given.removeprefix("env:"))
+        return _variable(name, given.removeprefix("env:"))
     return given.encode()
 
 
@@ -276,11 +276,9 @@ def _password_file(given: Password | None) -> Path | None:
     return Path(given) if isinstance(given, os.PathLike) else None
 
 
-def _variable(name: str) -> bytes:
+def _variable(option: str, name: str) -> bytes:
     if (value := os.environb.get(name.encode())) is None:
-        raise ConfigurationError(
-            f"private_key_password: the environment variable {name} is not set"
-        )
+        raise ConfigurationError(f"{option}: the environment variable {name} is not set")
     return value.rstrip(b"\r\n")
 
 

@@ -6,12 +6,9 @@ Blank lines and comments, which start with ``#``, are ignored and kept.
 
 from __future__ import annotations
 
-import fcntl
 import logging
-import os
 import re
 import sys
-import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -20,6 +17,7 @@ import typer
 
 from ztransport._errors import ConfigurationError
 from ztransport._formats import files as _files
+from ztransport._formats import updates
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,27 +26,30 @@ if TYPE_CHECKING:
 
 __all__ = ["read", "users"]
 
-OTHERS_MAY_WRITE = 0o022
+OTHERS_MAY_WRITE = updates.OTHERS_MAY_WRITE
 PASSWORD_LENGTH_MAX = 4_096
 
-users = typer.Typer(no_args_is_help=True, help="The file of names and passwords of an edge.")
+users = typer.Typer(
+    no_args_is_help=True, help="The users and clients of an edge, and their passwords."
+)
+
+_HASH = r"\$argon2id(\$v=\d+)?\$[mtp=,\d]+(\$[A-Za-z0-9+/]+){2}"
 
 _logger = logging.getLogger("ztransport.edge")
 
-Name = Annotated[str, typer.Argument(help="The user's login name.")]
+Name = Annotated[str, typer.Argument(help="A login name, or a client id of the token endpoint.")]
 File = Annotated[Path, typer.Argument(help="The file; `set` makes it.")]
 
 
 def read(path: Path) -> dict[str, str]:
-    """Read the hashes by name. Raises `ConfigurationError` that says what to mend."""
+    """Read the hashes by name. Raises `ConfigurationError` that says what to fix."""
     return _parse(path, _lines(path))
 
 
 def _lines(path: Path) -> list[str]:
     remedy = f"make it with `ztransport users set {path} NAME`"
     text = _files.read_text(path, remedy, _files.TABLE_BYTES_MAX)
-    if path.stat().st_mode & OTHERS_MAY_WRITE:
-        raise ConfigurationError(f"{path}: others can change it; run `chmod go-w {path}`")
+    updates.check_owner_writes(path)
     return text.split("\n")[:-1]
 
 
@@ -75,7 +76,7 @@ def _check_line(place: str, name: str, hashed: str) -> None:
         kind = argon2.extract_parameters(hashed).type
     except argon2.exceptions.InvalidHashError:
         kind = None
-    if not name or kind is not argon2.Type.ID or not re.fullmatch(r"\$[A-Za-z0-9$=,+/]+", hashed):
+    if not name or kind is not argon2.Type.ID or not re.fullmatch(_HASH, hashed):
         raise ConfigurationError(
             f"{place}: this is no NAME:HASH with a hash of argon2id; use `ztransport users set`"
         )
@@ -140,23 +141,16 @@ def _ask_password(name: str) -> str:
 
 @contextmanager
 def _changing(path: Path) -> Iterator[dict[str, str]]:
-    """Lend the names and hashes, and write them back if nothing fails.
+    """Yield the names and hashes, and write them back if nothing fails.
 
     Readers see the old file or the new one. Commands that run at the same time take turns.
     """
     hasher()
-    path = Path(os.path.realpath(path))  # replace the file, not a link to it
-    if not path.parent.is_dir():
-        raise ConfigurationError(f"{path}: there is no folder {path.parent}: make it first")
-    folder = os.open(path.parent, os.O_RDONLY)
-    try:
-        fcntl.flock(folder, fcntl.LOCK_EX)
-        lines = _lines(path) if path.exists() else []
-        known = _parse(path, lines)
+    with updates.locked(path) as real:
+        lines = _lines(real) if real.exists() else []
+        known = _parse(real, lines)
         yield known
-        _write(path, "".join(f"{line}\n" for line in _updated(lines, known)))
-    finally:
-        os.close(folder)
+        updates.replace(real, "".join(f"{line}\n" for line in _updated(lines, known)))
 
 
 def _updated(lines: list[str], known: dict[str, str]) -> Iterator[str]:
@@ -169,17 +163,3 @@ def _updated(lines: list[str], known: dict[str, str]) -> Iterator[str]:
         elif name in left:
             yield f"{name}:{rest.replace(_files.value_of(rest), left.pop(name), 1)}"
     yield from (f"{name}:{hashed}" for name, hashed in left.items())
-
-
-def _write(path: Path, text: str) -> None:
-    """Replace the file in one step; its owner and mode stay, and a new one is its owner's alone."""
-    with tempfile.TemporaryDirectory(dir=path.parent, prefix=".users-") as folder:
-        new = Path(folder, path.name)
-        new.touch(mode=0o600)
-        new.write_text(text, encoding="utf-8")
-        if path.exists():
-            old = path.stat()
-            if (old.st_uid, old.st_gid) != (new.stat().st_uid, new.stat().st_gid):
-                os.chown(new, old.st_uid, old.st_gid)
-            new.chmod(old.st_mode & 0o777)
-        new.replace(path)

@@ -12,6 +12,7 @@ import pytest
 import ztransport as zt
 from tests.support.edges import EVERYTHING
 from tests.support.roles import LOOPBACK
+from tests.support.upstreams import Upstream
 from ztransport.edge import command, open_edge
 
 CLIENT_AUTH = "--certificates needs --client-auth optional"
@@ -29,7 +30,13 @@ def arguments(tmp_path: Path) -> list[str]:
     [
         (["--certificates"], CLIENT_AUTH),
         (["--certificates", "--client-auth", "optional"], "not both"),
-        (["--audit", "audit"], "--audit and --audit-key go together"),
+        (["--audit", "audit"], "--audit needs --audit-key"),
+        (["--upstream", "127.0.0.1:1"], "give either --upstream"),
+        (["--forward-credentials"], "needs --upstream"),
+        (["--token-endpoint", "127.0.0.1:0"], "needs --users"),
+        (["--issuer", "https://id.example"], "needs --audience or --without-audience"),
+        (["--issuer", "https://id.example", "--without-audience"], "needs required_claims"),
+        (["--directory", "ldap://127.0.0.1:1"], "needs --user-dn or --user-base"),
         (["--audit", "", "--audit-key", ""], "audit is empty"),
         (["--issuer-trust", "ca.pem"], "needs --issuer"),
         (["--users", "none"], "make it with `ztransport users set none NAME`"),
@@ -45,6 +52,31 @@ def test_a_mistake_is_one_line(
     shown = capsys.readouterr()
     assert (caught.value.code, shown.out, shown.err.count("\n")) == (2, "", 1)
     assert said in shown.err
+
+
+@pytest.mark.parametrize(
+    ("more", "said"),
+    [
+        (["http://127.0.0.1:1"], "is not HOST:PORT"),
+        (["127.0.0.1"], "is not HOST:PORT"),
+        (["127.0.0.1:1", "--upstream-trust", "none.pem"], "none.pem"),
+        (["127.0.0.1:1", "--upstream-trust", "ca.pem", "--dial", "plaintext"], "not both"),
+        (["127.0.0.1:1", "--upstream-authorization", "secret"], "env:NAME or file:PATH"),
+        (["127.0.0.1:1", "--upstream-authorization", "env:NOT_SET"], "NOT_SET is not set"),
+    ],
+)
+def test_a_mistake_about_upstreams_is_one_line(
+    arguments: list[str], more: list[str], said: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    test_a_mistake_is_one_line([*arguments[4:], "--upstream"], more, said, capsys)
+
+
+def test_a_grpc_server_as_a_broker_names_the_option(
+    arguments: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    with Upstream() as server:
+        arguments[3] = server.address
+        test_a_mistake_is_one_line(arguments, [], "use --upstream", capsys)
 
 
 @pytest.mark.parametrize(

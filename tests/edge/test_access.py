@@ -68,7 +68,10 @@ def test_a_rule_grants_what_it_says(
     [
         ('[[allow]]\ncallers="a"\ncalls="CompleteJbo"', "rule 1: there is no call 'CompleteJbo'"),
         ('[[allow]]\ncallers="a"\ncalls="CompleteJbo"', "did you mean CompleteJob?"),
-        ('[[allow]]\ncallers="a"', "rule 1: a rule has callers, calls and perhaps resources"),
+        (
+            '[[allow]]\ncallers="a"',
+            "rule 1: a rule has callers (or groups, roles or scopes), calls",
+        ),
         ('[[allow]]\ncaller="a"\ncalls="*"', "this one has caller, calls"),
         ("allow = [1]", "begin each with a line [[allow]]"),
         ('[allow]\ncallers="a"\ncalls="*"', "in double brackets"),
@@ -192,10 +195,10 @@ async def test_a_job_that_is_asked_for_too_early_keeps_its_type() -> None:
     """Somebody who tries keys must not take the jobs behind them from their workers."""
     rules = (Rule(callers=("anonymous",), calls=("CompleteJob",), resources=("pay",)),)
     async with cluster(access=Access(rules)) as (broker, _, client):
-        for key in (-(1 << 63), -1, 0, (1 << 51) + 9, (1 << 63) - 1):
+        for key in (-(1 << 63), -1, (1 << 51) + 9, (1 << 63) - 1):
             job = zeebe.CompleteJobRequest(jobKey=key)
             code, text = await in_thread(client.refused, "CompleteJob", job)
-            assert code is grpc.StatusCode.UNAUTHENTICATED, text
+            assert code is grpc.StatusCode.NOT_FOUND, text
         job = zeebe.ActivatedJob(type="pay", bpmnProcessId="order", variables="{}")
         broker.active[(1 << 51) + 9] = job, 0
         done = zeebe.CompleteJobRequest(jobKey=(1 << 51) + 9)

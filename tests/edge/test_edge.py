@@ -363,7 +363,8 @@ async def test_other_services_are_passed_on_and_callers_cannot_be_forged() -> No
     async with roles.broker() as broker:
 
         def place(message: zt.Message) -> bytes:
-            return repr(sorted(message.metadata.items())).encode() + message.payload
+            pairs = [pair for pair in message.metadata.items() if pair[0] != "user-agent"]
+            return repr(sorted(pairs)).encode() + message.payload
 
         broker.node.handle("shop.Orders/Place", place)
         async with edge(broker.node.address) as (_, client):

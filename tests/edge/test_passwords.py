@@ -253,3 +253,35 @@ async def test_a_file_before_a_directory(slapd: Slapd, tmp_path: Path) -> None:
 def test_a_directory_that_cannot_be_meant(url: str, user_dn: str) -> None:
     with pytest.raises(zt.ConfigurationError, match="write"):
         Directory(url, user_dn)
+
+
+def searching(slapd: Slapd, **choices: object) -> Directory:
+    usual = {"user_base": DOMAIN, "group_base": DOMAIN, "bind_dn": DOMAIN, "bind_password": "admin"}
+    return Directory(f"ldap://127.0.0.1:{slapd.ports[0]}", trust=slapd.trust, **usual | choices)
+
+
+@pytest.mark.parametrize("account", [{}, {"bind_dn": None, "bind_password": None}])
+async def test_search_then_bind_finds_names_and_groups(slapd: Slapd, account: dict) -> None:
+    either = "(|(uid={name})(mail={name})(sn={name}))"
+    found = searching(slapd, user_filter=either, name_attribute="uid", **account)
+    await found.check()
+    for login in ("GRACE", "g@example.org"):
+        caller = (await found.authenticate(shown(login, "e=mc²"))).caller
+        assert (caller.name, caller.groups) == ("grace", {"ops"})
+    assert not (await found.authenticate(shown("ada", "pw"))).caller.groups
+    for login, password in ("grace", "pw"), ("ad*", "pw"), ("x)(uid=ada", "pw"), ("L", "pw"):
+        assert await found.authenticate(shown(login, password)) is None
+
+
+@pytest.mark.parametrize(
+    ("mistake", "said"),
+    [
+        ({"bind_password": "wrong"}, "check bind_password"),
+        ({"user_base": f"ou=none,{DOMAIN}"}, "noSuchObject"),
+        ({"group_base": "no dn"}, "no dn"),
+        ({"user_filter": "(uid={name}"}, "check its base and filter"),
+    ],
+)
+async def test_a_wrong_search_stops_the_start(slapd: Slapd, mistake: dict, said: str) -> None:
+    with pytest.raises(zt.ConfigurationError, match=said):
+        await searching(slapd, **mistake).check()

@@ -215,7 +215,8 @@ async def edge(
 
     async def answer(call: Call) -> bytes:
         caller = call.caller
-        return " ".join([caller.name, caller.kind, caller.proof, *sorted(call.metadata)]).encode()
+        headers = sorted(call.metadata.keys() - {"user-agent"})
+        return " ".join([caller.name, caller.kind, caller.proof, *headers]).encode()
 
     async def place(message: zt.Message) -> bytes:
         call = Call(METHOD, message.payload, message.metadata, message.peer)

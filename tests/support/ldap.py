@@ -18,7 +18,7 @@ DOMAIN = "dc=example"
 
 
 class Slapd:
-    """OpenLDAP's server with one user, ``ada``."""
+    """OpenLDAP's server with the users ``ada`` and ``grace``, who is in the group ``ops``."""
 
     def __init__(self, folder: Path, authority: Authority) -> None:
         unpacked = built("slapd")
@@ -44,7 +44,12 @@ class Slapd:
         people = (
             f"dn: {DOMAIN}\nobjectClass: dcObject\nobjectClass: organization\ndc: example\no: x\n\n"
             f"dn: uid=ada,{DOMAIN}\nobjectClass: inetOrgPerson\nuid: ada\ncn: Ada\nsn: L\n"
-            "userPassword: pw\n"
+            "mail: ada@example.org\nuserPassword: pw\n\n"
+            f"dn: ou=far,{DOMAIN}\nobjectClass: organizationalUnit\nou: far\n\n"
+            f"dn: cn=Grace (H),ou=far,{DOMAIN}\nobjectClass: inetOrgPerson\nuid: Grace\n"
+            "cn: Grace (H)\nsn: L\nmail: g@example.org\nuserPassword: e=mc²\n\n"
+            f"dn: cn=ops,{DOMAIN}\nobjectClass: groupOfNames\ncn: ops\n"
+            f"member: cn=Grace (H),ou=far,{DOMAIN}\n"
         )
         self._run("slapadd", people)
         self.ports = [_free_port() for _ in range(2)]

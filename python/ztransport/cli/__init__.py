@@ -22,6 +22,7 @@ try:
     from ztransport.cli import tls as tls_commands
     from ztransport.cli._run import INTERRUPTED, MISTAKE, leave, new_app, run
     from ztransport.cli.access import access
+    from ztransport.cli.tokens import tokens
     from ztransport.users import users
 except ModuleNotFoundError as error:
     _name = str(error.name).partition(".")[0]
@@ -37,6 +38,7 @@ app.add_typer(tls_commands.certs, name="certs")
 app.add_typer(tls_commands.tls, name="tls")
 app.add_typer(audit_commands.audit, name="audit")
 app.add_typer(users, name="users")
+app.add_typer(tokens, name="tokens")
 app.add_typer(access, name="access")
 
 

@@ -26,6 +26,12 @@ def check(
         str | None,
         typer.Option(help="The caller's source: token, certificate, file, directory or proxy."),
     ] = None,
+    tenant: Annotated[
+        str | None, typer.Option(help="The call's tenant; default: <default>, if it carries one.")
+    ] = None,
+    group: Annotated[list[str] | None, typer.Option(help="A group of the caller.")] = None,
+    role: Annotated[list[str] | None, typer.Option(help="A role of the caller.")] = None,
+    scope: Annotated[list[str] | None, typer.Option(help="A scope of its token.")] = None,
 ) -> None:
     """Say whether CALLER may make CALL, and by which rule. The exit code is 1 if not."""
     # The other commands start sooner without the edge.
@@ -38,16 +44,22 @@ def check(
     name = method.removeprefix(f"{zeebe.SERVICE}/")
     if resource and name not in zeebe.CALLS - zeebe.WITHOUT_RESOURCE:
         raise ConfigurationError(f"{name} has no resource: leave RESOURCE out")
+    has_tenant = name in zeebe.CALLS - zeebe.WITHOUT_TENANT
+    if tenant is not None and not has_tenant:
+        raise ConfigurationError(f"{name} carries no tenant: leave --tenant out")
+    tenant = tenant or (zeebe.DEFAULT_TENANT if has_tenant else "")
+    groups, roles, scopes = (frozenset(given or ()) for given in (group, role, scope))
     if source is not None:
         check_choice("--source", source, get_args(calls.Source))
     rules = list(enumerate(read(file), 1))
 
     def first_rule(source: Any) -> tuple[int, Rule] | None:
-        who = ANONYMOUS if caller == ANYBODY else Caller(caller, "user", "none", source)
-        return next((one for one in rules if one[1].allows(who, method, resource)), None)
+        named = Caller(caller, "user", "none", source, groups=groups, roles=roles, scopes=scopes)
+        who = ANONYMOUS if caller == ANYBODY else named
+        return next((one for one in rules if one[1].allows(who, method, resource, tenant)), None)
 
     if found := first_rule(source):
-        fields = "; ".join(f"{key} {', '.join(items)}" for key, items in vars(found[1]).items())
+        fields = "; ".join(f"{key} {', '.join(items)}" for key, items in found[1].patterns.items())
         typer.echo(printable(f"allowed by rule {found[0]}: {fields}"))
         return
     others = " or ".join(filter(first_rule, get_args(calls.Source)))

@@ -1,8 +1,9 @@
-"""An edge: client applications call a cluster through it, and it knows who may do what."""
+"""An edge: it authenticates, authorises and audits the gRPC calls of client applications."""
 
 from ztransport.edge.access import Access, Rule
 from ztransport.edge.calls import ANONYMOUS, Call, Caller, Interceptor, Proceed
 from ztransport.edge.role import Edge, open_edge
+from ztransport.edge.upstream import UpstreamEdge, open_upstream_edge
 
 __all__ = [
     "ANONYMOUS",
@@ -13,5 +14,7 @@ __all__ = [
     "Interceptor",
     "Proceed",
     "Rule",
+    "UpstreamEdge",
     "open_edge",
+    "open_upstream_edge",
 ]

@@ -1,4 +1,4 @@
-"""The rate limit for wrong passwords."""
+"""The rate limit for wrong passwords and token requests."""
 
 from __future__ import annotations
 
@@ -22,7 +22,14 @@ BUCKETS_MAX: Final = 65_536
 class Attempts:
     """A token bucket for each address and name, so that nobody locks out others elsewhere."""
 
-    def __init__(self) -> None:
+    def __init__(
+        self,
+        burst: int = BURST,
+        interval: float = INTERVAL_SECONDS,
+        text: str = "too many wrong passwords for this name",
+    ) -> None:
+        self._burst, self._interval = burst, interval
+        self._text = f"{text}: wait {interval:g} s"
         self._full_at: OrderedDict[int, float] = OrderedDict()
         """By hash, because people type passwords as names."""
 
@@ -30,10 +37,9 @@ class Attempts:
         """Count an attempt. Raises `Rejected` if there were too many."""
         key, now = hash((host, name)), trio.current_time()
         full_at = max(self._full_at.get(key, now), now)
-        if full_at - now > (BURST - 1) * INTERVAL_SECONDS:
-            text = f"too many wrong passwords for this name: wait {INTERVAL_SECONDS:g} s"
-            raise Rejected(Status.RESOURCE_EXHAUSTED, text)
-        self._full_at[key] = full_at + INTERVAL_SECONDS
+        if full_at - now > (self._burst - 1) * self._interval:
+            raise Rejected(Status.RESOURCE_EXHAUSTED, self._text)
+        self._full_at[key] = full_at + self._interval
         self._full_at.move_to_end(key)
         if len(self._full_at) > BUCKETS_MAX:
             self._full_at.popitem(last=False)
@@ -41,4 +47,4 @@ class Attempts:
     def refund(self, host: str, name: str) -> None:
         """Take back an attempt that was not wrong."""
         if (key := hash((host, name))) in self._full_at:
-            self._full_at[key] -= INTERVAL_SECONDS
+            self._full_at[key] -= self._interval

@@ -76,7 +76,7 @@ TEXT_LENGTH_MAX: Final = 512
 """Where names that clients choose are cut."""
 
 ZEEBE: Final = f"{zeebe.SERVICE}/"
-"""Calls of this service are told by their name alone, as in a table of rules."""
+"""Calls of this service are logged by their name alone, as in a table of rules."""
 
 DENIED: Final = (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
 
@@ -124,7 +124,7 @@ class AuditLog:
         self._date = ""
         self._failure: Exception | None = None
         self._warn_at = 0.0
-        self._news = trio.Event()
+        self._written = trio.Event()
         self._saving = trio.Lock()
 
     async def __aenter__(self) -> Self:
@@ -170,8 +170,13 @@ class AuditLog:
             self._record(call, "SUCCESS", "OK", first)
         return answer
 
+    @property
+    def is_refusing(self) -> bool:
+        """Whether calls are refused now, because the log cannot be written."""
+        return self._failure is not None and self._refuses
+
     def _require_writable(self) -> None:
-        if self._failure is not None and self._refuses:
+        if self.is_refusing:
             raise Rejected(Status.UNAVAILABLE, "the audit log cannot be written: try again later")
 
     async def save(self) -> None:
@@ -198,7 +203,7 @@ class AuditLog:
         if file.bytes_count >= self._file_bytes_max:
             path = file.path.with_stem(f"{int(file.path.stem) + 1:06}")
             self._files.append(await trio.to_thread.run_sync(_File, path, self._key))
-            self._news.set()
+            self._written.set()
 
     @asynccontextmanager
     async def _opened(self) -> AsyncIterator[None]:
@@ -252,8 +257,8 @@ class AuditLog:
     async def _keep_saving(self) -> None:
         while True:
             if self._failure is None:
-                await self._news.wait()
-            self._news = trio.Event()
+                await self._written.wait()
+            self._written = trio.Event()
             next_time = trio.current_time() + CHECKPOINT_SECONDS
             await self.save()
             await trio.sleep_until(next_time)
@@ -278,7 +283,7 @@ class AuditLog:
             file.append(self._line(call, outcome, file.tree))
         except OSError as error:
             self._failed(error)
-        self._news.set()
+        self._written.set()
 
     def _line(self, call: Call, outcome: str, tree: Tree) -> bytes:
         """Return the next line; an encoder of JSON would take three times as long."""
@@ -430,7 +435,7 @@ class _File:
 
 
 def _status(call: Call, error: BaseException) -> Status:
-    """Return what the client gets."""
+    """Return the status that the client gets."""
     rest = error.split(trio.Cancelled)[1] if isinstance(error, BaseExceptionGroup) else error
     if rest is not None and not isinstance(rest, trio.Cancelled):
         return Status.of(error)
@@ -463,7 +468,9 @@ def _who(caller: Caller) -> str:
 
 
 def _result(call: Call, status: Status, *, was_started: bool) -> str:
-    if call.stream is not None and status in (Status.CANCELLED, Status.DEADLINE_EXCEEDED):
+    # A call to an upstream that has no reply yet may be unary.
+    is_stream = call.stream is not None and (call.is_retry_safe or call.has_replies)
+    if is_stream and status in (Status.CANCELLED, Status.DEADLINE_EXCEEDED):
         return "CLOSED"
     if was_started and status in UNCERTAIN:
         return "UNKNOWN"

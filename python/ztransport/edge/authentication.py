@@ -1,12 +1,12 @@
-"""Find out who makes a call, from what the client shows: a token, a password or a certificate.
+"""Authenticates a call by its credentials: a token, a password or a certificate.
 
     authentication = Authentication(
         [Tokens("https://login.example", "orders"), Passwords("users"), Certificates()]
     )
     await authentication.check()
 
-Each authenticator knows one kind of proof. The first one that accepts what the client shows names
-the caller. A call without any proof stays anonymous, and a later interceptor decides about it.
+Each authenticator handles one kind of credentials, and the first that accepts the client's names
+the caller. A call without any stays anonymous, and a later interceptor decides about it.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from ztransport.edge.calls import Call, Proceed
 
 REMEMBERED_MAX: Final = 8_192
-"""Headers that an authenticator remembers as proven."""
+"""Verified headers that an authenticator caches."""
 
 FORWARDED_MAX: Final = 1_024
 """Certificates from proxies that are kept after they were read."""
@@ -73,14 +73,14 @@ class ClientCertificate:
 
 @dataclass(slots=True, eq=False)
 class Shown:
-    """What a client shows of itself with one call."""
+    """The credentials of one call."""
 
     authorization: bytes = field(repr=False)
     """The header ``authorization``; empty if there is none."""
     certificate: ClientCertificate | None
     """The certificate of its connection, or the one that a trusted proxy forwards."""
     turn: trio.Lock = field(default_factory=trio.Lock, repr=False)
-    """Its connection has one: what costs much is done for one of its calls at a time."""
+    """One for each connection: expensive checks run for one of its calls at a time."""
     host: str = ""
     """The address that it connects from, without the port."""
     claimed: str = ""
@@ -88,15 +88,15 @@ class Shown:
 
 
 class Proven(NamedTuple):
-    """A caller whose proof is good."""
+    """An authenticated caller."""
 
     caller: Caller
     until: float = math.inf
-    """When the proof expires, on Trio's clock."""
+    """When its credentials expire, on Trio's clock."""
     renew_at: float = math.inf
     """When an open stream has to be authenticated again, on Trio's clock."""
     is_revoked: Callable[[], bool] = lambda: False
-    """Whether the proof is known to be withdrawn. It is called often and must not wait."""
+    """Whether they are known to be revoked. It is called often and must not wait."""
 
 
 @runtime_checkable
@@ -107,23 +107,23 @@ class _HasUsers(Protocol):
 
 
 class Authenticator(Protocol):
-    """Knows callers by one kind of proof."""
+    """Verifies one kind of credentials."""
 
     @property
     def accepts(self) -> str:
         """What it accepts, for the text of a refusal."""
 
     async def authenticate(self, shown: Shown) -> Proven | None:
-        """Return the caller, or None if this authenticator does not know the proof.
+        """Return the caller, or None if this authenticator does not recognise the credentials.
 
-        Raises `Rejected`: ``UNAUTHENTICATED`` if the proof is bad for good, such as an expired
-        token, and ``UNAVAILABLE`` if nobody can tell at the moment.
+        Raises `Rejected`: ``UNAUTHENTICATED`` if they are permanently invalid, such as an expired
+        token, and ``UNAVAILABLE`` if it cannot be verified now.
         """
 
     async def check(self) -> None:
         """Look for mistakes in the configuration before the first call.
 
-        Raises `ConfigurationError`. A service that is only away is a warning in the log.
+        Raises `ConfigurationError`. An unreachable service is logged as a warning.
         """
 
 
@@ -131,7 +131,7 @@ class Authentication:
     """The interceptor that sets ``call.caller``.
 
     It removes the header ``authorization`` and the headers of ``proxies`` from every call, so that
-    no broker gets them. A client that shows an ``authorization`` header is judged by that header
+    they are not forwarded. A client that sends ``authorization`` is authenticated by that header
     alone, and its certificate does not name it.
 
     A stream ends with ``UNAVAILABLE`` when the token that opened it expires. Clients then open it
@@ -156,7 +156,7 @@ class Authentication:
             await authenticator.check()
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
-        """Set the caller and let the call go on, or raise `Rejected`."""
+        """Set the caller and continue the call, or raise `Rejected`."""
         if (connection := self._connections.get(call.peer)) is None:
             connection = self._connections[call.peer] = self._connection(call.peer)
         shown, proven = self._read(call, connection)
@@ -172,11 +172,7 @@ class Authentication:
         call.caller = proven.caller
         if call.stream is None:
             return await proceed(call)
-        with trio.CancelScope(deadline=proven.until):
-            return await self._guard(connection, shown, proven).run(call, proceed)
-        raise Rejected(
-            Status.UNAVAILABLE, "the token of this stream has expired: open it again with a new one"
-        )
+        return await self._guard(connection, shown, proven).run(call, proceed)
 
     def _guard(self, connection: _Connection, shown: Shown, proven: Proven) -> Guard:
         def check() -> None:
@@ -185,9 +181,12 @@ class Authentication:
                 raise refused("the credentials of this stream were revoked: log in again")
 
         async def renew() -> float:
-            return (await self._prove(shown)).renew_at
+            renewed = await self._prove(shown)
+            if not renewed.caller.groups >= proven.caller.groups:
+                raise Rejected(Status.UNAVAILABLE, "the caller has left a group: call again")
+            return renewed.renew_at
 
-        return Guard(check, renew, proven.renew_at)
+        return Guard(check, renew, proven.renew_at, proven.until)
 
     def _is_shadowed(self, caller: Caller) -> bool:
         """Whether a user of a directory has the name of a user in a file."""
@@ -216,7 +215,7 @@ class Authentication:
         return _NOBODY
 
     def _read(self, call: Call, connection: _Connection) -> tuple[Shown, Proven | None]:
-        """Take the proofs out of the metadata; a trusted proxy may have named the caller."""
+        """Remove the credentials from the metadata; a trusted proxy may have named the caller."""
         authorization = call.metadata.pop("authorization", b"")
         forwarded = {name: call.metadata.pop(name, b"") for name in self._proxy_headers}
         shown = Shown(authorization, connection.certificate, connection.turn, connection.host)
@@ -283,28 +282,28 @@ class Certificates:
 
 @dataclass(frozen=True, kw_only=True)
 class Proxy:
-    """A proxy that is trusted to say who its clients are, in headers that it sets.
+    """A proxy that is trusted to name its clients, in headers that it sets.
 
-    The proxy must replace these headers in every call, also where it has nothing to say. A header
-    that it passes on from the client lets every client choose a name.
+    The proxy must replace these headers in every call, also for anonymous clients. A header
+    that it forwards from the client lets every client choose a name.
     """
 
     peers: tuple[str, ...]
     """Where it connects from: addresses (``10.0.0.7``), networks (``10.0.0.0/24``), ``unix``, or
     DNS names and URIs of its client certificate."""
     identity_header: str = ""
-    """The header with the caller's name, such as ``x-identity``; empty: none is believed."""
+    """The header with the caller's name, such as ``x-identity``; empty: none is trusted."""
     certificate_header: str = ""
-    """The header with the client's certificate; empty: none is believed.
+    """The header with the client's certificate; empty: none is trusted.
 
     It is PEM in URL encoding (nginx's ``$ssl_client_escaped_cert``), DER in base64 (RFC 9440), or
     Envoy's ``x-forwarded-client-cert`` with ``cert: true``. The proxy must have verified it.
     """
     proof: Proof = "token"
-    """By what the proxy knows the callers that it names."""
+    """How the proxy authenticates the callers that it names."""
 
     def __post_init__(self) -> None:
-        """Refuse what cannot be meant."""
+        """Refuse settings that cannot work."""
         check_several("peers", self.peers)
         object.__setattr__(self, "peers", as_names("peers", self.peers))
         check_choice("proof", self.proof, get_args(Proof))
@@ -351,7 +350,7 @@ class Proxy:
 
 
 def _misread(header: str, found: str) -> Rejected:
-    """Say what the proxy does wrong. The client is not at fault and may come again."""
+    """Describe the proxy's mistake. The client is not at fault and may retry."""
     return Rejected(
         Status.UNAVAILABLE, f"the proxy sent {found} in {header}: it must set this header itself"
     )
@@ -397,9 +396,9 @@ def _thumbprint(der: bytes) -> str:
 
 
 class Remembered(Generic[Value]):
-    """What was found out about headers, so that it costs little the second time.
+    """A cache of what is known about headers.
 
-    It keeps the SHA-256 of a header and not the header. The least used is forgotten first.
+    It keeps the SHA-256 of a header and not the header. The least recently used is evicted.
     """
 
     def __init__(self, count_max: int = REMEMBERED_MAX) -> None:
@@ -430,5 +429,5 @@ class Remembered(Generic[Value]):
 
 
 def refused(text: str) -> Rejected:
-    """Make the error for a proof that is bad for good: the client needs another one."""
+    """Return the error for invalid credentials: the client needs new ones."""
     return Rejected(Status.UNAUTHENTICATED, text)

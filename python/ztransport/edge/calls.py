@@ -1,4 +1,4 @@
-"""A call of a client on its way through the edge, and who makes it."""
+"""A client's call on its way through the edge, and its caller."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ if TYPE_CHECKING:
     import ztransport as zt
 
 CallerKind = Literal["client", "user", "anonymous"]
-"""Whether a program calls, a person, or nobody knows who."""
+"""Whether the caller is a program, a person, or unknown."""
 
 Proof = Literal["token", "certificate", "password", "none"]
-"""By what callers show who they are."""
+"""The kind of credentials that a caller presents."""
 
 Source = Literal["token", "certificate", "file", "directory", "proxy"]
-"""Who vouches for a caller's name."""
+"""Where a caller's name comes from."""
 
 Event = Literal["STARTED", "ACTIVATED", "RETURNED"]
-"""What the edge is about to do: forward a call, deliver jobs, or give them back."""
+"""What the edge is about to do: forward a call, deliver jobs, or return them."""
 
 CALLER: Final = "caller"
-"""The header by which brokers are told who calls. What clients send under this name is dropped."""
+"""The header that names the caller to brokers and upstreams. A client's own is dropped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,26 +32,32 @@ class Caller:
     """Who makes a call."""
 
     name: str
-    """The name that rules and the audit log use; empty if nobody knows it."""
+    """The name that rules and the audit log use; empty if it is unknown."""
     kind: CallerKind
     """What has this name."""
     proof: Proof
-    """How it was proven."""
+    """How it was authenticated."""
     source: Source | None = field(default=None, compare=False)
-    """Who vouches for the name. A rule with ``sources`` never matches a caller without one."""
+    """Where the name comes from. A rule with ``sources`` never matches a caller without one."""
     subject: str = field(default="", compare=False)
     """The claim ``sub`` of its token: the person for whom a client acts."""
     client: str = field(default="", compare=False)
     """The application to which its token was issued."""
+    groups: frozenset[str] = field(default=frozenset(), compare=False)
+    """Its groups, from its token or the directory."""
+    roles: frozenset[str] = field(default=frozenset(), compare=False)
+    """The roles in its token."""
+    scopes: frozenset[str] = field(default=frozenset(), compare=False)
+    """The scopes of its token."""
 
     @property
     def header(self) -> dict[str, bytes]:
-        """What tells brokers who calls; nothing for a caller without a name."""
+        """The metadata that names it to brokers; empty for a caller without a name."""
         return {CALLER: self.name.encode()} if self.name else {}
 
 
 ANONYMOUS: Final = Caller("", "anonymous", "none")
-"""Whoever shows nothing."""
+"""A caller without credentials."""
 
 
 @dataclass(slots=True, eq=False)
@@ -61,29 +67,43 @@ class Call:
     method: str
     """Service and method, such as ``gateway_protocol.Gateway/CompleteJob``."""
     payload: bytes = field(repr=False)
-    """The client's message; of a stream, the first."""
+    """The client's message. Empty for a call to an upstream that is not one of Zeebe's."""
     metadata: dict[str, bytes] = field(repr=False)
     """The client's headers."""
     peer: zt.Peer
     """The client's connection, or that of the proxy in front."""
     deadline: float | None = None
-    """When the client stops waiting, on Trio's clock; none if it does not."""
+    """When the client stops waiting, on Trio's clock; `None` if it does not."""
     stream: zt.Stream | None = None
-    """Where the answers of a streaming method go; none for any other method."""
+    """The client's stream; `None` for a method that is known to be unary."""
     caller: Caller = ANONYMOUS
-    """Who calls, once the edge has found out."""
+    """Who calls, once the edge has authenticated the call."""
     resource: str = ""
-    """What the call is about, such as a job's type; empty if it is about nothing in particular."""
+    """What the call is about, such as a job's type; empty if it has no resource."""
     partition: int = 0
     """The partition that has it, from 1 on; 0 if any will do."""
     is_idle: bool = False
-    """Whether it only asked for work and got none: such a call is not worth a line of a log."""
+    """Whether it only polled for jobs and got none, which needs no audit line."""
     details: dict[str, object] = field(default_factory=dict)
     """More fields for its lines in the audit log, such as ``key`` and ``tenant``."""
     checks: tuple[Callable[[], None], ...] = field(default=(), repr=False)
     """Run before each batch of jobs; each raises `Rejected` if the caller has lost its right."""
     recorder: Callable[[Call, Event, Sequence[int]], None] | None = field(default=None, repr=False)
     """Set by the audit log."""
+    tenants: tuple[str, ...] = ()
+    """The tenants that it names; empty if it carries none."""
+    wait: float = 0.0
+    """Seconds that its message asks a broker to wait for a result."""
+    denial: zt.Rejected | None = field(default=None, repr=False)
+    """Raised if no rule allows the call, in place of the usual error: its job is unknown."""
+    request: zt.Message | zt.Stream | None = field(default=None, repr=False)
+    """The call as the node received it, which takes response headers and trailers."""
+    is_retry_safe: bool = True
+    """Whether the edge may still end it with ``UNAVAILABLE``, which makes clients repeat it."""
+    has_replies: bool = False
+    """Whether an upstream has sent a message for it."""
+    is_guarded: bool = False
+    """Whether its `checks` also run periodically."""
 
     def record(self, event: Event, jobs: Sequence[int] = ()) -> None:
         """Write an audit line before acting. Raises `Rejected` if the edge must not act."""
@@ -97,17 +117,17 @@ class Call:
 
 
 Proceed: TypeAlias = Callable[[Call], Awaitable[bytes]]
-"""Lets a call go on, and returns the answer; of a streaming method, nothing when it has ended."""
+"""Continues a call and returns the reply; for a stream, ``b""`` once it has ended."""
 
 Interceptor: TypeAlias = Callable[[Call, Proceed], Awaitable[bytes]]
-"""``async def interceptor(call, proceed)``: it lets a call go on with ``await proceed(call)``.
+"""``async def interceptor(call, proceed)``: it continues a call with ``await proceed(call)``.
 
 It may refuse instead, by raising `Rejected` with a `ztransport.grpc.Status`.
 """
 
 
 def chained(interceptors: Iterable[Interceptor], last: Proceed) -> Proceed:
-    """Return what runs the interceptors in their order, and then ``last``."""
+    """Return a function that runs the interceptors in their order, and then ``last``."""
     for interceptor in reversed(list(interceptors)):
         last = _before(interceptor, last)
     return last

@@ -1,19 +1,21 @@
-"""Names and passwords that an LDAP directory judges."""
+"""Names, passwords and groups of an LDAP directory."""
 
 from __future__ import annotations
 
 import logging
 import math
+import re
 import ssl
 import unicodedata
-from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
 import ldap3
 import trio
 from ldap3.core import results
-from ldap3.core.exceptions import LDAPException
+from ldap3.core.exceptions import LDAPException, LDAPInvalidDnError, LDAPInvalidFilterError
+from ldap3.utils.conv import escape_filter_chars
 from ldap3.utils.dn import escape_rdn
 
 from ztransport._checks import check_given
@@ -23,83 +25,115 @@ from ztransport.edge.authentication import Remembered
 from ztransport.edge.passwords import Basic
 from ztransport.edge.trust import client_context
 from ztransport.grpc import Status
+from ztransport.security import read_password
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from os import PathLike
 
+    from ztransport.edge.passwords import Found
+    from ztransport.security import Password
+
 REMEMBERED_SECONDS: Final = 60.0
-"""How long a directory's answer is remembered."""
+"""How long a directory's answer is cached."""
 
 ANSWER_SECONDS: Final = 5
 """The longest time that a directory may be silent."""
+
+USER_FILTER: Final = "(uid={name})"
+GROUP_FILTER: Final = "(|(member={dn})(uniqueMember={dn})(memberUid={name}))"
 
 _logger = logging.getLogger("ztransport.edge")
 
 
 class Directory(Basic):
-    """Knows callers by an LDAP directory, which takes their names and passwords (simple bind).
+    """Authenticates callers by their names and passwords in an LDAP directory (simple bind).
 
-    Directories do not tell ``Ada`` from ``ada``: callers get their names in lower case. An answer
-    is remembered for a minute, and open streams are checked again then. A user cannot log in under
-    a name that a file of users has.
+    Directories do not distinguish ``Ada`` from ``ada``, so callers get their names in lower case.
+    An answer is cached for a minute, and open streams are checked again then. A user cannot log in
+    under a name that a users file has.
     """
 
     accepts = "names and passwords of the directory (HTTP Basic)"
     source = "directory"
 
-    def __init__(self, url: str, user_dn: str, *, trust: str | PathLike[str] | None = None) -> None:
+    def __init__(
+        self,
+        url: str,
+        user_dn: str | None = None,
+        *,
+        trust: str | PathLike[str] | None = None,
+        user_base: str | None = None,
+        user_filter: str = USER_FILTER,
+        name_attribute: str | None = None,
+        bind_dn: str | None = None,
+        bind_password: Password | None = None,
+        group_base: str | None = None,
+        group_filter: str = GROUP_FILTER,
+        group_attribute: str = "cn",
+    ) -> None:
         """Describe the directory.
 
-        ``url`` is ``ldaps://host`` or ``ldap://host``, where StartTLS comes before any password.
-        ``user_dn`` makes a name into an entry, as in ``uid={name},ou=people,dc=example``.
-        ``trust`` is a file of certificates that vouch for the directory; without it the machine's
-        authorities do.
+        - ``url`` is ``ldaps://host``, or ``ldap://host`` with StartTLS. ``trust`` is a file of
+          CAs for it, by default the system's.
+        - ``user_dn`` makes a name into an entry, as in ``uid={name},ou=people,dc=example``.
+          Instead, ``user_filter`` can search for the one entry below ``user_base``; its
+          ``name_attribute``, if given, then names the caller.
+        - With ``group_base``, a caller's groups are the ``group_attribute`` of the entries below
+          it that match ``group_filter``, which may use ``{dn}`` and ``{name}``.
+        - Searches run as ``bind_dn`` with ``bind_password`` (or ``env:NAME``, ``file:PATH``).
+          Without them, users are searched anonymously, and groups as the user.
         """
         super().__init__()
         check_given("url", url)
-        check_given("user_dn", user_dn)
         if trust is not None:
             check_path("trust", trust)
-        if "{name}" not in user_dn:
-            raise ConfigurationError(
-                f"user_dn={user_dn!r} has no {{name}}: write uid={{name}},ou=…"
-            )
-        self._url, self._user_dn = _server_url(url), user_dn
-        self._trust = trust
+        if user_base is None:
+            _check_template("user_dn", user_dn, "uid={name},ou=…")
+        elif user_dn is not None:
+            raise ConfigurationError("give user_dn or user_base, not both")
+        _check_template("user_filter", user_filter, USER_FILTER)
+        _check_template("group_filter", group_filter.replace("{dn}", "{name}"), "(member={dn})")
+        if bool(bind_dn) != bool(read_password(bind_password, "bind_password")):
+            raise ConfigurationError("bind_dn and bind_password go together: give both or none")
+        self._url, self._trust = _server_url(url), trust
+        self._user_dn, self._user_base, self._user_filter = user_dn, user_base, user_filter
+        self._name_attribute = name_attribute
+        self._bind_dn, self._bind_password = bind_dn, bind_password
+        self._group_base, self._group_filter = group_base, group_filter
+        self._group_attribute = group_attribute
         self._names: Remembered[bool] = Remembered()
-        self._told_at = -math.inf
+        self._logged_at = -math.inf
 
     async def check(self) -> None:
-        """Connect to the directory.
+        """Connect to the directory, and try the search account and the searches.
 
-        Raises `ConfigurationError` if it cannot be trusted. If it is away, a warning says so.
+        Raises `ConfigurationError` if one is wrong. An unreachable directory is a warning.
         """
         try:
-            await trio.to_thread.run_sync(self._bind, "", "", abandon_on_cancel=True)
+            await trio.to_thread.run_sync(self._try_settings, abandon_on_cancel=True)
         except ConnectFailed as error:
             _logger.warning("%s", error)
 
-    async def find(self, name: str, password: str) -> tuple[str, float] | None:
-        """Return the name as the directory understands it, if the password is right."""
+    async def find(self, name: str, password: str) -> Found | None:
+        """Return the caller's name and groups if the password is right."""
         # To bind without a password is to be anonymous, which a directory may accept (RFC 4513).
         if not name.strip() or not name.isprintable() or not password:
             return None
         # The caller gets the very name that the directory accepts, so two people never share one.
         name = self._canonical(name)
-        dn = self._user_dn.replace("{name}", escape_rdn(name))
         try:
-            is_right = await trio.to_thread.run_sync(self._bind, dn, password)
+            found = await trio.to_thread.run_sync(self._log_in, name, password)
         except (ConnectFailed, ConfigurationError) as error:
-            if (now := trio.current_time()) >= self._told_at + REMEMBERED_SECONDS:
-                self._told_at = now
+            if (now := trio.current_time()) >= self._logged_at + REMEMBERED_SECONDS:
+                self._logged_at = now
                 _logger.warning("%s", error)
             raise Rejected(
                 Status.UNAVAILABLE, "the directory cannot check passwords now: call again later"
             ) from None
-        if not is_right:
-            return None
-        self._names.put(name.encode(), True, math.inf)
-        return name, REMEMBERED_SECONDS
+        if found is not None:
+            self._names.put(name.encode(), True, math.inf)
+        return found
 
     def _canonical(self, name: str) -> str:
         return " ".join(unicodedata.normalize("NFC", name).lower().split())
@@ -107,27 +141,102 @@ class Directory(Basic):
     def _is_known(self, name: str, /) -> bool:
         return bool(self._names.get(name.encode()))
 
-    def _bind(self, dn: str, password: str) -> bool:
-        """Ask whether a password is right; without a name only connect.
+    def _try_settings(self) -> None:
+        with self._connected() as connection:
+            self._bind_account(connection)
+            if self._user_base is not None:
+                self._locate(connection, "-")
+            if self._bind_dn:
+                self._groups(connection, self._bind_dn, "-")
 
-        Raises `ConnectFailed` if the directory does not say, or `ConfigurationError`.
-        """
+    def _log_in(self, name: str, password: str) -> Found | None:
+        with self._connected() as connection:
+            if self._user_base is not None:
+                self._bind_account(connection)
+            if (entry := self._locate(connection, name)) is None:
+                return None
+            dn, name = entry
+            if not self._bind(connection, dn, password.encode()):
+                return None
+            if self._group_base is None:
+                return name, REMEMBERED_SECONDS
+            self._bind_account(connection)
+            return name, REMEMBERED_SECONDS, self._groups(connection, dn, name)
+
+    def _locate(self, connection: ldap3.Connection, name: str) -> tuple[str, str] | None:
+        """Return a user's entry and name."""
+        if self._user_base is None:
+            return str(self._user_dn).replace("{name}", escape_rdn(name)), name
+        query = _filter(self._user_filter, name=name)
+        found = self._search(connection, self._user_base, query, self._name_attribute)
+        if len(found) > 1:
+            _logger.warning("%d entries match one login name: narrow user_filter", len(found))
+        if len(found) != 1:
+            return None
+        ((dn, names),) = found.items()
+        if self._name_attribute is None:
+            return dn, name
+        if len(names) == 1 and names[0].isprintable():
+            return dn, self._canonical(names[0])
+        _logger.warning("%r needs exactly one %s to log in", dn, self._name_attribute)
+        return None
+
+    def _groups(self, connection: ldap3.Connection, dn: str, name: str) -> frozenset[str]:
+        if self._group_base is None:
+            return frozenset()
+        query = _filter(self._group_filter, dn=dn, name=name)
+        found = self._search(connection, self._group_base, query, self._group_attribute)
+        return frozenset[str]().union(*found.values())
+
+    def _search(
+        self, connection: ldap3.Connection, base: str, query: str, attribute: str | None
+    ) -> dict[str, list[str]]:
+        """Return the values of an attribute, by entry."""
+        try:
+            connection.search(base, query, attributes=[attribute or ldap3.NO_ATTRIBUTES])
+        except (LDAPInvalidDnError, LDAPInvalidFilterError) as error:
+            text = f"the search below {base!r} is not valid ({error}): check its base and filter"
+            raise ConfigurationError(text) from None
+        code, said = connection.result["result"], connection.result["description"]
+        if code != results.RESULT_SUCCESS:
+            kind = ConnectFailed if code in BUSY else ConfigurationError
+            raise kind(f"{self._url} answers {said} to a search: check {base!r} and bind_dn")
+        entries = (one for one in connection.response or () if one["type"] == "searchResEntry")
+        return {entry["dn"]: _texts(entry) for entry in entries}
+
+    def _bind_account(self, connection: ldap3.Connection) -> None:
+        password = read_password(self._bind_password, "bind_password") or b""
+        if self._bind_dn and not self._bind(connection, self._bind_dn, password):
+            raise ConfigurationError(f"{self._url} refuses {self._bind_dn}: check bind_password")
+
+    def _bind(self, connection: ldap3.Connection, dn: str, password: bytes) -> bool:
+        # As bytes, because ldap3 normalises text (SASLprep) and directories do not.
+        connection.authentication, connection.user, connection.password = ldap3.SIMPLE, dn, password
+        if connection.bind(read_server_info=False):
+            return True
+        code, said = connection.result["result"], connection.result["description"]
+        if code not in WRONG:
+            raise ConnectFailed(f"{self._url} does not check passwords: it answers {said}")
+        return False
+
+    @contextmanager
+    def _connected(self) -> Iterator[ldap3.Connection]:
+        """Raises `ConnectFailed` if the directory does not answer, or `ConfigurationError`."""
         server = ldap3.Server(
             self._url,
             connect_timeout=ANSWER_SECONDS,
             get_info=ldap3.NONE,
             tls=_VerifiedTLS(self._trust),
         )
-        connection = ldap3.Connection(
-            server, dn or None, password or None, receive_timeout=ANSWER_SECONDS
-        )
+        # A referral would send passwords to a server that the directory chooses.
+        connection = ldap3.Connection(server, receive_timeout=ANSWER_SECONDS, auto_referrals=False)
         try:
             connection.open()
-            if not server.ssl:
-                connection.start_tls()
-            if not dn or connection.bind():
-                return True
-            code, said = connection.result["result"], connection.result["description"]
+            if not server.ssl and not connection.start_tls():
+                raise ConfigurationError(f"{self._url} refuses StartTLS: use ldaps://")
+            yield connection
+        except ConnectFailed:
+            raise
         except (LDAPException, OSError) as error:
             raise self._failure(error) from None
         finally:
@@ -135,17 +244,32 @@ class Directory(Basic):
                 connection.unbind()
             if connection.socket is not None:  # it stays open where no server was reached
                 connection.socket.close()
-        if code not in WRONG:
-            raise ConnectFailed(f"{self._url} does not check passwords: it answers {said}")
-        return False
 
     def _failure(self, error: Exception) -> ConnectFailed | ConfigurationError:
         said = str(error).strip("(),'")
-        if "CERTIFICATE_VERIFY_FAILED" in said:
+        if found := re.search(r"certificate verify failed: (.*?) \(_ssl", said):
             return ConfigurationError(
-                f"{self._url} is not trusted: {said}. Set trust to a file with its authority"
+                f"{self._url} is not trusted: {found[1]}. Set trust to a file with its CA "
+                "(--directory-trust)"
             )
         return ConnectFailed(f"cannot reach {self._url}: {said}. Its users are UNAVAILABLE")
+
+
+def _check_template(name: str, template: str | None, example: str) -> None:
+    check_given(name, template)
+    if "{name}" not in str(template):
+        raise ConfigurationError(f"{name}={template!r} has no {{name}}: write {example}")
+
+
+def _filter(template: str, **values: str) -> str:
+    """Fill in a filter in one pass, so that no value is taken for a placeholder."""
+    placeholder = rf"\{{({'|'.join(values)})\}}"
+    return re.sub(placeholder, lambda found: escape_filter_chars(values[found[1]]), template)
+
+
+def _texts(entry: dict[str, Any]) -> list[str]:
+    lists = entry["raw_attributes"].values()
+    return [value.decode(errors="replace") for values in lists for value in values or ()]
 
 
 def _server_url(url: str) -> str:
@@ -165,13 +289,16 @@ def _server_url(url: str) -> str:
     )
 
 
+BUSY: Final = {results.RESULT_BUSY, results.RESULT_UNAVAILABLE}
+
 WRONG: Final = {
+    results.RESULT_CONSTRAINT_VIOLATION,
     results.RESULT_NO_SUCH_OBJECT,
     results.RESULT_INVALID_DN_SYNTAX,
     results.RESULT_INAPPROPRIATE_AUTHENTICATION,
     results.RESULT_INVALID_CREDENTIALS,
 }
-"""Results of a bind that mean a wrong name or password."""
+"""Results of a bind that mean a wrong name or password, or a locked account."""
 
 
 class _VerifiedTLS(ldap3.Tls):

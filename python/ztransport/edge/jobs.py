@@ -1,15 +1,14 @@
 """Workers that wait for jobs: they wait at the edge, so that brokers hold nothing for them.
 
-A broker answers ``ActivateJobs`` at once, and says on a stream of which types it has jobs. Of the
-workers that would take the same jobs one asks a broker, and the others wait for their turn. So a
-type without jobs costs nothing, however many workers wait for it. A broker that does not answer
+A broker answers ``ActivateJobs`` at once, and announces on a stream of which types it has jobs. Of
+the workers that would take the same jobs one polls a broker, and the others wait for their turn. So
+a type without jobs costs nothing, however many workers wait for it. A broker that does not answer
 keeps one worker waiting, once: the next is sent there when it answers again.
 """
 
 from __future__ import annotations
 
 import math
-from collections import OrderedDict
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,6 +17,7 @@ from google.protobuf.message import DecodeError
 
 import ztransport as zt
 from ztransport.edge import zeebe
+from ztransport.edge.known_jobs import ACTIVE_MAX, Job, KnownJobs
 from ztransport.gateway import REDIAL_SECONDS
 from ztransport.grpc import Status
 
@@ -27,18 +27,18 @@ if TYPE_CHECKING:
     from ztransport.edge.calls import Call
     from ztransport.gateway import Brokers
 
-ACTIVATE: Final = f"{zeebe.SERVICE}/ActivateJobs"
-STREAM: Final = f"{zeebe.SERVICE}/StreamActivatedJobs"
-FAIL: Final = f"{zeebe.SERVICE}/FailJob"
+ACTIVATE: Final = zeebe.ACTIVATE
+STREAM: Final = zeebe.STREAM
+FAIL: Final = zeebe.FAIL
 
 JOBS_AVAILABLE: Final = "jobs/available"
 """The stream on which a broker names the types that it has jobs of, a message each."""
 
 JOB_TYPE: Final = "jobs/type"
-"""What a broker is asked for the type of a job, by the 8 bytes of its key, little-endian."""
+"""The request for the type of a job, by the 8 bytes of its key, little-endian."""
 
 POLL_SECONDS: Final = 10.0
-"""How long a poll waits that does not say so."""
+"""How long a poll without ``requestTimeout`` waits."""
 
 ASK_SECONDS: Final = 5.0
 """How long a broker may take to answer."""
@@ -54,9 +54,9 @@ LATER: Final = (
     zt.Overloaded,
     zt.ShuttingDown,
 )
-"""Answers of a broker that starts, ends, fails or has too much to do: it is asked again soon."""
+"""Errors of a broker that starts, stops, fails or is overloaded: it is polled again soon."""
 
-TYPES_MAX: Final = 65_536
+TYPES_MAX: Final = ACTIVE_MAX
 """Jobs of one broker whose types are remembered."""
 
 
@@ -90,26 +90,26 @@ class _Queue:
     def __init__(self, brokers: Iterable[int]) -> None:
         self.turn = trio.Lock()
         self.ready: dict[int, None] = dict.fromkeys(brokers)
-        self.asked: set[int] = set()
-        self.has_news = trio.Event()
+        self.polled: set[int] = set()
+        self.changed = trio.Event()
         self.workers = 0
 
     def add(self, broker: int) -> None:
         self.ready[broker] = None
-        self.has_news.set()
+        self.changed.set()
 
     def answered(self, broker: int) -> None:
-        self.asked.remove(broker)
-        self.has_news.set()
+        self.polled.remove(broker)
+        self.changed.set()
 
     async def take(self) -> int:
-        """Return the next broker to ask: one that nobody asks now, and that has news."""
+        """Return the next broker to poll: one that may have jobs, and that nobody polls now."""
         await trio.lowlevel.checkpoint_if_cancelled()
-        while (broker := next((b for b in self.ready if b not in self.asked), None)) is None:
-            self.has_news = trio.Event()
-            await self.has_news.wait()
+        while (broker := next((b for b in self.ready if b not in self.polled), None)) is None:
+            self.changed = trio.Event()
+            await self.changed.wait()
         del self.ready[broker]
-        self.asked.add(broker)
+        self.polled.add(broker)
         return broker
 
 
@@ -120,7 +120,7 @@ class Jobs:
         self._tasks = tasks
         self._brokers = brokers
         self._queues: dict[str, dict[tuple[str, ...], _Queue]] = {}
-        self._types: dict[int, OrderedDict[int, str]] = {}
+        self._types: dict[int, KnownJobs] = {}
         """By broker, while its stream is open: one that starts again may reuse its keys."""
         self._waits: set[trio.CancelScope] = set()
         self._silent = [trio.Event() for _ in range(brokers.count)]
@@ -175,9 +175,13 @@ class Jobs:
         raise zt.ShuttingDown("the edge is stopping: open the stream again")
 
     async def type_of(self, key: int) -> str:
-        """Return the type of a job; empty if its broker knows no such job.
+        """Return the type of a job; empty if it is unknown. Raises as `find` does."""
+        return (await self.find(key) or Job("")).type
 
-        Raises `Rejected` with ``UNAVAILABLE`` if the broker cannot say it now.
+    async def find(self, key: int) -> Job | None:
+        """Return a job; `None` if its broker has none. Its type is empty if brokers give none.
+
+        Raises `Rejected` with ``UNAVAILABLE`` if the broker cannot answer now.
         """
         if (known := self._types_at(key).get(key)) is not None:
             return known
@@ -185,12 +189,12 @@ class Jobs:
         try:
             name = await self._broker_of(key).request(JOB_TYPE, asked, timeout=ASK_SECONDS)
         except (zt.NoHandler, zt.Rejected):
-            return ""
+            return Job("")
         except zt.Error as error:
-            text = f"nobody can say what the job {key} is: {error.text}. Call again later"
+            text = f"cannot look up the type of the job {key}: {error.text}. Call again later"
             raise zt.Rejected(Status.UNAVAILABLE, text) from None
         # A job that is not there yet may be there later.
-        return self._remember(key, name.decode(errors="replace")) if name else ""
+        return self._types_at(key).learn(key, name.decode(errors="replace")) if name else None
 
     def close(self) -> None:
         """End all polls without jobs, and all job streams with an error."""
@@ -207,7 +211,7 @@ class Jobs:
             if worker.jobs:
                 worker.call.record("RETURNED", worker.keys[-len(worker.jobs) :])
             for job in worker.jobs:
-                self._tasks.start_soon(self._give_back, job, worker.header)
+                self._tasks.start_soon(self._return_job, job, worker.header)
 
     async def _wait(self, worker: _Worker, seconds: float) -> None:
         """Wait until there are jobs, the time is over or the edge stops."""
@@ -219,7 +223,7 @@ class Jobs:
                 while not worker.jobs:
                     async with queue.turn:
                         broker = await queue.take()
-                    await self._ask(queue, broker, worker)
+                    await self._poll_for(queue, broker, worker)
             finally:
                 self._waits.remove(wait)
 
@@ -240,11 +244,11 @@ class Jobs:
                 if not queues:
                     del self._queues[worker.type]
 
-    async def _ask(self, queue: _Queue, broker: int, worker: _Worker) -> None:
+    async def _poll_for(self, queue: _Queue, broker: int, worker: _Worker) -> None:
         try:
             await self._activate(broker, worker)
         except (zt.ConnectFailed, *LATER):
-            return  # `listen` has it asked again once it is there
+            return  # `listen` has it polled again once it is up
         except zt.Error:  # of this worker's request: others may have more luck
             queue.add(broker)
             raise
@@ -255,13 +259,13 @@ class Jobs:
             queue.answered(broker)
 
     async def _look(self, worker: _Worker) -> None:
-        """Ask every broker once. Workers that are told UNAVAILABLE come again."""
+        """Poll every broker once. Workers retry after UNAVAILABLE."""
         error: zt.Error | None = None
         for broker in range(self._brokers.count):
             try:
                 await self._activate(broker, worker)
-            except (zt.ConnectFailed, zt.ConnectionLost) as away:
-                error = zt.Rejected(Status.UNAVAILABLE, away.text)
+            except (zt.ConnectFailed, zt.ConnectionLost) as down:
+                error = zt.Rejected(Status.UNAVAILABLE, down.text)
             except zt.Error as refused:
                 error = refused
             if worker.jobs:
@@ -270,7 +274,7 @@ class Jobs:
             raise error
 
     async def _activate(self, broker: int, worker: _Worker) -> None:
-        """Fetch jobs. Whoever gives up meanwhile gets them first, and then gives them back."""
+        """Fetch jobs. Whoever gives up meanwhile gets them first, and then returns them."""
         with trio.CancelScope(shield=True):
             peer = self._brokers.at(broker)
             try:
@@ -282,48 +286,40 @@ class Jobs:
                 raise
         try:
             jobs = zeebe.ActivateJobsResponse.FromString(answer).jobs
-            keys = [zeebe.ActivatedJob.FromString(job).key for job in jobs]
+            parsed = [zeebe.ActivatedJob.FromString(job) for job in jobs]
         except DecodeError:
             raise zt.Rejected(Status.INTERNAL, "the broker's jobs cannot be read") from None
-        worker.jobs, worker.keys = list(jobs), keys
-        for key in keys:
-            self._remember(key, worker.type)
+        worker.jobs, worker.keys = list(jobs), [job.key for job in parsed]
+        for job in parsed:
+            _, tenant = zeebe.job_of(job, worker.type, worker.call.tenants)
+            self._types_at(job.key).learn(job.key, worker.type, tenant)
 
     def _broker_of(self, key: int) -> zt.Peer:
-        """Return the broker that has a job. Raises `ConnectFailed` if it is away."""
+        """Return the broker that has a job. Raises `ConnectFailed` if it is down."""
         return self._brokers.at((key >> zeebe.PARTITION_BITS) - 1)
 
-    def _types_at(self, key: int) -> OrderedDict[int, str]:
+    def _types_at(self, key: int) -> KnownJobs:
         broker = ((key >> zeebe.PARTITION_BITS) - 1) % self._brokers.count
-        return self._types[broker] if broker in self._types else OrderedDict()
+        return self._types[broker] if broker in self._types else KnownJobs()
 
-    def _remember(self, key: int, name: str) -> str:
-        types = self._types_at(key)
-        types[key] = name
-        if len(types) > TYPES_MAX:
-            types.popitem(last=False)
-        return name
-
-    async def _give_back(self, activated: bytes, header: dict[str, bytes]) -> None:
+    async def _return_job(self, activated: bytes, header: dict[str, bytes]) -> None:
         """Fail a job without using up a try: the next worker has it at once."""
         job = zeebe.parsed(zeebe.ActivatedJob, activated)
-        text = "the worker had gone before it got the job"
-        failure = zeebe.FailJobRequest(jobKey=job.key, retries=job.retries, errorMessage=text)
         try:
-            broker, payload = self._broker_of(job.key), failure.SerializeToString()
+            broker, payload = self._broker_of(job.key), zeebe.undelivered(job)
             await broker.request(FAIL, payload, timeout=ASK_SECONDS, metadata=header)
         except zt.Error:
             # The broker gives it to others when the time of the worker that had it is over.
             return
 
     async def listen(self, broker: int) -> None:
-        """Hear whether a broker has jobs, and of which types, for as long as the edge runs."""
+        """Follow a broker's announcements of job types for as long as the edge runs."""
         async with trio.open_nursery() as both:
-            both.start_soon(self._hear, broker)
+            both.start_soon(self._follow, broker)
             both.start_soon(self._try_again, broker)
 
     async def _try_again(self, broker: int) -> None:
-        """Ask a broker that has not answered something small until it does."""
+        """Probe a broker that has not answered, until it does."""
         while True:
             await self._silent[broker].wait()
             await trio.sleep(REDIAL_SECONDS)
@@ -333,20 +329,20 @@ class Jobs:
                 pass  # an answer, too
             except zt.Error:
                 continue
-            self._is_there(broker)
+            self._mark_up(broker)
 
-    def _is_there(self, broker: int) -> None:
+    def _mark_up(self, broker: int) -> None:
         if self._silent[broker].is_set():
             self._silent[broker] = trio.Event()
         self._notify(broker, self._queues)
 
-    async def _hear(self, broker: int) -> None:
+    async def _follow(self, broker: int) -> None:
         while True:
             try:
-                async with self._brokers.at(broker).open_stream(JOBS_AVAILABLE) as news:
-                    self._types[broker] = OrderedDict()
-                    self._is_there(broker)
-                    async for name in news:
+                async with self._brokers.at(broker).open_stream(JOBS_AVAILABLE) as announced:
+                    self._types[broker] = KnownJobs()
+                    self._mark_up(broker)
+                    async for name in announced:
                         self._notify(broker, [name.decode(errors="replace")])
             except zt.Error:
                 pass

@@ -1,13 +1,15 @@
-"""Names and passwords (HTTP Basic, RFC 7617), and the file of hashes that judges them."""
+"""Names and passwords (HTTP Basic, RFC 7617), and the file of hashes that verifies them."""
 
 from __future__ import annotations
 
 import base64
+import hashlib
 import math
 from abc import ABC, abstractmethod
 from contextlib import asynccontextmanager
+from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 from weakref import WeakValueDictionary
 
 import trio
@@ -35,7 +37,11 @@ WAITING_MAX: Final = 256
 """Passwords that may wait for one connection, one address and in all; the next one is refused."""
 
 WRONG_SECONDS: Final = 10.0
-"""How long a wrong password is remembered, so that a client that repeats it costs nothing."""
+"""How long a wrong password is cached, so that a client that repeats it costs nothing."""
+
+
+Found: TypeAlias = tuple[str, float] | tuple[str, float, frozenset[str]]
+"""A caller's name, the seconds for which its password is sure to be right, and its groups."""
 
 
 @asynccontextmanager
@@ -50,7 +56,7 @@ async def _turn(queue: trio.Lock | trio.CapacityLimiter) -> AsyncIterator[None]:
 
 
 class Basic(ABC):
-    """Knows callers by name and password. Results are remembered, and guesses rate-limited."""
+    """Authenticates by name and password. Results are cached, and guesses rate-limited."""
 
     source: Source | None = None
     _wrong_seconds = WRONG_SECONDS
@@ -106,14 +112,13 @@ class Basic(ABC):
             self._right.forget(shown.authorization)
             wrong.put(shown.authorization, True, trio.current_time() + self._wrong_seconds)
             return None
-        caller = Caller(found[0], "user", "password", self.source)
+        groups = frozenset[str]().union(*found[2:])
+        caller = Caller(found[0], "user", "password", self.source, groups=groups)
         proven = Proven(caller, renew_at=trio.current_time() + found[1], is_revoked=is_revoked)
         self._right.put(shown.authorization, proven, math.inf)
         return proven
 
-    async def _find_in_turn(
-        self, shown: Shown, name: str, password: str
-    ) -> tuple[str, float] | None:
+    async def _find_in_turn(self, shown: Shown, name: str, password: str) -> Found | None:
         """Share the checks fairly among addresses, and among the connections of each."""
         host = self._hosts.setdefault(shown.host, trio.CapacityLimiter(CHECKS_MAX))
         async with _turn(shown.turn), _turn(host), _turn(self._turns):
@@ -130,12 +135,12 @@ class Basic(ABC):
         return lambda: False
 
     @abstractmethod
-    async def find(self, name: str, password: str) -> tuple[str, float] | None:
-        """Return a caller's name, and for how many seconds the password is sure to be right."""
+    async def find(self, name: str, password: str) -> Found | None:
+        """Check a password; `None` if it is wrong."""
 
 
 class Passwords(Basic):
-    """Knows callers by a file that `ztransport users` writes.
+    """Authenticates callers by a file that `ztransport users` writes.
 
     The file is read again within two seconds after it changes. If it can no longer be used, the log
     says why, and what was read before stays in use.
@@ -164,6 +169,11 @@ class Passwords(Basic):
 
     _is_known = has_user
 
+    def version(self, name: str) -> str:
+        """Return a value that changes with a user's password and reveals nothing about it."""
+        hashed = self._current().get(name)  # it holds a random salt
+        return _digest(hashed) if hashed else ""
+
     def _current(self) -> dict[str, str]:
         if self._users.look():
             self._wrong = Remembered()
@@ -173,9 +183,7 @@ class Passwords(Basic):
         hashed = self._current().get(name)
         return lambda: self._current().get(name) != hashed
 
-    async def _find_in_turn(
-        self, shown: Shown, name: str, password: str
-    ) -> tuple[str, float] | None:
+    async def _find_in_turn(self, shown: Shown, name: str, password: str) -> Found | None:
         """Let unknown names take as long as known ones, but only one of them a place in line."""
         if self.has_user(name):
             return await super()._find_in_turn(shown, name, password)
@@ -212,6 +220,11 @@ _NOBODYS_HASH: Final = (
     "$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 )
 """What no password has, with the usual costs."""
+
+
+@lru_cache(4_096)
+def _digest(hashed: str) -> str:
+    return hashlib.sha256(hashed.encode()).hexdigest()[:32]
 
 
 def _read(credentials: bytes) -> tuple[str, str]:

@@ -12,7 +12,7 @@ import urllib.request
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 import trio
 from joserfc.errors import JoseError
@@ -20,13 +20,13 @@ from joserfc.jwk import import_key
 
 from ztransport._checks import check_given
 from ztransport._errors import ConfigurationError, ConnectFailed, Error, Rejected
-from ztransport._formats.files import check_path
+from ztransport._formats.files import check_path, read_bytes
 from ztransport.edge.authentication import refused
 from ztransport.edge.trust import client_context
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
     from os import PathLike
 
     from joserfc.jwk import Key
@@ -49,20 +49,28 @@ ANSWER_SECONDS: Final = 5.0
 ANSWER_BYTES_MAX: Final = 1 << 20
 """The longest document that is read."""
 
+FILE: Final = "file:"
+"""Begins a ``jwks_url`` that is a path."""
+
+USER_AGENT: Final = "ztransport-edge"
+"""Web firewalls refuse that of urllib."""
+
+_BUSY: Final = (http.client.REQUEST_TIMEOUT, http.client.TOO_MANY_REQUESTS)
+
 _logger = logging.getLogger("ztransport.edge")
 
 
 class _Known(NamedTuple):
     """What the last fetch brought. Nobody changes it: the next fetch puts another in its place."""
 
-    keys: Mapping[str, Key]
+    keys: Mapping[str, Sequence[Key]]
     at: float
     problem: Error | None
     thumbprints: frozenset[str] = frozenset()
 
 
 class Provider:
-    """Finds the key that a token names, and asks the provider no more often than it must."""
+    """Finds the key that a token names, and fetches keys no more often than it must."""
 
     def __init__(
         self,
@@ -72,14 +80,19 @@ class Provider:
         *,
         leeway: float,
         clock: Callable[[], float],
+        allow_http: bool = False,
     ) -> None:
+        self._allow_http = allow_http
         self._issuer, self._jwks_url, self._trust = issuer, jwks_url, trust
         self._leeway, self._clock = leeway, clock
         self._known = _Known({}, -math.inf, None)
         self._fetching = trio.CapacityLimiter(1)
-        for name, url in ("issuer", issuer), ("jwks_url", issuer if jwks_url is None else jwks_url):
-            check_given(name, url)
-            _check_url(url)
+        check_given("issuer", issuer)
+        self._check_url(issuer)
+        if jwks_url is not None:
+            check_given("jwks_url", jwks_url)
+            if not jwks_url.startswith(FILE):
+                self._check_url(jwks_url)
         if trust is not None:
             check_path("trust", trust)
 
@@ -93,30 +106,41 @@ class Provider:
         return thumbprint not in self._known.thumbprints
 
     async def check(self) -> None:
-        """Fetch the keys. Raises `ConfigurationError`; a provider that is away is a warning."""
+        """Fetch the keys. Raises `ConfigurationError`; an unreachable provider is a warning."""
         await self._refresh(self._known)
         if isinstance(problem := self._known.problem, ConfigurationError):
             raise problem
         if problem is None and not self._known.keys:
             raise ConfigurationError(f"{self._issuer} has no key for signatures: check jwks_url")
 
+    async def refreshed(self) -> bool:
+        """Fetch the keys unless that was just done; return whether they have changed."""
+        before = self._known
+        if trio.current_time() - before.at >= RETRY_SECONDS:
+            await self._refresh(before)
+        return self._known.thumbprints != before.thumbprints
+
     async def key(self, name: str, token_age: float) -> Key:
-        """Return the key with a name (``kid``).
+        """Return the first of `keys`."""
+        return (await self.keys(name, token_age))[0]
+
+    async def keys(self, name: str, token_age: float) -> Sequence[Key]:
+        """Return the keys with a name (``kid``); those of different types may share one.
 
         ``token_age`` is in seconds. Raises `Rejected`: ``UNAVAILABLE`` if the provider may have a
         newer key than those that are known, and else ``UNAUTHENTICATED``.
         """
         before, arrived = self._known, trio.current_time()
         age = arrived - before.at
-        # Calls with a known key do not wait while another one already asks the provider.
+        # Calls with a known key do not wait while another one is already fetching.
         if name in before.keys:
             is_due = arrived >= self.due_at and not self._fetching.borrowed_tokens
         else:
             is_due = age >= RETRY_SECONDS
         if is_due:
             await self._refresh(before)
-        if (key := self._known.keys.get(name)) is not None:
-            return key
+        if (keys := self._known.keys.get(name)) is not None:
+            return keys
         fetched = self._known.at
         may_be_new = fetched < arrived and token_age <= arrived - fetched + self._leeway
         if self._known.problem is not None or may_be_new:
@@ -144,27 +168,28 @@ class Provider:
         if self._known is not before:
             return
         try:
-            keys = self._ask()
-            thumbprints = frozenset(key.thumbprint() for key in keys.values())
+            keys = self._download()
+            thumbprints = frozenset(key.thumbprint() for same in keys.values() for key in same)
             self._known = _Known(keys, now, None, thumbprints)
         except Error as problem:
-            # At the start the caller of `check` hears of a mistake in the configuration.
+            # At the start `check` raises a mistake in the configuration.
             if before.at > -math.inf or isinstance(problem, ConnectFailed):
                 _logger.warning("%s", problem)
             self._known = before._replace(at=now, problem=problem)
 
-    def _ask(self) -> Mapping[str, Key]:
+    def _download(self) -> Mapping[str, Sequence[Key]]:
         url = self._jwks_url or self._find_keys()
-        document = self._get(url)
-        keys: dict[str, Key] = {}
+        document = _read(url) if url.startswith(FILE) else self._get(url)
+        keys: dict[str, list[Key]] = {}
         listed = document.get("keys")
         if not isinstance(listed, list):
             raise ConfigurationError(f"{url} has no key for signatures: check jwks_url")
         for found in listed:
-            # One key of a kind that nobody here knows must not hide the others.
+            # One key of an unknown kind must not hide the others.
             with suppress(JoseError, ValueError, TypeError, KeyError, AttributeError):
                 if found.get("use", "sig") == "sig":
-                    keys[str(found.get("kid", ""))] = import_key(found)
+                    key = import_key(found)
+                    keys.setdefault(str(found.get("kid", "")), []).append(key)
         if self._known.keys and not keys:
             _logger.warning("%s has withdrawn all signing keys: no token is accepted", url)
         if len(keys) == 1:
@@ -172,7 +197,7 @@ class Provider:
         return keys
 
     def _find_keys(self) -> str:
-        """Ask the provider's metadata where its keys are (OpenID Connect Discovery, RFC 8414)."""
+        """Find the keys in the provider's metadata (OpenID Connect Discovery, RFC 8414)."""
         parts = urlsplit(self._issuer)
         path = parts.path.rstrip("/")
         root = f"{parts.scheme}://{parts.netloc}"
@@ -183,32 +208,36 @@ class Provider:
         if (issuer := metadata.get("issuer")) != self._issuer:
             raise ConfigurationError(f"{self._issuer} calls itself {issuer!r}: set issuer to that")
         url = str(metadata.get("jwks_uri"))
-        _check_url(url)
+        self._check_url(url)
         return url
+
+    def _check_url(self, url: str) -> None:
+        parts = _split(url)
+        may_be_http = self._allow_http or parts.hostname in {"localhost", "127.0.0.1", "::1"}
+        if not parts.hostname or parts.scheme not in ("https", "http" if may_be_http else "https"):
+            raise ConfigurationError(
+                f"{url!r} is no https:// URL: whoever can change the provider's replies can be any "
+                "caller. On a network that you trust, set allow_http (--issuer-allow-http)"
+            )
 
     def _get(self, url: str) -> dict[str, Any]:
         """Get a JSON object.
 
-        Raises `ConnectFailed` if the provider is away and `ConfigurationError` if it answers
+        Raises `ConnectFailed` if the provider is unreachable and `ConfigurationError` if it answers
         something else.
         """
         context = client_context(self._trust)
         opener = urllib.request.build_opener(
             _NoRedirects, urllib.request.HTTPSHandler(context=context)
         )
+        opener.addheaders = [("User-Agent", USER_AGENT), ("Accept", "application/json")]
         try:
             with opener.open(url, timeout=ANSWER_SECONDS) as response:
                 text = response.read(ANSWER_BYTES_MAX + 1)
                 self._compare_clocks(response.headers)
         except (OSError, http.client.HTTPException) as error:
             raise _failure(url, error) from None
-        try:
-            document = json.loads(text[:ANSWER_BYTES_MAX])
-        except (ValueError, RecursionError):
-            document = None
-        if not isinstance(document, dict):
-            raise ConfigurationError(f"{url} answers no JSON object: check issuer and jwks_url")
-        return document
+        return _document(url, text)
 
     def _compare_clocks(self, headers: http.client.HTTPMessage) -> None:
         if (date := headers.get("Date")) is None or "Age" in headers:
@@ -232,33 +261,41 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
         """Let the answer be an error."""
 
 
-def _check_url(url: str) -> None:
-    try:
+def _split(url: str) -> SplitResult:
+    with suppress(ValueError):
         parts = urlsplit(url)
-        is_valid = parts.port != 0 and "@" not in parts.netloc and url.split() == [url]
-    except ValueError:
-        is_valid = False
-    if not is_valid:
-        raise ConfigurationError("a provider's URL is not valid: write https://HOST[:PORT][/PATH]")
-    is_local = parts.hostname in {"localhost", "127.0.0.1", "::1"}
-    if not parts.hostname or parts.scheme not in ({"https", "http"} if is_local else {"https"}):
-        raise ConfigurationError(
-            f"{url!r} is no https:// URL: whoever can change what the provider answers can be "
-            "any caller"
-        )
+        if parts.port != 0 and "@" not in parts.netloc and url.split() == [url]:
+            return parts
+    raise ConfigurationError("a provider's URL is not valid: write https://HOST[:PORT][/PATH]")
+
+
+def _read(url: str) -> dict[str, Any]:
+    path = url.removeprefix(FILE).removeprefix("//")
+    return _document(url, read_bytes(path, "it should hold the provider's keys (JWKS)"))
+
+
+def _document(url: str, text: bytes) -> dict[str, Any]:
+    try:
+        document = json.loads(text[:ANSWER_BYTES_MAX])
+    except (ValueError, RecursionError):
+        document = None
+    if not isinstance(document, dict):
+        raise ConfigurationError(f"{url} answers no JSON object: check issuer and jwks_url")
+    return document
 
 
 def _failure(url: str, error: Exception) -> Error:
-    """Say why nothing was read, and whether waiting can help."""
+    """Explain why nothing was read, and whether waiting can help."""
     reason = getattr(error, "reason", error)
     if isinstance(error, urllib.error.HTTPError):
         error.close()
-        if error.code < http.client.INTERNAL_SERVER_ERROR:
+        if error.code < http.client.INTERNAL_SERVER_ERROR and error.code not in _BUSY:
             remedy = "check issuer and jwks_url"
             return ConfigurationError(f"{url} answers {error.code} {reason}: {remedy}")
     if isinstance(reason, ssl.SSLCertVerificationError):
         return ConfigurationError(
-            f"{url} is not trusted: {reason.verify_message}. Set trust to a file with its authority"
+            f"{url} is not trusted: {reason.verify_message}. Set trust to a file with its CA "
+            "(--issuer-trust)"
         )
     return ConnectFailed(
         f"cannot reach {url}: {reason}. Tokens whose keys are unknown are UNAVAILABLE until then"

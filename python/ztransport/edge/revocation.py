@@ -12,6 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from ztransport._errors import Rejected
+from ztransport.grpc import Status
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
@@ -24,37 +27,45 @@ RENEWALS_MAX: Final = 32
 """Renewals that run at once, so that they do not fill the queue of logins."""
 
 _CHECKS_PER_YIELD: Final = 256
+_EXPIRED: Final = "the token of this stream has expired: open it again with a new one"
 
 
 @dataclass(slots=True, eq=False)
 class Guard:
-    """A condition of one stream. The stream ends with whatever ``check`` or ``renew`` raises."""
+    """Watches one stream, which ends with whatever the call's checks or ``renew`` raise."""
 
     check: Callable[[], None]
-    """Runs often, so it must be cheap."""
+    """Added to the call's checks. They run often, so it must be cheap."""
     renew: Callable[[], Awaitable[float]] | None = None
-    """Asks a provider or a directory again, and returns the next `renew_at`."""
+    """Authenticates again at a provider or a directory, and returns the next `renew_at`."""
     renew_at: float = math.inf
-    _scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    until: float = math.inf
+    """When the caller's token expires."""
+    _call: Call = field(init=False)
+    _scope: trio.CancelScope = field(init=False)
     _error: Exception | None = None
 
     async def run(self, call: Call, proceed: Proceed) -> bytes:
-        """Let a stream go on for as long as the condition holds."""
+        """Continue a stream for as long as its checks pass."""
         call.checks += (self.check,)
+        call.is_guarded, self._call = True, call
         guards = _watched()
         guards.add(self)
         try:
-            with self._scope:
+            with trio.CancelScope(deadline=self.until) as self._scope:
                 return await proceed(call)
         finally:
             guards.remove(self)
-        assert self._error is not None
-        raise self._error
+        error = self._error or Rejected(Status.UNAVAILABLE, _EXPIRED)
+        if isinstance(error, Rejected) and error.code == Status.UNAVAILABLE:
+            raise error if call.is_retry_safe else Rejected(Status.ABORTED, error.text)
+        raise error
 
     def poll(self, renewals: trio.Nursery, limiter: trio.CapacityLimiter, now: float) -> None:
-        """Check the condition, and start a renewal that is due."""
+        """Run the checks, and start a renewal that is due."""
         try:
-            self.check()
+            for check in self._call.checks:
+                check()
         except Exception as error:
             self._end(error)
         if self.renew_at <= now:

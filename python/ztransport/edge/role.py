@@ -1,4 +1,4 @@
-"""The edge: client applications on one side, brokers on the other.
+"""The edge between client applications and brokers that are written with ztransport.
 
     async with open_edge(
         "0.0.0.0:26500",
@@ -17,16 +17,16 @@ and then those of the program in their order. Then it goes to a broker:
 - **Zeebe's calls** go to the broker of their partition. Those that wait for jobs wait here.
   ``Topology`` is answered here.
 - **Calls of other services** go where ``key`` or ``partition`` in their headers choose, as at a
-  `ztransport.gateway`. Only unary calls are passed on.
+  `ztransport.gateway`. Only unary calls are forwarded.
 
 A broker gets each call as a request on its method's name, with the client's message as payload, the
-client's headers, and the name of the caller as ``caller``. (docs/guide/edge.md)
+client's headers, and the name of the caller as ``caller``.
 """
 
 from __future__ import annotations
 
 import itertools
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -35,11 +35,13 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
-from ztransport.edge import jobs, zeebe
-from ztransport.edge.access import Access
-from ztransport.edge.calls import CALLER, Call, chained
+from ztransport.edge import zeebe
+from ztransport.edge.calls import CALLER
+from ztransport.edge.front import STREAMS_MAX, Front
 from ztransport.edge.jobs import Jobs
+from ztransport.edge.zeebe import TOPOLOGY
 from ztransport.gateway import open_brokers
+from ztransport.grpc import Status
 from ztransport.topics import partition_of
 
 if TYPE_CHECKING:
@@ -48,25 +50,24 @@ if TYPE_CHECKING:
 
     from ztransport.cluster._base import Cluster
     from ztransport.config import NodeSettings
-    from ztransport.edge.calls import Interceptor, Proceed
+    from ztransport.edge.calls import Call, Interceptor, Proceed
     from ztransport.gateway import Brokers
     from ztransport.security import TLSConfig
 
+__all__ = ["CALL_SECONDS_MAX", "STREAMS_MAX", "TOPOLOGY", "Edge", "open_edge"]
+
 CALL_SECONDS_MAX: Final = 60.0
-"""How long a broker may take for a call whose client names no deadline."""
+"""How long a broker may take for a call without a deadline, beyond its ``requestTimeout``."""
 
-STREAMS_MAX: Final = 16_384
-"""Workers that one client connection may have waiting, unless told otherwise."""
-
-TOPOLOGY: Final = f"{zeebe.SERVICE}/Topology"
+WAIT_SECONDS_MAX: Final = 7 * 86_400.0
+"""The longest ``requestTimeout``."""
 
 
-class Edge:
-    """Takes clients' calls and passes them on; `open_edge` makes one."""
+class Edge(Front):
+    """Forwards clients' calls to brokers; `open_edge` makes one."""
 
     def __init__(self, node: zt.Node, brokers: Brokers, waiting: Jobs) -> None:
-        self.node = node
-        """The node that clients call."""
+        super().__init__(node)
         self.brokers = brokers
         self.membership: Cluster | None = None
         """The membership of `node`, if the program has opened one.
@@ -77,47 +78,26 @@ class Edge:
         self._jobs = waiting
         self._turns = itertools.count()
 
-    def serve(self, interceptors: Sequence[Interceptor]) -> None:
-        """Begin to take calls, which pass ``interceptors`` in their order."""
-        self._tables = [step for step in interceptors if isinstance(step, Access)]
-        self._proceed = chained(interceptors, self._pass_on)
-        self.node.handle_prefix("", self._answer)
-        for method in (jobs.ACTIVATE, jobs.STREAM):
-            self.node.handle_stream(method, self._stream)
+    def _add_handlers(self) -> None:
+        self.node.handle_prefix("", self._unary)
 
-    async def find_resource(self, call: Call, proceed: Proceed) -> bytes:
-        """Find out what a call is about: rules and the audit log want to know."""
-        subject = zeebe.subject_of(call.method, call.payload)
-        if subject is not None:
-            call.resource, call.partition = subject.resource, subject.partition
-            call.details |= subject.details
-            if subject.job and all(one.may_try(call.caller, call.method) for one in self._tables):
-                call.resource = await self._jobs.type_of(subject.job)
-            elif subject.correlation is not None:
-                key = {"key": subject.correlation}
-                call.partition = partition_of(key, self.brokers.partitions) + 1
+    def _can_forward(self) -> bool:
+        return any(not broker.is_away for broker in self.brokers.peers.values())
+
+    async def _locate(self, call: Call, subject: zeebe.Subject, proceed: Proceed) -> bytes:
+        call.partition, call.wait = subject.partition, min(subject.wait, WAIT_SECONDS_MAX)
+        if subject.job and self._may_try(call):
+            if (job := await self._jobs.find(subject.job)) is None:
+                call.denial = zt.Rejected(Status.NOT_FOUND, f"there is no job {subject.job}")
+            else:
+                call.resource, call.tenants = job
+        elif subject.correlation is not None:
+            key = {"key": subject.correlation}
+            call.partition = partition_of(key, self.brokers.partitions) + 1
         return await proceed(call)
 
-    async def _answer(self, message: zt.Message) -> bytes:
-        call = Call(
-            message.subject, message.payload, message.metadata, message.peer, message.deadline
-        )
-        return await self._relay(call)
-
-    async def _stream(self, stream: zt.Stream) -> None:
-        payload = await anext(stream, b"")
-        call = Call(stream.subject, payload, stream.metadata, stream.peer, stream.deadline, stream)
-        await self._relay(call)
-
-    async def _relay(self, call: Call) -> bytes:
-        try:
-            return await self._proceed(call)
-        except zt.Error as error:
-            error.passed_on()
-            raise
-
-    async def _pass_on(self, call: Call) -> bytes:
-        if call.method in {jobs.ACTIVATE, jobs.STREAM}:
+    async def _forward(self, call: Call) -> bytes:
+        if call.method in zeebe.WORKER_CALLS:
             await self._jobs.answer(call)
             return b""
         if call.method == TOPOLOGY:
@@ -125,7 +105,7 @@ class Edge:
         headers = call.metadata
         headers.pop(CALLER, None)
         headers |= call.caller.header
-        left = CALL_SECONDS_MAX
+        left = CALL_SECONDS_MAX + call.wait
         if call.deadline is not None:
             left = max(0.0, call.deadline - trio.current_time())
         broker = self._broker(call)
@@ -133,7 +113,7 @@ class Edge:
         return await broker.request(call.method, call.payload, timeout=left, metadata=headers)
 
     def _broker(self, call: Call) -> zt.Peer:
-        """Choose who gets a call. Raises `ConnectFailed` if it is away."""
+        """Choose who gets a call. Raises `ConnectFailed` if it is unreachable."""
         if not call.method.startswith(zeebe.SERVICE):
             return self.brokers.of(call.metadata)
         if call.partition:
@@ -147,7 +127,7 @@ class Edge:
         return any(member.name == broker.node_id for member in self.membership.members)
 
     def _topology(self) -> bytes:
-        """Tell clients which brokers are there, and which partitions they have."""
+        """Describe the available brokers and their partitions."""
         known = self.brokers
         answer = zeebe.TopologyResponse(
             clusterSize=known.count,
@@ -158,11 +138,11 @@ class Edge:
         for number, broker in sorted(known.peers.items()):
             if self._is_there(broker):
                 host, _, port = (broker.address or "").rpartition(":")
-                told = answer.brokers.add(nodeId=number, host=host)
-                told.port = int(port) if port.isdigit() else 0
-                told.version = zeebe.GATEWAY_VERSION
+                info = answer.brokers.add(nodeId=number, host=host)
+                info.port = int(port) if port.isdigit() else 0
+                info.version = zeebe.GATEWAY_VERSION
                 for partition in range(number, known.partitions, known.count):
-                    told.partitions.add(partitionId=partition + 1)
+                    info.partitions.add(partitionId=partition + 1)
         found: bytes = answer.SerializeToString()
         return found
 
@@ -184,7 +164,7 @@ async def open_edge(
     drain_timeout: float = DRAIN_TIMEOUT_SECONDS,
     **settings: Unpack[NodeSettings],
 ) -> AsyncIterator[Edge]:
-    """Take the calls of client applications for the time of an ``async with`` block.
+    """Forward the calls of client applications to brokers for the time of an ``async with`` block.
 
     ``brokers`` are addresses to dial; the block begins when each was tried once. ``partitions`` is
     their own number of them. ``access`` is an `Access`, without ``authentication`` every caller is
@@ -194,8 +174,6 @@ async def open_edge(
     Leaving the block ends polls and job streams, whose clients come again, and lets other calls
     finish for at most ``drain_timeout`` seconds.
     """
-    if not callable(access):
-        raise zt.ConfigurationError('access is an interceptor, such as Access("access.toml")')
     settings.setdefault("protocols", ("zt/1", "grpc"))
     limits = limits or zt.Limits(streams_max=STREAMS_MAX)
     open_node = partial(
@@ -207,18 +185,27 @@ async def open_edge(
         limits=limits,
         **settings,
     )
-    async with open_brokers(brokers, partitions, open_node) as known, serving.tasks() as tasks:
-        waiting = Jobs(tasks, known)
+    async with AsyncExitStack() as stack:
+        try:
+            known = await stack.enter_async_context(open_brokers(brokers, partitions, open_node))
+        except (zt.ProtocolError, zt.LimitExceeded, zt.ALPNRefused) as error:
+            raise _not_a_broker(error) from None
+        waiting = Jobs(await stack.enter_async_context(serving.tasks()), known)
         async with serving.tasks() as listening:
             for number in range(known.count):
                 listening.start_soon(waiting.listen, number)
             async with open_node(None) as node:
                 edge = Edge(node, known, waiting)
-                first = [step for step in (audit, authentication) if step is not None]
-                edge.serve([*first, edge.find_resource, access, *interceptors])
-                await node.listen(address)
-                try:
-                    yield edge
-                finally:
-                    waiting.close()
+                async with edge.listening(address, audit, authentication, [access, *interceptors]):
+                    try:
+                        yield edge
+                    finally:
+                        waiting.close()
             listening.cancel_scope.cancel()
+
+
+def _not_a_broker(error: zt.Error) -> zt.Error:
+    return type(error)(
+        f"the broker at {error.peer} does not speak ZT/1 ({error.cause}): for a gRPC server such "
+        "as Zeebe's gateway, use --upstream in place of --broker"
+    )

@@ -1,11 +1,11 @@
 """Logs that show when somebody changes them: Merkle trees, signed checkpoints, and their check.
 
 The lines of a file are the leaves of a Merkle tree (RFC 6962, section 2.1). Its root is signed in a
-checkpoint (https://c2sp.org/tlog-checkpoint) in a file beside it, so that tools for transparency
+checkpoint (https://c2sp.org/tlog-checkpoint) in a file next to it, so that tools for transparency
 logs can check it too.
 
 Some lines have a field ``signature``: that of the root of all lines before them in their file. It
-tells which part was changed. It signs the 32 bytes of the root and no text, so that nobody can make
+shows which part was changed. It signs the 32 bytes of the root and no text, so that nobody can make
 a checkpoint of it.
 
 A checkpoint has a second signature line, under the name ``KEY/state``, which other tools skip. It
@@ -390,7 +390,7 @@ def _fields(line: bytes) -> dict[str, object]:
 
 
 def _described(path: Path, key: VerifierKey, size: int) -> str:
-    """Say which part of a file was changed."""
+    """Describe which part of a file was changed."""
     first, last = _changed_part(path, key, size)
     before = f"; before line {first} nothing was changed" if first > 1 else ""
     return (
@@ -426,7 +426,7 @@ class Summary:
     """What a log holds that is as it was written."""
 
     signed: int = 0
-    """Lines that are proven to be as they were written."""
+    """Lines that are verified to be as they were written."""
     unsigned: int = 0
     """Lines after the last checkpoint: they may have been changed."""
     lost: int = 0

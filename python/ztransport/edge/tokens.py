@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -14,7 +15,7 @@ from joserfc import jws
 from joserfc.errors import ClaimError, ExpiredTokenError, JoseError
 from joserfc.jwt import JWTClaimsRegistry
 
-from ztransport._checks import as_names, check_given
+from ztransport._checks import as_names, check_flag, check_given
 from ztransport._errors import ConfigurationError, Rejected
 from ztransport.config import check_seconds
 from ztransport.edge.authentication import Proven, Remembered, refused
@@ -23,19 +24,34 @@ from ztransport.edge.provider import KEYS_SECONDS, RETRY_SECONDS, Provider
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from os import PathLike
 
+    from joserfc.jwk import Key
+
     from ztransport.edge.authentication import Shown
-    from ztransport.edge.calls import CallerKind
 
 ALGORITHMS: Final = ("ES256", "RS256", "PS256")
-"""Signatures that are accepted unless told otherwise."""
+"""Signature algorithms that are accepted by default."""
+
+TYPES: Final = ("at+jwt",)
+NAMES: Final = ("client_id", "azp", "sub")
+GROUPS: Final = ("groups", "cognito:groups")
+ROLES: Final = ("roles", "realm_access.roles")
+SCOPES: Final = ("scope", "scp")
+
+NO_TYPE: Final = "none"
+"""In ``types``: a token without the header ``typ``."""
 
 LEEWAY_SECONDS: Final = 30.0
-"""How far clocks may differ unless told otherwise."""
+"""How far clocks may differ by default."""
 
-_MALFORMED: Final = (JoseError, ValueError, TypeError, LookupError, AttributeError, RecursionError)
+HEADER_BYTES_MAX: Final = 16 * 1024
+"""The size of a token's header, which may hold a certificate chain."""
+
+_CLIENT_CLAIMS: Final = ("client_id", "azp", "cid", "appid")
+
+MALFORMED: Final = (JoseError, ValueError, TypeError, LookupError, AttributeError, RecursionError)
 """What joserfc raises for a token whose fields have the wrong types."""
 
 
@@ -46,39 +62,51 @@ class _Token(NamedTuple):
 
 
 class Tokens:
-    """Knows callers by access tokens of one identity provider.
+    """Authenticates callers by the access tokens of one identity provider.
 
-    A token is verified once and then remembered. Keys are fetched every five minutes, so a key that
-    the provider withdraws ends its tokens and their open streams within six, as long as the
-    provider answers. While it does not, known keys stay good.
+    A token is verified once and then cached. Keys are fetched every five minutes, so a key that the
+    provider withdraws ends its tokens and their open streams within six. While the provider is
+    unreachable, known keys stay valid.
     """
 
     def __init__(
         self,
         issuer: str,
-        audience: str,
+        audience: str | Sequence[str] | None,
         *,
         algorithms: tuple[str, ...] = ALGORITHMS,
-        types: tuple[str, ...] = ("at+jwt",),
-        names: tuple[str, ...] = ("client_id", "azp", "sub"),
+        types: tuple[str, ...] = TYPES,
+        names: tuple[str, ...] = NAMES,
         jwks_url: str | None = None,
         trust: str | PathLike[str] | None = None,
         leeway: float = LEEWAY_SECONDS,
         clock: Callable[[], float] = time.time,
+        required_claims: Mapping[str, str] | None = None,
+        without_audience: bool = False,
+        groups: tuple[str, ...] = GROUPS,
+        roles: tuple[str, ...] = ROLES,
+        scopes: tuple[str, ...] = SCOPES,
+        allow_http: bool = False,
     ) -> None:
         """Describe the tokens.
 
-        ``issuer`` and ``audience`` are what the claims ``iss`` and ``aud`` must say.
-        ``types`` are accepted values of the header ``typ``; Keycloak writes ``JWT`` there unless
-        told otherwise, and needs ``("at+jwt", "jwt")``. The first of the claims ``names`` that a
-        token has names the caller; for people, put ``preferred_username`` or ``sub`` first.
-        Without ``jwks_url`` the provider's metadata tell where its keys are. ``trust`` is a file
-        of certificates that vouch for the provider; without it the machine's authorities do.
-        ``leeway`` is in seconds, and ``clock`` returns seconds since 1970.
+        - ``issuer`` must equal the claim ``iss``, and ``aud`` must hold one of ``audience``. For a
+          provider that sets no ``aud``, pass `None`, ``without_audience`` and ``required_claims``.
+        - ``required_claims`` must each equal or contain their value.
+        - ``types`` are accepted values of the header ``typ``; ``none`` accepts its absence.
+          ``at+jwt`` includes Keycloak's form, ``JWT`` with the claim ``"typ": "Bearer"``.
+        - The first of the claims ``names`` that a token has names the caller; for people, put
+          ``preferred_username`` or ``sub`` first. ``groups``, ``roles`` and ``scopes`` are the
+          claims that rules match. ``a.b`` is a claim of that name, or else ``b`` inside ``a``.
+        - ``jwks_url`` replaces discovery, and may be ``file:PATH``. ``trust`` is a file of CAs
+          for the provider, by default the system's. ``allow_http`` fetches keys without TLS.
+        - ``leeway`` is in seconds, and ``clock`` returns seconds since 1970.
 
         Raises `ConfigurationError` for what can never be safe, such as a shared secret.
         """
-        check_given("audience", audience)
+        check_flag("allow_http", allow_http)
+        self._required = _required(required_claims)
+        self._audiences = _audiences(audience, self._required, is_absent=without_audience)
         algorithms = as_names("algorithms", algorithms)
         types, names = as_names("types", types), as_names("names", names)
         if not (algorithms and types and names and all(names)):
@@ -89,24 +117,26 @@ class Tokens:
             offered = ", ".join(sorted(_SIGNATURES))
             raise ConfigurationError(f"algorithms: no {', '.join(unsafe)}; choose from {offered}")
         self.accepts = f"access tokens of {issuer}"
-        self._issuer, self._audience, self._names = issuer, audience, names
-        self._types = {kind.lower() for kind in types}
+        self._issuer, self._names = issuer, names
+        self._groups, self._roles = as_names("groups", groups), as_names("roles", roles)
+        self._scopes = as_names("scopes", scopes)
+        self._types = {_type(kind) for kind in types}
         self._leeway, self._clock = leeway, clock
         self._registry = jws.JWSRegistry(algorithms=algorithms, strict_check_header=False)
+        self._registry.max_header_length = HEADER_BYTES_MAX
         self._claims = JWTClaimsRegistry(
-            now=lambda: int(clock()),
-            leeway=int(leeway),
-            aud={"essential": True, "value": audience},
-            exp={"essential": True},
+            now=lambda: int(clock()), leeway=int(leeway), exp={"essential": True}
         )
-        self._provider = Provider(issuer, jwks_url, trust, leeway=leeway, clock=clock)
+        self._provider = Provider(
+            issuer, jwks_url, trust, leeway=leeway, clock=clock, allow_http=allow_http
+        )
         self._remembered: Remembered[_Token] = Remembered()
 
     async def check(self) -> None:
         """Fetch the provider's keys.
 
-        Raises `ConfigurationError` if the provider answers but cannot be used. If it is away, or
-        the clocks differ, a warning says so and the edge starts.
+        Raises `ConfigurationError` if the provider answers but cannot be used. If it is
+        unreachable, or the clocks differ, a warning is logged and the edge starts.
         """
         await self._provider.check()
 
@@ -130,17 +160,17 @@ class Tokens:
         return token.proven
 
     async def _verify(self, text: bytes) -> _Token | None:
-        signed, header, claims = _parse(text)
+        signed, header, claims = _parse(text, self._registry)
         if claims.get("iss") != self._issuer:
             return None
         self._check(header, claims)
         age = self._clock() - claims.get("iat", self._clock())
-        key = await self._provider.key(str(header.get("kid", "")), age)
-        try:
-            is_signed = jws.validate_compact(signed, key, registry=self._registry)
-        except _MALFORMED:
-            is_signed = False
-        if not is_signed:
+        name = str(header.get("kid", ""))
+        key = self._signer(signed, await self._provider.keys(name, age))
+        # Some providers replace a key and keep its name.
+        if key is None and await self._provider.refreshed():
+            key = self._signer(signed, await self._provider.keys(name, age))
+        if key is None:
             raise refused("the token's signature is wrong: get a new token")
         now, left = trio.current_time(), claims["exp"] + self._leeway - self._clock()
         fresh = min(KEYS_SECONDS, max(self._provider.due_at - now, RETRY_SECONDS))
@@ -148,39 +178,121 @@ class Tokens:
         proven = Proven(self._caller(claims), now + left, now + fresh, is_revoked)
         return _Token(proven, _bound(claims))
 
+    def _signer(self, signed: jws.CompactSignature, keys: Sequence[Key]) -> Key | None:
+        for key in keys:
+            with suppress(*MALFORMED):
+                if jws.validate_compact(signed, key, registry=self._registry):
+                    return key
+        return None
+
     def _check(self, header: dict[str, Any], claims: dict[str, Any]) -> None:
         """Refuse a token that is not for this edge, not for now, or not signed safely."""
-        kind = str(header.get("typ", "")).lower().removeprefix("application/")
-        if kind not in self._types:
-            raise refused(f"the token's typ is {kind[:40]!r}: use an access token (typ at+jwt)")
+        kind = _type(str(header.get("typ", "")))
+        is_keycloaks = kind == "jwt" and claims.get("typ") == "Bearer" and "at+jwt" in self._types
+        if kind not in self._types and not is_keycloaks:
+            raise refused(
+                f"the token's typ is {kind[:40]!r}: use an access token (typ at+jwt). If this is "
+                "one, the edge needs --token-type with that value"
+            )
         if header.get("alg") not in (self._registry.allowed or ()):
             allowed = ", ".join(self._registry.allowed or ())
-            raise refused(f"the token is signed in a way not accepted here: use {allowed}")
+            raise refused(
+                f"the token is signed in a way not accepted here: use {allowed}, or give the edge "
+                "--token-algorithm"
+            )
+        self._check_times(claims)
+        if self._audiences and _values(claims, ("aud",)).isdisjoint(self._audiences):
+            wanted = " or ".join(map(repr, self._audiences))
+            raise refused(f"the token is not for this edge: request one with the audience {wanted}")
+        for name, value in self._required.items():
+            if value not in _values(claims, (name,), is_split=name in self._scopes):
+                raise refused(f"the token is not for this edge: its claim {name} lacks {value!r}")
+
+    def _check_times(self, claims: dict[str, Any]) -> None:
         try:
             self._claims.validate(claims)
         except ExpiredTokenError:
             raise refused("the token has expired: get a new one") from None
         except ClaimError as error:
-            if error.claim in {"iat", "nbf"}:
-                # Waiting helps: after UNAUTHENTICATED some clients never come again.
-                raise Rejected(
-                    Status.UNAVAILABLE,
-                    "the token is not valid yet: call again later, and compare the edge's clock "
-                    f"with that of {self._issuer}",
-                ) from None
-            raise refused(
-                f"the token is not for this edge ({error.description}): "
-                f"request one with the audience {self._audience!r}"
+            if error.claim not in {"iat", "nbf"}:
+                raise refused(f"the token is not for this edge ({error.description})") from None
+            # Waiting helps, and after UNAUTHENTICATED some clients never retry.
+            raise Rejected(
+                Status.UNAVAILABLE,
+                "the token is not valid yet: call again later, and compare the edge's clock "
+                f"with that of {self._issuer}",
             ) from None
 
     def _caller(self, claims: dict[str, Any]) -> Caller:
         for name in self._names:
             # JSON may hold what breaks the lines of a log, or is no text at all.
-            if isinstance(value := claims.get(name), str) and value and value.isprintable():
-                kind: CallerKind = "client" if name in {"client_id", "azp"} else "user"
-                client = str(claims.get("client_id") or claims.get("azp") or "")
-                return Caller(value, kind, "token", "token", str(claims.get("sub") or ""), client)
-        raise refused(f"the token names nobody: it has none of the claims {', '.join(self._names)}")
+            if isinstance(value := _claim(claims, name), str) and value and value.isprintable():
+                return Caller(
+                    value,
+                    "client" if name in _CLIENT_CLAIMS else "user",
+                    "token",
+                    "token",
+                    subject=str(claims.get("sub") or ""),
+                    client=str(next(filter(None, map(claims.get, _CLIENT_CLAIMS)), "")),
+                    groups=_values(claims, self._groups),
+                    roles=_values(claims, self._roles),
+                    scopes=_values(claims, self._scopes, is_split=True),
+                )
+        raise refused(
+            f"the token names nobody: it has none of the claims {', '.join(self._names)}. "
+            "The edge can read another with --name-claim"
+        )
+
+
+def _required(claims: Mapping[str, str] | None) -> dict[str, str]:
+    if not isinstance(claims, Mapping | None):
+        raise ConfigurationError('required_claims is a mapping, such as {"token_use": "access"}')
+    found = dict(claims or {})
+    for text in (*found, *found.values()):
+        check_given("each name and value of required_claims", text)
+    return found
+
+
+def _audiences(audience: object, required: Mapping[str, str], *, is_absent: bool) -> Sequence[str]:
+    check_flag("without_audience", is_absent)
+    if not is_absent:
+        audiences = as_names("audience", audience or "")
+        for one in audiences or ("",):
+            check_given("audience", one)
+        return audiences
+    if audience is not None or not required:
+        raise ConfigurationError(
+            "without_audience (--without-audience) takes no audience, and needs required_claims "
+            "(--required-claim) that keep out ID tokens and those of other APIs"
+        )
+    return ()
+
+
+def _type(text: str) -> str:
+    return text.lower().removeprefix("application/") or NO_TYPE
+
+
+def _claim(claims: Any, name: str) -> Any:
+    """Look up a claim by its name, which may hold dots, or else by a path of names."""
+    if not isinstance(claims, dict):
+        return None
+    if name in claims:
+        return claims[name]
+    outer = max((key for key in claims if name.startswith(f"{key}.")), key=len, default=None)
+    return None if outer is None else _claim(claims[outer], name[len(outer) + 1 :])
+
+
+def _values(claims: Any, names: Sequence[str], *, is_split: bool = False) -> frozenset[str]:
+    """Return the values of claims as text. ``is_split``: spaces separate them, as in ``scope``."""
+    found: list[str] = []
+    for name in names:
+        value = _claim(claims, name)
+        for item in value if isinstance(value, list) else [value]:
+            if isinstance(item, str):
+                found += item.split() if is_split else [item]
+            elif isinstance(item, bool | float):
+                found.append(json.dumps(item).removesuffix(".0"))
+    return frozenset(found)
 
 
 _SIGNATURES: Final = {
@@ -191,10 +303,12 @@ _SIGNATURES: Final = {
 """What can be verified with a public key alone."""
 
 
-def _parse(text: bytes) -> tuple[jws.CompactSignature, dict[str, Any], dict[str, Any]]:
+def _parse(
+    text: bytes, registry: jws.JWSRegistry
+) -> tuple[jws.CompactSignature, dict[str, Any], dict[str, Any]]:
     """Read a token whose signature nobody has verified yet."""
-    with suppress(*_MALFORMED):
-        signed = jws.extract_compact(text)
+    with suppress(*MALFORMED):
+        signed = jws.extract_compact(text, registry=registry)
         header: object = signed.protected
         # As floats, numbers of any length are safe to compute with.
         claims = json.loads(signed.payload, parse_int=float)

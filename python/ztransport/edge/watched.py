@@ -1,4 +1,4 @@
-"""Files that an edge reads again when they change: its rules, and its names and passwords."""
+"""Files that an edge reloads when they change: its rules, and its names and passwords."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 LOOK_SECONDS: Final = 0.25
-"""Time between two looks at a file."""
+"""Time between two checks of a file."""
 
 WRITTEN_SECONDS: Final = 0.5
 """How long ago a file must have changed to be read: who writes it in place empties it first."""
@@ -44,7 +44,7 @@ class Watched(Generic[Content]):
         self.content = read(path)
 
     def look(self) -> bool:
-        """Read the file again if it has changed, and not just now. Return whether that was so."""
+        """Reload the file if it has changed and is not being written; return whether it was."""
         now = time.monotonic()
         if now < self._look_at:
             return False

@@ -23,7 +23,7 @@ import ztransport as zt
 from ztransport.grpc import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
 SERVICE: Final = "gateway_protocol.Gateway"
 
@@ -32,6 +32,12 @@ GATEWAY_VERSION: Final = "8.5.0"
 
 PARTITION_BITS: Final = 51
 """A key begins with the number of its partition, from 1 on; so many bits follow."""
+
+DEFAULT_TENANT: Final = "<default>"
+"""The tenant of a call that could name one and does not."""
+
+TENANTS_MAX: Final = 1_024
+"""Tenants that one call may name."""
 
 NAMES_MAX: Final = 1_024
 """Names of deployed files that an audit line lists."""
@@ -79,7 +85,10 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, int | str]]]] = {
         "variables": (4, _TEXT),
         "tenantId": (6, _TEXT),
     },
-    "CreateProcessInstanceWithResultRequest": {"request": (1, "CreateProcessInstanceRequest")},
+    "CreateProcessInstanceWithResultRequest": {
+        "request": (1, "CreateProcessInstanceRequest"),
+        "requestTimeout": (2, _NUMBER),
+    },
     "CreateProcessInstanceResponse": {
         "processDefinitionKey": (1, _NUMBER),
         "bpmnProcessId": (2, _TEXT),
@@ -118,7 +127,7 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, int | str]]]] = {
         "fetchVariable[]": (5, _TEXT),
         "tenantIds[]": (6, _TEXT),
     },
-    # Each job is passed on as it came.
+    # Each job is forwarded unchanged.
     "ActivateJobsResponse": {"jobs[]": (1, _BYTES)},
     "ActivatedJob": {
         "key": (1, _NUMBER),
@@ -193,7 +202,7 @@ _KeyRequest: Final = _class("KeyRequest")
 
 
 def parsed(kind: Any, payload: bytes) -> Any:
-    """Read a message. Raises `Rejected` with ``INVALID_ARGUMENT`` if it is none."""
+    """Parse a message. Raises `Rejected` with ``INVALID_ARGUMENT`` if it is malformed."""
     try:
         return kind.FromString(payload)
     except message.DecodeError:
@@ -205,52 +214,62 @@ class Subject:
     """What a call is about."""
 
     resource: str = ""
-    """The name by which rules mean it."""
+    """The name that rules match."""
     job: int = 0
     """The key of a job whose type is the resource."""
     partition: int = 0
     """Where it is, from 1 on; 0 if any partition will do."""
     correlation: bytes | None = None
-    """What chooses the partition, if that is not said; an empty one chooses, too."""
+    """What chooses the partition, if none is named; it may be empty."""
     details: dict[str, object] = dataclasses.field(default_factory=dict, compare=False)
     """What only the audit log needs."""
+    tenants: tuple[str, ...] = dataclasses.field(default=(), compare=False)
+    """The tenants that it names; empty if its message has no such field."""
+    wait: float = dataclasses.field(default=0.0, compare=False)
+    """Seconds that it asks the broker to wait for a result."""
 
 
-def _details(key: int = 0, tenant: str = "") -> dict[str, object]:
+def _key_detail(key: int) -> dict[str, object]:
     # Keys are strings, because many JSON tools round numbers above 2^53.
-    found: dict[str, object] = {"key": str(key)} if key > 0 else {}
-    if tenant:
-        found["tenant"] = tenant
-    return found
+    return {"key": str(key)} if key > 0 else {}
+
+
+def _in_tenant(subject: Subject, *tenants: str) -> Subject:
+    if len(tenants) > TENANTS_MAX:
+        raise zt.Rejected(Status.INVALID_ARGUMENT, f"name at most {TENANTS_MAX} tenants")
+    if any(tenants):
+        subject.details["tenant"] = ",".join(tenants)
+    subject.tenants = tuple(one or DEFAULT_TENANT for one in tenants) or (DEFAULT_TENANT,)
+    return subject
 
 
 def _of_key(payload: bytes) -> Subject:
     key = parsed(_KeyRequest, payload).key
-    return Subject(partition=key >> PARTITION_BITS, details=_details(key))
+    return Subject(partition=key >> PARTITION_BITS, details=_key_detail(key))
 
 
 def _of_job(payload: bytes) -> Subject:
     key = parsed(_KeyRequest, payload).key
-    return Subject(job=key, partition=key >> PARTITION_BITS, details=_details(key))
+    return Subject(job=key, partition=key >> PARTITION_BITS, details=_key_detail(key))
 
 
 def _of_message(payload: bytes) -> Subject:
     request = parsed(PublishMessageRequest, payload)
-    details = _details(tenant=request.tenantId)
-    return Subject(request.name, correlation=request.correlationKey.encode(), details=details)
+    subject = Subject(request.name, correlation=request.correlationKey.encode())
+    return _in_tenant(subject, request.tenantId)
 
 
 def _of_worker(kind: Any, payload: bytes) -> Subject:
     request = parsed(kind, payload)
-    return Subject(request.type, details=_details(tenant=",".join(request.tenantIds)))
+    return _in_tenant(Subject(request.type), *request.tenantIds)
 
 
 def _either(key: int, name: str, tenant: str) -> Subject:
-    """Say what a request is about that may name it by key: nobody knows which name that has.
+    """Describe a request that names its resource by key or by name.
 
-    A broker may heed the key alone. So a name beside it must not count for the rules.
+    A broker may heed the key alone, so a name next to it must not count for the rules.
     """
-    return Subject("" if key > 0 else name, details=_details(key, tenant))
+    return _in_tenant(Subject("" if key > 0 else name, details=_key_detail(key)), tenant)
 
 
 def _of_instance(payload: bytes) -> Subject:
@@ -259,8 +278,11 @@ def _of_instance(payload: bytes) -> Subject:
 
 
 def _of_result(payload: bytes) -> Subject:
-    request = parsed(_CreateWithResultRequest, payload).request
-    return _either(request.processDefinitionKey, request.bpmnProcessId, request.tenantId)
+    outer = parsed(_CreateWithResultRequest, payload)
+    request = outer.request
+    subject = _either(request.processDefinitionKey, request.bpmnProcessId, request.tenantId)
+    subject.wait = max(0.0, outer.requestTimeout / 1000)
+    return subject
 
 
 def _of_decision(payload: bytes) -> Subject:
@@ -270,19 +292,24 @@ def _of_decision(payload: bytes) -> Subject:
 
 def _of_signal(payload: bytes) -> Subject:
     request = parsed(_SignalRequest, payload)
-    return Subject(request.signalName, partition=1, details=_details(tenant=request.tenantId))
+    return _in_tenant(Subject(request.signalName, partition=1), request.tenantId)
 
 
 def _of_deletion(payload: bytes) -> Subject:
-    return Subject(partition=1, details=_details(parsed(_KeyRequest, payload).key))
+    return Subject(partition=1, details=_key_detail(parsed(_KeyRequest, payload).key))
 
 
-def _of_deployment(payload: bytes) -> Subject:
-    request = parsed(DeployResourceRequest, payload)  # DeployProcess has the same layout
-    details = _details(tenant=request.tenantId)
-    details["deployed"] = [resource.name for resource in request.resources[:NAMES_MAX]]
-    details["deployed_count"] = len(request.resources)
-    return Subject(partition=1, details=details)
+def _of_deployment(payload: bytes, *, has_tenant: bool = True) -> Subject:
+    request = parsed(DeployResourceRequest, payload)
+    subject = _in_tenant(Subject(partition=1), request.tenantId if has_tenant else "")
+    subject.details["deployed"] = [resource.name for resource in request.resources[:NAMES_MAX]]
+    subject.details["deployed_count"] = len(request.resources)
+    return subject
+
+
+def _of_process(payload: bytes) -> Subject:
+    """Describe ``DeployProcess``, which is ``DeployResource`` without the field for a tenant."""
+    return _of_deployment(payload, has_tenant=False)
 
 
 def _of_nothing(_: bytes) -> Subject:
@@ -297,7 +324,7 @@ _SUBJECTS: Final[dict[str, Callable[[bytes], Subject]]] = {
     "CreateProcessInstance": _of_instance,
     "CreateProcessInstanceWithResult": _of_result,
     "DeleteResource": _of_deletion,
-    "DeployProcess": _of_deployment,
+    "DeployProcess": _of_process,
     "DeployResource": _of_deployment,
     "EvaluateDecision": _of_decision,
     "FailJob": _of_job,
@@ -316,16 +343,48 @@ _SUBJECTS: Final[dict[str, Callable[[bytes], Subject]]] = {
 CALLS: Final = frozenset(_SUBJECTS)
 """The names of all calls of the protocol."""
 
-WITHOUT_RESOURCE: Final = frozenset(
-    name
-    for name, read in _SUBJECTS.items()
-    if read in (_of_key, _of_deletion, _of_deployment, _of_nothing)
-)
+
+def _calls(*readers: Callable[[bytes], Subject]) -> frozenset[str]:
+    return frozenset(name for name, read in _SUBJECTS.items() if read in readers)
+
+
+WITHOUT_TENANT: Final = _calls(_of_key, _of_deletion, _of_nothing)
+"""Calls that a rule with ``tenants`` cannot allow."""
+
+WITHOUT_RESOURCE: Final = WITHOUT_TENANT | _calls(_of_deployment, _of_process)
 """Calls that a rule with ``resources`` cannot allow."""
+
+JOB_CALLS: Final = _calls(_of_job)
+"""Calls that name a job by its key alone."""
+
+ACTIVATE: Final = f"{SERVICE}/ActivateJobs"
+STREAM: Final = f"{SERVICE}/StreamActivatedJobs"
+FAIL: Final = f"{SERVICE}/FailJob"
+TOPOLOGY: Final = f"{SERVICE}/Topology"
+
+WORKER_CALLS: Final = frozenset((ACTIVATE, STREAM))
+"""The methods that answer with a stream of jobs. All others are unary."""
+
+JOB_ENDS: Final = frozenset(("CompleteJob", "FailJob", "ThrowError"))
+"""Calls after which the worker no longer has the job."""
+
+
+def job_of(job: Any, asked_type: str, asked_tenants: Sequence[str]) -> tuple[str, str]:
+    """Return an activated job's type and tenant. Gateways before 8.3 send no tenant."""
+    only = asked_tenants[0] if len(asked_tenants) == 1 else ""
+    return job.type or asked_type, job.tenantId or only
+
+
+def undelivered(job: Any) -> bytes:
+    """Return the ``FailJob`` that offers a job to other workers without using up a retry."""
+    text = "the worker had gone before it got the job"
+    request = FailJobRequest(jobKey=job.key, retries=job.retries, errorMessage=text)
+    payload: bytes = request.SerializeToString()
+    return payload
 
 
 def subject_of(method: str, payload: bytes) -> Subject | None:
-    """Say what a call is about; none if it is not of this protocol.
+    """Return what a call is about; `None` if it is not of this protocol.
 
     Raises `Rejected` with ``INVALID_ARGUMENT`` if its message cannot be read.
     """

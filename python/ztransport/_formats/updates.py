@@ -1,0 +1,54 @@
+"""Changes files that servers read while they run, such as users and token keys."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from ztransport._errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+OTHERS_MAY_WRITE: Final = 0o022
+
+
+def check_owner_writes(path: Path) -> None:
+    """Refuse a file that anybody but its owner can change."""
+    if path.stat().st_mode & OTHERS_MAY_WRITE:
+        raise ConfigurationError(f"{path}: others can change it; run `chmod go-w {path}`")
+
+
+@contextmanager
+def locked(path: Path) -> Iterator[Path]:
+    """Exclude other writers, and yield the file itself, not a link to it."""
+    path = Path(os.path.realpath(path))
+    if not path.parent.is_dir():
+        raise ConfigurationError(f"{path}: there is no folder {path.parent}: make it first")
+    folder = os.open(path.parent, os.O_RDONLY)
+    try:
+        fcntl.flock(folder, fcntl.LOCK_EX)
+        yield path
+    finally:
+        os.close(folder)
+
+
+def replace(path: Path, text: str) -> None:
+    """Replace a file atomically. Its owner and mode stay; a new one is its owner's alone."""
+    with tempfile.TemporaryDirectory(dir=path.parent, prefix=f".{path.name}-") as folder:
+        new = Path(folder, path.name)
+        new.touch(mode=0o600)
+        with new.open("w", encoding="utf-8") as file:
+            file.write(text)
+            file.flush()
+            os.fsync(file.fileno())
+        if path.exists():
+            old = path.stat()
+            if (old.st_uid, old.st_gid) != (new.stat().st_uid, new.stat().st_gid):
+                os.chown(new, old.st_uid, old.st_gid)
+            new.chmod(old.st_mode & 0o777)
+        new.replace(path)

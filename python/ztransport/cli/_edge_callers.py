@@ -1,0 +1,182 @@
+"""The settings of `ztransport edge` that authenticate callers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from ztransport.cli._node import mapping
+from ztransport.cli._settings import Setting
+from ztransport.cli._values import ADDRESS, FILE, FLAG, NAME, PAIR, PASSWORD, SECONDS, Kind
+from ztransport.edge.authentication import Authentication, Authenticator, Certificates, Proxy
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from ztransport.cli._settings import Settings
+    from ztransport.edge.token_endpoint import Issuer
+
+URL: Final = Kind("URL")
+DN: Final = Kind("DN")
+CLAIM: Final = Kind("CLAIM")
+FILTER: Final = Kind("FILTER")
+HEADER: Final = Kind("HEADER")
+
+KEYS_FILE: Final = "token-keys.json"
+
+ENDPOINT: Final = (
+    Setting("token_endpoint", ADDRESS, "Issue tokens to the clients in --users at this address."),
+    Setting("token_endpoint_url", URL, "The endpoint as clients reach it; the claim iss."),
+    Setting(
+        "token_keys",
+        FILE,
+        f"Signing keys, created if missing; default: {KEYS_FILE} next to --users.",
+    ),
+    Setting("token_lifetime", SECONDS, "Lifetime of issued tokens, at most 1h.", 600.0),
+    Setting("token_audience", NAME, "The claim aud of issued tokens.", "zeebe-api"),
+)
+
+PROVIDER: Final = (
+    Setting("issuer", URL, "Accept access tokens of this identity provider."),
+    Setting("audience", NAME, "The claim aud that tokens must have.", many=True),
+    Setting("without_audience", FLAG, "Do not check aud; needs --required-claim.", False),
+    Setting("required_claim", PAIR, "A claim, and a value that it must have.", many=True),
+    Setting(
+        "token_type",
+        NAME,
+        "Accepted header typ: at+jwt (includes Keycloak's default), jwt, or none if it is absent.",
+        ("at+jwt",),
+        many=True,
+    ),
+    Setting("token_algorithm", NAME, "Accepted signature.", ("ES256", "RS256", "PS256"), many=True),
+    Setting(
+        "name_claim",
+        CLAIM,
+        "The first that a token has names the caller.",
+        ("client_id", "azp", "sub"),
+        many=True,
+    ),
+    Setting("groups_claim", CLAIM, "Holds groups.", ("groups", "cognito:groups"), many=True),
+    Setting("roles_claim", CLAIM, "Holds roles.", ("roles", "realm_access.roles"), many=True),
+    Setting("scopes_claim", CLAIM, "Holds scopes.", ("scope", "scp"), many=True),
+    Setting("jwks_url", URL, "The provider's keys, or file:PATH; by default found by discovery."),
+    Setting("issuer_trust", FILE, "CAs for the provider; by default the system's."),
+    Setting("issuer_allow_http", FLAG, "Fetch keys without TLS, on a trusted network.", False),
+)
+
+DIRECTORY: Final = (
+    Setting("directory", URL, "Accept the passwords of this LDAP server."),
+    Setting("directory_trust", FILE, "CAs for the directory; by default the system's."),
+    Setting("user_dn", DN, "A user's entry, as in uid={name},ou=people,dc=example."),
+    Setting("user_base", DN, "Search for a user's entry below this, in place of --user-dn."),
+    Setting("user_filter", FILTER, "Finds a user below --user-base.", "(uid={name})"),
+    Setting("name_attribute", NAME, "Names a user who was searched for; by default the login."),
+    Setting("bind_dn", DN, "The account for searches; by default none."),
+    Setting("bind_password", PASSWORD, "Its password: env:NAME or file:PATH."),
+    Setting("group_base", DN, "Search for a user's groups below this."),
+    Setting(
+        "group_filter",
+        FILTER,
+        "Finds a user's groups.",
+        "(|(member={dn})(uniqueMember={dn})(memberUid={name}))",
+    ),
+    Setting("group_attribute", NAME, "Names a group.", "cn"),
+)
+
+CALLERS: Final = (
+    Setting("users", FILE, "Accept the passwords in this file of `ztransport users`."),
+    *ENDPOINT,
+    *PROVIDER,
+    Setting("leeway", SECONDS, "Clock skew that is allowed for all tokens.", 30.0),
+    *DIRECTORY,
+    Setting("certificates", FLAG, "Name callers by their client certificates.", False),
+    Setting(
+        "proxy", Kind("PEER"), "Address, network or certificate name of a trusted proxy.", many=True
+    ),
+    Setting("proxy_identity", HEADER, "Header in which the proxy names the caller."),
+    Setting("proxy_certificate", HEADER, "Header with the client's certificate."),
+)
+
+
+def _need_first(table: Sequence[Setting]) -> dict[str, tuple[str, ...]]:
+    return {one.name: (table[0].name,) for one in table[1:]}
+
+
+NEEDS: Final = {
+    **_need_first(ENDPOINT),
+    **_need_first(PROVIDER),
+    **_need_first(DIRECTORY),
+    "token_endpoint": ("users",),
+    "issuer": ("audience", "without_audience"),
+    "leeway": ("issuer", "token_endpoint"),
+    "directory": ("user_dn", "user_base"),
+    "user_filter": ("user_base",),
+    "name_attribute": ("user_base",),
+    "group_filter": ("group_base",),
+    "group_attribute": ("group_base",),
+    "proxy_identity": ("proxy",),
+    "proxy_certificate": ("proxy",),
+}
+"""Settings that have no effect without one of some others."""
+
+
+def authentication_of(settings: Settings) -> tuple[Authentication, Issuer | None]:
+    """Make what the settings name. Only that is imported, because it takes a while."""
+    found: list[Authenticator] = []
+    issuer = passwords = None
+    if settings["users"]:
+        from ztransport.edge.passwords import Passwords
+
+        passwords = Passwords(settings["users"])
+    if passwords is not None and settings["token_endpoint"]:
+        from ztransport.edge.token_endpoint import Issuer
+
+        keys = settings["token_keys"] or Path(settings["users"]).with_name(KEYS_FILE)
+        chosen = _renamed(settings, audience="token_audience", lifetime="token_lifetime")
+        found.append(issuer := Issuer(passwords, keys, leeway=settings["leeway"], **chosen))
+    if settings["issuer"]:
+        found.append(_tokens(settings))
+    if passwords is not None:
+        found.append(passwords)
+    if settings["directory"]:
+        from ztransport.edge.directory import Directory
+
+        own = _renamed(settings, url="directory", trust="directory_trust")
+        found.append(Directory(**own, **settings.fields(DIRECTORY[2:])))
+    if settings["certificates"]:
+        found.append(Certificates())
+    return Authentication(found, proxies=_proxies(settings)), issuer
+
+
+def _tokens(settings: Settings) -> Authenticator:
+    from ztransport.edge.tokens import Tokens
+
+    same = {name: settings[name] for name in ("jwks_url", "leeway", "without_audience")}
+    renamed = _renamed(
+        settings,
+        types="token_type",
+        algorithms="token_algorithm",
+        names="name_claim",
+        groups="groups_claim",
+        roles="roles_claim",
+        scopes="scopes_claim",
+        trust="issuer_trust",
+        allow_http="issuer_allow_http",
+    )
+    claims = mapping(settings, "required_claim")
+    return Tokens(
+        settings["issuer"], settings["audience"], required_claims=claims, **same, **renamed
+    )
+
+
+def _renamed(settings: Settings, **names: str) -> dict[str, Any]:
+    return {argument: settings[name] for argument, name in names.items()}
+
+
+def _proxies(settings: Settings) -> Iterator[Proxy]:
+    if settings["proxy"]:
+        yield Proxy(
+            peers=settings["proxy"],
+            identity_header=settings["proxy_identity"] or "",
+            certificate_header=settings["proxy_certificate"] or "",
+        )

@@ -1,0 +1,38 @@
+"""The command `ztransport tokens rotate`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from ztransport._errors import ConfigurationError
+from ztransport.cli._values import SECONDS
+from ztransport.config import DAY_MS
+
+tokens = typer.Typer(no_args_is_help=True, help="The signing keys of an edge's token endpoint.")
+
+
+@tokens.command("rotate")
+def rotate(
+    file: Annotated[Path, typer.Argument(help="The edge's --token-keys.")],
+    *,
+    after: Annotated[
+        str,
+        typer.Option(metavar="SECONDS", help="Time for the file to reach all edges; 2s, 5m."),
+    ] = "2s",
+    revoke: Annotated[
+        bool, typer.Option("--revoke", help="Drop the old keys now, and so end their tokens.")
+    ] = False,
+) -> None:
+    """Add a signing key and print its id. Tokens of the old key stay valid until they expire."""
+    from ztransport.edge.token_endpoint import keys  # the other commands start sooner without
+
+    try:
+        delay = SECONDS.parse(after)
+    except ValueError as error:
+        raise ConfigurationError(f"--after {error}") from None
+    if delay > DAY_MS / 1000:
+        raise ConfigurationError("--after is at most one day")
+    typer.echo(keys.rotate(file, delay, revoke=revoke))

@@ -1,0 +1,162 @@
+"""Signs access tokens (RFC 9068) for the names in a users file, and verifies them."""
+
+from __future__ import annotations
+
+import json
+import secrets
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+from joserfc import jws, jwt
+
+from ztransport._checks import check_given
+from ztransport._errors import ConfigurationError
+from ztransport._formats.files import check_path
+from ztransport.config import check_seconds
+from ztransport.edge.authentication import Proven, Remembered, refused
+from ztransport.edge.calls import Caller
+from ztransport.edge.token_endpoint import keys
+from ztransport.edge.tokens import LEEWAY_SECONDS, MALFORMED
+from ztransport.edge.watched import Watched
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from os import PathLike
+
+    from joserfc.jwk import ECKey
+
+    from ztransport.edge.authentication import Shown
+    from ztransport.edge.passwords import Passwords
+
+AUDIENCE: Final = "zeebe-api"
+
+LIFETIME_SECONDS: Final = 600.0
+
+_SECRET_VERSION: Final = "secret_version"  # noqa: S105 the name of a claim
+
+
+class Issuer:
+    """Issues tokens, and is the authenticator that accepts them.
+
+    ``key_file`` is created if it is missing, and reloaded when it changes; edges that share it
+    accept each other's tokens. A token ends ``lifetime`` and ``leeway`` seconds after it was
+    issued, and at once when its client is removed or gets another secret.
+
+    Raises `ConfigurationError`.
+    """
+
+    accepts = "access tokens of this edge's token endpoint"
+
+    def __init__(
+        self,
+        clients: Passwords,
+        key_file: str | PathLike[str],
+        *,
+        audience: str = AUDIENCE,
+        lifetime: float = LIFETIME_SECONDS,
+        leeway: float = LEEWAY_SECONDS,
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        check_path("key_file", key_file)
+        check_given("audience", audience)
+        for name, value, least in ("lifetime", lifetime, 1), ("leeway", leeway, 0):
+            if not least <= check_seconds(name, value) <= keys.LIFETIME_SECONDS_MAX:
+                limits = f"{least} to {keys.LIFETIME_SECONDS_MAX} seconds"
+                raise ConfigurationError(f"the {name} of tokens is {limits}, not {value:g}")
+        self.clients, self.lifetime = clients, int(lifetime)
+        self._audience, self._leeway, self._clock = audience, leeway, clock
+        try:
+            keys.create(Path(key_file))
+        except OSError as error:
+            remedy = "give --token-keys a file in a folder that the edge can write"
+            raise ConfigurationError(f"{key_file}: {error.strerror}; {remedy}") from None
+        self._file = Watched(Path(key_file), keys.read)
+        self._remembered: Remembered[Proven] = Remembered()
+
+    def jwks(self) -> dict[str, object]:
+        """Return the public keys."""
+        return {"keys": [keys.public(one) for one in keys.accepted(self._keys(), self._clock())]}
+
+    def issue(self, name: str, issuer: str) -> tuple[str, dict[str, Any]]:
+        """Return a token for a client that has authenticated, and its claims."""
+        now = self._clock()
+        key = keys.signing(self._keys(), now)
+        claims = {
+            "iss": issuer,
+            "aud": self._audience,
+            "sub": name,
+            "client_id": name,
+            "iat": int(now),
+            "exp": int(now) + self.lifetime,
+            "jti": secrets.token_urlsafe(16),
+            _SECRET_VERSION: self.clients.version(name),
+        }
+        header = {"alg": keys.ALGORITHM, "typ": "at+jwt", "kid": key.kid}
+        return jwt.encode(header, claims, key), claims
+
+    async def check(self) -> None:
+        """Do nothing: the files were read before."""
+
+    async def authenticate(self, shown: Shown) -> Proven | None:
+        """Return the client that a token names; `None` if no key of this edge has signed it."""
+        header = shown.authorization
+        if header[:7].lower() != b"bearer ":
+            return None
+        if (proven := self._remembered.get(header)) is None:
+            if (proven := self._verify(header[7:].strip())) is None:
+                return None
+            self._remembered.put(header, proven, proven.until)
+        if proven.is_revoked():
+            raise refused("the token was revoked: get a new one")
+        return proven
+
+    def _keys(self) -> list[keys.SigningKey]:
+        self._file.look()
+        return self._file.content
+
+    def _key(self, name: object) -> ECKey | None:
+        found = keys.accepted(self._keys(), self._clock())
+        return next((one.key for one in found if one.key.kid == name), None)
+
+    def _verify(self, text: bytes) -> Proven | None:
+        try:
+            signed = jws.extract_compact(text)
+            if (key := self._key(signed.protected["kid"])) is None:
+                return None
+        except MALFORMED:
+            return None
+        # The key identifies the issuer: edges that share it may have different URLs.
+        claims = _verified_claims(signed, key)
+        if claims["aud"] != self._audience:
+            raise refused(f"the token is not for this edge, whose audience is {self._audience!r}")
+        if (left := claims["exp"] + self._leeway - self._clock()) <= 0:
+            raise refused("the token has expired: get a new one")
+        name = claims["client_id"]
+        caller = Caller(name, "client", "token", "file", name, name)
+        is_revoked = self._revocation(name, claims[_SECRET_VERSION], key.kid)
+        return Proven(caller, trio.current_time() + left, is_revoked=is_revoked)
+
+    def _revocation(self, name: str, version: str, key_name: object) -> Callable[[], bool]:
+        checked: object = None
+
+        def is_revoked() -> bool:
+            nonlocal checked
+            if (current := self._keys()) is not checked:
+                if self._key(key_name) is None:
+                    return True
+                checked = current
+            return not version or self.clients.version(name) != version
+
+        return is_revoked
+
+
+def _verified_claims(signed: jws.CompactSignature, key: ECKey) -> Any:
+    try:
+        is_signed = jws.validate_compact(signed, key, algorithms=[keys.ALGORITHM])
+    except MALFORMED:
+        is_signed = False
+    if not is_signed:
+        raise refused("the token's signature is wrong: get a new token")
+    return json.loads(signed.payload)

@@ -1,0 +1,259 @@
+"""The client-credentials grant, the JWKS and the metadata, over HTTP."""
+
+from __future__ import annotations
+
+import base64
+import json
+import logging
+import math
+import socket
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from urllib.parse import parse_qsl, unquote_plus, urlsplit
+
+import trio
+
+from ztransport import serving
+from ztransport._errors import ConfigurationError, Rejected
+from ztransport.edge.attempts import Attempts
+from ztransport.edge.authentication import Shown, refused
+from ztransport.edge.calls import Call, Caller, chained
+from ztransport.edge.tls import Credentials
+from ztransport.edge.token_endpoint import http
+from ztransport.edge.token_endpoint.http import Request, Response, failure
+from ztransport.grpc import Status
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping
+
+    import ztransport as zt
+    from ztransport.edge.calls import Interceptor
+    from ztransport.edge.token_endpoint.issuer import Issuer
+    from ztransport.security import TLSConfig
+
+OPERATION: Final = "IssueToken"
+"""A token request in the audit log."""
+
+TOKEN_PATH: Final = "/oauth/token"  # noqa: S105 no secret
+JWKS_PATH: Final = "/.well-known/jwks.json"
+METADATA_PATHS: Final = (
+    "/.well-known/openid-configuration",
+    "/.well-known/oauth-authorization-server",
+)
+
+GRANT: Final = "client_credentials"
+
+REQUESTS_BURST: Final = 100
+REQUESTS_PER_SECOND: Final = 20
+"""Token requests of one address."""
+
+SHUTDOWN_SECONDS: Final = 2.0
+
+_ERRORS: Final[dict[int, tuple[Any, ...]]] = {
+    Status.INVALID_ARGUMENT: (HTTPStatus.BAD_REQUEST, "invalid_request"),
+    Status.UNIMPLEMENTED: (HTTPStatus.BAD_REQUEST, "unsupported_grant_type"),
+    Status.UNAUTHENTICATED: (
+        HTTPStatus.UNAUTHORIZED,
+        "invalid_client",
+        ("WWW-Authenticate", 'Basic realm="ztransport"'),
+    ),
+    Status.RESOURCE_EXHAUSTED: (HTTPStatus.TOO_MANY_REQUESTS, "slow_down", ("Retry-After", "2")),
+    Status.UNAVAILABLE: (HTTPStatus.SERVICE_UNAVAILABLE, "temporarily_unavailable"),
+}
+
+_logger = logging.getLogger("ztransport.edge")
+
+
+class _Client(NamedTuple):
+    """What the audit log reads of a peer."""
+
+    address: str
+
+
+class TokenEndpoint:
+    """A running endpoint; `open_token_endpoint` makes one."""
+
+    def __init__(self, issuer: Issuer, address: str, url: str, audit: Interceptor | None) -> None:
+        self.address = address
+        """Where it listens."""
+        self.url = url
+        """The claim ``iss`` of its tokens, and the base of its other URLs."""
+        self.token_url = url + TOKEN_PATH
+        """Where clients request tokens."""
+        self._issuer = issuer
+        self._grant = chained([audit] if audit else [], self._issue)
+        self._requests = Attempts(REQUESTS_BURST, 1 / REQUESTS_PER_SECOND, "too many requests")
+        self._throttled_logged_at = -math.inf
+
+    async def respond(self, request: Request) -> Response:
+        """Answer one request."""
+        if request.path in (TOKEN_PATH, "/token"):
+            return await self._token(request) if request.method == "POST" else _only("POST")
+        if request.path not in (JWKS_PATH, *METADATA_PATHS):
+            return failure(HTTPStatus.NOT_FOUND, "not_found", f"request tokens at {TOKEN_PATH}")
+        if request.method not in ("GET", "HEAD"):
+            return _only("GET")
+        is_keys = request.path == JWKS_PATH
+        return Response(HTTPStatus.OK, self._issuer.jwks() if is_keys else self._metadata())
+
+    def _metadata(self) -> dict[str, object]:
+        return {
+            "issuer": self.url,
+            "token_endpoint": self.token_url,
+            "jwks_uri": self.url + JWKS_PATH,
+            "grant_types_supported": [GRANT],
+            "response_types_supported": [],
+            "token_endpoint_auth_methods_supported": ["client_secret_basic", "client_secret_post"],
+        }
+
+    async def _token(self, request: Request) -> Response:
+        headers = {name.decode(): value for name, value in request.headers.items()}
+        call = Call(OPERATION, request.body, headers, cast("zt.Peer", _Client(request.address)))
+        try:
+            self._throttle(_host(call))
+            return Response(HTTPStatus.OK, json.loads(await self._grant(call)))
+        except Rejected as error:
+            status, code, *more = _ERRORS.get(error.code, _ERRORS[Status.UNAVAILABLE])
+            return failure(status, code, error.text, *more)
+
+    def _throttle(self, host: str) -> None:
+        """Refuse before the audit log, so that a flood cannot fill the disk."""
+        try:
+            self._requests.take(host, "")
+        except Rejected:
+            if trio.current_time() >= self._throttled_logged_at + 60:
+                self._throttled_logged_at = trio.current_time()
+                _logger.warning("%s requests too many tokens, and is rate-limited", host)
+            raise
+
+    async def _issue(self, call: Call) -> bytes:
+        fields = _fields(call)
+        if "grant_type" not in fields:
+            raise Rejected(Status.INVALID_ARGUMENT, f"send grant_type={GRANT} in the body")
+        if fields["grant_type"] != GRANT:
+            raise Rejected(Status.UNIMPLEMENTED, f"the only grant_type is {GRANT}")
+        name = await self._authenticate(call, fields)
+        call.caller = Caller(name, "client", "password", "file")
+        token, claims = self._issuer.issue(name, self.url)
+        call.details |= {"token_id": claims["jti"], "expires": claims["exp"]}
+        call.record("STARTED")
+        answer = {"access_token": token, "token_type": "Bearer"}
+        return json.dumps({**answer, "expires_in": self._issuer.lifetime}).encode()
+
+    async def _authenticate(self, call: Call, fields: Mapping[str, str]) -> str:
+        shown = Shown(b"", None, host=_host(call))
+        try:
+            for name, secret in _credentials(call.metadata.get("authorization", b""), fields):
+                shown.authorization = b"Basic " + base64.b64encode(f"{name}:{secret}".encode())
+                proven = await self._issuer.clients.authenticate(shown)
+                if proven is not None and proven.caller.name == name:
+                    return name
+            raise refused("the client id or its secret is wrong")
+        except Rejected:
+            call.caller = Caller("", "anonymous", "password")
+            call.details["login"] = "FAILED"
+            if shown.claimed:
+                call.details["claimed"] = shown.claimed
+            raise
+
+
+def _only(method: str) -> Response:
+    text = f"use {method}"
+    return failure(HTTPStatus.METHOD_NOT_ALLOWED, "invalid_request", text, ("Allow", method))
+
+
+def _host(call: Call) -> str:
+    return str(call.peer.address).rpartition(":")[0]
+
+
+def _fields(call: Call) -> dict[str, str]:
+    """Parse the body: a form, or the JSON that older Zeebe clients send."""
+    try:
+        text = call.payload.decode()
+        if call.metadata.get("content-type", b"").lower().startswith(b"application/json"):
+            found = json.loads(text)
+            pairs = [pair for pair in found.items() if isinstance(pair[1], str)]
+            "".join(value for _, value in pairs).encode()  # JSON can hold lone surrogates
+        else:
+            pairs = parse_qsl(text, errors="strict", max_num_fields=64)
+    except (ValueError, AttributeError, RecursionError):
+        raise Rejected(Status.INVALID_ARGUMENT, "the body is not a form in UTF-8") from None
+    used = [pair for pair in pairs if pair[0] in ("grant_type", "client_id", "client_secret")]
+    if len(fields := dict(used)) != len(used):
+        raise Rejected(Status.INVALID_ARGUMENT, "a parameter is repeated")
+    return fields
+
+
+def _credentials(header: bytes, fields: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Return the readings of the client's id and secret."""
+    if not header:
+        if "client_id" not in fields or "client_secret" not in fields:
+            raise refused("send client_id and client_secret, in the body or with HTTP Basic")
+        return [(fields["client_id"], fields["client_secret"])]
+    scheme, _, encoded = header.partition(b" ")
+    try:
+        raw = base64.b64decode(encoded.strip(), validate=True)
+    except ValueError:
+        raw = b""
+    if scheme.lower() != b"basic" or b":" not in raw:
+        raise refused("the authorization header is not HTTP Basic")
+    try:
+        name, _, secret = raw.decode().partition(":")
+    except UnicodeError:  # Python's requests sends Latin-1
+        name, _, secret = raw.decode("latin-1").partition(":")
+    # RFC 6749 section 2.3.1 asks for form encoding. Go's clients apply it, Python's do not.
+    return list(dict.fromkeys([(name, secret), (unquote_plus(name), unquote_plus(secret))]))
+
+
+def _public_url(url: str | None, address: str, tls: TLSConfig | None) -> str:
+    if url is None:
+        host, _, port = address.rpartition(":")
+        host = socket.gethostname() if host in ("0.0.0.0", "[::]") else host  # noqa: S104
+        return f"{'http' if tls is None else 'https'}://{host}:{port}"
+    parts = urlsplit(url) if url.count("[") == url.count("]") else urlsplit("")
+    if parts.scheme not in ("https", "http") or not parts.netloc or set(url) & set("@?# "):
+        raise ConfigurationError("the token endpoint's URL is not valid: write https://HOST[:PORT]")
+    return url.rstrip("/").removesuffix(TOKEN_PATH)
+
+
+@asynccontextmanager
+async def open_token_endpoint(
+    address: str,
+    issuer: Issuer,
+    *,
+    tls: TLSConfig | None,
+    audit: Interceptor | None = None,
+    url: str | None = None,
+    reuse_port: bool = False,
+) -> AsyncIterator[TokenEndpoint]:
+    """Serve tokens at ``HOST:PORT`` for the time of an ``async with`` block.
+
+    ``tls`` gives the certificate; clients are never asked for one. ``url`` is the address by which
+    clients know the endpoint. Raises `ConfigurationError`.
+    """
+    host, _, port = address.rpartition(":")
+    if not host or not port.isdecimal() or int(port) >= 1 << 16:
+        raise ConfigurationError(f"the token endpoint's address is HOST:PORT, not {address!r}")
+    credentials = None
+    if tls is not None:
+        no_peers: dict[str, Any] = {"node_identities": {}, "role_identities": {}}
+        credentials = Credentials(
+            replace(tls, client_auth="none", allowed_identities=(), **no_peers)
+        )
+        await credentials.load()
+    listener = await http.listen(host.strip("[]"), int(port), reuse_port=reuse_port)
+    with listener.socket:
+        bound = http.address_of(listener.socket.getsockname())
+        public = _public_url(url, f"{host}:{bound.rpartition(':')[2]}", tls)
+        endpoint = TokenEndpoint(issuer, bound, public, audit)
+        if tls is None and not bound.startswith(("127.", "[::1]")):
+            _logger.warning("the token endpoint has no TLS: let only a TLS proxy reach %s", bound)
+        async with serving.tasks() as requests, serving.tasks() as tasks:
+            if credentials is not None:
+                tasks.start_soon(credentials.keep_current)
+            tasks.start_soon(http.Server(endpoint.respond, credentials).accept, listener, requests)
+            yield endpoint
+            tasks.cancel_scope.cancel()
+            requests.cancel_scope.relative_deadline = SHUTDOWN_SECONDS

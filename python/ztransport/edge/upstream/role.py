@@ -1,0 +1,154 @@
+"""The edge between client applications and gRPC servers."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+import ztransport as zt
+from ztransport import serving
+from ztransport._checks import check_flag
+from ztransport.config import DRAIN_TIMEOUT_SECONDS
+from ztransport.edge import zeebe
+from ztransport.edge.front import STREAMS_MAX, Front
+from ztransport.edge.upstream.forward import Authorization, Forwarder
+from ztransport.edge.upstream.jobs import JobRelay
+from ztransport.edge.upstream.pool import open_pool
+from ztransport.grpc import Status
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Sequence
+    from typing import Unpack
+
+    import trio
+
+    from ztransport.config import NodeSettings
+    from ztransport.edge.calls import Call, Interceptor, Proceed
+    from ztransport.edge.upstream.pool import Pool
+    from ztransport.security import TLSConfig
+
+
+class UpstreamEdge(Front):
+    """Forwards clients' calls to gRPC servers; `open_upstream_edge` makes one."""
+
+    def __init__(
+        self, node: zt.Node, pool: Pool, forwarder: Forwarder, tasks: trio.Nursery
+    ) -> None:
+        super().__init__(node)
+        self._pool, self._forwarder = pool, forwarder
+        self._jobs = JobRelay(forwarder, pool, tasks, self._admit_tenant)
+
+    def upstreams(self) -> list[dict[str, str]]:
+        """Return each upstream's ``address``, and the reason as ``down`` if it is skipped."""
+        return self._pool.described()
+
+    def release_workers(self) -> None:
+        """End polls and job streams, now and from now on, so that workers go to another edge."""
+        self._jobs.close()
+
+    def _add_handlers(self) -> None:
+        for table in self._tables:
+            table.expect_unknown_jobs()
+        for method in {f"{zeebe.SERVICE}/{name}" for name in zeebe.CALLS} - zeebe.WORKER_CALLS:
+            self.node.handle(method, self._unary)
+        self.node.handle_stream_prefix("", self._any_stream)
+
+    def _can_forward(self) -> bool:
+        return self._pool.is_up
+
+    def _admit_tenant(self, call: Call, tenant: str) -> None:
+        for table in self._tables:
+            table.require(call.caller, call.method, call.resource, (tenant,))
+
+    async def _locate(self, call: Call, subject: zeebe.Subject, proceed: Proceed) -> bytes:
+        if call.name not in zeebe.JOB_CALLS:
+            return await proceed(call)
+        if (job := self._jobs.known.get(subject.job)) is None:
+            call.denial = _unknown_job(call, subject.job)
+        else:
+            call.resource, call.tenants = job
+        reply = await proceed(call)
+        if call.name in zeebe.JOB_ENDS:
+            self._jobs.known.end(subject.job)
+        return reply
+
+    async def _forward(self, call: Call) -> bytes:
+        if call.peer.protocol != "grpc":  # every node accepts ZT/1
+            raise zt.Rejected(Status.UNIMPLEMENTED, "this edge forwards only gRPC calls")
+        if call.stream is None:
+            return await self._forwarder.unary(call)
+        if call.method in zeebe.WORKER_CALLS:
+            await self._jobs.relay(call, call.stream)
+        else:
+            await self._forwarder.stream(call, call.stream)
+        return b""
+
+
+def _unknown_job(call: Call, key: int) -> zt.Rejected:
+    return zt.Rejected(
+        Status.PERMISSION_DENIED,
+        f"{call.caller.name or 'anonymous'} may not call {call.name} for the job {key}: its type "
+        "is unknown, as it was activated before a restart or through another edge process. "
+        f"Allow {call.name} in a rule without resources and tenants",
+    )
+
+
+@asynccontextmanager
+async def open_upstream_edge(
+    address: str,
+    *,
+    upstreams: Sequence[str],
+    tls: TLSConfig | None,
+    upstream_tls: TLSConfig | None,
+    access: Interceptor,
+    authentication: Interceptor | None = None,
+    audit: Interceptor | None = None,
+    interceptors: Sequence[Interceptor] = (),
+    server_name: str | None = None,
+    upstream_authorization: str | None = None,
+    forward_credentials: bool = False,
+    cluster: str = "edge",
+    node_id: str = "edge",
+    limits: zt.Limits | None = None,
+    drain_timeout: float = DRAIN_TIMEOUT_SECONDS,
+    **settings: Unpack[NodeSettings],
+) -> AsyncIterator[UpstreamEdge]:
+    """Forward gRPC calls to ``upstreams`` (``HOST:PORT``) for the time of an ``async with`` block.
+
+    - The block begins when each upstream was tried once. One that is down is logged and skipped.
+    - ``tls`` is for clients and ``upstream_tls`` for upstreams; `None` is plaintext.
+      ``server_name`` replaces the host in the check of an upstream's certificate.
+    - A call passes ``audit``, ``authentication``, ``access`` and then ``interceptors``.
+    - ``upstream_authorization`` is the edge's own header ``authorization``, or ``env:NAME`` or
+      ``file:PATH``. With ``forward_credentials``, the client's header is sent if it has one.
+    - ``settings`` are those of `ztransport.open_node`.
+
+    Leaving the block ends polls and job streams, whose clients come again, and lets other calls
+    finish for at most ``drain_timeout`` seconds.
+    """
+    check_flag("forward_credentials", forward_credentials)
+    authorization = (
+        None if upstream_authorization is None else Authorization(upstream_authorization)
+    )
+    limits = limits or zt.Limits(streams_max=STREAMS_MAX)
+    settings["protocols"] = ("zt/1", "grpc")
+    async with (
+        open_pool(upstreams, upstream_tls, server_name, limits) as pool,
+        serving.tasks() as tasks,
+        zt.open_node(
+            None,
+            cluster=cluster,
+            node_id=node_id,
+            tls=tls,
+            limits=limits,
+            drain_timeout=drain_timeout,
+            **settings,
+        ) as node,
+    ):
+        forwarder = Forwarder(pool, authorization, forward_credentials=forward_credentials)
+        edge = UpstreamEdge(node, pool, forwarder, tasks)
+        async with edge.listening(address, audit, authentication, [access, *interceptors]):
+            try:
+                yield edge
+            finally:
+                edge.release_workers()

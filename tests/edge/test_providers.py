@@ -1,0 +1,164 @@
+"""The documented recipes, with tokens in the shape that each provider documents."""
+
+import json
+import re
+import shlex
+import time
+from pathlib import Path
+
+import pytest
+from joserfc import jws
+from joserfc.jwk import ECKey, RSAKey
+
+import ztransport as zt
+from ztransport.cli._edge_callers import CALLERS, authentication_of
+from ztransport.cli._settings import Settings
+from ztransport.edge import directory, provider, tokens
+from ztransport.edge.authentication import Shown
+from ztransport.edge.token_endpoint import issuer
+from ztransport.edge.tokens import Tokens
+
+PAGE = Path(__file__).parents[2] / "docs/guide/edge-providers.md"
+KEY = RSAKey.generate_key(2048, {"kid": "one"})
+ISSUER = "https://id.example"
+
+# The header typ, an access token's claims, what an ID token has instead, and the caller.
+SHAPES = {
+    "Keycloak": (
+        "JWT",
+        {"typ": "Bearer", "aud": "account", "azp": "pay", "realm_access": {"roles": ["ops"]}},
+        {"typ": "ID", "aud": ["pay", "account"]},
+        {"name": "pay", "roles": {"ops"}},
+    ),
+    "Entra ID": (
+        "JWT",
+        {"aud": "API_CLIENT_ID", "azp": "5e7a", "sub": "9c1b", "roles": ["ops"]},
+        {"aud": "5e7a"},
+        {"name": "5e7a", "roles": {"ops"}},
+    ),
+    "Auth0": (
+        "JWT",
+        {"aud": "https://zeebe.example", "azp": "Kx1", "permissions": ["ops"], "scope": "a b"},
+        {"aud": "Kx1"},
+        {"name": "Kx1", "roles": {"ops"}, "scopes": {"a", "b"}},
+    ),
+    "Okta": (
+        None,
+        {"aud": "api://zeebe", "cid": "0oa1", "sub": "0oa1", "scp": ["jobs"]},
+        {"aud": "0oa1"},
+        {"name": "0oa1", "kind": "client", "scopes": {"jobs"}},
+    ),
+    "Cognito": (
+        None,
+        {"token_use": "access", "client_id": "7a", "scope": "x zeebe/use", "cognito:groups": ["g"]},
+        {"token_use": "id", "aud": "7a"},
+        {"name": "7a", "groups": {"g"}},
+    ),
+    "Kubernetes": (
+        None,
+        {
+            "aud": ["zeebe-api"],
+            "sub": "system:serviceaccount:shop:pay",
+            "kubernetes.io": {"namespace": "shop"},
+        },
+        {"aud": ["https://kubernetes.default.svc"]},
+        {"name": "system:serviceaccount:shop:pay", "groups": {"shop"}},
+    ),
+}
+
+
+@pytest.fixture
+def jwks(tmp_path):
+    return publish(tmp_path / "jwks.json", KEY)
+
+
+def publish(path, *keys):
+    path.write_text(json.dumps({"keys": [key.as_dict(private=False) for key in keys]}))
+    return f"file:{path}"
+
+
+def shown(claims, kind="at+jwt", key=KEY, **header):
+    header = {"alg": "RS256", "kid": "one", **header} | ({"typ": kind} if kind else {})
+    claims = {"iss": ISSUER, "exp": int(time.time()) + 60} | claims
+    registry = jws.JWSRegistry(algorithms=[header["alg"]], strict_check_header=False)
+    token = jws.serialize_compact(header, json.dumps(claims), key, registry=registry)
+    return Shown(f"Bearer {token}".encode(), None)
+
+
+def recipe(name):
+    """The options of a recipe, as the command's parser hands them on."""
+    block = re.search(
+        rf"^## {name}\n.*?^```text\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL
+    )
+    table, options = {one.flag: one for one in CALLERS}, {}
+    for line in block[1].splitlines():
+        flag, *values = shlex.split(line)
+        setting = table[flag]
+        if setting.many:
+            options.setdefault(setting.name, []).extend(values)
+        else:
+            options[setting.name] = values[0] if values else True
+    return options
+
+
+@pytest.mark.parametrize("name", SHAPES)
+async def test_a_recipe_accepts_access_tokens_and_no_id_tokens(name, jwks):
+    kind, claims, of_id_token, expected = SHAPES[name]
+    settings = Settings(CALLERS, recipe(name) | {"jwks_url": jwks})
+    authentication, _ = authentication_of(settings)
+    await authentication.check()
+    claims = claims | {"iss": settings["issuer"]}
+    caller = (await authentication._prove(shown(claims, kind))).caller
+    assert {field: getattr(caller, field) for field in expected} == expected
+    with pytest.raises(zt.Rejected, match="code 16"):
+        await authentication._prove(shown(claims | of_id_token, kind))
+
+
+def test_the_options_have_the_librarys_defaults():
+    expected = {
+        "token_type": tokens.TYPES,
+        "token_algorithm": tokens.ALGORITHMS,
+        "name_claim": tokens.NAMES,
+        "groups_claim": tokens.GROUPS,
+        "roles_claim": tokens.ROLES,
+        "scopes_claim": tokens.SCOPES,
+        "leeway": tokens.LEEWAY_SECONDS,
+        "user_filter": directory.USER_FILTER,
+        "group_filter": directory.GROUP_FILTER,
+        "token_lifetime": issuer.LIFETIME_SECONDS,
+        "token_audience": issuer.AUDIENCE,
+    }
+    assert {one.name: one.default for one in CALLERS if one.name in expected} == expected
+
+
+@pytest.mark.parametrize(
+    ("audience", "choices"),
+    [
+        (None, {"required_claims": {"token_use": "access"}}),
+        (None, {"without_audience": True}),
+        ("a", {"without_audience": True, "required_claims": {"token_use": "access"}}),
+        ((), {}),
+        ("a", {"required_claims": {"token_use": ""}}),
+    ],
+)
+def test_going_without_an_audience_is_explicit(audience, choices):
+    with pytest.raises(zt.ConfigurationError):
+        Tokens(ISSUER, audience, **choices)
+
+
+async def test_another_type_is_refused_with_the_option_that_allows_it(jwks):
+    with pytest.raises(zt.Rejected, match="--token-type"):
+        await Tokens(ISSUER, "a", jwks_url=jwks).authenticate(shown({"aud": "a"}, "JWT"))
+
+
+async def test_keys_may_share_a_name_or_be_replaced_under_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(provider, "RETRY_SECONDS", 0.0)
+    second, third = (ECKey.generate_key("P-256", {"kid": "one"}) for _ in range(2))
+    accepting = Tokens(ISSUER, ("a", "b"), jwks_url=publish(tmp_path / "jwks", KEY, second))
+    claims = {"aud": "b", "sub": "ada"}
+    assert await accepting.authenticate(shown(claims, x5c=["A" * 2_000]))
+    assert await accepting.authenticate(shown(claims, key=second, alg="ES256"))
+    publish(tmp_path / "jwks", third)
+    assert await accepting.authenticate(shown(claims, key=third, alg="ES256"))
+    with pytest.raises(zt.Rejected, match="signature is wrong"):
+        await accepting.authenticate(shown(claims, key=second, alg="ES256"))

@@ -1,0 +1,218 @@
+"""The edge's own token endpoint."""
+
+import base64
+import http.client
+import json
+import ssl
+import time
+from contextlib import asynccontextmanager, closing
+from urllib.parse import quote_plus, urlencode
+
+import argon2
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support.audit import folder, key, lines_of, opened
+from tests.support.commands import run
+from tests.support.edge_identities import basic
+from tests.support.full_disk import full_disk
+from tests.support.tls import LOOPBACK, config
+from ztransport.edge import watched
+from ztransport.edge.authentication import Authentication, Shown
+from ztransport.edge.passwords import Passwords
+from ztransport.edge.token_endpoint import Issuer, keys, open_token_endpoint, server
+from ztransport.edge.tokens import Tokens
+from ztransport.grpc import Status
+
+__all__ = ["folder", "key"]
+
+hashed = argon2.PasswordHasher(1, 8, 1).hash
+SECRET = "a+b %41:ü"
+GRANT = {"grant_type": "client_credentials", "audience": "anything", "scope": "admin"}
+FORM = GRANT | {"client_id": "worker", "client_secret": SECRET}
+
+
+@pytest.fixture(autouse=True)
+def no_delays(monkeypatch):
+    for name in ("LOOK_SECONDS", "WRITTEN_SECONDS"):
+        monkeypatch.setattr(watched, name, 0.0)
+
+
+@pytest.fixture
+def make_issuer(tmp_path):
+    (users := tmp_path / "users").touch(0o600)
+    users.write_text(f"worker:{hashed(SECRET)}\n")
+    return lambda **choices: Issuer(Passwords(users), tmp_path / "keys", **choices)
+
+
+@asynccontextmanager
+async def serving(issuer, context=None, tls=None, **choices):
+    """An endpoint, and a function that sends it a request and returns status, body and headers."""
+
+    def exchange(method, path, body, headers):
+        if context is None:
+            connection = http.client.HTTPConnection(endpoint.address)
+        else:
+            connection = http.client.HTTPSConnection(endpoint.address, context=context)
+        with closing(connection):
+            connection.request(method, path, body, headers)
+            with connection.getresponse() as answer:
+                return answer.status, json.load(answer), answer.headers
+
+    async def request(body=None, path="/oauth/token", **headers):
+        body = urlencode(body) if isinstance(body, dict) else body
+        headers = {name.replace("_", "-"): value for name, value in headers.items()}
+        method = "GET" if body is None else "POST"
+        return await trio.to_thread.run_sync(exchange, method, path, body, headers)
+
+    async with open_token_endpoint("127.0.0.1:0", issuer, tls=tls, **choices) as endpoint:
+        yield endpoint, request
+
+
+def bearer(token):
+    return Shown(f"Bearer {token}".encode(), None)
+
+
+async def refusal(issuer, token):
+    with pytest.raises(zt.Rejected) as raised:
+        await Authentication([issuer])._prove(bearer(token))
+    assert raised.value.code == Status.UNAUTHENTICATED
+    return raised.value.text
+
+
+LATIN_1 = "Basic " + base64.b64encode(f"worker:{SECRET}".encode("latin-1")).decode()
+
+
+@pytest.mark.parametrize(
+    ("body", "headers"),
+    [
+        (FORM, {}),
+        (json.dumps(FORM), {"content_type": "application/json; charset=utf-8"}),
+        (GRANT, {"authorization": basic("worker", SECRET)}),
+        (GRANT, {"authorization": basic("worker", quote_plus(SECRET))}),
+        (GRANT, {"authorization": LATIN_1}),
+    ],
+)
+async def test_each_form_of_request_gets_a_token(make_issuer, body, headers):
+    async with serving(issuer := make_issuer()) as (_, request):
+        status, answer, sent = await request(body, **headers)
+    assert (status, answer["token_type"], answer["expires_in"]) == (200, "Bearer", 600)
+    assert sent["Cache-Control"] == "no-store"
+    caller = (await issuer.authenticate(bearer(answer["access_token"]))).caller
+    assert (caller.name, caller.proof, caller.source) == ("worker", "token", "file")
+    assert not caller.scopes
+
+
+@pytest.mark.parametrize(
+    ("body", "headers", "status", "error"),
+    [
+        (FORM | {"client_secret": "wrong"}, {}, 401, "invalid_client"),
+        (FORM | {"client_id": "nobody"}, {}, 401, "invalid_client"),
+        (FORM | {"client_id": "worker:a+b %41", "client_secret": "ü"}, {}, 401, "invalid_client"),
+        (GRANT, {}, 401, "invalid_client"),
+        (GRANT, {"authorization": "Basic !"}, 401, "invalid_client"),
+        (FORM | {"grant_type": "password"}, {}, 400, "unsupported_grant_type"),
+        ("", {}, 400, "invalid_request"),
+        (urlencode(FORM) + "&client_id=other", {}, 400, "invalid_request"),
+        (b"\xff", {}, 400, "invalid_request"),
+        ("[]", {"content_type": "application/json"}, 400, "invalid_request"),
+        ('{"client_id": "\\ud800"}', {"content_type": "application/json"}, 400, "invalid_request"),
+        ("x" * 20_000, {}, 413, "invalid_request"),
+        (None, {}, 405, "invalid_request"),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+async def test_bad_requests(make_issuer, body, headers, status, error, caplog):
+    async with serving(make_issuer()) as (_, request):
+        found, answer, _ = await request(body, **headers)
+    assert (found, answer["error"]) == (status, error)
+    assert not caplog.records
+
+
+async def test_over_tls_its_tokens_verify_by_discovery(make_issuer, authority, tmp_path):
+    (trust := tmp_path / "ca.pem").write_bytes(authority.certificate_pem)
+    tls = config(authority.issue(LOOPBACK), trust=(trust,), client_auth="required")
+    context = ssl.create_default_context(cafile=trust)
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    async with serving(make_issuer(), context, tls) as (endpoint, request):
+        token = (await request(FORM))[1]["access_token"]
+        tokens = Tokens(endpoint.url, "zeebe-api", trust=trust)
+        assert (await tokens.authenticate(bearer(token))).caller.name == "worker"
+        (public,) = (await request(path="/.well-known/jwks.json"))[1]["keys"]
+    assert public.keys() == {"kty", "crv", "x", "y", "kid", "alg", "use"}
+    assert (tmp_path / "keys").stat().st_mode & 0o777 == 0o600
+
+
+async def test_guesses_and_floods_are_limited(make_issuer, monkeypatch):
+    monkeypatch.setattr(server, "REQUESTS_BURST", 9)
+    monkeypatch.setattr(server, "REQUESTS_PER_SECOND", 0.001)
+    monkeypatch.setattr(trio, "current_time", lambda: 0.0)
+    async with serving(make_issuer()) as (_, request):
+        assert (await request(FORM))[0] == 200
+        guesses = [(await request(FORM | {"client_secret": str(n)}))[0] for n in range(7)]
+        assert guesses == [401] * 5 + [429] * 2
+        assert (await request(FORM))[0] == 200
+        status, _, headers = await request(FORM)
+        assert (status, headers["Retry-After"]) == (429, "2")
+
+
+async def test_no_token_without_an_audit_line(make_issuer, folder):
+    async with opened(folder) as log, serving(make_issuer(), audit=log) as (_, request):
+        token = (await request(FORM))[1]["access_token"]
+        await request(FORM | {"client_secret": "wrong"})
+        started, issued, denied = lines = lines_of(folder)
+        with full_disk(folder / "000001.jsonl", 0):
+            assert (await request(FORM))[0] == 503
+    assert [line["result"] for line in lines] == ["STARTED", "SUCCESS", "DENIED"]
+    assert (issued["operation"], issued["actor"]) == ("IssueToken", "worker")
+    assert started["token_id"].encode() in base64.urlsafe_b64decode(token.split(".")[1] + "==")
+    assert (denied["login"], denied["claimed"]) == ("FAILED", "worker")
+    assert not any(secret in str(lines) for secret in (token, SECRET, "wrong"))
+
+
+async def test_a_token_ends_with_its_time_or_its_clients_secret(make_issuer, tmp_path):
+    issuer = make_issuer()
+    token, _ = issuer.issue("worker", "https://edge")
+    assert "expired" in await refusal(make_issuer(clock=lambda: time.time() + 631), token)
+    assert "audience" in await refusal(make_issuer(audience="other"), token)
+    assert "signature" in await refusal(issuer, token[:-4] + "AAAA")
+    proven = await issuer.authenticate(bearer(token))
+    (tmp_path / "users").write_text(f"worker:{hashed('new')}\n")
+    assert proven.is_revoked()
+    assert "revoked" in await refusal(issuer, token)
+
+
+async def test_key_rotation(make_issuer, tmp_path):
+    now = [time.time() + 1]
+    issuer, other_edge = make_issuer(clock=lambda: now[0]), make_issuer()
+
+    def issue():
+        token, _ = issuer.issue("worker", "https://edge")
+        return token, json.loads(base64.urlsafe_b64decode(token.split(".")[0] + "=="))["kid"]
+
+    old, old_key = issue()
+    new_key = run("tokens", "rotate", tmp_path / "keys", "--after", "5m").stdout.strip()
+    assert [one["kid"] for one in issuer.jwks()["keys"]] == [old_key, new_key]
+    assert issue()[1] == old_key
+    now[0] += 400
+    new, signer = issue()
+    assert signer == new_key
+    proofs = [await other_edge.authenticate(bearer(token)) for token in (old, new)]
+    now[0] += keys.RETIRED_SECONDS
+    assert [one["kid"] for one in issuer.jwks()["keys"]] == [new_key]
+
+    assert not any(proven.is_revoked() for proven in proofs)
+    run("tokens", "rotate", tmp_path / "keys", "--revoke")
+    assert all(proven.is_revoked() for proven in proofs)
+    await refusal(make_issuer(), new)
+
+
+@pytest.mark.parametrize(
+    "text", ["", "[]", '{"keys": []}', '{"keys": [{"kty": "EC"}]}', '{"keys": [1]}']
+)
+def test_a_file_without_keys_is_refused(make_issuer, tmp_path, text):
+    (tmp_path / "keys").touch(0o600)
+    (tmp_path / "keys").write_text(text)
+    with pytest.raises(zt.ConfigurationError, match="no usable private keys"):
+        make_issuer()

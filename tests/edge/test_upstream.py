@@ -1,0 +1,414 @@
+"""An edge in front of gRPC servers: what passes, and what happens when they fail."""
+
+import socket
+import threading
+import time
+from functools import partial
+
+import grpc
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support.edges import failing, in_thread
+from tests.support.tls import LOOPBACK
+from tests.support.upstreams import Upstream, edge, until, upstream
+from ztransport import certs
+from ztransport.edge import Caller, zeebe
+from ztransport.edge.authentication import Authentication, Proxy
+from ztransport.edge.upstream import connection, pool
+
+__all__ = ["upstream"]
+
+Code = grpc.StatusCode
+ECHO = "shop.Orders/Echo"
+KNOWN_AND_UNKNOWN = pytest.mark.parametrize("method", [f"{zeebe.SERVICE}/Topology", "a.B/Topology"])
+HEALTH = "grpc.health.v1.Health/Check"
+SERVING, NOT_SERVING = b"\x08\x01", b"\x08\x02"
+
+
+@pytest.fixture(autouse=True)
+def quick_redial(monkeypatch):
+    monkeypatch.setattr(pool, "REDIAL_SECONDS", 0.05)
+
+
+async def wait_for_health(client, status):
+    while await in_thread(client.call, HEALTH) != status:  # noqa: ASYNC110
+        await trio.sleep(0.02)
+
+
+@KNOWN_AND_UNKNOWN
+@pytest.mark.parametrize("size", [0, 3_000_000])
+async def test_a_unary_call_passes_with_its_metadata(upstream, method, size):
+    seen = {}
+
+    def answer(requests, context):
+        seen["left"] = context.time_remaining()
+        context.send_initial_metadata((("zone", "a"), ("zone", "b")))
+        context.set_trailing_metadata((("cost-bin", b"\0\xff"),))
+        yield from requests
+
+    upstream.methods["Topology"] = answer
+    sent = (("tag", "1"), ("tag", "2"), ("trace-bin", b"\0,"), ("trace-bin", b"\1"))
+    async with edge(upstream.address) as (_, client):
+        call = client.channel.unary_unary(f"/{method}").with_call
+        reply, state = await in_thread(partial(call, b"x" * size, metadata=sent, timeout=30))
+    assert reply == b"x" * size
+    assert [pair for pair in upstream.calls[0][1] if pair[0] != "user-agent"] == list(sent)
+    assert state.initial_metadata() == (("zone", "a"), ("zone", "b"))
+    assert state.trailing_metadata() == (("cost-bin", b"\0\xff"),)
+    assert 0 < seen["left"] < 31
+
+
+@KNOWN_AND_UNKNOWN
+async def test_every_status_passes_unchanged_and_nothing_is_repeated(upstream, method):
+    codes = [code for code in Code if code != Code.OK]
+    details = (("grpc-status-details-bin", b"\x08\x05"),)
+
+    def fail(requests, context):
+        context.set_trailing_metadata(details)
+        context.abort(codes[len(upstream.calls) - 1], "50% café\n")
+
+    upstream.methods["Topology"] = fail
+    async with edge(upstream.address) as (_, client):
+        for code in codes:
+            with pytest.raises(grpc.RpcError) as raised:
+                await in_thread(client.call, method)
+            error = raised.value
+            assert (error.code(), error.details()) == (code, "50% café\n")
+            assert error.trailing_metadata() == details
+    assert len(upstream.calls) == len(codes)
+
+
+async def test_streams_pass_both_ways_and_the_server_may_speak_first(upstream):
+    def greet(requests, context):
+        yield b"hello"
+        yield b"".join(requests)
+
+    upstream.methods["Greet"] = greet
+    greeted = threading.Event()
+
+    def requests():
+        greeted.wait()
+        yield from (b"a", b"b")
+
+    async with edge(upstream.address) as (_, client):
+        call = client.channel.stream_stream("/shop.Orders/Greet")(requests(), timeout=30)
+        assert await in_thread(next, call) == b"hello"
+        greeted.set()
+        assert await in_thread(list, call) == [b"ab"]
+        messages = [bytes([number]) * 100_000 for number in range(50)]
+        assert await in_thread(client.converse, ECHO, *messages) == messages
+        assert await in_thread(client.converse, ECHO) == []
+
+
+async def test_an_upstream_may_end_a_call_while_its_client_still_sends(upstream):
+    upstream.methods["First"] = lambda requests, _: iter([next(requests)])
+    async with edge(upstream.address) as (_, client):
+        call = client.channel.stream_stream("/a.B/First")(iter(lambda: b"x" * 999, 0), timeout=30)
+        assert await in_thread(list, call) == [b"x" * 999]
+
+
+@KNOWN_AND_UNKNOWN
+async def test_early_headers_pass_and_a_cancellation_reaches_the_upstream(upstream, method):
+    upstream.methods["Topology"] = upstream.hang
+    async with edge(upstream.address) as (_, client):
+        call = client.channel.unary_stream(f"/{method}")(b"")
+        await in_thread(call.initial_metadata)
+        call.cancel()
+        await until(upstream.cancelled.is_set)
+
+
+async def settled(count):
+    """Wait until a growing count has stopped."""
+    before = -1
+    while before != (before := count()) or not before:  # noqa: ASYNC110
+        await trio.sleep(0.4)
+    return before
+
+
+async def test_a_client_that_does_not_read_slows_its_call_and_no_other(upstream):
+    sent = []
+
+    def flood(requests, context):
+        for number in range(2_000):
+            sent.append(number)
+            yield bytes(100_000)
+
+    upstream.methods["Flood"] = flood
+    async with edge(upstream.address) as (_, client):
+        call = client.channel.unary_stream("/a.B/Flood")(b"")
+        assert await settled(lambda: len(sent)) < 400
+        assert await in_thread(client.call, ECHO, b"x") == b"x"
+        for _ in range(500):
+            await in_thread(next, call)
+        call.cancel()
+
+
+async def test_an_upstream_that_does_not_read_slows_the_client(upstream):
+    sent = []
+
+    def requests():
+        for number in range(2_000):
+            sent.append(number)
+            yield bytes(100_000)
+
+    upstream.methods["Hang"] = upstream.hang
+    async with edge(upstream.address) as (_, client):
+        call = client.channel.stream_stream("/a.B/Hang")(requests())
+        assert await settled(lambda: len(sent)) < 800
+        assert await in_thread(client.call, ECHO, b"x") == b"x"
+        call.cancel()
+
+
+async def test_a_reply_above_the_limit_names_it(upstream):
+    upstream.methods["Big"] = lambda *_: iter([bytes(70_000)])
+    async with edge(upstream.address, limits=zt.Limits(message_bytes_max=65_536)) as (_, client):
+        code, text = await in_thread(client.refusal, "a.B/Big")
+    assert (code, "message_bytes_max" in text) == (Code.RESOURCE_EXHAUSTED, True)
+
+
+async def as_zoe(call, proceed):
+    call.caller = Caller("zoë", "user", "password")
+    return await proceed(call)
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({}, []),
+        ({"upstream_authorization": "own"}, ["Bearer own"]),
+        ({"upstream_authorization": "Basic b3du"}, ["Basic b3du"]),
+        ({"upstream_authorization": "own", "forward_credentials": True}, ["Bearer client"]),
+    ],
+)
+async def test_credentials_go_on_only_if_configured(upstream, settings, expected):
+    headers = (("authorization", "Bearer client"), ("caller", "root"))
+    async with edge(upstream.address, authentication=as_zoe, **settings) as (_, client):
+        await in_thread(partial(client.call, ECHO, metadata=headers))
+    ((_, seen),) = upstream.calls
+    assert [value for name, value in seen if name == "authorization"] == expected
+    assert [value for name, value in seen if name == "caller"] == ["zo%C3%AB"]
+
+
+async def test_the_edges_token_is_reloaded_and_proxy_headers_end_here(upstream, tmp_path):
+    (token := tmp_path / "token").write_text("first\n")
+    proxies = [Proxy(peers=("10.0.0.1",), identity_header="x-identity")]
+    chosen = {"authentication": Authentication([], proxies=proxies)}
+    async with edge(upstream.address, upstream_authorization=f"file:{token}", **chosen) as (
+        _,
+        client,
+    ):
+        call = partial(client.call, ECHO, metadata=(("x-identity", "a"), ("x-identity", "b")))
+        await in_thread(call)
+        token.write_text("second\n")
+        while dict(upstream.calls[-1][1])["authorization"] != "Bearer second":
+            await trio.sleep(0.1)
+            await in_thread(call)
+    assert dict(upstream.calls[0][1]).keys() == {"user-agent", "authorization"}
+
+
+@pytest.mark.parametrize("method", ["a.B/../c.D/E", "a.B/%43", "a.B/C?d", "a.B//C"])
+async def test_a_path_that_could_be_read_in_two_ways_is_not_forwarded(upstream, method):
+    async with edge(upstream.address) as (_, client):
+        assert (await in_thread(client.refusal, method))[0] == Code.UNIMPLEMENTED
+    assert not upstream.calls
+
+
+async def test_upstreams_share_the_load_and_one_that_is_down_is_skipped(upstream, caplog):
+    with Upstream() as other:
+        async with edge(upstream.address, other.address) as (opened, client):
+            for _ in range(6):
+                await in_thread(client.call, ECHO)
+            assert (len(upstream.calls), len(other.calls)) == (3, 3)
+
+            await in_thread(other.stop)
+            await until(lambda: "down" in opened.upstreams()[1])
+            for _ in range(4):
+                await in_thread(client.call, ECHO)
+            assert await in_thread(client.call, HEALTH) == SERVING
+
+            await in_thread(upstream.stop)
+            await wait_for_health(client, NOT_SERVING)
+            code, text = await in_thread(client.refusal, ECHO)
+            assert (code, other.address in text) == (Code.UNAVAILABLE, True)
+
+            other.start()
+            await wait_for_health(client, SERVING)
+            await in_thread(client.call, ECHO)
+    assert (len(upstream.calls), len(other.calls)) == (7, 4)
+    assert f"upstream {other.address} is unreachable (connection refused): start it" in caplog.text
+
+
+async def test_an_upstreams_stream_limit_holds_up_no_call():
+    with Upstream(max_concurrent_streams=2) as server:
+        server.methods["Hang"] = server.hang
+        async with edge(server.address) as (_, client):
+            waiting = [client.channel.unary_stream("/a.B/Hang")(b"") for _ in range(7)]
+            await until(lambda: len(server.calls) == len(waiting))
+            assert await in_thread(client.call, ECHO, b"x") == b"x"
+            for call in waiting:
+                call.cancel()
+
+
+async def test_connections_that_reach_their_age_are_replaced_unnoticed():
+    with Upstream(max_connection_age_ms=150) as server:
+        async with edge(server.address) as (_, client):
+            end, count = time.monotonic() + 0.8, 0
+            while time.monotonic() < end:
+                await in_thread(client.call, ECHO)
+                count += 1
+    assert len(server.calls) == count
+
+
+class Cable:
+    """Relays TCP to an upstream, and can be cut or frozen."""
+
+    def __init__(self, target):
+        self.target, self.scope, self.flows = target, trio.CancelScope(), trio.Event()
+        self.flows.set()
+
+    async def run(self, task_status):
+        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        task_status.started(f"127.0.0.1:{listeners[0].socket.getsockname()[1]}")
+        with self.scope:
+            await trio.serve_listeners(self._relay, listeners)
+
+    async def _relay(self, near):
+        host, _, port = self.target.rpartition(":")
+        async with await trio.open_tcp_stream(host, int(port)) as far, trio.open_nursery() as both:
+            both.start_soon(self._copy, near, far)
+            both.start_soon(self._copy, far, near)
+
+    async def _copy(self, source, sink):
+        try:
+            async for data in source:
+                await self.flows.wait()
+                await sink.send_all(data)
+        except trio.BrokenResourceError:
+            return
+
+
+async def test_after_a_lost_connection_only_repeatable_calls_are_unavailable(upstream):
+    upstream.methods["CompleteJob"] = upstream.methods["Hang"] = upstream.hang
+    expected = {
+        f"{zeebe.SERVICE}/CompleteJob": Code.ABORTED,
+        "a.B/Hang": Code.ABORTED,
+        zeebe.ACTIVATE: Code.UNAVAILABLE,
+        zeebe.STREAM: Code.UNAVAILABLE,
+    }
+    async with trio.open_nursery() as tasks:
+        cable = Cable(upstream.address)
+        async with edge(await tasks.start(cable.run)) as (_, client):
+            calls = {name: client.channel.unary_stream(f"/{name}")(b"") for name in expected}
+            await until(lambda: len(upstream.calls) == len(calls))
+            cable.scope.cancel()
+            assert {name: await in_thread(failing, calls[name]) for name in calls} == expected
+
+
+async def test_a_frozen_upstream_is_skipped_until_it_answers(upstream, monkeypatch):
+    monkeypatch.setattr(connection, "TICK_SECONDS", 0.05)
+    async with trio.open_nursery() as tasks:
+        cable = Cable(upstream.address)
+        async with edge(await tasks.start(cable.run)) as (opened, _):
+            cable.flows = trio.Event()
+            await until(lambda: "does not respond" in opened.upstreams()[0].get("down", ""))
+            assert not opened.is_healthy
+            cable.flows.set()
+            await until(lambda: opened.is_healthy)
+        cable.scope.cancel()
+
+
+def frame(kind, stream, payload=b""):
+    return len(payload).to_bytes(3) + bytes([kind, 0]) + stream.to_bytes(4) + payload
+
+
+@pytest.mark.parametrize(
+    ("answer", "code"),
+    [
+        (frame(3, 1, (7).to_bytes(4)), Code.UNAVAILABLE),  # REFUSED_STREAM
+        (frame(3, 1, (2).to_bytes(4)), Code.INTERNAL),
+        (frame(7, 0, bytes(8)), Code.UNAVAILABLE),  # GOAWAY before the call
+        (frame(7, 0, (1).to_bytes(4) + (2).to_bytes(4)), Code.ABORTED),  # and after it
+        (b"\0\0\5\1\5\0\0\0\1\x08\x03502", Code.ABORTED),  # a proxy's Bad Gateway
+    ],
+)
+async def test_unavailable_means_that_the_upstream_did_nothing(answer, code):
+    async def serve(stream):
+        await stream.send_all(frame(4, 0))
+        received = b""
+        async for data in stream:
+            if b"marker" in (received := received + data):
+                await stream.send_all(answer)
+                await stream.send_eof()
+                await trio.sleep_forever()
+
+    async with trio.open_nursery() as tasks:
+        (listener,) = await tasks.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
+        async with edge(f"127.0.0.1:{listener.socket.getsockname()[1]}") as (_, client):
+            assert (await in_thread(client.refusal, ECHO, b"marker"))[0] == code
+            tasks.cancel_scope.cancel()
+
+
+async def problem_of(address, **settings):
+    async with edge(address, **settings) as (opened, client):
+        if problem := opened.upstreams()[0].get("down", ""):
+            assert problem.startswith(f"upstream {address} ")
+            assert "\n" not in problem
+        else:
+            assert await in_thread(client.call, ECHO, b"x") == b"x"
+        return problem
+
+
+async def test_tls_to_an_upstream_and_the_remedy_for_each_mistake(authority, upstream):
+    trusting = zt.TLSConfig(trust=(authority.certificate_pem,))
+    other = zt.TLSConfig(trust=(certs.create_authority("other").certificate_pem,))
+    assert "--dial plaintext" in await problem_of(upstream.address, upstream_tls=trusting)
+    with Upstream(authority.issue(["gateway.internal"])) as server:
+        named = partial(problem_of, server.address, server_name="gateway.internal")
+        assert await named(upstream_tls=trusting) == ""
+        assert "--upstream-trust" in await named(upstream_tls=other)
+        assert "--upstream-trust" in await named(upstream_tls=None)
+        assert "--upstream-server-name" in await problem_of(server.address, upstream_tls=trusting)
+    with Upstream(leaf := authority.issue(LOOPBACK), authority.certificate_pem) as server:
+        problem = await problem_of(server.address, upstream_tls=trusting)
+        assert "--upstream-certificate-chain" in problem
+        own = zt.TLSConfig(
+            trust=trusting.trust, certificate_chain=leaf.chain_pem, private_key=leaf.key_pem
+        )
+        assert await problem_of(server.address, upstream_tls=own) == ""
+
+
+@pytest.mark.parametrize(
+    ("greeting", "said"),
+    [
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "speaks HTTP/1, not gRPC"),
+        (b"SSH-2.0-OpenSSH_9.2\r\n", "speaks another protocol"),
+        (b"", "does not answer"),
+    ],
+)
+async def test_another_protocol_is_named(greeting, said):
+    async def serve(stream):
+        await stream.send_all(greeting)
+        await trio.sleep_forever()
+
+    async with trio.open_nursery() as tasks:
+        (listener,) = await tasks.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
+        address = f"127.0.0.1:{listener.socket.getsockname()[1]}"
+        limits = zt.Limits() if greeting else zt.Limits(handshake_timeout_ms=200)
+        assert said in await problem_of(address, limits=limits)
+        tasks.cancel_scope.cancel()
+
+
+async def test_a_closed_port_is_named():
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        assert "connection refused" in await problem_of(f"127.0.0.1:{unused.getsockname()[1]}")
+
+
+async def test_calls_over_zt1_are_not_forwarded(upstream):
+    caller = zt.open_node(None, cluster="edge", node_id="caller", tls=None)
+    async with edge(upstream.address) as (opened, _), caller as node:
+        with pytest.raises(zt.Rejected, match="only gRPC"):
+            await (await node.connect(opened.node.address)).request(zeebe.TOPOLOGY, b"")
+    assert not upstream.calls

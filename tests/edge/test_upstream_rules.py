@@ -1,0 +1,205 @@
+"""Rules and the audit log in front of a Zeebe gateway."""
+
+import grpc
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support.audit import folder, key, lines_of, opened
+from tests.support.commands import run
+from tests.support.edges import failing, in_thread, jobs_of
+from tests.support.full_disk import full_disk
+from tests.support.upstreams import edge, until, upstream
+from ztransport.edge import Access, Caller, Rule, revocation, watched, zeebe
+from ztransport.edge.authentication import Authentication, Proven
+
+__all__ = ["folder", "key", "upstream"]
+
+Code = grpc.StatusCode
+WORKER = Caller("worker", "client", "token", groups=frozenset({"eu"}), scopes=frozenset({"jobs"}))
+TYPED = Rule(
+    callers="worker", calls=("ActivateJobs", "StreamActivatedJobs", "CompleteJob"), resources="pay"
+)
+COMPLETE = zeebe.CompleteJobRequest
+
+
+@pytest.fixture(autouse=True)
+def no_delays(monkeypatch):
+    for name in ("LOOK_SECONDS", "WRITTEN_SECONDS"):
+        monkeypatch.setattr(watched, name, 0.0)
+    monkeypatch.setattr(revocation, "CHECK_SECONDS", 0.01)
+
+
+async def as_worker(call, proceed):
+    call.caller = WORKER
+    return await proceed(call)
+
+
+def guarded(upstream, *rules, **settings):
+    return edge(upstream.address, access=Access(rules), authentication=as_worker, **settings)
+
+
+async def test_job_types_are_learned_from_polls_and_streams(upstream, caplog):
+    async with guarded(upstream, TYPED) as (_, client):
+        assert "denies CompleteJob for jobs of unknown type" in caplog.text
+        upstream.offer(1)
+        assert [job.key for job in await in_thread(jobs_of, client.polling(0))] == [1]
+        upstream.offer(2)
+        await in_thread(next, stream := client.streaming())
+        stream.cancel()
+        for job in (1, 2, 2):
+            await in_thread(client.ask, "CompleteJob", COMPLETE(jobKey=job))
+        code, text = await in_thread(client.refused, "CompleteJob", COMPLETE(jobKey=3))
+        assert code == Code.PERMISSION_DENIED
+        assert "type is unknown" in text
+        assert "without resources" in text
+        assert (
+            await in_thread(failing, client.polling(0, job_type="ship")) == Code.PERMISSION_DENIED
+        )
+    assert upstream.names == ["ActivateJobs", "StreamActivatedJobs", *["CompleteJob"] * 3]
+
+
+async def test_a_rule_without_resources_completes_any_job(upstream, caplog):
+    async with guarded(upstream, Rule(callers="worker", calls="CompleteJob")) as (_, client):
+        await in_thread(client.ask, "CompleteJob", COMPLETE(jobKey=3))
+    assert "unknown type" not in caplog.text
+
+
+async def test_job_types_end_when_all_upstreams_are_gone(upstream):
+    async with guarded(upstream, TYPED) as (running, client):
+        upstream.offer(1)
+        await in_thread(jobs_of, client.polling(0))
+        await in_thread(upstream.stop)
+        await until(lambda: not running.is_healthy)
+        code, _ = await in_thread(client.refused, "CompleteJob", COMPLETE(jobKey=1))
+        assert code == Code.PERMISSION_DENIED
+
+
+async def test_no_call_passes_without_a_rule_and_each_has_its_lines(upstream, folder):
+    names = sorted(zeebe.CALLS)
+    upstream.methods.clear()
+    allowed = Rule(callers="worker", calls=(*names, f"{zeebe.SERVICE}/Newer"))
+    async with opened(folder) as log:
+        async with guarded(upstream, Rule(callers="other", calls="*/*"), audit=log) as (_, client):
+            for name in names:
+                assert (await in_thread(client.refused, name))[0] == Code.PERMISSION_DENIED
+        async with guarded(upstream, allowed, audit=log) as (_, client):
+            for name in (*names, "Newer"):
+                await in_thread(client.ask, name)
+            assert (await in_thread(client.refused, "Newest"))[0] == Code.PERMISSION_DENIED
+    by_result = {}
+    for line in lines_of(folder):
+        by_result.setdefault(line["result"], []).append(line["operation"])
+    assert by_result["DENIED"] == [*names, "Newest"]
+    assert by_result["STARTED"] == by_result["SUCCESS"] == upstream.names == [*names, "Newer"]
+
+
+async def test_a_rule_for_a_tenant(upstream):
+    create, poll = zeebe.CreateProcessInstanceRequest, zeebe.ActivateJobsRequest
+    deploy = zeebe.DeployResourceRequest
+    async with guarded(upstream, Rule(groups="eu", calls="*", tenants="a")) as (_, client):
+        await in_thread(client.ask, "CreateProcessInstance", create(tenantId="a"))
+        await in_thread(client.ask, "DeployResource", deploy(tenantId="a"))
+        upstream.offer(1, tenant="a")
+        await in_thread(client.ask, "ActivateJobs", poll(tenantIds=["a"]))
+        await in_thread(client.ask, "CompleteJob", COMPLETE(jobKey=1))
+        for name, request in (
+            ("CreateProcessInstance", create(tenantId="b")),
+            ("CreateProcessInstance", create()),
+            ("ActivateJobs", poll(tenantIds=["a", "b"])),
+            ("DeployProcess", deploy(tenantId="a")),  # a gateway ignores this field
+            ("CancelProcessInstance", COMPLETE(jobKey=1)),
+            ("CompleteJob", COMPLETE(jobKey=2)),
+        ):
+            assert (await in_thread(client.refused, name, request))[0] == Code.PERMISSION_DENIED
+        assert len(upstream.calls) == 4
+
+        upstream.offer(2, tenant="b")  # as from a gateway that chooses tenants itself
+        _, text = await in_thread(client.refused, "ActivateJobs", poll(tenantIds=["a"]))
+        assert "in the tenant 'b'" in text
+        await until(lambda: upstream.names[-1] == "FailJob")
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_allowed"),
+    [
+        ({"groups": ("us", "e*")}, True),
+        ({"groups": "eu", "scopes": "jobs"}, True),
+        ({"groups": "eu", "scopes": "deploy"}, False),
+        ({"groups": "eu", "callers": "other"}, False),
+        ({"roles": "*"}, False),
+        ({"groups": ()}, False),
+    ],
+)
+def test_all_fields_of_a_rule_must_match(fields, is_allowed):
+    access = Access([Rule(calls="*", **fields)])
+    assert access.allows(WORKER, zeebe.TOPOLOGY) == is_allowed
+    assert not access.allows(Caller("worker", "client", "token"), zeebe.TOPOLOGY)
+
+
+def test_a_rule_names_somebody():
+    with pytest.raises(zt.ConfigurationError, match="callers, groups, roles or scopes"):
+        Rule(calls="*")
+
+
+def test_the_check_command_knows_tenants_and_roles(tmp_path, caplog):
+    (rules := tmp_path / "rules").write_text(
+        '[[allow]]\nroles = "ops"\ncalls = ["DeployResource", "SetVariables"]\ntenants = "a"'
+    )
+    asked = "access", "check", rules, "ada", "DeployResource"
+    assert run(*asked, "--role", "ops", "--tenant", "a").exit_code == 0
+    assert run(*asked, "--role", "ops").exit_code == 1
+    assert run(*asked, "--tenant", "a").exit_code == 1
+    assert "SetVariables has no tenant and can never match" in caplog.text
+
+
+async def test_a_withdrawn_rule_ends_streams(upstream, tmp_path):
+    (rules := tmp_path / "rules").write_text('[[allow]]\ncallers = "anonymous"\ncalls = "*/*"')
+    upstream.methods["Watch"] = upstream.hang
+    chosen = {"access": Access(rules), "authentication": Authentication([])}
+    async with edge(upstream.address, **chosen) as (_, client):
+        calls = client.streaming(), client.channel.unary_stream("/a.B/Watch")(b"")
+        await until(lambda: len(upstream.calls) == 2)
+        rules.write_text("# none")
+        assert {await in_thread(failing, call) for call in calls} == {Code.UNAUTHENTICATED}
+        await until(upstream.cancelled.is_set)
+
+
+async def test_an_expired_token_invites_no_retry_of_a_forwarded_call(upstream):
+    class Expiring:
+        async def authenticate(self, _):
+            return Proven(WORKER, trio.current_time() + 0.3)
+
+    upstream.methods["Pay"] = upstream.hang
+    async with edge(upstream.address, authentication=Authentication([Expiring()])) as (_, client):
+        jobs = client.streaming()
+        assert (await in_thread(client.refusal, "a.B/Pay"))[0] == Code.ABORTED
+        assert await in_thread(failing, jobs) == Code.UNAVAILABLE
+
+
+async def test_no_job_passes_without_an_audit_line(upstream, folder):
+    failed = []
+    upstream.methods["FailJob"] = lambda requests, _: iter([failed.extend(requests) or b""])
+    async with opened(folder) as log, edge(upstream.address, audit=log) as (running, client):
+        stream = client.streaming()
+        upstream.offer(1)
+        await in_thread(next, stream)
+        assert lines_of(folder)[-1]["jobs"] == ["1"]
+        with full_disk(folder / "000001.jsonl", 0):
+            upstream.offer(2)
+            assert await in_thread(failing, stream) == Code.UNAVAILABLE
+            assert (await in_thread(client.refused, "Topology"))[0] == Code.UNAVAILABLE
+            assert not running.is_healthy
+        await until(lambda: failed)
+    returned = zeebe.FailJobRequest.FromString(failed[0])
+    assert (returned.jobKey, returned.retries) == (2, 3)
+    assert "Topology" not in upstream.names
+
+
+async def test_workers_are_sent_elsewhere_at_shutdown(upstream):
+    async with edge(upstream.address) as (running, client):
+        poll, stream = client.polling(0), client.streaming()
+        await until(lambda: len(upstream.calls) == 2)
+        running.release_workers()
+        assert await in_thread(failing, poll) == Code.OK
+        assert await in_thread(failing, stream) == Code.UNAVAILABLE

@@ -1,0 +1,131 @@
+"""A grpcio server as an upstream, and an edge in front of it."""
+
+from __future__ import annotations
+
+import queue
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent import futures
+from contextlib import asynccontextmanager
+from typing import Any, Self
+
+import grpc
+import pytest
+import trio
+
+from tests.support.edges import EVERYTHING, ZeebeClient
+from ztransport.certs import Leaf
+from ztransport.edge import UpstreamEdge, open_upstream_edge, zeebe
+
+Method = Callable[[Iterator[bytes], Any], Iterator[bytes]]
+
+
+def echo(requests: Iterator[bytes], context: Any) -> Iterator[bytes]:
+    yield from requests
+
+
+class Upstream(grpc.GenericRpcHandler):
+    """Serves every method as a bidirectional stream, which on the wire covers all four kinds.
+
+    Methods echo unless `methods` has their name. Polls and job streams take from `jobs`.
+    """
+
+    def __init__(
+        self, leaf: Leaf | None = None, client_ca: bytes | None = None, **options: int
+    ) -> None:
+        self.methods: dict[str, Method] = {
+            "ActivateJobs": self._poll,
+            "StreamActivatedJobs": self._push,
+        }
+        self.calls: list[tuple[str, list[tuple[str, Any]]]] = []
+        self.jobs: queue.Queue[bytes | None] = queue.Queue()
+        self.cancelled = threading.Event()
+        self.address = "127.0.0.1:0"
+        self._options = [(f"grpc.{name}", value) for name, value in options.items()]
+        self._credentials = leaf and grpc.ssl_server_credentials(
+            [(leaf.key_pem, leaf.chain_pem)], client_ca, client_ca is not None
+        )
+        self.start()
+
+    def start(self) -> None:
+        """Start it, or start it again at the same port."""
+        self._threads = futures.ThreadPoolExecutor(32)
+        self.server = grpc.server(self._threads, [self], options=self._options)
+        if self._credentials:
+            port = self.server.add_secure_port(self.address, self._credentials)
+        else:
+            port = self.server.add_insecure_port(self.address)
+        self.address = f"127.0.0.1:{port}"
+        self.server.start()
+
+    def stop(self, grace: float = 0) -> None:
+        self.server.stop(grace).wait()
+        self._threads.shutdown()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def service(self, details: Any) -> Any:
+        name = details.method.rpartition("/")[2]
+        self.calls.append((name, [tuple(pair) for pair in details.invocation_metadata]))
+        return grpc.stream_stream_rpc_method_handler(self.methods.get(name, echo))
+
+    @property
+    def names(self) -> list[str]:
+        return [name for name, _ in self.calls]
+
+    def offer(self, key: int, job_type: str = "pay", tenant: str = "<default>") -> None:
+        job = zeebe.ActivatedJob(key=key, type=job_type, tenantId=tenant, retries=3)
+        self.jobs.put(job.SerializeToString())
+
+    def hang(self, _: Iterator[bytes], context: Any) -> Iterator[bytes]:
+        """A method that sends its headers, and then waits to be cancelled."""
+        ended = threading.Event()
+        if context.add_callback(ended.set):
+            context.send_initial_metadata(())
+            ended.wait()
+        self.cancelled.set()
+        yield from ()
+
+    def _push(self, _: Iterator[bytes], context: Any) -> Iterator[bytes]:
+        context.send_initial_metadata(())
+        while context.is_active():
+            try:
+                yield self.jobs.get(timeout=0.02) or b""
+            except queue.Empty:
+                continue
+
+    def _poll(self, requests: Iterator[bytes], context: Any) -> Iterator[bytes]:
+        for job in self._push(requests, context):
+            yield zeebe.ActivateJobsResponse(jobs=[job]).SerializeToString()
+            return
+
+
+@pytest.fixture
+def upstream() -> Iterator[Upstream]:
+    with Upstream() as server:
+        yield server
+
+
+@asynccontextmanager
+async def edge(*upstreams: str, **settings: Any) -> AsyncIterator[tuple[UpstreamEdge, ZeebeClient]]:
+    """An edge in plaintext, and one of its clients."""
+    chosen = {
+        "tls": None,
+        "upstream_tls": None,
+        "access": EVERYTHING,
+        "drain_timeout": 1,
+    } | settings
+    async with open_upstream_edge("127.0.0.1:0", upstreams=upstreams, **chosen) as opened:
+        client = ZeebeClient(opened.node.address)
+        with client.channel:
+            yield opened, client
+
+
+async def until(condition: Callable[[], object]) -> None:
+    """Wait for something that happens in another thread or process."""
+    while not condition():  # noqa: ASYNC110
+        await trio.sleep(0.01)
