@@ -10,6 +10,7 @@ FUZZ_SECONDS ?= 60
 BENCH_ARGS ?=
 CONTENDERS_ARGS ?=
 ABUSE_ARGS ?=
+EDGE_ARGS ?=
 HONESTY_ARGS ?=
 ROLLING_ARGS ?=
 MEMBERSHIP_ARGS ?=
@@ -131,9 +132,11 @@ zeebe: build interop #+ compare ztransport with Zeebe's messaging (4 minutes)
 stress: ## run the long tests: abuse, rolling updates, simulation, fuzzing, endurance
 	$(MAKE) --jobs=1 abuse rolling honesty storm edge fuzz endurance
 
-edge: build #+ run five real Zeebe clients through an edge, and print their table
+edge: build #+ real clients, Keycloak and restarting upstreams at an edge, and its costs (10 minutes)
 	@$(BIN)/python scripts/grpc_clients.py $(GRPC_CLIENTS) --all
+	$(BIN)/python -m pytest tests/interop/test_edge_upstreams.py
 	$(BIN)/python -m tests.edge_sessions
+	$(BIN)/python -m tests.edge_upstream $(EDGE_ARGS)
 
 honesty: build #+ the benchmark's self-test: experiments with known answers
 	$(BIN)/python -m tests.known_answers $(HONESTY_ARGS)

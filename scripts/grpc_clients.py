@@ -141,10 +141,10 @@ def sumdb(folder: Path) -> None:
 
 def grpc_go_interop(folder: Path) -> None:
     """Build the client and the server of grpc-go's interoperability tests."""
-    programs = [f"{GRPC_GO.partition('@')[0]}/interop/{name}" for name in ("client", "server")]
     run(folder, "go", "mod", "init", MODULE)
     run(folder, "go", "get", GRPC_GO)
-    run(folder, "go", "build", "-o", ".", *programs)
+    run(folder, "go", "build", "-o", "client", "google.golang.org/grpc/interop/client")
+    run(folder, "go", "build", "-o", "server", ".")
 
 
 def artifact(folder: Path, coordinates: str) -> Path:
@@ -210,7 +210,7 @@ BUILDERS: dict[str, tuple[str, Callable[[Path], None], tuple[Path, ...]]] = {
     "h2load": ("apt-get", partial(debian, H2LOAD_PACKAGES), ()),
     "gateway": ("mvn", gateway, ()),
     "keycloak": ("mvn", keycloak, ()),
-    "grpc-go-interop": ("go", grpc_go_interop, ()),
+    "grpc-go-interop": ("go", grpc_go_interop, (EDGE / "grpc_go",)),
 }
 """For each the tool that it needs, what builds it, and its sources; folders are copied."""
 

@@ -1,0 +1,1 @@
+"""The command `ztransport edge --upstream` between real clients and real servers."""

@@ -1,0 +1,49 @@
+"""`python -m tests.edge_upstream [PART...]`: clients, keycloak, restarts and costs, or all."""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from tests.edge_sessions import CLIENTS
+from tests.edge_upstream import costs, restarts, sessions
+
+
+def _session(run, folder: Path) -> tuple[str, list[str]]:
+    problem = run(folder)
+    return ("", [problem]) if problem else ("got its token and completed its jobs", [])
+
+
+PARTS = {
+    "clients": {
+        f"{name} with the edge's token endpoint": partial(
+            _session, partial(sessions.with_token_endpoint, name)
+        )
+        for name in CLIENTS
+    },
+    "keycloak": {"pyzeebe with Keycloak": partial(_session, sessions.with_keycloak)},
+    "restarts": {"rolling restarts": restarts.run},
+    "costs": {"costs": lambda folder: (costs.run(folder), [])},
+}
+
+
+def main(parts: list[str]) -> int:
+    if not set(parts) <= PARTS.keys():
+        sys.exit(__doc__)
+    failed = 0
+    for title, run in (step for part in parts for step in PARTS[part].items()):
+        with tempfile.TemporaryDirectory() as folder:
+            try:
+                report, problems = run(Path(folder))
+            except pytest.skip.Exception as missing:
+                report, problems = f"skipped: {missing}", []
+        print(f"== {title}", report, *(f"FAILED: {one}" for one in problems), sep="\n", flush=True)
+        failed |= bool(problems)
+    return failed
+
+
+sys.exit(main(sys.argv[1:] or list(PARTS)))

@@ -1,0 +1,121 @@
+"""The processes of an installation, in one folder."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import ssl
+import subprocess
+import sys
+import time
+import urllib.request
+from collections import Counter
+from contextlib import ExitStack
+from pathlib import Path
+from urllib.parse import urlencode
+
+from tests.support.tools import ROOT, built
+from ztransport import certs
+
+COMMAND = (sys.executable, "-m", "ztransport.cli")
+GATEWAY = ROOT / "tests/interop/peers/edge_clients/gateway.py"
+SECONDS_MAX = 60
+OPEN_RULES = '[[allow]]\ncallers = ["*", "anonymous"]\ncalls = "*/*"\n'
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+def wait_for_port(port: int, process: subprocess.Popen, seconds: float = SECONDS_MAX) -> None:
+    end = time.monotonic() + seconds
+    while True:
+        with socket.socket() as probe:
+            if probe.connect_ex(("127.0.0.1", port)) == 0:
+                return
+        assert process.poll() is None, f"{process.args} has ended"
+        assert time.monotonic() < end, f"{process.args} does not listen"
+        time.sleep(0.05)
+
+
+class Stage(ExitStack):
+    """Starts processes and ends them with its block. Their errors go to NAME.log."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__()
+        self.folder = folder
+        self.authority = certs.create_authority("ztransport tests")
+        self.trust = folder / "ca.pem"
+        self.trust.write_bytes(self.authority.certificate_pem)
+        self.chain, self.key = self.authority.issue(["localhost", "127.0.0.1"]).write(folder, "own")
+        self.tls = ("--certificate-chain", self.chain, "--private-key", self.key)
+
+    def start(self, name: str, *command: object, **environment: object) -> subprocess.Popen:
+        with (self.folder / f"{name}.log").open("a") as log:
+            process = subprocess.Popen(
+                [str(part) for part in command],
+                cwd=self.folder,
+                env=os.environ | {key: str(value) for key, value in environment.items()},
+                stdout=subprocess.PIPE if name in ("edge", "gateway", "server") else log,
+                stderr=log,
+                text=True,
+            )
+        self.enter_context(process)
+        self.callback(process.terminate)
+        return process
+
+    def run(self, *arguments: object, typed: str = "") -> str:
+        command = [*COMMAND, *map(str, arguments)]
+        options = {"cwd": self.folder, "text": True, "timeout": SECONDS_MAX}
+        return subprocess.check_output(command, input=typed, **options)
+
+    def gateway(self, address: str = "127.0.0.1:0") -> tuple[subprocess.Popen, str]:
+        command = sys.executable, GATEWAY, address, "calls"
+        process = self.start("gateway", *command, PYTHONPATH=built("gateway"))
+        return process, process.stdout.readline().strip()
+
+    def gateway_calls(self) -> Counter[tuple[str, int]]:
+        """What the gateways saw, as names and keys."""
+        lines = (self.folder / "calls").read_text().splitlines()
+        return Counter((name, int(key)) for name, key in map(str.split, lines))
+
+    def edge(self, *options: object, rules: str = OPEN_RULES) -> tuple[subprocess.Popen, dict]:
+        """An edge, and its first line of output."""
+        (self.folder / "access.toml").write_text(rules)
+        process = self.start("edge", *COMMAND, "edge", "--access", "access.toml", *options)
+        line = process.stdout.readline()
+        assert line, (self.folder / "edge.log").read_text()
+        return process, json.loads(line)
+
+    def secured_edge(
+        self, *upstreams: str, rules: str, audit: str = "audit"
+    ) -> tuple[subprocess.Popen, dict]:
+        """An edge as the guide starts it: TLS, its own tokens, rules and an audit log."""
+        if not (self.folder / "users").exists():
+            self.run("audit", "key", "audit.key")
+            for name in ("worker", "deployer"):
+                self.run("users", "set", "users", name, typed=f"{name}-secret\n")
+        options = [f"--upstream={one}" for one in upstreams]
+        options += ["--dial=plaintext", "--users=users", "--token-endpoint=127.0.0.1:0"]
+        return self.edge(
+            *self.tls, *options, f"--audit={audit}", "--audit-key=audit.key", rules=rules
+        )
+
+    def post(self, url: str, **fields: str) -> dict:
+        context = ssl.create_default_context(cafile=self.trust)
+        body = urlencode(fields).encode()
+        with urllib.request.urlopen(url, body, SECONDS_MAX, context=context) as answer:
+            return json.load(answer)
+
+    def authorization(self, token_url: str, name: str = "deployer") -> str:
+        client = {"client_id": name, "client_secret": f"{name}-secret"}
+        return (
+            "Bearer "
+            + self.post(token_url, grant_type="client_credentials", **client)["access_token"]
+        )
+
+    def audit_lines(self) -> list[dict]:
+        files = sorted((self.folder / "audit").glob("*.jsonl"))
+        return [json.loads(line) for file in files for line in file.read_text().splitlines()]
