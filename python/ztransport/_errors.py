@@ -47,7 +47,7 @@ class Error(Exception):
     """A suggested fix; may be empty."""
 
     _call: tuple[str, str, str] | tuple[str, str, str, float | None] | None = None
-    """The call that it ended: its kind, its subject, its peer and the time-out of a request."""
+    """The call that it ended: its kind, its subject, its peer and the timeout of a request."""
 
     _is_passed_on = False
 

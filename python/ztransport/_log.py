@@ -1,7 +1,7 @@
-"""What a node logs by itself: failing handlers, refused dialers, connections that come and go.
+"""A node's log: handler failures, refused dialers and connection events.
 
-Peers decide how often these happen, so the lines are metered: of a kind one is written at once, and
-how many were left out when the interval ends.
+Peers control how often these happen, so logging is rate-limited. The first line of each kind is
+written immediately, and the number of suppressed ones at the end of the interval.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ class Log:
 
     def __init__(self, call_later: Callable[..., object]) -> None:
         # Apart, so that names which peers choose do not use up the room for bugs.
-        self._handlers = _Metered(_logger, call_later)
-        self._peers = _Metered(_logger, call_later)
-        self._connections = _Metered(_connections, call_later)
+        self._handlers = _RateLimited(_logger, call_later)
+        self._peers = _RateLimited(_logger, call_later)
+        self._connections = _RateLimited(_connections, call_later)
         self._outages: dict[tuple[str, str | None], set[str]] = {}
 
     def failed(self, subject: str, error: BaseException) -> None:
@@ -128,13 +128,13 @@ class Log:
             one.write_rest()
 
 
-class _Metered:
-    """Writes a line of each kind in an interval, and how many more there were when it ends."""
+class _RateLimited:
+    """A logger that writes one line per kind and interval, and counts the suppressed ones."""
 
     def __init__(self, logger: logging.Logger, call_later: Callable[..., object]) -> None:
         self._logger = logger
         self._call_later = call_later
-        self._left_out: dict[object, _LeftOut] = {}
+        self._left_out: dict[object, _Suppressed] = {}
 
     def write(self, level: int, words: tuple[Any, ...], kind: object, **more: Any) -> None:
         if not self._logger.isEnabledFor(level):
@@ -145,14 +145,14 @@ class _Metered:
             known.count += 1
             return
         self._logger.log(level, *words, **more)
-        self._begin_interval(kind, _LeftOut(level, words))
+        self._begin_interval(kind, _Suppressed(level, words))
 
     def write_rest(self) -> None:
         for left_out in self._left_out.values():
             left_out.write(self._logger)
         self._left_out.clear()
 
-    def _begin_interval(self, kind: object, left_out: _LeftOut) -> None:
+    def _begin_interval(self, kind: object, left_out: _Suppressed) -> None:
         self._left_out[kind] = left_out
         self._call_later(self._end_interval, kind)
 
@@ -162,8 +162,8 @@ class _Metered:
             self._begin_interval(kind, left_out)
 
 
-class _LeftOut:
-    """Lines that were left out, and the one that was written before them."""
+class _Suppressed:
+    """The count of suppressed lines, and the last line that was written."""
 
     def __init__(self, level: int, words: tuple[Any, ...]) -> None:
         self._level = level

@@ -71,8 +71,10 @@ def _first(error: BaseException) -> BaseException:
 def options(program: str, description: str) -> argparse.ArgumentParser:
     """Return a parser of the basic options, for a custom server; see `tls_of` and `run`."""
     parser = argparse.ArgumentParser(program, description=description)
-    parser.add_argument("--listen", default="127.0.0.1:0", help="host:port; port 0 takes any")
-    parser.add_argument("--cluster", required=True, help="members of another one are refused")
+    parser.add_argument(
+        "--listen", default="127.0.0.1:0", help="host:port; port 0 picks a free one"
+    )
+    parser.add_argument("--cluster", required=True, help="nodes of another cluster are refused")
     parser.add_argument("--node-id", default=program.split()[-1], help="its name in the cluster")
     parser.add_argument("--certificate-chain", type=Path, help="PEM file; the key goes with it")
     parser.add_argument("--private-key", type=Path, help="PEM file")
@@ -83,9 +85,9 @@ def options(program: str, description: str) -> argparse.ArgumentParser:
     parser.add_argument("--cipher-suite", action="append", help="IANA name; best first, repeatable")
     parser.add_argument("--group", action="append", help="key exchange, as --cipher-suite")
     parser.add_argument("--plaintext", action="store_true", help="no TLS at all")
-    seconds = "how many seconds calls have to finish when it ends"
+    seconds = "seconds for running calls to finish at shutdown (default: %(default)s)"
     parser.add_argument("--drain-timeout", type=float, default=DRAIN_TIMEOUT_SECONDS, help=seconds)
-    parser.add_argument("--end-with-stdin", action="store_true", help="end when stdin is closed")
+    parser.add_argument("--end-with-stdin", action="store_true", help="exit when stdin is closed")
     return parser
 
 
@@ -103,7 +105,7 @@ def tls_of(arguments: argparse.Namespace) -> zt.TLSConfig | None:
             arguments.group,
         )
         if any(chosen):
-            raise zt.ConfigurationError("give --plaintext, or what TLS is to be, not both")
+            raise zt.ConfigurationError("give --plaintext or TLS settings, not both")
         return None
     if not (arguments.certificate_chain and arguments.private_key):
         raise zt.ConfigurationError("give --certificate-chain and --private-key, or --plaintext")

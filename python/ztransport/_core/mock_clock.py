@@ -33,7 +33,7 @@ class PeerInTestTime(Peer):
         timeout: float | None = REQUEST_TIMEOUT_SECONDS,
         metadata: Metadata | None = None,
     ) -> bytes:
-        """Ask the peer and return its answer. The time-out is not told to the peer."""
+        """Send a request and return the reply. The timeout is not propagated."""
         if timeout is None:
             return await super().request(subject, payload, timeout=None, metadata=metadata)
         try:
