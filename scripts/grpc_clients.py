@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "docs/guide/grpc.md"
 OWN = ROOT / "tests/interop/peers/grpc_clients"
 EDGE = ROOT / "tests/interop/peers/edge_clients"
-BUILD_SECONDS_MAX = 300
+BUILD_SECONDS_MAX = 900
 MODULE = "example.com/client"
 GO_PLUGINS = (
     "google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12",
