@@ -7,7 +7,7 @@ use ztransport_engine::{Batch, DialOptions, Engine, NodeKey, PeerEvent, PeerKey}
 use ztransport_proto::event::Event;
 
 use crate::names;
-use crate::pattern::{CALL_TIMEOUT, Flight, Negotiated, Pattern, Sent, body, payload};
+use crate::pattern::{CALL_TIMEOUT, Flight, Negotiated, Pattern, Sent, body};
 use crate::spec::{Spec, Target};
 use crate::window::Window;
 
@@ -18,21 +18,23 @@ pub(crate) struct Connects {
     flights: HashMap<PeerKey, Flight>,
     subject: String,
     payload: Bytes,
+    any_reply: bool,
     negotiated: Option<Negotiated>,
 }
 
 impl Connects {
     /// At most connections times window are dialled at once.
-    pub(crate) fn new(node: NodeKey, spec: &Spec, target: &Target) -> Connects {
-        Connects {
+    pub(crate) fn new(node: NodeKey, spec: &Spec, target: &Target) -> Result<Connects, String> {
+        Ok(Connects {
             node,
             target: target.clone(),
             at_once: spec.connections * spec.window,
             flights: HashMap::new(),
             subject: spec.subject.clone(),
-            payload: payload(spec.payload_bytes),
+            payload: spec.payload()?,
+            any_reply: spec.any_reply,
             negotiated: None,
-        }
+        })
     }
 
     /// The connection is up: ask.
@@ -75,7 +77,7 @@ impl Connects {
         window: &mut Window,
         now: u64,
     ) {
-        if bytes != self.payload.len() {
+        if !self.any_reply && bytes != self.payload.len() {
             self.failed(engine, peer, names::WRONG_REPLY, window);
         } else if let Some(flight) = self.end(engine, peer) {
             window.completed(flight.intended, flight.sent, now);

@@ -3,7 +3,7 @@
 //!
 //! A window is `{"event": "begin"}` when it opens, `{"event": "end"}` when everything sent in it
 //! has ended, and then its result; or one `{"event": "refused", "error": …}`, after which the next
-//! window may be asked for.
+//! window may be asked for. A gated window waits for a line of input after `begin`.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read, Write};
@@ -73,7 +73,7 @@ pub(crate) fn run(input: impl BufRead, mut output: impl Write) -> io::Result<()>
         if read as u64 == LINE_BYTES_MAX {
             return Err(io::Error::other("a line is longer than 64 KiB"));
         }
-        if let Err(text) = measured(&line, &mut output)? {
+        if let Err(text) = measured(&line, &mut lines, &mut output)? {
             let error = text.replace('\n', " ");
             say(&mut output, &Said::Refused { error })?;
         }
@@ -81,7 +81,11 @@ pub(crate) fn run(input: impl BufRead, mut output: impl Write) -> io::Result<()>
 }
 
 /// One window; the inner error is told, the outer one ends the process.
-fn measured(line: &str, output: &mut impl Write) -> io::Result<Result<(), String>> {
+fn measured(
+    line: &str,
+    input: &mut impl BufRead,
+    output: &mut impl Write,
+) -> io::Result<Result<(), String>> {
     let mut ready = match Ready::new(line) {
         Ok(ready) => ready,
         Err(text) => return Ok(Err(text)),
@@ -94,8 +98,12 @@ fn measured(line: &str, output: &mut impl Write) -> io::Result<Result<(), String
         return Ok(Err(text));
     }
     say(output, &Said::Begin)?;
-    let (window, ended) = match ready.run(plan, ready.spec.seconds) {
-        Ok(done) => done,
+    if ready.spec.gated && input.skip_until(b'\n')? == 0 {
+        return Ok(Ok(()));
+    }
+    let mut window = ready.window(plan, ready.spec.seconds);
+    let ended = match ready.run(&mut window) {
+        Ok(ended) => ended,
         Err(text) => return Ok(Err(text)),
     };
     say(output, &Said::End)?;
@@ -145,7 +153,7 @@ impl Ready {
         let target = spec.target()?;
         let pattern: Box<dyn Pattern> = match spec.pattern {
             Kind::Request => Box::new(Requests::new(&mut host, &spec, &target)?),
-            Kind::Connect => Box::new(Connects::new(host.node, &spec, &target)),
+            Kind::Connect => Box::new(Connects::new(host.node, &spec, &target)?),
             Kind::Publish => Box::new(Messages::new(&mut host, &spec, &target)?),
         };
         Ok(Ready {
@@ -165,8 +173,10 @@ impl Ready {
         if seconds == 0.0 || sends < 1.0 {
             return Ok(());
         }
-        let (window, _) = self.run(plan(&self.spec, seconds)?, seconds)?;
-        if window.tally.completed > 0 {
+        let plan = plan(&self.spec, seconds)?;
+        let mut window = self.window(plan, seconds).without_overrun();
+        self.run(&mut window)?;
+        if window.tally.completed > 0 || window.tally.sent == 0 {
             return Ok(());
         }
         let errors = serde_json::to_string(window.tally.errors());
@@ -174,10 +184,12 @@ impl Ready {
         Err(format!("nothing was completed in the warm-up: {errors}"))
     }
 
-    fn run(&mut self, plan: Plan, seconds: f64) -> Result<(Window, u64), String> {
-        let mut window = Window::new(plan, now_nanos(), nanos(seconds), self.spec.in_flight_max);
-        let ended = measure::run(&mut self.host, self.pattern.as_mut(), &mut window)?;
-        Ok((window, ended))
+    fn window(&self, plan: Plan, seconds: f64) -> Window {
+        Window::new(plan, now_nanos(), nanos(seconds), self.spec.in_flight_max)
+    }
+
+    fn run(&mut self, window: &mut Window) -> Result<u64, String> {
+        measure::run(&mut self.host, self.pattern.as_mut(), window)
     }
 }
 

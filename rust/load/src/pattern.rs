@@ -71,7 +71,7 @@ pub(crate) struct Flight {
 }
 
 /// Random bytes, so that nothing on the way can compress them; the same in every window.
-pub(crate) fn payload(bytes: usize) -> Bytes {
+pub(crate) fn random_bytes(bytes: usize) -> Bytes {
     let mut payload = vec![0; bytes];
     Xoshiro256PlusPlus::seed_from_u64(bytes as u64).fill_bytes(&mut payload);
     payload.into()

@@ -15,7 +15,7 @@ use crate::clock::now_nanos;
 use crate::dialled::Dialled;
 use crate::host::Host;
 use crate::names;
-use crate::pattern::{CALL_TIMEOUT, Negotiated, Pattern, Sent, payload};
+use crate::pattern::{CALL_TIMEOUT, Negotiated, Pattern, Sent};
 use crate::spec::{Load, STAMP_BYTES, Spec, Target};
 use crate::subscribe::Subscriptions;
 use crate::window::{Plan, Window};
@@ -67,7 +67,7 @@ impl Messages {
             permits: (0..each).flat_map(|_| numbers.clone()).collect(),
             in_flight: VecDeque::new(),
             delivered: 0,
-            message: payload(spec.payload_bytes).to_vec(),
+            message: spec.payload()?.to_vec(),
         };
         for number in numbers {
             messages.open(&mut host.engine, number);

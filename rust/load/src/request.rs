@@ -10,7 +10,7 @@ use ztransport_proto::event::Event;
 use crate::dialled::Dialled;
 use crate::host::Host;
 use crate::names;
-use crate::pattern::{CALL_TIMEOUT, Flight, Negotiated, Pattern, Sent, body, payload};
+use crate::pattern::{CALL_TIMEOUT, Flight, Negotiated, Pattern, Sent, body};
 use crate::spec::{Load, Spec, Target};
 use crate::window::Window;
 
@@ -24,6 +24,7 @@ pub(crate) struct Requests {
     flights: Slab<Flight>,
     subject: String,
     payload: Bytes,
+    any_reply: bool,
 }
 
 impl Requests {
@@ -41,7 +42,8 @@ impl Requests {
             flights: Slab::with_capacity(each * spec.connections),
             connections,
             subject: spec.subject.clone(),
-            payload: payload(spec.payload_bytes),
+            payload: spec.payload()?,
+            any_reply: spec.any_reply,
         })
     }
 
@@ -66,7 +68,7 @@ impl Requests {
         let Some(flight) = self.end(token) else {
             return;
         };
-        if bytes == self.payload.len() {
+        if self.any_reply || bytes == self.payload.len() {
             window.completed(flight.intended, flight.sent, now);
         } else {
             window.failed(names::WRONG_REPLY, 1);

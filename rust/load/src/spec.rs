@@ -4,9 +4,11 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::Deserialize;
 use ztransport_tls as tls;
 
+use crate::pattern::random_bytes;
 use crate::schedule::Arrivals;
 
 /// Bytes of a message at most: what a node takes unless told otherwise.
@@ -82,6 +84,15 @@ pub(crate) struct Spec {
     pub(crate) pattern: Kind,
     pub(crate) subject: String,
     pub(crate) payload_bytes: usize,
+    /// A file whose `payload_bytes` are sent instead of random ones.
+    #[serde(default)]
+    payload_file: Option<PathBuf>,
+    /// Whether a reply may differ in length from its request.
+    #[serde(default)]
+    pub(crate) any_reply: bool,
+    /// Whether the window waits for a line of input after its warm-up.
+    #[serde(default)]
+    pub(crate) gated: bool,
     #[serde(default = "one")]
     pub(crate) connections: usize,
     #[serde(default = "one")]
@@ -129,7 +140,7 @@ impl Spec {
     }
 
     fn check(&self) -> Result<(), String> {
-        let payload_min = if self.pattern == Kind::Publish {
+        let payload_min = if self.pattern == Kind::Publish && self.payload_file.is_none() {
             STAMP_BYTES
         } else {
             0
@@ -154,6 +165,22 @@ impl Spec {
             );
         }
         Ok(())
+    }
+
+    /// What is sent. A published file follows the timestamps, which overwrite random bytes.
+    pub(crate) fn payload(&self) -> Result<Bytes, String> {
+        let Some(path) = &self.payload_file else {
+            return Ok(random_bytes(self.payload_bytes));
+        };
+        let content = std::fs::read(path).map_err(|why| format!("{}: {why}", path.display()))?;
+        if content.len() != self.payload_bytes {
+            let bytes = self.payload_bytes;
+            return Err(format!("{} does not have {bytes} bytes", path.display()));
+        }
+        Ok(match self.pattern {
+            Kind::Publish => [&[0; STAMP_BYTES], &content[..]].concat().into(),
+            Kind::Request | Kind::Connect => content.into(),
+        })
     }
 
     /// The TLS material; none for plaintext.

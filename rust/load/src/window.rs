@@ -44,6 +44,8 @@ pub(crate) struct Window {
     plan: Plan,
     begin: u64,
     end: u64,
+    /// How long after the end late sends may still go.
+    overrun: u64,
     in_flight: usize,
     in_flight_max: usize,
     /// Of an open plan's times: how many were sent, and how many the generator has turned to.
@@ -62,12 +64,18 @@ impl Window {
             plan,
             begin: now,
             end: now + length,
+            overrun: OVERRUN_NANOS_MAX,
             in_flight: 0,
             in_flight_max,
             sent: 0,
             tried: 0,
             sent_at: None,
         }
+    }
+
+    /// Gives up late sends at the window's end: a warm-up need not work off its backlog.
+    pub(crate) fn without_overrun(self) -> Window {
+        Window { overrun: 0, ..self }
     }
 
     pub(crate) fn begin(&self) -> u64 {
@@ -84,7 +92,7 @@ impl Window {
         let intended = self.begin + offset;
         if intended > now {
             Next::At(intended)
-        } else if now > self.end + OVERRUN_NANOS_MAX {
+        } else if now > self.end + self.overrun {
             Next::Over
         } else if self.in_flight >= self.in_flight_max {
             self.held(now)
@@ -122,7 +130,7 @@ impl Window {
         }
         // The next one is tried when it is due, so that its delay is the generator's own.
         let next = times.get(self.tried).map(|offset| self.begin + offset);
-        Next::At(next.unwrap_or(self.end + OVERRUN_NANOS_MAX + 1))
+        Next::At(next.unwrap_or(self.end + self.overrun + 1))
     }
 
     /// The send that was next has gone.
