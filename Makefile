@@ -8,6 +8,7 @@ SHELL := bash
 PYTHON ?= python3
 FUZZ_SECONDS ?= 60
 BENCH_ARGS ?=
+NOTEBOOK_ARGS ?= $(if $(filter 0,$(shell id -u)),--allow-root)
 CONTENDERS_ARGS ?=
 ABUSE_ARGS ?=
 EDGE_ARGS ?=
@@ -27,6 +28,8 @@ CARGO_FUZZ_VERSION := 0.13.2
 VENV := .venv
 BIN := $(VENV)/bin
 VENV_STAMP := $(VENV)/.stamp-requirements
+# The part of the requirements that building and `make bench` need.
+RUNTIME_STAMP := $(VENV)/.stamp-runtime
 # .venv holds one build. The first stamp says that it is current, the second that it is optimised too.
 CURRENT_STAMP := $(VENV)/.stamp-current
 BUILD_STAMP := $(VENV)/.stamp-extension
@@ -49,7 +52,7 @@ BUILD_SOURCES := Cargo.toml Cargo.lock pyproject.toml bench/pyproject.toml $(RUS
 FUZZ_TARGETS = $(patsubst rust/fuzz/fuzz_targets/%.rs,%,$(wildcard rust/fuzz/fuzz_targets/*.rs))
 
 .PHONY: help prerequisites build develop test test-tools test-all lint lint-tools audit docs rustdoc
-.PHONY: bench contenders zeebe membership sim stress abuse rolling honesty storm edge endurance fuzz
+.PHONY: bench notebook contenders zeebe membership sim stress abuse rolling honesty storm edge endurance fuzz
 .PHONY: interop licences scanner grpc-clients wheels lock clean
 
 # "##" puts a target into the list, and "#+" into its last line.
@@ -60,15 +63,17 @@ help:
 prerequisites:
 	@scripts/prerequisites.sh $(PYTHON)
 
-$(VENV_STAMP): requirements/dev.txt
+$(RUNTIME_STAMP): requirements/runtime.txt
+$(VENV_STAMP): requirements/dev.txt | $(RUNTIME_STAMP)
+$(VENV)/.stamp-notebook: requirements/notebook.txt | $(RUNTIME_STAMP)
+$(RUNTIME_STAMP) $(VENV_STAMP) $(VENV)/.stamp-notebook:
 	@scripts/prerequisites.sh $(PYTHON)
-	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	@echo "Installing the locked packages into $(VENV)"
-	$(BIN)/python -m pip install --disable-pip-version-check --require-hashes -r requirements/dev.txt
+	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $^
 	touch $@
 
 # A build is stamped with the time at which it began, so that files edited meanwhile are newer.
-$(BUILD_STAMP): $(BUILD_SOURCES) | $(VENV_STAMP)
+$(BUILD_STAMP): $(BUILD_SOURCES) | $(RUNTIME_STAMP)
 	@scripts/prerequisites.sh $(PYTHON)
 	@echo "Compiling the library, then the benchmark: minutes the first time, seconds later"
 	@rm -f $(CURRENT_STAMP) && touch $@.begun
@@ -76,7 +81,7 @@ $(BUILD_STAMP): $(BUILD_SOURCES) | $(VENV_STAMP)
 	cd bench && $(DEVELOP) --release
 	@touch -r $@.begun $(CURRENT_STAMP) && mv $@.begun $@
 
-$(CURRENT_STAMP): $(BUILD_SOURCES) | $(VENV_STAMP)
+$(CURRENT_STAMP): $(BUILD_SOURCES) | $(RUNTIME_STAMP)
 	@scripts/prerequisites.sh $(PYTHON)
 	@rm -f $(BUILD_STAMP) && touch $@.begun
 	$(DEVELOP)
@@ -98,6 +103,7 @@ test-all: test test-tools ## also test the benchmark, and against Java, Go and N
 
 # A toolchain that is not installed skips its tests; one that is installed and fails is an error.
 test-tools: develop interop scanner grpc-clients #+ what test-all adds to test
+	@$(BIN)/python scripts/proxies.py
 	$(PYTEST) --dist=loadfile -m tools $(PYTEST_ARGS)
 
 lint: develop ## check formatting, lints, types and import layers
@@ -118,8 +124,12 @@ audit: lint-tools $(AUDIT_TOOLS)/.installed ## check the dependencies' licences 
 	deny=$$(scripts/tool.sh cargo-deny) && $$deny --locked check advisories
 	$(AUDIT_TOOLS)/bin/pip-audit --disable-pip --require-hashes --requirement requirements/dev.txt
 
-bench: build ## measure what encryption costs, in the process and at proxies (5 minutes, 7 on a busy machine)
+bench: $(BUILD_STAMP) ## measure what encryption costs, in the process and at a proxy (5 minutes)
+	@$(BIN)/python scripts/proxies.py
 	$(BIN)/ztransport bench run $(BENCH_ARGS)
+
+notebook: $(BUILD_STAMP) $(VENV)/.stamp-notebook ## open the latest run in JupyterLab
+	$(BIN)/jupyter lab $(NOTEBOOK_ARGS) notebooks/tls_or_proxy.ipynb
 
 contenders: build #+ compare ztransport with the usual Python alternatives
 	$(BIN)/python -m ztransport_bench.contenders $(CONTENDERS_ARGS)

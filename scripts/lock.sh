@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Writes requirements/dev.txt: every package of every extra with its hashes and without any address,
-# for Python 3.11 and newer on every platform; and the same of the scanner, the wheel tools and the audit.
+# for Python 3.11 and newer on every platform; and the same for the other files there.
 # uv is fetched into a folder of its own.
 set -euo pipefail
 
@@ -14,6 +14,10 @@ compile() {
 }
 compile pyproject.toml bench/pyproject.toml requirements/dev.in --all-extras \
     --no-emit-package ztransport --no-emit-package ztransport-bench --output-file requirements/dev.txt
+for name in runtime notebook; do # they share .venv with dev.txt, and so its versions
+    compile pyproject.toml bench/pyproject.toml "requirements/$name.in" --constraints requirements/dev.txt \
+        --no-emit-package ztransport --no-emit-package ztransport-bench --output-file "requirements/$name.txt"
+done
 compile requirements/scanner.in --output-file requirements/scanner.txt
 compile requirements/wheels.in --output-file requirements/wheels.txt
 compile requirements/audit.in --output-file requirements/audit.txt

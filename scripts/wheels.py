@@ -32,13 +32,14 @@ class NotRun(Exception):
 
 
 def build(processor: str, pythons: Sequence[str]) -> None:
-    """Build the wheels of one processor, with Zig's C compiler and linker."""
+    """Build both packages' wheels for one processor, with Zig's C compiler and linker."""
     target = f"{processor}-unknown-linux-gnu"
     if not Path(run("rustc", "--print", "target-libdir", "--target", target).strip()).is_dir():
         run("rustup", "target", "add", target)
     interpreters = [word for python in pythons for word in ("-i", f"python{python}")]
     command = ["build", "--release", "--locked", "--zig", "--compatibility", GLIBC]
     run(TOOLS / "maturin", *command, "--target", target, *interpreters, "--out", OUT)
+    run(TOOLS / "maturin", *command, "--target", target, "--out", OUT, place=ROOT / "bench")
 
 
 def checked(wheel: Path) -> str:
@@ -111,6 +112,8 @@ def main() -> None:
             build(processor, asked.python)
     for wheel in sorted(OUT.glob("ztransport-*.whl")):
         print(f"{wheel.name}: {checked(wheel)}, {examined(wheel)}", flush=True)
+    for wheel in sorted(OUT.glob("ztransport_bench-*.whl")):
+        print(f"{wheel.name}: {checked(wheel)}", flush=True)
 
 
 if __name__ == "__main__":
