@@ -1,26 +1,77 @@
-"""The benchmark of ztransport: what encryption costs, and what it costs elsewhere in the path.
+"""The benchmark of ztransport: what plaintext, TLS in the process and TLS at a proxy cost.
 
-`load` reads what `ztransport bench run` has recorded into columns for a notebook or a script.
+`measure` runs it, `load` reads a record, and `answer` says what either found.
 """
 
 from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ztransport_bench._moved import Aliases
 
 if TYPE_CHECKING:
     from ztransport_bench.analysis.columns import Runs
+    from ztransport_bench.report.answer import Answer
 
-__all__ = ["load"]
+__all__ = ["answer", "latest", "load", "measure"]
 
 sys.meta_path.append(Aliases())
+
+# The functions import on use: the measured processes import this package and need none of it.
+
+
+def measure(config: Path | str | None = None, /, **settings: Any) -> Runs:
+    """Run a benchmark, write its record and page, and return it. Raises BenchError.
+
+    The settings are the options of `ztransport bench run`, on top of those of a TOML file.
+    `handler` may be a function, and `payload` may be bytes.
+    """
+    from ztransport_bench.host.processes import Progress
+    from ztransport_bench.job import Job
+    from ztransport_bench.plan.settings import Settings, read
+    from ztransport_bench.report import export, page
+
+    chosen = (Settings() if config is None else read(Path(config))).changed(settings)
+    given = [] if config is None else [repr(str(config))]
+    given += [f"{name}={_shown(value)}" for name, value in settings.items()]
+    job = Job(chosen, f"ztransport_bench.measure({', '.join(given)})")
+    with Progress() as progress:
+        runs = load(job.run(progress).path)
+    page.build(runs.run, runs.summary())
+    if job.csv is not None:
+        export.write_csv(job.csv, runs.summary())
+    return runs
+
+
+def _shown(value: object) -> str:
+    """A setting for the record, which keeps no payload."""
+    return (
+        "..." if isinstance(value, bytes) else getattr(value, "__qualname__", None) or repr(value)
+    )
 
 
 def load(path: Path | str) -> Runs:
     """Read a run directory into columns. Raises BenchError with the remedy."""
-    from ztransport_bench.analysis import columns  # the measured processes need no numpy
+    from ztransport_bench.analysis import columns
 
     return columns.load(path)
+
+
+def latest(*folders: Path | str) -> Path:
+    """The newest record in the first of some folders that has one; by default in `results`."""
+    from ztransport_bench.analysis.record import WINDOWS
+    from ztransport_bench.host.processes import BenchError
+
+    for folder in folders or ("results",):
+        if found := [one for one in Path(folder).glob(f"*/{WINDOWS}") if one.stat().st_size]:
+            return max(found, key=lambda one: one.stat().st_mtime).parent
+    raise BenchError("there is no record yet: run ztransport bench run first")
+
+
+def answer(runs: Runs) -> Answer:
+    """What a run found, as the terminal and the page show it. Print it, or let Jupyter show it."""
+    from ztransport_bench.report.answer import of
+
+    return of(runs.summary())

@@ -1,76 +1,228 @@
 """`ztransport bench`: commands parse, call, print, and choose an exit code.
 
-3 is a measurement that is not valid, 2 another mistake; both are told in one line with the remedy.
+1 is a regression, 2 a mistake, 3 a measurement that is not valid or not finished. The last two are
+reported in one line with the remedy.
 """
 
 from __future__ import annotations
 
+import io
 import json
+import os
 import shlex
-import subprocess
+import signal
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from ztransport_bench import proxies
-from ztransport_bench.analysis import record
+from ztransport_bench.analysis import coverage, record, statistics
 from ztransport_bench.host import doctor, processes
-from ztransport_bench.plan import listing, options, workloads
-from ztransport_bench.run import runner
+from ztransport_bench.job import Job
+from ztransport_bench.plan import listing
+from ztransport_bench.plan.settings import Settings, read
+from ztransport_bench.report import answer, compare, details, export
+from ztransport_bench.run import manifest
+from ztransport_bench.run.hosts import HostLost
 from ztransport_bench.run.tap import wiretap
 
 __all__ = ["main"]
 
-MISTAKE, INVALID = 2, 3
+REGRESSION, MISTAKE, INVALID = 1, 2, 3
+PROGRAMS = {
+    "contenders": ("contenders", "Measure ztransport against other transports."),
+    "grpc": ("grpc_calls", "Measure the gRPC server against grpc.aio."),
+    "zeebe": ("zeebe", "Measure ztransport against Zeebe's messaging."),
+    "membership": ("membership", "Compare the membership protocol with another."),
+    "sim": ("sim", "Simulate the membership protocol in large clusters."),
+    "update-docs": ("headline", "Write a record's figures into the documentation."),
+}
+"""Commands with options of their own, and their modules."""
 
-app = typer.Typer(add_completion=False, no_args_is_help=True, pretty_exceptions_enable=False)
+app = typer.Typer(
+    add_completion=False,
+    no_args_is_help=True,
+    pretty_exceptions_enable=False,
+    rich_markup_mode=None,
+    context_settings={"max_content_width": 100},
+)
+
+
+def _option(metavar: str, text: str) -> Any:
+    return typer.Option(metavar=metavar, help=text, show_default=False)
+
+
+Text = str | None
+Texts = list[str] | None
+Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="Print every table.")]
+Csv = Annotated[Path | None, _option("FILE", "Also write the figures as CSV.")]
 
 
 @app.callback()
 def _bench() -> None:
-    """What encryption costs, and what it costs elsewhere."""
+    """Measure what plaintext, TLS in the process and TLS at a proxy cost."""
 
 
+# ruff: disable[ARG001] The options reach `Settings` through the context.
 @app.command("run")
 def run_command(
-    profile: Annotated[str, typer.Option(help="What to measure: see bench list.")] = "quick",
-    variant: Annotated[list[str] | None, typer.Option(help="Only this; repeatable.")] = None,
-    without: Annotated[list[str] | None, typer.Option(help="Not this proxy or variant.")] = None,
-    workload: Annotated[list[str] | None, typer.Option(help="Only this; repeatable.")] = None,
-    blocks: Annotated[int | None, typer.Option(help="Instead of the profile's.")] = None,
-    seconds: Annotated[float | None, typer.Option(help="Of a cell.")] = None,
-    seed: Annotated[int | None, typer.Option(help="Order of the windows.")] = None,
-    port: Annotated[int, typer.Option(min=0, max=65_000, help="First of many; 0: free.")] = 0,
-    directory: Annotated[Path | None, typer.Option(help="Of the record; old: go on.")] = None,
+    context: typer.Context,
+    *,
+    size: Annotated[Text, _option("BYTES", "Message size, such as 4KiB (default: 128).")] = None,
+    payload: Annotated[Text, _option("FILE", "Send this file instead of random bytes.")] = None,
+    rate: Annotated[
+        Texts,
+        _option(
+            "RATE",
+            "Offered messages/s, such as 20000 or 20k; "
+            "repeat it for your own sweep (default: shares of plaintext's peak).",
+        ),
+    ] = None,
+    connections: Annotated[Text, _option("COUNT", "Client connections (default: 1).")] = None,
+    in_flight: Annotated[
+        Text,
+        _option(
+            "COUNT",
+            "Messages in flight on all connections when measuring throughput "
+            "(default: 64 requests, fewer if large or slow).",
+        ),
+    ] = None,
+    pattern: Annotated[
+        Text, _option("NAME", "request (default), publish, gateway or connect.")
+    ] = None,
+    handler: Annotated[
+        Text,
+        _option(
+            "MODULE:FUNCTION",
+            "Sync or async function that the server runs for each message (default: echo).",
+        ),
+    ] = None,
+    loop: Annotated[
+        Text,
+        _option("NAME", "The handler's event loop: trio, asyncio or uvloop (default: detected)."),
+    ] = None,
+    config: Annotated[Path | None, _option("FILE", "TOML file with these options.")] = None,
+    profile: Annotated[Text, _option("NAME", "quick (default) or standard.")] = None,
+    workload: Annotated[Texts, _option("NAME", "A preset of bench list; repeatable.")] = None,
+    variant: Annotated[Texts, _option("NAME", "Only this variant; repeatable.")] = None,
+    without: Annotated[Texts, _option("NAME", "Not this variant or proxy; repeatable.")] = None,
+    blocks: Annotated[
+        Text, _option("COUNT", "Repetitions; a verdict needs 6 (default: 12).")
+    ] = None,
+    seconds: Annotated[
+        Text, _option("SECONDS", "An open-loop plus a closed-loop window (default: 0.8).")
+    ] = None,
+    cipher: Annotated[Text, _option("NAME", "aes-gcm (default) or chacha20.")] = None,
+    rtt: Annotated[Text, _option("TIME", "Emulate this round-trip time, such as 20ms.")] = None,
+    label: Annotated[Text, _option("TEXT", "A name for this run in reports.")] = None,
+    seed: Annotated[Text, _option("NUMBER", "Order of the windows (default: random).")] = None,
+    port: Annotated[Text, _option("PORT", "First port to listen on (default: free ones).")] = None,
+    directory: Annotated[
+        Text, _option("DIR", "Of the record; an unfinished one is resumed (default: in results/).")
+    ] = None,
+    csv: Csv = None,
+    scheduler: Annotated[Text, _option("URL", "Run on the workers of this Dask scheduler.")] = None,
+    hosts: Annotated[Texts, _option("A,B", "Start a Dask cluster on these hosts over SSH.")] = None,
+    place: Annotated[
+        Texts,
+        _option(
+            "ROLE=WORKER",
+            "Where generator, proxy, gateway or broker runs; repeatable "
+            "(default: the first worker serves, the others generate load).",
+        ),
+    ] = None,
+    remote_python: Annotated[
+        Text, _option("PATH", "Python on the hosts (default: as here).")
+    ] = None,
+    tls_ca_file: Annotated[Text, _option("FILE", "The Dask cluster's CA.")] = None,
+    tls_cert: Annotated[Text, _option("FILE", "Client certificate for the scheduler.")] = None,
+    tls_key: Annotated[Text, _option("FILE", "Its private key.")] = None,
+    verbose: Verbose = False,
 ) -> None:
-    """Measure what encryption costs, in the process and at proxies; run again to go on."""
-    place = directory
+    """Measure your workload, or the presets. The same command resumes an interrupted run."""
+    given = {name: one for name, one in context.params.items() if name not in ("config", "verbose")}
+    settings = (Settings() if config is None else read(config)).changed(
+        {name: one for name, one in given.items() if one not in ((), [])}
+    )
+    _run(Job(settings, shlex.join(["ztransport", *sys.argv[1:]])), verbose=verbose)
+
+
+# ruff: enable[ARG001]
+
+
+def _run(job: Job, *, verbose: bool) -> None:
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        chosen = options.changed(
-            workloads.profile(profile),
-            only=variant or (),
-            without=without or (),
-            works=workload or (),
-            blocks=blocks,
-            seconds=seconds,
-        )
-        place = directory or options.directory_for(chosen, options.sound_seed(seed))
-        typer.echo(f"{options.announced(chosen)}\nRecord: {place}", err=True)
         with processes.Progress() as progress:
-            runner.run(
-                chosen,
-                place,
-                progress,
-                seed=options.sound_seed(seed),
-                command=shlex.join(["ztransport", *sys.argv[1:]]),
-                first_port=port,
-            )
-        report_command(place)
-    except KeyboardInterrupt:
-        raise processes.InvalidMeasurement(options.interrupted(place)) from None
+            done = job.run(progress, lambda begun: progress.show(_provisional(begun)))
+        report_command(done.path, csv=job.csv, verbose=verbose)
+    except (KeyboardInterrupt, HostLost) as error:
+        with suppress(processes.BenchError):  # it is unfinished, or has not begun
+            if job.directory is not None and record.open_run(job.directory).windows:
+                report_command(job.directory, csv=job.csv, verbose=verbose)
+        cause = str(error) or "interrupted"
+        raise processes.InvalidMeasurement(manifest.interrupted(job.directory, cause)) from None
+
+
+def _provisional(begun: record.RunDirectory) -> str:
+    summary = statistics.summarise(record.Run(begun.path, begun.manifest, begun.windows))
+    return f"\nProvisional result\n{answer.of(summary).table_text()}\n"
+
+
+@app.command("report")
+def report_command(
+    directory: Annotated[Path, typer.Argument(help="What bench run has written.")],
+    as_json: Annotated[bool, typer.Option("--json", help="Print the numbers as JSON.")] = False,
+    csv: Csv = None,
+    verbose: Verbose = False,
+) -> None:
+    """Print the result of a run, and rebuild its page."""
+    from ztransport_bench.report import page  # it loads matplotlib
+
+    run = record.open_run(directory)
+    summary = statistics.summarise(run)
+    if csv is not None:
+        export.write_csv(csv, summary)
+    if as_json:
+        typer.echo(json.dumps(summary.as_json(), indent=1))
+    else:
+        typer.echo(answer.of(summary))
+        if verbose:
+            typer.echo(f"\n{details(summary)}\n")
+        typer.echo(f"Page: {page.build(run, summary)}")
+    if fault := coverage.fault(summary):
+        raise processes.InvalidMeasurement(fault)
+
+
+@app.command("compare")
+def compare_command(
+    before: Annotated[Path, typer.Argument(metavar="A", help="The run to compare with.")],
+    after: Annotated[Path, typer.Argument(metavar="B", help="The new run.")],
+    threshold: Annotated[
+        str, _option("PERCENT", "Exit with 1 if B is worse by more (default: 10).")
+    ] = "10",
+    metric: Annotated[
+        Texts,
+        _option(
+            "NAME",
+            "What the threshold applies to: throughput (default), p50, p99 or cpu; repeatable.",
+        ),
+    ] = None,
+    html: Annotated[Path | None, _option("FILE", "Also write the comparison as a page.")] = None,
+) -> None:
+    """Show two runs side by side, also of different machines, and fail on a regression."""
+    found = compare.of(record.open_run(before), record.open_run(after), threshold, metric or ())
+    typer.echo(found)
+    if html is not None:
+        from ztransport_bench.report import page
+
+        typer.echo(f"Page: {page.build_comparison(html, found)}")
+    if found.regressions:
+        raise typer.Exit(REGRESSION)
 
 
 @app.command("list")
@@ -87,35 +239,11 @@ def env_command() -> None:
 
 @app.command("doctor")
 def doctor_command() -> None:
-    """Say what on this machine will spoil a measurement, and the remedy."""
+    """Say what on this machine will disturb a measurement, and the remedy."""
     findings = doctor.examine()
     typer.echo(doctor.text(findings))
     if any(finding.level == doctor.SPOILS for finding in findings):
         raise typer.Exit(INVALID)
-
-
-@app.command("report")
-def report_command(
-    directory: Annotated[Path, typer.Argument(help="What bench run has written.")],
-    as_json: Annotated[bool, typer.Option("--json", help="The numbers, nothing else.")] = False,
-) -> None:
-    """Rebuild the page of a run and print its tables, or its numbers as JSON."""
-    from ztransport_bench import report
-    from ztransport_bench.analysis import (
-        coverage,
-        statistics,  # they load numpy and matplotlib
-    )
-    from ztransport_bench.report import page
-
-    run = record.open_run(directory)
-    summary = statistics.summarise(run)
-    if as_json:
-        typer.echo(json.dumps(summary.as_json(), indent=1))
-    else:
-        typer.echo(report.tables(summary))
-        typer.echo(f"\nPage: {page.build(run, summary)}")
-    if fault := coverage.fault(summary):
-        raise processes.InvalidMeasurement(fault)
 
 
 @app.command("wiretap")
@@ -130,15 +258,24 @@ def wiretap_command() -> None:
         raise processes.BenchError("a hop is not what it should be: see the table")
 
 
-@app.command("contenders", context_settings={"ignore_unknown_options": True})
-def contenders_command(arguments: Annotated[list[str] | None, typer.Argument()] = None) -> None:
-    """Measure ztransport beside other transports; passes its arguments on."""
-    command = [sys.executable, "-m", "ztransport_bench.contenders", *(arguments or [])]
-    raise typer.Exit(subprocess.run(command, check=False).returncode)
+def _add_program(name: str, module: str, text: str) -> None:
+    passed_on = {"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []}
+
+    @app.command(name, help=text, context_settings=passed_on)
+    def _program(context: typer.Context) -> None:
+        os.execv(
+            sys.executable, [sys.executable, "-m", f"ztransport_bench.{module}", *context.args]
+        )
+
+
+for _name, (_module, _text) in PROGRAMS.items():
+    _add_program(_name, _module, _text)
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run one command and return its exit code."""
+    if isinstance(sys.stdout, io.TextIOWrapper):  # not every terminal has every character
+        sys.stdout.reconfigure(errors="replace")
     try:
         code = app(list(arguments), prog_name="ztransport bench", standalone_mode=False)
     except processes.BenchError as error:

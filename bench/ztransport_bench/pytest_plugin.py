@@ -1,18 +1,16 @@
-"""`pytest bench --benchmark[=profile]`: the suite as tests, one for each variant of each workload.
+"""`pytest --benchmark[=PROFILE or FILE.toml]`: the benchmark as tests, one for each variant.
 
-Without the flag such tests are collected and skipped, and nothing of the suite is imported. With it
-the run is measured once in a session; every test then judges its variant's windows and hands its
-figures on: to pytest-benchmark where that is installed (its rounds are the blocks, its times the
-CPU seconds per message in open loop, everything else is in `extra_info`), and to `user_properties`,
-which JUnit XML keeps, in any case.
+A test is marked `ztransport_benchmark`, optionally with settings of its own, and takes the fixture
+`ztransport_cost`. Without the flag it is skipped. With it, what the selected tests need is measured
+once. The figures go to `user_properties`, which JUnit XML keeps, and to pytest-benchmark if that is
+installed: its rounds are the blocks, and its OPS are messages a second in closed loop.
 """
 
 from __future__ import annotations
 
 import contextlib
-import secrets
+import dataclasses
 import shlex
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -23,15 +21,17 @@ import pytest
 if TYPE_CHECKING:
     from ztransport_bench.analysis.record import Run
     from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+    from ztransport_bench.job import Job
 
 __all__ = ["Cell", "Cost", "Measurement"]
 
 FLAG, DESTINATION = "--benchmark", "ztransport_profile"
+PATHS = "benchmark_testpaths"
 DEFAULT_PROFILE = "quick"
-SEED_BITS = 32
 PYTEST_BENCHMARK = ("benchmark", "pytest_benchmark.plugin")  # found by itself, or named with -p
 MARKER = "ztransport_benchmark"
 SKIPPED = "measures for minutes: give --benchmark or --benchmark=PROFILE"
+BASELINES = ("plain", "plain-twin-1")
 # What of the environment names the machine and stays the same from run to run.
 MACHINE_FACTS = ("architecture", "cpu_model", "cpu_count", "cpu_flags", "kernel", "governor")
 
@@ -45,7 +45,7 @@ class Cell(NamedTuple):
 
 @dataclass(frozen=True)
 class Measurement:
-    """The session's run, its statistics and its page; `fault` says why there is no page."""
+    """A run, its statistics and its page; `fault` says why there is no page."""
 
     run: Run
     summary: Summary
@@ -55,11 +55,31 @@ class Measurement:
 
 @dataclass(frozen=True)
 class Cost:
-    """What was measured of one variant of one workload, by load: "open" and "closed"."""
+    """One variant of one workload, by load: "closed", and "open" at the stated rate."""
 
     cell: Cell
     costs: dict[str, Costs]
     figures: dict[str, Any] = field(repr=False)
+
+    @property
+    def throughput(self) -> float | None:
+        """Messages a second in closed loop."""
+        return self.figures.get("closed_throughput")
+
+    @property
+    def p50_us(self) -> float | None:
+        """The median latency at the stated rate."""
+        return self.figures.get("open_response_p50_us")
+
+    @property
+    def p99_us(self) -> float | None:
+        """The 99th percentile at the stated rate; None with fewer than 1,000 messages."""
+        return self.figures.get("open_response_p99_us")
+
+    @property
+    def cores(self) -> float | None:
+        """The cores that all processes use at the stated rate."""
+        return self.figures.get("open_cores")
 
 
 class NotMeasured(Exception):
@@ -69,7 +89,7 @@ class NotMeasured(Exception):
 class Replay:
     """A clock that shows pytest-benchmark what the blocks measured instead of the time."""
 
-    __name__ = "cpu_seconds_per_message"
+    __name__ = "seconds_per_message"
 
     def __init__(self) -> None:
         self.seconds: list[float] = []
@@ -87,34 +107,39 @@ class Replay:
         self._next += 1
 
 
-MEASUREMENT = pytest.StashKey[Measurement]()
+MEASUREMENTS = pytest.StashKey[dict[str, Measurement | str]]()
+"""By the settings of a marker: its measurement, or why there is none."""
 REPLAY = pytest.StashKey[Replay]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register the one flag."""
+    """Register the one flag, and where it looks for tests."""
     parser.getgroup("ztransport", "what encryption costs").addoption(
         FLAG,
         nargs="?",
         const=DEFAULT_PROFILE,
         dest=DESTINATION,
         metavar="PROFILE",
-        help=f"measure what encryption costs; the profile is {DEFAULT_PROFILE} unless named",
+        help=f"run ztransport's benchmark: a profile (default: {DEFAULT_PROFILE}) or a TOML file",
     )
+    parser.addini(PATHS, f"Replaces testpaths when {FLAG} is given", type="args")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Refuse a profile that there is not, before anything is collected."""
-    config.addinivalue_line("markers", f"{MARKER}: {SKIPPED}")
-    if config.getoption(DESTINATION) is not None:
-        _profile(config)
+    """With the flag, refuse settings that cannot work and select the benchmark's tests."""
+    config.addinivalue_line("markers", f"{MARKER}(**settings): {SKIPPED}")
+    config.stash[MEASUREMENTS] = {}
+    if config.getoption(DESTINATION) is None:
+        return
+    _job(config, {})
+    if config.args_source != config.ArgsSource.ARGS and (paths := config.getini(PATHS)):
+        config.args = [str(config.rootpath / one) for one in paths]
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Make one test of every variant of every workload of the profile."""
+    """Make one test of every variant of every workload."""
     if "ztransport_cell" in metafunc.fixturenames:
-        profile = _profile(metafunc.config)
-        cells = [Cell(work, variant) for work in profile.workloads for variant in profile.variants]
+        cells = _cells(metafunc.config, _settings(metafunc.definition))
         metafunc.parametrize("ztransport_cell", cells, ids=["-".join(cell) for cell in cells])
 
 
@@ -132,37 +157,35 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.fixture(scope="session")
 def ztransport_measurement(request: pytest.FixtureRequest) -> Measurement:
-    """The run of this session: it is measured when the first test asks for it."""
-    found = _measure(request.config)
-    request.config.stash[MEASUREMENT] = found
-    return found
+    """The run of the flag's settings: it is measured when the first test asks for it."""
+    return _measurement(request.session, {})
 
 
 @pytest.fixture
-def ztransport_cost(
-    request: pytest.FixtureRequest, ztransport_cell: Cell, ztransport_measurement: Measurement
-) -> Cost:
-    """What the run says about the test's variant and workload; it is handed on on the way."""
-    found = _cost(ztransport_measurement, ztransport_cell)
+def ztransport_cost(request: pytest.FixtureRequest, ztransport_cell: Cell) -> Cost:
+    """What was measured of the test's variant and workload."""
+    measured = _measurement(request.session, _settings(request.node))
+    if reason := measured.run.manifest.get("skipped", {}).get(ztransport_cell.variant):
+        pytest.skip(reason)
+    found, seconds = _cost(measured, ztransport_cell)
     request.node.user_properties.extend(found.figures.items())
     replay = request.node.stash.get(REPLAY, None)
     if replay is not None:
-        replay.seconds = _cpu_seconds(ztransport_measurement, found.cell)
+        replay.seconds = seconds
         benchmark = request.getfixturevalue("benchmark")
         benchmark.extra_info.update(found.figures)
         with contextlib.suppress(NotMeasured):
-            benchmark.pedantic(replay.advance, rounds=max(1, len(replay.seconds)), iterations=1)
+            benchmark.pedantic(replay.advance, rounds=max(1, len(seconds)), iterations=1)
     return found
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Print the tables of what was measured, and where the page lies."""
-    found = terminalreporter.config.stash.get(MEASUREMENT, None)
-    if found is not None:
-        from ztransport_bench import report
+    """Print the answer of each run, and where its page is."""
+    for found in _measured(terminalreporter.config):
+        from ztransport_bench.report import answer
 
         terminalreporter.section("what encryption costs")
-        terminalreporter.write_line(report.tables(found.summary))
+        terminalreporter.write_line(str(answer.of(found.summary)))
         terminalreporter.write_line(found.fault or f"Page: {found.page}")
 
 
@@ -170,29 +193,68 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 def pytest_benchmark_update_machine_info(
     config: pytest.Config, machine_info: dict[str, Any]
 ) -> None:
-    """Add what pytest-benchmark does not say about the machine."""
-    found = config.stash.get(MEASUREMENT, None)
-    if found is not None:
-        known = found.run.manifest["environment"]
-        machine_info["ztransport"] = {name: known.get(name) for name in MACHINE_FACTS}
+    """Name the machine by what stays the same, before and after measuring."""
+    if config.getoption(DESTINATION) is not None:
+        from ztransport_bench.host import environment
+
+        known = environment.collect()
+        machine_info["ztransport"] = {name: known[name] for name in MACHINE_FACTS}
+        cpu = machine_info.get("cpu", {})
+        machine_info["cpu"] = {name: one for name, one in cpu.items() if not name.startswith("hz_")}
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_benchmark_update_json(config: pytest.Config, output_json: dict[str, Any]) -> None:
-    """Say in pytest-benchmark's file where the whole record lies."""
-    found = config.stash.get(MEASUREMENT, None)
-    if found is not None:
+    """Say in pytest-benchmark's file where the whole record is."""
+    for found in _measured(config)[:1]:
         output_json["ztransport"] = {"record": str(found.run.path), "page": str(found.page)}
 
 
-def _profile(config: pytest.Config) -> Any:
-    from ztransport_bench.host.processes import BenchError
-    from ztransport_bench.plan import workloads
+def _measured(config: pytest.Config) -> list[Measurement]:
+    return [one for one in config.stash[MEASUREMENTS].values() if isinstance(one, Measurement)]
 
+
+def _settings(node: pytest.Item) -> dict[str, Any]:
+    marker = node.get_closest_marker(MARKER)
+    return dict(marker.kwargs) if marker else {}
+
+
+def _job(config: pytest.Config, own: dict[str, Any]) -> Job:
+    """The flag's settings with a marker's on top, and the presets that -k names."""
+    from ztransport_bench.host.processes import BenchError
+    from ztransport_bench.job import Job
+    from ztransport_bench.plan import settings, workloads
+
+    name = config.getoption(DESTINATION) or DEFAULT_PROFILE
+    command = shlex.join(["pytest", *config.invocation_params.args])
     try:
-        return workloads.profile(config.getoption(DESTINATION) or DEFAULT_PROFILE)
+        base = (
+            settings.read(Path(name)) if name.endswith(".toml") else settings.Settings(profile=name)
+        )
+        job = Job(base.changed(own), command, config.rootpath / "results")
     except BenchError as error:
-        raise pytest.UsageError(f"{FLAG}=PROFILE: {error}") from None
+        raise pytest.UsageError(f"{FLAG}: {error}") from None
+    named = [one for one in workloads.load_workloads() if one in config.getoption("keyword")]
+    if job.profile.custom is None:
+        every = tuple(dict.fromkeys([*job.profile.workloads, *named]))
+        job.profile = dataclasses.replace(job.profile, workloads=every)
+    return job
+
+
+def _cells(config: pytest.Config, own: dict[str, Any]) -> list[Cell]:
+    from ztransport_bench import proxies
+    from ztransport_bench.plan import variants
+
+    job = _job(config, own)
+    tools = proxies.found()[0] if config.getoption(DESTINATION) else {}
+    if job.settings.scheduler or job.settings.hosts:  # the proxies are those of other hosts
+        tools = {}
+    chosen = variants.resolved(job.profile.variants, tools, job.profile.without)
+    return [Cell(work, variant.name) for work in job.profile.workloads for variant in chosen]
+
+
+def _cell_of(item: pytest.Item) -> Cell | None:
+    return item.callspec.params.get("ztransport_cell") if hasattr(item, "callspec") else None
 
 
 def _skip(items: list[pytest.Item], reason: str) -> None:
@@ -206,8 +268,7 @@ def _marked(items: list[pytest.Item]) -> Iterator[pytest.Item]:
 
 def _hand_over(item: pytest.Item) -> None:
     """Make a test one of pytest-benchmark's: it looks for its fixture among a test's names."""
-    cell = item.callspec.params.get("ztransport_cell") if hasattr(item, "callspec") else None
-    if cell is None or not isinstance(item, pytest.Function):
+    if (cell := _cell_of(item)) is None or not isinstance(item, pytest.Function):
         return
     replay = item.stash[REPLAY] = Replay()
     item.add_marker(pytest.mark.benchmark(timer=replay, group=cell.workload))
@@ -215,26 +276,48 @@ def _hand_over(item: pytest.Item) -> None:
         item.fixturenames.append("benchmark")
 
 
-def _measure(config: pytest.Config) -> Measurement:
+def _measurement(session: pytest.Session, own: dict[str, Any]) -> Measurement:
+    from ztransport_bench.host.processes import BenchError
+
+    known, key = session.config.stash[MEASUREMENTS], repr(own)
+    if key not in known:
+        try:
+            known[key] = _measure(_selected(session, own), _teller(session.config))
+        except BenchError as error:
+            known[key] = str(error)
+    if isinstance(found := known[key], str):
+        pytest.fail(found, pytrace=False)
+    return found
+
+
+def _selected(session: pytest.Session, own: dict[str, Any]) -> Job:
+    """A job with only what the selected tests need, and plaintext to compare it with."""
+    job = _job(session.config, own)
+    if cells := [
+        cell for one in session.items if (cell := _cell_of(one)) and _settings(one) == own
+    ]:
+        baselines = [one for one in BASELINES if one in job.profile.variants]
+        job.profile = dataclasses.replace(
+            job.profile,
+            workloads=tuple(dict.fromkeys(cell.workload for cell in cells)),
+            variants=(*baselines, *dict.fromkeys(cell.variant for cell in cells)),
+        )
+    return job
+
+
+def _measure(job: Job, tell: Callable[[str], None]) -> Measurement:
     from ztransport_bench.analysis import record, statistics
     from ztransport_bench.host.processes import BenchError
-    from ztransport_bench.report import page
-    from ztransport_bench.run import runner
+    from ztransport_bench.report import export, page
 
-    stamp = time.strftime("%Y%m%d-%H%M%S", time.gmtime())
-    directory = config.rootpath / "results" / f"pytest-{stamp}"
-    command = shlex.join(["pytest", *config.invocation_params.args])
-    seed = secrets.randbits(SEED_BITS)
-    try:
-        runner.run(_profile(config), directory, _teller(config), seed=seed, command=command)
-        run = record.open_run(directory)
-        summary = statistics.summarise(run)
-    except BenchError as error:
-        pytest.fail(str(error), pytrace=False)
+    run = record.open_run(job.run(tell).path)
+    summary = statistics.summarise(run)
+    if job.csv is not None:
+        export.write_csv(job.csv, summary)
     try:
         return Measurement(run, summary, page.build(run, summary))
     except BenchError as error:  # the figures are there all the same
-        return Measurement(run, summary, directory / page.PAGE, str(error))
+        return Measurement(run, summary, run.path / page.PAGE, str(error))
 
 
 def _teller(config: pytest.Config) -> Callable[[str], None]:
@@ -250,29 +333,18 @@ def _teller(config: pytest.Config) -> Callable[[str], None]:
     return tell
 
 
-def _cost(measured: Measurement, cell: Cell) -> Cost:
-    scenes = [scene for scene in measured.summary.scenes if scene.workload == cell.workload]
-    costs = {scene.load: own for scene in scenes if (own := scene.of(cell.variant)) is not None}
-    figures: dict[str, Any] = {"workload": cell.workload, "variant": cell.variant}
-    for scene in scenes:
-        if scene.load in costs:
-            figures |= _figures(scene, costs[scene.load])
-    return Cost(cell, costs, figures)
+def _cost(measured: Measurement, cell: Cell) -> tuple[Cost, list[float]]:
+    """A cell's figures, and the seconds per message of each closed-loop window."""
+    from ztransport_bench.report import answer
 
-
-def _cpu_seconds(measured: Measurement, cell: Cell) -> list[float]:
-    """CPU per message in open loop of each window that counts."""
-    from ztransport_bench.analysis import statistics as st
-
-    return [
-        cpu_us / 1e6
-        for scene in measured.summary.scenes
-        if (scene.workload, scene.load) == (cell.workload, "open")
-        for one in measured.run.windows
-        if (one["workload"], one["load"], one["variant"]) == (scene.workload, "open", cell.variant)
-        and scene.counts(one)
-        and (cpu_us := st.value(one, st.CPU))
-    ]
+    sweep = answer.sweep_of(measured.summary, cell.workload)
+    costs, figures = dict[str, "Costs"](), dict[str, Any](cell._asdict())
+    for scene in filter(None, (sweep.stated, sweep.closed)):
+        if own := scene.of(cell.variant):
+            costs[scene.load] = own
+            figures |= _figures(scene, own)
+    windows = sweep.closed.windows(measured.run, cell.variant) if sweep.closed else []
+    return Cost(cell, costs, figures), [one["seconds"] / one["count"] for one in windows]
 
 
 def _figures(scene: Scene, costs: Costs) -> dict[str, Any]:
@@ -283,6 +355,7 @@ def _figures(scene: Scene, costs: Costs) -> dict[str, Any]:
     if costs.cpu_us is not None:
         figures["cpu_us"] = costs.cpu_us.median
     if scene.load == "open":
+        figures |= {"rate": scene.rate, "cores": costs.cores, "overloaded": costs.is_overloaded}
         figures |= {f"response_p{100 * p:g}_us": us for p, us in costs.response_us.items()}
     elif costs.throughput is not None:
         figures["throughput"] = costs.throughput.median

@@ -77,7 +77,7 @@ def test_heat_swap_and_quota_are_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     assert found("heat", monkeypatch)[0].level == doctor.SPOILS
     monkeypatch.setattr(psutil, "swap_memory", lambda: SimpleNamespace(used=1 << 20))
     assert "1 MiB are swapped out" in found("memory", monkeypatch)[0].what
-    monkeypatch.setattr(f"{DOCTOR}.machine.read", lambda _: "50000 100000")
+    monkeypatch.setattr(f"{DOCTOR}.machine.cpu_quota", lambda: 0.5)
     assert found("limits", monkeypatch)[0].subject == "CPU quota"
 
 

@@ -22,7 +22,7 @@ from ztransport_bench.host import environment, interface, machine
 from ztransport_bench.plan import tls_settings
 
 ROOT = Path(__file__).resolve().parents[2]
-KEPT = ROOT / "bench/records/standard-2026-11-29"
+KEPT = ROOT / "tests/compat/record-b3e305a"
 
 
 def schema() -> dict[str, object]:
@@ -54,7 +54,9 @@ def test_what_is_collected_is_what_the_schema_describes() -> None:
 def test_a_record_from_before_is_read_as_it_is(tmp_path: Path) -> None:
     shutil.copytree(KEPT, tmp_path, dirs_exist_ok=True)
     old = json.loads((KEPT / "manifest.json").read_text(encoding="utf-8"))
-    del old["tls"], old["environment"]["built_with"], old["environment"]["idle"]
+    old.pop("tls", None)
+    for name in ("built_with", "idle"):
+        old["environment"].pop(name, None)
     (tmp_path / "manifest.json").write_text(json.dumps(old), encoding="utf-8")
     assert open_run(tmp_path).manifest == old
 
@@ -81,8 +83,8 @@ def test_other_workloads_have_another_digest(monkeypatch: pytest.MonkeyPatch) ->
     assert set(environment.collect()["sha256"].values()).isdisjoint(before.values())  # type: ignore[attr-defined]
 
 
-def test_the_certificate_is_told_as_it_is_shown(tmp_path: Path) -> None:
-    told = tls_settings.certificate(tls_settings.issue(tmp_path))
+def test_the_certificate_is_told_as_it_is_shown() -> None:
+    told = tls_settings.certificate(tls_settings.new_pems()["chain"])
     assert (told["key"], told["signature"]) == ("ECDSA secp256r1", "ecdsa_secp256r1_sha256")
     assert told["chain_certificates"] == 2  # the leaf and its authority
     assert 300 < int(str(told["chain_bytes"])) < 2_000
@@ -138,3 +140,46 @@ def test_only_the_repository_of_the_source_has_the_commit(
     (tmp_path / "rust/py/Cargo.toml").touch()
     monkeypatch.setattr(environment, "CHECKOUT", tmp_path)
     assert environment.collect()["commit"] == commit
+
+
+@pytest.mark.parametrize(
+    ("cgroup", "files", "quota"),
+    [
+        ("0::/a/b", {"a/cpu.max": "150000 100000", "a/b/cpu.max": "max 100000"}, 1.5),
+        ("0::/", {"cpu.max": "max 100000"}, None),
+        (
+            "3:cpu,cpuacct:/job",
+            {"cpu,cpuacct/cpu.cfs_quota_us": "50000", "cpu,cpuacct/cpu.cfs_period_us": "100000"},
+            0.5,
+        ),
+        ("3:cpu:/", {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, None),
+    ],
+)
+def test_a_cpu_quota_is_found_in_any_ancestor_of_either_version(cgroup, files, quota, monkeypatch):
+    texts = {"/proc/self/cgroup": cgroup} | {f"/sys/fs/cgroup/{k}": v for k, v in files.items()}
+    monkeypatch.setattr(machine, "read", lambda path: texts.get(str(path)))
+    assert machine.cpu_quota() == quota
+
+
+@pytest.mark.parametrize(
+    ("info", "name"),
+    [
+        ("model\t\t: 1\nmodel name\t: AMD EPYC 7763\n", "AMD EPYC 7763"),
+        ("CPU implementer\t: 0x41\nCPU part\t: 0xd40\n", "Arm Neoverse V1"),
+        ("CPU implementer\t: 0xc0\nCPU part\t: 0xac3\n", "Ampere part 0xac3"),
+        (
+            "CPU implementer\t: 0x41\nCPU part\t: 0xd08\n\nModel\t\t: Raspberry Pi 4\n",
+            "Arm Cortex-A72 (Raspberry Pi 4)",
+        ),
+    ],
+)
+def test_the_processor_has_a_name_on_x86_and_arm(info, name, monkeypatch):
+    monkeypatch.setattr(machine, "is_emulated", lambda: False)
+    assert environment._cpu_model(info) == name
+
+
+def test_an_arm_program_on_an_x86_kernel_is_emulated(monkeypatch):
+    monkeypatch.setattr(machine, "read", lambda path: "x86_64" if path.name == "arch" else None)
+    for architecture, emulated in (("aarch64", True), ("x86_64", False)):
+        monkeypatch.setattr("platform.machine", lambda own=architecture: own)
+        assert machine.is_emulated() is emulated

@@ -112,3 +112,8 @@ def test_the_greatest_value_at_its_limit() -> None:
         Histogram.of([VALUE_NS_MAX + 1])
     with pytest.raises(ValueError, match="hour"):
         Histogram.of([-1])
+
+
+def test_what_is_encoded_decodes_to_the_same():
+    one = Histogram.of([0, 1, 1, 3, 5_000, 5_001, 10**9, *[77] * 300])
+    assert Histogram.decode(one.encode()) == one

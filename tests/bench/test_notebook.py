@@ -1,76 +1,31 @@
-"""The notebook runs as it is kept: it reads its record, draws, and decides."""
+"""The notebook opens the latest run, draws it, and decides for the budget of one cell."""
 
-from __future__ import annotations
-
+import shutil
 from pathlib import Path
-from typing import Any
 
 import nbformat
-import pytest
 from nbclient import NotebookClient
 
-from ztransport_bench import load, report
-from ztransport_bench.report import verdict
+from tests.support.bench_runs import swept
+from ztransport_bench import answer, load
 
-NOTEBOOK = Path(__file__).resolve().parents[2] / "notebooks" / "tls_or_proxy.ipynb"
-RECORD = NOTEBOOK.parent / "record"
-CELL_S_MAX = 300
-FIGURES = 5
+NOTEBOOK = Path(__file__).parents[2] / "notebooks" / "tls_or_proxy.ipynb"
 
 
-def kept() -> Any:
-    """The notebook as it lies in the tree."""
-    return nbformat.read(NOTEBOOK, as_version=4)  # type: ignore[no-untyped-call]
-
-
-def printed(notebook: Any) -> list[str]:
-    """What each code cell prints or shows as text."""
-    return [
-        "".join(found.get("text") or found["data"].get("text/plain", "") for found in cell.outputs)
-        for cell in notebook.cells
-        if cell.cell_type == "code"
-    ]
-
-
-def drawn(notebook: Any) -> list[str]:
-    """The figures in the order they are shown."""
-    outputs = [found for cell in notebook.cells for found in cell.get("outputs", [])]
-    pictures = [found.get("data", {}).get("image/svg+xml") for found in outputs]
-    return [picture for picture in pictures if picture]
-
-
-@pytest.fixture(scope="module")
-def executed() -> Any:
-    """The notebook after a run of all its cells in a kernel of its own."""
-    notebook = kept()
-    place = {"metadata": {"path": str(NOTEBOOK.parent)}}
-    client = NotebookClient(notebook, kernel_name="python3", timeout=CELL_S_MAX, resources=place)
-    client.execute()
-    return notebook
-
-
-@pytest.mark.slow
-def test_the_kept_outputs_are_those_of_a_run(executed: Any) -> None:
-    assert printed(executed) == printed(kept())
-    assert len(drawn(executed)) == len(drawn(kept())) == FIGURES
-
-
-@pytest.mark.slow
-def test_the_notebook_says_what_the_page_of_its_record_says(executed: Any) -> None:
-    summary = load(RECORD).summary()
-    scene = verdict.main_scene(summary)
-    assert scene is not None
-    text = "\n".join(printed(executed))
-    assert verdict.sentence(summary) in text
-    assert all(report.grid_text(grid) in text for grid in report.key_grids(summary))
-    assert report.grid_text(report.part_grid(scene)) in text
-
-
-@pytest.mark.slow
-def test_the_notebook_decides_for_its_budget(executed: Any) -> None:
-    *_, ways, decision = printed(executed)
-    fits = [line for line in ways.splitlines() if line.startswith("fits ")]
-    exceeds = [line for line in ways.splitlines() if line.startswith("exceeds ")]
-    assert any("TLS in the process" in line for line in fits)
-    assert any("TLS at nginx" in line for line in exceeds)
-    assert decision in ("Choose TLS in the process.\n", "Choose mutual TLS in the process.\n")
+def test_the_notebook_answers_for_the_latest_run(tmp_path):
+    shutil.copytree(NOTEBOOK.parents[1] / "tests/compat/record-b3e305a", tmp_path / "results/old")
+    latest = swept(tmp_path / "results/new")
+    (tmp_path / "notebooks").mkdir()
+    notebook = nbformat.read(NOTEBOOK, as_version=4)
+    (budget,) = (cell for cell in notebook.cells if cell.source.startswith("messages_per_second"))
+    budget.source = "messages_per_second = 15_000\np99_budget_ms = 0.3"
+    notebook.cells[-1].source = notebook.cells[-1].source.replace("= None", '= "../results/old"')
+    place = {"metadata": {"path": str(tmp_path / "notebooks")}}
+    NotebookClient(notebook, kernel_name="python3", timeout=300, resources=place).execute()
+    outputs = [one for cell in notebook.cells for one in cell.get("outputs", [])]
+    text = "".join(one.get("text", "") for one in outputs)
+    assert str(answer(load(latest))) in text
+    assert "B: ../results/old" in text
+    assert "at 15,000 messages/s" in text
+    assert "tie in CPU: TLS in the process; mutual TLS in the process." in text
+    assert sum("image/svg+xml" in one.get("data", {}) for one in outputs) == 3

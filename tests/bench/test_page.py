@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import html
 import re
+import shutil
 from collections import Counter
 from html.parser import HTMLParser
 from pathlib import Path
@@ -13,6 +15,7 @@ from matplotlib.axes import Axes
 from matplotlib.colors import to_hex
 from matplotlib.figure import Figure
 from matplotlib.patches import Rectangle
+from playwright.sync_api import sync_playwright
 
 from tests.support.bench_runs import COSTS, WORKLOADS, manifest, window, write_run
 from ztransport_bench import report
@@ -20,9 +23,22 @@ from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.report import figures, page, verdict
+from ztransport_bench.report import answer, figures, page
 
 BLOCKS = 6
+CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
+LOOK = """() => {
+    const labels = [...document.querySelectorAll("svg text")];
+    const ink = getComputedStyle(labels[0]);
+    return {
+        width: document.documentElement.scrollWidth,
+        table: document.querySelector("table").getBoundingClientRect().toJSON(),
+        label_px: Math.min(...labels.map(one => parseFloat(getComputedStyle(one).fontSize)
+            * Math.hypot(one.getScreenCTM().a, one.getScreenCTM().b))),
+        paper: getComputedStyle(document.body).backgroundColor,
+        ink: ink.fill.replace("currentcolor", ink.color),
+    };
+}"""
 
 
 @pytest.fixture(scope="module")
@@ -84,18 +100,9 @@ def test_every_id_is_one_and_every_reference_leads_to_one(text: str) -> None:
     assert used <= found.ids.keys()
 
 
-def test_the_verdict_stands_first(text: str, summary: Summary) -> None:
-    body = text[text.index("<body>") :]
-    first = re.search(r"<h1>(.*?)</h1>", body)
-    assert first is not None
-    assert first[1] == verdict.sentence(summary)
-    assert f"<p>{verdict.MEASURED_AS}</p>" in body
-    assert not re.search(r"<(svg|table)", body[: first.start()])
-
-
 def test_every_number_of_the_terminal_stands_below_a_figure(text: str, summary: Summary) -> None:
     found = Reader(text)
-    assert found.tags["svg"] == 1 + 4 + 3
+    assert found.tags["svg"] == 4
     cells = set(re.findall(r"<td>(.*?)</td>", text))
     for scene in summary.scenes:
         for grid in (report.cost_grid(scene), report.part_grid(scene)):
@@ -117,12 +124,16 @@ def test_the_page_says_where_it_comes_from(text: str) -> None:
     [
         ("ztransport bench run", "ztransport bench run --seed 7"),
         ("ztransport bench run --seed 7", "ztransport bench run --seed 7"),
+        (
+            "ztransport bench run --directory a --label 'b c' --directory=d",
+            "ztransport bench run --label 'b c' --seed 7",
+        ),
         ("pytest bench --benchmark=quick", "pytest bench --benchmark=quick"),
     ],
 )
 def test_the_command_to_reproduce_has_the_seed(command: str, shown: str) -> None:
     begun = Run(Path("begun"), manifest() | {"command": command}, [])
-    assert f"<pre>{shown}</pre>" in page.render(begun, statistics.summarise(begun))
+    assert f"<pre>{shown}</pre>" in html.unescape(page.render(begun, statistics.summarise(begun)))
 
 
 def test_the_same_run_gives_the_same_page(run: Run, summary: Summary, text: str) -> None:
@@ -133,7 +144,7 @@ def test_what_must_be_known_stands_below_the_verdict(run: Run) -> None:
     windows = [*run.windows, window("tls", 6, count=0, reasons=["proxy died: nginx"])]
     told = Run(run.path, {**run.manifest, "complete": False}, windows, "line 9 is cut off; <x>")
     text = page.render(told, statistics.summarise(told))
-    caveats = re.findall(r'<p class="caveat">(.*?)</p>', text)
+    caveats = re.findall(r'<p class="note">(.*?)</p>', text)
     assert caveats[0] == "line 9 is cut off; &lt;x&gt;"
     assert "not finished" in caveats[1]
     assert any("invalid, tls: proxy died (1)" in line for line in caveats)
@@ -143,7 +154,7 @@ def test_what_must_be_known_stands_below_the_verdict(run: Run) -> None:
 def test_a_run_that_has_hardly_begun_has_a_page(windows: list[dict[str, object]]) -> None:
     begun = Run(Path("begun"), manifest(), windows)
     text = page.render(begun, statistics.summarise(begun))
-    assert "<h1>This run does not compare encryption with plaintext.</h1>" in text
+    assert "<p>This run does not compare encryption with plaintext.</p>" in text
 
 
 def test_a_page_that_cannot_be_written_is_one_line(run: Run, summary: Summary) -> None:
@@ -230,3 +241,45 @@ def test_no_two_neighbouring_roles_or_parts_look_alike() -> None:
         (figures.PART_COLOURS, figures.PART_HATCHES),
     ):
         assert len({(colours[name], hatches[name]) for name in colours}) == len(colours)
+
+
+def test_the_page_opens_with_the_terminals_table_and_then_the_charts(text, summary):
+    body = text[text.index("<body>") :]
+    first = body[: body.index("</table>")]
+    assert re.findall(r"<td>(.*?)</td>", first) == [
+        cell for row in answer.of(summary).table.rows for cell in row
+    ]
+    assert re.findall(r"<figcaption>(.*?)<", body)[:2] == [
+        "Throughput in closed loop",
+        "p99 latency against offered rate",
+    ]
+
+
+def test_a_label_and_a_title_stay_text(run):
+    odd = "$SYS/# and $share/# <script>alert(1)</script>"
+    scenario = {**run.manifest["scenario"], "titles": {WORKLOADS[1]: odd}}
+    named = Run(run.path, {**run.manifest, "label": odd, "scenario": scenario}, run.windows)
+    summary = statistics.summarise(named)
+    found = Reader(page.render(named, summary))
+    assert "script" not in found.tags
+    assert f"{odd}: {odd}" in found.text
+    assert odd in html.unescape(figures.svg(figures.cost_by_role(summary.scenes[0]), "a", odd))
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="no chromium on PATH")
+@pytest.mark.parametrize(("scheme", "is_dark"), [("light", False), ("dark", True)])
+def test_the_page_can_be_read_on_a_phone(text, scheme, is_dark):
+    flags = ["--disable-background-networking", "--disable-component-update"]
+    with (
+        sync_playwright() as driver,
+        driver.chromium.launch(executable_path=CHROMIUM, args=flags) as browser,
+    ):
+        tab = browser.new_page(viewport={"width": 390, "height": 844}, color_scheme=scheme)
+        tab.set_content(text)
+        seen = tab.evaluate(LOOK)
+    assert seen["width"] <= 390
+    assert seen["table"]["right"] <= 390
+    assert seen["table"]["bottom"] <= 844
+    assert seen["label_px"] >= 9
+    paper, ink = (int(re.search(r"\d+", seen[name])[0]) for name in ("paper", "ink"))
+    assert (paper < 64 and ink > 192) if is_dark else (paper > 192 and ink < 64)

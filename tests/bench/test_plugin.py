@@ -17,25 +17,26 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.support.bench_runs import COSTS, WORKLOADS
-
 ROOT = Path(__file__).resolve().parents[2]
 OURS, THEIRS = "ztransport_bench.pytest_plugin", "pytest_benchmark.plugin"
 KNOWN = "known_run"
-TESTS = len(COSTS) * len(WORKLOADS) + 2
+VARIANTS, WORKS = 6, 3
+TESTS = VARIANTS * WORKS + 2
 BLOCKS = 6
 SPOILT, REASON = "ZTRANSPORT_TEST_SPOILT", "ZTRANSPORT_TEST_REASON"
 FAKE = f"""
 import json
 import os
-from tests.support.bench_runs import write_run
+import types
+from tests.support.bench_runs import COSTS, write_run
 from ztransport_bench.report import page
 from ztransport_bench.run import runner
 from ztransport_bench.report import verdict
 
-def run(profile, directory, tell, *, seed, command):
+def run(profile, directory, tell, **_):
     assert profile.name == "quick"
-    write_run(directory, blocks={BLOCKS}, seed=seed, samples=200)
+    costs = {{name: COSTS.get(name, COSTS["proxy-tls:nginx"]) for name in profile.variants}}
+    write_run(directory, costs, blocks={BLOCKS}, workloads=profile.workloads, samples=200)
     if spoilt := os.environ.get("{SPOILT}"):
         file = directory / "windows.jsonl"
         windows = [json.loads(line) for line in file.read_text().splitlines()]
@@ -43,6 +44,7 @@ def run(profile, directory, tell, *, seed, command):
             if window["variant"] == spoilt:
                 window |= dict(valid=False, reasons=[os.environ["{REASON}"]])
         file.write_text("".join(json.dumps(window) + "\\n" for window in windows))
+    return types.SimpleNamespace(path=directory)
 
 def build(run, summary):
     path = run.path / page.PAGE
@@ -62,11 +64,12 @@ def run_pytest(
     command = [sys.executable, "-m", "pytest"]
     for plugin in plugins:
         command += ["-p", plugin]
+    alone = {name: one for name, one in os.environ.items() if not name.startswith("PYTEST_XDIST")}
     paths = os.pathsep.join([str(folder), str(ROOT)])
     return subprocess.run(
         [*command, "-c", folder / "pytest.ini", "--rootdir", folder, *map(str, arguments)],
         cwd=folder,
-        env={**os.environ, "PYTHONPATH": paths, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        env={**alone, "PYTHONPATH": paths, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         capture_output=True,
         text=True,
         check=False,
@@ -94,7 +97,7 @@ def test_alone_it_measures_judges_and_prints(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout
     assert f"{TESTS} passed" in done.stdout
     assert "what encryption costs" in done.stdout
-    assert "Compared with plaintext, the CPU cost of TLS in the process is " in done.stdout
+    assert "Against plaintext, TLS in the process " in done.stdout
     page = re.search(r"^Page: (.*)$", done.stdout, re.MULTILINE)
     assert page is not None
     assert Path(page[1]).is_file()
@@ -120,10 +123,14 @@ def test_beside_pytest_benchmark_its_file_and_its_comparison_work(tmp_path: Path
     one = found["test_cost[request-128-x64-tls]"]
     assert one["group"] == "request-128-x64"
     assert one["stats"]["rounds"] == BLOCKS
-    assert one["stats"]["median"] * 1e6 == pytest.approx(one["extra_info"]["open_cpu_us"])
+    assert 1 / one["stats"]["median"] == pytest.approx(
+        one["extra_info"]["closed_throughput"], rel=0.02
+    )
     assert one["extra_info"]["open_cpu_verdict"] == "resolved"
     compared = ("--benchmark-compare=0001", "--benchmark-compare-fail=median:500%")
-    second = run_pytest(tmp_path, *arguments, *compared, "--benchmark-only", plugins=both)
+    second = run_pytest(
+        tmp_path, *arguments, *compared, "--benchmark-only", "-W", "error", plugins=both
+    )
     assert second.returncode == 0, second.stdout + second.stderr
     assert "test_cost[request-128-x64-tls] (0001_a)" in second.stdout
     assert "test_cost[request-128-x64-tls] (NOW)" in second.stdout
@@ -146,10 +153,10 @@ def test_a_variant_whose_windows_failed_is_told_and_the_rest_is_kept(
 ) -> None:
     done, found = run_spoilt(tmp_path, "errors: ConnectionLost 2", monkeypatch)
     assert done.returncode == pytest.ExitCode.TESTS_FAILED
-    for count in (f"{len(WORKLOADS)} failed", f"{TESTS - len(WORKLOADS)} passed"):
+    for count in (f"{WORKS} failed", f"{TESTS - WORKS} passed"):
         assert count in done.stdout
     assert f"0 of {BLOCKS} blocks count: {{'errors': {BLOCKS}}}" in done.stdout
-    assert len(found) == (len(COSTS) - 1) * len(WORKLOADS)
+    assert len(found) == (VARIANTS - 1) * WORKS
 
 
 @pytest.mark.slow
@@ -159,8 +166,8 @@ def test_a_variant_that_the_machine_disturbed_has_a_rough_answer(
     done, found = run_spoilt(tmp_path, "load: other programs took a core", monkeypatch)
     assert done.returncode == 0, done.stdout
     assert f"{TESTS} passed" in done.stdout
-    assert "(rough: the machine was busy)" in done.stdout
-    assert len(found) == len(COSTS) * len(WORKLOADS)
+    assert "Rough: the machine was busy" in done.stdout
+    assert len(found) == VARIANTS * WORKS
     assert all(one["extra_info"]["open_rough"] for one in found)
 
 
@@ -200,3 +207,33 @@ def test_exactly_one_option_is_added(tmp_path: Path) -> None:
 
 def test_the_settings_of_the_checkout_load_the_plugin(pytestconfig: pytest.Config) -> None:
     assert pytestconfig.pluginmanager.has_plugin(OURS)
+
+
+def test_as_typed_at_the_root_it_selects_the_benchmark_alone():
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--benchmark"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    selected = [line for line in done.stdout.splitlines() if "::" in line]
+    assert len(selected) == TESTS, done.stdout
+    assert all(line.startswith("bench/test_costs.py") for line in selected)
+
+
+def test_k_measures_only_what_it_selects(tmp_path):
+    arguments = (ROOT / "bench", "--benchmark", "-k", "request-128-x1-mtls")
+    done = run_pytest(tmp_path, *arguments, plugins=(KNOWN, OURS))
+    assert "1 passed" in done.stdout, done.stdout
+    scenario = json.loads(next(tmp_path.glob("results/*/manifest.json")).read_text())["scenario"]
+    assert scenario["workloads"] == ["request-128-x1"]
+    assert scenario["variants"] == ["plain", "plain-twin-1", "mtls"]
+
+
+def test_a_project_measures_its_own_handler(tmp_path):
+    (tmp_path / "short.toml").write_text("blocks = 1\nseconds = 0.2\nvariant = 'plain'\n")
+    (tmp_path / "test_own.py").write_text(
+        "import pytest\n"
+        "@pytest.mark.ztransport_benchmark(size=64, rate=1000, handler=lambda m: m.payload * 2)\n"
+        "def test_own(ztransport_cost):\n"
+        "    assert ztransport_cost.throughput > 0 and ztransport_cost.p50_us > 0\n"
+    )
+    done = run_pytest(tmp_path, "test_own.py", "--benchmark=short.toml", "--import-mode=importlib")
+    assert "1 passed" in done.stdout, done.stdout
+    assert "at 1,000 messages/s" in done.stdout

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+import ssl
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -13,9 +14,9 @@ import pytest
 
 from ztransport_bench import proxies
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.plan import tls_settings
-from ztransport_bench.proxies import KINDS, Leg, Ports, Proxy, Tool
-from ztransport_bench.run.tap import handshake
+from ztransport_bench.plan import tls_settings, variants
+from ztransport_bench.proxies import KINDS, Leg, Ports, Proxy, Tool, model
+from ztransport_bench.run.session import Session
 
 TOOLS, MISSING = proxies.found()
 HERE = [
@@ -24,7 +25,7 @@ HERE = [
     )
     for name in KINDS
 ]
-MESHES = [parameter for parameter in HERE if "mesh" in KINDS[str(parameter.values[0])].shapes]
+MESHES = [parameter for parameter in HERE if "mtls" in KINDS[str(parameter.values[0])].shapes]
 FAKE = "#!{python}\nimport sys\nsys.stderr.write('''{said}''')\n"
 NGINX = "nginx version: nginx/1.28.0\nbuilt with OpenSSL 3.5.0\n --with-stream_ssl_module"
 HAPROXY = """\
@@ -53,6 +54,8 @@ def pretend(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, s
         return program
 
     monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(model, "SYSTEM_FOLDERS", (str(tmp_path / "sbin"),))
+    monkeypatch.setattr(model, "UNPACKED", tmp_path / "unpacked")
     monkeypatch.setattr(sys, "executable", str(tmp_path / "elsewhere" / "python"))
     monkeypatch.setattr("importlib.util.find_spec", lambda _: None)
     return put
@@ -109,7 +112,11 @@ def test_own_scripts_hide_no_program_further_down_the_path(
     monkeypatch.setenv("PATH", f"{own}:{tmp_path}")
     assert KINDS["envoy"].find().path == str(program)
     program.unlink()
-    assert KINDS["envoy"].find().path == str(script)
+    repack = KINDS["envoy"].find()
+    assert (repack.path, repack.described()["version"]) == (
+        str(script),
+        "envoy/1.0.0 (PyPI repack)",
+    )
 
 
 def test_a_program_that_cannot_serve_hides_none_further_down_the_path(
@@ -176,18 +183,6 @@ def relayed(upstream: socket.socket) -> bytes:
                 return data
 
 
-@pytest.mark.parametrize("name", MESHES)
-@pytest.mark.slow
-def test_what_two_proxies_agree_on_is_heard(name: str, files: tls_settings.Files) -> None:
-    kind, tool, ports = KINDS[name], TOOLS[name], Ports()
-    with socket.create_server(("127.0.0.1", 0)) as upstream:
-        server = Leg(ports.take(), upstream.getsockname()[1], accepts_tls=True)
-        heard = Leg(ports.take(), ports.take(), dials_tls=True)
-        with Proxy(kind, tool, [server], files), Proxy(kind, tool, [heard], files):
-            listener = handshake.Listener(heard.upstream_port)
-            assert listener.hear(heard.port, server.port) == tls_settings.NEGOTIATED
-
-
 @pytest.mark.parametrize("name", HERE)
 @pytest.mark.slow
 def test_missing_certificates_are_one_line(name: str, files: tls_settings.Files) -> None:
@@ -237,3 +232,37 @@ def test_a_port_is_given_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Ports, "_free", lambda _: 7_001)
     with pytest.raises(BenchError, match="name some with --port"):
         ports.take()
+
+
+def test_a_server_in_sbin_is_found_without_being_on_the_path(pretend, tmp_path):
+    (tmp_path / "sbin").mkdir()
+    program = pretend("sbin/nginx", NGINX)
+    assert KINDS["nginx"].find().path == str(program)
+
+
+@pytest.mark.parametrize("name", MESHES)
+def test_a_pair_carries_mutual_tls_from_a_folder_with_a_space(name, tmp_path, monkeypatch):
+    (tmp_path / "nightly job").mkdir()
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "nightly job"))
+    pair = variants.VARIANTS[f"proxy-mtls:{name}"]
+    with Session([pair], {"broker"}) as opened:
+        opened.begin(0)
+        assert opened.hops[pair.name]["cipher_suite"] == tls_settings.CIPHER_SUITE
+        context = ssl.create_default_context(cafile=opened.hosts.broker.files.trust_path)
+        context.set_alpn_protocols([tls_settings.ALPN])
+        raw = socket.create_connection(opened.stack(pair).peer, timeout=30)
+        with context.wrap_socket(raw, server_hostname="localhost") as without_certificate:
+            assert is_refused(without_certificate)
+
+
+def is_refused(connection):
+    try:
+        return connection.recv(1) == b""
+    except (ssl.SSLError, ConnectionResetError):
+        return True
+
+
+def test_haproxy_asks_for_no_more_descriptors_than_it_may_have(files, monkeypatch):
+    monkeypatch.setattr(model.environment, "descriptors", lambda: (1_024, 4_096))
+    (text,) = KINDS["haproxy"].configure(Tool("x", "1", "", ""), [Leg(1, 2)], files).values()
+    assert "maxconn 1998" in text

@@ -174,7 +174,7 @@ def test_a_full_disk_is_one_line_and_keeps_what_was_measured(
     run = three_windows(tmp_path / "run")
     file = run.path / WINDOWS
     before = file.read_bytes()
-    said = ONE_LINE.format("File too large; 3 windows are kept and readable: .* again to go on")
+    said = ONE_LINE.format("File too large; 3 windows are kept and readable: .* again to resume")
     with full_disk(file, more_bytes), pytest.raises(BenchError, match=said):
         run.append(window("mtls", 3))
     assert file.read_bytes() == before
@@ -244,3 +244,11 @@ def test_a_single_file_record_comes_back(tmp_path: Path) -> None:
     (tmp_path / "b.json").write_text('{"schema_version": 2}')
     with pytest.raises(ValueError, match="not a record of schema version 1"):
         record.read(tmp_path / "b.json")
+
+
+def test_a_blank_line_is_no_damage(tmp_path):
+    run = RunDirectory.create(tmp_path / "run", manifest())
+    run.append(window())
+    with (run.path / "windows.jsonl").open("a") as file:
+        file.write("\r\n")
+    assert (open_run(run.path).cut, len(open_run(run.path).windows)) == (None, 1)

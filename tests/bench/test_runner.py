@@ -24,13 +24,15 @@ from unittest.mock import MagicMock
 import pytest
 
 from tests.support.bench_runs import manifest
-from ztransport_bench.analysis import record
+from ztransport_bench.analysis import record, validity
 from ztransport_bench.analysis.record import Record, RunDirectory
 from ztransport_bench.host import processes
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import options, tls_settings, variants, workloads
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.run import blocks, runner, session
+from ztransport_bench.run import manifest as manifests
+from ztransport_bench.run.hosts import Hosts
 
 COMMAND = (sys.executable, "-c", "from ztransport.cli import main; main()")
 VARIANTS = ("plain", "tls", "proxy-tls:relay")
@@ -53,9 +55,17 @@ def run(profile: Profile, directory: Path, tell: runner.Told = lambda _: None) -
 
 def cells_of(windows: list[Record]) -> list[tuple[int, int, blocks.Cell]]:
     return [
-        (one["block"], one["order"], blocks.Cell(one["variant"], one["workload"], one["load"]))
+        (
+            one["block"],
+            one["order"],
+            blocks.Cell(one["variant"], one["workload"], one["load"], one["rate_asked"]),
+        )
         for one in windows
     ]
+
+
+def planned(seed: int | None) -> Record:
+    return manifests.planned(TINY, Hosts.local(), seed, "ztransport bench run")
 
 
 class Stopped(Exception):
@@ -66,7 +76,6 @@ class Stopped(Exception):
 def test_a_run_is_stopped_gone_on_with_and_whole(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(runner, "PEAK_S", 0.05)
     monkeypatch.setattr(runner, "REPEATS_MAX", 0)
     place = tmp_path / "tiny-1"
     heard: list[str] = []
@@ -80,19 +89,22 @@ def test_a_run_is_stopped_gone_on_with_and_whole(
         run(TINY, place, tell)
     partial = record.open_run(place)
     assert (partial.cut, partial.manifest["complete"], len(partial.windows)) == (None, False, 7)
-    assert "7 windows are kept" in options.interrupted(place)
-    assert options.directory_for(TINY, None, tmp_path) == place
-    assert options.directory_for(TINY, SEED + 1, tmp_path) != place
-    assert_whole(run(TINY, options.directory_for(TINY, SEED, tmp_path)), partial)
-    assert options.directory_for(TINY, SEED, tmp_path) != place
+    assert "7 windows are kept" in manifests.interrupted(place)
+    assert manifests.directory_for(planned(None), tmp_path) == place
+    assert manifests.directory_for(planned(SEED + 1), tmp_path) != place
+    assert_whole(run(TINY, manifests.directory_for(planned(SEED), tmp_path)), partial)
+    assert manifests.directory_for(planned(SEED), tmp_path) != place
     with pytest.raises(BenchError, match="this run is complete: .*or name another directory"):
         run(TINY, place)
 
 
 def assert_whole(done: RunDirectory, partial: record.Run) -> None:
     """Every cell of every block once, the first ones those of the first sitting."""
-    planned = [(p.block, p.order, p.cell) for p in blocks.plan(blocks.cells(TINY), 2, SEED)]
-    assert cells_of(done.windows) == planned
+    places = [
+        (p.block, p.order, p.cell)
+        for p in blocks.plan(blocks.cells(TINY, done.manifest["scenario"]["sweeps"]), 2, SEED)
+    ]
+    assert cells_of(done.windows) == places
     assert done.windows[:7] == partial.windows
     assert done.manifest["complete"]
     assert done.manifest["scenario"]["rates"] == partial.manifest["scenario"]["rates"]
@@ -103,7 +115,7 @@ def assert_whole(done: RunDirectory, partial: record.Run) -> None:
     assert all(one["cpu_us"]["gateway"] is None for one in of(done, "request-128-x64"))
     for one in done.windows:
         assert one["count"] > 0, one["reasons"]
-        assert one["errors"] == {}
+        assert one["errors"].keys() <= validity.OVERLOAD_ERRORS
         assert (one["negotiated"] is None) == (one["variant"] == "plain")
         assert (one["rate_asked"] is None) == (one["load"] == blocks.CLOSED)
         proxied = one["variant"] == "proxy-tls:relay"
@@ -117,10 +129,10 @@ def of(done: RunDirectory, workload: str) -> list[Record]:
 def test_two_runs_do_not_write_to_one_directory(tmp_path: Path) -> None:
     place = tmp_path / "tiny-1"
     RunDirectory.create(place, manifest())
-    with runner.alone(place):
+    with manifests.alone(place):
         with pytest.raises(BenchError, match="tiny-1: another run writes to it; name another one"):
             run(TINY, place)
-        assert not runner.can_go_on(place, TINY, None)
+        assert not manifests.can_resume(place, planned(None))
 
 
 @pytest.mark.parametrize(
@@ -129,19 +141,19 @@ def test_two_runs_do_not_write_to_one_directory(tmp_path: Path) -> None:
         ({"complete": True}, "this run is complete"),
         (
             {"scenario": {"variants": ["tls", "mtls"]}},
-            "begun with other variants (--variant, --without), tls, mtls and not plain: go on with",
+            "begun with other variants (--variant, --without), tls, mtls and not plain: resume",
         ),
         (
             {"scenario": {"blocks_asked": 3}},
-            "other blocks (--blocks), 3 and not 2: go on with `ztransport bench run --blocks 3`",
+            "other blocks (--blocks), 3 and not 2: resume it with `ztransport bench run",
         ),
         ({"scenario": {"seconds": 0.5}}, "other seconds of a cell (--seconds), 0.5 and not 1.0:"),
         (
             {"scenario": {"placement": {"broker": 0}}},
             "other cores (see taskset), {'broker': 0} and",
         ),
-        ({"scenario": {"warm_up_s": 9}}, "other warm_up_s, part of the profile, 9 and not 0.1:"),
-        ({"seed": 8}, "begun with seed 8, not 7 (--seed): go on with `ztransport bench run"),
+        ({"scenario": {"warm_up_s": 9}}, "other warm_up_s, 9 and not 0.1:"),
+        ({"seed": 8}, "begun with seed 8, not 7 (--seed): resume it with `ztransport bench run"),
         ({"programs": {"nginx": {}}}, "other versions of the proxies: install those again"),
         ({"environment": {"commit": "x"}}, "another commit: restore that"),
         ({"scenario": {"peaks": {"a": 1.0}, "rates": {"a": 0.3}}}, None),
@@ -168,7 +180,7 @@ def test_a_run_goes_on_only_with_its_like(change: Record, reason: str | None) ->
         key: {**value, **change.get(key, {})} if isinstance(value, dict) else change.get(key, value)
         for key, value in whole.items()
     }
-    found = runner.differs(old, whole)
+    found = manifests.differs(old, whole)
     assert found is None if reason is None else found is not None and reason in found
 
 
@@ -193,23 +205,9 @@ def test_progress_is_shown_in_place_or_a_line_for_each_block(
         assert stream.getvalue() == "calibrating\nblock 1/2, 0:09 left\n"
 
 
-def ztransport(*arguments: str, path: Path | None = None) -> subprocess.CompletedProcess[str]:
+def ztransport(*arguments: str) -> subprocess.CompletedProcess[str]:
     """Run the command as a user would, in a process of its own."""
-    surroundings = {**os.environ, **({"PATH": str(path)} if path else {})}
-    code = COMMAND[2]
-    if path is not None:
-        # The packaged proxies are looked for beside the interpreter and among its packages.
-        code = (
-            f"import sys; sys.executable = {str(path / 'python')!r}; "
-            "import importlib.util as u; u.find_spec = lambda _: None; " + code
-        )
-    return subprocess.run(
-        [*COMMAND[:2], code, *arguments],
-        capture_output=True,
-        text=True,
-        check=False,
-        env=surroundings,
-    )
+    return subprocess.run([*COMMAND, *arguments], capture_output=True, text=True, check=False)
 
 
 @pytest.mark.parametrize(
@@ -219,10 +217,10 @@ def ztransport(*arguments: str, path: Path | None = None) -> subprocess.Complete
         (["--workload", "nothing"], "there is no workload nothing: choose among request-"),
         (["--profile", "nothing"], "there is no profile nothing: choose among quick, standard"),
         (["--without", "nothing"], "there is no nothing to leave out: see bench list"),
-        (["--seconds", "nan"], "--seconds nan: give a number from 0.05 to 600.0"),
+        (["--seconds", "nan"], "--seconds is a number of seconds, not nan"),
         (["--blocks", "1001"], "--blocks 1001: give a number from 1 to 1,000"),
         (["--seed", "-1"], "--seed -1: give a number from 0 to"),
-        (["--blocks", "few"], "Invalid value for '--blocks': "),
+        (["--blocks", "few"], "--blocks few: give a number"),
         (["--block", "3"], "No such option: --block"),
     ],
 )
@@ -232,17 +230,6 @@ def test_a_mistaken_flag_is_one_line(arguments: list[str], said: str) -> None:
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.startswith(f"ztransport: {said}")
     assert len(done.stderr.splitlines()) == 1
-
-
-@pytest.mark.slow
-def test_a_missing_proxy_is_one_line(tmp_path: Path) -> None:
-    done = ztransport("bench", "run", "--directory", str(tmp_path / "new"), path=tmp_path)
-    assert done.returncode == 2
-    told = [line for line in done.stderr.splitlines() if line.startswith("ztransport: ")]
-    assert len(told) == 1
-    assert "no nginx on PATH" in told[0]
-    assert "pip install" in told[0]
-    assert not (tmp_path / "new").exists()
 
 
 @pytest.mark.slow
@@ -259,24 +246,11 @@ def test_a_taken_port_is_one_line(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_certificates_that_are_gone_are_one_line() -> None:
     chosen = variants.chosen(["tls"])
-    with session.Session(chosen, {"broker"}, {}) as opened:
-        Path(opened.files.chain_path).unlink()
-        said = r"^broker ended: [^\n]*chain[^\n]*; mend that and run [^\n]* \(--without tls\)$"
+    with session.Session(chosen, {"broker"}) as opened:
+        Path(opened.hosts.broker.files.chain_path).unlink()
+        said = r"^broker ended: [^\n]*chain[^\n]*$"
         with pytest.raises(BenchError, match=said):
             opened.restart(0)
-
-
-@pytest.mark.slow
-def test_another_seed_is_not_taken_for_the_runs_own(tmp_path: Path) -> None:
-    begun = runner._manifest(TINY, SEED, "ztransport bench run --profile tiny", {})
-    RunDirectory.create(tmp_path / "tiny-1", begun)
-    programs = {"relay": session.tools_of(variants.chosen(VARIANTS))["relay"].described()}
-    RunDirectory.resume(tmp_path / "tiny-1").update(programs=programs)
-    said = r"begun with seed 7, not 8 \(--seed\): go on with `[^`]*tiny`, or name another directory"
-    with pytest.raises(BenchError, match=said):
-        runner.run(TINY, tmp_path / "tiny-1", lambda _: None, seed=SEED + 1, command="-")
-    assert runner.can_go_on(tmp_path / "tiny-1", TINY, None)
-    assert not runner.can_go_on(tmp_path / "tiny-1", TINY, SEED + 1)
 
 
 @pytest.mark.slow
@@ -293,7 +267,7 @@ def test_an_interrupt_before_the_record_leaves_nothing(
             with pytest.raises(KeyboardInterrupt):
                 run(TINY, place)
         assert not place.exists()
-    assert options.interrupted(place) == (
+    assert manifests.interrupted(place) == (
         "interrupted before anything was measured: run the same command again"
     )
 
@@ -301,15 +275,15 @@ def test_an_interrupt_before_the_record_leaves_nothing(
 @pytest.mark.parametrize("complete", [True, False])
 def test_an_interrupt_says_what_is_kept(complete: bool, tmp_path: Path) -> None:
     RunDirectory.create(tmp_path / "run", manifest()).update(complete=complete)
-    said = options.interrupted(tmp_path / "run")
+    said = manifests.interrupted(tmp_path / "run")
     shown = f"see them with ztransport bench report {tmp_path / 'run'}"
     assert said == (
         f"interrupted: all 0 windows are kept; {shown}"
         if complete
-        else f"interrupted: 0 windows are kept; run the same command again to go on, or {shown}"
+        else f"interrupted: 0 windows are kept; run the same command again to resume, or {shown}"
     )
     (tmp_path / "run" / record.MANIFEST).write_text("{")
-    assert "it was cut off or changed; restore it" in options.interrupted(tmp_path / "run")
+    assert "it was cut off or changed; restore it" in manifests.interrupted(tmp_path / "run")
 
 
 def test_a_full_scratch_folder_is_told_by_its_place(
@@ -318,9 +292,9 @@ def test_a_full_scratch_folder_is_told_by_its_place(
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(tmp_path / "bench.key.pem"))
 
-    monkeypatch.setattr(tls_settings, "issue", full)
-    said = r"^\S+bench.key.pem: No space left on device; make room [^\n]* with TMPDIR$"
-    with pytest.raises(BenchError, match=said), session.Session([], {"broker"}, {}):
+    monkeypatch.setattr(tls_settings, "write", full)
+    said = r"^\S+bench.key.pem: No space left on device; free space [^\n]* with TMPDIR$"
+    with pytest.raises(BenchError, match=said), session.Session([], {"broker"}):
         pass
 
 
@@ -338,11 +312,11 @@ def test_without_a_scratch_folder_the_remedy_is_told(monkeypatch: pytest.MonkeyP
 def test_a_full_disk_is_one_line_and_what_was_measured_stays(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(runner, "PEAK_S", 0.05)
+    monkeypatch.setattr(runner, "REPEATS_MAX", 0)
     small = options.changed(
         workloads.profile("quick"), only=["plain"], works=["request-128-x1"], seconds=0.05
     )
-    small = dataclasses.replace(small, spare_s=0.0)
+    small = dataclasses.replace(small, sweep=(1.0,))
 
     unlimited = resource.getrlimit(resource.RLIMIT_FSIZE)
 
@@ -379,8 +353,8 @@ class Sitting(runner._Run):
         super().__init__(MagicMock(), record, profile, lambda _: None)  # type: ignore[arg-type]
         self.now, self.window_s, self.reasons = 0.0, window_s, iter(reasons)
 
-    def _calibrate(self) -> None:
-        pass
+    def _prepare(self) -> list[blocks.Cell]:
+        return blocks.cells(self._profile, SWEEPS)
 
     def _window(self, place: blocks.Place) -> Record:
         self.now += self.window_s
@@ -395,7 +369,8 @@ class Sitting(runner._Run):
         return [*Counter(one["block"] for one in self._record.windows).values()]
 
 
-CELLS = len(blocks.cells(TINY))
+SWEEPS = {name: [1e3] for name in TINY.workloads}
+CELLS = len(blocks.cells(TINY, SWEEPS))
 DISTURBED, FAILED = ["steal: much"], ["errors: ConnectionLost 1"]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import os
 import signal
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -14,7 +15,6 @@ from ztransport_bench import proxies
 from ztransport_bench.host import cpu
 from ztransport_bench.host.processes import BenchError, InvalidMeasurement, Program
 from ztransport_bench.plan import tls_settings, variants, workloads
-from ztransport_bench.run import session
 from ztransport_bench.run.driver import Asked
 from ztransport_bench.run.session import Outcome, Session
 from ztransport_bench.run.stack import Stack
@@ -31,7 +31,7 @@ _, MISSING = proxies.found()
 @pytest.fixture
 def running() -> Iterator[Session]:
     chosen = [PROXIED]
-    with Session(chosen, {"broker", "gateway"}, session.tools_of(chosen)) as opened:
+    with Session(chosen, {"broker", "gateway"}) as opened:
         opened.restart(3)
         yield opened
 
@@ -99,9 +99,7 @@ def test_a_process_that_its_program_replaces_is_noticed(tmp_path: Path) -> None:
     try:
         while len(replacing.pids) < 2:
             assert replacing.ended is None
-        stack = Stack(
-            PROXIED, 0, {"server_proxy": replacing}, pids={"server_proxy": replacing.pids}
-        )
+        stack = Stack(PROXIED, {"server_proxy": replacing}, pids={"server_proxy": replacing.pids})
         assert replaced(stack) is None
         os.kill(replacing.pids[1], signal.SIGKILL)
         while (reason := replaced(stack)) is None:
@@ -116,7 +114,7 @@ def test_a_process_that_its_program_replaces_is_noticed(tmp_path: Path) -> None:
 def test_a_killed_worker_of_nginx_spoils_its_window_and_no_other() -> None:
     nginx = variants.VARIANTS["proxy-tls:nginx"]
     asked = Asked(nginx, WORK, None, WINDOW_S, 0.0)
-    with Session([nginx], {"broker"}, session.tools_of([nginx])) as running:
+    with Session([nginx], {"broker"}) as running:
         running.restart(0)
         worker = running.stack(nginx).pids["server_proxy"][1]
         with pytest.MonkeyPatch.context() as patch:
@@ -130,36 +128,55 @@ def test_a_killed_worker_of_nginx_spoils_its_window_and_no_other() -> None:
 
 def test_leaving_ends_every_process() -> None:
     chosen = [PROXIED]
-    with Session(chosen, {"broker", "gateway"}, session.tools_of(chosen)) as opened:
+    with Session(chosen, {"broker", "gateway"}) as opened:
         opened.restart(0)
-        opened.probe()
+        opened.verify(PROXIED)
         pids = [pid for of_role in pids_of(opened).values() for pid in of_role]
     assert len(pids) >= 4
     assert not any(Path(f"/proc/{pid}").exists() for pid in pids)
 
 
 def test_another_negotiation_is_refused(running: Session, monkeypatch: pytest.MonkeyPatch) -> None:
-    running.probe()
+    running.verify(PROXIED)
     other = {**tls_settings.NEGOTIATED, "group": "secp256r1"}
     monkeypatch.setattr(tls_settings, "NEGOTIATED", other)
     with pytest.raises(InvalidMeasurement, match="proxy-tls:relay negotiated .* X25519, which"):
-        running.probe()
-
-
-def test_another_negotiation_behind_the_gateway_is_refused(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    tls = variants.VARIANTS["tls"]
-    monkeypatch.setattr(tls_settings, "GROUP", "secp256r1")
-    with Session([tls], {"broker", "gateway"}, {}) as opened:
-        said = (
-            "^tls: gateway and broker negotiated TLSv1.3 .* SECP256R1 instead of .* X25519, which"
-        )
-        with pytest.raises(InvalidMeasurement, match=said):
-            opened.restart(0)
+        running.verify(PROXIED)
 
 
 def test_a_variant_that_does_not_answer_is_told(running: Session) -> None:
     running.stack(PROXIED).entries["broker"] = 1
     with pytest.raises(BenchError, match="^proxy-tls:relay does not work: [^\n]+$"):
-        running.probe()
+        running.verify(PROXIED)
+
+
+def test_behind_a_gateway_every_variant_has_a_plaintext_broker():
+    mtls = variants.VARIANTS["mtls"]
+    with Session([mtls], {"broker", "gateway"}) as opened:
+        opened.begin(0)
+        stack = opened.stack(mtls)
+        behind, direct = (stack.pids_of(entry)["broker"][0] for entry in ("gateway", "broker"))
+        assert b"--plaintext" in Path(f"/proc/{behind}/cmdline").read_bytes()
+        assert b"--client-auth" in Path(f"/proc/{direct}/cmdline").read_bytes()
+
+
+def test_a_proxy_that_does_not_start_is_skipped_with_the_reason(monkeypatch):
+    broken = dataclasses.replace(proxies.KINDS["relay"], configure=lambda *_: {"relay.json": "?"})
+    monkeypatch.setitem(proxies.KINDS, "relay", broken)
+    plain = variants.VARIANTS["plain"]
+    with Session([plain, PROXIED], {"broker"}) as opened:
+        opened.begin(0)
+        assert opened.variants == [plain]
+        assert opened.skipped[PROXIED.name].startswith("relay did not start: ")
+
+
+def test_an_emulated_round_trip_delays_and_its_cpu_is_left_out():
+    plain = variants.VARIANTS["plain"]
+    with Session([plain], {"broker"}, rtt_s=0.02) as opened:
+        opened.begin(0)
+        spent = opened.measure(Asked(plain, WORK, None, WINDOW_S, 0.0)).measured.spent
+    assert opened.round_trip_us >= 20_000
+    assert {role for role, used in spent.cpu_s.items() if used is not None} == {
+        "generator",
+        "broker",
+    }

@@ -108,7 +108,7 @@ def test_a_difference_must_leave_the_noise_and_exclude_equality(
 ) -> None:
     found = Estimate(median, low, high, 12)
     assert bootstrap.is_resolved(found, 1.015) is resolved
-    assert not bootstrap.is_resolved(found, None)
+    assert bootstrap.is_resolved(found, None) is not (low <= 1 <= high)
 
 
 def test_the_floor_is_the_far_end_of_the_twin() -> None:

@@ -36,5 +36,5 @@ def test_plain_hops_can_be_read_and_tls_hops_cannot(name: str) -> None:
     hidden = {"client – broker", "client – proxy"} if variant.dialled != "plain" else set()
     assert clear == every - hidden
     assert {tap.hop for tap in taps} - every == (
-        {"proxy – proxy"} if variant.shape == "mesh" else set()
+        {"proxy – proxy"} if variant.encrypts_between_proxies else set()
     )

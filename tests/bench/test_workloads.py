@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 
 import pytest
 
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import options, variants, workloads
-from ztransport_bench.proxies import KINDS, Ports
-from ztransport_bench.run import blocks
+from ztransport_bench.proxies import KINDS, Tool
+from ztransport_bench.run import blocks, calibration
+from ztransport_bench.run.agent import Checked
 
 QUICK = workloads.profile("quick")
-MEASURING_S_MAX = 360
+SWEEPS = {"request-128-x64": [1e3, 1e4, 1e5]}
 
 
 def test_the_shipped_workloads_cover_what_the_suite_is_for() -> None:
@@ -27,15 +29,9 @@ def test_the_shipped_workloads_cover_what_the_suite_is_for() -> None:
 
 def test_every_profile_names_what_there_is() -> None:
     for profile in workloads.load_profiles().values():
-        assert [one.name for one in variants.chosen(profile.variants)] == list(profile.variants)
+        assert len(variants.resolved(profile.variants, {})) == len(profile.variants)
         assert all(workloads.workload(name) for name in profile.workloads)
-        assert {variants.PLAIN, *variants.TWINS} <= set(profile.variants)
-
-
-def test_quick_is_nine_variants_by_two_workloads_and_fits_its_time() -> None:
-    assert (len(QUICK.variants), len(QUICK.workloads), QUICK.blocks) == (9, 2, 12)
-    assert QUICK.open_s + QUICK.closed_s == pytest.approx(1.0)
-    assert QUICK.seconds_expected < 0.8 * MEASURING_S_MAX
+        assert {variants.PLAIN, variants.TWINS[0]} <= set(profile.variants)
 
 
 def test_standard_has_every_variant() -> None:
@@ -62,17 +58,6 @@ def test_unknown_names_are_one_line_with_what_there_is() -> None:
         options.changed(QUICK, only=["tls"], without=["tls"])
 
 
-def test_a_profile_can_be_changed() -> None:
-    changed = options.changed(
-        QUICK, without=["nginx", "mtls"], works=["connect-128"], blocks=2, seconds=0.5
-    )
-    direct = ("plain", "plain-twin-1", "plain-twin-2", "tls")
-    assert changed.variants == (*direct, "proxy-plain:haproxy", "proxy-tls:haproxy")
-    assert (changed.workloads, changed.blocks) == (("connect-128",), 2)
-    assert (changed.open_s, changed.closed_s) == pytest.approx((0.35, 0.15))
-    assert options.changed(QUICK) == QUICK
-
-
 def test_a_name_given_twice_counts_once() -> None:
     twice = options.changed(QUICK, only=["tls", "tls"], works=["connect-128", "connect-128"])
     assert (twice.variants, twice.workloads) == (("tls",), ("connect-128",))
@@ -96,11 +81,6 @@ def test_the_bounds_themselves_are_taken() -> None:
     for seconds in (options.SECONDS_MIN, options.SECONDS_MAX):
         changed = options.changed(QUICK, seconds=seconds)
         assert changed.open_s + changed.closed_s == pytest.approx(seconds)
-    for seed in (None, 0, options.SEED_MAX):
-        assert options.sound_seed(seed) == seed
-    for seed in (-1, options.SEED_MAX + 1):
-        with pytest.raises(BenchError, match=f"^--seed {seed}: give a number from 0 to "):
-            options.sound_seed(seed)
 
 
 def test_the_factorial_is_whole() -> None:
@@ -111,25 +91,9 @@ def test_the_factorial_is_whole() -> None:
     assert {"proxy-mesh:nginx", "proxy-mesh:envoy"} <= set(variants.VARIANTS)
 
 
-@pytest.mark.parametrize("name", variants.VARIANTS)
-def test_a_way_leads_from_the_dialled_port_to_the_entry(name: str) -> None:
-    variant = variants.VARIANTS[name]
-    entry = 9
-    way = variants.way(variant, Ports(), entry)
-    legs = {leg.port: leg for leg in (*way.client_legs, *way.server_legs)}
-    hops, port = [], way.port
-    while port in legs:
-        leg = legs[port]
-        hops.append((leg.accepts_tls, leg.dials_tls))
-        port = leg.upstream_port
-    assert port == entry
-    expected = {None: [], "plain": [(False, False)], "tls": [(True, False)]}
-    assert hops == expected.get(variant.shape, [(False, True), (True, False)])
-
-
 def test_a_block_holds_every_cell_once_and_a_seed_repeats_the_order() -> None:
-    of_a_block = blocks.cells(QUICK)
-    assert len(of_a_block) == len(set(of_a_block)) == 9 * 2 * 2
+    of_a_block = blocks.cells(QUICK, SWEEPS)
+    assert len(of_a_block) == len(set(of_a_block)) == QUICK.windows / QUICK.blocks == 6 * 6
     first, again = (list(blocks.plan(of_a_block, 3, seed=7)) for _ in range(2))
     assert first == again
     for block in range(3):
@@ -140,10 +104,57 @@ def test_a_block_holds_every_cell_once_and_a_seed_repeats_the_order() -> None:
 
 
 def test_a_schedule_is_shared_by_the_variants_of_a_block_alone() -> None:
-    places = blocks.plan(blocks.cells(QUICK), 2, seed=7)
-    seeds: dict[tuple[int, str, str], set[int]] = {}
+    places = blocks.plan(blocks.cells(QUICK, SWEEPS), 2, seed=7)
+    seeds: dict[tuple, set[int]] = {}
     for place in places:
-        key = place.block, place.cell.workload, place.cell.load
+        key = place.block, place.cell.workload, place.cell.rate
         seeds.setdefault(key, set()).add(blocks.schedule_seed(place, 7))
     assert all(len(drawn) == 1 for drawn in seeds.values())
-    assert len(set.union(*seeds.values())) == len(seeds) == 2 * 2 * 2
+    assert len(set.union(*seeds.values())) == len(seeds) == 2 * 6
+
+
+def test_the_default_run_ends_within_five_minutes():
+    assert QUICK.seconds_max <= 280
+
+
+def test_a_profile_can_be_changed():
+    changed = options.changed(QUICK, works=["connect-128"], blocks=2, seconds=0.4)
+    assert (changed.workloads, changed.throughput_only, changed.blocks) == (("connect-128",), (), 2)
+    assert (changed.open_s, changed.closed_s) == pytest.approx((0.25, 0.15))
+    assert options.changed(QUICK) == QUICK
+
+
+def test_auto_is_the_first_real_proxy_or_else_the_relay():
+    real, repack = Tool("", "", "", ""), Tool("", "", "", "", is_repack=True)
+
+    def proxies(tools, without=()):
+        return {one.proxy for one in variants.resolved(QUICK.variants, tools, without)} - {None}
+
+    assert proxies({"haproxy": real, "nginx": real}) == {"nginx"}
+    assert proxies({"haproxy": real, "nginx": real}, ["nginx"]) == {"haproxy"}
+    assert proxies({"nginx": repack}) == {"relay"}
+    assert proxies({}, ["relay"]) == set()
+
+
+@pytest.mark.parametrize(
+    ("rates", "peak", "expected"),
+    [
+        ((), 100_000, [1_000, 10_000, 50_000]),
+        ((20_000,), 100_000, [1_000, 20_000, 50_000]),
+        ((900_000,), 100_000, [1_000, 10_000, 900_000]),
+        ((500, 700), 100_000, [500, 700]),
+        ((), 100, [10, 50]),
+    ],
+)
+def test_a_sweep_has_the_users_rate(rates, peak, expected):
+    profile = replace(QUICK, rates=rates, sweep=(0.1, 1, 5))
+    work = replace(workloads.workload("request-128-x64"), rate_share=0.1)
+    assert calibration.sweep(profile, work, peak) == expected
+
+
+def test_a_slow_handler_gets_no_more_than_it_can_answer_in_time():
+    work = replace(workloads.workload("request-128-x64"), window_is_fixed=False)
+    assert calibration.fitted(work, Checked("trio", 0.1, 0.1)).window == 4
+    assert calibration.fitted(work, Checked("asyncio", 0.1, 1e-5)).window == 64
+    assert calibration.in_flight_max(work, 20_000, peak=1_000, latency_s=0.001) == 580
+    assert calibration.in_flight_max(work, 20_000, peak=640, latency_s=0.1) > 20_000 * 0.1

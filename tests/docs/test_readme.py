@@ -1,4 +1,4 @@
-"""The figures in README.md and docs/COSTS.md match their records."""
+"""The figures in README.md and docs/benchmarks/results.md match their records."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ import pytest
 from ztransport_bench.report import headline
 
 ROOT = Path(__file__).parents[2]
-README, COSTS = ROOT / "README.md", ROOT / "docs/COSTS.md"
+README, RESULTS = ROOT / "README.md", ROOT / "docs/benchmarks/results.md"
 
 
 @pytest.mark.slow
 def test_the_costs_are_what_their_record_says() -> None:
-    readme, page = (one.read_text(encoding="utf-8") for one in (README, COSTS))
+    readme, page = (one.read_text(encoding="utf-8") for one in (README, RESULTS))
     record = headline.named_record(readme, "costs")
     summary = headline.summary_of(ROOT / record)
     assert headline.costs(record, summary) in readme

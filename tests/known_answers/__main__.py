@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 
-from tests.known_answers import burning, reaching, refusing, waiting
+from tests.known_answers import burning, planted, reaching, refusing, waiting
 from tests.known_answers.findings import Experiment, Finding, Told
 from tests.support.findings import table
 from ztransport_bench.analysis import record
@@ -19,6 +19,7 @@ EXPERIMENTS: dict[str, Experiment] = {
     "stopped": waiting.stopped,
     "slowed": waiting.slowed,
     "burned": burning.burned,
+    "planted": planted.planted,
     "starved": refusing.starved,
     "mismatched": refusing.mismatched,
     "killed": refusing.killed,

@@ -46,7 +46,7 @@ def burned(tell: Told) -> list[Finding]:
     measured, with three blocks each.
     """
     os.environ[burner.VARIABLE] = "0"
-    with Session(COMPARED, {"broker"}, {}) as session:
+    with Session(COMPARED, {"broker"}) as session:
         rate = _calibrate(session, tell)
         windows = list(_windows(session, rate, tell))
     tell(f"judging {REPEATS} repeats")
@@ -98,7 +98,7 @@ def _calibrate(session: Session, tell: Told) -> float:
 
 def _windows(session: Session, rate: float, tell: Told) -> Iterator[Record]:
     begin = time.monotonic()
-    of_a_block = [Cell(variant.name, WORK.name, OPEN) for variant in COMPARED]
+    of_a_block = [Cell(variant.name, WORK.name, OPEN, rate) for variant in COMPARED]
     by_name = {variant.name: variant for variant in COMPARED}
     blocks = GENERATIONS * BLOCKS_PER_GENERATION
     for place in plan(of_a_block, blocks, SEED):

@@ -10,6 +10,7 @@ from pathlib import Path
 from statistics import median
 
 from tests.known_answers.findings import Finding, Told, cpu_us, measured, rate
+from ztransport_bench.analysis.validity import SATURATED_SHARE
 from ztransport_bench.host.generator import program
 from ztransport_bench.host.processes import Role, port_of
 from ztransport_bench.plan import variants, workloads
@@ -48,7 +49,7 @@ def generator(tell: Told) -> list[Finding]:
     open loop it has to keep a schedule of three times the suite's rate, and still not be what is
     measured.
     """
-    with Session([PLAIN], {"broker"}, {}) as session:
+    with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
         stack = session.stack(PLAIN)
         broker = Server(stack.entries["broker"], stack.pids["broker"])
@@ -86,7 +87,7 @@ def _closed_finding(rates: dict[str, list[float]]) -> Finding:
 
 
 def _open_finding(asked: Asked, found: list[Measured]) -> Finding:
-    faults = [runner.faults(asked, one) for one in found]
+    faults = [runner.faults(asked, one) + _saturated(one) for one in found]
     valid, reasons = faults.count([]), sorted({reason for one in faults for reason in one})
     busy = median(one.spent.generator_busy_share for one in found)
     shown = f"{valid} of {WINDOWS} windows valid at {median(map(rate, found)):,.0f} a second"
@@ -98,6 +99,10 @@ def _open_finding(asked: Asked, found: list[Measured]) -> Finding:
         valid >= VALID_MIN,
         figures,
     )
+
+
+def _saturated(one: Measured) -> list[str]:
+    return ["generator saturated"] if one.spent.generator_busy_share > SATURATED_SHARE else []
 
 
 @contextmanager
@@ -114,7 +119,7 @@ def gateway(tell: Told) -> list[Finding]:
     """Measure calls straight to the broker and through the gateway, in turns."""
     direct, through = MANY, workloads.workload("gateway-128-x64")
     findings = []
-    with Session([PLAIN, TLS], {"broker", "gateway"}, {}) as session:
+    with Session([PLAIN, TLS], {"broker", "gateway"}) as session:
         session.restart(0)
         for variant in (PLAIN, TLS):
             tell(f"the gateway, {variant.name}")
@@ -142,7 +147,7 @@ def _costs(session: Session, variant: Variant, works: list[Workload]) -> dict[st
 def publishing(tell: Told) -> list[Finding]:
     """Publish through the broker to one subscriber with TLS, as fast as it takes it."""
     work, found = workloads.workload("publish-128-to-1"), list[float]()
-    with Session([TLS], {"broker"}, {}) as session:
+    with Session([TLS], {"broker"}) as session:
         session.restart(0)
         for number in range(WINDOWS):
             tell(f"publishing: window {number + 1}/{WINDOWS}")

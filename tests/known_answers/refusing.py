@@ -15,7 +15,7 @@ from tests.known_answers.beside import HOG, beside
 from tests.known_answers.findings import Finding, Told, measured
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.host.processes import BenchError, scratch_folder
-from ztransport_bench.plan import options, tls_settings, variants, workloads
+from ztransport_bench.plan import options, variants, workloads
 from ztransport_bench.plan.tls_settings import Files
 from ztransport_bench.proxies import KINDS, Leg, Tool, found
 from ztransport_bench.run import runner
@@ -24,11 +24,12 @@ from ztransport_bench.run.session import Session
 
 __all__ = ["killed", "mismatched", "starved"]
 
-PLAIN, TLS = variants.VARIANTS["plain"], variants.VARIANTS["tls"]
+PLAIN = variants.VARIANTS["plain"]
 MANY = workloads.workload("request-128-x64")
 HOGS = 4
 WINDOW_S = 1.0
 OTHER_SUITE = "TLS_AES_256_GCM_SHA384"
+COMPARABLE = "called comparable"
 KILL_AFTER_S = 0.15
 SEED = 7
 
@@ -36,7 +37,7 @@ SEED = 7
 def starved(tell: Told) -> list[Finding]:
     """Let other programs run on the generator's core."""
     tell("the generator is starved")
-    with Session([PLAIN], {"broker"}, {}) as session:
+    with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
         peak = measured(session.measure(Asked(PLAIN, MANY, None, WINDOW_S, 0.1))).said
         rate = MANY.rate_share * peak["completed"] / peak["seconds"]
@@ -56,56 +57,30 @@ def _generator_bound(asked: Asked, one: Measured) -> str:
 
 
 def mismatched(tell: Told) -> list[Finding]:
-    """Negotiate another suite: generator and broker, and two proxies that do not tell."""
+    """Let nginx negotiate another suite, with the generator and with a second nginx."""
     tell("a cipher mismatch")
-    with (
-        mock.patch.object(tls_settings, "CIPHER_SUITE", OTHER_SUITE),
-        Session([TLS], {"broker"}, {}) as session,
-    ):
-        session.restart(0)
-        asked = _Other(TLS, MANY, None, 0.1, 0.0)
-        reasons = runner.faults(asked, measured(session.measure(asked)))
-    shown = next((reason for reason in reasons if reason.startswith("cipher")), "called valid")
-    findings = [
-        Finding("generator and broker negotiate AES-256", shown, "INVALID", "cipher" in shown)
+    if "nginx" not in found()[0]:
+        return []
+    said = {name: _refused(name) for name in ("proxy-tls:nginx", "proxy-mesh:nginx")}
+    return [
+        Finding(f"{name} is set to AES-256", text, "refused", text != COMPARABLE)
+        for name, text in said.items()
     ]
-    tools, missing = found()
-    if "nginx" in missing:
-        return findings
-    said = _refused_mesh(tools["nginx"])
-    what = "two nginx negotiate AES-256 between them"
-    return [*findings, Finding(what, said, "refused", OTHER_SUITE in said)]
 
 
-class _Other(Asked):
-    """A window in which the generator offers another suite than every variant must."""
-
-    def line(self, port: int, files: Files) -> dict[str, object]:
-        """The window as it is asked for."""
-        return {**Asked.line(self, port, files), "cipher_suites": [OTHER_SUITE]}
-
-
-def _refused_mesh(tool: Tool) -> str:
+def _refused(name: str) -> str:
     nginx = KINDS["nginx"]
 
     def configure(tool: Tool, legs: Sequence[Leg], files: Files) -> dict[str, str]:
-        texts = nginx.configure(tool, legs, files)
-        return {
-            name: text.replace(tls_settings.CIPHER_SUITE, OTHER_SUITE)
-            for name, text in texts.items()
-        }
+        return nginx.configure(tool, legs, dataclasses.replace(files, cipher_suite=OTHER_SUITE))
 
-    mesh = variants.VARIANTS["proxy-mesh:nginx"]
-    other = {**KINDS, "nginx": dataclasses.replace(nginx, configure=configure)}
-    with (
-        mock.patch.dict(KINDS, other),
-        Session([mesh], {"broker"}, {"nginx": tool}) as session,
-    ):
+    other = {"nginx": dataclasses.replace(nginx, configure=configure)}
+    with mock.patch.dict(KINDS, other), Session([variants.VARIANTS[name]], {"broker"}) as session:
         try:
-            session.restart(0)
+            session.begin(0)
         except BenchError as error:
             return str(error)
-    return "called comparable"
+    return COMPARABLE
 
 
 @dataclass(slots=True)

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import dataclasses
-import json
 import os
 import signal
 import statistics
 import threading
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from unittest import mock
 
 from tests.known_answers.beside import IDLER, beside
@@ -17,7 +15,7 @@ from tests.known_answers.findings import Finding, Told, measured, quantile_us
 from ztransport_bench.host import cpu
 from ztransport_bench.plan import variants, workloads
 from ztransport_bench.plan.tls_settings import Files
-from ztransport_bench.proxies import KINDS, Leg, Ports, Proxy, Tool
+from ztransport_bench.proxies import Leg, Ports, Proxy, relay
 from ztransport_bench.run.driver import Asked
 from ztransport_bench.run.session import Session
 
@@ -71,7 +69,7 @@ def stopped(tell: Told) -> list[Finding]:
     """
     tell("the server is stopped for 1.4 s in open loop")
     asked = Asked(PLAIN, PING, RATE, WINDOW_S, 0.2, seed=7, in_flight_max=FEW_IN_FLIGHT)
-    with Session([PLAIN], {"broker"}, {}) as session:
+    with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
         stop = Stop(session.stack(PLAIN).pids["broker"][0])
         with mock.patch.object(cpu, "read", stop.read):
@@ -114,7 +112,7 @@ def slowed(tell: Told) -> list[Finding]:
     The cores are kept from sleeping: where a host takes an idle core away, waking takes the longer
     the longer it slept, so that a delay would cost more than itself.
     """
-    with Session([PLAIN], {"broker"}, {}) as session:
+    with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
         stack, ports = session.stack(PLAIN), Ports()
         broker = stack.entries["broker"]
@@ -122,8 +120,8 @@ def slowed(tell: Told) -> list[Finding]:
         core = session.placement["server_proxy"]
         found: dict[int, list[float]] = {delay: [] for delay in legs}
         with (
-            _relay(0, legs[0], session.files, core),
-            _relay(DELAY_US, legs[DELAY_US], session.files, core),
+            _relay(0, legs[0], session.hosts.broker.files, core),
+            _relay(DELAY_US, legs[DELAY_US], session.hosts.broker.files, core),
             beside(IDLER, sorted(set(session.placement.values()))),
         ):
             for number in range(SLOWED_WINDOWS):
@@ -148,11 +146,4 @@ def slowed(tell: Told) -> list[Finding]:
 
 def _relay(delay_us: int, leg: Leg, files: Files, core: int) -> Proxy:
     """Our relay with a delay on the way to the broker."""
-    plain = KINDS["relay"]
-
-    def configure(tool: Tool, legs: Sequence[Leg], files: Files) -> dict[str, str]:
-        ((name, text),) = plain.configure(tool, legs, files).items()
-        return {name: json.dumps({**json.loads(text), "delay_us": delay_us})}
-
-    kind = dataclasses.replace(plain, configure=configure)
-    return Proxy(kind, plain.find(), [leg], files, core)
+    return Proxy(relay.delaying(delay_us / 1e6), relay.find(), [leg], files, core)

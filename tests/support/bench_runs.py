@@ -185,3 +185,51 @@ def write_run(
 
 def _latencies(source: random.Random, total_us: float, samples: int) -> list[int]:
     return [round(total_us * 1e4 * math.exp(source.gauss(0, 0.5))) for _ in range(samples)]
+
+
+SWEPT = {
+    "plain": 4.0,
+    "plain-twin-1": 4.0,
+    "tls": 5.0,
+    "mtls": 5.0,
+    "proxy-tls:nginx": 10.0,
+    "proxy-tls:haproxy": 8.0,
+}
+
+
+def swept(
+    path: Path,
+    costs: Mapping[str, float] = SWEPT,
+    *,
+    rates: Iterable[int] = (10_000, 20_000, 110_000),
+    blocks: int = 6,
+    asked: Iterable[int] = (),
+    **facts: object,
+) -> Path:
+    """A run with a sweep. `costs` are the server's µs; the latency in ns is cost × rate."""
+    begun = manifest(costs, WORKLOADS[1:], blocks=blocks) | facts
+    begun["scenario"] |= {"rates_asked": list(asked), "open_s": 1.0}
+    run, noise = RunDirectory.create(path, begun), random.Random(1)
+    for block in range(blocks):
+        for variant, base in costs.items():
+            for rate in (*rates, None):
+                cost = base * noise.uniform(0.99, 1.01)
+                count = rate or round(1e6 / cost)
+                one = window(
+                    variant,
+                    block,
+                    costs={"broker": cost},
+                    workload=WORKLOADS[1],
+                    load="open" if rate else "closed",
+                    count=count,
+                    latencies_ns=[round(base * count)] * 200,
+                )
+                run.append(
+                    one
+                    | {
+                        "rate_asked": rate,
+                        "seconds": max(1.0, count * cost / 1e6 * 1.05) if rate else 1.0,
+                    }
+                )
+    run.finish()
+    return path

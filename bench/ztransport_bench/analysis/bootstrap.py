@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -26,6 +26,7 @@ __all__ = [
     "level",
     "noise_floor",
     "ratio",
+    "unpaired_ratio",
     "verdict",
 ]
 
@@ -61,6 +62,19 @@ def ratio(over: Mapping[int, float], base: Mapping[int, float], seed: int) -> Es
     return _exponential(_median(logs, seed))
 
 
+def unpaired_ratio(over: Sequence[float], base: Sequence[float], seed: int) -> Estimate:
+    """The ratio of two medians from separate runs, whose blocks are resampled independently."""
+    median, blocks = float(np.median(over) / np.median(base)), min(len(over), len(base))
+    if blocks < BLOCKS_MIN:
+        return Estimate(median, min(over) / max(base), max(over) / min(base), blocks)
+    above, below = (
+        np.median(np.array(values)[_draws(seed + number, len(values))], axis=1)
+        for number, values in enumerate((over, base))
+    )
+    low, high = map(float, np.percentile(above / below, [LOW_PERCENT, HIGH_PERCENT]))
+    return Estimate(median, low, high, blocks)
+
+
 def level(values: Mapping[int, float], seed: int) -> Estimate | None:
     """The median of values by block; None where there is none."""
     if not values:
@@ -76,16 +90,19 @@ def noise_floor(twin: Estimate | None) -> float | None:
 
 
 def is_resolved(estimate: Estimate, floor: float | None) -> bool:
-    """Whether a ratio differs from 1: its interval excludes 1 and its median leaves the floor."""
-    if floor is None or estimate.blocks < BLOCKS_MIN:
+    """Whether a ratio differs from 1: its interval excludes 1 and its median leaves the floor.
+
+    A run without a control has no floor, and the interval decides alone.
+    """
+    if estimate.blocks < BLOCKS_MIN:
         return False
     excludes_one = estimate.low > 1 or estimate.high < 1
-    return excludes_one and max(estimate.median, 1 / estimate.median) > floor
+    return excludes_one and max(estimate.median, 1 / estimate.median) > (floor or 1.0)
 
 
 def verdict(estimate: Estimate, floor: float | None) -> str:
     """What may be said of a ratio, in words for a table."""
-    if estimate.blocks < BLOCKS_MIN or floor is None:
+    if estimate.blocks < BLOCKS_MIN:
         return TOO_FEW
     return RESOLVED if is_resolved(estimate, floor) else NOT_RESOLVED
 

@@ -27,7 +27,7 @@ class Runs(Mapping[str, Column]):
 
     `block`, `order`, `generation`, `variant`, `workload`, `load`, `valid`, `counts` (whether the
     summary uses the window), `rate_asked`, `count`, `sent`, `seconds`, `throughput` (messages/s),
-    `cpu_us` and `cpu_us_<role>` (per message), `response_p50_us` … `send_delay_p999_us`,
+    `cores`, `cpu_us` and `cpu_us_<role>` (per message), `response_p50_us` … `send_delay_p999_us`,
     `steal_share`, `generator_busy_share`. A number that is not known, as a percentile of too few
     samples, is NaN.
     """
@@ -71,8 +71,8 @@ def load(path: Path | str) -> Runs:
     """Read a run directory into columns. Raises BenchError with the remedy."""
     run = open_run(Path(path))
     summary = st.summarise(run)
-    scenes = {(scene.workload, scene.load): scene for scene in summary.scenes}
-    rows = [_row(one, scenes[one["workload"], one["load"]]) for one in run.windows]
+    scenes = {(scene.workload, scene.load, scene.rate): scene for scene in summary.scenes}
+    rows = [_row(one, scenes[st.scene_key(one)]) for one in run.windows]
     names = rows[0] if rows else dict.fromkeys(NAMES)
     return Runs(run, summary, {name: _column([row[name] for row in rows]) for name in names})
 
@@ -82,6 +82,7 @@ def _row(window: Record, scene: Scene) -> dict[str, object]:
     row["counts"] = scene.counts(window)
     row |= {name: _number(window[name]) for name in NUMBERS}
     row["throughput"] = window["count"] / window["seconds"] if window["seconds"] else np.nan
+    row["cores"] = st.cores(window)
     row["cpu_us"] = _number(st.value(window, st.CPU))
     row |= {f"cpu_us_{role}": _number(window["cpu_us"].get(role)) for role in st.ROLES}
     for kind in histograms.KINDS:

@@ -1,6 +1,6 @@
-"""Whether a run may be believed, decided here alone for exit codes, notes, tables and tests.
+"""Whether a run is a valid measurement, decided here alone for exit codes, notes, tables and tests.
 
-The block is the unit, as it is of every ratio: a window that was spoiled and measured again in its
+The block is the unit, as it is of every ratio: a window that was invalid and repeated in its
 block costs nothing, and one that has no window of plain beside it is worth nothing. Half of a row's
 blocks must count. On a busy machine a single one is an answer, which is then called rough.
 """
@@ -25,12 +25,12 @@ def counted(costs: Costs) -> str:
 
 
 def doubts(summary: Summary) -> list[str]:
-    """The rows that may not be believed, in a line for each scene that has any."""
+    """The rows with too few blocks, in a line for each scene that has any."""
     found = []
     for scene in summary.scenes:
         if thin := [costs for costs in scene.costs if costs.is_thin]:
             shown = ", ".join(f"{one.variant} ({counted(one)})" for one in thin)
-            found.append(f"{_name(scene)}: too thin to believe: {shown}.")
+            found.append(f"{_name(scene)}: too few valid blocks: {shown}.")
     return found
 
 
@@ -40,15 +40,15 @@ def fault(summary: Summary) -> str | None:
         return summary.cut
     if not summary.manifest["complete"]:
         command = summary.manifest["command"]
-        return f"the run is not finished: `{command}` goes on with it"
+        return f"the run is not finished: `{command}` resumes it"
     silent = [(scene, one) for scene in summary.scenes for one in scene.costs if not answers(one)]
     if not silent:
         return None
     (scene, first), others = silent[0], len(silent) - 1
-    more = f" and {others} more rows are as thin" if others else ""
+    more = f" and {others} more rows have as few" if others else ""
     return (
-        f"{first.variant}, {_name(scene)}: only {counted(first)}{more}; see the reasons above and "
-        "what `ztransport bench doctor` says of this machine, and measure again"
+        f"{first.variant}, {_name(scene)}: only {counted(first)}{more}; see the reasons with "
+        "--verbose and what `ztransport bench doctor` says, and measure again"
     )
 
 

@@ -6,7 +6,7 @@ import base64
 import functools
 import struct
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -20,6 +20,7 @@ __all__ = [
     "Histogram",
     "curve_us",
     "decoded",
+    "encoded",
     "merged",
     "percentile_us",
     "samples_min",
@@ -77,6 +78,17 @@ class Histogram:
         counts = np.zeros(SLOTS, np.int64)
         counts[slots[counted]] = steps[counted]
         return cls(counts)
+
+    def encode(self) -> bytes:
+        """Write HdrHistogram's V2 encoding, compressed."""
+        numbers, end = bytearray(), 0
+        for slot in map(int, np.flatnonzero(self._counts)):
+            numbers += _varint(end - slot) if slot > end else b""
+            numbers += _varint(int(self._counts[slot]))
+            end = slot + 1
+        header = HEADER.pack(COOKIE, len(numbers), 0, DIGITS, 1, VALUE_NS_MAX, 1.0)
+        body = zlib.compress(header + numbers)
+        return struct.pack(">II", COOKIE_COMPRESSED, len(body)) + body
 
     @property
     def count(self) -> int:
@@ -137,6 +149,14 @@ def _payload(data: bytes) -> bytes:
     return data[HEADER.size :]
 
 
+def _varint(number: int) -> bytes:
+    rest, found = 2 * number if number >= 0 else -2 * number - 1, bytearray()
+    while rest > 0x7F:
+        found.append(0x80 | rest & 0x7F)
+        rest >>= 7
+    return bytes([*found, rest])
+
+
 def _varints(data: bytes) -> Numbers:
     """Numbers of seven bits a byte, the lowest first, their sign in the lowest bit of all."""
     codes = np.frombuffer(data, np.uint8).astype(np.int64)
@@ -152,7 +172,7 @@ def _varints(data: bytes) -> Numbers:
     return (found >> 1) ^ -(found & 1)
 
 
-def decoded(window: dict[str, Any], kind: str) -> Histogram | None:
+def decoded(window: Mapping[str, Any], kind: str) -> Histogram | None:
     """A window's histogram of one kind (values in ns); None where it has none or an empty one.
 
     Raises BenchError when the record holds something that is no histogram.
@@ -168,6 +188,11 @@ def decoded(window: dict[str, Any], kind: str) -> Histogram | None:
             f"the {kind} histogram of {place} cannot be read ({error}): restore the record"
         ) from None
     return found if found.count else None
+
+
+def encoded(found: Histogram | None) -> str | None:
+    """A histogram as a record has it."""
+    return base64.b64encode(found.encode()).decode() if found else None
 
 
 def merged(found: Iterable[Histogram | None]) -> Histogram | None:

@@ -147,20 +147,22 @@ class RunDirectory:
     def _full(self, error: OSError) -> BenchError:
         return BenchError(
             f"{self.path}: {error.strerror}; {len(self.windows)} windows are kept and readable: "
-            "make room or rights for it and run the same command again to go on"
+            "free space or fix permissions, and run the same command again to resume"
         )
 
 
-def open_run(path: Path) -> Run:
-    """Read a run directory.
+def open_run(path: Path, *, windows: bool = True) -> Run:
+    """Read a run directory, or its manifest alone.
 
     Lines that cannot be read, as the last one of a run that was killed, are left out and told in
     `cut`. Raises BenchError, in one line with the remedy, where nothing can be read, and for a
     newer schema.
     """
-    manifest, lines = _manifest(path), _lines(path)
-    windows, faults = list[Record](), dict[int, str]()
+    manifest, lines = _manifest(path), _lines(path) if windows else []
+    kept, faults = list[Record](), dict[int, str]()
     for number, line in enumerate(lines, 1):
+        if not line.strip():
+            continue
         window = _parsed(line)
         if window is not None:
             _refuse_newer(f"{path / WINDOWS} line {number}", window)
@@ -168,17 +170,17 @@ def open_run(path: Path) -> Run:
         if window is None or fault:
             faults[number] = fault or NO_OBJECT
         else:
-            windows.append(window)
+            kept.append(window)
     if not faults:
-        return Run(path, manifest, windows)
+        return Run(path, manifest, kept)
     is_cut = faults == {len(lines): NO_OBJECT} and not lines[-1].endswith(b"\n")
-    told = _told(path / WINDOWS, faults, len(windows), is_cut)
-    return Run(path, {**manifest, "complete": False}, windows, told, tuple(faults))
+    told = _told(path / WINDOWS, faults, len(kept), is_cut)
+    return Run(path, {**manifest, "complete": False}, kept, told, tuple(faults))
 
 
 def write_whole(path: Path, text: str) -> None:
     """Write a file in one step: the old one stays until the new one is whole. Raises OSError."""
-    _write_whole(path, text.encode())
+    _write_whole(path, text.encode(errors="replace"))
 
 
 def _write_whole(path: Path, content: bytes) -> None:

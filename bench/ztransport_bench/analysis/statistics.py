@@ -12,14 +12,17 @@ made of all windows without errors and is called rough.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
+from statistics import median
 from typing import Any
 
 from ztransport_bench.analysis import bootstrap, histograms, validity
 from ztransport_bench.analysis.bootstrap import Estimate
 from ztransport_bench.analysis.record import Record, Run
+from ztransport_bench.host.placement import ON_CLIENT
 
 __all__ = [
     "CPU",
@@ -34,6 +37,7 @@ __all__ = [
     "PLAIN",
     "PROXIED",
     "PROXY_MESH",
+    "PROXY_MTLS",
     "PROXY_PLAIN",
     "PROXY_TLS",
     "ROLES",
@@ -47,12 +51,16 @@ __all__ = [
     "Costs",
     "Scene",
     "Summary",
+    "by_block",
+    "cores",
+    "scene_key",
     "summarise",
     "value",
 ]
 
 PLAIN, TWIN_1, TWIN_2, TLS, MTLS = "plain", "plain-twin-1", "plain-twin-2", "tls", "mtls"
 PROXY_PLAIN, PROXY_TLS, PROXY_MESH = "proxy-plain:", "proxy-tls:", "proxy-mesh:"
+PROXY_MTLS = "proxy-mtls:"
 ROLES = ("generator", "client_proxy", "server_proxy", "gateway", "broker")
 
 CPU, THROUGHPUT, P50, P99 = "cpu", "throughput", "p50", "p99"
@@ -61,6 +69,8 @@ METRICS = {"open": (CPU, P50, P99), "closed": (CPU, THROUGHPUT)}
 TOTAL, FLOOR, TWIN = "total", "noise floor", "second twin"
 HOP, CRYPTO, PROXIED, HEADLINE = "hop", "crypto", "proxied crypto", "headline"
 
+LAG_SHARE_MAX = 0.1
+"""A window that needs this much more time than it was given to finish its work is overloaded."""
 BLOCK_SHARE_MIN = 0.5
 """Of the blocks of a row; of twelve these are the six that an interval of 95 % needs."""
 
@@ -92,7 +102,8 @@ class Costs:
     per second; a percentile too few samples reach is None. `invalid` counts windows by kind of
     reason, of which a window may have several. Of the `blocks` it was measured in, `blocks_counted`
     have what its ratio needs: a window of it that counts and one of plain, where that was measured.
-    A `rough` row also uses the windows that the machine disturbed.
+    A `rough` row also uses the windows that the machine disturbed. `cores` are kept busy by all
+    roles together, `server_cores` by the roles beside the server.
     """
 
     variant: str
@@ -108,6 +119,11 @@ class Costs:
     throughput: Estimate | None
     response_us: dict[float, float | None]
     service_us: dict[float, float | None]
+    cores: float | None = None
+    server_cores: float | None = None
+    server_is_saturated: bool = False
+    generator_is_saturated: bool = False
+    is_overloaded: bool = False
 
     @property
     def is_thin(self) -> bool:
@@ -139,6 +155,17 @@ class Scene:
         """Whether the scene uses one of its windows."""
         return validity.counts(window, rough=self.rough)
 
+    def windows(self, run: Run, variant: str | None = None) -> list[Record]:
+        """Its windows in a run, or those of one variant that it uses."""
+        own = [
+            one for one in run.windows if scene_key(one) == (self.workload, self.load, self.rate)
+        ]
+        return [
+            one
+            for one in own
+            if variant is None or (one["variant"] == variant and self.counts(one))
+        ]
+
     def of(self, variant: str) -> Costs | None:
         """The costs of a variant, if it was measured."""
         return next((one for one in self.costs if one.variant == variant), None)
@@ -163,6 +190,7 @@ class Summary:
     windows: int
     invalid: int
     cut: str | None
+    disturbed: int = 0
 
     def as_json(self) -> dict[str, Any]:
         """The numbers, ready for JSON."""
@@ -171,12 +199,28 @@ class Summary:
 
 def summarise(run: Run) -> Summary:
     """Everything a report says. Raises BenchError when a histogram of the record is broken."""
-    keys = dict.fromkeys((one["workload"], one["load"]) for one in run.windows)
+    groups: dict[tuple[str, str, float | None], list[Record]] = {}
+    for one in run.windows:
+        groups.setdefault(scene_key(one), []).append(one)
     workloads = run.manifest["scenario"]["workloads"]
-    known = sorted(keys, key=lambda key: (_place(workloads, key[0]), key[1] != "open"))
-    scenes = [_scene(run, workload, load) for workload, load in known]
-    invalid = sum(not one["valid"] for one in run.windows)
-    return Summary(run.manifest, scenes, len(run.windows), invalid, run.cut)
+    known = sorted(
+        groups, key=lambda key: (_place(workloads, key[0]), key[1] != "open", key[2] or 0)
+    )
+    scenes = [_scene(run, groups[key]) for key in known]
+    invalid = sum(not validity.counts(one, rough=False) for one in run.windows)
+    disturbed = sum(map(validity.is_disturbed, run.windows))
+    return Summary(run.manifest, scenes, len(run.windows), invalid, run.cut, disturbed)
+
+
+def scene_key(window: Record) -> tuple[str, str, float | None]:
+    """What the windows of a scene have in common."""
+    return window["workload"], window["load"], window["rate_asked"]
+
+
+def cores(window: Record, roles: Sequence[str] = ROLES) -> float:
+    """The cores that some roles kept busy during a window."""
+    used_us: float = sum(window["cpu_us"].get(role) or 0.0 for role in roles) * window["count"]
+    return used_us / 1e6 / float(window["seconds"] or math.inf)
 
 
 def value(window: Record, metric: str) -> float | None:
@@ -189,9 +233,8 @@ def value(window: Record, metric: str) -> float | None:
     return histograms.percentile_us(histograms.decoded(window, "response"), share) or None
 
 
-def _scene(run: Run, workload: str, load: str) -> Scene:
+def _scene(run: Run, windows: Sequence[Record]) -> Scene:
     """A scene of its valid windows, or a rough one where that gives a thin row more blocks."""
-    windows = [one for one in run.windows if (one["workload"], one["load"]) == (workload, load)]
     sound = _made(run, windows, rough=False)
     if not any(costs.is_thin for costs in sound.costs):
         return sound
@@ -213,18 +256,19 @@ def _made(run: Run, windows: Sequence[Record], *, rough: bool) -> Scene:
     workload, load, seed = windows[0]["workload"], windows[0]["load"], run.manifest["seed"]
     comparisons, floors = list[Comparison](), dict[str, float | None]()
     for metric in METRICS[load]:
-        values = {name: _values(own, metric) for name, own in used.items()}
+        values = {name: by_block(own, metric) for name, own in used.items()}
         twin = bootstrap.ratio(values.get(TWIN_1, {}), values.get(PLAIN, {}), seed)
         floors[metric] = bootstrap.noise_floor(twin)
         comparisons += _comparisons(metric, values, floors[metric], seed)
-    rates = [one["rate_asked"] for one in windows if one["rate_asked"]]
     plain = used.get(PLAIN)
-    costs = [_costs(own, used[name], plain, rough, seed) for name, own in by_variant.items()]
+    costs = [
+        _costs(own, used[name], plain, rough, run.manifest) for name, own in by_variant.items()
+    ]
     title = run.manifest["scenario"].get("titles", {}).get(workload, workload)
-    return Scene(workload, title, load, max(rates, default=None), costs, floors, comparisons)
+    return Scene(workload, title, load, windows[0]["rate_asked"], costs, floors, comparisons)
 
 
-def _values(windows: Sequence[Record], metric: str) -> Values:
+def by_block(windows: Sequence[Record], metric: str) -> Values:
     """A metric by block; a block's repeats count as their mean."""
     found: dict[int, list[float]] = {}
     for one in windows:
@@ -254,6 +298,8 @@ def _pairs(variants: Sequence[str]) -> Iterator[tuple[str, str, str]]:
             pairs.append((HOP, name, PLAIN))
         elif name.startswith((PROXY_TLS, PROXY_MESH)):
             pairs += [(PROXIED, name, PROXY_PLAIN + proxy), (HEADLINE, name, TLS)]
+        elif name.startswith(PROXY_MTLS):
+            pairs += [(PROXIED, name, PROXY_PLAIN + proxy), (HEADLINE, name, MTLS)]
     return (pair for pair in pairs if pair[1] in variants and pair[2] in variants)
 
 
@@ -262,31 +308,67 @@ def _costs(
     used: Sequence[Record],
     plain: Sequence[Record] | None,
     rough: bool,
-    seed: int,
+    manifest: Record,
 ) -> Costs:
     """The costs of a variant from those of its windows that are used, and of plain's."""
-    invalid = [one for one in windows if not one["valid"]]
+    seed = manifest["seed"]
+    invalid = [one for one in windows if not validity.counts(one, rough=False)]
     reasons = Counter(
         kind
         for one in invalid
         for kind in dict.fromkeys(reason.partition(":")[0] for reason in one["reasons"])
     )
-    own = _values(used, CPU)
+    own = by_block(used, CPU)
     return Costs(
         variant=windows[0]["variant"],
         rough=rough,
         blocks=len({one["block"] for one in windows}),
-        blocks_counted=len(own if plain is None else own.keys() & _values(plain, CPU).keys()),
+        blocks_counted=len(own if plain is None else own.keys() & by_block(plain, CPU).keys()),
         valid=len(windows) - len(invalid),
         invalid_windows=len(invalid),
         invalid=dict(reasons),
         completed=sum(one["count"] for one in used),
         cpu_us=bootstrap.level(own, seed),
         role_cpu_us=_role_costs(used, seed),
-        throughput=bootstrap.level(_values(used, THROUGHPUT), seed),
+        throughput=bootstrap.level(by_block(used, THROUGHPUT), seed),
         response_us=_percentiles(used, "response"),
         service_us=_percentiles(used, "service"),
+        **(_utilisation(used, manifest) if used else {}),
     )
+
+
+def _utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
+    """How busy the cores were in the median window, and whether the offered rate was carried."""
+    beside_server = [role for role in ROLES if role not in ON_CLIENT]
+    total = median(map(cores, used))
+    server = median(one.get("server_busy_share") or cores(one, beside_server) for one in used)
+    client = median(one.get("client_busy_share") or cores(one, ON_CLIENT) for one in used)
+    shared = set(manifest["scenario"].get("placement", {}).values())
+    if len(shared) == 1 and not manifest.get("hosts"):
+        server = total
+    # A closed loop fills a core by design: there it matters which one is the bottleneck.
+    is_open = used[0]["load"] == "open"
+    return {
+        "cores": total,
+        "server_cores": median(cores(one, beside_server) for one in used),
+        "server_is_saturated": server >= validity.SATURATED_SHARE,
+        "generator_is_saturated": client >= validity.SATURATED_SHARE
+        and (is_open or client > server),
+        "is_overloaded": is_open and 2 * sum(_lags(one, manifest) for one in used) >= len(used),
+    }
+
+
+def _lags(window: Record, manifest: Record) -> bool:
+    """Whether an open-loop window gave up on messages, or ended long after its last one was due."""
+    if validity.OVERLOAD_ERRORS & window.get("errors", {}).keys():
+        return True
+    asked = window.get("seconds_asked") or manifest["scenario"].get("open_s")
+    asked = asked or window.get("sent", 0) / window["rate_asked"] or math.inf
+    if window["seconds"] <= (1 + LAG_SHARE_MAX) * asked:
+        return False
+    times = histograms.decoded(window, "service")
+    fastest_s = times.value_at(0) / 1e9 if times else 0.0
+    return bool(window["seconds"] - fastest_s > (1 + LAG_SHARE_MAX) * asked)
 
 
 def _role_costs(windows: Sequence[Record], seed: int) -> dict[str, float]:

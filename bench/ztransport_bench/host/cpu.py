@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from ztransport_bench.host import environment
 from ztransport_bench.host.placement import ON_CLIENT, ROLES
 
-__all__ = ["Reading", "Spent", "Ticks", "read", "spent", "ticks", "unmeasured"]
+__all__ = ["Reading", "Spent", "Ticks", "combined", "read", "spent", "ticks", "unmeasured"]
 
 STAT = Path("/proc/stat")
 TICK_S = 1 / os.sysconf("SC_CLK_TCK")
@@ -50,17 +50,27 @@ class Spent:
     foreign_share: float
     foreign_error: float = 0.0
     """What the share may be off by: many kernels count a whole tick for whoever runs at its end."""
+    parts: tuple[Spent, ...] = ()
+    """What each host spent, if this is their sum."""
 
     @property
     def generator_busy_share(self) -> float:
-        """The part of the time the generator was on a CPU."""
-        return (self.cpu_s["generator"] or 0.0) / self.seconds
+        """The part of the time that the busiest generator was on a CPU."""
+        return self._busy(["generator"])
+
+    @property
+    def client_busy_share(self) -> float:
+        """The part of the time that the busiest client core worked for the run."""
+        return self._busy(ON_CLIENT)
 
     @property
     def server_busy_share(self) -> float:
-        """The part of the time the server's core worked for the run."""
-        used = (self.cpu_s[role] or 0.0 for role in ROLES if role not in ON_CLIENT)
-        return sum(used) / self.seconds
+        """The part of the time that the busiest server core worked for the run."""
+        return self._busy([role for role in ROLES if role not in ON_CLIENT])
+
+    def _busy(self, roles: Collection[str]) -> float:
+        used = (sum(host.cpu_s[role] or 0.0 for role in roles) for host in self.parts or [self])
+        return max(used) / self.seconds
 
     def cpu_us_per(self, count: int) -> dict[str, float | None]:
         """CPU microseconds of each role for each of `count` messages, or for all if none."""
@@ -92,6 +102,20 @@ def spent(begin: Reading, end: Reading) -> Spent:
         steal_share=(end.ticks.stolen - begin.ticks.stolen) / passed,
         foreign_share=round(max(0.0, foreign), 4),
         foreign_error=TICK_ERRORS * 0.5 / passed**0.5,
+    )
+
+
+def combined(hosts: Sequence[Spent], seconds: float) -> Spent:
+    """What several hosts spent in a window of so many seconds; the most disturbed one counts."""
+    used = {role: [own for one in hosts if (own := one.cpu_s[role]) is not None] for role in ROLES}
+    worst = max(hosts, key=lambda one: one.foreign_share - one.foreign_error)
+    return Spent(
+        seconds=max(1e-9, seconds),
+        cpu_s={role: sum(own) if own else None for role, own in used.items()},
+        steal_share=max(one.steal_share for one in hosts),
+        foreign_share=worst.foreign_share,
+        foreign_error=worst.foreign_error,
+        parts=tuple(hosts),
     )
 
 

@@ -90,7 +90,7 @@ def _load() -> Iterator[Finding]:
             SPOILS,
             "load",
             f"other programs take {spent.foreign_share:.0%} of the cores",
-            "end them, or wait until they have ended",
+            "stop them, or wait until they have ended",
         )
     else:
         yield Finding(GOOD, "load", f"other programs take {spent.foreign_share:.0%} of the cores")
@@ -153,8 +153,7 @@ def _memory() -> Iterator[Finding]:
 
 
 def _limits() -> Iterator[Finding]:
-    quota = (machine.read(Path("/sys/fs/cgroup/cpu.max")) or "max").split()[0]
-    if quota != "max":
+    if machine.cpu_quota() is not None:
         yield Finding(
             SPOILS,
             "CPU quota",
@@ -194,7 +193,7 @@ def _build() -> Iterator[Finding]:
 def _proxies() -> Iterator[Finding]:
     tools, missing = proxies.found()
     for name, tool in tools.items():
-        yield Finding(GOOD, name, f"{tool.version} with {tool.tls_library}")
+        yield Finding(GOOD, name, f"{tool.described()['version']} with {tool.tls_library}")
     for name, reason in missing.items():
         yield Finding(WARNING, name, "its variants cannot be measured", reason)
 

@@ -9,7 +9,9 @@ input. A window is one JSON object on a line:
 - ``pattern``: ``request`` calls ``subject`` and wants its payload back; ``connect`` does so once on
   each of many new connections; ``publish`` sends to the topic ``subject`` of a broker, from
   ``publishers`` connections to ``subscribers`` ones, and counts deliveries.
-- ``payload_bytes`` of random bytes; ``connections``; ``warm_up_s`` and ``seconds``.
+- ``payload_bytes`` of random bytes or of ``payload_file``; ``any_reply``, if a reply may have
+  another length; ``connections``; ``warm_up_s`` and ``seconds``; ``gated``, to wait for a line of
+  input after ``begin``.
 - ``load``: ``{"mode": "closed"}`` keeps ``window`` operations in flight on each connection;
   ``{"mode": "open", "rate": …, "arrivals": "constant" or "poisson", "seed": …}`` has a time for
   each send before the window begins. ``in_flight_max`` and the credit of the receiver bound what

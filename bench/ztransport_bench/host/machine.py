@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import os
+import platform
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
 import psutil
 
 from ztransport_bench.host import interface
 
-__all__ = ["SYSCTLS", "described", "read"]
+__all__ = ["SYSCTLS", "cpu_quota", "described", "is_emulated", "read"]
 
 CPU = Path("/sys/devices/system/cpu")
+CGROUPS = Path("/sys/fs/cgroup")
 LOOPBACK = "lo"
 ULP = Path("/proc/sys/net/ipv4/tcp_available_ulp")
 SYSCTLS = (
@@ -51,9 +54,11 @@ Facts = dict[str, object]
 def described() -> Facts:
     """Processor, kernel settings, memory, limits of this process, and the interface used."""
     info = read(Path("/proc/cpuinfo")) or ""
+    flags = _field(info, "flags")  # only x86 has them
     return {
         "microcode": _field(info, "microcode"),
-        "is_virtual": "hypervisor" in (_field(info, "flags") or "").split(),
+        "is_virtual": None if flags is None else "hypervisor" in flags.split(),
+        "is_emulated": is_emulated(),
         "vendor": read(Path("/sys/class/dmi/id/sys_vendor")),
         "smt": read(CPU / "smt/control"),
         "cpus_usable": sorted(os.sched_getaffinity(0)),
@@ -72,6 +77,7 @@ def described() -> Facts:
         "sysctls": {name: read(Path("/proc/sys") / name.replace(".", "/")) for name in SYSCTLS},
         "memory_kb": psutil.virtual_memory().total >> 10,
         "swap_kb": psutil.swap_memory().total >> 10,
+        "cpu_quota": cpu_quota(),
         "cgroup_cpu_max": read(Path("/sys/fs/cgroup/cpu.max")),
         "cgroup_memory_max": read(Path("/sys/fs/cgroup/memory.max")),
         "ktls": "tls" in (read(ULP) or "").split(),
@@ -85,6 +91,35 @@ def read(path: Path) -> str | None:
         return path.read_text().strip()
     except OSError:
         return None
+
+
+def cpu_quota() -> float | None:
+    """The tightest CPU quota on this process in cores, of cgroup v1 or v2; None without one."""
+    quotas = []
+    for folder in _cgroups():
+        v1 = (read(folder / f"cpu.cfs_{name}_us") or "max" for name in ("quota", "period"))
+        quota, period = (read(folder / "cpu.max") or " ".join(v1)).split()
+        if quota.isdecimal():
+            quotas.append(round(int(quota) / int(period), 2))
+    return min(quotas, default=None)
+
+
+def _cgroups() -> Iterator[Path]:
+    """The folders of this process's CPU cgroup and of all its ancestors."""
+    for line in (read(Path("/proc/self/cgroup")) or "0::/").splitlines():
+        _, controllers, name = line.split(":", 2)
+        if not controllers or "cpu" in controllers.split(","):
+            own = Path(name.lstrip("/"))
+            yield from (CGROUPS / controllers / one for one in (own, *own.parents))
+
+
+def is_emulated() -> bool:
+    """Whether QEMU emulates the processor: the kernel's is another, or it has no implementer."""
+    kernel = read(Path("/proc/sys/kernel/arch")) or platform.machine()
+    if (read(CPU / "modalias") or "").startswith("cpu:type:x86"):
+        kernel = "x86_64"
+    implementer = _field(read(Path("/proc/cpuinfo")) or "", "CPU implementer")
+    return kernel != platform.machine() or implementer == "0x00"
 
 
 def _interface(name: str) -> Facts:

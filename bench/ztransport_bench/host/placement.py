@@ -13,6 +13,7 @@ __all__ = [
     "parsed_list",
     "placement",
     "siblings_of",
+    "spare_core",
     "two_cores",
 ]
 
@@ -31,6 +32,12 @@ def placement() -> Placement:
     """
     client, server = two_cores(sorted(os.sched_getaffinity(0)), siblings_of)
     return {role: client if role in ON_CLIENT else server for role in ROLES}
+
+
+def spare_core() -> int:
+    """A core that no role uses, or else the client's."""
+    roles = placement()
+    return max(os.sched_getaffinity(0) - set(roles.values()), default=roles["generator"])
 
 
 def two_cores(usable: list[int], siblings: Callable[[int], set[int]]) -> tuple[int, int]:

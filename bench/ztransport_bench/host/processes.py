@@ -6,6 +6,7 @@ order, and a killed run is cleaned up after by the reaper.
 
 from __future__ import annotations
 
+import atexit
 import errno
 import json
 import os
@@ -15,10 +16,10 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import cache
 from pathlib import Path
 from types import MappingProxyType
 from typing import IO, Any, Self, TextIO
@@ -30,17 +31,22 @@ from rich.text import Text
 from ztransport_bench.host import environment
 
 __all__ = [
+    "LOOPBACK",
     "BenchError",
+    "HandlerError",
     "InvalidMeasurement",
     "Program",
     "Progress",
     "Role",
+    "address",
     "needing_room",
     "port_of",
+    "reap",
     "scratch_folder",
     "tree_of",
 ]
 
+LOOPBACK = "127.0.0.1"
 ANSWER_S_MAX = 60.0
 END_S_MAX = 5.0
 LAST_LINES_MAX = 3
@@ -55,7 +61,11 @@ class BenchError(Exception):
 
 
 class InvalidMeasurement(BenchError):
-    """What was measured, or would be, cannot be believed; the text says why, in one line."""
+    """What was measured, or would be, is not valid; the text says why, in one line."""
+
+
+class HandlerError(BenchError):
+    """The user's handler failed; the text is one line, and then its traceback."""
 
 
 class Progress:
@@ -89,6 +99,10 @@ class Progress:
                 line.partition(": ")[0] if " left" in line else line, soft_wrap=True
             )
         self._stage = stage
+
+    def show(self, text: str) -> None:
+        """Print text that stays."""
+        self._console.print(text, soft_wrap=True, emoji=False)
 
 
 class Program:
@@ -274,9 +288,14 @@ def needing_room(folder: Path) -> Iterator[None]:
 
 def _roomless(error: OSError, place: str) -> str:
     return (
-        f"{error.filename or place}: {error.strerror}; make room or rights there, or name another "
-        "folder for certificates and sockets with TMPDIR"
+        f"{error.filename or place}: {error.strerror}; free space or fix permissions there, or "
+        "name another folder with TMPDIR"
     )
+
+
+def address(host: str, port: int) -> str:
+    """HOST:PORT, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def port_of(address: str) -> int:
@@ -303,16 +322,27 @@ def _is_ending(pid: int) -> bool:
     return bool(int(fields[FLAGS]) & PF_EXITING)
 
 
-@cache
-def _reaper() -> subprocess.Popen[str]:
-    command = [sys.executable, "-I", "-S", str(Path(__file__).with_name("reaper.py"))]
-    return subprocess.Popen(command, stdin=subprocess.PIPE, text=True, start_new_session=True)
+_reapers: list[subprocess.Popen[str]] = []
+_reaper_lock = threading.Lock()
 
 
 def _tell_reaper(line: str) -> None:
-    stdin = _given(_reaper().stdin)
-    stdin.write(line + "\n")
-    stdin.flush()
+    with _reaper_lock:
+        if not _reapers and line.startswith("+"):
+            command = [sys.executable, "-I", "-S", str(Path(__file__).with_name("reaper.py"))]
+            options: dict[str, Any] = {"text": True, "start_new_session": True}
+            _reapers.append(subprocess.Popen(command, stdin=subprocess.PIPE, **options))
+        for reaper in _reapers:
+            _given(reaper.stdin).write(line + "\n")
+            _given(reaper.stdin).flush()
+
+
+@atexit.register
+def reap() -> None:
+    """Kill whatever this process has started and not ended, and end the reaper."""
+    with _reaper_lock:
+        while _reapers:
+            _reapers.pop().communicate()
 
 
 @contextmanager

@@ -16,11 +16,12 @@ SHAPES: dict[str | None, str] = {
     "plain": "plaintext – proxy – plaintext",
     "tls": "TLS – proxy – plaintext",
     "mesh": "plaintext – proxy – TLS – proxy – plaintext",
+    "mtls": "plaintext – proxy – mutual TLS – proxy – plaintext",
 }
 DIRECT = {
     "plain": "plaintext to the broker",
-    "plain-twin-1": "plain once more, for the noise floor",
-    "plain-twin-2": "plain once more, to test the noise floor",
+    "plain-twin-1": "control: plaintext again, to measure the noise",
+    "plain-twin-2": "second control, to test the noise floor",
     "tls": "TLS in the process",
     "mtls": "mutual TLS in the process",
 }

@@ -14,6 +14,7 @@ from ztransport import certs
 
 __all__ = [
     "ALPN",
+    "CIPHERS",
     "CIPHER_SUITE",
     "GROUP",
     "NEGOTIATED",
@@ -22,11 +23,14 @@ __all__ = [
     "Files",
     "certificate",
     "issue",
+    "new_pems",
     "tls_config",
+    "write",
 ]
 
 VERSION = "TLSv1.3"
 CIPHER_SUITE = "TLS_AES_128_GCM_SHA256"
+CIPHERS = {"aes-gcm": CIPHER_SUITE, "chacha20": "TLS_CHACHA20_POLY1305_SHA256"}
 GROUP = "X25519"
 ALPN = "zt/1"
 NEGOTIATED = {"version": VERSION, "cipher_suite": CIPHER_SUITE, "group": GROUP}
@@ -47,28 +51,43 @@ class Files:
     trust_path: str
     bundle_path: str
     """Chain and key in one file, as HAProxy reads them."""
+    cipher_suite: str = CIPHER_SUITE
+
+
+def new_pems() -> dict[str, bytes]:
+    """Issue one ECDSA P-256 leaf from a new CA; return the PEMs in the order of `Files`."""
+    ca = certs.create_authority("ztransport bench")
+    leaf = ca.issue([SERVER_NAME, "127.0.0.1"])
+    return {
+        "chain": leaf.chain_pem,
+        "key": leaf.key_pem,
+        "trust": ca.certificate_pem,
+        "bundle": leaf.chain_pem + leaf.key_pem,
+    }
+
+
+def write(directory: Path, pems: dict[str, bytes], cipher_suite: str = CIPHER_SUITE) -> Files:
+    """Write the result of `new_pems` for this user alone. Raises OSError."""
+    paths = [directory / f"bench.{name}.pem" for name in pems]
+    for path, pem in zip(paths, pems.values(), strict=True):
+        path.touch(mode=0o600)
+        path.write_bytes(pem)
+    chain, key, trust, bundle = map(str, paths)
+    return Files(chain, key, trust, bundle, cipher_suite)
 
 
 def issue(directory: Path) -> Files:
-    """Issue one ECDSA P-256 leaf for the loopback names and write it. Raises OSError."""
-    authority = certs.create_authority("ztransport bench")
-    leaf = authority.issue([SERVER_NAME, "127.0.0.1"])
-    chain, key = leaf.write(directory, "bench")
-    trust = directory / "bench.trust.pem"
-    trust.write_bytes(authority.certificate_pem)
-    bundle = directory / "bench.bundle.pem"
-    bundle.touch(mode=0o600)
-    bundle.write_bytes(leaf.chain_pem + leaf.key_pem)
-    return Files(str(chain), str(key), str(trust), str(bundle))
+    """Issue a certificate and write it. Raises OSError."""
+    return write(directory, new_pems())
 
 
-def certificate(files: Files) -> dict[str, object]:
+def certificate(chain_pem: bytes) -> dict[str, object]:
     """What a server shows in the handshake, and how it signs there.
 
-    The run's authority has issued one leaf, so whoever is trusted has shown this one; and TLS 1.3
+    The run's CA has issued one leaf, so whoever is trusted has shown this one; and TLS 1.3
     lets a key on a curve sign in one way only (RFC 8446 section 4.2.3).
     """
-    chain = x509.load_pem_x509_certificates(Path(files.chain_path).read_bytes())
+    chain = x509.load_pem_x509_certificates(chain_pem)
     key = chain[0].public_key()
     assert isinstance(key, ec.EllipticCurvePublicKey)  # `issue` makes no others
     return {
@@ -89,6 +108,6 @@ def tls_config(secured: str, files: Files, *, listening: bool) -> zt.TLSConfig |
         private_key_path=files.key_path if has_own else None,
         trust=(files.trust_path,),
         client_auth="required" if listening and secured == "mtls" else "none",
-        cipher_suites=(CIPHER_SUITE,),
+        cipher_suites=(files.cipher_suite,),
         groups=(GROUP,),
     )

@@ -1,25 +1,28 @@
-"""The ways a message travels from the generator to the broker, as a factorial.
+"""The paths that a message can take from the load generator to the server.
 
-`plain`, `tls` and `mtls` are the broker's own doors; `plain` has two twins, which are the same once
-more in processes of their own. With each proxy in front of the plain door, `proxy-plain` is the hop
-without encryption, `proxy-tls` ends TLS at the proxy, and `proxy-mesh` is plaintext to a proxy on
-the client's host, TLS between two proxies, and plaintext to the broker. Where a gateway stands in
-front of the broker the variant is the way to the gateway; from there to the broker it is the door
-the variant has without its proxy.
+`plain`, `tls` and `mtls` go straight to the server. The twins of `plain` are controls: the same
+again in processes of their own. With a proxy in front of a plaintext server, `proxy-plain` is the
+hop without encryption and `proxy-tls` terminates TLS at the proxy. `proxy-mesh` has a second proxy
+on the client's host and TLS between the two; `proxy-mtls` is such a pair with mutual TLS.
+
+Every variant encrypts the same hop, the one between client and server. A gateway reaches its broker
+in plaintext in all of them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.proxies import KINDS, Leg, Ports
+from ztransport_bench.proxies import KINDS, Tool
 
-__all__ = ["MTLS", "PLAIN", "TLS", "TWINS", "VARIANTS", "Variant", "Way", "chosen", "way"]
+__all__ = ["AUTO", "MTLS", "PLAIN", "TLS", "TWINS", "VARIANTS", "Variant", "chosen", "resolved"]
 
 PLAIN, TLS, MTLS = "plain", "tls", "mtls"
 TWINS = ("plain-twin-1", "plain-twin-2")
+AUTO = "auto"
+PREFERRED = ("nginx", "haproxy", "envoy")
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,22 +48,18 @@ class Variant:
 
     @property
     def encrypts_between_proxies(self) -> bool:
-        """Whether there is a hop that neither the generator nor the broker can tell about."""
-        return self.shape == "mesh"
+        """Whether there is a proxy on either side."""
+        return self.shape in ("mesh", MTLS)
 
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether any hop is TLS."""
+        return self.dialled != PLAIN or self.encrypts_between_proxies
 
-@dataclass(frozen=True, slots=True)
-class Way:
-    """Ports from the generator to one entry: the legs of both proxies, and what is dialled first.
-
-    `heard` is a leg of the client's proxy that leads to nobody: whoever listens on its upstream
-    port can hear how that proxy dials.
-    """
-
-    port: int
-    server_legs: tuple[Leg, ...] = ()
-    client_legs: tuple[Leg, ...] = ()
-    heard: Leg | None = None
+    @property
+    def is_mutual(self) -> bool:
+        """Whether the client of its TLS hop presents a certificate."""
+        return MTLS in (self.dialled, self.shape)
 
 
 def _variants() -> list[Variant]:
@@ -77,7 +76,7 @@ VARIANTS = {variant.name: variant for variant in _variants()}
 
 
 def chosen(names: Sequence[str]) -> list[Variant]:
-    """The variants of these names, in their own order. Raises BenchError for a name unknown."""
+    """The variants of these names, in their own order. Raises BenchError for an unknown name."""
     for name in names:
         if name not in VARIANTS:
             known = ", ".join(VARIANTS)
@@ -85,13 +84,18 @@ def chosen(names: Sequence[str]) -> list[Variant]:
     return [variant for variant in VARIANTS.values() if variant.name in names]
 
 
-def way(variant: Variant, ports: Ports, upstream_port: int) -> Way:
-    """Plan the way to an entry that listens on `upstream_port`. Raises BenchError, see `Ports`."""
-    if variant.shape is None:
-        return Way(upstream_port)
-    server = Leg(ports.take(), upstream_port, accepts_tls=variant.shape != "plain")
-    if variant.shape != "mesh":
-        return Way(server.port, (server,))
-    client = Leg(ports.take(), server.port, dials_tls=True)
-    heard = Leg(ports.take(), ports.take(), dials_tls=True)
-    return Way(client.port, (server,), (client, heard), heard)
+def resolved(
+    names: Sequence[str], tools: Mapping[str, Tool], without: Collection[str] = ()
+) -> list[Variant]:
+    """The variants of these names, with a proxy for `auto` and none that `without` names.
+
+    `auto` never stands for a third party's repack. Raises BenchError.
+    """
+    usable = (name for name in PREFERRED if name in tools and not tools[name].is_repack)
+    proxy = next((name for name in usable if name not in without), "relay")
+    every = chosen([name.replace(f":{AUTO}", f":{proxy}") for name in names])
+    if unknown := set(without) - {*VARIANTS, *KINDS}:
+        raise BenchError(f"there is no {', '.join(sorted(unknown))} to leave out: see bench list")
+    if not (kept := [one for one in every if not {one.name, one.proxy} & {*without}]):
+        raise BenchError("no variant is left: leave out fewer")
+    return kept

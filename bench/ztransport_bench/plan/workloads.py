@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import tomllib
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from functools import cache
 from importlib import resources
 from typing import Any, Literal, TypeVar
 
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import variants
+from ztransport_bench.plan.handler import Handler
+from ztransport_bench.plan.tls_settings import CIPHER_SUITE
 
 __all__ = ["Entry", "Profile", "Workload", "load_profiles", "load_workloads", "profile", "workload"]
 
 Entry = Literal["broker", "gateway"]
 Table = Mapping[str, Any]
 T = TypeVar("T")
+SENDS_MIN = 5
+"""Messages that an open-loop window must expect, so that it is hardly ever empty."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,7 +37,17 @@ class Workload:
     subscribers: int = 0
     rate_share: float = 0.3
     via: Entry = "broker"
-    client_is_measured: bool = False
+    window_is_fixed: bool = True
+    """Whether `window` stays when the handler is too slow to answer that many in time."""
+    payload: bytes | None = field(default=None, repr=False)
+    """What is sent instead of random bytes."""
+    handler: Handler | None = None
+    """What the broker runs for each message, instead of an echo."""
+
+    @property
+    def in_flight(self) -> int:
+        """Messages that a closed loop keeps in flight, on all connections."""
+        return self.window * max(self.connections, self.publishers)
 
     @property
     def deliveries(self) -> int:
@@ -54,16 +68,38 @@ class Profile:
     blocks_per_generation: int
     spare_s: float = 60.0
     variants: tuple[str, ...] = tuple(variants.VARIANTS)
+    sweep: tuple[float, ...] = (1.0,)
+    throughput_only: tuple[str, ...] = ()
+    without: tuple[str, ...] = ()
+    """Variants and proxies to leave out."""
+    custom: Workload | None = None
+    """The user's workload, which `workloads` names."""
+    rates: tuple[float, ...] = ()
+    """Offered rates that the user chose, in messages per second."""
+    cipher_suite: str = CIPHER_SUITE
+    rtt_s: float = 0.0
+    """The emulated round-trip time."""
+    label: str | None = None
+
+    def work(self, name: str) -> Workload:
+        """One of its workloads."""
+        return self.custom if self.custom and self.custom.name == name else workload(name)
+
+    @property
+    def _open_cells(self) -> int:
+        steps = len(self.rates) if len(self.rates) > 1 else len(self.sweep)
+        return steps * sum(name not in self.throughput_only for name in self.workloads)
 
     @property
     def windows(self) -> int:
         """Windows of a whole run."""
-        return len(self.variants) * len(self.workloads) * 2 * self.blocks
+        return len(self.variants) * (self._open_cells + len(self.workloads)) * self.blocks
 
     @property
     def window_s(self) -> float:
         """Length of a window with its warm-up, on average."""
-        return (self.open_s + self.closed_s) / 2 + self.warm_up_s
+        opened, closed = self._open_cells, len(self.workloads)
+        return (opened * self.open_s + closed * self.closed_s) / (opened + closed) + self.warm_up_s
 
     @property
     def seconds_expected(self) -> float:
@@ -100,7 +136,7 @@ def profile(name: str) -> Profile:
 
 def parsed(kind: type[T], name: str, table: Table) -> T:
     """Make one of `kind` of a table. Raises ValueError for a member unknown or missing."""
-    known = {field.name for field in fields(kind)}  # type: ignore[arg-type]
+    known = {one.name for one in fields(kind)}  # type: ignore[arg-type]
     if unknown := set(table) - known:
         raise ValueError(f"{name}: there is no {', '.join(sorted(unknown))}")
     members = {"name": name, **table}

@@ -8,11 +8,12 @@ import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host import environment
+from ztransport_bench.host.processes import LOOPBACK, BenchError, address
 from ztransport_bench.plan.tls_settings import Files
 
 __all__ = [
@@ -20,15 +21,23 @@ __all__ = [
     "Leg",
     "Ports",
     "Tool",
+    "connections_max",
     "first_usable",
     "on_path",
     "packaged",
+    "quoted",
     "said_by",
     "scripted",
 ]
 
 SAY_S_MAX = 20.0
 PORT_TRIES_MAX = 100
+SYSTEM_FOLDERS = ("/usr/local/sbin", "/usr/sbin", "/sbin")
+"""Where distributions put servers; only root has them on PATH."""
+UNPACKED = environment.CHECKOUT / "target" / "proxies"
+"""Where `make bench` unpacks the proxies that the system lacks."""
+CONNECTIONS_MAX = 10_100
+SPARE_DESCRIPTORS = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,23 +50,40 @@ class Tool:
     tls_library: str
     module: str | None = None
     """A file that the program must load to relay, where that is not built in."""
+    is_repack: bool = False
+    """Whether it is a third party's build from PyPI."""
 
     def described(self) -> dict[str, str]:
-        """For the record; where it lies on this machine is nobody's business."""
-        return {"version": self.version, "build": self.build, "tls_library": self.tls_library}
+        """For the record, without its path."""
+        version = f"{self.version} (PyPI repack)" if self.is_repack else self.version
+        return {"version": version, "build": self.build, "tls_library": self.tls_library}
 
 
 @dataclass(frozen=True, slots=True)
 class Leg:
-    """One listening port of the loopback interface and the port it leads to.
+    """One listening port and the port it forwards to.
 
     `accepts_tls`: TLS ends here, with the run's certificate. `dials_tls`: TLS begins here.
+    `mutual`: the client's certificate is required, or presented.
     """
 
     port: int
     upstream_port: int
     accepts_tls: bool = False
     dials_tls: bool = False
+    mutual: bool = False
+    host: str = LOOPBACK
+    upstream_host: str = LOOPBACK
+
+    @property
+    def listen(self) -> str:
+        """Where it listens, as HOST:PORT."""
+        return address(self.host, self.port)
+
+    @property
+    def upstream(self) -> str:
+        """Where it forwards to, as HOST:PORT."""
+        return address(self.upstream_host, self.upstream_port)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,11 +133,12 @@ class Ports:
 
 
 def on_path(*names: str) -> Iterator[str]:
-    """Programs of these names on PATH, without the scripts of this interpreter's own packages.
+    """Programs of these names on PATH or in the usual places, but for Python packages' scripts.
 
     An activated environment has its scripts first on PATH, where they hide the system's programs.
     """
-    folders = dict.fromkeys(os.path.realpath(one) for one in os.get_exec_path() if one)
+    places = [*os.get_exec_path(), *SYSTEM_FOLDERS, str(UNPACKED / "bin")]
+    folders = dict.fromkeys(os.path.realpath(one) for one in places if one)
     folders.pop(os.path.realpath(Path(sys.executable).parent), None)
     for name in names:
         for folder in folders:
@@ -136,17 +163,33 @@ def packaged(package: str, inside: str) -> Iterator[str]:
 
 
 def first_usable(
-    name: str, paths: Iterator[str], examine: Callable[[str], Tool | str], remedy: str
+    name: str,
+    paths: Iterable[str],
+    examine: Callable[[str], Tool | str],
+    remedy: str,
+    repacks: Iterable[str] = (),
 ) -> Tool:
     """The first program that `examine` makes a tool of; its reasons else, as BenchError."""
     reasons = []
-    for path in paths:
-        found = examine(path)
-        if isinstance(found, Tool):
-            return found
-        reasons.append(f"{path} {found}")
+    for candidates in (paths, repacks):
+        for path in candidates:
+            found = examine(path)
+            if isinstance(found, Tool):
+                return replace(found, is_repack=candidates is repacks)
+            reasons.append(f"{path} {found}")
     why = "; ".join(reasons) or f"no {name} on PATH"
     raise BenchError(f"no usable {name} ({why}): {remedy}, or leave it out: --without {name}")
+
+
+def connections_max() -> int:
+    """Connections that a proxy can carry with the descriptors that it may have; each takes two."""
+    _, hard = environment.descriptors()
+    return min(CONNECTIONS_MAX, (hard - SPARE_DESCRIPTORS) // 2)
+
+
+def quoted(path: str, special: str = "") -> str:
+    """A path in double quotes for a configuration file, with `special` characters escaped too."""
+    return '"' + "".join(f"\\{c}" if c in f'"\\{special}' else c for c in path) + '"'
 
 
 def said_by(path: str, option: str) -> str:

@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
 from importlib import metadata
 from pathlib import Path
 
 from ztransport_bench.host import generator
 from ztransport_bench.host.environment import tls_library
-from ztransport_bench.plan.tls_settings import CIPHER_SUITE, GROUP, Files
+from ztransport_bench.plan.tls_settings import GROUP, SERVER_NAME, Files
 from ztransport_bench.proxies.model import Kind, Leg, Tool
 
-__all__ = ["RELAY"]
+__all__ = ["RELAY", "delaying"]
 
 
 def find() -> Tool:
@@ -25,23 +27,28 @@ def find() -> Tool:
     return Tool(generator.program(), version, "Rust, one thread, epoll", tls_library())
 
 
-def configure(_: Tool, legs: Sequence[Leg], files: Files) -> dict[str, str]:
+def configure(_: Tool, legs: Sequence[Leg], files: Files, delay_s: float = 0) -> dict[str, str]:
     """The one configuration file."""
-    ends = {
+    settings = {"legs": [_leg(leg, files) for leg in legs], "delay_us": round(delay_s * 1e6)}
+    return {"relay.json": json.dumps(settings)}
+
+
+def _leg(leg: Leg, files: Files) -> dict[str, object]:
+    tls = {
         "chain": files.chain_path,
         "key": files.key_path,
-        "cipher_suites": [CIPHER_SUITE],
+        "trust": files.trust_path,
+        "server_name": SERVER_NAME,
+        "require_client_certificate": leg.mutual,
+        "cipher_suites": [files.cipher_suite],
         "groups": [GROUP],
     }
-    asked = [
-        {
-            "port": leg.port,
-            "upstream_port": leg.upstream_port,
-            "tls": ends if leg.accepts_tls else None,
-        }
-        for leg in legs
-    ]
-    return {"relay.json": json.dumps({"legs": asked})}
+    return {
+        "listen": leg.listen,
+        "upstream": leg.upstream,
+        "tls": tls if leg.accepts_tls else None,
+        "upstream_tls": tls if leg.dials_tls else None,
+    }
 
 
 def command(tool: Tool, folder: Path) -> list[str]:
@@ -49,4 +56,9 @@ def command(tool: Tool, folder: Path) -> list[str]:
     return [tool.path, "relay", str(folder / "relay.json")]
 
 
-RELAY = Kind("relay", find, configure, command, ("plain", "tls"))
+RELAY = Kind("relay", find, configure, command, ("plain", "tls", "mtls"))
+
+
+def delaying(seconds: float) -> Kind:
+    """The relay as a network that adds so many seconds to each round trip."""
+    return replace(RELAY, configure=partial(configure, delay_s=seconds))

@@ -62,12 +62,12 @@ class Proxy:
 
     def _is_ready(self) -> bool:
         enough = len(self.program.pids) >= self.kind.processes_min
-        return enough and all(_connects(leg.port) for leg in self._legs)
+        return enough and all(_connects(leg) for leg in self._legs)
 
 
-def _connects(port: int) -> bool:
+def _connects(leg: Leg) -> bool:
     try:
-        socket.create_connection(("127.0.0.1", port), timeout=1).close()
+        socket.create_connection((leg.host, leg.port), timeout=1).close()
     except OSError:
         return False
     return True

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from ztransport_bench.plan.tls_settings import CIPHER_SUITE, GROUP, VERSION, Files
+from ztransport_bench.plan.tls_settings import GROUP, VERSION, Files
 from ztransport_bench.proxies.model import Kind, Leg, Tool, first_usable, on_path, said_by
 
 __all__ = ["STUNNEL"]
@@ -22,8 +22,8 @@ socket = r:TCP_NODELAY=1
 {services}"""
 SERVICE = """\
 [leg{port}]
-accept = 127.0.0.1:{port}
-connect = 127.0.0.1:{upstream}
+accept = {host}:{port}
+connect = {upstream_host}:{upstream}
 cert = {chain}
 key = {key}
 sslVersion = {version}
@@ -57,12 +57,14 @@ def configure(_: Tool, legs: Sequence[Leg], files: Files) -> dict[str, str]:
     """The one configuration file; every leg ends TLS."""
     services = "".join(
         SERVICE.format(
+            host=leg.host,
             port=leg.port,
+            upstream_host=leg.upstream_host,
             upstream=leg.upstream_port,
             chain=files.chain_path,
             key=files.key_path,
             version=VERSION,
-            suite=CIPHER_SUITE,
+            suite=files.cipher_suite,
             group=GROUP,
         )
         for leg in legs

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from io import StringIO
-from typing import NamedTuple
 
 from rich import box
 from rich.console import Console
 from rich.table import Table
 
+from ztransport.cli._terminal import printable
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.bootstrap import Estimate
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
-from ztransport_bench.report import verdict
+from ztransport_bench.report import verdict, words
+from ztransport_bench.report.words import Grid
 
 __all__ = [
     "Grid",
     "cost_grid",
+    "details",
     "estimate",
     "grid_text",
     "key_grids",
@@ -42,22 +44,19 @@ NONE = "–"
 WIDTH_MAX = 10_000  # no cell is cut off
 
 
-class Grid(NamedTuple):
-    """A table before it is text or HTML."""
-
-    headers: list[str]
-    rows: list[list[str]]
-
-
 def tables(summary: Summary) -> str:
-    """The verdict, what to know before believing it, and two tables for each scene."""
-    parts = [verdict.sentence(summary), verdict.MEASURED_AS]
-    parts += [f"Note: {line}" for line in verdict.caveats(summary)]
+    """The result in words, and then every table."""
+    return f"{verdict.sentence(summary)}\n{details(summary)}"
+
+
+def details(summary: Summary) -> str:
+    """What qualifies the result, the key ratios, and two tables for each scene."""
+    parts = [verdict.MEASURED_AS, *(f"Note: {line}" for line in verdict.caveats(summary))]
     for grid in key_grids(summary):
         parts += ["", grid_text(grid)]
     for scene in summary.scenes:
         noises = ", ".join(f"{metric} {verdict.noise(scene, metric)}" for metric in scene.floors)
-        title = verdict.marked(verdict.title(scene), scene)
+        title = printable(verdict.marked(verdict.title(scene), scene))
         parts += ["", f"{title}  (noise: {noises})", grid_text(cost_grid(scene))]
         parts += [f"invalid, {line}" for line in reasons(scene)]
         if (apart := part_grid(scene)).rows:
@@ -152,7 +151,7 @@ def table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     for number, header in enumerate(headers):
         grid.add_column(header, justify="right" if number else "left", no_wrap=True)
     for row in rows:
-        grid.add_row(*row)
+        grid.add_row(*map(printable, row))
     text = StringIO()
     # Where a notebook runs, too, the table is to be returned and not shown.
     paper = Console(
@@ -199,7 +198,7 @@ def _columns(scene: Scene) -> list[Column]:
     columns.append(_ratio_column(scene, st.CPU))
     if scene.load == "open":
         columns += map(_percentile_column, PERCENTILE_TITLES)
-    return [*columns, ("blocks", _blocks)]
+    return [*columns, ("cores", _cores), ("blocks", _blocks)]
 
 
 def _role_column(role: str) -> Column:
@@ -216,6 +215,10 @@ def _percentile_column(share: float) -> Column:
 
 def _throughput(costs: Costs) -> str:
     return quantity(costs.throughput.median if costs.throughput else None)
+
+
+def _cores(costs: Costs) -> str:
+    return ", ".join([_figure(costs.cores, 2), *(words.MARKS[one] for one in words.marks(costs))])
 
 
 def _blocks(costs: Costs) -> str:

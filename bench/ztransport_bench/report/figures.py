@@ -6,6 +6,7 @@ alone.
 
 from __future__ import annotations
 
+import html
 import io
 import re
 from collections.abc import Iterator, Sequence
@@ -15,7 +16,7 @@ from typing import Any
 import matplotlib as mpl
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
-from matplotlib.ticker import FixedLocator, FuncFormatter, NullLocator
+from matplotlib.ticker import FixedLocator, FuncFormatter, NullFormatter, NullLocator
 
 from ztransport_bench.analysis import histograms
 from ztransport_bench.analysis import statistics as st
@@ -44,6 +45,7 @@ MARKERS = {
     st.PROXY_PLAIN: "o",
     st.PROXY_TLS: "^",
     st.PROXY_MESH: "s",
+    st.PROXY_MTLS: "P",
     st.TWIN_1: "v",
     st.TWIN_2: "<",
 }
@@ -66,6 +68,7 @@ STYLE: dict[Any, Any] = {
     "axes.titlelocation": "left",
     "hatch.linewidth": 0.6,
     "svg.fonttype": "none",
+    "text.parse_math": False,
 }
 
 
@@ -128,6 +131,7 @@ def latencies(run: Run, scene: Scene) -> Figure:
         panel.xaxis.set_minor_locator(NullLocator())
         panel.xaxis.set_major_formatter(FuncFormatter(lambda x, _: CURVE_TICKS.get(x, "")))
         panel.yaxis.set_major_formatter(FuncFormatter(lambda y, _: f"{y:g}"))
+        panel.yaxis.set_minor_formatter(NullFormatter())
         panel.grid(visible=True, which="major", color="#e5e5e5")
         panel.set_title(f"Latency: {verdict.title(scene)}")
         _legend(figure, panel)
@@ -166,7 +170,7 @@ def svg(figure: Figure, name: str, described: str) -> str:
     drawn = text.getvalue()
     drawn = re.sub(r"<metadata>.*?</metadata>", "", drawn[drawn.index("<svg") :], flags=re.DOTALL)
     drawn = re.sub(r'(\bid="|href="#|url\(#)', rf"\g<1>{name}-", drawn)
-    return drawn.replace("<svg ", f'<svg role="img" aria-label="{described}" ', 1)
+    return drawn.replace("<svg ", f'<svg role="img" aria-label="{html.escape(described)}" ', 1)
 
 
 def _legend(figure: Figure, panel: Axes) -> None:
@@ -183,7 +187,7 @@ def _draw_ratios(panel: Axes, scene: Scene, names: Sequence[str]) -> None:
     for one in compared:
         place = names.index(one.over)
         middle, low, high = one.ratio.median, one.ratio.low, one.ratio.high
-        face = _colour(one.over) if one.is_resolved else "white"
+        face = colour(one.over) if one.is_resolved else "white"
         panel.plot([low, high], [place, place], color=INK, linewidth=1.2)
         panel.plot(middle, place, "o", markerfacecolor=face, markeredgecolor=INK, markersize=5)
         _beside(panel, f"{middle:.2f}", high, place)
@@ -249,7 +253,7 @@ def _parts(scene: Scene) -> Iterator[tuple[str, dict[str, float]]]:
         hop = cost.get(st.PROXY_PLAIN + name)
         if variant in (st.TLS, st.MTLS):
             yield variant, {"plaintext": plain, "crypto": max(0.0, own - plain)}
-        elif variant.startswith((st.PROXY_TLS, st.PROXY_MESH)) and hop is not None:
+        elif variant.startswith((st.PROXY_TLS, st.PROXY_MESH, st.PROXY_MTLS)) and hop is not None:
             proxied = {"hop": max(0.0, hop - plain), "proxied crypto": max(0.0, own - hop)}
             yield variant, {"plaintext": plain, **proxied}
 
@@ -257,7 +261,7 @@ def _parts(scene: Scene) -> Iterator[tuple[str, dict[str, float]]]:
 def _draw_curves(panel: Axes, run: Run, scene: Scene, costs: Costs) -> None:
     every = (one for one in _ordered(run, scene) if one["variant"] == costs.variant)
     windows = [one for one in every if scene.counts(one)]
-    marker = _marker(costs.variant)
+    shape = marker(costs.variant)
     for kind, line in (("response", "-"), ("service", ":")):
         found = histograms.merged(histograms.decoded(one, kind) for one in windows)
         if found is None:
@@ -268,9 +272,9 @@ def _draw_curves(panel: Axes, run: Run, scene: Scene, costs: Costs) -> None:
             odds,
             values,
             line,
-            color=_colour(costs.variant),
+            color=colour(costs.variant),
             label=label,
-            marker=marker if kind == "response" else None,
+            marker=shape if kind == "response" else None,
             markevery=histograms.CURVE_POINTS_PER_DECADE // 2,
             markersize=4,
             linewidth=1.3,
@@ -281,7 +285,7 @@ def _draw_dots(
     panel: Axes, scene: Scene, variant: str, places: dict[int, int], ordered: Sequence[Record]
 ) -> None:
     own = [one for one in ordered if one["variant"] == variant]
-    for used, face, edge in ((True, _colour(variant), "none"), (False, "none", "red")):
+    for used, face, edge in ((True, colour(variant), "none"), (False, "none", "red")):
         shown = {
             places[id(one)]: cost
             for one in own
@@ -294,22 +298,22 @@ def _draw_dots(
                 s=20,
                 c=face,
                 edgecolors=edge,
-                marker=_marker(variant) or "D",
+                marker=marker(variant) or "D",
                 label=variant if used else f"{variant}, invalid",
             )
 
 
 def _ordered(run: Run, scene: Scene) -> list[Record]:
-    key = (scene.workload, scene.load)
-    found = [one for one in run.windows if (one["workload"], one["load"]) == key]
-    return sorted(found, key=lambda one: (one["block"], one["order"]))
+    return sorted(scene.windows(run), key=lambda one: (one["block"], one["order"]))
 
 
-def _colour(variant: str) -> str:
+def colour(variant: str) -> str:
+    """The colour of a variant."""
     return WAY_COLOURS.get(variant) or PROXY_COLOURS.get(variant.partition(":")[2], PURPLE)
 
 
-def _marker(variant: str) -> str | None:
+def marker(variant: str) -> str | None:
+    """The marker of a variant, if it has one."""
     return next((own for start, own in MARKERS.items() if variant.startswith(start)), None)
 
 

@@ -1,15 +1,12 @@
-"""`python -m ztransport_bench.headline RECORD`: write what a record says into the documentation.
+"""`ztransport bench update-docs RECORD`: write a record's figures into the documentation.
 
-Of a run of `ztransport bench run` that is the short table of costs in README.md, and the long
-tables and the figure of docs/COSTS.md. Of a record of the contenders it is the README's table of
-speeds. What stands between two marks is written by this and by nobody's hand; a test compares it
-with the record that is named there.
+A run goes into README.md and docs/benchmarks/results.md, and a record of the contenders into the
+README's table of speeds. A test compares what stands between two marks with the record named there.
 """
 
 from __future__ import annotations
 
 import argparse
-import dataclasses
 import re
 import statistics as numbers
 import sys
@@ -19,26 +16,15 @@ from pathlib import Path
 from ztransport_bench import report
 from ztransport_bench.analysis import record as records
 from ztransport_bench.analysis import statistics
-from ztransport_bench.analysis.record import Record, open_run
-from ztransport_bench.analysis.statistics import CPU, PLAIN, TLS, Comparison, Summary
+from ztransport_bench.analysis.record import open_run
+from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.contenders import figure as contenders
 from ztransport_bench.contenders.protocol import BULK_64K, CALLS, ONEWAY
-from ztransport_bench.report import figures, verdict
+from ztransport_bench.report import answer, conditions, words
 
 __all__ = ["costs", "main", "named_record", "section", "speeds", "summary_of"]
 
-README, PAGE = Path("README.md"), Path("docs/COSTS.md")
-FIGURE = records.KEPT / "cost-ratios.svg"
-ALT = "CPU per message over plaintext, with intervals and the noise band"
-WRITER = "python -m ztransport_bench.headline"
-
-WORKLOADS = {
-    "request-128-x64": "request and answer, 128 bytes",
-    "publish-128-to-1": "one-way message, 128 bytes",
-    "publish-64k-to-1": "one-way message, 64 KiB",
-    "connect-128": "new connection",
-}
-"""What the README tells the costs of."""
+README, PAGE = Path("README.md"), Path("docs/benchmarks/results.md")
 
 CONTENDERS = {
     "asyncio": "asyncio",
@@ -55,48 +41,43 @@ def summary_of(record: Path) -> Summary:
 
 
 def section(record: Path, summary: Summary) -> str:
-    """The section of docs/COSTS.md as it has to be, marks included."""
+    """The section of docs/benchmarks/results.md, marks included."""
+    sweep, manifest = answer.main_sweep(summary), summary.manifest
+    headers = ["p50, p99, cores at", *(f"{scene.rate:,.0f}/s" for scene in sweep.rates)]
+    rows = [
+        [words.way(one), *(_at_rate(scene.of(one)) for scene in sweep.rates)]
+        for one in sweep.variants
+    ]
+    tools = (f"{one['version']} with {one['tls_library']}" for one in manifest["programs"].values())
     lines = [
-        f"**{verdict.sentence(summary)}**",
+        *("```text", str(answer.of(summary)), "```", ""),
+        *(report.table(headers, rows), ""),
+        "; ".join(f"`{mark}` {meaning}" for mark, meaning in words.MARKS.items()) + ".",
         "",
-        verdict.MEASURED_AS,
-        *verdict.caveats(summary),
-        *(line for grid in report.key_grids(summary) for line in ("", report.grid_text(grid))),
-        "",
-        "Ratios have their 95 % intervals. The noise is what two equal plaintext servers seem to "
-        "differ by: a smaller difference is not resolved. " + _versions(summary.manifest),
-        "",
-        f"![{ALT}](../{FIGURE})",
-        "",
-        (
-            f"`{summary.manifest['command']}` measured it, `{WRITER} {record}` wrote this section "
-            f"and its figure; `ztransport bench report {record}` shows all the rest."
-        ),
+        f"{_origin(summary)} The proxy is {', '.join(tools)}.",
+        f"`ztransport bench report {record} --verbose` prints every table.",
     ]
     return _marked("headline", record, lines)
 
 
-def costs(record: Path, summary: Summary) -> str:
-    """The README's table of costs, marks included."""
-    found = {
-        (scene.workload, scene.load): scene.between(TLS, PLAIN, CPU) for scene in summary.scenes
-    }
-    rows = [
-        [title, *(_more(found.get((workload, load))) for load in ("open", "closed"))]
-        for workload, title in WORKLOADS.items()
-    ]
-    headers = ["CPU time with TLS, beside plaintext", "at part load", "at full load"]
-    return _marked("costs", record, [report.table(headers, rows)])
-
-
-def _more(one: Comparison | None) -> str:
-    """How much more encryption takes: "+9 %", "3.8 times", or that it is not measurable."""
+def _at_rate(one: statistics.Costs | None) -> str:
     if one is None:
         return report.NONE
-    if not one.is_resolved:
-        return "not measurable"
-    ratio = one.ratio.median
-    return f"{ratio:.1f} times" if ratio >= verdict.TIMES_FROM else f"{ratio - 1:+.0%}"
+    p50, p99 = (words.duration(one.response_us[share]) for share in (0.5, 0.99))
+    return f"{p50}, {p99}, {one.cores:.2f} {words.marks(one)}".strip()
+
+
+def costs(record: Path, summary: Summary) -> str:
+    """The README's result, marks included."""
+    found = answer.of(summary)
+    lines = ["```text", found.table_text(), "```", "", " ".join(found.sentences), ""]
+    return _marked("costs", record, [*lines, f"{found.conditions} {_origin(summary)}"])
+
+
+def _origin(summary: Summary) -> str:
+    manifest = summary.manifest
+    commit = str(manifest["environment"].get("commit"))[:7]
+    return f"Measured with `{conditions.command(manifest)}` at commit {commit}."
 
 
 def speeds(record: Path) -> str:
@@ -115,14 +96,6 @@ def _marked(name: str, record: Path, lines: list[str]) -> str:
     return "\n".join([f"<!-- {name}: {record} -->", *lines, f"<!-- end of {name} -->"])
 
 
-def _versions(manifest: Record) -> str:
-    """Whose figures they are: the proxies with their TLS libraries, the processor and the day."""
-    tools = manifest["programs"].values()
-    told = [f"{one['version']} ({one['tls_library']})" for one in tools]
-    where = f"{manifest['environment']['cpu_model']}, {manifest['begun_at'][:10]}"
-    return f"Measured with {', '.join(told)} on {where}."
-
-
 def named_record(text: str, name: str) -> Path:
     """The record whose section of this name stands in a text. Raises SystemExit without one."""
     found = re.search(rf"<!-- {name}: (\S+) -->", text)
@@ -139,25 +112,19 @@ def _write(page: Path, name: str, written: str) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Write what a record says into the pages, and the figure beside the records."""
-    parser = argparse.ArgumentParser(WRITER, description=__doc__)
+    """Write what a record says into the pages."""
+    parser = argparse.ArgumentParser("ztransport bench update-docs", description=__doc__)
     parser.add_argument("record", type=Path, help="a run's folder, or a file of the contenders")
     record = parser.parse_args(arguments).record
     if record.suffix == ".json":
         _write(README, "speeds", speeds(record))
     else:
         summary = summary_of(record)
+        if conditions.is_emulated(summary.manifest):
+            raise SystemExit(f"{record} is of an emulated processor: measure on real hardware")
         _write(README, "costs", costs(record, summary))
         _write(PAGE, "headline", section(record, summary))
-        _draw(summary)
-    sys.stdout.write(f"the pages tell {record}\n")
-
-
-def _draw(summary: Summary) -> None:
-    opened = verdict.main_scene(summary)
-    alone = dataclasses.replace(summary, scenes=[opened] if opened else [])
-    drawn = figures.svg(figures.ratios(alone), "headline", ALT)
-    FIGURE.write_text(drawn, encoding="utf-8")
+    sys.stdout.write(f"the pages show {record}\n")
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ The machine's speed drifts, so only what ran in one block is compared; the block
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
@@ -17,7 +17,7 @@ __all__ = ["CLOSED", "OPEN", "Cell", "Place", "cells", "plan", "schedule_seed"]
 Load = Literal["open", "closed"]
 OPEN: Load = "open"
 CLOSED: Load = "closed"
-SEED_BITS = 53  # what any reader of JSON keeps exactly
+SEED_BITS = 52  # what any reader of JSON keeps exactly, with a generator's number added
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +27,7 @@ class Cell:
     variant: str
     workload: str
     load: Load
+    rate: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,13 +39,13 @@ class Place:
     cell: Cell
 
 
-def cells(profile: Profile) -> list[Cell]:
-    """All cells of a block."""
+def cells(profile: Profile, sweeps: Mapping[str, Sequence[float]]) -> list[Cell]:
+    """All cells of a block, given the offered rates of each workload."""
     return [
-        Cell(variant, workload, load)
+        Cell(variant, workload, CLOSED if rate is None else OPEN, rate)
         for variant in profile.variants
         for workload in profile.workloads
-        for load in (OPEN, CLOSED)
+        for rate in (*sweeps.get(workload, ()), None)
     ]
 
 
@@ -57,5 +58,5 @@ def plan(of_a_block: Sequence[Cell], blocks: int, seed: int) -> Iterator[Place]:
 
 def schedule_seed(place: Place, seed: int) -> int:
     """The seed of a window's arrivals: the same for all variants of a block, for none else."""
-    drawn = random.Random(f"{seed}/{place.block}/{place.cell.workload}/{place.cell.load}")
+    drawn = random.Random(f"{seed}/{place.block}/{place.cell.workload}/{place.cell.rate}")
     return drawn.getrandbits(SEED_BITS)

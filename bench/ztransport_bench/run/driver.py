@@ -1,25 +1,30 @@
-"""The generator's side of a window: it is asked, and clocks are read when it begins and ends."""
+"""The load generator's side of a window: what it is asked, and what it reports."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+import math
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from ztransport_bench.analysis import histograms
 from ztransport_bench.host import generator
-from ztransport_bench.host.cpu import Reading, Spent, spent
-from ztransport_bench.host.processes import BenchError, Role
-from ztransport_bench.plan.tls_settings import Files
+from ztransport_bench.host.cpu import Spent
+from ztransport_bench.host.processes import LOOPBACK, BenchError, Role, address
+from ztransport_bench.plan.tls_settings import NEGOTIATED, SERVER_NAME, Files
 from ztransport_bench.plan.variants import Variant
 from ztransport_bench.plan.workloads import Workload
-from ztransport_bench.run.stack import CLUSTER
+from ztransport_bench.run import server
 
-__all__ = ["Asked", "Generator", "Measured", "Refused"]
+__all__ = ["CLUSTER", "IN_FLIGHT_MAX", "Asked", "Generator", "Measured", "Refused", "merged"]
 
 WAIT_S_MAX = 30.0
 IN_FLIGHT_MAX = 65_536
-SUBJECT, TOPIC = "echo", "bench"
+CLUSTER, SUBJECT, TOPIC = "bench", "echo", "bench"
+
+Result = Mapping[str, Any]
 
 
 class Refused(BenchError):
@@ -38,8 +43,21 @@ class Asked:
     seed: int = 0
     in_flight_max: int = IN_FLIGHT_MAX
 
-    def line(self, port: int, files: Files) -> dict[str, Any]:
-        """The window as the generator is asked for it, dialling `port`.
+    def shared(self, generators: int) -> list[Asked]:
+        """The same load in equal parts, each with arrivals and a topic of its own."""
+        connections = math.ceil(self.work.connections / generators)
+        publishers = math.ceil(self.work.publishers / generators)
+        window = math.ceil(self.work.in_flight / generators / max(connections, publishers))
+        part = replace(
+            self,
+            work=replace(self.work, connections=connections, publishers=publishers, window=window),
+            rate=self.rate and self.rate / generators,
+            in_flight_max=math.ceil(self.in_flight_max / generators),
+        )
+        return [replace(part, seed=self.seed + number) for number in range(generators)]
+
+    def line(self, port: int, files: Files, host: str = LOOPBACK) -> dict[str, Any]:
+        """The window as the generator is asked for it.
 
         Published messages go to a topic of the window's own, by its seed: what a failed window
         left in a queue is not delivered to the next.
@@ -47,18 +65,21 @@ class Asked:
         load: dict[str, Any] = {"mode": "closed"}
         if self.rate is not None:
             load = {"mode": "open", "rate": self.rate, "arrivals": "poisson", "seed": self.seed}
-        publishes = self.work.pattern == "publish"
+        subject = server.SUBJECT if self.work.handler else SUBJECT
         return {
-            "address": f"127.0.0.1:{port}",
+            "address": address(host, port),
+            "server_name": None if host == LOOPBACK else SERVER_NAME,
             "secured": self.variant.dialled,
             "require_alpn": self.variant.require_alpn,
             "chain": files.chain_path,
             "key": files.key_path,
             "trust": files.trust_path,
+            "cipher_suites": [files.cipher_suite],
             "cluster": CLUSTER,
             "pattern": self.work.pattern,
-            "subject": f"{TOPIC}-{self.seed}" if publishes else SUBJECT,
+            "subject": f"{TOPIC}-{self.seed}" if self.work.pattern == "publish" else subject,
             "payload_bytes": self.work.payload_bytes,
+            "any_reply": self.work.handler is not None,
             "connections": self.work.connections,
             "window": self.work.window,
             "publishers": self.work.publishers,
@@ -72,39 +93,69 @@ class Asked:
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """What the generator said of a window, and what was spent in it."""
+    """What the generators reported of a window, what was spent, and what TLS had to negotiate."""
 
-    said: Mapping[str, Any]
+    said: Result
     spent: Spent
+    expected: Mapping[str, str] = field(default_factory=lambda: NEGOTIATED)
+
+
+def merged(results: Sequence[Result]) -> Result:
+    """The result of several generators that ran at the same time."""
+    if len(results) == 1:
+        return results[0]
+    counts = ("sent", "completed", "in_flight_capped", "in_flight_mean")
+    return {
+        **results[0],
+        **{name: sum(one[name] for one in results) for name in counts},
+        "errors": dict(sum((Counter(one["errors"]) for one in results), Counter())),
+        "seconds": max(one["seconds"] for one in results),
+        "histograms": {
+            kind: histograms.encoded(
+                histograms.merged(histograms.decoded(one, kind) for one in results)
+            )
+            for kind in histograms.KINDS
+        },
+    }
 
 
 class Generator:
-    """The load generator, a process of its own."""
+    """The load generator, a process of its own.
+
+    A window is `prepare`, `wait_ready`, `go` and `result`. The generator is idle before `go` and
+    after its result, so CPU clocks can be read there however long a host takes to answer. Waiting
+    raises Refused, or BenchError when the generator is of no more use.
+    """
 
     def __init__(self, folder: Path, core: int | None) -> None:
         command = [generator.program(), "generate"]
         self.role = Role("generator", command, folder / "generator.log", core=core)
+        self._seconds_max = WAIT_S_MAX
 
-    def measure(self, line: dict[str, Any], read: Callable[[], Reading]) -> Measured:
-        """Measure one window.
+    def prepare(self, line: Mapping[str, Any]) -> None:
+        """Let it connect and warm up."""
+        self.role.tell({**line, "gated": True})
+        self._seconds_max = WAIT_S_MAX + line["warm_up_s"] + line["seconds"]
 
-        Raises Refused, or BenchError when the generator ends, falls silent or says what is not
-        due: it is of no more use then.
-        """
-        self.role.tell(line)
-        seconds_max = WAIT_S_MAX + line["warm_up_s"] + line["seconds"]
-        self._expect("begin", seconds_max)
-        begin = read()
-        self._expect("end", seconds_max)
-        end = read()
-        return Measured(self._expect("result", seconds_max), spent(begin, end))
+    def wait_ready(self) -> None:
+        """Wait for the end of the warm-up."""
+        self._expect("begin")
 
-    def _expect(self, event: str, seconds_max: float) -> Mapping[str, Any]:
-        said: Mapping[str, Any] = self.role.answer(seconds_max)
+    def go(self) -> None:
+        """Open the window."""
+        self.role.say("")
+
+    def result(self) -> Result:
+        """Wait until everything that was sent has ended."""
+        self._expect("end")
+        return self._expect("result")
+
+    def _expect(self, event: str) -> Result:
+        said: Result = self.role.answer(self._seconds_max)
         if said["event"] == "refused":
             raise Refused(str(said["error"]))
         if said["event"] != event:
-            raise BenchError(f"the generator said {said['event']} where {event} was due")
+            raise BenchError(f"the generator reported {said['event']} instead of {event}")
         return said
 
     def close(self) -> None:

@@ -1,30 +1,25 @@
-"""The running part of a run: all stacks and the generator, started anew every few blocks."""
+"""The running part of a run: the processes of all variants, on whichever hosts they are."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from contextlib import ExitStack
+from collections.abc import Collection
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from typing import Self
+from typing import Any, Self
 
-from ztransport_bench.analysis import validity
+from ztransport_bench.analysis import histograms, validity
 from ztransport_bench.host import cpu
 from ztransport_bench.host.placement import placement
-from ztransport_bench.host.processes import (
-    BenchError,
-    InvalidMeasurement,
-    needing_room,
-    scratch_folder,
-)
+from ztransport_bench.host.processes import BenchError, HandlerError, InvalidMeasurement
 from ztransport_bench.plan import tls_settings
 from ztransport_bench.plan.variants import Variant
 from ztransport_bench.plan.workloads import Entry, Workload
-from ztransport_bench.proxies import KINDS, Ports, Tool
-from ztransport_bench.run.driver import Asked, Generator, Measured, Refused
-from ztransport_bench.run.stack import Site, Stack, mended, started
-from ztransport_bench.run.tap import capture
+from ztransport_bench.run.agent import Agent
+from ztransport_bench.run.driver import Asked, Measured, merged
+from ztransport_bench.run.hosts import HostLost, Hosts
+from ztransport_bench.run.stack import BACKEND, Endpoint, Stack
 
-__all__ = ["Outcome", "Session", "tools_of"]
+__all__ = ["Outcome", "Session"]
 
 PROBE_S = 0.05
 PROBE_BYTES = 128
@@ -39,139 +34,182 @@ class Outcome:
     mishaps: tuple[str, ...] = ()
 
 
-def tools_of(variants: Iterable[Variant]) -> dict[str, Tool]:
-    """The proxy programs that some variants need. Raises BenchError when one is missing."""
-    names = {variant.proxy for variant in variants}
-    return {kind.name: kind.find() for kind in KINDS.values() if kind.name in names}
-
-
 class Session:
     """All processes of a run; leaving ends them whatever happened."""
 
     def __init__(
         self,
         variants: list[Variant],
-        entries: set[Entry],
-        tools: dict[str, Tool],
-        first_port: int = 0,
+        entries: Collection[Entry],
+        hosts: Hosts | None = None,
+        *,
+        work: Workload | None = None,
+        cipher_suite: str | None = None,
+        rtt_s: float = 0.0,
     ) -> None:
-        self._variants, self._entries = variants, entries
-        self._tools, self._first_port = tools, first_port
-        self._stacks: dict[str, tuple[Stack, ExitStack]] = {}
+        self.variants, self._entries = list(variants), sorted(entries)
+        self.hosts = hosts or Hosts.local()
+        self._work, self._rtt_s = work, rtt_s
+        self._suite = cipher_suite or tls_settings.CIPHER_SUITE
+        self.placement = placement()
         self.generation = -1
-        self._all, self._generator_ends = ExitStack(), ExitStack()
+        self.skipped: dict[str, str] = {}
+        self.hops: dict[str, object] = {}
+        self.round_trip_us: float | None = None
 
     def __enter__(self) -> Self:
-        self.placement = placement()
+        self.pems = tls_settings.new_pems()
         with ExitStack() as ends:
-            self._folder = ends.enter_context(scratch_folder("bench"))
-            with needing_room(self._folder):
-                self.files = tls_settings.issue(self._folder)
-            self._all = ends.pop_all()
+            for agent in self.hosts.all:
+                ends.callback(_close, agent)
+                agent.open(self.pems, self._suite, self._work)
+            self._ends = ends.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.stop()
-        self._all.close()
-
-    def stop(self) -> None:
-        """End all processes; the certificates stay."""
-        with self._generator_ends as ends:
-            for _, stack_ends in self._stacks.values():
-                ends.push(stack_ends)
-            self._stacks = {}
-
-    def restart(self, generation: int) -> None:
-        """End all processes and start them anew. Raises BenchError with what did not start."""
-        self.stop()
-        self.generation = generation
-        # The ports of a fixed row are free again: whoever had them has ended.
-        ports = Ports(self._first_port)
-        self._site = Site(self.files, self._folder, self.placement, ports, self._tools)
-        self._start_generator()
-        for variant in self._variants:
-            self._start(variant)
-
-    def _start_generator(self) -> None:
-        self._generator_ends.close()
-        with needing_room(self._folder):
-            self._generator = Generator(self._folder, self.placement["generator"])
-        self._generator_ends.callback(self._generator.close)
-
-    def _start(self, variant: Variant) -> None:
-        context = started(variant, self._site, self._entries, self.generation)
-        with ExitStack() as ends, needing_room(self._folder):
-            stack = ends.enter_context(context)
-            self._stacks[variant.name] = stack, ends.pop_all()
-
-    def stack(self, variant: Variant) -> Stack:
-        """The running processes of a variant, until they are started anew."""
-        return self._stacks[variant.name][0]
+        self._ends.close()
 
     @property
-    def generator(self) -> Generator:
-        """The running generator, until it is started anew."""
-        return self._generator
+    def negotiated(self) -> dict[str, str]:
+        """What every encrypted hop must negotiate."""
+        return {**tls_settings.NEGOTIATED, "cipher_suite": self._suite}
 
-    def probe(self) -> None:
-        """See that every variant answers and negotiates what all must.
+    def stack(self, variant: Variant) -> Stack:
+        """The processes of a variant in a local run, until they are restarted."""
+        return self.hosts.broker.stacks[variant.name]
 
-        Raises BenchError when one does not answer, InvalidMeasurement when it negotiates else.
+    def begin(self, generation: int) -> None:
+        """Start and verify every variant. One whose proxy fails moves to `skipped`.
+
+        Raises BenchError when another fails, or when none is left.
         """
-        for variant in self._variants:
-            for entry in sorted(self._entries):
-                self._probe(variant, entry)
+        self._reset(generation)
+        for variant in list(self.variants):
+            try:
+                self._start(variant)
+                self.verify(variant)
+            except (HostLost, HandlerError):
+                raise
+            except BenchError as error:
+                if variant.proxy is None or self.variants == [variant]:
+                    raise
+                self._stop(variant)
+                self.variants.remove(variant)
+                self.skipped[variant.name] = str(error)
 
-    def tls(self) -> dict[str, object]:
-        """The certificate, and what the wire of every encrypted variant has. Raises BenchError."""
-        hops = {
-            one.name: capture.overhear(one, self.stack(one), self.files, self.generator)
-            for one in self._variants
-            if capture.is_encrypted(one)
+    def restart(self, generation: int) -> None:
+        """End all processes and start them again. Raises BenchError with what did not start."""
+        self._reset(generation)
+        for variant in self.variants:
+            self._start(variant)
+
+    def _reset(self, generation: int) -> None:
+        self.generation = generation
+        for agent in self.hosts.all:
+            agent.reset()
+        self._start_generators()
+
+    def _start_generators(self) -> None:
+        for agent in self.hosts.generators:
+            agent.start_generator()
+
+    def _start(self, variant: Variant) -> None:
+        """Start a variant's processes, from the broker towards the generators."""
+        hosts = self.hosts
+        clients = hosts.generators if variant.proxy is None else (hosts.proxy,)
+        entries: dict[str, Endpoint] = {
+            entry: self._start_entry(variant, entry, clients) for entry in self._entries
         }
-        return {"certificate": tls_settings.certificate(self.files), "hops": hops}
+        if variant.proxy is not None:
+            public = hosts.generators != (hosts.proxy,)
+            entries = hosts.proxy.start_proxy(variant, "server_proxy", entries, public=public)
+        for agent in hosts.generators:
+            own = agent.start_delay(variant, entries, self._rtt_s) if self._rtt_s else entries
+            if variant.encrypts_between_proxies:
+                own = agent.start_proxy(variant, "client_proxy", own, public=False)
+            agent.aim(variant, own)
+
+    def _start_entry(self, variant: Variant, entry: str, clients: tuple[Agent, ...]) -> Endpoint:
+        broker, gateway = self.hosts.broker, self.hosts.gateway
+        if entry == "broker":
+            return broker.start_server(variant, entry, None, public=clients != (broker,))
+        behind = broker.start_server(variant, BACKEND, None, public=gateway is not broker)
+        return gateway.start_server(variant, entry, behind, public=clients != (gateway,))
+
+    def _stop(self, variant: Variant) -> None:
+        for agent in self.hosts.all:
+            agent.stop(variant)
+
+    def verify(self, variant: Variant) -> None:
+        """See that a variant answers, and that its wire carries the TLS that all must use.
+
+        Raises BenchError when it does not answer, InvalidMeasurement when it negotiates otherwise.
+        """
+        for entry in self._entries:
+            self._probe(variant, entry)
+        if variant.is_encrypted:
+            hop = self.hosts.generators[0].capture(variant)
+            found: dict[str, Any] = {name: hop[name] for name in self.negotiated}
+            if found != self.negotiated:
+                raise InvalidMeasurement(
+                    f"{variant.name} negotiated {validity.shown(found)}, which does not compare "
+                    f"with {validity.shown(self.negotiated)}: choose another --cipher or proxy"
+                )
+            self.hops[variant.name] = hop
 
     def _probe(self, variant: Variant, entry: Entry) -> None:
         work = Workload(
             name="probe", title="", pattern="request", payload_bytes=PROBE_BYTES, via=entry
         )
         try:
-            measured = self._measured(Asked(variant, work, None, PROBE_S, 0.0))
+            said = self._measured(Asked(variant, work, None, PROBE_S, 0.0)).said
+        except HostLost:
+            raise
         except BenchError as error:
-            raise BenchError(f"{variant.name} does not work: {mended(variant, error)}") from None
-        negotiated = measured.said["negotiated"]
-        if validity.is_mismatch(variant, negotiated):
-            raise InvalidMeasurement(
-                f"{variant.name} negotiated {validity.shown(negotiated)}, which does not compare "
-                f"with {validity.shown(tls_settings.NEGOTIATED)}: use a program that offers "
-                "the same, or leave the variant out"
-            )
+            self._start_generators()
+            raise BenchError(f"{variant.name} does not work: {error}") from None
+        if (times := histograms.decoded(said, "service")) is None:
+            raise BenchError(f"{variant.name} does not work: {said['errors']}")
+        self.round_trip_us = self.round_trip_us or times.value_at(0.5) / 1e3
 
     def measure(self, asked: Asked) -> Outcome:
-        """Measure one window; what ends meanwhile is told in the outcome and started anew.
+        """Measure one window; a process that ends meanwhile is reported and restarted.
 
-        Raises BenchError when something cannot be started again.
+        Raises HandlerError, HostLost, or BenchError when something cannot be restarted.
         """
-        stack, ends = self._stacks[asked.variant.name]
         measured, mishaps = None, list[str]()
         try:
             measured = self._measured(asked)
-        except Refused as error:
-            mishaps.append(str(error))
+        except HostLost:
+            raise
         except BenchError as error:
             mishaps.append(str(error))
-            self._start_generator()
-        if stack.ended is not None:
-            mishaps.insert(0, stack.ended)
-            ends.close()
+            self._start_generators()
+        self.hosts.broker.raise_handler_failure()
+        if ended := [one for agent in self.hosts.all if (one := agent.ended(asked.variant))]:
+            self._stop(asked.variant)
             self._start(asked.variant)
-        return Outcome(self.generation, measured, tuple(mishaps))
+        return Outcome(self.generation, measured, (*ended, *mishaps))
 
     def _measured(self, asked: Asked) -> Measured:
-        stack = self.stack(asked.variant)
-        pids = {"generator": [self.generator.role.pid], **stack.pids}
-        if asked.work.via == "broker":
-            pids.pop("gateway", None)
-        cores = set(self.placement.values())
-        line = asked.line(stack.entries[asked.work.via], self.files)
-        return self.generator.measure(line, lambda: cpu.read(pids, cores))
+        generators = self.hosts.generators
+        for agent, part in zip(generators, asked.shared(len(generators)), strict=True):
+            agent.prepare(part)
+        for agent in generators:
+            agent.wait_ready()
+        before = self._read(asked)
+        for agent in generators:
+            agent.go()
+        results = [agent.result() for agent in generators]
+        parts = list(map(cpu.spent, before, self._read(asked)))
+        said = merged(results)
+        return Measured(said, cpu.combined(parts, said["seconds"]), self.negotiated)
+
+    def _read(self, asked: Asked) -> list[cpu.Reading]:
+        readings = (agent.read(asked.variant, asked.work.via) for agent in self.hosts.all)
+        return [one for one in readings if one is not None]
+
+
+def _close(agent: Agent) -> None:
+    with suppress(HostLost):  # its processes have ended with it, or end with their lease
+        agent.close()

@@ -1,6 +1,6 @@
 //! The minimal relay as a process: one JSON file has its legs and certificates.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,30 +9,34 @@ use serde::Deserialize;
 use ztransport_relay::{Leg, Relay};
 use ztransport_tls as tls;
 
-/// What the file says. All ports are of the loopback interface.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Asked {
-    legs: Vec<AskedLeg>,
-    /// What goes upstream is held back for so long: the server behind is slower by exactly that.
+struct Config {
+    legs: Vec<LegConfig>,
+    /// Delay of everything that goes upstream, which adds as much to each round trip.
     #[serde(default)]
     delay_us: u64,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct AskedLeg {
-    port: u16,
-    upstream_port: u16,
-    /// With what TLS ends here, if it does.
-    tls: Option<AskedTls>,
+struct LegConfig {
+    listen: SocketAddr,
+    upstream: SocketAddr,
+    /// Terminates TLS.
+    tls: Option<TlsConfig>,
+    /// Originates TLS.
+    upstream_tls: Option<TlsConfig>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct AskedTls {
+struct TlsConfig {
     chain: PathBuf,
     key: PathBuf,
+    trust: PathBuf,
+    server_name: String,
+    require_client_certificate: bool,
     cipher_suites: Vec<String>,
     groups: Vec<String>,
 }
@@ -40,37 +44,45 @@ struct AskedTls {
 /// Relays until the process is ended.
 pub(crate) fn run(file: &Path) -> Result<(), String> {
     let text = std::fs::read(file).map_err(|error| format!("{}: {error}", file.display()))?;
-    let asked: Asked =
+    let config: Config =
         serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", file.display()))?;
-    let legs = asked.legs.iter().map(|leg| {
-        Ok(Leg {
-            listen: loopback(leg.port),
-            upstream: loopback(leg.upstream_port),
-            material: leg.tls.as_ref().map(AskedTls::material).transpose()?,
-        })
-    });
+    let legs = config.legs.iter().map(LegConfig::leg);
     let legs = legs.collect::<Result<_, String>>()?;
-    let relay = Relay::bind(legs, Duration::from_micros(asked.delay_us));
+    let relay = Relay::bind(legs, Duration::from_micros(config.delay_us));
     match relay.and_then(|mut relay| relay.run()) {
         Ok(never) => match never {},
         Err(error) => Err(error.to_string()),
     }
 }
 
-impl AskedTls {
+impl LegConfig {
+    fn leg(&self) -> Result<Leg, String> {
+        let named = |tls: &TlsConfig| tls.material().map(|own| (own, tls.server_name.clone()));
+        Ok(Leg {
+            listen: self.listen,
+            upstream: self.upstream,
+            material: self.tls.as_ref().map(TlsConfig::material).transpose()?,
+            upstream_tls: self.upstream_tls.as_ref().map(named).transpose()?,
+        })
+    }
+}
+
+impl TlsConfig {
     fn material(&self) -> Result<Arc<tls::Material>, String> {
+        let file = |path: &PathBuf| tls::Source::Path(path.clone());
         let options = tls::Options {
-            certificate_chain: Some(tls::Source::Path(self.chain.clone())),
-            private_key: Some(tls::Source::Path(self.key.clone())),
-            trust: vec![tls::TrustSource::Chain],
+            certificate_chain: Some(file(&self.chain)),
+            private_key: Some(file(&self.key)),
+            trust: vec![tls::TrustSource::Source(file(&self.trust))],
+            client_auth: if self.require_client_certificate {
+                tls::ClientAuth::Required
+            } else {
+                tls::ClientAuth::default()
+            },
             cipher_suites: self.cipher_suites.clone(),
             groups: self.groups.clone(),
             ..tls::Options::default()
         };
         tls::Material::load(&options).map_err(|error| error.to_string())
     }
-}
-
-fn loopback(port: u16) -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, port).into()
 }

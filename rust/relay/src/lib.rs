@@ -1,8 +1,7 @@
 //! A minimal TCP relay: what a hop costs at the least.
 //!
-//! One thread, one epoll descriptor, bytes passed on as they come. A leg may end TLS, and the whole
-//! relay may hold what goes upstream back for a known time, which makes it a server slowed by
-//! exactly that much.
+//! One thread, one epoll descriptor, bytes passed on as they come. A leg may terminate or originate
+//! TLS. The relay may delay what goes upstream, which emulates a network's round trip.
 
 mod side;
 

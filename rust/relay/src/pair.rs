@@ -6,6 +6,8 @@ use crate::side::{Arrived, Side};
 
 /// Bytes held for a side that takes nothing; above it the other side is not read.
 pub const HELD_BYTES_MAX: usize = 256 << 10;
+/// Bytes that are being delayed at once: the largest TCP send buffer that Linux has by default.
+const DELAYED_BYTES_MAX: usize = 4 << 20;
 
 /// Which of the two sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,11 +77,12 @@ impl Pair {
 
     /// What each side is to be watched for now.
     pub(crate) fn interests(&self) -> [Interest; 2] {
-        let towards = self.upstream.pending_bytes() + self.delayed_bytes;
+        let is_full = self.upstream.pending_bytes() >= HELD_BYTES_MAX
+            || self.delayed_bytes >= DELAYED_BYTES_MAX;
         let back = self.accepted.pending_bytes();
         [
             Interest {
-                readable: !self.accepted.has_ended && towards < HELD_BYTES_MAX,
+                readable: !self.accepted.has_ended && !is_full,
                 writable: back > 0,
             },
             Interest {
@@ -130,10 +133,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_delayed_counts_as_held() {
+    fn what_is_delayed_is_bounded() {
         let ((accepted, _dialler), (upstream, _server)) = (side(), side());
         let mut pair = Pair::new(accepted, upstream, 1);
-        pair.delayed_bytes = HELD_BYTES_MAX - 1;
+        pair.delayed_bytes = DELAYED_BYTES_MAX - 1;
         assert!(pair.interests()[0].readable);
         pair.delayed_bytes += 1;
         assert!(!pair.interests()[0].readable);

@@ -33,6 +33,8 @@ pub struct Leg {
     pub upstream: SocketAddr,
     /// `None` passes bytes on as they are.
     pub material: Option<Arc<tls::Material>>,
+    /// TLS towards the upstream, and the name that its certificate must have.
+    pub upstream_tls: Option<(Arc<tls::Material>, String)>,
 }
 
 /// A relay with its listening sockets.
@@ -129,7 +131,10 @@ impl Relay {
         accepted.set_nonblocking(true)?;
         accepted.set_nodelay(true)?;
         let filter = leg.material.as_ref().map(tls::Filter::accept);
-        let upstream = Side::new(dial(leg.upstream)?, None);
+        let client = leg.upstream_tls.as_ref();
+        let client = client.map(|(material, name)| tls::Filter::dial(material, name));
+        let client = client.transpose().map_err(io::Error::other)?;
+        let upstream = Side::new(dial(leg.upstream)?, client);
         self.serial += 1;
         let pair = Pair::new(Side::new(accepted, filter), upstream, self.serial);
         let entry = self.pairs.vacant_entry();

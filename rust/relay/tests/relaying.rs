@@ -26,6 +26,7 @@ fn relay_with(
         listen: LOOPBACK.parse().unwrap(),
         upstream: upstream.local_addr().unwrap(),
         material,
+        upstream_tls: None,
     };
     let mut relay = Relay::bind(vec![leg], delay).unwrap();
     let address = relay.addresses().unwrap()[0];

@@ -1,13 +1,11 @@
-"""What TLS does on the wire of one hop, overheard while the generator sends through it.
+"""Record the negotiated TLS parameters of a hop, which can differ from the configured ones.
 
-What was configured is what was asked for; this is what was had. In TLS 1.3 the ServerHello says in
-clear what was agreed on and whether a session was resumed (RFC 8446 section 4.2.11), and the header
-of every record its length (section 5.2), so that nobody who takes part need be asked.
+In TLS 1.3 the ServerHello has them in clear, and whether a session was resumed (RFC 8446 section
+4.2.11); the header of every record has its length (section 5.2).
 """
 
 from __future__ import annotations
 
-import os
 import selectors
 import socket
 import threading
@@ -16,30 +14,16 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
-from ztransport_bench.host import cpu
-from ztransport_bench.host.processes import InvalidMeasurement
-from ztransport_bench.plan.tls_settings import Files
-from ztransport_bench.plan.variants import PLAIN, Variant
-from ztransport_bench.plan.workloads import Workload
-from ztransport_bench.run.driver import Asked, Generator
-from ztransport_bench.run.stack import Stack
+from ztransport_bench.host.processes import LOOPBACK, InvalidMeasurement
 from ztransport_bench.run.tap import handshake
 
-__all__ = ["Tap", "is_encrypted", "overhear", "tapped"]
+__all__ = ["Tap", "tapped"]
 
 HEADER_BYTES, APPLICATION_RECORD = 5, 23
 SEALING_BYTES = 17
 """Of each record: the tag of AES-GCM and the inner content type."""
 READ_BYTES_MAX = 65_536
 HELLO_BYTES_MAX = 4_096
-SECONDS = 0.05
-WORK = Workload(
-    name="overheard",
-    title="",
-    pattern="request",
-    payload_bytes=65_536,
-    connections=2,  # a second one could resume what the first one began
-)
 
 
 @dataclass(slots=True)
@@ -80,7 +64,7 @@ class Tap:
     """A port that leads to another one, and what was heard on each connection in each direction."""
 
     listening: socket.socket
-    upstream_port: int
+    upstream: tuple[str, int]
     towards: list[Records] = field(default_factory=list)
     back: list[Records] = field(default_factory=list)
 
@@ -98,7 +82,7 @@ class Tap:
         hellos = [handshake.server_hello(bytes(one.begin)) for one in self.back]
         known = [hello for hello in hellos if hello is not None]
         if not known:
-            raise InvalidMeasurement("no handshake was overheard: run again")
+            raise InvalidMeasurement("no handshake was captured: run again")
         resumed = [handshake.is_resumed(bytes(one.begin)) for one in self.back]
         return {
             **known[0],
@@ -109,14 +93,14 @@ class Tap:
 
 
 @contextmanager
-def tapped(upstream_port: int, port: int = 0) -> Iterator[Tap]:
+def tapped(upstream_port: int, port: int = 0, upstream_host: str = LOOPBACK) -> Iterator[Tap]:
     """Relay a port to another and listen in until the context ends."""
     with (
-        socket.create_server(("127.0.0.1", port)) as listening,
+        socket.create_server((LOOPBACK, port)) as listening,
         selectors.DefaultSelector() as waiting,
     ):
         ended, ends = socket.socketpair()
-        tap = Tap(listening, upstream_port)
+        tap = Tap(listening, (upstream_host, upstream_port))
         waiting.register(listening, selectors.EVENT_READ, partial(_accept, tap, waiting))
         waiting.register(ended, selectors.EVENT_READ, None)
         thread = threading.Thread(target=_relay, args=(waiting,), name="tap")
@@ -132,34 +116,6 @@ def tapped(upstream_port: int, port: int = 0) -> Iterator[Tap]:
                     key.fileobj.close()
 
 
-def overhear(
-    variant: Variant, stack: Stack, files: Files, generator: Generator
-) -> dict[str, object]:
-    """Send through the encrypted hop of a running variant and tell what its wire carried.
-
-    Raises BenchError as `Generator.measure` does.
-    """
-    dialled, listened, upstream = _ports(stack)
-    cores = os.sched_getaffinity(0)
-    with tapped(upstream, listened) as tap:
-        port = dialled or tap.port
-        line = Asked(variant, WORK, None, SECONDS, 0.0).line(port, files)
-        generator.measure(line, lambda: cpu.read({}, cores))
-        return tap.found()
-
-
-def is_encrypted(variant: Variant) -> bool:
-    """Whether any hop of a variant is TLS."""
-    return variant.dialled != PLAIN or variant.encrypts_between_proxies
-
-
-def _ports(stack: Stack) -> tuple[int | None, int, int]:
-    """Whom to dial (None: the tap itself), where the tap listens, and where it leads."""
-    if stack.between is None:
-        return None, 0, stack.entries["broker"]
-    return stack.between.dialled, stack.between.listened, stack.between.upstream
-
-
 def _relay(waiting: selectors.BaseSelector) -> None:
     while True:
         for key, _ in waiting.select():
@@ -170,7 +126,7 @@ def _relay(waiting: selectors.BaseSelector) -> None:
 
 def _accept(tap: Tap, waiting: selectors.BaseSelector) -> None:
     accepted, _ = tap.listening.accept()
-    upstream = socket.create_connection(("127.0.0.1", tap.upstream_port))
+    upstream = socket.create_connection(tap.upstream)
     for source, sink, kept in ((accepted, upstream, tap.towards), (upstream, accepted, tap.back)):
         source.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         kept.append(Records())

@@ -6,17 +6,12 @@ suite and group. So a hop between two programs that do not tell can be judged by
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterator
-from contextlib import closing
 
-from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import tls_settings
 
-__all__ = ["Listener", "is_resumed", "server_hello"]
+__all__ = ["is_resumed", "server_hello"]
 
-HEARD_BYTES_MAX = 16_384
-WAIT_S_MAX = 5.0
 HANDSHAKE_RECORD, SERVER_HELLO = 22, 2
 RECORD_HEADER_BYTES, MESSAGE_HEADER_BYTES = 5, 4
 RANDOM_END = MESSAGE_HEADER_BYTES + 2 + 32
@@ -80,34 +75,3 @@ def _extensions(rest: bytes) -> Iterator[tuple[int, bytes]]:
 def _name(names: dict[int, str], code: bytes) -> str:
     number = int.from_bytes(code, "big")
     return names.get(number, f"0x{number:04x}")
-
-
-class Listener:
-    """A port between two programs that carries one handshake and hears what it agrees on."""
-
-    def __init__(self, port: int) -> None:
-        self._listening = socket.create_server(("127.0.0.1", port))
-        self._listening.settimeout(WAIT_S_MAX)
-
-    def hear(self, dialled_port: int, upstream_port: int) -> dict[str, str]:
-        """Connect to the dialling program and relay its handshake with the listening one.
-
-        Raises BenchError when no handshake comes about.
-        """
-        first = socket.create_connection(("127.0.0.1", dialled_port), timeout=WAIT_S_MAX)
-        with closing(self._listening), first, self._listening.accept()[0] as dialling:
-            upstream = socket.create_connection(("127.0.0.1", upstream_port), timeout=WAIT_S_MAX)
-            dialling.settimeout(WAIT_S_MAX)
-            with upstream:
-                return _relayed(dialling, upstream)
-
-
-def _relayed(dialling: socket.socket, upstream: socket.socket) -> dict[str, str]:
-    upstream.sendall(dialling.recv(HEARD_BYTES_MAX))
-    heard = b""
-    while len(heard) < HEARD_BYTES_MAX and (data := upstream.recv(HEARD_BYTES_MAX)):
-        heard += data
-        found = server_hello(heard)
-        if found is not None:
-            return found
-    raise BenchError("the proxies agree on no TLS session: look at their configuration")

@@ -120,11 +120,13 @@ async def _way(
     tool = kind.find()
     with ExitStack() as running:
         behind = await start("proxy – broker", variant.listened, port)
-        leg = Leg(ports.take(), behind, accepts_tls=variant.shape != "plain")
+        leg = Leg(
+            ports.take(), behind, accepts_tls=variant.shape != "plain", mutual=variant.is_mutual
+        )
         running.enter_context(Proxy(kind, tool, [leg], files))
-        if variant.shape == "mesh":
+        if variant.encrypts_between_proxies:
             between = await start("proxy – proxy", TLS, leg.port)
-            leg = Leg(ports.take(), between, dials_tls=True)
+            leg = Leg(ports.take(), between, dials_tls=True, mutual=variant.is_mutual)
             running.enter_context(Proxy(kind, tool, [leg], files))
         yield await start("client – proxy", variant.dialled, leg.port)
 

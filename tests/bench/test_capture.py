@@ -10,7 +10,6 @@ import pytest
 from tests.support.server_hello import hello
 from ztransport_bench.host.processes import InvalidMeasurement
 from ztransport_bench.plan import tls_settings, variants
-from ztransport_bench.run import session
 from ztransport_bench.run.session import Session
 from ztransport_bench.run.tap import capture
 from ztransport_bench.run.tap.capture import Records
@@ -70,14 +69,12 @@ def taken(source: socket.socket, size: int) -> bytes:
 
 @pytest.mark.slow
 def test_every_encrypted_hop_of_a_session_is_overheard() -> None:
-    names = ("plain", "tls", "mtls", "proxy-plain:relay", "proxy-tls:relay")
+    names = ("plain", "tls", "mtls", "proxy-plain:relay", "proxy-tls:relay", "proxy-mtls:relay")
     chosen = variants.chosen(names)
-    with Session(chosen, {"broker"}, session.tools_of(chosen)) as running:
-        running.restart(0)
-        told = running.tls()
-    hops = told["hops"]
-    assert isinstance(hops, dict)
-    assert set(hops) == {"tls", "mtls", "proxy-tls:relay"}
+    with Session(chosen, {"broker"}) as running:
+        running.begin(0)
+    hops = running.hops
+    assert set(hops) == {"tls", "mtls", "proxy-tls:relay", "proxy-mtls:relay"}
     for hop in hops.values():
         assert {name: hop[name] for name in tls_settings.NEGOTIATED} == tls_settings.NEGOTIATED
         assert hop["resumed"] is False

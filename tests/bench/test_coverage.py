@@ -1,4 +1,4 @@
-"""A run is believed by its blocks, and everything that says so says the same."""
+"""A run is valid by its blocks; exit code, notes and tables agree on that."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_repeats_that_were_lost_too_cost_no_block() -> None:
     assert (tls.valid, tls.invalid_windows) == (12, 22)  # by windows it would be too few
     assert tls.blocks_counted == 12
     assert coverage.fault(summary) is None
-    assert not any("too thin" in line for line in verdict.caveats(summary))
+    assert not any("too few valid" in line for line in verdict.caveats(summary))
 
 
 def test_a_block_counts_only_with_plain_beside_it() -> None:
@@ -90,7 +90,7 @@ def test_the_exit_the_note_and_the_table_say_the_same() -> None:
     assert said is not None
     assert said.startswith("tls, request-128-x1, open loop: only 5 of 12 blocks count; see the")
     assert "bench doctor" in said
-    note = "request-128-x1, open loop: too thin to believe: tls (5 of 12 blocks count)."
+    note = "request-128-x1, open loop: too few valid blocks: tls (5 of 12 blocks count)."
     assert note in verdict.caveats(summary)
     text = report.tables(summary)
     assert f"Note: {note}" in text
@@ -117,7 +117,7 @@ def test_on_a_busy_machine_one_block_is_an_answer(failed: int, counted: int) -> 
     assert (tls.blocks_counted, tls.rough) == (counted, counted > 0)
     assert coverage.answers(tls) == (counted > 0)
     assert (coverage.fault(summary) is None) == (counted > 0)
-    assert any("too thin to believe" in line for line in verdict.caveats(summary)) == (counted < 6)
+    assert any("too few valid blocks" in line for line in verdict.caveats(summary)) == (counted < 6)
 
 
 def test_half_of_the_blocks_valid_leaves_the_disturbed_ones_out() -> None:
@@ -131,9 +131,7 @@ def test_what_is_not_finished_or_damaged_is_no_valid_run() -> None:
     windows = [window(variant, block) for block in range(6) for variant in VARIANTS]
     assert coverage.fault(summary_of(windows)) is None
     begun = coverage.fault(summary_of(windows, complete=False))
-    assert (
-        begun == "the run is not finished: `ztransport bench run --profile quick` goes on with it"
-    )
+    assert begun == "the run is not finished: `ztransport bench run --profile quick` resumes it"
     assert coverage.fault(summary_of(windows, cut="line 9 is cut off: run again")) == (
         "line 9 is cut off: run again"
     )

@@ -10,12 +10,9 @@ import pytest
 
 from ztransport_bench.analysis import validity
 from ztransport_bench.host import cpu, placement
-from ztransport_bench.plan import tls_settings, variants, workloads
+from ztransport_bench.plan import tls_settings, variants
 
 PLAIN, TLS = variants.VARIANTS["plain"], variants.VARIANTS["tls"]
-CALLS, EIGHT, DIALS = map(
-    workloads.workload, ("request-128-x64", "publish-128-to-8", "connect-128")
-)
 RATE, SECONDS = 10_000.0, 1.0
 STAT = """\
 cpu  900 0 100 9000 0 0 0 0 0 0
@@ -50,30 +47,24 @@ def judged(
     *,
     variant: variants.Variant = PLAIN,
     rate: float | None = RATE,
-    work: workloads.Workload = CALLS,
     used: cpu.Spent | None = None,
     delay_ns: int = 0,
 ) -> list[str]:
-    return validity.faults(variant, rate, work, said(**changed), used or spent(), delay_ns)
+    expected = None if variant is PLAIN else tls_settings.NEGOTIATED
+    return validity.faults(rate, said(**changed), used or spent(), delay_ns, expected)
 
 
 def test_a_good_window_is_valid() -> None:
     assert judged({}) == []
     assert judged({"negotiated": tls_settings.NEGOTIATED}, variant=TLS) == []
-    assert judged({"completed": 80_000}, work=EIGHT) == []
     assert judged({"completed": 5}, rate=None, used=spent(0.85, 0.05, 0.10)) == []
 
 
 @pytest.mark.parametrize(
     ("changed", "reason"),
     [
-        ({"errors": {"ConnectionLost": 2, "Unsent": 1}}, "errors: ConnectionLost 2, Unsent 1"),
+        ({"errors": {"ConnectionLost": 2, "Unsent": 1}}, "errors: ConnectionLost 2"),
         ({"completed": 0, "sent": 0}, "nothing was completed"),
-        (
-            {"in_flight_capped": 101},
-            "overload: 101 of 10000 sends met the bound on those in flight",
-        ),
-        ({"completed": 9_899}, "overload: 99 % of what was sent was completed"),
         (
             {"negotiated": tls_settings.NEGOTIATED},
             "cipher mismatch: TLSv1.3 .* instead of plaintext",
@@ -86,42 +77,12 @@ def test_a_window_is_refused_with_its_reason(changed: dict[str, Any], reason: st
     assert re.fullmatch(reason, found[0]), found
 
 
-def test_what_a_late_generator_did_not_send_is_no_error() -> None:
-    unsent = {"errors": {"Unsent": 3}}
-    assert judged(unsent) == ["errors: Unsent 3"]
-    assert validity.is_of_the_machine(judged(unsent, delay_ns=2_000_000_000))
-    lost = {"errors": {"ConnectionLost": 1, "Unsent": 3}}
-    assert judged(lost, delay_ns=2_000_000_000)[0] == "errors: ConnectionLost 1"
-
-
 def test_another_suite_is_a_mismatch() -> None:
     other = {**tls_settings.NEGOTIATED, "cipher_suite": "TLS_AES_256_GCM_SHA384"}
     (reason,) = judged({"negotiated": other}, variant=TLS)
     assert reason.startswith("cipher mismatch: TLSv1.3 TLS_AES_256_GCM_SHA384 X25519 instead of")
     (reason,) = judged({"negotiated": None}, variant=TLS)
     assert reason.startswith("cipher mismatch: plaintext instead of TLSv1.3")
-
-
-def test_a_starved_generator_is_told_by_its_delay_and_by_its_cpu() -> None:
-    assert judged({}, delay_ns=2_000_000) == []
-    assert judged({}, delay_ns=2_100_000) == ["generator-bound: send delay p99 2.1 ms > 2 ms"]
-    for rate in (RATE, None):
-        (reason,) = judged({}, rate=rate, used=spent(generator_s=0.86))
-        assert reason == "generator-bound: it ran 86 % of the time, more than 85 %"
-
-
-def test_in_a_closed_loop_the_generator_may_be_busy_behind_a_busier_server() -> None:
-    busy = spent(generator_s=0.9, broker_s=0.91)
-    assert judged({}, rate=None, used=busy) == []
-    assert judged({}, used=busy) != []
-    assert judged({}, rate=None, used=spent(generator_s=0.9, broker_s=0.89)) != []
-
-
-def test_in_a_closed_loop_of_handshakes_the_client_may_be_what_is_measured() -> None:
-    busy = spent(generator_s=0.99, broker_s=0.5)
-    assert judged({}, rate=None, used=busy, work=DIALS) == []
-    assert judged({}, used=busy, work=DIALS) != []
-    assert judged({}, rate=None, used=busy) != []
 
 
 def test_the_machine_can_spoil_a_window() -> None:
@@ -140,11 +101,6 @@ def test_counted_ticks_may_be_off() -> None:
 
 def test_arrivals_may_miss_their_rate_by_chance() -> None:
     assert judged({"sent": 9_800, "completed": 9_800}) == []
-
-
-def test_a_hiccup_may_fill_the_receivers_credit() -> None:
-    assert judged({"in_flight_capped": 100}) == []
-    assert judged({"in_flight_capped": 9_000}, rate=None) == []
 
 
 def test_clocks_are_read_by_role_and_shares_by_core() -> None:
@@ -176,9 +132,32 @@ def test_a_process_that_has_ended_counts_nothing() -> None:
 
 
 def test_only_what_the_machine_spoiled_is_asked_again() -> None:
-    starved = judged({}, delay_ns=9_000_000, used=spent(generator_s=0.9, steal=0.3, foreign=0.3))
-    assert len(starved) == 4
+    starved = judged({}, delay_ns=9_000_000, used=spent(steal=0.3, foreign=0.3))
+    assert len(starved) == 3
     assert validity.is_of_the_machine(starved)
-    assert validity.is_of_the_machine(judged({"in_flight_capped": 300}))
     for changed in ({"errors": {"ConnectionLost": 2}}, {"negotiated": tls_settings.NEGOTIATED}):
         assert not validity.is_of_the_machine(judged(changed, used=spent(steal=0.3)))
+
+
+def test_overload_is_a_result_in_open_loop_and_a_failure_in_closed_loop():
+    overloaded = {"in_flight_capped": 9_000, "errors": {"Unsent": 3, "DeadlineExceeded": 1}}
+    assert judged(overloaded) == []
+    assert judged(overloaded, rate=None) == ["errors: DeadlineExceeded 1, Unsent 3"]
+
+
+def test_a_late_generator_was_disturbed_unless_its_core_was_saturated():
+    assert judged({}, delay_ns=2_000_000) == []
+    assert judged({}, delay_ns=2_100_000) == ["generator-bound: send delay p99 2.1 ms > 2 ms"]
+    assert judged({}, delay_ns=2_100_000, used=spent(generator_s=0.95)) == []
+
+
+def test_hosts_add_up_their_cpu_and_the_busiest_one_counts():
+    first, second = spent(0.2, broker_s=0.0), spent(0.7, foreign=0.3, broker_s=0.5)
+    both = cpu.combined([first, second], seconds=1.0)
+    assert both.cpu_us_per(1_000)["generator"] == pytest.approx(900)
+    assert both.cpu_s["gateway"] is None
+    assert (both.generator_busy_share, both.server_busy_share, both.foreign_share) == (
+        0.7,
+        0.5,
+        0.3,
+    )

@@ -1,0 +1,61 @@
+"""One benchmark from its settings to its record: what the command, Python and pytest all run."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
+
+from ztransport_bench.analysis.record import RunDirectory
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.plan import options
+from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.report import export
+from ztransport_bench.run import manifest, runner
+from ztransport_bench.run.hosts import Hosts
+
+__all__ = ["Job"]
+
+PORT_MAX = 65_000
+
+
+class Job:
+    """Checked settings. `directory` is the record's, as soon as that is known."""
+
+    def __init__(self, settings: Settings, command: str, results: Path = manifest.RESULTS) -> None:
+        """Raises BenchError for a setting that cannot work."""
+        self.settings, self._command, self._results = settings, command, results
+        self.profile = profile_of(settings)
+        self.directory = None if settings.directory is None else Path(str(settings.directory))
+        self.csv = None if settings.csv is None else export.writable(Path(str(settings.csv)))
+        self._seed = settings.count("seed", 0, options.SEED_MAX)
+        self._port = settings.count("port", 0, PORT_MAX) or 0
+
+    def run(self, tell: runner.Told, provisional: runner.Shown = lambda _: None) -> RunDirectory:
+        """Measure, or resume an unfinished run of the same settings. Raises BenchError."""
+        with self._hosts() as hosts:
+            new = manifest.planned(self.profile, hosts, self._seed, self._command)
+            self.directory = self.directory or manifest.directory_for(new, self._results)
+            return runner.run(
+                self.profile,
+                self.directory,
+                tell,
+                seed=self._seed,
+                command=self._command,
+                hosts=hosts,
+                provisional=provisional,
+            )
+
+    def _hosts(self) -> AbstractContextManager[Hosts]:
+        settings = self.settings
+        if settings.scheduler is not None and settings.names("hosts"):
+            raise BenchError("--hosts starts a cluster and --scheduler names one: give one of them")
+        if settings.scheduler is None and not settings.names("hosts"):
+            if settings.names("place"):
+                raise BenchError("--place names workers: give --scheduler or --hosts too")
+            return nullcontext(Hosts.local(self._port))
+        try:
+            from ztransport_bench.cluster import client
+        except ModuleNotFoundError:
+            text = "a run across machines needs Dask: pip install 'dask[distributed]' asyncssh"
+            raise BenchError(text) from None
+        return client.open_hosts(settings, self._port, self.profile.open_s + self.profile.closed_s)

@@ -1,0 +1,120 @@
+"""The charts that open the page. They fit a phone, and take their ink from the text around them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import matplotlib as mpl
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLocator, NullLocator
+
+from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.statistics import Costs
+from ztransport_bench.report import figures, words
+from ztransport_bench.report.answer import Sweep
+
+__all__ = ["cores", "latency", "svg", "throughput"]
+
+WIDTH_INCHES, ROW_INCHES, PLOT_INCHES = 4.6, 0.42, 2.7
+INK, GRID = "#777777", "#88888840"
+"""A grey that reads on white and on black, for notebooks."""
+STYLE = {
+    **figures.STYLE,
+    "font.size": 10,
+    "figure.facecolor": "none",
+    "axes.facecolor": "none",
+    "savefig.facecolor": "none",
+    **dict.fromkeys(("text.color", "axes.labelcolor", "axes.edgecolor"), INK),
+    **dict.fromkeys(("xtick.color", "ytick.color"), INK),
+}
+
+
+def throughput(sweep: Sweep, most: float | None = None) -> Figure:
+    """Messages a second in closed loop, with their intervals, on an axis up to `most`."""
+    costs = sweep.closed.costs if sweep.closed else []
+    known = [(one.variant, one.throughput) for one in costs if one.throughput][::-1]
+    with mpl.rc_context(STYLE):
+        figure = Figure((WIDTH_INCHES, 0.7 + ROW_INCHES * len(known)), layout="constrained")
+        panel = figure.subplots()
+        for place, (variant, rate) in enumerate(known):
+            panel.barh(place, rate.median, 0.36, color=_colour(variant))
+            panel.plot([rate.low, rate.high], [place, place], color=INK, linewidth=1.5)
+            text = f"{words.way(variant)}: {words.count(rate.median)}"
+            panel.annotate(text, (0, place + 0.26), (3, 0), textcoords="offset points")
+        panel.set(xlabel="messages/s", yticks=[], ylim=(-0.4, len(known) - 0.2 if known else 1))
+        panel.set_xlim(0, most and most * 1.05)
+        panel.xaxis.set_major_formatter(EngFormatter(sep=""))
+    return figure
+
+
+def latency(sweep: Sweep, share: float = 0.99) -> Figure:
+    """A percentile of the response time against the offered rate."""
+    with mpl.rc_context(STYLE):
+        figure, panel = _against_rate(sweep, lambda costs: costs.response_us[share])
+        if panel.lines:
+            panel.set_yscale("log")
+            low, high = panel.get_ylim()
+            panel.set_ylim(low / 1.3, high * 1.3)
+            panel.yaxis.set_major_locator(LogLocator(subs=(1,) if high > 300 * low else (1, 2, 5)))
+            panel.yaxis.set_minor_locator(NullLocator())
+            panel.yaxis.set_major_formatter(FuncFormatter(lambda us, _: words.duration(us)))
+        panel.set_ylabel(f"p{100 * share:g} latency")
+    return figure
+
+
+def cores(sweep: Sweep) -> Figure:
+    """The cores that all processes use, against the offered rate."""
+    with mpl.rc_context(STYLE):
+        figure, panel = _against_rate(sweep, lambda costs: costs.cores)
+        panel.set(ylabel="cores", ylim=(0, None))
+    return figure
+
+
+def svg(figure: Figure, name: str, described: str) -> str:
+    """A chart for a page, in the colour of its text."""
+    with mpl.rc_context(STYLE):
+        return figures.svg(figure, name, described).replace(INK, "currentColor")
+
+
+def _against_rate(sweep: Sweep, value: Callable[[Costs], float | None]) -> tuple[Figure, Axes]:
+    variants = [one for one in sweep.variants if one not in (st.TWIN_1, st.TWIN_2)]
+    height = PLOT_INCHES + 0.11 * len(variants)
+    figure = Figure((WIDTH_INCHES, height), layout="constrained")
+    panel = figure.subplots()
+    for variant in variants:
+        rows = [(scene.rate or 0, costs) for scene in sweep.rates if (costs := scene.of(variant))]
+        _line(panel, variant, [(x, y, words.marks(one)) for x, one in rows if (y := value(one))])
+    if panel.lines:
+        panel.set_xscale("log")
+        panel.xaxis.set_major_locator(FixedLocator([scene.rate or 0 for scene in sweep.rates]))
+        panel.xaxis.set_minor_locator(NullLocator())
+        panel.xaxis.set_major_formatter(EngFormatter(sep=""))
+        figure.legend(
+            loc="outside lower center",
+            ncols=2,
+            frameon=False,
+            fontsize=9,
+            columnspacing=1,
+            handlelength=1.6,
+        )
+    panel.grid(visible=True, color=GRID)
+    panel.set_xlabel("offered messages/s")
+    return figure, panel
+
+
+def _line(panel: Axes, variant: str, points: Sequence[tuple[float, float, str]]) -> None:
+    """A variant's line; a ring marks saturation or overload."""
+    if not points:
+        return
+    xs, ys, marks = zip(*points, strict=True)
+    style = "--" if variant.startswith((st.MTLS, st.PROXY_MTLS, st.PROXY_MESH)) else "-"
+    marker = figures.marker(variant) or "D"
+    panel.plot(xs, ys, style, color=_colour(variant), marker=marker, ms=4, label=words.way(variant))
+    rings = [(x, y) for x, y, mark in zip(xs, ys, marks, strict=True) if mark]
+    if rings:
+        panel.plot(*zip(*rings, strict=True), "o", ms=11, mfc="none", mec=_colour(variant))
+
+
+def _colour(variant: str) -> str:
+    return figures.GREY if variant == st.PLAIN else figures.colour(variant)

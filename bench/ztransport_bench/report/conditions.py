@@ -1,0 +1,146 @@
+"""Under what conditions a run was measured, and what else its reader must know."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator
+
+from ztransport_bench.analysis import bootstrap
+from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.record import Record
+from ztransport_bench.analysis.statistics import Summary
+from ztransport_bench.report import words
+
+__all__ = ["command", "is_emulated", "line", "notes", "processor"]
+
+CIPHERS = {"TLS_AES_128_GCM_SHA256": "AES-GCM", "TLS_CHACHA20_POLY1305_SHA256": "ChaCha20"}
+DISTURBED_SHARE_MAX = 0.1
+FILLER = re.compile(r"\((?:R|TM)\)| CPU\b| @.*| \d+-Core.*| Processor\b")
+
+
+def line(summary: Summary) -> str:
+    """Network, cores, CPU quota, processor, cipher and other load."""
+    manifest = summary.manifest
+    machines = _machines(manifest)
+    quotas = [quota for one in machines if (quota := _quota(one.get("machine", {})))]
+    parts = [
+        *_network(manifest),
+        f"CPU quota {min(quotas):g}" if quotas else "no CPU quota",
+        " + ".join(dict.fromkeys(map(processor, machines))),
+        CIPHERS.get((manifest["negotiated"] or {}).get("cipher_suite", "")),
+        _load(summary),
+    ]
+    text = ", ".join(filter(None, parts))
+    return f"{text[0].upper()}{text[1:]}."
+
+
+def processor(environment: Record) -> str:
+    """A machine's processor and architecture, in brief."""
+    name = " ".join(
+        FILLER.sub("", str(environment.get("cpu_model") or "unknown processor")).split()
+    )
+    architecture = environment.get("architecture")
+    return f"{name} ({architecture})" if architecture and architecture not in name else name
+
+
+def is_emulated(manifest: Record) -> bool:
+    """Whether any processor of a run was emulated, so that its figures mean nothing."""
+    return any(one.get("machine", {}).get("is_emulated") for one in _machines(manifest))
+
+
+def command(manifest: Record) -> str:
+    """What reproduces a run: its command with the seed, and without its directory."""
+    given = str(manifest["command"])
+    if not given.startswith("ztransport "):
+        return given
+    kept, rest = [], iter(shlex.split(given))
+    for word in rest:
+        if not re.match(r"--(directory|seed)(=|$)", word):
+            kept.append(word)
+        elif "=" not in word:
+            next(rest, None)
+    return shlex.join([*kept, "--seed", str(manifest["seed"])])
+
+
+def notes(summary: Summary) -> list[str]:
+    """What qualifies a result, the most important first."""
+    return [*_of_machines(summary.manifest), *_of_proxies(summary.manifest), *_of_blocks(summary)]
+
+
+def _machines(manifest: Record) -> list[Record]:
+    hosts = manifest.get("hosts", {}).values()
+    return [host["environment"] for host in hosts] or [manifest["environment"]]
+
+
+def _network(manifest: Record) -> Iterator[str]:
+    emulated_s = manifest["scenario"].get("emulated_rtt_s")
+    if hosts := manifest.get("hosts"):
+        yield f"{len(hosts)} host{'s' * (len(hosts) > 1)}"
+        yield f"round trip {words.duration(manifest.get('round_trip_us'))}"
+    else:
+        yield "on loopback"
+    if emulated_s:
+        yield f"{words.duration(emulated_s * 1e6)} emulated"
+    environment = manifest["environment"]
+    cores = len(environment.get("machine", {}).get("cpus_usable", ())) or environment.get(
+        "cpu_count"
+    )
+    if cores and not hosts:
+        yield "1 core for both sides" if cores == 1 else f"{'2 of ' * (cores > 2)}{cores} cores"
+
+
+def _quota(machine: Record) -> float | None:
+    quota, _, period = (machine.get("cgroup_cpu_max") or "max").partition(" ")
+    return machine.get("cpu_quota") or (int(quota) / int(period) if quota.isdecimal() else None)
+
+
+def _load(summary: Summary) -> str:
+    share = summary.disturbed / max(1, summary.windows)
+    if share > DISTURBED_SHARE_MAX or any(scene.rough for scene in summary.scenes):
+        return "busy machine"
+    return "quiet machine"
+
+
+def _of_machines(manifest: Record) -> Iterator[str]:
+    machines = _machines(manifest)
+    if is_emulated(manifest):
+        yield "The processor is emulated: these figures say nothing about real hardware."
+    if any(one.get("built_with", {}).get("profile", "release") != "release" for one in machines):
+        yield "This is a debug build, several times slower than a release: run make build."
+    if manifest["scenario"].get("emulated_rtt_s"):
+        yield "The delay is emulated: no loss, bandwidth limit, TCP handshake or slow start."
+    lacks_aes = any("aes" not in one.get("cpu_flags", ["aes"]) for one in machines)
+    if lacks_aes and "AES" in (manifest["negotiated"] or {}).get("cipher_suite", ""):
+        yield "The processor has no AES instructions: try --cipher chacha20."
+
+
+def _of_proxies(manifest: Record) -> Iterator[str]:
+    reasons: dict[str, list[str]] = {}
+    for name, reason in manifest.get("skipped", {}).items():
+        reasons.setdefault(reason, []).append(name)
+    for reason, names in reasons.items():
+        yield f"Skipped {names[0] if len(names) == 1 else words.proxy(names[0])}: {reason}"
+    programs = manifest["programs"]
+    if list(programs) == ["relay"]:
+        yield "The proxy is the built-in relay, a lower bound: install nginx, HAProxy or Envoy."
+    if repacks := [name for name, one in programs.items() if "repack" in one.get("version", "")]:
+        yield f"Third-party builds from PyPI: {', '.join(repacks)}."
+
+
+def _of_blocks(summary: Summary) -> Iterator[str]:
+    rows = [costs for scene in summary.scenes for costs in scene.costs]
+    if any(scene.rough for scene in summary.scenes):
+        yield "Rough: the machine was busy, so disturbed windows are used too. See bench doctor."
+    blocks = min((costs.blocks for costs in rows), default=0)
+    asked = summary.manifest["scenario"]["blocks_asked"]
+    if not summary.manifest["complete"]:
+        yield f"The run is not finished: {blocks} of {asked} blocks."
+    elif blocks < asked:
+        yield f"Time was up after {blocks} of {asked} blocks."
+    if failed := {costs.variant for costs in rows if costs.is_thin and not costs.rough}:
+        yield f"Most windows failed for {', '.join(sorted(failed))}: see --verbose."
+    controls = (one for scene in summary.scenes for one in scene.find(st.TWIN, st.CPU))
+    if odd := [one for one in controls if one.verdict == bootstrap.RESOLVED]:
+        size = words.percent(odd[0].ratio.median - 1)
+        yield f"The second control differs by {size}: distrust differences of that size."

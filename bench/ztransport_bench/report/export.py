@@ -1,0 +1,63 @@
+"""A run's figures as CSV: one row for each workload, load and variant."""
+
+from __future__ import annotations
+
+import csv
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+from ztransport_bench.host.processes import BenchError
+
+__all__ = ["writable", "write_csv"]
+
+COLUMNS = (
+    *("label", "workload", "title", "variant", "load", "offered_rate", "messages_per_second"),
+    *("throughput_ratio", "throughput_ratio_low", "throughput_ratio_high", "verdict"),
+    *("p50_us", "p99_us", "cores", "server_cores", "cpu_us_per_message"),
+    *("overloaded", "server_saturated", "generator_saturated", "rough", "blocks"),
+)
+FORMULA_STARTS = ("=", "+", "-", "@")
+
+
+def writable(path: Path) -> Path:
+    """A path at which a file can be written. Raises BenchError."""
+    if path.is_dir() or not os.access(path if path.exists() else path.parent, os.W_OK):
+        raise BenchError(f"{path} cannot be written: name a file in a directory that exists")
+    return path
+
+
+def write_csv(path: Path, summary: Summary) -> None:
+    """Write the file in UTF-8. Raises BenchError."""
+    label = summary.manifest.get("label") or ""
+    try:
+        with path.open("w", encoding="utf-8", errors="replace", newline="") as file:
+            writer = csv.writer(file)
+            writer.writerow(COLUMNS)
+            for scene in summary.scenes:
+                for costs in scene.costs:
+                    writer.writerow(map(_cell, (label, *_values(scene, costs))))
+    except OSError as error:
+        raise BenchError(f"{path}: {error.strerror}; name another file with --csv") from None
+
+
+def _values(scene: Scene, costs: Costs) -> Iterator[object]:
+    yield from (scene.workload, scene.title, costs.variant, scene.load, scene.rate)
+    yield costs.throughput and costs.throughput.median
+    one = scene.between(costs.variant, st.PLAIN, st.THROUGHPUT)
+    yield from (one.ratio.median, one.ratio.low, one.ratio.high, one.verdict) if one else [None] * 4
+    yield from (costs.response_us[0.5], costs.response_us[0.99], costs.cores, costs.server_cores)
+    yield costs.cpu_us and costs.cpu_us.median
+    yield from (costs.is_overloaded, costs.server_is_saturated, costs.generator_is_saturated)
+    yield from (costs.rough, costs.blocks_counted)
+
+
+def _cell(value: object) -> object:
+    """A value for a spreadsheet, which must not take text for a formula."""
+    if isinstance(value, str) and (
+        value.lstrip().startswith(FORMULA_STARTS) or value[:1] in ("\t", "\r")
+    ):
+        return f"'{value}"
+    return round(value, 4) if isinstance(value, float) else value

@@ -1,0 +1,57 @@
+"""Which host runs which role."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.plan.variants import Variant
+from ztransport_bench.proxies import Tool
+from ztransport_bench.run.agent import Agent
+
+__all__ = ["HostLost", "Hosts"]
+
+
+class HostLost(BenchError):
+    """A host does not answer any more, so the run cannot go on."""
+
+
+@dataclass(frozen=True, slots=True)
+class Hosts:
+    """The agents by role. A generator's host also runs the client's proxy of a pair."""
+
+    generators: tuple[Agent, ...]
+    proxy: Agent
+    gateway: Agent
+    broker: Agent
+    is_local: bool = False
+
+    @classmethod
+    def local(cls, first_port: int = 0) -> Hosts:
+        """Everything on this machine."""
+        agent = Agent(first_port=first_port)
+        return cls((agent,), agent, agent, agent, is_local=True)
+
+    @property
+    def all(self) -> list[Agent]:
+        """Each agent once."""
+        return list(dict.fromkeys((*self.generators, self.proxy, self.gateway, self.broker)))
+
+    def roles(self, agent: Agent) -> list[str]:
+        """What an agent runs."""
+        own = ["generator"] if agent in self.generators else []
+        return own + [one for one in ("proxy", "gateway", "broker") if getattr(self, one) is agent]
+
+    def tools(self) -> dict[str, Tool]:
+        """The proxies that can serve on either side."""
+        clients = [agent.proxies()[0] for agent in self.generators]
+        found = self.proxy.proxies()[0]
+        return {name: tool for name, tool in found.items() if all(name in one for one in clients)}
+
+    def missing(self, variant: Variant) -> str | None:
+        """Why a variant's proxy cannot run; None if it can."""
+        pair = self.generators if variant.encrypts_between_proxies else ()
+        for agent in (self.proxy, *pair):
+            if reason := agent.proxies()[1].get(str(variant.proxy)):
+                return reason if self.is_local else f"{agent.name}: {reason}"
+        return None

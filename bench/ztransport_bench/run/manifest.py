@@ -1,0 +1,234 @@
+"""What a run says of itself before it measures, and which unfinished run it can resume."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import secrets
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from ztransport_bench.analysis.record import (
+    KIND,
+    MANIFEST,
+    SCHEMA_VERSION,
+    Record,
+    RunDirectory,
+    open_run,
+    timestamp,
+)
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.plan import tls_settings, variants
+from ztransport_bench.plan.workloads import Profile, Workload
+from ztransport_bench.run.hosts import Hosts
+
+__all__ = [
+    "RESULTS",
+    "alone",
+    "can_resume",
+    "differs",
+    "directory_for",
+    "interrupted",
+    "opened",
+    "planned",
+]
+
+RESULTS = Path("results")
+DRAWN_SEED_BITS = 32
+SETTINGS = {
+    "variants": "variants (--variant, --without)",
+    "workloads": "workloads (--workload)",
+    "blocks_asked": "blocks (--blocks)",
+    "seconds": "seconds of a cell (--seconds)",
+    "custom": "workload settings (--size, --handler, ...)",
+    "rates_asked": "rates (--rate)",
+    "placement": "cores (see taskset)",
+}
+"""How a user knows the parts of a scenario; the others come with the profile."""
+MEASURED = ("peaks", "rates", "sweeps", "titles")
+"""The parts of a scenario that a run finds out."""
+SAME = ("commit", "cpu_model", "kernel", "packages", "built_with")
+
+
+def planned(profile: Profile, hosts: Hosts, seed: int | None, command: str) -> Record:
+    """The manifest of a new run; its seed is None if any will do. Raises BenchError."""
+    wanted = variants.resolved(profile.variants, hosts.tools(), profile.without)
+    skipped = {one.name: reason for one in wanted if (reason := hosts.missing(one))}
+    if not (kept := [one for one in wanted if one.name not in skipped]):
+        raise BenchError(next(iter(skipped.values())))
+    tools, server = hosts.proxy.proxies()[0], hosts.broker.describe()
+    return {
+        "schema_version": SCHEMA_VERSION,
+        "kind": KIND,
+        "profile": profile.name,
+        "label": profile.label,
+        "command": command,
+        "seed": seed,
+        "begun_at": timestamp(),
+        "finished_at": None,
+        "complete": False,
+        "measuring_seconds": 0.0,
+        "environment": server["environment"],
+        "hosts": {} if hosts.is_local else _hosts(hosts, profile),
+        "scenario": _scenario(profile, [one.name for one in kept], server["placement"]),
+        "programs": {one.proxy: tools[one.proxy].described() for one in kept if one.proxy},
+        "skipped": skipped,
+        "negotiated": {**tls_settings.NEGOTIATED, "cipher_suite": profile.cipher_suite},
+    }
+
+
+def _hosts(hosts: Hosts, profile: Profile) -> Record:
+    return {
+        agent.name: {
+            "roles": hosts.roles(agent),
+            "cipher_suite": profile.cipher_suite,
+            **agent.describe(),
+        }
+        for agent in hosts.all
+    }
+
+
+def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
+    """What is compared: two runs with the same scenario measure the same."""
+    return {
+        "variants": names,
+        "workloads": list(profile.workloads),
+        "custom": profile.custom and _described(profile.custom),
+        "blocks_asked": profile.blocks,
+        "seconds": profile.open_s + profile.closed_s,
+        "open_s": profile.open_s,
+        "closed_s": profile.closed_s,
+        "warm_up_s": profile.warm_up_s,
+        "blocks_per_generation": profile.blocks_per_generation,
+        "spare_s": profile.spare_s,
+        "arrivals": "poisson",
+        "rate_shares": {name: profile.work(name).rate_share for name in profile.workloads},
+        "sweep": list(profile.sweep),
+        "throughput_only": list(profile.throughput_only),
+        "rates_asked": list(profile.rates),
+        "emulated_rtt_s": profile.rtt_s,
+        "placement": placement,
+        **{name: {} for name in MEASURED},
+    }
+
+
+def _described(work: Workload) -> Record:
+    """The user's workload, with hashes in place of their data and code."""
+    names = ("pattern", "via", "payload_bytes", "connections", "publishers", "window")
+    handler = work.handler
+    return {
+        **{name: getattr(work, name) for name in names},
+        "payload_sha256": None
+        if work.payload is None
+        else hashlib.sha256(work.payload).hexdigest(),
+        "handler": handler
+        and {"name": handler.name, "sha256": handler.digest, "loop": handler.loop},
+    }
+
+
+def opened(directory: Path, new: Record) -> RunDirectory:
+    """A new record, or the one in the directory if it is part of the same run."""
+    if not (directory / MANIFEST).exists():
+        seed = secrets.randbits(DRAWN_SEED_BITS) if new["seed"] is None else new["seed"]
+        return RunDirectory.create(directory, {**new, "seed": seed})
+    if fault := differs(open_run(directory).manifest, new):
+        raise BenchError(f"{directory}: {fault}, or name another directory with --directory")
+    return RunDirectory.resume(directory)
+
+
+def directory_for(new: Record, results: Path = RESULTS) -> Path:
+    """The newest unfinished run that this one can resume, or else a new directory."""
+    for path in sorted(results.glob(f"{new['profile']}-*"), reverse=True):
+        if can_resume(path, new):
+            return path
+    return results / f"{new['profile']}-{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}"
+
+
+def can_resume(directory: Path, new: Record) -> bool:
+    """Whether a directory holds an unfinished run of the same plan, machines and code."""
+    try:
+        with alone(directory):
+            return differs(open_run(directory, windows=False).manifest, new) is None
+    except BenchError:
+        return False
+
+
+def differs(old: Record, new: Record) -> str | None:
+    """Why a run cannot resume an earlier one and how it could; None when it can."""
+    if old["complete"]:
+        return "this run is complete: look at it with ztransport bench report"
+    as_before = f"resume it with `{old['command']}`"
+    if new["seed"] not in (None, old["seed"]):
+        return f"begun with seed {old['seed']}, not {new['seed']} (--seed): {as_before}"
+    for name in [*SETTINGS, *new["scenario"]]:
+        was, asked = old["scenario"].get(name), new["scenario"].get(name)
+        if was != asked and name not in MEASURED:
+            what = SETTINGS.get(name, name)
+            return f"begun with other {what}, {_listed(was)} and not {_listed(asked)}: {as_before}"
+    if any(old.get(name) != new.get(name) for name in ("label", "negotiated")):
+        return f"begun with another label or cipher: {as_before}"
+    if _machines(old) != _machines(new):
+        return f"begun on other hosts: {as_before}"
+    if old["programs"] != new["programs"]:
+        return "begun with other versions of the proxies: install those again"
+    changed = (
+        name for name in SAME if old["environment"].get(name) != new["environment"].get(name)
+    )
+    return next(
+        (f"begun with another {one.replace('_', ' ')}: restore that" for one in changed), None
+    )
+
+
+def _machines(manifest: Record) -> Record:
+    return {
+        name: [host["roles"], *map(host["environment"].get, SAME)]
+        for name, host in manifest.get("hosts", {}).items()
+    }
+
+
+def _listed(setting: object) -> str:
+    return ", ".join(map(str, setting)) if isinstance(setting, list) else str(setting)
+
+
+@contextmanager
+def alone(directory: Path) -> Iterator[None]:
+    """Keep others from writing to a directory. Raises BenchError while another does.
+
+    It is made if it is missing, and removed again if nothing was put into it.
+    """
+    made = not directory.exists()
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        descriptor = os.open(directory, os.O_RDONLY)
+    except OSError as error:
+        raise BenchError(f"{directory}: {error.strerror}; name another directory") from None
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield
+    except BlockingIOError:
+        raise BenchError(f"{directory}: another run writes to it; name another one") from None
+    finally:
+        os.close(descriptor)
+        if made:
+            with suppress(OSError):  # something was put into it
+                directory.rmdir()
+
+
+def interrupted(directory: Path | None, cause: str = "interrupted") -> str:
+    """What a run that ended early leaves, and how to resume it."""
+    if directory is None or not (directory / MANIFEST).exists():
+        return f"{cause} before anything was measured: run the same command again"
+    try:
+        run = open_run(directory)
+    except BenchError as error:
+        return f"{cause}: {error}"
+    seen = f"see them with ztransport bench report {directory}"
+    if run.manifest["complete"]:
+        return f"{cause}: all {len(run.windows)} windows are kept; {seen}"
+    return (
+        f"{cause}: {len(run.windows)} windows are kept; run the same command again to resume, "
+        f"or {seen}"
+    )

@@ -1,0 +1,161 @@
+"""The user's own workload, from the command line, a TOML file and Python, on real processes."""
+
+import json
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import ztransport_bench
+from ztransport_bench.host.processes import BenchError, HandlerError
+from ztransport_bench.plan import settings
+from ztransport_bench.plan.settings import Settings, profile_of
+
+COMMAND = (Path(sys.executable).with_name("ztransport"), "bench", "run")
+SHORT = {"blocks": 1, "seconds": 0.2, "variant": "tls"}
+DOCUMENT = {"order": 17, "items": ["tea", "müsli"]}
+HANDLERS = """
+import asyncio, itertools, json, pathlib, time, trio
+
+def parse(message):
+    print("noise on standard output")
+    assert json.loads(message.payload)["order"] == 17
+    pathlib.Path("called").touch()
+    return b"another length"
+
+async def on_asyncio(message):
+    await asyncio.sleep(0)
+    return parse(message)
+
+async def on_trio(message):
+    await trio.lowlevel.checkpoint()
+    return parse(message)
+
+def slow(message):
+    time.sleep(0.002)
+
+def raises(message):
+    raise ValueError("boom")
+
+def raises_later(message, calls=itertools.count()):
+    return b"%d" % (1 // (20 - next(calls)))
+
+def returns_a_dict(message):
+    return {}
+
+number = 3
+"""
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    (tmp_path / "mine.py").write_text(HANDLERS)
+    (tmp_path / "order.json").write_text(json.dumps(DOCUMENT))
+    monkeypatch.chdir(tmp_path)
+
+
+def test_the_command_as_the_guide_types_it():
+    words = "--size 4KiB --rate 2000 --connections 16 --blocks 2 --seconds 0.2 --variant plain"
+    more = ["--variant", "tls", "--label", "first try", "--csv", "out.csv"]
+    done = subprocess.run(
+        [*COMMAND, *words.split(), *more], capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.startswith("first try: request/reply, 4 KiB, 64 in flight on 16 connections")
+    assert "at 2,000 messages/s" in done.stdout
+    assert "Provisional result" in done.stderr
+    assert "first try,custom," in Path("out.csv").read_text()
+
+
+@pytest.mark.parametrize(
+    ("pattern", "handler", "loop"),
+    [
+        ("request", "mine:on_trio", "trio"),
+        ("gateway", "mine:on_asyncio", "asyncio"),
+        ("publish", "mine.py:parse", "trio"),
+        ("connect", "mine:parse", "trio"),
+    ],
+)
+def test_every_pattern_runs_the_handler_on_the_payload(pattern, handler, loop):
+    runs = ztransport_bench.measure(pattern=pattern, handler=handler, payload="order.json", **SHORT)
+    assert runs.where(load="closed")["count"].min() > 0
+    assert runs.summary().scenes[0].title.endswith(f"under {loop}")
+    assert Path("called").exists()
+    assert (runs.run.path / "page.html").exists()
+
+
+def test_a_rate_beyond_capacity_is_a_result_with_its_latency():
+    runs = ztransport_bench.measure(handler="mine:slow", rate=5_000, **SHORT)
+    ((*_, p50, _, _, server),) = ztransport_bench.answer(runs).table.rows
+    assert "!" in server
+    assert p50.endswith(("ms", " s"))
+
+
+@pytest.mark.parametrize(
+    ("name", "shown"),
+    [
+        ("raises", r'ValueError: boom\nTraceback.*mine.py", line \d+, in raises'),
+        ("raises_later", r"ZeroDivisionError.*Traceback.*in raises_later"),
+        ("returns_a_dict", "TypeError: .*not dict"),
+    ],
+)
+def test_a_handler_that_fails_is_shown_and_never_counted(name, shown):
+    with pytest.raises(HandlerError, match=f"(?s)^--handler mine:{name} failed: {shown}"):
+        ztransport_bench.measure(handler=f"mine:{name}", **SHORT)
+    assert not any(file.read_text() for file in Path().glob("results/*/windows.jsonl"))
+
+
+@pytest.mark.parametrize(
+    ("given", "cause"),
+    [
+        ({"size": "4XB"}, "--size is a whole number of bytes"),
+        ({"size": "5MiB"}, "0 to 4,194,304 bytes"),
+        ({"size": 8, "pattern": "publish"}, "16 to"),
+        ({"size": 8, "payload": "order.json"}, "the payload has"),
+        ({"payload": "absent.json"}, "No such file"),
+        *(({"rate": one}, "--rate") for one in (0, -1, "nan", "inf", "fast", 1e9, 1)),
+        ({"connections": 0}, "--connections 0"),
+        ({"connections": 8, "in_flight": 4}, "--in-flight 4"),
+        ({"pattern": "stream"}, "choose among request"),
+        ({"workload": "connect-128", "size": 1}, "names a preset"),
+        ({"rtt": 20}, "such as 20ms"),
+        ({"csv": "absent/out.csv"}, "cannot be written"),
+        ({"sise": 1}, "did you mean size"),
+        ({"place": "broker=a"}, "--scheduler or --hosts"),
+        ({"handler": "mine"}, "MODULE:FUNCTION"),
+        ({"handler": "absent:handle"}, "no module absent"),
+        ({"handler": "mine:absent"}, "mine has no absent"),
+        ({"handler": "mine:number"}, "not a function"),
+    ],
+)
+def test_what_cannot_work_fails_in_one_line_before_measuring(given, cause):
+    with pytest.raises(BenchError, match=cause) as failed:
+        ztransport_bench.measure(**given)
+    assert "\n" not in str(failed.value)
+    assert not list(Path().glob("results/*"))
+
+
+def test_a_toml_file_means_what_the_options_mean_and_has_its_own_directory(tmp_path, monkeypatch):
+    text = 'payload = "order.json"\nrate = ["2k", 500]\nin-flight = 8\nhandler = "mine:parse"\n'
+    (tmp_path / "work.toml").write_bytes(b"\xef\xbb\xbf" + text.replace("\n", "\r\n").encode())
+    typed = profile_of(
+        Settings(payload="order.json", rate=["500", "2000"], in_flight="8", handler="mine:parse")
+    )
+    monkeypatch.chdir("/")
+    assert profile_of(settings.read(tmp_path / "work.toml")) == typed
+
+
+@pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupt_prints_what_is_known(stop):
+    command = [*COMMAND, "--size", "1", "--variant", "plain", "--seconds", "0.2", "--blocks", "999"]
+    with subprocess.Popen(
+        command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    ) as run:
+        assert any(line.startswith("block 2/") for line in run.stderr)
+        run.send_signal(stop)
+        shown, errors = run.communicate()
+    assert run.returncode == 3
+    assert "\nplaintext " in shown
+    assert "run the same command again to resume" in errors
