@@ -1,0 +1,1 @@
+"""Runs across machines, on the workers of a dask.distributed cluster."""

@@ -1,0 +1,81 @@
+"""A Dask worker's side of a run: an agent that lives as long as its lease is renewed."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import threading
+from importlib import metadata
+from pathlib import Path
+from typing import Any
+
+from ztransport_bench.host import processes
+from ztransport_bench.run.agent import Agent
+from ztransport_bench.run.hosts import HostLost
+
+__all__ = ["LEASE_S", "begin", "call", "end", "renew", "version"]
+
+LEASE_S = 6.0
+
+
+class _Lease:
+    """Ends an agent's processes when the client has not been heard of for `LEASE_S`."""
+
+    def __init__(self, run: str, agent: Agent) -> None:
+        self.agent, self.renewed, self.is_over = agent, threading.Event(), False
+        self.watcher = threading.Thread(target=self._watch, args=(run,), daemon=True)
+
+    def _watch(self, run: str) -> None:
+        while self.renewed.wait(LEASE_S) and not self.is_over:
+            self.renewed.clear()
+        self.is_over = True
+        del _leases[run]
+        # The reaper also ends what a call in another thread is starting right now.
+        if not _leases:
+            processes.reap()
+        self.agent.close()
+
+
+_leases: dict[str, _Lease] = {}
+
+
+def version() -> str:
+    """The versions of both packages, and a hash of the code that the client and workers share."""
+    digest = hashlib.sha256()
+    for file in sorted(Path(__file__).parents[1].rglob("*.py")):
+        digest.update(file.read_bytes())
+    versions = "/".join(dict.fromkeys(map(metadata.version, ("ztransport", "ztransport-bench"))))
+    return f"{versions} ({digest.hexdigest()[:8]})"
+
+
+def begin(run: str, name: str, host: str, first_port: int) -> None:
+    """Make the agent of a run."""
+    _leases[run] = lease = _Lease(run, Agent(name, host, first_port))
+    lease.watcher.start()
+
+
+def renew(run: str) -> None:
+    """Extend a run's lease."""
+    if lease := _leases.get(run):
+        lease.renewed.set()
+
+
+async def end(run: str) -> None:
+    """End a run's lease now, and wait until its processes are gone."""
+    if lease := _leases.get(run):
+        lease.is_over = True
+        lease.renewed.set()
+        await asyncio.to_thread(lease.watcher.join)
+
+
+async def call(run: str, method: str, args: Any, kwargs: Any) -> Any:
+    """Call a method of a run's agent in a thread. A BenchError is returned, not raised."""
+    if (lease := _leases.get(run)) is None:
+        return HostLost(f"the client was silent for {LEASE_S:.0f} s, so its processes were ended")
+    try:
+        return await asyncio.to_thread(getattr(lease.agent, method), *args, **kwargs)
+    except processes.BenchError as error:
+        return error
+    finally:
+        if lease.is_over:
+            lease.agent.close()
