@@ -95,6 +95,7 @@ async def _edge(settings: Settings) -> None:
         found = await _token_endpoint(stack, settings, issuer, arguments["tls"], audit)
         arguments |= {"access": access, "authentication": authentication, "audit": audit}
         if upstream:
+            arguments["idle"] = "sleep"  # busy polling would not watch the upstreams' sockets
             proxy = await stack.enter_async_context(open_upstream_edge(**arguments, **upstream))
             await serve(settings, proxy.node, upstreams=proxy.upstreams(), **found)
         else:

@@ -23,6 +23,7 @@ import logging
 import os
 import time
 from contextlib import asynccontextmanager
+from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, get_args
@@ -454,16 +455,22 @@ def _value(value: object) -> str:
 
 
 def _who(caller: Caller) -> str:
-    fields = (
-        f',"actor":{_text(caller.name)},"actor_type":"{caller.kind.upper()}"'
-        f',"proof":"{caller.proof.upper()}"'
-    )
-    if caller.source:
-        fields += f',"source":"{caller.source.upper()}"'
-    if caller.subject:
-        fields += f',"subject":{_text(caller.subject)}'
-    if caller.client:
-        fields += f',"client":{_text(caller.client)}'
+    # Not cached by `Caller`, whose equality ignores some of these.
+    names = caller.name, caller.subject, caller.client
+    return _actor_fields(caller.kind, caller.proof, caller.source, *names)
+
+
+@lru_cache(1_024)
+def _actor_fields(
+    kind: str, proof: str, source: str | None, name: str, subject: str, client: str
+) -> str:
+    fields = f',"actor":{_text(name)},"actor_type":"{kind.upper()}","proof":"{proof.upper()}"'
+    if source:
+        fields += f',"source":"{source.upper()}"'
+    if subject:
+        fields += f',"subject":{_text(subject)}'
+    if client:
+        fields += f',"client":{_text(client)}'
     return fields
 
 

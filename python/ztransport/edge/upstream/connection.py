@@ -6,14 +6,15 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import trio
-from trio.lowlevel import ParkingLot
+from trio.lowlevel import ParkingLot, wait_readable, wait_writable
 
 from ztransport._errors import Rejected, TLSError
 
 if TYPE_CHECKING:
+    import socket
     from collections.abc import Callable, Sequence
 
-    from ztransport._ztransport import GrpcClient
+    from ztransport._ztransport import GrpcClient, TlsFilter
 
 Pairs: TypeAlias = list[tuple[str, bytes]]
 
@@ -36,10 +37,17 @@ STALLED_TICKS: Final = 8
 
 
 class Connection:
-    """Moves bytes between a socket and the client codec."""
+    """Moves bytes between a non-blocking socket and the client codec.
 
-    def __init__(self, address: str, stream: trio.abc.Stream, client: GrpcClient) -> None:
-        self.address, self.stream, self.client = address, stream, client
+    Trio's streams would add several loop iterations to each call.
+    """
+
+    def __init__(
+        self, address: str, sock: socket.socket, tls: TlsFilter | None, client: GrpcClient
+    ) -> None:
+        self.address, self.tls, self.client = address, tls, client
+        self._socket = sock
+        self._unsent = b""
         self.calls: dict[int, UpstreamCall] = {}
         self.on_change: Callable[[], None] = lambda: None
         """Called when `is_open` or `is_stalled` may have changed."""
@@ -94,26 +102,50 @@ class Connection:
             for call in self.calls.values():
                 call.wake()
             self.on_change()
-            await trio.aclose_forcefully(self.stream)
+            self._socket.close()
 
     async def _read(self) -> None:
-        with suppress(trio.BrokenResourceError, TLSError):
-            while data := await self.stream.receive_some(READ_BYTES):
-                was_stalled, self._silent_ticks = self.is_stalled, 0
-                self.client.receive(bytes(data))
-                self._dispatch()
-                self.flush_soon()
-                if was_stalled:
-                    self.on_change()
+        with suppress(OSError, TLSError):
+            while self.client.state != "closed":
+                await wait_readable(self._socket)
+                try:
+                    data = self._socket.recv(READ_BYTES)
+                except BlockingIOError:
+                    continue
+                if not data:
+                    break
+                self._receive(data if self.tls is None else self.tls.open(data))
         self.abort()
+
+    def _receive(self, data: bytes) -> None:
+        was_stalled, self._silent_ticks = self.is_stalled, 0
+        self.client.receive(data)
+        if self._writer and (output := self.client.output()):  # mostly there is none
+            self._unsent = output
+            self.flush_soon()
+        self._dispatch()
+        if was_stalled:
+            self.on_change()
 
     async def _write(self) -> None:
         # After a failed write the reader goes on: responses may still wait in the socket.
-        with suppress(trio.BrokenResourceError, TLSError):
-            while (data := self.client.output()) or self.client.state != "closed":
+        with suppress(OSError, TLSError):
+            while (data := self._unsent or self.client.output()) or self.client.state != "closed":
+                self._unsent = b""
                 self._dispatch()
-                await (self.stream.send_all(data) if data else self._writer.park())
+                await (self._send(data) if data else self._writer.park())
             self.abort()
+
+    async def _send(self, data: bytes) -> None:
+        if self.tls is not None:
+            self.tls.seal(data)
+            data = self.tls.output()
+        rest = memoryview(data)
+        while rest:
+            try:
+                rest = rest[self._socket.send(rest) :]
+            except BlockingIOError:
+                await wait_writable(self._socket)
 
     def _dispatch(self) -> None:
         for number in self.client.take_woken():
@@ -136,15 +168,20 @@ class Connection:
                 self.on_change()
 
 
+def _has_trailers(end: End | None) -> bool:
+    return end is not None and end[2] is not None
+
+
 class UpstreamCall:
     """One call. One task may send while another receives."""
 
-    __slots__ = ("_client", "_number", "_waiting", "connection")
+    __slots__ = ("_client", "_has_ended", "_is_sent", "_number", "_waiting", "connection")
 
     def __init__(self, connection: Connection, number: int) -> None:
         self.connection = connection
         self._client, self._number = connection.client, number
         self._waiting = ParkingLot()
+        self._is_sent = self._has_ended = False
 
     def wake(self) -> None:
         """Let its tasks look at it again."""
@@ -153,6 +190,7 @@ class UpstreamCall:
     def send(self, message: bytes | None, *, is_last: bool) -> None:
         """Queue a message, the end of the request, or both."""
         self._client.send(self._number, message, is_last)
+        self._is_sent = is_last
         self.connection.flush_soon()
 
     async def wait_writable(self) -> None:
@@ -168,7 +206,9 @@ class UpstreamCall:
         """Return the next part of the response."""
         while True:
             progress = self._client.take(self._number)
-            self.connection.flush_soon()  # the credit for what was taken
+            self._has_ended = progress is not None and _has_trailers(progress[2])
+            if not self._has_ended:
+                self.connection.flush_soon()  # the credit for what was taken
             if progress is not None:
                 return progress
             await self._waiting.park()
@@ -178,5 +218,6 @@ class UpstreamCall:
         connection = self.connection
         self._client.forget(self._number)
         del connection.calls[self._number]
-        connection.flush_soon()
+        if not (self._has_ended and self._is_sent):
+            connection.flush_soon()  # the cancellation
         connection.on_capacity()

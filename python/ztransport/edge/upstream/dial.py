@@ -69,7 +69,9 @@ class Dialer:
         except BaseException:
             await trio.aclose_forcefully(plain)
             raise
-        return Connection(self.address, stream, client)
+        sock = socket.socket(fileno=plain.socket.detach())
+        sock.setblocking(False)
+        return Connection(self.address, sock, tls, client)
 
     async def _connect(self) -> trio.SocketStream:
         reason = "the connection timed out"

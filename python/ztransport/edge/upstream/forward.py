@@ -91,18 +91,15 @@ class Forwarder:
 
     def metadata(self, call: Call) -> Pairs:
         """Return a call's metadata for the upstream."""
-        assert call.request is not None
-        headers, received = call.metadata, call.request.metadata_pairs
-        pairs = [pair for pair in headers.items() if pair[0] not in _EDGE_HEADERS]
-        if len(received) > len(joined := call.request.metadata):
-            # A name was repeated. Unless an interceptor has changed it, its values stay apart.
-            kept = {name for name, value in pairs if joined.get(name) == value}
-            changed = [pair for pair in pairs if pair[0] not in kept]
-            pairs = [pair for pair in received if pair[0] in kept] + changed
+        request = call.request
+        assert request is not None
+        pairs = [pair for pair in call.metadata.items() if pair[0] not in _EDGE_HEADERS]
+        if b"," in b"".join(call.metadata.values()):
+            pairs = _with_repeats(pairs, request)
         if call.caller.name:
             pairs.append((CALLER, _header_value(call.caller.name)))
-        if self._forwards_credentials and AUTHORIZATION in joined:
-            pairs.append((AUTHORIZATION, joined[AUTHORIZATION]))
+        if self._forwards_credentials and (own := request.metadata.get(AUTHORIZATION)):
+            pairs.append((AUTHORIZATION, own))
         elif self._authorization is not None:
             pairs.append((AUTHORIZATION, self._authorization()))
         return pairs
@@ -140,6 +137,14 @@ class Forwarder:
                 await _relay_both(call, client, onward)
         finally:
             onward.close()
+
+
+def _with_repeats(pairs: Pairs, request: zt.Message | zt.Stream) -> Pairs:
+    """Part the values that a dictionary joins with commas, unless an interceptor changed them."""
+    joined = request.metadata
+    kept = {name for name, value in pairs if joined.get(name) == value}
+    changed = [pair for pair in pairs if pair[0] not in kept]
+    return [pair for pair in request.metadata_pairs if pair[0] in kept] + changed
 
 
 async def _relay_both(call: Call, client: zt.Stream, onward: UpstreamCall) -> None:

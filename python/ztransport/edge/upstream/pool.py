@@ -12,7 +12,7 @@ from trio.lowlevel import ParkingLot
 from ztransport import serving
 from ztransport._checks import as_names
 from ztransport._errors import ConfigurationError, ConnectFailed, Rejected, TLSError
-from ztransport.edge.tls import RELOAD_SECONDS, Credentials, TlsStream
+from ztransport.edge.tls import RELOAD_SECONDS, Credentials
 from ztransport.edge.upstream.dial import Dialer
 from ztransport.grpc import Status
 
@@ -76,8 +76,8 @@ class Upstream:
         """End the connections whose certificate a revocation list names by now."""
         for connection in self.connections:
             try:
-                if isinstance(connection.stream, TlsStream):
-                    connection.stream.filter.check_revocation(material)
+                if connection.tls is not None:
+                    connection.tls.check_revocation(material)
             except TLSError:
                 connection.abort()
 
