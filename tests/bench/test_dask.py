@@ -1,10 +1,12 @@
 """Runs on a real Dask cluster of two workers on loopback, with mutual TLS."""
 
 import json
+import os
+import shutil
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import psutil
@@ -16,8 +18,10 @@ from ztransport_bench.analysis import histograms
 from ztransport_bench.cluster import client, worker
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import tls_settings
+from ztransport_bench.proxies import Ports
 
 BIN = Path(sys.executable).parent
+SSHD = shutil.which("sshd", path="/usr/sbin:/usr/local/sbin")
 SHORT = {"blocks": 1, "seconds": 0.2, "rate": 2_000}
 
 
@@ -171,3 +175,57 @@ def test_roles_that_are_not_placed_get_the_free_workers(places, broker, proxy, g
         [proxy],
         [*generators],
     )
+
+
+@pytest.fixture
+def ssh_home(tmp_path):
+    """A home directory whose SSH configuration leads the hosts `one` and `two` to our own sshd."""
+    if SSHD is None:
+        pytest.skip("no sshd: install openssh-server")
+    with suppress(OSError):  # root's sshd needs it
+        Path("/run/sshd").mkdir(exist_ok=True)
+    home, port, key = tmp_path / "home", Ports().take(), tmp_path / "key"
+    (home / ".ssh").mkdir(parents=True)
+    subprocess.run(["ssh-keygen", "-qt", "ed25519", "-N", "", "-f", key], check=True)
+    (home / ".ssh/known_hosts").write_text(
+        f"[127.0.0.1]:{port} {key.with_suffix('.pub').read_text()}"
+    )
+    (home / ".ssh/config").write_text(
+        f"Host one two\n HostName 127.0.0.1\n Port {port}\n IdentityFile {key}\n"
+        f"Host down\n HostName 127.0.0.1\n Port {Ports().take()}\n"
+    )
+    settings = (
+        f"ListenAddress=127.0.0.1:{port}",
+        f"AuthorizedKeysFile={key}.pub",
+        "StrictModes=no",
+        "PidFile=none",
+        f"SetEnv=TMPDIR={home}",
+    )
+    command = [SSHD, "-De", "-f/dev/null", "-h", key, *(f"-o{one}" for one in settings)]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as sshd:
+        assert any("Server listening" in line for line in sshd.stderr)
+        yield {**os.environ, "HOME": str(home)}, psutil.Process(sshd.pid)
+        sshd.terminate()
+
+
+def test_a_cluster_over_ssh_measures_and_ends_with_its_killed_client(ssh_home):
+    variables, sshd = ssh_home
+    words = "--hosts one,two --size 1 --variant tls --seconds 0.2 --blocks 999 --directory run"
+    command = [BIN / "ztransport", "bench", "run", *words.split()]
+    with subprocess.Popen(command, env=variables, stderr=subprocess.PIPE, text=True) as run:
+        assert any(line.startswith("block 2/") for line in run.stderr)
+        started = sshd.children(recursive=True)
+        lines = [" ".join(one.cmdline()) for one in started]
+        run.kill()
+    assert sum("dask_spec" in line for line in lines) >= 3
+    assert not any("PRIVATE KEY" in line for line in lines)
+    assert_ended(started)
+    assert not list(Path(variables["HOME"]).glob("ztransport-*"))
+    assert ztransport_bench.load("run").run.manifest["hosts"]["two"]["roles"] == ["generator"]
+
+
+def test_a_host_that_cannot_be_reached_is_named(ssh_home):
+    command = [BIN / "ztransport", "bench", "run", "--hosts", "one,down"]
+    done = subprocess.run(command, env=ssh_home[0], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr.count("\n")) == (2, 1), done.stderr
+    assert done.stderr.startswith("ztransport: host down: ")
