@@ -16,11 +16,14 @@ _Headers: TypeAlias = Mapping[str, bytes] | Iterable[tuple[str, bytes]]
 
 __all__ = [
     "Bell",
+    "CallQueue",
     "Engine",
     "GrpcClient",
     "Host",
+    "InThread",
     "Inbox",
     "Link",
+    "LoopLock",
     "Material",
     "Membership",
     "Message",
@@ -141,7 +144,7 @@ class Host:
 class Engine:
     """The engine of one loop. It belongs to the thread and the process it was made in."""
 
-    def __new__(cls, host: Host, spin_us: int | None) -> Self: ...
+    def __new__(cls, host: Host, spin_us: int | None, lock: LoopLock | None = None) -> Self: ...
     def fileno(self) -> int:
         """Return the descriptor that is readable whenever `turn` has work."""
     def sockets(self) -> list[int]:
@@ -150,6 +153,16 @@ class Engine:
         """Do everything that is ready; ``True``: call again soon, without waiting."""
     def flush(self) -> None:
         """Write what calls outside of a turn have queued."""
+    def flush_due(self) -> None:
+        """Do the same if anything was queued."""
+    def call(self, method: Callable[..., Any], *arguments: Any) -> Any:
+        """From another thread: call a native method. `NotImplemented`: go through the loop."""
+    def wait_for(self, method: Callable[..., Any], *arguments: Any) -> Any:
+        """Like `call`; if the method returns a `Waiter`, wait for its outcome."""
+    def read(
+        self, take: Callable[[], Any], readable: Callable[[], Waiter], seconds: float | None
+    ) -> Any:
+        """Like `call`, until ``take`` returns something; `None` after ``seconds``."""
     def park_flusher(self) -> Waiter:
         """Park the task that flushes until there is something to flush."""
     def may_spin(self) -> bool:
@@ -166,6 +179,47 @@ class Engine:
         """End what was forgotten while the engine could not be used."""
     def clear(self) -> None:
         """Drop what the engine holds of Python; it is not used any more."""
+
+@final
+class LoopLock:
+    """Held by a loop unless it sleeps; meanwhile other threads may use its engine."""
+
+    def __new__(cls) -> Self: ...
+    def acquire(self) -> None:
+        """Take it for the loop."""
+    def release(self) -> None:
+        """Let other threads have it."""
+    def is_guest(self) -> bool:
+        """Return whether this thread holds it, and is not the loop's."""
+    def admits(self) -> bool:
+        """Return whether this thread may take it: it is neither the loop's nor the holder."""
+
+@final
+class CallQueue:
+    """The calls that wait for a handler thread."""
+
+    def __new__(cls, engine: Engine, shortage: Bell) -> Self: ...
+    def next(self) -> tuple[Callable[[Message], Any], Message] | None:
+        """Wait for a call; `None` when the queue is closed."""
+    def finish(self, message: Message, result: Any) -> None:
+        """Reply with what the handler returned."""
+    def fail(self, message: Message, error: BaseException) -> None:
+        """Reply with what the handler raised."""
+    def backlog(self) -> tuple[int, float]:
+        """Return how many calls wait, and for how many seconds the oldest has."""
+    def close(self) -> None:
+        """Drop the waiting calls, and end the threads once they are idle."""
+
+@final
+class InThread:
+    """A handler that runs in a thread."""
+
+    def __new__(cls, queue: CallQueue, function: Callable[[Message], Any]) -> Self: ...
+    def __call__(self, message: Message) -> None: ...
+    @property
+    def queue(self) -> CallQueue: ...
+    @property
+    def function(self) -> Callable[[Message], Any]: ...
 
 @final
 class Bell:
@@ -244,8 +298,10 @@ class Worker:
         """Answer with what the handler returned."""
     def fail(self, error: BaseException) -> None:
         """Answer with what the handler raised."""
-    def park(self) -> Waiter | None:
-        """Park until the next handler and argument; ``None``: the task should end."""
+    def woken(self, waiter: Waiter) -> tuple[Any, Any]:
+        """Return the handler and argument that the task has waited for."""
+    def next(self) -> tuple[Any, Any] | Waiter | None:
+        """Return the next handler and argument, or a waiter for them; `None`: end the task."""
     def end(self) -> None:
         """Say that the task is over; a job it did not end is answered for it."""
 
@@ -370,6 +426,8 @@ class GrpcClient:
 class Link:
     """The handle of one peer."""
 
+    @property
+    def _engine(self) -> Engine: ...
     def __new__(cls, seed: Seed) -> Self: ...
     def send_nowait(
         self,
@@ -609,6 +667,8 @@ class StreamCore:
 class Inbox:
     """The buffer of one subscription."""
 
+    @property
+    def _engine(self) -> Engine: ...
     def __new__(cls, node: NodeCore, subject: str, buffer_bytes_max: int) -> Self: ...
     @property
     def subject(self) -> str:

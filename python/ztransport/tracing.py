@@ -25,6 +25,7 @@ import ztransport
 from ztransport._core.node import Node
 from ztransport._core.peer import Peer
 from ztransport._core.stream import Stream
+from ztransport._ztransport import InThread
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -156,6 +157,10 @@ def _opening(open_stream: Callable[..., Stream], tracer: Tracer) -> Callable[...
 def _handling(register: Callable[..., None], tracer: Tracer) -> Callable[..., None]:
     @functools.wraps(register)
     def traced(node: Node, subject: str, handler: Callable[[Any], Any], *is_async: bool) -> None:
+        if isinstance(handler, InThread):
+            in_thread = functools.partial(_handle, tracer, handler.function)
+            register(node, subject, InThread(handler.queue, in_thread), *is_async)
+            return
         # It returns an awaitable where the handler does, and is a plain function itself.
         function = functools.partial(_handle, tracer, handler)
         register(node, subject, function, *(False for _ in is_async))

@@ -15,14 +15,14 @@ from weakref import WeakKeyDictionary
 from ztransport._backends import resolver as _names
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
-from ztransport._ztransport import Engine, Host
+from ztransport._ztransport import Engine, Host, Waiter
 from ztransport.config import SPINS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Coroutine, Iterator
     from typing import Self
 
-    from ztransport._ztransport import Seed, Waiter, Worker
+    from ztransport._ztransport import Seed, Worker
     from ztransport.config import IdleStrategy
 
 Loaded = TypeVar("Loaded")
@@ -208,8 +208,9 @@ class Loop:
         )
         self.idle = idle
         self.failure = None
-        self.engine = Engine(host, SPINS[idle])
+        self.engine = Engine(host, SPINS[idle], getattr(self._loop, "ztransport_lock", None))
         self.users = 0
+        self._is_turn_scheduled = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop.add_reader(self.engine.fileno(), self._turn)
 
@@ -254,12 +255,18 @@ class Loop:
         self._start(task())
 
     def _turn(self) -> None:
-        if self.users == 0:
+        # One turn in each pass of the loop, so that the tasks of one run before the next.
+        if self.users == 0 or self._is_turn_scheduled:
             return
         if self.engine.turn():
-            self._loop.call_soon(self._turn)
+            self._is_turn_scheduled = True
+            self._loop.call_soon(self._scheduled_turn)
         elif self.idle != "sleep" and self.engine.may_spin():
             self._loop.call_soon(self._spin)
+
+    def _scheduled_turn(self) -> None:
+        self._is_turn_scheduled = False
+        self._turn()
 
     def _spin(self) -> None:
         """Callers that the turn has resumed have run now: look for what comes back."""
@@ -309,10 +316,13 @@ async def _work(worker: Worker, handler: Any, argument: Any) -> None:
             else:
                 worker.finish(result)
             # A cancellation that a handler has kept to itself is not for the next one.
-            if task.cancelling() or (waiter := worker.park()) is None:
+            if task.cancelling() or (job := worker.next()) is None:
                 return
-            await waiter
-            handler, argument = waiter.unwrap()
+            if isinstance(job, Waiter):
+                await job
+                handler, argument = worker.woken(job)
+            else:
+                handler, argument = job
     finally:
         worker.end()
         # A cancelled task holds its exception, which holds this frame and so the message.

@@ -1,4 +1,4 @@
-"""The backend for Trio: two system tasks and a pool of handler tasks."""
+"""The backend for Trio: what drives the engine, and a pool of handler tasks."""
 
 from __future__ import annotations
 
@@ -24,16 +24,17 @@ from trio.lowlevel import (
 )
 
 from ztransport._backends import resolver as _names
+from ztransport._backends import trio_poller
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
-from ztransport._ztransport import Engine, Host
+from ztransport._ztransport import Engine, Host, Waiter
 from ztransport.config import SPINS
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 
-    from ztransport._ztransport import Seed, Waiter, Worker
+    from ztransport._ztransport import Seed, Worker
     from ztransport.config import IdleStrategy
 
 Loaded = TypeVar("Loaded")
@@ -259,8 +260,9 @@ class Loop:
 
     async def _serve(self) -> None:
         try:
-            with _spinning(self.engine, self.idle):
-                await self._run()
+            async with trio.open_nursery() as self._nursery:
+                self._nursery.start_soon(self._guard, self._drive)
+                self._started.set()
         finally:
             self.log.tell_rest()
             self.engine.clear()
@@ -268,11 +270,12 @@ class Loop:
             del self.engine
             self._stopped.set()
 
-    async def _run(self) -> None:
-        async with trio.open_nursery() as self._nursery:
-            self._nursery.start_soon(self._guard, self._flush)
-            self._nursery.start_soon(self._guard, self._pump)
-            self._started.set()
+    async def _drive(self) -> None:
+        await trio_poller.drive(self.engine, spins=self.idle != "sleep", failed=self._fail)
+        # This Trio cannot be hooked into.
+        self.begin(self._flush)
+        with _spinning(self.engine, self.idle):
+            await self._pump()
 
     async def _guard(self, serve: Callable[..., Awaitable[None]], *arguments: Any) -> None:
         """What escapes a task of ours ends the blocks of all nodes and is raised there."""
@@ -281,9 +284,12 @@ class Loop:
         except trio.Cancelled:
             raise
         except BaseException as error:
-            self.failure = self.failure or error
-            for block in self._blocks:
-                block.cancel()
+            self._fail(error)
+
+    def _fail(self, error: BaseException) -> None:
+        self.failure = self.failure or error
+        for block in self._blocks:
+            block.cancel()
 
     async def _pump(self) -> None:
         turn, descriptor = self.engine.turn, self.engine.fileno()
@@ -336,10 +342,13 @@ async def _work(worker: Worker, handler: Any, argument: Any) -> None:
                     worker.fail(error)
                 else:
                     worker.finish(result)
-                if (waiter := worker.park()) is None:
+                if (job := worker.next()) is None:
                     return
-                await waiter
-                handler, argument = waiter.unwrap()
+                if isinstance(job, Waiter):
+                    await job
+                    handler, argument = worker.woken(job)
+                else:
+                    handler, argument = job
     except Exception as error:
         if not scope.cancel_called:
             raise

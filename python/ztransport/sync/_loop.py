@@ -1,18 +1,17 @@
-"""The background asyncio loop and the thread pools of the blocking API."""
+"""The background asyncio loop of the blocking API."""
 
 from __future__ import annotations
 
 import asyncio
 import atexit
-import contextvars
 import functools
 import logging
 import os
 import queue
+import selectors
 import threading
 import time
-from concurrent.futures import Future
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 
 from ztransport._errors import (
@@ -22,6 +21,7 @@ from ztransport._errors import (
     UsedAfterFork,
     WrongThread,
 )
+from ztransport._ztransport import LoopLock
 from ztransport.config import check_seconds
 from ztransport.sync._log_thread import LogThread
 
@@ -34,9 +34,6 @@ if TYPE_CHECKING:
 
 STOP_TIMEOUT_SECONDS: Final = 1.0
 """How long the end of the interpreter waits for a loop that a callback blocks."""
-
-LONG_WAIT_SECONDS: Final = 1.0
-"""A handler that waits longer for a thread is logged."""
 
 _logger = logging.getLogger("ztransport")
 
@@ -72,20 +69,55 @@ def timeout(seconds: float) -> Iterator[None]:
         _limit.ends_at = outer
 
 
+def time_left(seconds: float | None = None) -> float | None:
+    """Return ``seconds``, or less if the enclosing `timeout` block ends earlier."""
+    if (ends_at := _limit.ends_at) is None:
+        return seconds
+    left = max(0.0, ends_at - time.monotonic())
+    return left if seconds is None else min(seconds, left)
+
+
+def expired() -> DeadlineExceeded:
+    """Return the error of a call that a `timeout` block has ended."""
+    return DeadlineExceeded("the enclosing `timeout` block has expired")
+
+
 @contextmanager
 def own_timeout(seconds: float | None) -> Iterator[float | None]:
     """Give ``seconds``, or less if the block around ends earlier, to a call that ends by itself.
 
     The block does not cancel that call, so its error names the subject and the peer.
     """
+    seconds = time_left(seconds)
     ends_at, _limit.ends_at = _limit.ends_at, None
     try:
-        if ends_at is not None:
-            left = max(0.0, ends_at - time.monotonic())
-            seconds = left if seconds is None else min(seconds, left)
         yield seconds
     finally:
         _limit.ends_at = ends_at
+
+
+class _Selector(selectors.DefaultSelector):
+    """Releases the loop's lock while the loop sleeps."""
+
+    def __init__(self, lock: LoopLock) -> None:
+        super().__init__()
+        self._lock = lock
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        """Wait for I/O."""
+        self._lock.release()
+        try:
+            return super().select(timeout)
+        finally:
+            self._lock.acquire()
+
+
+class _SharedLoop(asyncio.SelectorEventLoop):
+    """A loop whose engine other threads may use while it sleeps."""
+
+    def __init__(self, lock: LoopLock) -> None:
+        super().__init__(_Selector(lock))
+        self.ztransport_lock = lock
 
 
 class BackgroundLoop:
@@ -95,7 +127,8 @@ class BackgroundLoop:
     """
 
     def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
+        self.lock = LoopLock()
+        self._loop = _SharedLoop(self.lock)
         self._running: dict[Ended, asyncio.Task[Any]] = {}
         self._is_forked = False
         self.open_things: set[AsyncExitStack] = set()
@@ -125,8 +158,7 @@ class BackgroundLoop:
         try:
             return cast("Result", task.result())
         except asyncio.CancelledError:
-            text = "the enclosing `timeout` block has expired"
-            raise DeadlineExceeded(text) from None
+            raise expired() from None
         finally:
             # An error holds this frame, and the task holds the error.
             del task
@@ -155,7 +187,7 @@ class BackgroundLoop:
         The garbage collector may run a finalizer in the loop's thread, which cannot wait. There
         the function is queued, and its failure is logged.
         """
-        if threading.current_thread() is not self._thread:
+        if not self._is_inside():
             self.run(_do, functools.partial(function, *arguments, **named))
             return
         called = functools.partial(function, *map(_copy, arguments), **_copy(named))
@@ -180,11 +212,17 @@ class BackgroundLoop:
             self._thread.join(STOP_TIMEOUT_SECONDS)
             self.log.flush()
 
+    def _is_inside(self) -> bool:
+        """Whether the caller is the loop, or keeps it from running."""
+        return threading.current_thread() is self._thread or self.lock.is_guest()
+
     def _serve(self) -> None:
+        self.lock.acquire()
         try:
             self._loop.run_forever()
         finally:
             self._loop.close()
+            self.lock.release()
 
     def _start(
         self, ended: Ended, started: Callable[[], Awaitable[Any]], ends_at: float | None
@@ -215,7 +253,7 @@ class BackgroundLoop:
             raise UsedAfterFork(text)
         if self._loop.is_closed():
             raise Closed("the interpreter is exiting, and all nodes are closed")
-        if threading.current_thread() is self._thread:
+        if self._is_inside():
             text = (
                 "a call in the loop's own thread would wait for itself: a finalizer can send and "
                 "close, but must leave calls with a result to another thread"
@@ -246,90 +284,6 @@ def _copy(argument: Any) -> Any:
     if isinstance(argument, dict):
         return {key: _copy(value) for key, value in argument.items()}
     return bytes(argument) if isinstance(argument, bytearray | memoryview) else argument
-
-
-class Threads:
-    """A pool of at most ``count_max`` daemon threads for blocking calls.
-
-    Unlike an executor's threads, they do not keep the interpreter from exiting.
-    """
-
-    def __init__(self, count_max: int, on_long_wait: Callable[[], None]) -> None:
-        self._on_long_wait = on_long_wait
-        self._loop = asyncio.get_running_loop()
-        self._free = asyncio.Semaphore(count_max)
-        self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._count = self._idle = 0
-
-    async def run(self, function: Callable[[Any], Result], argument: object) -> Result:
-        """Call a function in a thread, in the caller's context.
-
-        Cancelled before a thread was free it is not called; cancelled later it goes on.
-        """
-        await self._acquire()
-        ended: asyncio.Future[Future[Result]] = self._loop.create_future()
-        if self._idle == 0:
-            self._begin()
-        self._idle -= 1
-        called = functools.partial(contextvars.copy_context().run, function, argument)
-        self._calls.put(functools.partial(self._call, called, ended))
-        try:
-            return (await ended).result()
-        finally:
-            # An error holds this frame, and the future holds the error.
-            del ended
-
-    def close(self) -> None:
-        """End the threads once their calls have ended."""
-        for _ in range(self._count):
-            self._calls.put(None)
-
-    async def _acquire(self) -> None:
-        if not self._free.locked():
-            await self._free.acquire()
-            return
-        timer = self._loop.call_later(LONG_WAIT_SECONDS, self._on_long_wait)
-        try:
-            await self._free.acquire()
-        finally:
-            timer.cancel()
-
-    def _begin(self) -> None:
-        try:
-            threading.Thread(target=self._work, name="ztransport-handler", daemon=True).start()
-        except RuntimeError:
-            self._free.release()
-            raise
-        self._count += 1
-        self._idle += 1
-
-    def _work(self) -> None:
-        while (call := self._calls.get()) is not None:
-            call()
-            # Not until the next call comes: what it holds would stay as long.
-            del call
-
-    def _call(self, called: Callable[[], Result], ended: asyncio.Future[Future[Result]]) -> None:
-        outcome: Future[Result] = Future()
-        try:
-            outcome.set_result(called())
-        except Exception as error:
-            outcome.set_exception(error)
-        except BaseException as error:
-            # It would end the loop, where the program's other calls are.
-            text = f"{type(error).__name__} ends neither a thread of handlers nor the program"
-            outcome.set_exception(RuntimeError(text))
-        # The loop may have been closed meanwhile: then nobody waits.
-        with suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._settle, ended, outcome)
-        # An error holds this frame.
-        del ended, outcome
-
-    def _settle(self, ended: asyncio.Future[Future[Result]], outcome: Future[Result]) -> None:
-        self._idle += 1
-        self._free.release()
-        if not ended.done():
-            ended.set_result(outcome)
 
 
 _begins = threading.Lock()

@@ -5,11 +5,12 @@ from __future__ import annotations
 import functools
 import inspect
 import threading
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 import ztransport as awaited
 from ztransport._errors import ConfigurationError
+from ztransport._ztransport import InThread
 from ztransport.config import (
     COUNT_MAX,
     DRAIN_TIMEOUT_SECONDS,
@@ -17,8 +18,9 @@ from ztransport.config import (
     SUBSCRIPTION_BUFFER_BYTES,
     check_range,
 )
-from ztransport.sync._loop import Threads, shared_loop
+from ztransport.sync._loop import shared_loop
 from ztransport.sync._peer import Message, Opened, Peer, Stream, Subscription
+from ztransport.sync._threads import CallThreads, Threads
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -65,7 +67,7 @@ class Node(Opened[awaited.Node]):
         inner: awaited.Node,
         loop: BackgroundLoop,
         stack: AsyncExitStack,
-        threads: dict[type, Threads],
+        threads: dict[type, Threads | CallThreads],
     ) -> None:
         super().__init__(inner, loop, stack)
         self._threads = threads
@@ -262,10 +264,15 @@ class Node(Opened[awaited.Node]):
             text = f"a handler of ztransport.sync is a plain function, not {handler!r}"
             raise ConfigurationError(text)
 
-        async def serve(inner: Any) -> Any:
-            return await self._threads[kind].run(handler, kind(inner, self._loop))
+        loop, threads = self._loop, self._threads[kind]
 
-        self._loop.call(register, subject, serve)
+        def call(inner: Any) -> Any:
+            return handler(kind(inner, loop))
+
+        if isinstance(threads, CallThreads):
+            loop.call(register, subject, InThread(threads.queue, call))
+        else:
+            loop.call(register, subject, functools.partial(threads.run, call))
         return handler
 
 
@@ -321,7 +328,7 @@ def open_node(
         zeebe_compression=zeebe_compression,
         reuse_port=reuse_port,
     )
-    return loop.run(_open, loop, opened, handler_threads, stream_threads)
+    return loop.run(_open, loop, opened, handler_threads, stream_threads, threading.get_native_id())
 
 
 async def _open(
@@ -329,18 +336,23 @@ async def _open(
     opened: Callable[[], AbstractAsyncContextManager[awaited.Node]],
     handler_threads: int,
     stream_threads: int,
+    caller: int,
 ) -> Node:
-    def pool(setting: str, count: int) -> Threads:
-        made = Threads(count, lambda: inner._log.threads_busy(inner.node_id, setting, count))
-        stack.callback(made.close)
-        return made
+    def busy(setting: str, count: int) -> Callable[[], None]:
+        return lambda: inner._log.threads_busy(inner.node_id, setting, count)
 
     async with AsyncExitStack() as stack:
-        threads: dict[type, Threads] = {
-            Message: pool("handler_threads", handler_threads),
-            Stream: pool("stream_threads", stream_threads),
-        }
+        # The threads end after the node, whose drain waits for them.
+        pools = stack.enter_context(ExitStack())
         inner = await stack.enter_async_context(opened())
+        streams = Threads(stream_threads, busy("stream_threads", stream_threads))
+        limit = (handler_threads, busy("handler_threads", handler_threads))
+        # Green threads (gevent) share the loop's thread, and must not block in the engine.
+        is_green = caller == threading.get_native_id()
+        calls = Threads(*limit) if is_green else CallThreads(inner.engine, *limit)
+        pools.callback(streams.close)
+        pools.callback(calls.close)
+        threads: dict[type, Threads | CallThreads] = {Message: calls, Stream: streams}
         kept = stack.pop_all()
         loop.open_things.add(kept)
         kept.callback(loop.open_things.discard, kept)

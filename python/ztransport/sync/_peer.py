@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import inspect
 import sys
+import threading
 from contextlib import AsyncExitStack, suppress
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import ztransport as awaited
-from ztransport._errors import UsedAfterFork
-from ztransport.config import REQUEST_TIMEOUT_SECONDS
-from ztransport.sync._loop import own_timeout
+from ztransport._errors import Error, UsedAfterFork
+from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
+from ztransport.sync._loop import expired, own_timeout, time_left
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterable, Iterator
     from datetime import datetime
     from types import TracebackType
     from typing import Self
@@ -22,13 +25,16 @@ if TYPE_CHECKING:
 
     Pairs = Iterable[tuple[str, bytes]]
     from ztransport._core.stream import Payload
-    from ztransport._errors import Error
+    from ztransport._ztransport import Engine, Waiter
     from ztransport.security import Identity, TLSSession
     from ztransport.statistics import PeerStatistics
     from ztransport.sync._loop import BackgroundLoop
 
 Inner = TypeVar("Inner")
 Item = TypeVar("Item")
+
+_UNTRACED: Final = inspect.unwrap(awaited.Peer.request)
+"""While `ztransport.tracing` has replaced it, the calls of peers go through the loop."""
 
 
 class Handle(Generic[Inner]):
@@ -102,7 +108,7 @@ class Iterating(Generic[Item]):
     ) -> None:
         self._loop = loop
         self._items = items
-        self.turn = turn or asyncio.Lock()
+        self._turn = turn or asyncio.Lock()
 
     def __iter__(self) -> Self:
         """Iterate over the items."""
@@ -116,8 +122,61 @@ class Iterating(Generic[Item]):
             raise StopIteration from None
 
     async def _next(self) -> Item:
-        async with self.turn:
+        async with self._turn:
             return await anext(self._items)
+
+
+class Reading(Generic[Item]):
+    """A blocking iterator that takes items from the engine in the calling thread.
+
+    A thread that cannot use the engine itself reads ``through_loop``. Iterators that several
+    threads may share have a ``turn``: only one of them waits in the engine.
+    """
+
+    __slots__ = ("_engine", "_readable", "_take", "_through_loop", "_turn")
+
+    def __init__(
+        self,
+        engine: Engine,
+        take: Callable[[], Item | None],
+        readable: Callable[[], Waiter],
+        through_loop: Iterator[Item],
+        turn: threading.Lock | None = None,
+    ) -> None:
+        self._engine = engine
+        self._take = take
+        self._readable = readable
+        self._through_loop = through_loop
+        self._turn = turn
+
+    def __iter__(self) -> Self:
+        """Iterate over the items."""
+        return self
+
+    def __next__(self) -> Item:
+        """Return the next item. An interrupted call consumes none."""
+        try:
+            item: Item | None = self._engine.call(self._take)
+            if item is None:
+                return self._wait()
+        except StopAsyncIteration:
+            raise StopIteration from None
+        return next(self._through_loop) if item is NotImplemented else item
+
+    def _wait(self) -> Item:
+        turn, left = self._turn, time_left()
+        if turn is not None and not turn.acquire(
+            timeout=-1 if left is None else min(left, threading.TIMEOUT_MAX)
+        ):
+            raise expired()
+        try:
+            item: Item | None = self._engine.read(self._take, self._readable, time_left())
+        finally:
+            if turn is not None:
+                turn.release()
+        if item is None:
+            raise expired()
+        return next(self._through_loop) if item is NotImplemented else item
 
 
 class Reply(Handle[awaited.Reply]):
@@ -221,14 +280,21 @@ class Stream(Block[awaited.Stream]):
 
     def __next__(self) -> bytes:
         """Return the next message. An interrupted call consumes none."""
-        return next(Iterating(self._loop, self._inner))
+        return next(self._reading(self._inner._next, self._inner))
 
     def batches(self, *, hold: bool = False) -> Iterator[list[bytes]]:
         """Iterate over lists of the messages that have arrived, which is much faster.
 
         With ``hold``, only `acknowledge` acknowledges messages.
         """
-        return Iterating(self._loop, self._inner.batches(hold=hold))
+        take = functools.partial(self._inner._batch, hold)
+        return self._reading(take, self._inner.batches(hold=hold))
+
+    def _reading(
+        self, take: Callable[[], Item | None], items: AsyncIterator[Item]
+    ) -> Reading[Item]:
+        inner = self._inner
+        return Reading(inner.peer._engine, take, inner._readable, Iterating(self._loop, items))
 
     @property
     def peer(self) -> Peer:
@@ -312,8 +378,12 @@ class Stream(Block[awaited.Stream]):
 
         After ``timeout`` seconds it raises `DeadlineExceeded` and has sent nothing.
         """
-        with own_timeout(timeout) as left:
-            self._loop.do(self._inner.send, payload, timeout=left)
+        if timeout is not None:
+            check_seconds("timeout", timeout)
+        inner = self._inner
+        if inner.peer._engine.call(inner._send, payload) is not True:
+            with own_timeout(timeout) as left:
+                self._loop.do(inner.send, payload, timeout=left)
 
     def send_many(self, payloads: Iterable[Payload]) -> None:
         """Send messages in order, waiting for credit as needed."""
@@ -359,11 +429,18 @@ class Subscription(Block[awaited.Subscription]):
     message goes to one of them.
     """
 
-    __slots__ = ("_messages",)
+    __slots__ = ("_loop_turn", "_messages", "_turn")
 
     def __init__(self, inner: awaited.Subscription, loop: BackgroundLoop) -> None:
         super().__init__(inner, loop)
-        self._messages = Iterating(loop, inner.messages())
+        self._turn, self._loop_turn = threading.Lock(), asyncio.Lock()
+        self._messages = self._reading(inner._next, inner.messages())
+
+    def _reading(
+        self, take: Callable[[], Item | None], items: AsyncIterator[Item]
+    ) -> Reading[Item]:
+        inner, through_loop = self._inner, Iterating(self._loop, items, self._loop_turn)
+        return Reading(inner._engine, take, inner._readable, through_loop, self._turn)
 
     def __iter__(self) -> Self:
         """Iterate over the messages."""
@@ -371,12 +448,11 @@ class Subscription(Block[awaited.Subscription]):
 
     def __next__(self) -> Message:
         """Return the next message. An interrupted call consumes none."""
-        return Message(next(self._messages), self._loop)
+        return Message(self._messages.__next__(), self._loop)
 
     def batches(self) -> Iterator[list[Message]]:
         """Iterate over lists of all messages that have arrived, which is much cheaper."""
-        lists = Iterating(self._loop, self._inner.batches(), self._messages.turn)
-        return map(self._wrapped, lists)
+        return map(self._wrapped, self._reading(self._inner._messages, self._inner.batches()))
 
     def _wrapped(self, batch: list[awaited.Message]) -> list[Message]:
         return [Message(message, self._loop) for message in batch]
@@ -386,7 +462,7 @@ class Subscription(Block[awaited.Subscription]):
 
         From the first list on, the subscription keeps only payloads.
         """
-        return Iterating(self._loop, self._inner.payloads(), self._messages.turn)
+        return self._reading(self._inner._payloads, self._inner.payloads())
 
     @property
     def subject(self) -> str:
@@ -429,10 +505,20 @@ class Peer(Block[awaited.Peer]):
         `ConnectionLost`, or the peer's error: `NoHandler`, `HandlerFailure`, `Rejected`,
         `NotAuthorized`, `Overloaded`, `ShuttingDown`.
         """
+        inner = self._inner
+        if awaited.Peer.request is _UNTRACED:
+            left = time_left(timeout)
+            try:
+                reply: bytes = inner._engine.wait_for(
+                    inner._request, subject, payload, left, metadata
+                )
+            except Error as error:
+                inner._name(error, subject, left)
+                raise
+            if reply is not NotImplemented:
+                return reply
         with own_timeout(timeout) as left:
-            return self._loop.run(
-                self._inner.request, subject, payload, timeout=left, metadata=metadata
-            )
+            return self._loop.run(inner.request, subject, payload, timeout=left, metadata=metadata)
 
     def request_many(
         self,
@@ -462,12 +548,21 @@ class Peer(Block[awaited.Peer]):
         Returns when the message is queued, not when it has arrived. After ``timeout`` seconds it
         raises `DeadlineExceeded` and has sent nothing.
         """
-        with own_timeout(timeout) as left:
-            self._loop.do(self._inner.send, subject, payload, metadata=metadata, timeout=left)
+        if timeout is not None:
+            check_seconds("timeout", timeout)
+        inner = self._inner
+        if (
+            awaited.Peer.request is not _UNTRACED
+            or inner._engine.call(inner._send, subject, payload, metadata) is not True
+        ):
+            with own_timeout(timeout) as left:
+                self._loop.do(inner.send, subject, payload, metadata=metadata, timeout=left)
 
     def send_nowait(self, subject: str, payload: Payload, metadata: Metadata | None = None) -> None:
         """Send a one-way message without waiting. Without credit, it raises `WouldBlock`."""
-        self._loop.do(self._inner.send_nowait, subject, payload, metadata)
+        inner = self._inner
+        if inner._engine.call(inner.send_nowait, subject, payload, metadata) is NotImplemented:
+            self._loop.do(inner.send_nowait, subject, payload, metadata)
 
     def send_many(
         self, subject: str, payloads: Iterable[Payload], *, metadata: Metadata | None = None

@@ -2,21 +2,31 @@
 
 use std::mem::take;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
-use std::time::Instant;
 
 use pyo3::prelude::*;
+use pyo3::types::PyTuple;
 use ztransport_engine::{self as engine, EngineSettings, IdleStrategy};
 
+use crate::blocking::Visit;
 use crate::runtime::backend::Host;
 use crate::runtime::core::{Engine, Waiter};
-use crate::runtime::shutdown::{self, Busy};
+use crate::runtime::guests::Guests;
+use crate::runtime::loop_lock::LoopLock;
+use crate::runtime::shutdown;
 use crate::{dispatch, errors};
 
 #[pymethods]
 impl Engine {
     /// `spin_us` bounds every idle spin; 0 sleeps at once, and none spins only during ping-pong traffic.
+    /// With the loop's `lock`, other threads may use the engine while the loop sleeps.
     #[new]
-    fn new(py: Python<'_>, host: Py<Host>, spin_us: Option<u32>) -> PyResult<Engine> {
+    #[pyo3(signature = (host, spin_us, lock = None))]
+    fn new(
+        py: Python<'_>,
+        host: Py<Host>,
+        spin_us: Option<u32>,
+        lock: Option<Py<LoopLock>>,
+    ) -> PyResult<Engine> {
         let idle = match spin_us {
             None => IdleStrategy::Adaptive,
             Some(0) => IdleStrategy::Sleep,
@@ -24,12 +34,16 @@ impl Engine {
         };
         let made = engine::Engine::new(EngineSettings { idle });
         let made = made.map_err(|failure| errors::failure(py, &failure, None))?;
+        if let Some(lock) = lock {
+            host.get().admit(Guests::new(lock, made.descriptor())?);
+        }
         Ok(Engine::around(made, host))
     }
 
     /// The descriptor that is readable whenever `turn` has work.
     fn fileno(&self) -> RawFd {
-        self.descriptor.as_raw_fd()
+        let watched = self.host().guests().map(Guests::watched);
+        watched.unwrap_or(self.descriptor.as_fd()).as_raw_fd()
     }
 
     /// The descriptors of all sockets, for the child of a fork.
@@ -46,8 +60,7 @@ impl Engine {
     fn flush(slf: &Bound<'_, Self>) -> PyResult<()> {
         let is_in_turn = slf.get().with(slf.py(), |core| {
             if core.batch.is_some() {
-                core.engine.flush();
-                core.send_budget.end();
+                core.flush();
             }
             core.batch.is_none()
         })?;
@@ -55,6 +68,46 @@ impl Engine {
             true => dispatch::refuse_nested(slf),
             false => Ok(()),
         }
+    }
+
+    /// The same if anything was queued, for a loop that asks in each of its passes.
+    #[pyo3(name = "flush_due")]
+    fn flush_if_due(&self, py: Python<'_>) -> PyResult<()> {
+        match self.is_usable() {
+            true => self.flush_due(py),
+            false => Ok(()),
+        }
+    }
+
+    /// From another thread: calls a method of the binding that does not wait. This and the next two
+    /// return `NotImplemented` if the thread has to go through the loop.
+    #[pyo3(signature = (method, *arguments))]
+    fn call<'py>(
+        slf: &Bound<'py, Self>,
+        method: &Bound<'py, PyAny>,
+        arguments: &Bound<'py, PyTuple>,
+    ) -> PyResult<Py<PyAny>> {
+        visit(slf, |visit| visit.call(method, arguments))
+    }
+
+    /// From another thread: calls a method that may return a waiter, and waits for its outcome.
+    #[pyo3(signature = (method, *arguments))]
+    fn wait_for<'py>(
+        slf: &Bound<'py, Self>,
+        method: &Bound<'py, PyAny>,
+        arguments: &Bound<'py, PyTuple>,
+    ) -> PyResult<Py<PyAny>> {
+        visit(slf, |visit| visit.wait_for(method, arguments))
+    }
+
+    /// From another thread: waits until `take` returns something; `None` after `seconds`.
+    fn read<'py>(
+        slf: &Bound<'py, Self>,
+        take: &Bound<'py, PyAny>,
+        readable: &Bound<'py, PyAny>,
+        seconds: Option<f64>,
+    ) -> PyResult<Py<PyAny>> {
+        visit(slf, |visit| visit.read(take, readable, seconds))
     }
 
     /// Parks the task that flushes until there is something to flush.
@@ -75,12 +128,8 @@ impl Engine {
         let Ok(Some(bound_ns)) = self.with(py, |core| core.engine.spin_nanos()) else {
             return Ok(false);
         };
-        let _busy = Busy::new();
         let bound_ns = (seconds_max * 1e9).min(bound_ns as f64) as u64;
-        let began = Instant::now();
-        let descriptor = self.descriptor.as_fd();
-        let found = py.detach(|| engine::spin(descriptor, bound_ns));
-        let took_ns = began.elapsed().as_nanos() as u64;
+        let (took_ns, found) = self.spin_for(py, bound_ns);
         self.with(py, |core| core.engine.note_spin(took_ns, found))?;
         Ok(found)
     }
@@ -114,4 +163,12 @@ impl Engine {
         })?;
         Ok(())
     }
+}
+
+#[inline]
+fn visit<'a, 'py>(
+    engine: &'a Bound<'py, Engine>,
+    act: impl FnOnce(Visit<'a, 'py>) -> PyResult<Py<PyAny>>,
+) -> PyResult<Py<PyAny>> {
+    Visit::begin(engine).map_or_else(|| Ok(engine.py().NotImplemented()), act)
 }

@@ -7,8 +7,9 @@
 //! 5. `handlers`: messages, the task pool of async handlers, and subscriptions.
 //! 6. `stream`, `cluster` and `node`.
 //! 7. `dispatch`: one turn, which hands what arrived to the layers below.
-//! 8. `engine`: the methods that the event loop calls.
+//! 8. `blocking` and `engine`: the methods that threads and the event loop call.
 
+mod blocking;
 mod built;
 mod cluster;
 mod convert;
@@ -58,6 +59,10 @@ mod _ztransport {
     #[pymodule_export]
     use crate::handlers::message::Reply;
     #[pymodule_export]
+    use crate::handlers::threads::CallQueue;
+    #[pymodule_export]
+    use crate::handlers::threads::InThread;
+    #[pymodule_export]
     use crate::handlers::workers::Worker;
     #[pymodule_export]
     use crate::limits::limit_defaults;
@@ -75,6 +80,8 @@ mod _ztransport {
     use crate::runtime::core::Engine;
     #[pymodule_export]
     use crate::runtime::core::Waiter;
+    #[pymodule_export]
+    use crate::runtime::loop_lock::LoopLock;
     #[pymodule_export]
     use crate::runtime::node::NodeCore;
     #[pymodule_export]

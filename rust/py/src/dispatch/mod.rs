@@ -1,5 +1,6 @@
 //! One turn of the event loop: what arrived goes to handlers, subscriptions, streams and waiting tasks.
 
+mod guest;
 mod long_waits;
 mod notices;
 mod oneway;
@@ -28,10 +29,14 @@ use crate::runtime::core::Engine;
 use crate::runtime::shutdown::Busy;
 use crate::stream::table;
 
+pub(crate) use guest::guest_turn;
+
 /// Runs one turn and writes what it produced. `True` if there is more to do.
 pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let py = engine.py();
     let _busy = Busy::new();
+    engine.get().check_caller(py)?;
+    engine.get().host().resume_deferred(py)?;
     let begun = engine.get().with(py, |core| {
         let batch = core.batch.take()?;
         core.turn_began = core.waiters.latest();
@@ -39,9 +44,10 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
         pool::begin_turn(core);
         engine.get().end_forgotten(core);
         let senders = core.senders.release_backlog();
-        Some((batch, core.take_early(), senders))
+        let is_due = std::mem::take(&mut core.is_batch_due);
+        Some((batch, is_due, core.take_early(), senders))
     })?;
-    let Some((mut batch, early, senders)) = begun else {
+    let Some((mut batch, is_batch_due, early, senders)) = begun else {
         return Err(PyRuntimeError::new_err(
             "the engine is dispatching messages: a handler cannot re-enter it",
         ));
@@ -53,6 +59,9 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let delivered = early.map_or(Ok(()), |early| turn.deliver_early(early));
     let more = delivered.and_then(|()| {
         engine.get().with(py, |core| core.wake(senders))?;
+        if is_batch_due {
+            turn.work(&mut batch)?;
+        }
         let more = turn.run(&mut batch)?;
         long_waits::report_due(engine)?;
         table::start_due(engine).map(|()| more)
@@ -61,7 +70,7 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     host.set_in_turn(false);
     let has_backlog = engine.get().with(py, |core| {
         core.batch = Some(batch);
-        core.engine.flush();
+        core.flush();
         core.senders.has_backlog()
     })?;
     let more = more.map(|more| more || has_backlog);
@@ -88,16 +97,18 @@ pub(crate) fn refuse_nested(engine: &Bound<'_, Engine>) -> PyResult<()> {
 impl Turn<'_, '_> {
     fn run(&mut self, batch: &mut Batch) -> PyResult<bool> {
         loop {
-            let polled = self
-                .engine
-                .get()
-                .with(self.py, |core| core.engine.poll(batch))?;
-            match polled.map_err(|failure| errors::failure(self.py, &failure, None))? {
+            match self.poll(batch)? {
                 Poll::Idle => return Ok(false),
                 Poll::Yield => return Ok(true),
                 Poll::Work => self.work(batch)?,
             }
         }
+    }
+
+    fn poll(&self, batch: &mut Batch) -> PyResult<Poll> {
+        let engine = self.engine.get();
+        let polled = engine.with(self.py, |core| core.engine.poll(batch))?;
+        polled.map_err(|failure| errors::failure(self.py, &failure, None))
     }
 
     fn work(&mut self, batch: &mut Batch) -> PyResult<()> {

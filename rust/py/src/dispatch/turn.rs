@@ -15,6 +15,7 @@ use crate::errors::Fault;
 use crate::handlers::inbox::Run;
 use crate::handlers::message::{Envelope, Message};
 use crate::handlers::pool;
+use crate::handlers::threads::InThread;
 use crate::peer::handle::Link;
 use crate::routing::routes::{Handler, Route};
 use crate::runtime::core::Engine;
@@ -98,6 +99,9 @@ impl<'a, 'py> Turn<'a, 'py> {
         if handler.is_async {
             pool::begin_message(self.engine, handler, message)?;
             return Ok(false);
+        }
+        if let Ok(handler) = handler.function.bind(self.py).cast_exact::<InThread>() {
+            return handler.get().begin(message).map(|()| false);
         }
         let mut has_ended = true;
         let called = handler

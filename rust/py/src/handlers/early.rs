@@ -37,10 +37,13 @@ impl Core {
         }
     }
 
+    pub(crate) fn is_early_due(&mut self) -> bool {
+        (self.early.get_mut::<Queue>()).is_some_and(|queue| queue.is_due)
+    }
+
     /// The messages that this turn offers.
     pub(crate) fn take_early(&mut self) -> Option<Vec<Early>> {
-        let is_due = self.early.get_mut::<Queue>()?.is_due;
-        is_due
+        self.is_early_due()
             .then(|| self.early.take::<Queue>())?
             .map(|queue| queue.messages)
     }

@@ -73,6 +73,11 @@ impl Inbox {
         self.subject.clone_ref(py)
     }
 
+    #[getter]
+    fn _engine(&self, py: Python<'_>) -> Py<Engine> {
+        self.engine.clone_ref(py)
+    }
+
     /// Bytes that wait to be taken.
     #[getter]
     fn buffered_bytes(&self) -> u64 {

@@ -24,6 +24,7 @@ const CLAIMED: u8 = 1;
 const PASSED_ON: u8 = 2;
 
 /// What a message is apart from its payload.
+#[derive(Clone)]
 pub(crate) struct Envelope {
     /// The connection it came by.
     pub(crate) from: ConnectionKey,
@@ -168,6 +169,14 @@ impl Message {
             envelope,
             state: AtomicU8::new(OPEN),
         }
+    }
+
+    /// The same message for another handler, which replies in place of this one's.
+    pub(crate) fn hand_over(&self, py: Python<'_>) -> PyResult<Message> {
+        self.claim(py)?;
+        let (link, subject) = (self.link.clone_ref(py), self.subject.clone_ref(py));
+        let (payload, envelope) = (self.payload.clone_ref(py), self.envelope.clone());
+        Ok(Message::new(link, subject, payload, envelope))
     }
 
     pub(crate) fn engine(&self) -> &Engine {

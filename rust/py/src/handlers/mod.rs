@@ -5,4 +5,5 @@ pub(crate) mod inbox;
 pub(crate) mod message;
 pub(crate) mod pool;
 pub(crate) mod response;
+pub(crate) mod threads;
 pub(crate) mod workers;

@@ -1,10 +1,15 @@
 //! The task pool of async handlers: idle tasks first, then new ones, and only so many in one turn.
+//!
+//! Waking a task costs more than a short handler. So a turn wakes one, which takes the waiting jobs
+//! one after the other. If a handler suspends it, the next turn gives each remaining job its own task.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
+use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
+use ztransport_engine::limits::TURN_TASKS_MAX;
 use ztransport_engine::{ConnectionKey, NodeKey, Value};
 use ztransport_proto::fault::{FaultCode, Retry};
 
@@ -25,6 +30,13 @@ const ORPHANS_MAX: usize = WORKERS_MAX / 4;
 /// a burst of them is spread over turns and everybody else's messages go between.
 const WORKER_CHANGES_PER_TURN: usize = 64;
 
+/// Jobs that tasks take between two turns without sleeping. The loop runs nothing else meanwhile.
+const CHAINED_JOBS_PER_TURN: usize = 128;
+
+/// Jobs that get a task each after a handler has suspended with jobs behind it: such a chain has cost
+/// them a pass of the loop.
+const UNCHAINED_JOBS: usize = 1_024;
+
 /// All tasks of one engine.
 #[derive(Default)]
 pub(crate) struct Workers {
@@ -36,6 +48,8 @@ pub(crate) struct Workers {
     waiting: VecDeque<Start>,
     /// Those of the waiting jobs that were not given up.
     wanted: HashSet<JobKey>,
+    /// Requests that wait for a handler thread and were not given up.
+    pub(crate) for_threads: HashSet<JobKey>,
     /// Workers to be cancelled if they still have this job.
     cancelling: VecDeque<(Py<Worker>, JobKey)>,
     /// Streams whose peers have gone in this turn, and in the one before.
@@ -44,6 +58,14 @@ pub(crate) struct Workers {
     orphans: VecDeque<JobKey>,
     /// New tasks and cancellations that this turn may still have.
     changes_left: usize,
+    /// Jobs that tasks may still take without sleeping.
+    chained_left: usize,
+    /// Jobs that still get a task each before chaining is tried again.
+    unchained_left: usize,
+    /// Tasks that have a job and have not run since. Later jobs must not overtake theirs.
+    starting: usize,
+    /// Whether this turn has woken a task for a message.
+    has_woken: bool,
 }
 
 /// A job that waits for a task.
@@ -51,6 +73,9 @@ struct Start {
     handler: Arc<Handler>,
     job: Job,
 }
+
+/// A job for a running task, and the worker that had its key before, which is only dropped.
+type Chained = (Start, Option<Py<Worker>>);
 
 impl Workers {
     /// The pool in its slot of the core, beside which the rest of the core can be used.
@@ -94,9 +119,29 @@ impl Workers {
         }
     }
 
+    /// Whether the next message is left to a task that was woken already.
+    fn is_chaining(&self) -> bool {
+        self.has_woken && self.unchained_left == 0
+    }
+
+    /// Gives the first waiting job to a task that has finished one, if it is a message of its node.
+    fn chain(&mut self, worker: &Bound<'_, Worker>) -> Option<Chained> {
+        let front = &self.waiting.front().filter(|_| self.starting == 0)?.job;
+        let is_next = matches!(front, Job::Message(_)) && front.node() == worker.get().node;
+        let key = front.key();
+        if !is_next || self.chained_left == 0 || key.is_some_and(|key| !self.wanted.remove(&key)) {
+            return None;
+        }
+        self.chained_left -= 1;
+        let start = self.waiting.pop_front()?;
+        let replaced = key.and_then(|key| self.running.insert(key, worker.clone().unbind()));
+        Some((start, replaced))
+    }
+
     /// Cancels the worker that has this job, or lets the job never start; `false` if there is none.
     fn cancel(&mut self, key: JobKey) -> bool {
         let Some(worker) = self.running.remove(&key) else {
+            self.for_threads.remove(&key);
             return self.wanted.remove(&key);
         };
         self.cancelling.push_back((worker, key));
@@ -104,7 +149,7 @@ impl Workers {
     }
 
     /// Whether something is left for the next turn.
-    fn has_more(&self) -> bool {
+    pub(crate) fn has_more(&self) -> bool {
         let is_lost = self.lost.iter().any(|lost| !lost.is_empty());
         is_lost || !self.cancelling.is_empty() || !self.waiting.is_empty()
     }
@@ -170,10 +215,20 @@ fn too_many() -> Fault {
 pub(crate) fn begin(engine: &Bound<'_, Engine>, handler: &Arc<Handler>, job: Job) -> PyResult<()> {
     let py = engine.py();
     let step = engine.get().with(py, |core| {
-        core.engine.note_task();
+        let is_message = matches!(job, Job::Message(_));
+        let workers = core.workers();
+        let is_chained = is_message && workers.is_chaining();
+        workers.unchained_left = workers.unchained_left.saturating_sub(1);
+        // A long queue ends the turn too. The rest waits in its socket, where peers take turns and
+        // one that reads no replies is stopped.
+        if !is_chained || workers.waiting.len() >= TURN_TASKS_MAX - 1 {
+            core.engine.note_task();
+        }
         if core.workers().waiting.is_empty()
+            && !is_chained
             && let Some(task) = core.task(engine, handler, job.node())?
         {
+            core.workers().has_woken |= is_message;
             let replaced = core.assign(py, &task, job);
             return Ok(Step::Run(task, Arc::clone(handler), replaced));
         }
@@ -277,14 +332,23 @@ impl Core {
             .key()
             .and_then(|key| self.workers().running.insert(key, worker));
         task.worker.get().set_job(job);
+        task.worker.get().state.lock().is_starting = true;
+        self.workers().starting += 1;
         replaced
     }
 }
 
 /// A turn begins: it may have so many changes again.
 pub(crate) fn begin_turn(core: &mut Core) {
-    core.workers().changes_left = WORKER_CHANGES_PER_TURN;
-    core.workers().end_lost();
+    let workers = core.workers();
+    // Jobs are left over because a handler has suspended its task, or else because they were many.
+    if !workers.waiting.is_empty() && workers.chained_left > 0 && workers.starting == 0 {
+        workers.unchained_left = UNCHAINED_JOBS;
+    }
+    workers.changes_left = WORKER_CHANGES_PER_TURN;
+    workers.chained_left = CHAINED_JOBS_PER_TURN;
+    workers.has_woken = false;
+    workers.end_lost();
 }
 
 /// Ends a turn with the cancellations and starts that it may have; `true` if some are left.
@@ -312,7 +376,9 @@ fn cancel_next(engine: &Bound<'_, Engine>) -> PyResult<bool> {
 fn start_next(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let py = engine.py();
     let step = engine.get().with(py, |core| {
-        let Some(start) = core.workers().waiting.pop_front() else {
+        let workers = core.workers();
+        let next = (!workers.is_chaining()).then(|| workers.waiting.pop_front());
+        let Some(start) = next.flatten() else {
             return Ok(Step::Wait);
         };
         let (key, is_lost) = (start.job.key(), start.job.is_lost());
@@ -323,6 +389,7 @@ fn start_next(engine: &Bound<'_, Engine>) -> PyResult<bool> {
             core.workers().waiting.push_front(start);
             return Ok(Step::Wait);
         };
+        core.workers().has_woken |= matches!(start.job, Job::Message(_));
         if let Some(key) = key {
             core.workers().wanted.remove(&key);
         }
@@ -351,6 +418,7 @@ pub(crate) fn cancel_all(engine: &Bound<'_, Engine>, from: ConnectionKey) -> PyR
         let workers = core.workers();
         let is_theirs = |key: &JobKey| matches!(key, JobKey::Call((owner, _)) if *owner == from);
         workers.wanted.retain(|key| !is_theirs(key));
+        workers.for_threads.retain(|key| !is_theirs(key));
         let lost = workers.running.extract_if(|key, _| is_theirs(key));
         workers
             .cancelling
@@ -361,10 +429,17 @@ pub(crate) fn cancel_all(engine: &Bound<'_, Engine>, from: ConnectionKey) -> PyR
 #[pymethods]
 impl Worker {
     /// The task has begun and can be cancelled with `cancel`. `False`: it need not go on.
-    fn start(&self, cancel: Py<PyAny>) -> bool {
+    fn start(&self, py: Python<'_>, cancel: Py<PyAny>) -> PyResult<bool> {
+        self.note_started(py)?;
         let mut state = self.state.lock();
         state.cancel = Some(cancel);
-        !state.cancelled
+        Ok(!state.cancelled)
+    }
+
+    /// The task was woken: returns the job that it has waited for.
+    fn woken(&self, py: Python<'_>, waiter: &Waiter) -> PyResult<Py<PyAny>> {
+        self.note_started(py)?;
+        waiter.unwrap()
     }
 
     /// The handler returned.
@@ -391,21 +466,44 @@ impl Worker {
         }
     }
 
-    /// Parks the task until the next job, a pair of handler and argument; none: it should end.
-    fn park(slf: &Bound<'_, Self>) -> PyResult<Option<Py<Waiter>>> {
+    /// The next job, a pair of handler and argument, or a waiter for it; none: the task should end.
+    fn next(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let (py, own) = (slf.py(), slf.get());
+        let engine = own.engine.get();
         // The next handler must neither be cancelled with the last one nor see what that has set.
-        if own.state.lock().cancelled || !own.context.is_here(py)? {
+        if own.state.lock().cancelled {
             return Ok(None);
         }
-        let sleeper = own.engine.get().host().sleeper(py)?;
-        own.engine
-            .get()
-            .with(py, |core| core.park_idle(slf, sleeper))?
+        let is_clean = own.context.is_here(py)?;
+        let chain = |core: &mut Core| {
+            let chained = core.workers().chain(slf)?;
+            // The replies so far must not wait for a long chain.
+            if core.engine.flush_overdue() {
+                core.flush();
+            }
+            Some(chained)
+        };
+        if is_clean && let Some((start, _)) = engine.with(py, chain)? {
+            let pair = [start.handler.function.bind(py), &start.job.argument(py)];
+            let pair = PyTuple::new(py, pair)?;
+            own.set_job(start.job);
+            return Ok(Some(pair.into_any().unbind()));
+        }
+        if !is_clean && engine.host().has_futures() {
+            return Ok(None);
+        }
+        let sleeper = engine.host().sleeper(py)?;
+        if !is_clean {
+            // Trio lets a task have another context from its next step on.
+            sleeper.setattr(py, intern!(py, "context"), own.context.fresh(py)?)?;
+        }
+        let waiter = engine.with(py, |core| core.park_idle(slf, sleeper))??;
+        Ok(waiter.map(Py::into_any))
     }
 
     /// The task is over. A job it did not end is answered for it.
     fn end(&self, py: Python<'_>) -> PyResult<()> {
+        self.note_started(py)?;
         let job = self.take_job(py)?;
         let given_up = self.state.lock().given_up;
         self.engine.get().with(py, |core| {
@@ -428,6 +526,14 @@ impl Worker {
 }
 
 impl Worker {
+    fn note_started(&self, py: Python<'_>) -> PyResult<()> {
+        self.engine.get().with(py, |core| {
+            let was_starting = std::mem::take(&mut self.state.lock().is_starting);
+            let starting = &mut core.workers().starting;
+            *starting = starting.saturating_sub(was_starting.into());
+        })
+    }
+
     fn take_job(&self, py: Python<'_>) -> PyResult<Option<Job>> {
         let job = self.state.lock().job.take();
         if let Some(key) = job.as_ref().and_then(Job::key) {

@@ -88,6 +88,8 @@ impl Job {
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) job: Option<Job>,
+    /// Whether the task has not run since it got its job.
+    pub(crate) is_starting: bool,
     /// Cancels the task.
     pub(crate) cancel: Option<Py<PyAny>>,
     pub(crate) cancelled: bool,

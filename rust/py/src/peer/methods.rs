@@ -152,6 +152,11 @@ impl Link {
             .with(py, |core| core.engine.close_peer(self.peer()))
     }
 
+    #[getter]
+    fn _engine(&self, py: Python<'_>) -> Py<Engine> {
+        self.engine.clone_ref(py)
+    }
+
     #[getter(is_up)]
     fn get_is_up(&self) -> bool {
         self.is_up()

@@ -31,6 +31,11 @@ impl Context {
         })
     }
 
+    /// A new copy.
+    pub(crate) fn fresh<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        self.context.bind(py).call_method0(intern!(py, "copy"))
+    }
+
     /// Calls a synchronous handler.
     pub(crate) fn call<'py>(
         &self,
@@ -41,7 +46,7 @@ impl Context {
         let copy = self.copy().take();
         let copy = match copy {
             Some(copy) => copy.into_bound(py),
-            None => self.context.bind(py).call_method0(intern!(py, "copy"))?,
+            None => self.fresh(py)?,
         };
         let result = copy.call_method1(intern!(py, "run"), (handler, argument));
         let replaced = self

@@ -1,5 +1,6 @@
 //! The calls into an event loop, in their Trio and asyncio forms.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use pyo3::call::PyCallArgs;
@@ -10,6 +11,7 @@ use pyo3::prelude::*;
 
 use crate::errors;
 use crate::runtime::guarded::Guarded;
+use crate::runtime::guests::{Guests, Sleeper};
 
 /// How much later than the scope around it a call ends by itself: the scope is to report its deadline.
 const SCOPE_SLACK_SECONDS: f64 = 0.01;
@@ -50,6 +52,8 @@ pub(crate) struct Host {
     soon: Py<PyAny>,
     /// Whether a turn of the engine is running.
     in_turn: AtomicBool,
+    /// Set if other threads use the engine while the loop sleeps.
+    guests: OnceLock<Guests>,
 }
 
 #[pymethods]
@@ -91,6 +95,7 @@ impl Host {
             log,
             soon,
             in_turn: AtomicBool::new(false),
+            guests: OnceLock::new(),
         }
     }
 
@@ -116,15 +121,40 @@ impl Host {
             log,
             soon,
             in_turn: AtomicBool::new(false),
+            guests: OnceLock::new(),
         }
     }
 }
 
 impl Host {
-    /// What is resumed later: the running task, or a new future.
+    pub(crate) fn admit(&self, guests: Guests) {
+        self.guests.get_or_init(|| guests);
+    }
+
+    #[inline]
+    pub(crate) fn guests(&self) -> Option<&Guests> {
+        self.guests.get()
+    }
+
+    /// The same if the running thread is one of them. It must not call into the event loop.
+    #[inline]
+    pub(crate) fn as_guest(&self) -> Option<&Guests> {
+        self.guests().filter(|guests| guests.lock().is_guest())
+    }
+
+    /// Completes the futures that guests have resumed.
+    pub(crate) fn resume_deferred(&self, py: Python<'_>) -> PyResult<()> {
+        let mut futures = self.guests().into_iter().flat_map(Guests::take_deferred);
+        futures.try_for_each(|future| wake(future.bind(py)))
+    }
+
+    /// What is resumed later: the running task or thread, or a new future.
     pub(crate) fn sleeper(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         match &self.kind {
             Kind::Trio { current_task, .. } => current_task.call0(py),
+            Kind::Asyncio { .. } if self.as_guest().is_some() => {
+                Ok(Py::new(py, Sleeper::new())?.into_any())
+            }
             Kind::Asyncio { create_future, .. } => {
                 if self.in_turn.load(Ordering::Relaxed) {
                     // A task that begins at once, or a handler that runs the loop: the flusher sees.
@@ -253,15 +283,27 @@ impl Host {
             Kind::Trio { reschedule, .. } => {
                 (reschedule.bind(py).call1((sleeper, py.None()))).map(drop)
             }
-            Kind::Asyncio { .. } => wake(sleeper),
+            Kind::Asyncio { .. } => {
+                let Some(guests) = self.guests() else {
+                    return wake(sleeper);
+                };
+                match sleeper.cast_exact::<Sleeper>() {
+                    Ok(thread) => thread.get().resume(guests),
+                    Err(_) if guests.lock().is_guest() => guests.defer(sleeper.clone().unbind()),
+                    Err(_) => wake(sleeper)?,
+                }
+                Ok(())
+            }
         }
     }
 
     /// Schedules a flush under asyncio. Under Trio the flusher is a parked task, which the engine wakes.
     pub(crate) fn wake_flusher(&self, py: Python<'_>) -> PyResult<()> {
         match &self.kind {
-            Kind::Asyncio { wake_flusher, .. } => wake_flusher.call0(py).map(drop),
-            Kind::Trio { .. } => Ok(()),
+            Kind::Asyncio { wake_flusher, .. } if self.as_guest().is_none() => {
+                wake_flusher.call0(py).map(drop)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -282,7 +324,12 @@ impl Host {
         arguments: impl PyCallArgs<'py>,
     ) -> PyResult<()> {
         let log = self.log.bind(py);
-        match log.call_method1(method, arguments) {
+        let mut method = log.getattr(method)?;
+        if self.as_guest().is_some() {
+            let partial = py.import("functools")?.getattr("partial")?;
+            method = partial.call1((&self.soon, method))?;
+        }
+        match method.call1(arguments) {
             Err(error) if error.is_instance_of::<PyException>(py) => {
                 error.write_unraisable(py, Some(log));
                 Ok(())

@@ -4,7 +4,7 @@
 //! locked. [`Engine::with`] locks, runs a closure, unlocks, and only then wakes tasks.
 
 use std::collections::BTreeSet;
-use std::os::fd::{OwnedFd, RawFd};
+use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Instant;
@@ -22,11 +22,13 @@ use crate::routing::node::NodeEntry;
 use crate::runtime::Key;
 use crate::runtime::backend::Host;
 use crate::runtime::guarded::Guarded;
+use crate::runtime::guests::Sleeper;
 use crate::runtime::long_waits::Waits;
+use crate::runtime::loop_lock::this_thread;
 use crate::runtime::pacer::Pacer;
 use crate::runtime::send_budget::SendBudget;
 use crate::runtime::senders::{Flow, Senders};
-use crate::runtime::shutdown;
+use crate::runtime::shutdown::{self, Busy};
 use crate::runtime::waiters::{Entry, Waiters};
 
 /// Forks of this process so far, as counted in the children.
@@ -44,6 +46,10 @@ pub(crate) struct Core {
     pub(crate) early: Value,
     /// Here between turns; a turn takes it.
     pub(crate) batch: Option<Batch>,
+    /// Whether a guest has left the batch for the loop to deliver.
+    pub(crate) is_batch_due: bool,
+    /// Whether output was queued since the last turn or flush.
+    pub(crate) is_flush_due: bool,
     /// The latest waiter when the turn began.
     pub(crate) turn_began: u32,
     /// The engine's clock as of the last batch, and when that was.
@@ -74,6 +80,7 @@ pub(crate) enum Forgotten {
 pub(crate) struct Engine {
     core: TryLock<Core>,
     host: Py<Host>,
+    /// 0 if the engine belongs to whoever holds the loop's lock.
     thread: usize,
     forks: u32,
     pub(crate) descriptor: Arc<OwnedFd>,
@@ -94,6 +101,8 @@ impl Engine {
             workers: Value::default(),
             early: Value::default(),
             batch: Some(Batch::new()),
+            is_batch_due: false,
+            is_flush_due: false,
             turn_began: 0,
             read_at,
             flusher: None,
@@ -106,8 +115,8 @@ impl Engine {
         };
         Engine {
             core: TryLock::new(core),
+            thread: host.get().guests().map_or_else(this_thread, |_| 0),
             host,
-            thread: this_thread(),
             forks: FORKS.load(Ordering::Relaxed),
             descriptor,
             forgotten: Guarded::default(),
@@ -154,6 +163,7 @@ impl Engine {
         mut core: Locked<'_, Core>,
         wants_flush: bool,
     ) -> PyResult<()> {
+        core.is_flush_due |= wants_flush;
         let flusher = core.flusher.take_if(|_| wants_flush);
         let flusher = flusher.and_then(|token| core.waiters.take_signal(token));
         let woken = std::mem::take(&mut core.woken);
@@ -165,7 +175,25 @@ impl Engine {
         waiters.try_for_each(|waiter| waiter.get().resume(py, Ok(py.None())))
     }
 
-    /// The same for the state of one node; none if the node is closed.
+    /// Writes what was queued since the last turn or flush.
+    #[inline]
+    pub(crate) fn flush_due(&self, py: Python<'_>) -> PyResult<()> {
+        self.with(py, |core| {
+            if core.is_flush_due {
+                core.flush();
+            }
+        })
+    }
+
+    /// Busy-polls for at most `bound_ns`. Returns how long it did, and whether there is work.
+    pub(crate) fn spin_for(&self, py: Python<'_>, bound_ns: u64) -> (u64, bool) {
+        let _busy = Busy::new();
+        let (began, descriptor) = (Instant::now(), self.descriptor.as_fd());
+        let found = py.detach(|| engine::spin(descriptor, bound_ns));
+        (began.elapsed().as_nanos() as u64, found)
+    }
+
+    /// Like [`with`](Engine::with), for the state of one node; none if the node is closed.
     #[inline]
     pub(crate) fn with_node<T>(
         &self,
@@ -219,21 +247,38 @@ impl Engine {
     /// Refuses other threads, and the child of a fork.
     #[inline]
     pub(crate) fn check_caller(&self, py: Python<'_>) -> PyResult<()> {
-        let is_here = self.thread == this_thread() && self.forks == FORKS.load(Ordering::Relaxed);
-        match is_here && !shutdown::has_begun() {
+        match self.is_own_thread() && self.is_usable() {
             true => Ok(()),
             false => self.check_odd_caller(py),
         }
     }
 
-    #[cold]
-    fn check_odd_caller(&self, py: Python<'_>) -> PyResult<()> {
-        shutdown::stay(py);
+    #[inline]
+    fn is_own_thread(&self) -> bool {
+        let holds_lock = || self.host().guests().is_some_and(|of| of.lock().is_held());
+        self.thread == this_thread() || holds_lock()
+    }
+
+    /// Whether this is neither the child of a fork nor the end of the interpreter.
+    #[inline]
+    pub(crate) fn is_usable(&self) -> bool {
+        self.forks == FORKS.load(Ordering::Relaxed) && !shutdown::has_begun()
+    }
+
+    /// Refuses the child of a fork.
+    pub(crate) fn check_process(&self, py: Python<'_>) -> PyResult<()> {
         if self.forks != FORKS.load(Ordering::Relaxed) {
             let text = "a node cannot be used after fork: open one in the child";
             return Err(errors::error(py, "UsedAfterFork", text, None));
         }
-        if self.thread == this_thread() {
+        Ok(())
+    }
+
+    #[cold]
+    fn check_odd_caller(&self, py: Python<'_>) -> PyResult<()> {
+        shutdown::stay(py);
+        self.check_process(py)?;
+        if self.is_own_thread() {
             return Ok(());
         }
         Err(wrong_thread(py))
@@ -247,7 +292,8 @@ impl Engine {
             return;
         }
         // The loop may have ended already, and then nothing is left to do.
-        if own.thread == this_thread() && own.core.try_lock().is_some() {
+        let is_loop = own.is_own_thread() && own.host().as_guest().is_none();
+        if is_loop && own.core.try_lock().is_some() {
             own.with(py, |core| own.end_forgotten(core)).ok();
         } else if let Ok(let_go) = slf.getattr(intern!(py, "let_go")) {
             own.host().call_soon(&let_go).ok();
@@ -358,6 +404,13 @@ impl Core {
             waiter: waiter.clone_ref(engine.py()),
         });
         Ok(waiter)
+    }
+
+    /// Writes everything that was queued.
+    pub(crate) fn flush(&mut self) {
+        self.is_flush_due = false;
+        self.engine.flush();
+        self.send_budget.end();
     }
 
     /// A message was queued. The last one of a call is written at once if it follows a pause.
@@ -485,7 +538,7 @@ impl Waiter {
     }
 
     /// The outcome, once.
-    fn unwrap(&self) -> PyResult<Py<PyAny>> {
+    pub(crate) fn unwrap(&self) -> PyResult<Py<PyAny>> {
         let taken = self.outcome.lock().take();
         taken.unwrap_or_else(|| Err(PyRuntimeError::new_err("this outcome was used before")))
     }
@@ -495,6 +548,11 @@ impl Waiter {
     #[inline]
     pub(crate) fn token(&self) -> u64 {
         self.token
+    }
+
+    /// The thread that waits, if it is a guest.
+    pub(crate) fn guest<'a>(&'a self, py: Python<'a>) -> Option<&'a Sleeper> {
+        self.sleeper.bind(py).cast_exact().ok().map(Bound::get)
     }
 
     /// Resumes the task with a value or an error. The waiter must have left the table.
@@ -514,13 +572,6 @@ pub(crate) fn collected(act: impl FnOnce(Python<'_>)) {
             raised.restore(py);
         }
     });
-}
-
-/// A number no other living thread has: the address of something of its own.
-#[inline]
-fn this_thread() -> usize {
-    thread_local!(static HERE: u8 = const { 0 });
-    HERE.with(|here| std::ptr::from_ref(here) as usize)
 }
 
 #[cold]

@@ -57,6 +57,11 @@ impl Waits {
         self.waits.remove(&ticket);
     }
 
+    /// Whether a wait may have become long.
+    pub(crate) fn is_due(&self, now: Time) -> bool {
+        self.alarm.is_some_and(|alarm| alarm <= now)
+    }
+
     /// Takes the next wait that has become long.
     pub(crate) fn next_long(&mut self, engine: &mut Engine) -> Option<Wait> {
         let now = engine.now();

@@ -3,7 +3,9 @@
 pub(crate) mod backend;
 pub(crate) mod core;
 pub(crate) mod guarded;
+pub(crate) mod guests;
 pub(crate) mod long_waits;
+pub(crate) mod loop_lock;
 pub(crate) mod node;
 pub(crate) mod notifier;
 pub(crate) mod pacer;

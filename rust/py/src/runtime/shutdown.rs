@@ -75,6 +75,17 @@ pub(crate) fn stay(py: Python<'_>) {
     }
 }
 
+/// Blocks with the interpreter released. If that has ended meanwhile, the thread stays here.
+pub(crate) fn detach<T: Send>(py: Python<'_>, block: impl FnOnce() -> T + Send) -> T {
+    py.detach(|| {
+        let result = block();
+        while has_begun() && !IS_LAST.get() {
+            std::thread::park();
+        }
+        result
+    })
+}
+
 /// Whether threads that come here are to be kept.
 #[inline]
 pub(crate) fn has_begun() -> bool {

@@ -1,0 +1,177 @@
+"""The threads that run the handlers of the blocking API."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+import logging
+import queue
+import threading
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from ztransport._ztransport import Bell, CallQueue
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from ztransport._ztransport import Engine, Message
+
+LONG_WAIT_SECONDS: Final = 1.0
+"""A handler that waits longer for a thread is logged."""
+
+_logger = logging.getLogger("ztransport")
+
+Result = TypeVar("Result")
+
+
+class CallThreads:
+    """At most ``count_max`` daemon threads that take calls straight from the engine.
+
+    An idle one reads the sockets itself, so a call usually runs in the thread that received it.
+    """
+
+    def __init__(self, engine: Engine, count_max: int, on_long_wait: Callable[[], None]) -> None:
+        self._shortage = Bell(engine)
+        self.queue = CallQueue(engine, self._shortage)
+        self._context = contextvars.copy_context()
+        self._spare = count_max
+        self._on_long_wait = on_long_wait
+        self._task = asyncio.create_task(self._supervise())
+
+    def close(self) -> None:
+        """Drop the waiting calls, and end the threads once their calls have ended."""
+        self._task.cancel()
+        self.queue.close()
+
+    async def _supervise(self) -> None:
+        """Start threads when calls find none, and log when that is no longer possible."""
+        while True:
+            count, waited = self.queue.backlog()
+            if self._start(count):
+                await self._shortage.wait()
+            elif waited < LONG_WAIT_SECONDS:
+                await asyncio.sleep(LONG_WAIT_SECONDS - waited)
+            else:
+                self._on_long_wait()
+                await asyncio.sleep(LONG_WAIT_SECONDS)
+
+    def _start(self, count: int) -> bool:
+        """Start ``count`` threads, and return whether that was possible."""
+        for _ in range(count):
+            if self._spare == 0:
+                return False
+            try:
+                threading.Thread(target=self._work, name="ztransport-handler", daemon=True).start()
+            except RuntimeError:
+                _logger.exception("a handler thread could not be started")
+                return False
+            self._spare -= 1
+        return True
+
+    def _work(self) -> None:
+        while self._serve(self.queue.next()):
+            pass
+
+    def _serve(self, call: tuple[Callable[[Message], Any], Message] | None) -> bool:
+        if call is None:
+            return False
+        handler, message = call
+        try:
+            result = self._context.copy().run(handler, message)
+        except BaseException as error:
+            self.queue.fail(message, _contained(error))
+        else:
+            self.queue.finish(message, result)
+        return True
+
+
+def _contained(error: BaseException) -> Exception:
+    """Replace `SystemExit` and its kind: they would end the loop that serves all other calls."""
+    if isinstance(error, Exception):
+        return error
+    return RuntimeError(
+        f"{type(error).__name__} in a handler ends neither its thread nor the program"
+    )
+
+
+class Threads:
+    """A pool of at most ``count_max`` daemon threads for blocking calls.
+
+    Unlike an executor's threads, they do not keep the interpreter from exiting.
+    """
+
+    def __init__(self, count_max: int, on_long_wait: Callable[[], None]) -> None:
+        self._on_long_wait = on_long_wait
+        self._loop = asyncio.get_running_loop()
+        self._free = asyncio.Semaphore(count_max)
+        self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._count = self._idle = 0
+
+    async def run(self, function: Callable[[Any], Result], argument: object) -> Result:
+        """Call a function in a thread, in the caller's context.
+
+        Cancelled before a thread was free it is not called; cancelled later it goes on.
+        """
+        await self._acquire()
+        ended: asyncio.Future[Future[Result]] = self._loop.create_future()
+        if self._idle == 0:
+            self._begin()
+        self._idle -= 1
+        called = functools.partial(contextvars.copy_context().run, function, argument)
+        self._calls.put(functools.partial(self._call, called, ended))
+        try:
+            return (await ended).result()
+        finally:
+            # An error holds this frame, and the future holds the error.
+            del ended
+
+    def close(self) -> None:
+        """End the threads once their calls have ended."""
+        for _ in range(self._count):
+            self._calls.put(None)
+
+    async def _acquire(self) -> None:
+        if not self._free.locked():
+            await self._free.acquire()
+            return
+        timer = self._loop.call_later(LONG_WAIT_SECONDS, self._on_long_wait)
+        try:
+            await self._free.acquire()
+        finally:
+            timer.cancel()
+
+    def _begin(self) -> None:
+        try:
+            threading.Thread(target=self._work, name="ztransport-handler", daemon=True).start()
+        except RuntimeError:
+            self._free.release()
+            raise
+        self._count += 1
+        self._idle += 1
+
+    def _work(self) -> None:
+        while (call := self._calls.get()) is not None:
+            call()
+            # Not until the next call comes: what it holds would stay as long.
+            del call
+
+    def _call(self, called: Callable[[], Result], ended: asyncio.Future[Future[Result]]) -> None:
+        outcome: Future[Result] = Future()
+        try:
+            outcome.set_result(called())
+        except BaseException as error:
+            outcome.set_exception(_contained(error))
+        # The loop may have been closed meanwhile: then nobody waits.
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._settle, ended, outcome)
+        # An error holds this frame.
+        del ended, outcome
+
+    def _settle(self, ended: asyncio.Future[Future[Result]], outcome: Future[Result]) -> None:
+        self._idle += 1
+        self._free.release()
+        if not ended.done():
+            ended.set_result(outcome)

@@ -1,0 +1,92 @@
+//! A turn in a thread other than the loop's.
+//!
+//! It may be the main thread, where a signal handler can raise in any Python code and would cut a
+//! batch short. So it delivers only batches that need no Python code, and leaves the rest to the loop.
+
+use pyo3::prelude::*;
+use ztransport_engine::{Batch, Poll};
+use ztransport_proto::event::Event;
+
+use crate::dispatch::turn::Turn;
+use crate::handlers::threads::InThread;
+use crate::runtime::core::{Core, Engine};
+use crate::runtime::shutdown::Busy;
+
+/// Runs one turn and writes what it produced. `false` if the loop has to go on with it.
+pub(crate) fn guest_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
+    let py = engine.py();
+    let _busy = Busy::new();
+    let batch = engine.get().with(py, |core| {
+        let is_free = !needs_loop(core);
+        core.batch.take_if(|_| is_free)
+    })?;
+    let Some(mut batch) = batch else {
+        return Ok(false);
+    };
+    let polled = Turn::new(engine).run_as_guest(&mut batch);
+    let is_done = engine.get().with(py, |core| {
+        core.batch = Some(batch);
+        core.is_batch_due = matches!(polled, Ok(Poll::Work));
+        core.flush();
+        !needs_loop(core)
+    })?;
+    Ok(matches!(polled?, Poll::Idle) && is_done)
+}
+
+fn needs_loop(core: &mut Core) -> bool {
+    core.is_batch_due
+        || core.is_early_due()
+        || core.workers().has_more()
+        || core.senders.has_backlog()
+        || core.waits.is_due(core.engine.now())
+        || !core.handlers_due.is_empty()
+}
+
+impl Turn<'_, '_> {
+    /// `Work` if the batch is left for the loop.
+    fn run_as_guest(&mut self, batch: &mut Batch) -> PyResult<Poll> {
+        loop {
+            match self.poll(batch)? {
+                Poll::Work if self.is_native(batch)? => self.work(batch)?,
+                other => return Ok(other),
+            }
+        }
+    }
+
+    /// Whether the batch can be delivered without running Python code.
+    fn is_native(&mut self, batch: &mut Batch) -> PyResult<bool> {
+        if !batch.notices.is_empty() || !batch.subjects.is_empty() {
+            return Ok(false);
+        }
+        self.begin(batch)?;
+        let mut checked = None;
+        for event in &batch.events {
+            let (subject, is_request) = match *event {
+                Event::Request { subject, .. } => (subject, true),
+                Event::Send { subject, .. } => (subject, false),
+                Event::Reply { .. }
+                | Event::Room { .. }
+                | Event::StreamData { .. }
+                | Event::StreamRoom { .. }
+                | Event::StreamAcknowledged { .. } => continue,
+                _ => return Ok(false),
+            };
+            if checked.replace((subject, is_request)) != Some((subject, is_request))
+                && !self.is_queued(subject, is_request)?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether a message goes to a subscription or to a handler thread.
+    fn is_queued(&mut self, subject: u16, is_request: bool) -> PyResult<bool> {
+        let py = self.py;
+        Ok(self.route(subject)?.is_some_and(|route| {
+            let function = route.handler.as_ref().map(|of| of.function.bind(py));
+            (route.inbox.is_some() && !is_request)
+                || function.is_some_and(PyAnyMethods::is_exact_instance_of::<InThread>)
+        }))
+    }
+}

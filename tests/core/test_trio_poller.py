@@ -1,0 +1,110 @@
+"""The hook in Trio's I/O step, and the fallback for a Trio whose internals differ."""
+
+import asyncio
+import time
+
+import pytest
+import trio
+import trio.testing
+from trio._core import _io_epoll, _run
+
+import ztransport as zt
+from tests.support.backends import TrioFace, pair
+
+FACE = TrioFace()
+
+
+def is_hooked():
+    return not hasattr(type(_run.GLOBAL_RUN_CONTEXT.runner.io_manager), "get_events")
+
+
+async def exercise(*, hooked):
+    """Requests, one-way messages, timeouts and Trio's own I/O, all in one run."""
+    tasks, cancelled = [], trio.Event()
+
+    async def hang(_):
+        try:
+            await trio.sleep_forever()
+        finally:
+            cancelled.set()
+
+    async with pair(FACE) as (server, peer):
+        server.handle("task", lambda _: tasks.append(trio.lowlevel.current_task()))
+        server.handle("hang", hang)
+        events = server.subscribe("events")
+        await peer.request("task", b"")
+        assert isinstance(tasks[0], trio.lowlevel.Task)
+        assert is_hooked() == hooked
+        await peer.send_many("events", [b"1", b"2"])
+        await peer.send("events", b"3")
+        assert [(await anext(events)).payload for _ in range(3)] == [b"1", b"2", b"3"]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(peer.request, "hang", b"")
+            await trio.testing.wait_all_tasks_blocked()
+            await peer.request("task", b"")
+            nursery.cancel_scope.cancel()
+        await cancelled.wait()
+        with pytest.raises(zt.DeadlineExceeded):
+            await peer.request("hang", b"", timeout=0.01)
+        left, right = trio.socket.socketpair()
+        with left, right:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(right.recv, 1)
+                await peer.request("task", b"")
+                await left.send(b"x")
+        assert await trio.to_thread.run_sync(int, "7") == 7
+    assert not is_hooked()
+
+
+def test_the_installed_trio_is_hooked_while_a_node_is_open():
+    FACE.run(lambda: exercise(hooked=True))
+
+
+@pytest.mark.parametrize("change", ["renamed", "replaced"])
+def test_another_trio_gets_the_fallback(change, monkeypatch):
+    if change == "renamed":
+        monkeypatch.delattr(_io_epoll, "EpollIOManager")
+    else:
+        monkeypatch.setattr(_run, "TheIOManager", type("Other", (_io_epoll.EpollIOManager,), {}))
+    FACE.run(lambda: exercise(hooked=False))
+
+
+def test_a_trio_that_does_not_call_the_hooks_gets_the_fallback(monkeypatch):
+    class Runner(_run.Runner):
+        """Its loop keeps the manager that it began with."""
+
+        def __setattr__(self, name, value):
+            if name != "io_manager" or not hasattr(self, name):
+                object.__setattr__(self, name, value)
+
+    monkeypatch.setattr(_run, "Runner", Runner)
+    FACE.run(lambda: exercise(hooked=False))
+
+
+def test_guest_mode_gets_the_fallback():
+    async def host():
+        loop, done = asyncio.get_running_loop(), asyncio.Future()
+        trio.lowlevel.start_guest_run(
+            lambda: exercise(hooked=False),
+            run_sync_soon_threadsafe=loop.call_soon_threadsafe,
+            done_callback=done.set_result,
+            host_uses_signal_set_wakeup_fd=True,
+        )
+        (await done).unwrap()
+
+    asyncio.run(host())
+
+
+def test_a_scope_that_expires_in_the_same_pass_as_its_call_has_the_last_word():
+    async def stall():
+        time.sleep(0.1)  # noqa: ASYNC251
+
+    async def main():
+        async with pair(FACE) as (server, peer), trio.open_nursery() as nursery:
+            server.handle("hang", lambda _: FACE.sleep_forever())
+            nursery.start_soon(stall)
+            with trio.move_on_after(0.02) as scope:
+                await peer.request("hang", b"")
+            assert scope.cancelled_caught
+
+    FACE.run(main)
