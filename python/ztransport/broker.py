@@ -27,6 +27,7 @@ from __future__ import annotations
 from contextlib import asynccontextmanager, contextmanager
 from struct import Struct
 from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -57,6 +58,49 @@ PUSH_MESSAGES_MAX: Final = 4_096
 QUEUE_FULL: Final = "the queue is full: publish again later"
 
 
+class _Feed:
+    """Sends new messages to all subscribers of a partition that are up to date, from one task.
+
+    Waking each subscriber's own task would cost more than the message.
+    """
+
+    def __init__(self, partition: Partition) -> None:
+        self._partition = partition
+        self._offset = partition.end
+        self._followers: dict[zt.Stream, trio.CancelScope] = {}
+        self._lead = trio.Lock()
+
+    async def follow(self, stream: zt.Stream) -> None:
+        """Serve a subscriber that has all messages so far, until it cannot take the next."""
+        self._push()
+        with trio.CancelScope() as scope:
+            self._followers[stream] = scope
+            try:
+                # One follower's task does the work. When it leaves, the next takes over.
+                async with self._lead:
+                    while True:
+                        await self._partition.wait_beyond(self._offset)
+                        self._push()
+            finally:
+                self._followers.pop(stream, None)
+
+    def _push(self) -> None:
+        while self._followers and (
+            messages := self._partition.read(self._offset, PUSH_MESSAGES_MAX)
+        ):
+            self._offset += len(messages)
+            for stream in [one for one in self._followers if not _takes_all(one, messages)]:
+                self._followers.pop(stream).cancel()
+        self._offset = self._partition.end
+
+
+def _takes_all(stream: zt.Stream, messages: list[bytes]) -> bool:
+    try:
+        return stream.send_many_nowait(messages) == len(messages)
+    except zt.Error:
+        return False  # The stream's own task will try again, and raise.
+
+
 class Broker:
     """Serves topics on a node. Create one with `open_broker`."""
 
@@ -68,6 +112,7 @@ class Broker:
         self._is_draining = False
         self._publishers: set[trio.CancelScope] = set()
         self._subscribers: set[trio.CancelScope] = set()
+        self._feeds: WeakValueDictionary[Partition, _Feed] = WeakValueDictionary()
         node.handle("publish", self._publish_one)
         node.handle_stream("publish", self._publish)
         node.handle_stream("subscribe", self._subscribe)
@@ -101,14 +146,15 @@ class Broker:
                 tasks.start_soon(self._watch, stream, partition, subscription)
                 await self._push(stream, partition, start)
 
-    async def _push(self, stream: zt.Stream, partition: Partition, offset: int) -> None:
-        """Send what is queued from ``offset`` on, as far as the subscriber gives credit."""
+    async def _push(self, stream: zt.Stream, partition: Partition, start: int) -> None:
+        """Send what is queued from ``start`` on, as far as the subscriber gives credit."""
+        feed = self._feeds.setdefault(partition, _Feed(partition))
         while True:
-            await partition.wait_beyond(offset)
-            messages = partition.read(offset, PUSH_MESSAGES_MAX)
-            sent = stream.send_many_nowait(messages)
-            offset += sent
-            if sent < len(messages):
+            # The first message was only the offset.
+            messages = partition.read(start + stream.sent_count - 1, PUSH_MESSAGES_MAX)
+            if not messages:
+                await feed.follow(stream)
+            elif stream.send_many_nowait(messages) < len(messages):
                 with self._expecting_progress(stream):
                     await stream.wait_room()
 
@@ -118,15 +164,15 @@ class Broker:
             await partition.wait_full()
             if place.offset == partition.begin < partition.end:
                 with self._expecting_progress(stream):
-                    await stream.acknowledged(stream.acknowledged_count + 1)
+                    await stream.acknowledged(max(stream.acknowledged_count, 1) + 1)
 
     @contextmanager
     def _expecting_progress(self, stream: zt.Stream) -> Iterator[None]:
         """Bound a wait, and cut the subscriber off if it acknowledges nothing in that time."""
-        before = stream.acknowledged_count
+        before = max(stream.acknowledged_count, 1)  # The first message was only the offset.
         with trio.move_on_after(self._credit_timeout) as scope:
             yield
-        if scope.cancelled_caught and stream.acknowledged_count == before:
+        if scope.cancelled_caught and stream.acknowledged_count <= before:
             raise zt.Overloaded(f"the subscriber acknowledged nothing for {self._credit_timeout} s")
 
     def _refuse_when_draining(self) -> None:

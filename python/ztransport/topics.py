@@ -74,6 +74,8 @@ class Partition:
         self._messages: list[bytes] = []
         self._bytes = 0
         self._subscriptions: set[Subscription] = set()
+        self._holding_oldest = 0
+        """How many subscriptions are at `begin`. Nothing can be released before they move on."""
         self._appended = ParkingLot()
         self._released = ParkingLot()
         self._refused = ParkingLot()
@@ -137,20 +139,27 @@ class Partition:
             raise zt.Overloaded(f"the partition has {self._subscriptions_max} subscribers")
         subscription = Subscription(self.begin)
         self._subscriptions.add(subscription)
+        self._holding_oldest += 1
         try:
             yield subscription
         finally:
             self._subscriptions.remove(subscription)
+            self._holding_oldest -= subscription.offset == self.begin
             self._release()
 
     def acknowledge(self, subscription: Subscription, offset: int) -> None:
         """A subscriber has consumed all messages before ``offset``."""
+        self._holding_oldest += (offset == self.begin) - (subscription.offset == self.begin)
         subscription.offset = offset
         self._release()
 
     def _release(self) -> None:
         """Drop what every subscriber has consumed; the last to leave leaves all it has not."""
-        needed = min((one.offset for one in self._subscriptions), default=self.begin)
+        if self._holding_oldest:
+            return
+        offsets = [one.offset for one in self._subscriptions]
+        needed = min(offsets, default=self.begin)
+        self._holding_oldest = offsets.count(needed)
         done = needed - self.begin
         if done:
             self._bytes -= sum(map(len, islice(self._messages, done)))
