@@ -387,7 +387,7 @@ impl Peers {
         let Ok(peer) = self.get(key) else { return };
         match peer.dial.as_ref().map(|dial| &dial.attempt) {
             Some(Attempt::BackingOff(until)) if *until <= now => {
-                self.begin(connections, nodes, key)
+                self.begin(connections, nodes, key);
             }
             Some(Attempt::Racing(race)) if race.next_at <= now && !race.candidates.is_empty() => {
                 self.try_next(connections, nodes, key, Failure::closed());
