@@ -226,3 +226,21 @@ def test_an_idle_node_sleeps():
         time.sleep(0.3)
         assert switches() - before < 20
         assert time.process_time() - cpu < 0.1
+
+
+CLOSING = """
+import threading
+import ztransport.sync as zt
+
+with zt.open_node("127.0.0.1:0", cluster="c", node_id="n", tls=None) as node:
+    node.handle("echo", lambda message: message.payload)
+    node.connect(node.address).request_many("echo", 8 * [b""])
+    threads = [thread for thread in threading.enumerate() if thread.name == "ztransport-handler"]
+assert threads
+for thread in threads:
+    thread.join()
+"""
+
+
+def test_handler_threads_end_with_the_last_node():
+    subprocess.run([sys.executable, "-c", CLOSING], check=True, timeout=HANG_SECONDS)

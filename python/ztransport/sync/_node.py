@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, ExitStack
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 import ztransport as awaited
+from ztransport._backends.asyncio import serving
 from ztransport._errors import ConfigurationError
 from ztransport._ztransport import InThread
 from ztransport.config import (
@@ -328,12 +329,15 @@ def open_node(
         zeebe_compression=zeebe_compression,
         reuse_port=reuse_port,
     )
-    return loop.run(_open, loop, opened, handler_threads, stream_threads, threading.get_native_id())
+    return loop.run(
+        _open, loop, opened, idle, handler_threads, stream_threads, threading.get_native_id()
+    )
 
 
 async def _open(
     loop: BackgroundLoop,
     opened: Callable[[], AbstractAsyncContextManager[awaited.Node]],
+    idle: IdleStrategy,
     handler_threads: int,
     stream_threads: int,
     caller: int,
@@ -342,9 +346,11 @@ async def _open(
         return lambda: inner._log.threads_busy(inner.node_id, setting, count)
 
     async with AsyncExitStack() as stack:
-        # The threads end after the node, whose drain waits for them.
+        opening = opened()
+        # The threads end after the node, whose drain waits for them, and before its engine.
+        await stack.enter_async_context(serving(idle))
         pools = stack.enter_context(ExitStack())
-        inner = await stack.enter_async_context(opened())
+        inner = await stack.enter_async_context(opening)
         streams = Threads(stream_threads, busy("stream_threads", stream_threads))
         limit = (handler_threads, busy("handler_threads", handler_threads))
         # Green threads (gevent) share the loop's thread, and must not block in the engine.
