@@ -538,7 +538,6 @@ class Message:
     @property
     def metadata_pairs(self) -> list[tuple[str, bytes]]:
         """The metadata as pairs, in which a gRPC client may repeat a name."""
-    def _set_ok_message(self, text: str) -> None: ...
     def _is_awaited(self) -> bool: ...
     def set_trailers(self, trailers: _Headers) -> None:
         """Send headers to a gRPC client after the reply: its trailing metadata.
@@ -616,7 +615,6 @@ class StreamCore:
     @property
     def metadata_pairs(self) -> list[tuple[str, bytes]]:
         """The metadata as pairs, in which a gRPC client may repeat a name."""
-    def _set_ok_message(self, text: str) -> None: ...
     def _is_awaited(self) -> bool: ...
     def set_trailers(self, trailers: _Headers) -> None:
         """Send headers to a gRPC client after the last message, as `Message.set_trailers`."""

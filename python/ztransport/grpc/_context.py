@@ -60,14 +60,14 @@ class Context:
     """Whether any of those three was set."""
     _abort: Exception | None = None
     _has_sent_headers = False
-    _encoding: str | None = None
     _skips_compression = False
     _callbacks: tuple[Callable[[Context], object], ...] = ()
     _is_done = False
     _is_cancelled = False
 
-    def __init__(self, call: Message | Stream) -> None:
+    def __init__(self, call: Message | Stream, encoding: str | None) -> None:
         self._call = call
+        self._encoding = encoding
 
     async def read(self) -> Any:
         """Return the next request, or ``grpc.aio.EOF``."""
@@ -254,8 +254,6 @@ class Context:
         text = details.decode(errors="replace") if isinstance(details, bytes) else details
         if code := self._number():
             raise Rejected(code, text)
-        if text:
-            self._call._set_ok_message(text)
 
     def _number(self) -> int:
         return 0 if self._code is None else CODES.get(self._code, UNKNOWN)

@@ -133,8 +133,7 @@ class Services:
         if not self._free:
             raise Rejected(Status.RESOURCE_EXHAUSTED, "Concurrent RPC limit exceeded!")
         self._free -= 1
-        context = Context(call)
-        context._encoding = self._encoding
+        context = Context(call, self._encoding)
         try:
             if method is None or self._intercept:
                 method = await self._find(method, context)

@@ -1,4 +1,4 @@
-//! Arbitrary bytes, cut anywhere, at the door for gRPC clients.
+//! Arbitrary bytes, cut anywhere, at the gRPC server.
 //!
 //! The first byte chooses what has happened before and the second how long the pieces are. The rest
 //! arrives, and the application answers what comes of it.
@@ -29,33 +29,33 @@ fn prepared(choice: u8) -> Box<dyn ExternalCodec> {
     let kind = [Kind::Unary, Kind::Stream][usize::from(choice & 1)];
     server.set_handler(Pattern::Exact("a/b"), kind, true);
     let preface = server.preface();
-    let mut guest = server.accept(settings, Time::ZERO);
+    let mut codec = server.accept(settings, Time::ZERO);
     let call = [&[0, 0, CALL.len() as u8, 1, 4, 0, 0, 0, 1], CALL].concat();
     let before = match choice >> 1 & 3 {
         0 => Vec::new(),
         1 => [preface, &SETTINGS].concat(),
         _ => [preface, &SETTINGS, &call].concat(),
     };
-    let taken = guest.handle_input(Time::ZERO, &before, &mut Vec::new(), EVENTS_MAX);
+    let taken = codec.handle_input(Time::ZERO, &before, &mut Vec::new(), EVENTS_MAX);
     assert_eq!(taken.unwrap(), before.len());
-    guest
+    codec
 }
 
 /// What an application does with an event.
-fn act(guest: &mut dyn ExternalCodec, event: &Event) {
+fn act(codec: &mut dyn ExternalCodec, event: &Event) {
     let _ = match event {
         Event::Request { id, payload, .. } if payload.len() % 2 == 0 => {
-            guest.reply(*id, Body::Borrowed(payload.as_slice(&[])))
+            codec.reply(*id, Body::Borrowed(payload.as_slice(&[])))
         }
         Event::Request { id, .. } | Event::Cancelled { id } => {
-            guest.fault(*id, FaultCode::Overloaded, Retry::NotStarted, "no")
+            codec.fault(*id, FaultCode::Overloaded, Retry::NotStarted, "no")
         }
         Event::StreamData { id, payload } => {
-            guest.release_stream(*id, 1, payload.len() as u64);
-            guest.await_stream(*id);
-            guest.stream_send(*id, Body::Borrowed(&[7; 100]))
+            codec.release_stream(*id, 1, payload.len() as u64);
+            codec.await_stream(*id);
+            codec.stream_send(*id, Body::Borrowed(&[7; 100]))
         }
-        Event::StreamEnd { id } => guest.stream_finish(*id),
+        Event::StreamEnd { id } => codec.stream_finish(*id),
         _ => Ok(()),
     };
 }
@@ -64,21 +64,21 @@ fuzz_target!(|data: &[u8]| {
     let [choice, pieces, bytes @ ..] = data else {
         return;
     };
-    let mut guest = prepared(*choice);
+    let mut codec = prepared(*choice);
     let mut now = Time::ZERO;
     for piece in bytes.chunks(usize::from(*pieces) + 1) {
         let mut events = Vec::new();
         now = now.after_millis(1);
-        let taken = guest.handle_input(now, piece, &mut events, EVENTS_MAX);
-        events.iter().for_each(|event| act(&mut *guest, event));
-        while !guest.poll_output(now).is_empty() {
-            guest.consume_output();
+        let taken = codec.handle_input(now, piece, &mut events, EVENTS_MAX);
+        events.iter().for_each(|event| act(&mut *codec, event));
+        while !codec.poll_output(now).is_empty() {
+            codec.consume_output();
         }
         if taken.is_err() {
             return;
         }
     }
-    let _ = guest.handle_timeout(now.after_millis(60_000), &mut Vec::new());
-    let _ = guest.handle_end(now, 0, &mut Vec::new());
-    let _ = (guest.statistics(), guest.is_drained());
+    let _ = codec.handle_timeout(now.after_millis(60_000), &mut Vec::new());
+    let _ = codec.handle_end(now, 0, &mut Vec::new());
+    let _ = (codec.statistics(), codec.is_drained());
 });

@@ -12,10 +12,10 @@ use ztransport_proto::event::{Event, Payload};
 use ztransport_proto::limits::SUBJECT_NAME_BYTES_MAX;
 use ztransport_proto::time::Time;
 
-use crate::call::{Call, Stage};
+use crate::call::{Call, Check, Stage};
 use crate::connection::{Connection, Http, calls_max};
 use crate::counters::Method;
-use crate::limits::REROUTE_INTERVAL_MS;
+use crate::limits::{BUSY_STALLS_MAX, REROUTE_INTERVAL_MS};
 use crate::message::Reader;
 use crate::metadata;
 use crate::request::Request;
@@ -242,7 +242,11 @@ impl Connection {
     fn check_in(&mut self, id: u32, millis: u64) {
         if let Some(call) = self.calls.get_mut(&id).filter(|call| call.check.is_none()) {
             let at = self.now.after_millis(millis);
-            call.check = Some((at, call.request.received));
+            call.check = Some(Check {
+                at,
+                call_bytes: call.request.received,
+                connection_bytes: self.statistics.received.wire_bytes,
+            });
             self.schedule(id, at);
         }
     }
@@ -253,15 +257,21 @@ impl Connection {
             return;
         };
         if call.deadline.is_some_and(|at| at <= self.now) {
-            let status = Status::new(DEADLINE_EXCEEDED, "the call's deadline has passed");
+            let text = match call.stage == Stage::Queued || call.request.is_queued() {
+                true => {
+                    "the deadline passed in the queue: see connection_bytes_max and streams_max"
+                }
+                false => "the call's deadline has passed",
+            };
+            let status = Status::new(DEADLINE_EXCEEDED, text);
             return self.abort(id, &status, events);
         }
-        let Some((_, before)) = call.check.take_if(|(at, _)| *at <= self.now) else {
+        let Some(check) = call.check.take_if(|check| check.at <= self.now) else {
             return;
         };
         if call.stage == Stage::Unrouted {
             self.route(id, events);
-        } else if !was_stalled && self.is_stalled(&self.calls[&id], before) {
+        } else if !was_stalled && self.has_stalled(id, check) {
             let text =
                 "the message of the call came too slowly: see the server's assembly_grace_ms";
             self.abort(id, &Status::new(ABORTED, text), events);
@@ -269,19 +279,23 @@ impl Connection {
         self.advance(id, events);
     }
 
-    /// Whether the client has sent too little since it had sent `before`. The calls of a connection
-    /// share the minimum rate. A stream may pause inside a message as long as nobody needs its memory.
-    fn is_stalled(&self, call: &Call, before: u64) -> bool {
-        let (limits, request) = (&self.settings.limits, &call.request);
-        let expected = u64::from(limits.assembly_bytes_per_second_min)
-            * u64::from(limits.assembly_grace_ms)
-            / 1_000
-            / self.memory.windows.receiving.max(1);
-        let is_owed = match call.is_stream {
-            true => request.is_arriving() && self.memory.admission.has_waiting(),
-            false => call.stage == Stage::Arriving && !request.is_queued(),
+    /// Whether a message arrives too slowly. The calls of a connection share the minimum rate. A
+    /// stream may pause inside a message as long as nobody needs its memory.
+    fn has_stalled(&mut self, id: u32, since: Check) -> bool {
+        let (Some(call), limits) = (self.calls.get_mut(&id), &self.settings.limits) else {
+            return false;
         };
-        is_owed && request.received - before <= expected
+        let rate = u64::from(limits.assembly_bytes_per_second_min);
+        let expected = rate * u64::from(limits.assembly_grace_ms) / 1_000;
+        let share = expected / self.memory.windows.receiving.max(1);
+        let is_owed = match call.is_stream {
+            true => call.request.is_arriving() && self.memory.admission.has_waiting(),
+            false => call.stage == Stage::Arriving && !call.request.is_queued(),
+        };
+        let is_slow = is_owed && call.request.received - since.call_bytes <= share;
+        let is_busy = self.statistics.received.wire_bytes - since.connection_bytes > expected;
+        call.stalls = if is_slow { call.stalls + 1 } else { 0 };
+        is_slow && (!is_busy || call.stalls >= BUSY_STALLS_MAX)
     }
 }
 

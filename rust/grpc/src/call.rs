@@ -37,8 +37,9 @@ pub(crate) struct Call {
     pub(crate) method: Option<Method>,
     pub(crate) began: Time,
     pub(crate) deadline: Option<Time>,
-    /// When its route or its progress is checked next, and what it had received when that was set.
-    pub(crate) check: Option<(Time, u64)>,
+    pub(crate) check: Option<Check>,
+    /// Checks in a row at which its message had stalled.
+    pub(crate) stalls: u8,
     pub(crate) metadata: Option<Metadata>,
     /// The message of a unary call that is queued.
     pub(crate) message: Vec<u8>,
@@ -51,6 +52,15 @@ pub(crate) struct Call {
     /// Its part of the connection's [`Backlog`].
     pub(crate) backlog: Backlog,
     waker: Option<Waker>,
+}
+
+/// The next check of a call's route or progress.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Check {
+    pub(crate) at: Time,
+    /// What the call and its connection had received when it was scheduled.
+    pub(crate) call_bytes: u64,
+    pub(crate) connection_bytes: u64,
 }
 
 /// Bytes of responses that wait for the client's windows.
@@ -81,6 +91,7 @@ impl Call {
             began: now,
             deadline: None,
             check: None,
+            stalls: 0,
             metadata: None,
             message: Vec::new(),
             request,

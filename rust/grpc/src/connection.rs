@@ -1,6 +1,6 @@
 //! One client's connection: HTTP/2 driven from memory, and the life cycle of its calls.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub(crate) struct Connection {
     pub(crate) lent: BytesMut,
     /// Whether `h2` may have something new to write.
     pub(crate) is_dirty: bool,
-    pub(crate) calls: HashMap<u32, Box<Call>>,
+    pub(crate) calls: BTreeMap<u32, Box<Call>>,
     /// Calls that came with the last input. Only those that outlast it get a waker.
     pub(crate) fresh: Vec<u32>,
     pub(crate) woken: Arc<Woken>,
@@ -105,7 +105,7 @@ impl Connection {
             pipe,
             lent: BytesMut::new(),
             is_dirty: true,
-            calls: HashMap::new(),
+            calls: BTreeMap::new(),
             fresh: Vec::new(),
             woken: Arc::default(),
             queued_requests: BTreeSet::new(),
@@ -272,19 +272,17 @@ impl Connection {
     }
 
     /// The application ends a running call, after the messages that it has sent.
-    pub(crate) fn finish(&mut self, id: u32, mut status: Status) {
+    pub(crate) fn finish(&mut self, id: u32, status: &Status) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
         };
-        if status.code == OK {
-            status.text = std::mem::take(&mut call.response.ok_message);
-        }
         self.streams_running -= u32::from(call.is_stream);
         call.stage = Stage::Finishing;
         call.request.close(&mut self.memory);
-        call.response.finish(&status);
+        call.response.finish(status);
         if let Some(method) = call.method.take() {
-            self.count(method, &status, self.calls[&id].began);
+            let began = call.began;
+            self.count(method, status, began);
         }
         self.send_now(id);
     }
@@ -336,7 +334,8 @@ impl Connection {
         self.is_dirty = true;
         call.response.abort(status);
         if let Some(method) = call.method.take() {
-            self.count(method, status, self.calls[&id].began);
+            let began = call.began;
+            self.count(method, status, began);
         }
         let code = match status.code {
             DEADLINE_EXCEEDED => FaultCode::DeadlineExceeded,

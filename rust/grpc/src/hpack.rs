@@ -87,6 +87,11 @@ fn string<'a>(block: &mut &'a [u8]) -> Option<(&'a [u8], bool)> {
 }
 
 fn huffman_has_hash(coded: &[u8]) -> bool {
+    // Its code begins with nine ones, which ordinary paths rarely have anywhere.
+    let has_ones = |pair: &[u8]| pair[0].trailing_ones() + pair[1].leading_ones() >= 9;
+    if !coded.windows(2).any(has_ones) {
+        return false;
+    }
     // The bits of the present symbol, how many they are, and the first code of that length.
     let (mut code, mut length, mut first) = (0, 0, 0);
     for bit in (0..coded.len() * 8).map(|at| coded[at / 8] >> (7 - at % 8) & 1) {

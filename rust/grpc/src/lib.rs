@@ -8,16 +8,16 @@
 // Import order: a module may name only modules before its own.
 //
 //   limits, status, metadata, message, pipe, hpack, frames, names, flow_control, counters, server,
-//   request, response, call, connection (admit, guard and guest add methods to its type), client
+//   request, response, call, connection (admit, guard and codec add methods to its type), client
 mod admit;
 mod call;
 pub mod client;
+mod codec;
 mod connection;
 mod counters;
 mod flow_control;
 mod frames;
 mod guard;
-mod guest;
 mod hpack;
 mod limits;
 mod message;

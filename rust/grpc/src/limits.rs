@@ -25,6 +25,9 @@ pub(crate) const COUNTED_METHODS_MAX: usize = 1_024;
 pub(crate) const GOAWAY_TIMEOUT_MS: u64 = 1_000;
 /// How often a call looks for its handler during the start-up grace.
 pub(crate) const REROUTE_INTERVAL_MS: u64 = 10;
+/// Times `assembly_grace_ms` that a message may stall on a busy connection: on a slow link it may
+/// only be waiting for its turn.
+pub(crate) const BUSY_STALLS_MAX: u8 = 6;
 /// A client's timer starts before ours: a cancellation this close to the deadline counts as a timeout.
 pub(crate) const DEADLINE_SLACK_MS: u64 = 20;
 /// Bytes of traffic that earn the peer one control frame, such as a WINDOW_UPDATE.

@@ -53,7 +53,7 @@ pub(crate) fn read(headers: &HeaderMap) -> Option<Metadata> {
             continue;
         }
         let (key, value) = (name.as_str().as_bytes(), value.as_bytes());
-        block.reserve(3 + key.len() + value.len());
+        block.reserve((3 + key.len() + value.len()).max(128));
         if !key.ends_with(BINARY) {
             metadata::append(&mut block, key, value);
             continue;

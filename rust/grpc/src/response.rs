@@ -13,7 +13,7 @@ use ztransport_proto::event::Body;
 use crate::limits::{SMALL_BYTES_MAX, STATUS_MESSAGE_BYTES_MIN, TRAILER_BYTES_MAX};
 use crate::message::{Encoding, framed, prefix};
 use crate::metadata::list_bytes;
-use crate::status::Status;
+use crate::status::{OK, Status};
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
@@ -38,8 +38,6 @@ pub(crate) struct Response {
     compresses: bool,
     headers: HeaderMap,
     trailers: HeaderMap,
-    /// The status message of a call that succeeds.
-    pub(crate) ok_message: String,
 }
 
 impl Response {
@@ -64,7 +62,6 @@ impl Response {
             compresses: false,
             headers: HeaderMap::new(),
             trailers: HeaderMap::new(),
-            ok_message: String::new(),
         }
     }
 
@@ -143,7 +140,10 @@ impl Response {
             self.send_headers();
         }
         let space = TRAILER_BYTES_MAX.saturating_sub(list_bytes(&self.trailers));
-        let code = HeaderValue::from(u16::from(status.code));
+        let code = match status.code {
+            OK => const { HeaderValue::from_static("0") },
+            code => HeaderValue::from(u16::from(code)),
+        };
         self.trailers.insert(GRPC_STATUS, code);
         if let Some(message) = status.message(space.max(STATUS_MESSAGE_BYTES_MIN)) {
             self.trailers.insert(GRPC_MESSAGE, message);
@@ -212,10 +212,13 @@ fn poll_sent(
 }
 
 fn head(mut headers: HeaderMap) -> http::Response<()> {
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert(
+        CONTENT_TYPE,
+        const { HeaderValue::from_static("application/grpc") },
+    );
     headers.insert(
         GRPC_ACCEPT_ENCODING,
-        HeaderValue::from_static("identity,deflate,gzip"),
+        const { HeaderValue::from_static("identity,deflate,gzip") },
     );
     let mut response = http::Response::new(());
     *response.headers_mut() = headers;

@@ -22,7 +22,7 @@ const CALL: &[u8] = b"\x83\x86\x00\x05:path\x04/a/b\x00\x0ccontent-type\x10appli
 /// A server's connection and its client.
 struct Side {
     server: Arc<Server>,
-    guest: Box<dyn ExternalCodec>,
+    codec: Box<dyn ExternalCodec>,
     now: Time,
     events: Vec<Event>,
 }
@@ -42,7 +42,7 @@ impl Side {
         let preface = server.preface();
         let mut side = Self {
             server: Arc::clone(&server),
-            guest: server.accept(settings.into(), Time::ZERO),
+            codec: server.accept(settings.into(), Time::ZERO),
             now: Time::ZERO,
             events: Vec::new(),
         };
@@ -55,7 +55,7 @@ impl Side {
 
     fn input(&mut self, bytes: &[u8]) {
         let taken = self
-            .guest
+            .codec
             .handle_input(self.now, bytes, &mut self.events, 1_024);
         assert_eq!(taken, Ok(bytes.len()));
     }
@@ -81,12 +81,12 @@ impl Side {
     fn frames(&mut self) -> Vec<(u8, u32)> {
         let mut bytes = Vec::new();
         loop {
-            let output = self.guest.poll_output(self.now);
+            let output = self.codec.poll_output(self.now);
             if output.is_empty() {
                 break;
             }
             bytes.extend_from_slice(output);
-            self.guest.consume_output();
+            self.codec.consume_output();
         }
         let (mut frames, mut rest) = (Vec::new(), &bytes[..]);
         while let [high, middle, low, kind, _, a, b, c, d, after @ ..] = rest {
@@ -98,12 +98,12 @@ impl Side {
 
     fn pass(&mut self, millis: u64) {
         self.now = self.now.after_millis(millis);
-        let passed = self.guest.handle_timeout(self.now, &mut self.events);
+        let passed = self.codec.handle_timeout(self.now, &mut self.events);
         assert_eq!(passed, Ok(()));
     }
 
     fn held_bytes(&self) -> u64 {
-        self.guest.statistics().held_bytes
+        self.codec.statistics().held_bytes
     }
 
     fn take_events(&mut self) -> Vec<Event> {
@@ -121,14 +121,14 @@ fn a_request_is_answered_and_forgotten() {
         panic!("a request should come");
     };
     assert_eq!(payload.as_slice(&[]), [7, 7]);
-    assert!(side.guest.is_awaited(1) && !side.guest.is_drained());
-    side.guest.reply(1, Body::Borrowed(b"yes")).unwrap();
+    assert!(side.codec.is_awaited(1) && !side.codec.is_drained());
+    side.codec.reply(1, Body::Borrowed(b"yes")).unwrap();
     let frames = side.frames();
     assert!(
         frames.ends_with(&[(HEADERS, 1), (DATA, 1), (HEADERS, 1)]),
         "{frames:?}"
     );
-    assert!(side.guest.is_drained() && side.guest.reply(1, Body::Borrowed(b"")).is_err());
+    assert!(side.codec.is_drained() && side.codec.reply(1, Body::Borrowed(b"")).is_err());
 }
 
 #[test]
@@ -139,11 +139,11 @@ fn an_answer_above_the_limit_does_not_leave() {
         let limit = Limits::default().message_bytes_max;
         let long = vec![0; limit as usize + 1];
         let sent = match is_stream {
-            true => side.guest.stream_send(1, Body::Borrowed(&long)),
-            false => side.guest.reply(1, Body::Borrowed(&long)),
+            true => side.codec.stream_send(1, Body::Borrowed(&long)),
+            false => side.codec.reply(1, Body::Borrowed(&long)),
         };
         assert_eq!(sent, Err(SendError::Oversize { limit }));
-        assert!(side.guest.is_awaited(1));
+        assert!(side.codec.is_awaited(1));
     }
 }
 
@@ -177,11 +177,23 @@ fn a_slow_message_completes_while_it_keeps_the_minimum_rate() {
 }
 
 #[test]
+fn a_message_may_wait_a_minute_for_its_turn_on_a_busy_connection() {
+    let mut side = Side::new(false);
+    side.upload(1, 1 << 20, 0, 0);
+    side.upload(3, 1 << 20, 0, 0);
+    for second in 1..=60 {
+        side.frame(DATA, 0, 3, &[7; 5_000]);
+        side.pass(1_000);
+        assert_eq!(side.frames().contains(&(HEADERS, 1)), second == 60);
+    }
+}
+
+#[test]
 fn a_stream_reserves_memory_only_when_its_handler_reads() {
     let mut side = Side::new(true);
     side.upload(1, 3 << 20, 1_000, 0);
     assert_eq!(side.held_bytes(), 1_005);
-    side.guest.await_stream(1);
+    side.codec.await_stream(1);
     side.pass(0);
     assert_eq!(side.held_bytes(), 3 << 20);
     side.frame(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
@@ -196,7 +208,7 @@ fn streams_beyond_the_limit_start_when_others_end() {
         side.frame(HEADERS, END_HEADERS, stream, CALL);
         assert_eq!(side.take_events().len(), usize::from(stream < last));
     }
-    side.guest.stream_finish(1).unwrap();
+    side.codec.stream_finish(1).unwrap();
     side.pass(0);
     let opened = side.take_events().pop();
     assert!(matches!(opened, Some(Event::StreamOpened { id, .. }) if id == last.into()));
@@ -225,10 +237,10 @@ fn a_request_that_was_cancelled_keeps_its_place_until_its_handler_has_ended() {
     side.take_events();
     side.frame(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
     assert_eq!(side.take_events(), [Event::Cancelled { id: 1 }]);
-    assert!(!side.guest.is_awaited(1) && !side.guest.is_drained());
-    side.guest.reply(1, Body::Borrowed(b"late")).unwrap();
+    assert!(!side.codec.is_awaited(1) && !side.codec.is_drained());
+    side.codec.reply(1, Body::Borrowed(b"late")).unwrap();
     assert!(!side.frames().contains(&(HEADERS, 1)));
-    assert!(side.guest.is_drained());
+    assert!(side.codec.is_drained());
 }
 
 #[test]
@@ -237,15 +249,15 @@ fn a_client_that_leaves_ends_the_connection_without_another_word() {
     side.upload(1, 0, 0, END_STREAM);
     side.frame(GOAWAY, 0, 0, &[0; 8]);
     side.frames();
-    assert_eq!(side.guest.state(), State::Open);
-    side.guest.reply(1, Body::Borrowed(b"last")).unwrap();
+    assert_eq!(side.codec.state(), State::Open);
+    side.codec.reply(1, Body::Borrowed(b"last")).unwrap();
     assert!(side.frames().contains(&(HEADERS, 1)));
-    while side.guest.poll_timeout() == Some(Time::ZERO) {
+    while side.codec.poll_timeout() == Some(Time::ZERO) {
         side.pass(0);
         side.frames();
     }
-    assert_eq!(side.guest.state(), State::Closed);
-    assert!(side.guest.is_drained());
+    assert_eq!(side.codec.state(), State::Closed);
+    assert!(side.codec.is_drained());
 }
 
 #[test]
@@ -272,5 +284,5 @@ fn a_stream_that_the_client_resets_is_over_at_once() {
     else {
         panic!("{events:?}");
     };
-    assert!(side.guest.stream_send(1, Body::Borrowed(b"x")).is_err());
+    assert!(side.codec.stream_send(1, Body::Borrowed(b"x")).is_err());
 }

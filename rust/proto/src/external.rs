@@ -29,8 +29,6 @@ pub enum CallOption<'a> {
     Trailers(&'a [u8]),
     /// The name of the compression for the next messages.
     Compression(&'a str),
-    /// The status message if the call succeeds.
-    OkMessage(&'a str),
 }
 
 /// Creates the connections of one external codec. All listeners of a node share it.

@@ -6,7 +6,6 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString};
 use ztransport_engine::{ConnectionKey, Forward, Refusal};
 use ztransport_proto::event::{Body, Metadata};
-use ztransport_proto::external::CallOption;
 use ztransport_proto::time::Time;
 
 use crate::convert;
@@ -100,10 +99,6 @@ impl Message {
     /// Compresses the next messages to a gRPC client.
     fn set_compression(&self, py: Python<'_>, encoding: Option<&str>) -> PyResult<()> {
         self.response(py)?.set_compression(encoding)
-    }
-
-    fn _set_ok_message(&self, py: Python<'_>, text: &str) -> PyResult<()> {
-        self.response(py)?.set(CallOption::OkMessage(text))
     }
 
     fn _is_awaited(&self, py: Python<'_>) -> PyResult<bool> {

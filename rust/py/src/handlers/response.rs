@@ -16,7 +16,7 @@ pub(crate) struct Response<'a, 'py> {
 }
 
 impl Response<'_, '_> {
-    pub(crate) fn set(&self, option: CallOption<'_>) -> PyResult<()> {
+    fn set(&self, option: CallOption<'_>) -> PyResult<()> {
         let set = self.link.engine.get().with(self.py, |core| {
             core.engine.set_call_option(self.key.0, self.key.1, option)
         })?;

@@ -9,7 +9,6 @@ use std::sync::OnceLock;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString};
 use ztransport_engine::Refusal;
-use ztransport_proto::external::CallOption;
 use ztransport_proto::time::Time;
 
 use crate::convert;
@@ -103,10 +102,6 @@ impl StreamCore {
     /// Compresses the next messages to a gRPC client.
     fn set_compression(&self, py: Python<'_>, encoding: Option<&str>) -> PyResult<()> {
         self.response(py)?.set_compression(encoding)
-    }
-
-    fn _set_ok_message(&self, py: Python<'_>, text: &str) -> PyResult<()> {
-        self.response(py)?.set(CallOption::OkMessage(text))
     }
 
     fn _is_awaited(&self, py: Python<'_>) -> PyResult<bool> {

@@ -245,7 +245,7 @@ impl ExternalCodec for Connection {
         if let Some(call) = self.answerable(id)? {
             call.response.send(body, true);
             self.statistics.sent.replies.add(length);
-            self.finish(id as u32, Status::ok());
+            self.finish(id as u32, &Status::ok());
         }
         Ok(())
     }
@@ -258,7 +258,7 @@ impl ExternalCodec for Connection {
         text: &str,
     ) -> Result<(), SendError> {
         if self.answerable(id)?.is_some() {
-            self.finish(id as u32, Status::of_fault(code, retry, text));
+            self.finish(id as u32, &Status::of_fault(code, retry, text));
         }
         Ok(())
     }
@@ -281,7 +281,6 @@ impl ExternalCodec for Connection {
                 let encoding = Encoding::parse(name.as_bytes()).map_err(|_| INVALID_ENCODING)?;
                 call.response.set_compression(encoding);
             }
-            CallOption::OkMessage(text) => text.clone_into(&mut call.response.ok_message),
         }
         Ok(())
     }
@@ -302,7 +301,7 @@ impl ExternalCodec for Connection {
     /// In gRPC the server's end is the end of the call.
     fn stream_finish(&mut self, id: u64) -> Result<(), SendError> {
         self.running(id)?;
-        self.finish(id as u32, Status::ok());
+        self.finish(id as u32, &Status::ok());
         self.later
             .extend([Event::StreamEnd { id }, Event::StreamClosed { id }]);
         Ok(())
@@ -310,7 +309,7 @@ impl ExternalCodec for Connection {
 
     fn stream_reset(&mut self, id: u64, code: FaultCode, retry: Retry, text: &str) {
         if self.running(id).is_ok() {
-            self.finish(id as u32, Status::of_fault(code, retry, text));
+            self.finish(id as u32, &Status::of_fault(code, retry, text));
         }
     }
 
