@@ -36,6 +36,7 @@ GATEWAY_PROTOCOL = "io.camunda:zeebe-gateway-protocol-impl:8.5.8"  # Apache-2.0
 KEYCLOAK = "org.keycloak:keycloak-quarkus-dist:26.7.3:zip"
 GRPC_GO = "google.golang.org/grpc@v1.86.0"
 H2SPEC = "github.com/summerwind/h2spec/cmd/h2spec@v2.2.1+incompatible"
+GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3"
 GO_MOD = "golang.org/x/mod@v0.27.0"
 ZBCTL = "github.com/camunda/zeebe/clients/go/v8/cmd/zbctl@v8.3.0"
 
@@ -132,6 +133,11 @@ def h2spec(folder: Path) -> None:
     run(folder, "go", "install", H2SPEC)
 
 
+def grpcurl(folder: Path) -> None:
+    """Build the gRPC client for the command line."""
+    run(folder, "go", "install", GRPCURL)
+
+
 def sumdb(folder: Path) -> None:
     """Build what checks an audit log."""
     run(folder, "go", "mod", "init", MODULE)
@@ -198,6 +204,7 @@ BUILDERS: dict[str, tuple[str, Callable[[Path], None], tuple[Path, ...]]] = {
     "java": ("mvn", java, (PAGE, OWN)),
     "javascript": ("npm", javascript, (PAGE, OWN)),
     "h2spec": ("go", h2spec, ()),
+    "grpcurl": ("go", grpcurl, ()),
     "sumdb": ("go", sumdb, (EDGE / "sumdb",)),
     "pyzeebe": (sys.executable, python, (EDGE / "pyzeebe",)),
     "zeebe-java": ("mvn", maven, (EDGE / "java",)),

@@ -1,0 +1,159 @@
+"""Several processes on one port: ``reuse_port`` and ``--workers``."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.servers import PLAINTEXT, talking
+from tests.support.servers import refused as refused
+
+SECONDS = 60
+WORKERS = (*PLAINTEXT, "--workers", "2")
+FILES = {"access": "access.toml", "audit": "audit", "audit-key": "key"}
+
+
+def node(address, **settings):
+    return zt.open_node(address, cluster=roles.CLUSTER, node_id="n", tls=None, **settings)
+
+
+def children(process):
+    return set(
+        map(int, Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split())
+    )
+
+
+async def test_nodes_share_a_port_only_if_all_ask():
+    async with (
+        node("127.0.0.1:0", reuse_port=True) as one,
+        node(one.address, reuse_port=True) as two,
+    ):
+        one.handle("who", lambda _: b"one")
+        two.handle("who", lambda _: b"two")
+        peers = [await one.connect(one.address, pooled=False) for _ in range(40)]
+        assert {await peer.request("who", b"") for peer in peers} == {b"one", b"two"}
+        with pytest.raises(zt.ConfigurationError, match="in use"):
+            async with node(one.address):
+                pass
+
+
+@pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])
+async def test_a_shared_port_cannot_be_a_members(protocol):
+    async with node("127.0.0.1:0", reuse_port=True, protocols=("zt/1", "zeebe")) as shared:
+        with pytest.raises(zt.ConfigurationError, match="reuse_port cannot be a member"):
+            async with zt.open_cluster(shared, sealing="none", protocol=protocol):
+                pass
+
+
+@pytest.mark.parametrize(
+    ("role", "more", "reason"),
+    [
+        ("broker", (), "its own queues"),
+        ("gateway", ("--listen", "unix:socket"), "cannot share a Unix socket"),
+        ("gateway", ("--workers", "0"), "choose 1 to"),
+    ],
+)
+def test_what_cannot_work_is_refused_with_the_reason(refused, role, more, reason):
+    assert reason in refused(role, *WORKERS, *more)
+
+
+def test_workers_do_not_join_the_port_of_another_server(refused):
+    with socket.create_server(("127.0.0.1", 0), reuse_port=True) as other:
+        listen = f"127.0.0.1:{other.getsockname()[1]}"
+        assert "in use" in refused("gateway", *WORKERS, "--listen", listen)
+
+
+@pytest.mark.slow
+def test_a_mistake_of_the_workers_is_reported_once():
+    command = [sys.executable, "-m", "ztransport.gateway", *WORKERS, "--broker", "no port"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS)
+    assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1)
+
+
+@pytest.mark.slow
+async def test_a_dead_worker_is_replaced_and_sigterm_drains_all():
+    running, release = [], trio.Event()
+
+    async def slow(_):
+        running.append(None)
+        await release.wait()
+        return b"done"
+
+    async def call(peer):
+        assert await peer.request("slow", b"", timeout=SECONDS) == b"done"
+
+    async with (
+        roles.broker() as broker,
+        talking(
+            "gateway", *WORKERS, "--broker", broker.node.address, "--drain-timeout", str(SECONDS)
+        ) as (process, said),
+        node(None) as client,
+    ):
+        broker.node.handle("slow", slow)
+        with trio.fail_after(SECONDS):
+            assert set(said["workers"]) == children(process)
+            before = set(broker.node.peers)
+            os.kill(said["workers"][0], signal.SIGKILL)
+            while len(broker.node.peers) != len(before) or set(broker.node.peers) == before:
+                await broker.node.peers_changed()
+            assert len(children(process) - set(said["workers"])) == 1
+            async with trio.open_nursery() as calls:
+                peers = [await client.connect(said["address"], pooled=False) for _ in range(20)]
+                for peer in peers:
+                    calls.start_soon(call, peer)
+                await roles.until(lambda: len(running) == len(peers))
+                process.terminate()
+                await roles.until(lambda: not listens(said["address"]))
+                release.set()
+            assert await process.wait() == 0
+
+
+def listens(address):
+    host, port = address.split(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0
+
+
+@pytest.mark.slow
+async def test_workers_end_with_a_supervisor_that_is_killed():
+    async with (
+        roles.broker() as broker,
+        talking("gateway", *WORKERS, "--broker", broker.node.address) as (process, _),
+    ):
+        process.kill()
+        with trio.fail_after(SECONDS):
+            while broker.node.peers:
+                await broker.node.peers_changed()
+
+
+@pytest.mark.slow
+async def test_each_worker_of_an_edge_has_its_own_audit_folder_and_metrics(tmp_path):
+    (tmp_path / "access.toml").write_text('[[allow]]\ncallers = "ada"\ncalls = "*"')
+    audit = [sys.executable, "-m", "ztransport.cli", "audit"]
+    await trio.run_process([*audit, "key", tmp_path / "key"], capture_stdout=True)
+    files = [f"--{name}={tmp_path / file}" for name, file in FILES.items()]
+    async with (
+        roles.broker() as broker,
+        talking(
+            "cli",
+            "edge",
+            *WORKERS,
+            *files,
+            "--broker",
+            broker.node.address,
+            "--metrics=127.0.0.1:0",
+        ) as (process, said),
+    ):
+        assert len(set(said["worker_metrics"])) == 2
+        process.terminate()
+        assert await process.wait() == 0
+    folders = sorted((tmp_path / "audit").iterdir())
+    assert [folder.name for folder in folders] == ["worker-1", "worker-2"]
+    await trio.run_process([*audit, "verify", folders[1], "--key", tmp_path / "key"])

@@ -1,0 +1,217 @@
+"""`ztransport.grpc.server()`: ports, options, TLS and shutdown."""
+
+import asyncio
+import socket
+import threading
+from contextlib import asynccontextmanager
+
+import grpc
+import pytest
+
+import ztransport as zt
+from tests.support.grpc_client import TIMEOUT_S
+from tests.support.servicers import serving
+from tests.support.tls import LOOPBACK, config
+
+Code = grpc.StatusCode
+
+
+async def echo(request, _):
+    return request
+
+
+def service(**methods):
+    handlers = {name: grpc.unary_unary_rpc_method_handler(one) for name, one in methods.items()}
+    return grpc.method_handlers_generic_handler("t.T", handlers)
+
+
+@asynccontextmanager
+async def started(method=echo, make=zt.grpc.server, **arguments):
+    server = make(handlers=[service(M=method)], **arguments)
+    port = server.add_insecure_port("localhost:0")
+    await server.start()
+    try:
+        async with grpc.aio.insecure_channel(f"localhost:{port}") as channel:
+            yield server, channel.unary_unary("/t.T/M")
+    finally:
+        await server.stop(None)
+
+
+def test_an_unsupported_option_is_refused_by_name():
+    with pytest.raises(zt.ConfigurationError, match=r"grpc\.http2\.bdp_probe"):
+        zt.grpc.server(options=[("grpc.keepalive_time_ms", 1_000), ("grpc.http2.bdp_probe", 0)])
+    with pytest.raises(zt.ConfigurationError, match=r"grpc\.max_send_message_length"):
+        zt.grpc.server(options=[("grpc.max_send_message_length", "1MB")])
+    with pytest.raises(zt.ConfigurationError, match="TLSConfig"):
+        zt.grpc.server().add_secure_port("127.0.0.1:0", grpc.local_server_credentials())
+
+
+@pytest.mark.parametrize("direction", ["receive", "send"])
+@pytest.mark.parametrize("limit", [100, 100_000])
+def test_message_limits(direction, limit):
+    async def main():
+        async with started(options=[(f"grpc.max_{direction}_message_length", limit)]) as (_, call):
+            assert await call(bytes(limit)) == bytes(limit)
+            assert await call(bytes(limit + 1)).code() == Code.RESOURCE_EXHAUSTED
+
+    asyncio.run(main())
+
+
+def test_usual_options_and_a_request_beyond_the_default_memory():
+    options = [
+        ("grpc.max_receive_message_length", -1),
+        ("grpc.max_concurrent_streams", 2),
+        ("grpc.keepalive_time_ms", 10_000),
+        ("grpc.keepalive_permit_without_calls", True),
+        ("grpc.max_connection_age_ms", 2**31 - 1),
+    ]
+    running = []
+
+    async def measure(request, _):
+        running.append(None)
+        await asyncio.sleep(0.01)
+        answer = b"%d %d" % (len(request), len(running))
+        running.pop()
+        return answer
+
+    async def main():
+        async with started(measure, options=options) as (_, call):
+            assert await call(bytes(40 << 20)) == b"41943040 1"
+            assert max(await asyncio.gather(*(call(b"") for _ in range(10)))) <= b"0 2"
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("compression", [grpc.Compression.Gzip, grpc.Compression.Deflate])
+def test_responses_are_compressed_unless_the_servicer_objects(compression):
+    async def zeros(request, context):
+        if request == b"skip":
+            context.disable_next_message_compression()
+        elif request == b"none":
+            context.set_compression(grpc.Compression.NoCompression)
+        return bytes(100_000)
+
+    async def main():
+        async with started(zeros, compression=compression) as (server, call):
+            for request, thousands in ((b"", 0), (b"skip", 100), (b"none", 200)):
+                assert await call(request, compression=compression) == bytes(100_000)
+                assert 0 < server.nodes[0].statistics().bytes_sent - thousands * 1_000 < 3_000
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("make", [grpc.aio.server, zt.grpc.server])
+def test_stop_lets_calls_finish_within_the_grace(make):
+    async def main():
+        begun, release = asyncio.Event(), asyncio.Event()
+
+        async def wait(request, _):
+            begun.set()
+            await release.wait()
+            return request
+
+        async with started(wait, make) as (server, call):
+            running = call(b"done")
+            await begun.wait()
+            stopping = asyncio.create_task(server.stop(600))
+            assert await server.wait_for_termination(0.05) is True
+            release.set()
+            assert await running == b"done"
+            await stopping
+            assert await server.wait_for_termination(TIMEOUT_S) is False
+
+    asyncio.run(main())
+
+
+def test_a_second_stop_shortens_the_grace_and_aborts():
+    async def main():
+        begun = asyncio.Event()
+
+        async def wait(*_):
+            begun.set()
+            await asyncio.Event().wait()
+
+        async with started(wait) as (server, call):
+            running = call(b"")
+            await begun.wait()
+            await asyncio.gather(server.stop(600), server.stop(0.01))
+            assert await running.code() == Code.ABORTED
+
+    asyncio.run(main())
+
+
+def test_tls_plaintext_and_unix_ports_at_once(authority, tmp_path_factory):
+    trust, own = authority.certificate_pem, authority.issue(["worker-1"])
+    tls = config(authority.issue(LOOPBACK), trust=(trust,), client_auth="required")
+    path = tmp_path_factory.mktemp("u") / "s"
+
+    def who(_, context):
+        kind = context.auth_context()["transport_security_type"]
+        return b" ".join([*kind, *(context.peer_identities() or ()), context.peer()[:4].encode()])
+
+    async def main():
+        server = zt.grpc.server(handlers=[service(Who=who)])
+        secure = server.add_secure_port("127.0.0.1:0", tls)
+        plain = server.add_insecure_port("127.0.0.1:0")
+        server.add_insecure_port(f"unix://{path}")
+        await server.start()
+        credentials = grpc.ssl_channel_credentials(trust, own.key_pem, own.chain_pem)
+        local = [("grpc.default_authority", "localhost")]
+        for channel, expected in (
+            (grpc.aio.secure_channel(f"127.0.0.1:{secure}", credentials), b"ssl worker-1 ipv4"),
+            (grpc.aio.insecure_channel(f"127.0.0.1:{plain}"), b"insecure ipv4"),
+            (grpc.aio.insecure_channel(f"unix:{path}", local), b"insecure unix"),
+        ):
+            async with channel:
+                assert await channel.unary_unary("/t.T/Who")(b"", timeout=TIMEOUT_S) == expected
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{secure}") as channel:
+            assert await channel.unary_unary("/t.T/Who")(b"").code() == Code.UNAVAILABLE
+        await server.stop(None)
+
+    asyncio.run(main())
+
+
+def test_a_port_in_use_raises_as_in_grpcio():
+    with (
+        socket.create_server(("127.0.0.1", 0)) as taken,
+        pytest.raises(RuntimeError, match="in use"),
+    ):
+        zt.grpc.server().add_insecure_port(f"127.0.0.1:{taken.getsockname()[1]}")
+
+
+def test_an_exception_is_logged_and_its_text_can_be_withheld(caplog):
+    async def fail(*_):
+        raise ValueError("a secret")
+
+    async def main():
+        async with started(fail, expose_errors=False) as (server, call):
+            assert await call(b"").details() == "the handler failed"
+            assert server.nodes[0].statistics().handler_failures == 1
+
+    asyncio.run(main())
+    assert "ValueError: a secret" in caplog.text
+
+
+@pytest.mark.parametrize("kind", ["server", "trio"])
+def test_a_thread_learns_that_its_client_is_gone(kind, caplog):
+    ended, called_back = threading.Event(), threading.Event()
+
+    def chat(requests, context):
+        context.add_callback(called_back.set)
+        yield b"ready"
+        with pytest.raises(grpc.RpcError):
+            next(requests)
+        assert called_back.wait(TIMEOUT_S)
+        assert not context.is_active()
+        ended.set()
+
+    def add(server):
+        handler = grpc.stream_stream_rpc_method_handler(chat)
+        server.add_registered_method_handlers("t.T", {"Chat": handler})
+
+    with serving(kind, add) as channel:
+        call = channel.stream_stream("/t.T/Chat")(iter(lambda: ended.wait(TIMEOUT_S) * 0, 0))
+        assert next(call) == b"ready"
+        call.cancel()
+        assert ended.wait(TIMEOUT_S)
+    assert "failed" not in caplog.text
