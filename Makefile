@@ -134,6 +134,7 @@ notebook: $(BUILD_STAMP) $(VENV)/.stamp-notebook ## open the latest run in Jupyt
 contenders: build #+ compare ztransport with the usual Python alternatives
 	$(BIN)/python -m ztransport_bench.contenders $(CONTENDERS_ARGS)
 	-$(BIN)/python -m ztransport_bench.grpc_calls
+	-$(BIN)/python -m ztransport_bench.grpc_servicers
 
 zeebe: build interop #+ compare ztransport with Zeebe's messaging (4 minutes)
 	$(BIN)/python -m ztransport_bench.zeebe $(ZEEBE_ARGS)
