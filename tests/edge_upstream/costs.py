@@ -28,7 +28,15 @@ from ztransport_bench.proxies import nginx
 from ztransport_bench.report import table
 
 METHOD = f"{zeebe.SERVICE}/CreateProcessInstance"
-RULES = '[[allow]]\ncallers = "deployer"\ncalls = "CreateProcessInstance"\nresources = "order"'
+OTHER = "shop.Orders/Place"
+RULES = f"""[[allow]]
+callers = "deployer"
+calls = "CreateProcessInstance"
+resources = "order"
+[[allow]]
+callers = "deployer"
+calls = "{OTHER}"
+"""
 MESSAGE = zeebe.CreateProcessInstanceRequest(bpmnProcessId="order", variables='{"amount": 7}')
 NGINX = """daemon off; master_process off; pid {port}.pid; error_log stderr; events {{ }}
 http {{
@@ -52,6 +60,7 @@ class Subject:
     name: str
     pid: int
     address: str
+    method: str = METHOD
     cpu: list[float] = field(default_factory=list)
     rate: list[float] = field(default_factory=list)
     latency: list[float] = field(default_factory=list)
@@ -77,7 +86,7 @@ async def _aio(*pem: str) -> None:
 async def _node() -> None:
     settings = {"cluster": "c", "node_id": "n", "tls": None, "idle": "sleep"}
     async with zt.open_node("127.0.0.1:0", protocols=("zt/1", "grpc"), **settings) as node:
-        node.handle(METHOD, lambda message: message.payload)
+        node.handle_prefix("", lambda message: message.payload)
         print(node.address, flush=True)
         await trio.sleep_forever()
 
@@ -102,7 +111,10 @@ def _load(stage: Stage, subject: Subject, token: str, *shape: str) -> int:
     home = built("h2load")
     headers = "content-type: application/grpc", "te: trailers", f"authorization: {token}"
     command = [home / "usr/bin/h2load", *shape, "-d", stage.folder / "message"]
-    command += [*(f"-H{header}" for header in headers), f"https://{subject.address}/{METHOD}"]
+    command += [
+        *(f"-H{header}" for header in headers),
+        f"https://{subject.address}/{subject.method}",
+    ]
     libraries = {"LD_LIBRARY_PATH": str(next(home.glob("usr/lib/*-linux-gnu")))}
     printed = subprocess.check_output(command, env=os.environ | libraries, text=True)
     calls = int(re.search(r"(\d+) succeeded, 0 failed, 0 errored", printed)[1])
@@ -123,6 +135,7 @@ def _subjects(stage: Stage) -> tuple[list[Subject], str]:
         process, edge = stage.secured_edge(upstream, rules=RULES, audit=kind)
         subjects.append(Subject(f"nginx before {name}", *_nginx(stage, upstream)))
         subjects.append(Subject(f"edge before {name}", process.pid, edge["address"]))
+    subjects.append(Subject("the same, another service", process.pid, edge["address"], OTHER))
     return subjects, stage.authorization(edge["token_url"])
 
 

@@ -52,17 +52,20 @@ class Guard:
         guards = _watched()
         guards.add(self)
         try:
-            with trio.CancelScope(deadline=self.until) as self._scope:
+            with trio.CancelScope() as self._scope:
                 return await proceed(call)
         finally:
             guards.remove(self)
-        error = self._error or Rejected(Status.UNAVAILABLE, _EXPIRED)
+        error = self._error
+        assert error is not None
         if isinstance(error, Rejected) and error.code == Status.UNAVAILABLE:
             raise error if call.is_retry_safe else Rejected(Status.ABORTED, error.text)
         raise error
 
     def poll(self, renewals: trio.Nursery, limiter: trio.CapacityLimiter, now: float) -> None:
         """Run the checks, and start a renewal that is due."""
+        if self.until <= now:
+            self._end(Rejected(Status.UNAVAILABLE, _EXPIRED))
         try:
             for check in self._call.checks:
                 check()

@@ -6,7 +6,16 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import trio
-from trio.lowlevel import ParkingLot, wait_readable, wait_writable
+from trio.lowlevel import (
+    Abort,
+    ParkingLot,
+    Task,
+    current_task,
+    reschedule,
+    wait_readable,
+    wait_task_rescheduled,
+    wait_writable,
+)
 
 from ztransport._errors import Rejected, TLSError
 
@@ -180,12 +189,21 @@ class UpstreamCall:
     def __init__(self, connection: Connection, number: int) -> None:
         self.connection = connection
         self._client, self._number = connection.client, number
-        self._waiting = ParkingLot()
+        self._waiting: list[Task] = []  # cheaper than a ParkingLot for each call
         self._is_sent = self._has_ended = False
 
     def wake(self) -> None:
         """Let its tasks look at it again."""
-        self._waiting.unpark_all()
+        while self._waiting:
+            reschedule(self._waiting.pop())
+
+    async def _park(self) -> None:
+        def abort(_: object) -> Abort:
+            self._waiting.remove(task)
+            return Abort.SUCCEEDED
+
+        self._waiting.append(task := current_task())
+        await wait_task_rescheduled(abort)
 
     def send(self, message: bytes | None, *, is_last: bool) -> None:
         """Queue a message, the end of the request, or both."""
@@ -196,7 +214,7 @@ class UpstreamCall:
     async def wait_writable(self) -> None:
         """Wait until the upstream has credit for more; for ever if it has ended the call."""
         while not self._client.is_writable(self._number):
-            await self._waiting.park()
+            await self._park()
 
     def receive_nowait(self) -> Progress | None:
         """Return what has arrived, if anything."""
@@ -211,7 +229,7 @@ class UpstreamCall:
                 self.connection.flush_soon()  # the credit for what was taken
             if progress is not None:
                 return progress
-            await self._waiting.park()
+            await self._park()
 
     def close(self) -> None:
         """Free the call, and cancel it at the upstream unless it has ended."""
