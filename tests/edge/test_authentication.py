@@ -341,7 +341,7 @@ async def test_the_start_says_what_is_wrong(
     [
         partial(Tokens, "http://login.example", "a"),
         partial(Tokens, "login.example", "a"),
-        partial(Tokens, "https://login.example", "a", jwks_url="file:///etc/passwd"),
+        partial(Tokens, "https://login.example", "a", jwks_url="ftp://login.example/keys"),
         partial(Tokens, "https://login.example", "a", algorithms=("HS256",)),
         partial(Tokens, "https://login.example", "a", algorithms=("ES256", "none")),
         partial(Proxy, peers=("10.0.0.1",)),
