@@ -108,7 +108,7 @@ class Iterating(Generic[Item]):
     ) -> None:
         self._loop = loop
         self._items = items
-        self._turn = turn or asyncio.Lock()
+        self.turn = turn or asyncio.Lock()
 
     def __iter__(self) -> Self:
         """Iterate over the items."""
@@ -122,7 +122,7 @@ class Iterating(Generic[Item]):
             raise StopIteration from None
 
     async def _next(self) -> Item:
-        async with self._turn:
+        async with self.turn:
             return await anext(self._items)
 
 
