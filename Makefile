@@ -40,6 +40,7 @@ SCANNER := target/scanner
 GRPC_CLIENTS := target/grpc-clients
 WHEEL_TOOLS := target/wheels-tools
 AUDIT_TOOLS := target/audit-tools
+CONTENDERS := target/contenders
 
 # Cargo shows its progress; pip stays quiet, because all packages are installed already.
 DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(abspath $(VENV)) $(abspath $(BIN))/maturin develop --locked
@@ -131,7 +132,7 @@ bench: $(BUILD_STAMP) ## measure what encryption costs, in the process and at a 
 notebook: $(BUILD_STAMP) $(VENV)/.stamp-notebook ## open the latest run in JupyterLab
 	$(BIN)/jupyter lab $(NOTEBOOK_ARGS) notebooks/tls_or_proxy.ipynb
 
-contenders: build #+ compare ztransport with the usual Python alternatives
+contenders: build $(CONTENDERS)/bin/nats-server #+ compare ztransport with pyzmq, gRPC, NATS and others (5 minutes)
 	$(BIN)/python -m ztransport_bench.contenders $(CONTENDERS_ARGS)
 	-$(BIN)/python -m ztransport_bench.grpc_calls
 	-$(BIN)/python -m ztransport_bench.grpc_servicers
@@ -189,10 +190,17 @@ scanner: $(SCANNER)/.installed
 $(SCANNER)/.installed: requirements/scanner.txt
 $(WHEEL_TOOLS)/.installed: requirements/wheels.txt
 $(AUDIT_TOOLS)/.installed: requirements/audit.txt
-$(SCANNER)/.installed $(WHEEL_TOOLS)/.installed $(AUDIT_TOOLS)/.installed:
+$(CONTENDERS)/.installed: requirements/contenders.txt
+$(SCANNER)/.installed $(WHEEL_TOOLS)/.installed $(AUDIT_TOOLS)/.installed $(CONTENDERS)/.installed:
 	$(PYTHON) -m venv $(@D)
 	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $^
 	touch $@
+
+# The installed server, or else the distribution's, unpacked without root. Without one, NATS is left out.
+$(CONTENDERS)/bin/nats-server: | $(CONTENDERS)/.installed
+	-if found=$$(command -v nats-server); then ln -sf "$$found" $@; else \
+	    cd $(CONTENDERS) && apt-get -qq download nats-server && dpkg-deb --extract nats-server_*.deb nats \
+	    && ln -sf ../nats/usr/sbin/nats-server bin/; fi
 
 wheels: prerequisites $(WHEEL_TOOLS)/.installed ## build wheels for x86-64 and ARM and run them; WHEELS_ARGS=--help
 	PATH="$(abspath $(WHEEL_TOOLS))/bin:$$PATH" python -m scripts.wheels $(WHEELS_ARGS)

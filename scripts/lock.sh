@@ -21,3 +21,4 @@ done
 compile requirements/scanner.in --output-file requirements/scanner.txt
 compile requirements/wheels.in --output-file requirements/wheels.txt
 compile requirements/audit.in --output-file requirements/audit.txt
+compile requirements/contenders.in --output-file requirements/contenders.txt

@@ -15,14 +15,12 @@ import json
 import os
 import re
 import shutil
-import statistics
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Coroutine
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -33,13 +31,15 @@ import trio
 import ztransport as zt
 from ztransport import certs
 from ztransport_bench import report
+from ztransport_bench.contenders import rounds, tables
+from ztransport_bench.contenders.protocol import Sample
 from ztransport_bench.host import environment
-from ztransport_bench.host.processes import Role
+from ztransport_bench.host.placement import placement
+from ztransport_bench.host.processes import ANSWER_S_MAX, BenchError, Progress, Role, scratch_folder
 
 METHOD = "bench.Calls/Empty"
 MESSAGE = bytes(5)
 """An empty message as it stands on the wire."""
-SERVER_CORE, CLIENT_CORE = 0, 1
 MANIFEST = Path(__file__).parents[2] / "rust" / "load" / "Cargo.toml"
 EXAMPLE = ["--manifest-path", str(MANIFEST), "--example", "bare_h2", "--features", "bare-h2"]
 BARE = "h2, tokio and rustls in Rust"
@@ -209,34 +209,33 @@ def check(server: Server, folder: Path) -> None:
         assert call(b"x", timeout=10, metadata=headers) == b"x"
 
 
-def window(server: Server, folder: Path, seconds: int) -> tuple[float, float]:
-    """Microseconds of processor time for a call, and calls in a second."""
+def window(server: Server, folder: Path, seconds: int) -> Sample:
+    """Put one server under load, from the client's core."""
     authorization = (folder / "authorization").read_text()
     headers = ["-H", "content-type: application/grpc", "-H", "te: trailers"]
     headers += ["-H", f"authorization: {authorization}"]
-    load = ["h2load", "-D", str(seconds), "-c4", "-m16", "-d", str(folder / "message"), *headers]
-    before = environment.cpu_ns(server.pid)
-    told = subprocess.run(
-        ["taskset", "-c", str(CLIENT_CORE), *load, f"https://{server.address}/{METHOD}"],
-        capture_output=True,
-        text=True,
-        check=True,
-    ).stdout
+    command = ["h2load", "-D", str(seconds), "-c4", "-m16", "-d", str(folder / "message"), *headers]
+    command.append(f"https://{server.address}/{METHOD}")
+    before, told = environment.cpu_ns(server.pid), ""
+    with closing(Role("h2load", command, folder / "load", core=placement()["generator"])) as load:
+        while not told.endswith(" data"):
+            told += f"\n{load.line(seconds + ANSWER_S_MAX)}"
     spent = environment.cpu_ns(server.pid) - before
-    found = re.search(r"(\d+) succeeded, 0 failed, 0 errored", told)
-    assert found is not None, told
-    calls = int(found[1])
+    calls = re.search(r"(\d+) succeeded, 0 failed, 0 errored", told)
     # A refusal is a success for HTTP, but has no message.
     data = re.search(r"\((\d+)\) data", told)
-    assert data is not None, told
-    assert int(data[1]) >= calls * len(MESSAGE), told
-    return spent / calls / 1e3, calls / seconds
+    if calls is None or data is None or int(data[1]) < int(calls[1]) * len(MESSAGE):
+        raise BenchError(f"{server.title} has not answered every call: {' '.join(told.split())}")
+    return Sample(int(calls[1]), 0, seconds, server_cpu_s=spent / 1e9)
 
 
-def measure(seconds: int, rounds: int) -> str:
+def measure(seconds: int, count: int) -> str:
     """Measure all servers in turn, round by round, and return the table."""
-    with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
-        folder = Path(name)
+    with scratch_folder("grpc") as folder, ExitStack() as stack, Progress() as progress:
+
+        def start(name: str, role: str) -> Server:
+            return stack.enter_context(closing(Server(name, folder, placement()[role])))
+
         authority = certs.create_authority("bench")
         leaf = authority.issue(["127.0.0.1"])
         (folder / "ca.pem").write_bytes(authority.certificate_pem)
@@ -244,23 +243,24 @@ def measure(seconds: int, rounds: int) -> str:
         (folder / "key.pem").write_bytes(leaf.key_pem)
         (folder / "message").write_bytes(MESSAGE)
         (folder / "authorization").write_text(f"Bearer {_write_token(folder)}")
-        broker = Server("broker", folder, CLIENT_CORE)
-        stack.callback(broker.close)
-        (folder / "broker").write_text(broker.address)
-        servers = {name: Server(name, folder, SERVER_CORE) for name in NAMES}
+        (folder / "broker").write_text(start("broker", "generator").address)
+        servers = {name: start(name, "broker") for name in NAMES}
         for server in servers.values():
-            stack.callback(server.close)
             check(server, folder)
-        seen: dict[str, list[tuple[float, float]]] = {name: [] for name in NAMES}
-        for _ in range(rounds):
-            for name, server in servers.items():
-                seen[name].append(window(server, folder, seconds))
-    rows = []
-    for name, windows in seen.items():
-        costs = [cost for cost, _ in windows]
-        spread = f"{statistics.median(costs):.1f} [{min(costs):.1f} – {max(costs):.1f}]"
-        rows.append([name, spread, f"{max(rate for _, rate in windows):,.0f}"])
-    return report.table(["server", "CPU µs per call", "calls/s in the best window"], rows)
+        seen = rounds.run(
+            NAMES, count, 0, lambda name: window(servers[name], folder, seconds), progress
+        )
+    rows = [
+        [
+            name,
+            tables.cpu_micros(samples, "server_cpu_s"),
+            tables.rate_text(rounds.level(samples, rounds.rate)),
+            tables.ratio_text(rounds.ratio(samples, seen["grpc.aio"], rounds.per_server_second)),
+        ]
+        for name, samples in seen.items()
+    ]
+    headers = ["server", "CPU µs per call", "calls/s", "calls per CPU second ÷ grpc.aio"]
+    return report.table(headers, rows)
 
 
 def main() -> None:
@@ -281,7 +281,10 @@ def main() -> None:
     subprocess.run(cargo("build"), check=True)
     if len(os.sched_getaffinity(0)) < 2:
         sys.exit("two cores are needed: one for the servers, one for the load")
-    sys.stdout.write(f"{measure(given.seconds, given.rounds)}\n")
+    try:
+        sys.stdout.write(f"{measure(given.seconds, given.rounds)}\n")
+    except BenchError as error:
+        sys.exit(f"ztransport_bench.grpc_calls: {error}")
 
 
 if __name__ == "__main__":

@@ -1,16 +1,19 @@
-"""The contenders' framing, plan and verdicts; their speed is measured elsewhere."""
+"""The contenders' framing, plan and tables, and that each of them runs."""
 
 from __future__ import annotations
 
 import random
+import re
 from pathlib import Path
 
 import pytest
 
-from ztransport_bench.contenders import change, frames, lines, rounds
-from ztransport_bench.contenders.__main__ import main
-from ztransport_bench.contenders.processes import CROSS, SAME, SPIN, Cell
-from ztransport_bench.contenders.protocol import ALL_WORKS, CALLS, IDLE, PING, WORKS, Sample
+from tests.support.tree import ROOT
+from ztransport_bench.analysis import record
+from ztransport_bench.contenders import frames, plan, rounds, tables
+from ztransport_bench.contenders.__main__ import ENVIRONMENT, main
+from ztransport_bench.contenders.processes import SPIN, Cell
+from ztransport_bench.contenders.protocol import ALL_WORKS, CALLS, EACH, IDLE, PING, Sample
 
 MESSAGES = [(1, b""), (2, b"a"), (frames.COUNT_ID - 1, bytes(300))]
 
@@ -30,10 +33,10 @@ def test_an_echo_answers_each_call_and_tells_the_tally() -> None:
     assert rest == b""
 
 
-@pytest.mark.parametrize("sink", [frames.Walker, frames.Assembler])
+@pytest.mark.parametrize("sink", [frames.Walker, frames.Splitter, frames.Assembler])
 @pytest.mark.parametrize("seed", range(5))
 def test_a_sink_counts_messages_however_they_are_cut(
-    sink: type[frames.Walker | frames.Assembler], seed: int
+    sink: type[frames.Walker | frames.Splitter | frames.Assembler], seed: int
 ) -> None:
     cuts, tally = random.Random(seed), frames.Tally()
     stream = b"".join(frames.frame(0, bytes(size)) for size in (1, 500, 0, 64, 3, 200))
@@ -54,83 +57,85 @@ def test_an_assembler_builds_the_message() -> None:
 
 
 def test_a_round_holds_each_cell_once() -> None:
-    cells = rounds.plan(rounds.CONTENDERS, ALL_WORKS)
+    cells = plan.cells(plan.CONTENDERS, ALL_WORKS, before=True)
     assert len(cells) == len(set(cells))
-    assert Cell("zt-trio", IDLE, rounds.TLS, CROSS) in cells
-    assert Cell("trio", IDLE, rounds.TLS, CROSS) not in cells
-    spinning = {cell.contender for cell in cells if cell.placement == SPIN}
-    assert spinning == {*rounds.ZT_PYTHON, rounds.ZT_RUST}
-    alone = [cell for cell in cells if cell.contender == rounds.TRIO_ALONE]
-    assert alone == [Cell(rounds.TRIO_ALONE, CALLS, rounds.TLS, CROSS)]
-    for contender in (*rounds.OTHERS, *rounds.ZT_PYTHON, rounds.ZT_RUST):
-        for security in (rounds.TLS, rounds.PLAIN):
-            assert {Cell(contender, work, security, CROSS) for work in WORKS} <= set(cells)
-
-
-def results(rates: dict[Cell, list[float]]) -> rounds.Results:
-    samples = {
-        cell: [Sample(count=int(rate), payload_bytes=0, seconds=1.0) for rate in found]
-        for cell, found in rates.items()
-    }
-    return rounds.Results(samples)
+    assert Cell("zt-trio", IDLE) in cells
+    assert Cell("trio", IDLE) not in cells
+    assert {cell.contender for cell in cells if cell.is_before} == set(plan.OURS)
+    assert all(cell.contender.startswith("zt-") for cell in cells if cell.placement == SPIN)
+    assert {Cell(peer, work) for peer in plan.PEERS for work in tables.COLUMNS} <= set(cells)
 
 
 def test_the_same_seed_runs_the_same_order() -> None:
-    cells = rounds.plan(("trio", "asyncio"), (PING, CALLS))
-    orders: list[list[Cell]] = []
-    for _ in range(2):
-        ran: list[Cell] = []
-
-        def measure(cell: Cell, ran: list[Cell] = ran) -> Sample:
-            ran.append(cell)
-            return Sample(count=1, payload_bytes=0, seconds=1.0)
-
-        rounds.run(cells, 3, 11, measure, lambda *_: None)
-        orders.append(ran)
-    assert orders[0] == orders[1]
-    assert sorted(orders[0][: len(cells)], key=repr) == sorted(cells, key=repr)
+    cells = plan.cells(("trio", "asyncio"), (PING, CALLS))
+    orders: list[list[str]] = [[], [], []]
+    for seed, told in zip((11, 11, 12), orders, strict=True):
+        samples = rounds.run(cells, 3, seed, lambda _: Sample(1, 0, 1.0), told.append)
+        assert {cell: len(found) for cell, found in samples.items()} == dict.fromkeys(cells, 3)
+    assert orders[0] == orders[1] != orders[2]
 
 
-def test_a_ratio_is_taken_within_the_round() -> None:
-    fast = Cell("zt-trio", CALLS, rounds.TLS, CROSS)
-    slow = Cell("asyncio", CALLS, rounds.TLS, CROSS)
-    found = results({fast: [300.0, 150.0, 400.0], slow: [100.0, 50.0, 200.0]})
-    assert found.ratio(fast, slow) == 3.0
-    assert found.rate(fast) == 300.0
-    assert found.spread(fast) == pytest.approx(125 / 300)
+def samples(counts: dict[Cell, list[int]]) -> tables.Samples:
+    return {
+        cell: [Sample(count, 0, 1.0, client_cpu_s=0.5, server_cpu_s=0.5) for count in found]
+        for cell, found in counts.items()
+    }
 
 
-def test_a_line_is_met_only_when_rate_and_ratio_are() -> None:
-    ours = Cell("zt-trio", CALLS, rounds.TLS, CROSS)
-    best, other = (Cell(name, CALLS, rounds.TLS, CROSS) for name in ("uvloop", "trio"))
-    rivals = {best: [70e3] * 5, other: [20e3] * 5}
-    verdicts = []
-    for rate in (300e3, 250e3, 240e3):
-        shown = lines.lines(results({ours: [rate] * 5, **rivals}))
-        verdicts.append((shown[0].met, "uvloop" in shown[0].ratio))
-    assert verdicts == [(True, True), (False, True), (False, True)]
+def squeezed(table: str) -> str:
+    return re.sub(" +", " ", table)
 
 
-def test_lines_without_cells_are_left_out() -> None:
-    assert lines.lines(results({})) == []
-    one = Cell("zt-trio", PING, rounds.TLS, SAME)
-    assert lines.lines(results({one: [1.0]})) == []
+def test_a_ratio_is_to_the_best_peer_within_the_round() -> None:
+    found = samples(
+        {
+            Cell("zt-trio", CALLS): [300, 150, 400],
+            Cell("zt-trio", CALLS, is_before=True): [100, 50, 100],
+            Cell("picows", CALLS): [100, 50, 200],
+            Cell("grpc", CALLS): [10, 99, 10],
+        }
+    )
+    row = "| 64 in flight, Trio | rate of picows | 1.00 [0.50 – 1.00] | 3.00 [2.00 – 3.00] |"
+    assert squeezed(tables.ratios(found)).splitlines()[2:] == [row]
+    assert "| 3.00 [3.00 – 4.00] | 0.33 [0.25 – 0.33] |" in squeezed(tables.details(found))
 
 
-def test_two_checkouts_take_turns_and_are_compared_in_pairs() -> None:
-    cells, before, ran = [Cell("zt-trio", CALLS, rounds.TLS, CROSS)], rounds.Results(), []
+def test_the_table_of_speeds_shows_where_another_system_wins() -> None:
+    found = samples(
+        {
+            Cell("zt-trio", PING): [20],
+            Cell("zt-trio", EACH): [10],
+            Cell("zenoh", PING): [10],
+            Cell("zenoh", EACH): [30],
+        }
+    )
+    assert squeezed(tables.speeds(found)).splitlines()[2:] == [
+        "| **ztransport** on Trio | **20.0** | – | 10.0 | – |",
+        "| zenoh | 10.0 | – | **30.0** | – |",
+    ]
 
-    def checkout(count: int) -> change.Measure:
-        def measure(_: Cell) -> Sample:
-            ran.append(count)
-            return Sample(count, 0, 1.0, client_cpu_s=1.0, server_cpu_s=1.0)
 
-        return measure
+@pytest.mark.slow
+@pytest.mark.parametrize("contender", plan.CONTENDERS)
+def test_every_contender_delivers(contender: str, tmp_path: Path) -> None:
+    if plan.version_of(contender, ROOT / ENVIRONMENT) is None:
+        pytest.skip("`make contenders` installs it")
+    kept = tmp_path / "record.json"
+    options = ["--only", contender, "--works", "ping,calls64,each128", "--placements", "cross"]
+    options += ["--environment", str(ROOT / ENVIRONMENT), "--record", str(kept)]
+    assert main([*options, "--rounds", "1", "--seconds", "0.3"]) == 0
+    found = tables.samples_of(record.read(kept))
+    assert found
+    assert all(sample.count > 0 for (sample,) in found.values())
+    assert main(["--show", str(kept)]) == 0
 
-    both = change.paired(checkout(200), checkout(100), before)
-    after = rounds.run(cells, 2, 1, both, lambda *_: None)
-    assert ran == [100, 200, 200, 100]
-    assert "2.00 [2.00 – 2.00] | 0.50 [0.50 – 0.50]" in change.table(cells, after, before, 1)
+
+def test_a_missing_contender_is_named(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert main(["--only", "nats", "--environment", str(tmp_path)]) == 2
+    assert "nats needs nats-py and nats-server: `make contenders`" in capsys.readouterr().err
 
 
 def test_the_checkout_before_must_be_built(

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import re
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from ztransport_bench.analysis import record
-from ztransport_bench.contenders.protocol import CALLS, CONNECT, EVERY_WORK
+from ztransport_bench.contenders.protocol import CALLS, CONNECT, EVERY_WORK, Sample
 from ztransport_bench.zeebe import plan, table
 
 ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs" / "BESIDE_ZEEBE.md"
+PAGE = ROOT / "docs" / "benchmarks" / "comparisons.md"
 
 
 def test_every_tls_row_and_every_pair_is_measured() -> None:
@@ -26,7 +27,7 @@ def test_every_tls_row_and_every_pair_is_measured() -> None:
 
 
 def sample(count: int, p99_us: float) -> dict[str, Any]:
-    return {"count": count, "seconds": 2.0, "p50_us": p99_us / 2, "p99_us": p99_us}
+    return asdict(Sample(count, 0, 2.0, p50_us=p99_us / 2, p99_us=p99_us))
 
 
 def made_up(ours: list[tuple[int, float]], theirs: list[tuple[int, float]]) -> record.Record:

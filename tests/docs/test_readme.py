@@ -1,4 +1,4 @@
-"""The figures in README.md and docs/benchmarks/results.md match their records."""
+"""The figures in README.md and docs/benchmarks match their records."""
 
 from __future__ import annotations
 
@@ -24,4 +24,6 @@ def test_the_costs_are_what_their_record_says() -> None:
 def test_the_speeds_are_what_their_record_says(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(ROOT)
     readme = README.read_text(encoding="utf-8")
-    assert headline.speeds(headline.named_record(readme, "speeds")) in readme
+    record = headline.named_record(readme, "speeds")
+    assert headline.speeds(record) in readme
+    assert headline.ratios(record) in headline.COMPARISONS.read_text(encoding="utf-8")

@@ -9,19 +9,21 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
-from ztransport_bench.contenders import frames
+from ztransport_bench.contenders import awaiting, frames
 from ztransport_bench.contenders.protocol import (
-    WORKS,
+    EACH,
+    EVERY_WORK,
     Config,
     Sample,
-    measure_calls,
     measure_one_way,
+    measure_sends,
     negotiated_by_ssl,
 )
-from ztransport_bench.run.windows import Phase, repeat
+from ztransport_bench.run.windows import Phase
 
 LoopFactory = Callable[[], asyncio.AbstractEventLoop] | None
 WRITE_BUFFER_BYTES_MAX = 262_144
+GATHERED_BYTES_MAX = 65_536
 
 
 class Server(asyncio.Protocol):
@@ -42,6 +44,7 @@ class Server(asyncio.Protocol):
         modes = {
             frames.CALLS_MODE: self._answer,
             frames.SINK_MODE: frames.Walker(self._tally).feed,
+            frames.EACH_MODE: frames.Splitter(self._tally).feed,
             frames.MESSAGES_MODE: frames.Assembler(self._tally).feed,
         }
         self._receive = modes[data[:1]]
@@ -98,6 +101,7 @@ class Sender(asyncio.Protocol):
 
     def __init__(self, mode: bytes) -> None:
         self._mode = mode
+        self._out = bytearray()
         self._room = asyncio.Event()
         self._room.set()
 
@@ -112,6 +116,22 @@ class Sender(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._room.set()
 
+    async def send_gathered(self, payload: bytes) -> None:
+        """Send one message. It is written with the others of this pass of the loop."""
+        out = self._out
+        if not out:
+            asyncio.get_running_loop().call_soon(self._flush)
+        out += frames.HEADER.pack(len(payload), 0)
+        out += payload
+        if len(out) >= GATHERED_BYTES_MAX:
+            self._flush()
+            await self._room.wait()
+
+    def _flush(self) -> None:
+        if self._out:
+            self.transport.write(bytes(self._out))
+            self._out.clear()
+
     async def send(self, blob: bytes, stretch: Phase) -> None:
         """Send the blob again and again until the phase ends."""
         write, room, end = self.transport.write, self._room, stretch.end_ns
@@ -124,10 +144,7 @@ class Sender(asyncio.Protocol):
 class ProtocolContender:
     """asyncio's Protocol API on a given loop."""
 
-    works = frozenset(WORKS)
-
-    def __init__(self, name: str, loop_factory: LoopFactory = None) -> None:
-        self.name = name
+    def __init__(self, loop_factory: LoopFactory = None) -> None:
         self._loop_factory = loop_factory
 
     def serve(self, config: Config, ready: Callable[[int], None]) -> None:
@@ -159,11 +176,8 @@ async def _connect(config: Config, protocol: Callable[[], asyncio.Protocol]) -> 
 
 async def _drive(config: Config) -> Sample:
     calls: Calls = await _connect(config, Calls)
-    work = WORKS[config.work]
-    if work.callers:
-        payload = bytes(work.payload_bytes)
-        run = partial(_run_callers, calls, payload, work.callers)
-        sample = await measure_calls(config, run)
+    if EVERY_WORK[config.work].callers:
+        sample = await awaiting.measure_calls(config, calls.call)
     else:
         sample = await _drive_one_way(config, calls)
     sample.negotiated = negotiated_by_ssl(calls.transport.get_extra_info("ssl_object"))
@@ -171,20 +185,15 @@ async def _drive(config: Config) -> Sample:
     return sample
 
 
-async def _run_callers(calls: Calls, payload: bytes, callers: int, stretch: Phase) -> None:
-    call = partial(calls.call, payload)
-    await asyncio.gather(*(repeat(call, stretch) for _ in range(callers)))
-
-
 async def _drive_one_way(config: Config, calls: Calls) -> Sample:
-    work = WORKS[config.work]
-    mode = frames.MESSAGES_MODE if work.is_bulk else frames.SINK_MODE
-    sender: Sender = await _connect(config, partial(Sender, mode))
-    blob = frames.blob(work.payload_bytes)
-
-    async def received() -> int:
-        return int.from_bytes(await calls.call(b"", frames.COUNT_ID), "big")
-
-    sample = await measure_one_way(config, partial(sender.send, blob), received)
+    work, received = EVERY_WORK[config.work], partial(calls.call, b"", frames.COUNT_ID)
+    if config.work == EACH:
+        sender: Sender = await _connect(config, partial(Sender, frames.EACH_MODE))
+        sample = await measure_sends(config, sender.send_gathered, received)
+    else:
+        mode = frames.MESSAGES_MODE if work.is_bulk else frames.SINK_MODE
+        sender = await _connect(config, partial(Sender, mode))
+        send = partial(sender.send, frames.blob(work.payload_bytes))
+        sample = await measure_one_way(config, send, received)
     sender.transport.abort()
     return sample

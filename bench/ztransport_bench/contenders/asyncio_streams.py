@@ -2,4 +2,4 @@
 
 from ztransport_bench.contenders.asyncio_protocol import ProtocolContender
 
-CONTENDER = ProtocolContender("asyncio")
+CONTENDER = ProtocolContender()

@@ -18,15 +18,15 @@ mpl.use("Agg")
 from matplotlib import pyplot as plt
 
 from ztransport_bench.analysis import record
-from ztransport_bench.contenders.processes import CROSS
-from ztransport_bench.contenders.protocol import ALL_WORKS, BULK_64K, CALLS, ONEWAY, PING
-from ztransport_bench.contenders.rounds import CONTENDERS, TLS
+from ztransport_bench.contenders.plan import CONTENDERS
+from ztransport_bench.contenders.processes import CROSS, TLS
+from ztransport_bench.contenders.protocol import ALL_WORKS, BULK_1M, CALLS, EACH, PING
 
 PANELS = {
     PING: ("request/reply, 1 in flight", 1e3, "thousand calls/s"),
     CALLS: ("request/reply, 64 in flight", 1e3, "thousand calls/s"),
-    ONEWAY: ("one-way, 128 B", 1e6, "million messages/s"),
-    BULK_64K: ("bulk, 64 KiB", 1e9, "GB/s"),
+    EACH: ("one-way, 128 B", 1e6, "million messages/s"),
+    BULK_1M: ("bulk, 1 MiB", 1e9, "GB/s"),
 }
 OURS, OTHERS = "#0072b2", "#999999"  # told apart by the colour-blind as well
 PANEL_INCHES = (3.2, 2.6)

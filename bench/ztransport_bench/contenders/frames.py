@@ -1,7 +1,7 @@
 """The framing of the stream contenders: 4-byte length, 8-byte id, payload; big-endian.
 
 The first byte of a connection says what follows: calls, a sink that finds each message's bounds
-and builds no object, or a sink that builds each message.
+and builds no object, or a sink that builds each small or each large message.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ HEADER_BYTES = HEADER.size
 CALLS_MODE = b"c"
 SINK_MODE = b"s"
 MESSAGES_MODE = b"m"
+EACH_MODE = b"e"
 COUNT_ID = 2**64 - 1
 MESSAGES_PER_BLOB = 64
 BULK_BYTES_MIN = 65_536
@@ -50,13 +51,21 @@ class Tally:
 
     messages: int = 0
 
+    def take(self, _payload: bytes) -> None:
+        """Receive one message, as an application would."""
+        self.messages += 1
+
+    def reply(self, _request: object) -> bytes:
+        """The count as the reply to a request."""
+        return self.messages.to_bytes(8)
+
 
 def echo(data: bytes, tally: Tally) -> tuple[bytes, bytes]:
     """Answer each call with its payload, or with the tally; the replies joined, and the rest."""
     frames, rest = split(data)
     parts: list[bytes] = []
     for identity, payload in frames:
-        reply = tally.messages.to_bytes(8, "big") if identity == COUNT_ID else payload
+        reply = tally.reply(payload) if identity == COUNT_ID else payload
         parts += (HEADER.pack(len(reply), identity), reply)
     return b"".join(parts), rest
 
@@ -79,6 +88,26 @@ class Walker:
             position, count = end, count + 1
         self.rest = data[position:]
         self.tally.messages += count
+
+
+@dataclass(slots=True)
+class Splitter:
+    """Hands each small message of a stream to the application, as `bytes`."""
+
+    tally: Tally
+    rest: bytes = b""
+
+    def feed(self, chunk: bytes) -> None:
+        """Take what one read returned."""
+        data = self.rest + chunk if self.rest else chunk
+        position, size, unpack, take = 0, len(data), HEADER.unpack_from, self.tally.take
+        while (begin := position + HEADER_BYTES) <= size:
+            end = begin + unpack(data, position)[0]
+            if end > size:
+                break
+            take(data[begin:end])
+            position = end
+        self.rest = data[position:]
 
 
 @dataclass(slots=True)

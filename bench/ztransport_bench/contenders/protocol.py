@@ -7,7 +7,9 @@ works are counted where they arrive. Windows are measured here alike for all of 
 
 from __future__ import annotations
 
+import socket
 import ssl
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -31,6 +33,12 @@ ONEWAY_4K = "oneway4k"
 CONNECT = "connect1"
 CONNECT_8 = "connect8"
 IDLE = "idle1000"
+MANY_ASYNC = "many64-async"
+MANY_CONTEXT = "many64-context"
+FANOUT = "fanout500"
+
+SUBSCRIBERS = 500
+SETTLE_S_MAX = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,16 +54,23 @@ class Work:
         """Whether its figure is a byte rate."""
         return self.callers == 0 and self.payload_bytes >= 65_536
 
+    @property
+    def sends_per_look(self) -> int:
+        """How many messages a sender sends between two readings of the clock."""
+        return 1 if self.is_bulk else 64
+
 
 WORKS = {
     PING: Work(128, callers=1),
     CALLS: Work(128, callers=64),
     ONEWAY: Work(128, subject="sink"),
-    BULK_64K: Work(65_536, subject="sink"),
-    BULK_1M: Work(1_048_576, subject="sink"),
+    BULK_64K: Work(65_536, subject="each"),
+    BULK_1M: Work(1_048_576, subject="each"),
 }
-# What only ztransport is asked: the further lines of its performance table.
-LINE_WORKS = {
+ALL_WORKS = WORKS | {
+    MANY_ASYNC: Work(128, callers=1, subject="async"),
+    MANY_CONTEXT: Work(128, callers=1, subject="context"),
+    FANOUT: Work(128, callers=1),
     MANY: Work(128, callers=1),
     ASYNC: Work(128, callers=64, subject="async"),
     EACH: Work(128, subject="each"),
@@ -65,7 +80,6 @@ LINE_WORKS = {
     CONNECT_8: Work(128, callers=8),
     IDLE: Work(128, callers=64),
 }
-ALL_WORKS = WORKS | LINE_WORKS
 # Further works of the comparison with a real Zeebe (bench/zeebe).
 CALLS_64K = "calls16x64k"
 CALLS_1M = "calls4x1m"
@@ -88,11 +102,13 @@ class Config:
     chain_path: str | None = None
     key_path: str | None = None
     trust_path: str | None = None
-    idle: str = "sleep"
+    idle: str | None = None
     """What ztransport's loops do while nothing is ready; those of others sleep."""
     work: str = PING
     seconds: float = 1.0
-    server_pid: int = 0
+    server_pids: list[int] = field(default_factory=list)
+    cores: list[int] = field(default_factory=list)
+    """The cores of both roles."""
     protocol: str = "zt/1"
     """What ztransport speaks; others have one of their own."""
 
@@ -136,10 +152,7 @@ class Sample:
 
 
 class Contender(Protocol):
-    """One transport as a Python user would use it."""
-
-    name: str
-    works: frozenset[str]
+    """One transport as a Python user would use it: a module, or its `CONTENDER`."""
 
     def serve(self, config: Config, ready: Callable[[int], None]) -> None:
         """Serve until the process is ended; call `ready` with the port once it listens."""
@@ -156,7 +169,7 @@ def sample_of(config: Config, measured: windows.Window, calls_each: int = 1) -> 
         payload_bytes=count * EVERY_WORK[config.work].payload_bytes,
         seconds=measured.seconds,
         client_cpu_s=measured.own_cpu_s,
-        server_cpu_s=measured.cpu_s[0],
+        server_cpu_s=sum(measured.cpu_s),
         p50_us=measured.p50_us,
         p99_us=measured.p99_us,
     )
@@ -166,14 +179,14 @@ async def measure_calls(
     config: Config, run: Callable[[Phase], Awaitable[None]], calls_each: int = 1
 ) -> Sample:
     """Warm up and measure a closed loop; `run` returns when all callers of a phase have ended."""
-    measured = await windows.measure(run, config.seconds, [config.server_pid])
+    measured = await windows.measure(run, config.seconds, config.server_pids)
     return sample_of(config, measured, calls_each)
 
 
 async def measure_one_way(
     config: Config,
     run: Callable[[Phase], Awaitable[None]],
-    received: Callable[[], Awaitable[int]],
+    received: Callable[[], Awaitable[bytes]],
 ) -> Sample:
     """Warm up and measure a sender; what counts is messages that arrived within the window.
 
@@ -181,10 +194,40 @@ async def measure_one_way(
     behind the stream.
     """
     await run(windows.phase(WARM_UP_S))
-    before, begin = await received(), windows.reading([config.server_pid])
+    before, begin = await received(), windows.reading(config.server_pids)
     await run(windows.phase(config.seconds))
-    after, end = await received(), windows.reading([config.server_pid])
-    return sample_of(config, windows.window(begin, end, after - before))
+    after, end = await received(), windows.reading(config.server_pids)
+    # What is still on its way must not be received during the next window.
+    last, settled_by = after, time.monotonic() + SETTLE_S_MAX
+    while last != (last := await received()) and time.monotonic() < settled_by:
+        pass
+    count = int.from_bytes(after) - int.from_bytes(before)
+    return sample_of(config, windows.window(begin, end, count))
+
+
+async def measure_sends(
+    config: Config,
+    send: Callable[..., Awaitable[object]],
+    received: Callable[[], Awaitable[bytes]],
+    subject: str | None = None,
+) -> Sample:
+    """Measure a sender that awaits ``send(payload)``, or ``send(subject, payload)``."""
+    work = EVERY_WORK[config.work]
+    payload = bytes(work.payload_bytes)
+
+    async def run(stretch: Phase) -> None:
+        while time.perf_counter_ns() < stretch.end_ns:
+            for _ in range(work.sends_per_look):
+                await (send(payload) if subject is None else send(subject, payload))
+
+    return await measure_one_way(config, run, received)
+
+
+def free_port(config: Config) -> int:
+    """A port for a server that cannot tell which one it has bound."""
+    with socket.create_server((config.host, 0)) as probe:
+        port: int = probe.getsockname()[1]
+        return port
 
 
 def write_trust(directory: Path, chain_pem: bytes, key_pem: bytes, trust_pem: bytes) -> Config:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import importlib
 import json
 import os
-import resource
 import sys
 import threading
 from dataclasses import asdict
@@ -18,13 +17,19 @@ from typing import cast
 from ztransport_bench.contenders.protocol import Config, Contender
 
 MODULES = {
-    "trio": "trio_streams",
-    "asyncio": "asyncio_streams",
-    "uvloop": "uvloop_protocol",
-    "aiofastnet": "aiofastnet_uvloop",
     "zt-trio": "zt_trio",
     "zt-asyncio": "zt_asyncio",
     "zt-uvloop": "zt_uvloop",
+    "zt-sync": "zt_sync",
+    "aiofastnet": "aiofastnet_uvloop",
+    "picows": "picows_socket",
+    "pyzmq": "pyzmq_blocking",
+    "zenoh": "zenoh_session",
+    "nats": "nats_client",
+    "grpc": "grpc_aio",
+    "trio": "trio_streams",
+    "asyncio": "asyncio_streams",
+    "uvloop": "uvloop_protocol",
     "zt-rust": "zt_rust",
     "trio-alone": "trio_alone",
 }
@@ -33,7 +38,7 @@ MODULES = {
 def load(key: str) -> Contender:
     """The contender of one file."""
     module = importlib.import_module(f"ztransport_bench.contenders.{MODULES[key]}")
-    return cast("Contender", module.CONTENDER)
+    return cast("Contender", getattr(module, "CONTENDER", module))
 
 
 def _say(message: object) -> None:
@@ -57,8 +62,6 @@ def _drive(contender: Contender) -> None:
 
 def main(role: str, key: str, config: str) -> None:
     """Play one role of one contender."""
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     if role == "serve":
         _serve(load(key), Config(**json.loads(config)))
     else:

@@ -27,9 +27,6 @@ from ztransport_bench.run.windows import Phase, repeat
 class TrioAlone:
     """Sleeping and waking, in one process."""
 
-    name = "trio alone"
-    works = frozenset({CALLS})
-
     def serve(self, config: Config, ready: Callable[[int], None]) -> None:
         """Stand in for a server: there is nothing to ask."""
         ready(config.port)

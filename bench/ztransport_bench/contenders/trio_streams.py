@@ -77,9 +77,6 @@ class Calls:
 class TrioStreams:
     """Trio's streams as its documentation uses them."""
 
-    name = "trio streams"
-    works = frozenset(WORKS)
-
     def serve(self, config: Config, ready: Callable[[int], None]) -> None:
         """Serve until the process is ended."""
         trio.run(_serve, config, ready)
@@ -174,9 +171,7 @@ async def _drive_one_way(config: Config, calls: Calls) -> Sample:
         while time.perf_counter_ns() < stretch.end_ns:
             await stream.send_all(blob)
 
-    async def received() -> int:
-        return int.from_bytes(await calls.call(b"", frames.COUNT_ID), "big")
-
+    received = partial(calls.call, b"", frames.COUNT_ID)
     sample = await measure_one_way(config, send, received)
     await trio.aclose_forcefully(stream)
     return sample

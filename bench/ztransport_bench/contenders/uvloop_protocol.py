@@ -4,4 +4,4 @@ import uvloop
 
 from ztransport_bench.contenders.asyncio_protocol import ProtocolContender
 
-CONTENDER = ProtocolContender("uvloop", uvloop.new_event_loop)
+CONTENDER = ProtocolContender(uvloop.new_event_loop)

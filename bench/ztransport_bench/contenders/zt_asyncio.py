@@ -11,8 +11,7 @@ from ztransport_bench.contenders.zt_face import FaceContender, Job
 class AsyncioFace:
     """An asyncio loop as host loop."""
 
-    def __init__(self, name: str, loop_factory: LoopFactory = None) -> None:
-        self.name = name
+    def __init__(self, loop_factory: LoopFactory = None) -> None:
         self._loop_factory = loop_factory
 
     def run(self, main: Callable[[], Awaitable[Any]]) -> Any:
@@ -26,4 +25,4 @@ class AsyncioFace:
         await asyncio.gather(*(job() for job in jobs))
 
 
-CONTENDER = FaceContender(AsyncioFace("ztransport asyncio"))
+CONTENDER = FaceContender(AsyncioFace())

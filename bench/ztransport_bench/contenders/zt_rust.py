@@ -15,9 +15,6 @@ from ztransport_bench.host import environment, generator
 class RustToRust:
     """The load generator in both roles."""
 
-    name = "ztransport rust"
-    works = frozenset(WORKS)
-
     def serve(self, config: Config, ready: Callable[[int], None]) -> None:  # noqa: ARG002
         """Become the generator's server, which says where it listens as `ready` would."""
         command = [generator.program(), "serve", "--listen", f"{config.host}:0"]
@@ -31,7 +28,7 @@ class RustToRust:
         command += ["--work", config.work, "--seconds", str(config.seconds), *_spin(config)]
         if config.trust_path is not None:
             command += ["--trust", config.trust_path]
-        before = environment.cpu_ns(config.server_pid)
+        before = environment.cpu_ns(config.server_pids[0])
         done = subprocess.run(command, check=False, capture_output=True, text=True)
         if done.returncode:
             sys.exit(done.stderr.strip())
@@ -41,7 +38,7 @@ class RustToRust:
             payload_bytes=said["bytes"],
             seconds=said["seconds"],
             client_cpu_s=said["cpu_us"] / 1e6,
-            server_cpu_s=(environment.cpu_ns(config.server_pid) - before) / 1e9,
+            server_cpu_s=(environment.cpu_ns(config.server_pids[0]) - before) / 1e9,
             p50_us=said["p50_us"] if WORKS[config.work].callers else None,
             p99_us=said["p99_us"] if WORKS[config.work].callers else None,
         )

@@ -11,8 +11,6 @@ from ztransport_bench.contenders.zt_face import FaceContender, Job
 class TrioFace:
     """Trio as host loop."""
 
-    name = "ztransport trio"
-
     def run(self, main: Callable[[], Awaitable[Any]]) -> Any:
         return trio.run(main)
 
@@ -22,4 +20,4 @@ class TrioFace:
                 nursery.start_soon(job)
 
 
-CONTENDER = FaceContender(TrioFace())
+CONTENDER = FaceContender(TrioFace(), has_broker=True)

@@ -5,4 +5,4 @@ import uvloop
 from ztransport_bench.contenders.zt_asyncio import AsyncioFace
 from ztransport_bench.contenders.zt_face import FaceContender
 
-CONTENDER = FaceContender(AsyncioFace("ztransport uvloop", uvloop.new_event_loop))
+CONTENDER = FaceContender(AsyncioFace(uvloop.new_event_loop))

@@ -1,38 +1,31 @@
 """`ztransport bench update-docs RECORD`: write a record's figures into the documentation.
 
-A run goes into README.md and docs/benchmarks/results.md, and a record of the contenders into the
-README's table of speeds. A test compares what stands between two marks with the record named there.
+A run goes into README.md and docs/benchmarks/results.md, and a record of the contenders into
+README.md and docs/benchmarks/comparisons.md. A test compares what stands between two marks with
+the record named there.
 """
 
 from __future__ import annotations
 
 import argparse
 import re
-import statistics as numbers
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 from ztransport_bench import report
 from ztransport_bench.analysis import record as records
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import open_run
 from ztransport_bench.analysis.statistics import Summary
-from ztransport_bench.contenders import figure as contenders
-from ztransport_bench.contenders.protocol import BULK_64K, CALLS, ONEWAY
+from ztransport_bench.contenders import tables
 from ztransport_bench.report import answer, conditions, words
 
-__all__ = ["costs", "main", "named_record", "section", "speeds", "summary_of"]
+__all__ = ["costs", "main", "named_record", "ratios", "section", "speeds", "summary_of"]
 
 README, PAGE = Path("README.md"), Path("docs/benchmarks/results.md")
-
-CONTENDERS = {
-    "asyncio": "asyncio",
-    "uvloop": "uvloop",
-    "zt-asyncio": "**ztransport** on asyncio",
-    "zt-uvloop": "**ztransport** on uvloop",
-}
-"""Whose speeds the README tells."""
+COMPARISONS = Path("docs/benchmarks/comparisons.md")
 
 
 def summary_of(record: Path) -> Summary:
@@ -82,14 +75,21 @@ def _origin(summary: Summary) -> str:
 
 def speeds(record: Path) -> str:
     """The README's table of speeds, marks included."""
-    found = records.read(record)
-    rates = [contenders.rates(found, work) for work in (CALLS, ONEWAY, BULK_64K)]
-    rows = [
-        [title, *(report.quantity(numbers.median(one[name])) for one in rates)]
-        for name, title in CONTENDERS.items()
-    ]
-    headers = ["with TLS 1.3, each second", "requests", "one-way messages", "bytes in bulk"]
-    return _marked("speeds", record, [report.table(headers, rows)])
+    return _marked("speeds", record, [tables.speeds(tables.samples_of(records.read(record)))])
+
+
+def ratios(record: Path) -> str:
+    """The contenders' section of docs/benchmarks/comparisons.md, marks included."""
+    found: Any = records.read(record)
+    machine = found["environment"]
+    origin = (
+        f"Measured at commit {str(machine['commit'])[:7]} in {found['rounds']} rounds of "
+        f"{found['seconds']:g} s, on {machine['cpu_count']} cores of {machine['cpu_model']} with "
+        f"Python {machine['python']}, against {', '.join(found['versions'])}. "
+        f"`python -m ztransport_bench.contenders --show {record}` prints every cell, with "
+        "latencies and CPU time."
+    )
+    return _marked("ratios", record, [tables.ratios(tables.samples_of(found)), "", origin])
 
 
 def _marked(name: str, record: Path, lines: list[str]) -> str:
@@ -118,6 +118,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     record = parser.parse_args(arguments).record
     if record.suffix == ".json":
         _write(README, "speeds", speeds(record))
+        _write(COMPARISONS, "ratios", ratios(record))
     else:
         summary = summary_of(record)
         if conditions.is_emulated(summary.manifest):

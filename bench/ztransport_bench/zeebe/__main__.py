@@ -3,29 +3,24 @@
 from __future__ import annotations
 
 import argparse
-import random
 import secrets
 import subprocess
 import sys
 import time
-from collections import defaultdict
 from contextlib import ExitStack, closing
-from dataclasses import asdict
 from pathlib import Path
 
-from ztransport import certs
 from ztransport_bench.analysis import record
-from ztransport_bench.contenders.protocol import Config, Sample, write_trust
-from ztransport_bench.host.processes import BenchError, Progress, scratch_folder
+from ztransport_bench.contenders import rounds
+from ztransport_bench.contenders.processes import TLS, open_stage
+from ztransport_bench.contenders.protocol import Sample
+from ztransport_bench.host.processes import BenchError, Progress
 from ztransport_bench.zeebe import table
-from ztransport_bench.zeebe.pairs import WARM_UP_OF_ZEEBE_S, OwnPair, Pair, RealPair, java, works_of
-from ztransport_bench.zeebe.plan import IDLE, IDLE_OF, OWN, REAL, SECURITIES, TLS, Cell, cells
+from ztransport_bench.zeebe.pairs import WARM_UP_OF_ZEEBE_S, RealPair, java, works_of
+from ztransport_bench.zeebe.plan import IDLE, REAL, SECURITIES, Cell, cells
 
-PAGE = Path("docs/BESIDE_ZEEBE.md")
+PAGE = Path("docs/benchmarks/comparisons.md")
 Samples = dict[Cell, list[Sample]]
-Key = tuple[str, str, str]
-"""Contender, security, and what its nodes do while nothing is ready."""
-Pairs = dict[Key, Pair]
 
 
 def _arguments(given: list[str]) -> argparse.Namespace:
@@ -58,9 +53,7 @@ def _measure(options: argparse.Namespace, seed: int) -> record.Record:
     chosen = _chosen(options)
     if not chosen:
         raise BenchError("there is no such work: leave --works out to see all")
-    with scratch_folder("zeebe") as scratch, ExitStack() as stack, Progress() as progress:
-        pairs = _open(scratch, stack, {_key(cell) for cell in chosen}, progress)
-        samples = _run(chosen, pairs, options, seed, progress)
+    samples = _run(chosen, options, seed)
     return {
         "seconds": options.seconds,
         "rounds": options.rounds,
@@ -69,59 +62,24 @@ def _measure(options: argparse.Namespace, seed: int) -> record.Record:
         "warmed_s": WARM_UP_OF_ZEEBE_S,
         "idle": IDLE,
         "negotiated": _negotiated(samples),
-        "cells": [
-            {**asdict(cell), "samples": [asdict(sample) for sample in found]}
-            for cell, found in samples.items()
-        ],
+        "cells": rounds.stored(samples),
     }
 
 
-def _key(cell: Cell) -> Key:
-    idle = IDLE if cell.contender == REAL else IDLE_OF.get(cell.work, IDLE)
-    return cell.contender, cell.security, idle
+def _run(chosen: list[Cell], options: argparse.Namespace, seed: int) -> Samples:
+    with open_stage() as stage, ExitStack() as stack, Progress() as progress:
+        real = {}
+        for security in sorted({cell.security for cell in chosen}):
+            progress(f"warming Zeebe up, {security}")
+            real[security] = stack.enter_context(closing(RealPair(stage, security)))
+            real[security].warm_up(works_of(secured=security == TLS))
 
+        def measure(cell: Cell) -> Sample:
+            if cell.contender == REAL:
+                return real[cell.security].measure(cell.work, options.seconds)
+            return stage.measure(cell.staged(), options.seconds)
 
-def _open(scratch: Path, stack: ExitStack, wanted: set[Key], progress: Progress) -> Pairs:
-    """Start all pairs; each of the real Zeebe is warmed while nobody else works."""
-    authority = certs.create_authority("ztransport zeebe")
-    leaf = authority.issue(["127.0.0.1", "localhost"])
-    secured = write_trust(scratch, leaf.chain_pem, leaf.key_pem, authority.certificate_pem)
-    pairs: Pairs = {}
-    for contender, security, idle in sorted(wanted):
-        config = secured if security == TLS else Config()
-        progress(f"starting {contender}, {security}")
-        pair: Pair
-        if contender == REAL:
-            pair = stack.enter_context(closing(_real(scratch, security, config)))
-        else:
-            own = OwnPair(scratch, OWN[contender], config, idle=idle)
-            pair = stack.enter_context(closing(own))
-        pairs[contender, security, idle] = pair
-    return pairs
-
-
-def _real(scratch: Path, security: str, config: Config) -> RealPair:
-    files = (config.chain_path, config.key_path)
-    pair = RealPair(scratch, security, (files[0] or "", files[1] or "") if files[0] else None)
-    pair.warm_up(works_of(secured=security == TLS))
-    return pair
-
-
-def _run(
-    chosen: list[Cell],
-    pairs: Pairs,
-    options: argparse.Namespace,
-    seed: int,
-    progress: Progress,
-) -> Samples:
-    """Every cell once a round, in an order drawn from the seed."""
-    order, samples = random.Random(seed), defaultdict[Cell, list[Sample]](list)
-    for number in range(options.rounds):
-        for index, cell in enumerate(order.sample(chosen, len(chosen))):
-            where = f"round {number + 1}/{options.rounds}, {index + 1}/{len(chosen)}"
-            progress(f"{where}: {cell.contender} {cell.work} {cell.security}")
-            samples[cell].append(pairs[_key(cell)].measure(cell.work, options.seconds))
-    return {cell: samples[cell] for cell in chosen}
+        return rounds.run(chosen, options.rounds, seed, measure, progress)
 
 
 def _negotiated(samples: Samples) -> str:

@@ -1,38 +1,22 @@
-"""Two nodes that talk to one another, of a real Zeebe or of ztransport, and windows of their talk.
-
-The node that answers has core 0, the one that calls core 1, from their first instruction.
-"""
+"""Two nodes of a real Zeebe, one of which calls the other."""
 
 from __future__ import annotations
 
 import json
-import sys
-from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Protocol
 
-from ztransport_bench.contenders.protocol import CONNECT, EVERY_WORK, Config, Sample
-from ztransport_bench.host.processes import BenchError, Role, port_of
+from ztransport_bench.contenders.processes import TLS, Stage
+from ztransport_bench.contenders.protocol import CONNECT, EVERY_WORK, Sample
+from ztransport_bench.host.processes import BenchError, Role
 from ztransport_bench.run.windows import WARM_UP_S
-from ztransport_bench.zeebe.plan import WORKS, Own
+from ztransport_bench.zeebe.plan import WORKS
 
 INTEROP = Path("target/interop")
 CLUSTER = "zeebe-cluster"
-SERVER_CORE, CLIENT_CORE = 0, 1
 HEAP = "-Xmx1g"
 WARM_UP_OF_ZEEBE_S = 24.0
 """For each pair of Java nodes, shared by the works: compilers want to have seen all of them."""
 PATIENCE_S = 60.0
-
-
-class Pair(Protocol):
-    """Two nodes, one of which calls the other."""
-
-    def measure(self, work: str, seconds: float) -> Sample:
-        """One window of a closed loop, behind a short warm-up."""
-
-    def close(self) -> None:
-        """End both."""
 
 
 class ZeebeNode(Role):
@@ -74,9 +58,11 @@ def _classes() -> str:
 class RealPair:
     """Two JVMs with Zeebe's own messaging. They are warm only after `warm_up`."""
 
-    def __init__(self, scratch: Path, name: str, tls: tuple[str, str] | None) -> None:
-        self._server = ZeebeNode(f"{name} server", scratch, SERVER_CORE, tls)
-        self._client = ZeebeNode(f"{name} client", scratch, CLIENT_CORE, tls)
+    def __init__(self, stage: Stage, security: str) -> None:
+        files = (str(stage.secured.chain_path), str(stage.secured.key_path))
+        tls = files if security == TLS else None
+        self._server = ZeebeNode(f"{security} server", stage.folder, stage.server_core, tls)
+        self._client = ZeebeNode(f"{security} client", stage.folder, stage.client_core, tls)
 
     def warm_up(self, works: list[str]) -> None:
         """Run all works that will be measured, for `WARM_UP_OF_ZEEBE_S` in all."""
@@ -99,38 +85,6 @@ class RealPair:
         """End both."""
         self._client.close()
         self._server.close()
-
-
-class OwnPair:
-    """Two Python processes on a face of ztransport, with Python handlers."""
-
-    def __init__(self, scratch: Path, own: Own, config: Config, *, idle: str) -> None:
-        self._config = replace(config, protocol=own.protocol, idle=idle)
-        serve = _role("serve", own, self._config, scratch, SERVER_CORE)
-        self._server, self._port = serve, port_of(serve.answer()["address"])
-        self._client = _role("drive", own, Config(), scratch, CLIENT_CORE)
-
-    def measure(self, work: str, seconds: float) -> Sample:
-        """One window of a closed loop, behind a short warm-up."""
-        told = replace(
-            self._config,
-            port=self._port,
-            work=work,
-            seconds=seconds,
-            server_pid=self._server.pid,
-        )
-        return Sample(**self._client.ask(asdict(told)))
-
-    def close(self) -> None:
-        """End both."""
-        self._client.close()
-        self._server.close()
-
-
-def _role(role: str, own: Own, config: Config, scratch: Path, core: int) -> Role:
-    command = [sys.executable, "-m", "ztransport_bench.contenders.role", role, own.role]
-    errors = scratch / f"{own.role}-{role}.err"
-    return Role(f"{own.role} ({role})", [*command, json.dumps(asdict(config))], errors, core=core)
 
 
 def works_of(secured: bool) -> list[str]:

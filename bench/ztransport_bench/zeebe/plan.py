@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from ztransport_bench.contenders import processes
+from ztransport_bench.contenders.processes import CROSS, PLAIN, SLEEP, SPIN, TLS
 from ztransport_bench.contenders.protocol import (
     CALLS,
     CALLS_1M,
@@ -15,7 +17,6 @@ from ztransport_bench.contenders.protocol import (
 )
 
 REAL = "zeebe"
-PLAIN, TLS = "plain", "tls"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +51,7 @@ WORKS = {
 }
 IDLE = "adaptive"
 """What ztransport's loops do by default, and in all rows that do not say otherwise."""
-IDLE_OF = {PING_SLEEP: "sleep", PING_SPIN: "spin"}
+PLACEMENTS = {PING_SLEEP: SLEEP, PING_SPIN: SPIN}
 SECURITIES = {TLS: "TLS 1.3", PLAIN: "plaintext"}
 
 
@@ -61,6 +62,14 @@ class Cell:
     contender: str
     work: str
     security: str
+
+    def __str__(self) -> str:
+        return f"{self.contender} {self.work} {self.security}"
+
+    def staged(self) -> processes.Cell:
+        """A cell of ztransport as the contenders' harness measures it."""
+        own, placement = OWN[self.contender], PLACEMENTS.get(self.work, CROSS)
+        return processes.Cell(own.role, self.work, self.security, placement, own.protocol)
 
 
 def cells() -> list[Cell]:

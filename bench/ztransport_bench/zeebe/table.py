@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import math
-import statistics
 from collections.abc import Iterator
-from typing import Any
+from operator import attrgetter
 
 from ztransport_bench.analysis.record import Record
+from ztransport_bench.contenders import rounds
+from ztransport_bench.contenders.processes import TLS
+from ztransport_bench.contenders.protocol import Sample
 from ztransport_bench.report import quantity, table
-from ztransport_bench.zeebe.plan import OWN, REAL, SECURITIES, TITLES, TLS, WORKS, Cell
+from ztransport_bench.zeebe.plan import OWN, REAL, SECURITIES, TITLES, WORKS, Cell
 
 MARK = "bench/zeebe"
 """Where a page keeps the tables: between two comments that begin with this."""
@@ -33,10 +35,7 @@ to 100 µs, and only while single messages go back and forth fast. """,
 
 def tables(record: Record) -> str:
     """All tables and what to know of them."""
-    samples = {
-        Cell(found["contender"], found["work"], found["security"]): found["samples"]
-        for found in record["cells"]
-    }
+    samples = rounds.loaded(record["cells"], Cell)
     idle = IDLE_NOTES[record.get("idle", "sleep")]
     parts = [_measured_as(record), NOTE.replace("{idle}", idle)]
     parts += [_figures(samples, security) for security in SECURITIES]
@@ -57,29 +56,25 @@ def page(text: str, shown: str) -> str:
 
 def behind(record: Record) -> list[str]:
     """The TLS rows in which ztransport under Trio is not ahead in both figures."""
-    samples = {
-        Cell(found["contender"], found["work"], found["security"]): found["samples"]
-        for found in record["cells"]
-        if found["security"] == TLS
-    }
+    samples = rounds.loaded(record["cells"], Cell)
     return [
         f"{WORKS[cell.work]}, {TITLES[cell.contender]}: {calls:.2f} × calls, {p99:.2f} × p99"
         for cell, calls, p99 in _compared(samples)
-        if cell.contender.endswith("trio") and (calls <= 1 or p99 >= 1)
+        if cell.security == TLS and cell.contender.endswith("trio") and (calls <= 1 or p99 >= 1)
     ]
 
 
 def _measured_as(record: Record) -> str:
     return (
         f"Measured {record['finished_at'][:10]} by `{record['command']}`: {record['rounds']} "
-        f"interleaved rounds of {record['seconds']:g} s, the answering process on core 0, the "
-        f"calling one on core 1; Zeebe {record['zeebe']} on {record['java']}, warmed for "
+        f"interleaved rounds of {record['seconds']:g} s, each side on a core "
+        f"of its own; Zeebe {record['zeebe']} on {record['java']}, warmed for "
         f"{record['warmed_s']:.0f} s; {record['negotiated']}; ECDSA P-256 certificates on both "
         "sides."
     )
 
 
-def _figures(samples: dict[Cell, list[Any]], security: str) -> str:
+def _figures(samples: dict[Cell, list[Sample]], security: str) -> str:
     rows = []
     for work, title in _works(samples, security):
         cells = [_figure(samples.get(Cell(one, work, security), [])) for one in TITLES]
@@ -87,14 +82,14 @@ def _figures(samples: dict[Cell, list[Any]], security: str) -> str:
     return table([SECURITIES[security], *TITLES.values()], rows)
 
 
-def _figure(samples: list[Any]) -> str:
-    if not samples:
+def _figure(samples: list[Sample]) -> str:
+    if (found := rounds.level(samples, rounds.rate)) is None:
         return "–"
-    rate = quantity(statistics.median(_rate(one) for one in samples))
+    rate = quantity(found.median)
     return f"{rate} ({_median(samples, 'p50_us')} / {_median(samples, 'p99_us')})"
 
 
-def _ratios(samples: dict[Cell, list[Any]], security: str) -> str:
+def _ratios(samples: dict[Cell, list[Sample]], security: str) -> str:
     found = {cell: (calls, p99) for cell, calls, p99 in _compared(samples)}
     rows = []
     for work, title in _works(samples, security):
@@ -103,29 +98,22 @@ def _ratios(samples: dict[Cell, list[Any]], security: str) -> str:
     return table([f"÷ {SECURITIES[security]}", *(TITLES[one] for one in OWN)], rows)
 
 
-def _compared(samples: dict[Cell, list[Any]]) -> Iterator[tuple[Cell, float, float]]:
+def _compared(samples: dict[Cell, list[Sample]]) -> Iterator[tuple[Cell, float, float]]:
     """Ratios of calls per second and of p99 to the real Zeebe in the same round."""
     for cell, own in samples.items():
         base = samples.get(Cell(REAL, cell.work, cell.security))
         if cell.contender == REAL or not base:
             continue
-        pairs = list(zip(own, base, strict=True))
-        calls = statistics.median(_rate(one) / _rate(other) for one, other in pairs)
-        p99s = [(one["p99_us"], other["p99_us"]) for one, other in pairs]
-        known = [one / other for one, other in p99s if one and other]
-        yield cell, calls, statistics.median(known) if known else math.inf
+        calls, p99 = (rounds.ratio(own, base, of) for of in (rounds.rate, attrgetter("p99_us")))
+        yield cell, calls.median if calls else 0.0, p99.median if p99 else math.inf
 
 
-def _works(samples: dict[Cell, list[Any]], security: str) -> list[tuple[str, str]]:
+def _works(samples: dict[Cell, list[Sample]], security: str) -> list[tuple[str, str]]:
     measured = {cell.work for cell in samples if cell.security == security}
     return [(work, title) for work, title in WORKS.items() if work in measured]
 
 
-def _rate(sample: Any) -> float:
-    return float(sample["count"] / sample["seconds"])
-
-
-def _median(samples: list[Any], name: str) -> str:
+def _median(samples: list[Sample], name: str) -> str:
     """A percentile needs a hundred calls to be known."""
-    known = [sample[name] for sample in samples if sample[name] is not None]
-    return f"{statistics.median(known):,.0f}" if known else "–"
+    found = rounds.level(samples, attrgetter(name))
+    return "–" if found is None else f"{found.median:,.0f}"
