@@ -135,3 +135,14 @@ def test_what_is_not_finished_or_damaged_is_no_valid_run() -> None:
     assert coverage.fault(summary_of(windows, cut="line 9 is cut off: run again")) == (
         "line 9 is cut off: run again"
     )
+
+
+def test_one_disturbed_block_of_six_does_not_cost_the_verdict():
+    windows = [
+        window(variant, block, reasons=DISTURBED if block == 0 else ())
+        for block in range(6)
+        for variant in VARIANTS
+    ]
+    (scene,) = summary_of(windows).scenes
+    assert scene.rough
+    assert scene.between("tls", "plain", "cpu").is_resolved

@@ -379,7 +379,7 @@ DISTURBED, FAILED = ["steal: much"], ["errors: ConnectionLost 1"]
     [
         (0.0, [DISTURBED], 0),
         (9.0, [DISTURBED, ["load: much"]], 2),
-        (9.0, [DISTURBED] * 4, runner.REPEATS_MAX),
+        (9.0, [DISTURBED, *[[]] * (CELLS - 1), *[DISTURBED] * 3], runner.REPEATS_MAX),
         (9.0, [FAILED], 0),
     ],
 )

@@ -234,14 +234,20 @@ def value(window: Record, metric: str) -> float | None:
 
 
 def _scene(run: Run, windows: Sequence[Record]) -> Scene:
-    """A scene of its valid windows, or a rough one where that gives a thin row more blocks."""
+    """A scene of its valid windows, or a rough one if a row with too few blocks gains by that."""
     sound = _made(run, windows, rough=False)
-    if not any(costs.is_thin for costs in sound.costs):
+    if not any(map(_lacks_blocks, sound.costs)):
         return sound
     rough = _made(run, windows, rough=True)
     pairs = zip(sound.costs, rough.costs, strict=True)
-    gains = any(own.is_thin and own.blocks_counted < more.blocks_counted for own, more in pairs)
+    gains = any(
+        _lacks_blocks(own) and own.blocks_counted < more.blocks_counted for own, more in pairs
+    )
     return rough if gains else sound
+
+
+def _lacks_blocks(costs: Costs) -> bool:
+    return costs.is_thin or costs.blocks_counted < bootstrap.BLOCKS_MIN <= costs.blocks
 
 
 def _made(run: Run, windows: Sequence[Record], *, rough: bool) -> Scene:

@@ -75,7 +75,7 @@ class _WithCredentials:
             if not line:  # other lines are the login shell's
                 last = (await self._process.stderr.read()).strip().rpartition("\n")[2]
                 raise BenchError(
-                    f"{last}; install ztransport-bench[dask] there, or give --remote-python"
+                    f"{last}; install the wheels and Dask there, or give --remote-python"
                 )
         said = json.loads(line)
         names = ("tls_ca_file", "tls_scheduler_cert", "tls_worker_cert")

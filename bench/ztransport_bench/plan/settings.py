@@ -177,6 +177,8 @@ def _workload(settings: Settings) -> Workload | None:
         publishers=connections if publishes else 1,
         subscribers=int(publishes),
         window=math.ceil((in_flight or default) / connections),
+        # With TLS at two proxies a new connection costs ten times what it does in plaintext.
+        rate_share=0.04 if pattern == "connect" else 0.3,
         window_is_fixed=in_flight is not None,
         handler=_handler(settings, publishes=publishes),
     )

@@ -252,9 +252,10 @@ def _between(scene: Scene, own: str, other: str, metric: str) -> Comparison | No
 
 def _phrase(one: Comparison) -> str:
     name, more, less = PHRASES[one.metric]
-    if one.verdict == bootstrap.NOT_RESOLVED:
+    size = words.signed(one.ratio.median)[1:]
+    if one.verdict == bootstrap.NOT_RESOLVED or size == "0 %":
         return f"ties in {name} {words.bounds(one.ratio)}"
-    said = (more if one.ratio.median > 1 else less).format(words.signed(one.ratio.median)[1:])
+    said = (more if one.ratio.median > 1 else less).format(size)
     return f"{said} {words.bounds(one.ratio) if one.is_resolved else '(unsure)'}"
 
 

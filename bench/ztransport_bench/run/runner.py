@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import groupby
 from pathlib import Path
 
 from ztransport_bench.analysis import validity
@@ -100,15 +101,34 @@ class _Run:
         places = plan(self._prepare(), self._profile.blocks, self._seed)
         left = [place for place in places if (place.block, place.cell) not in done]
         self._end = started + len(left) * self._profile.window_s + self._profile.spare_s
-        begin, first_block = time.monotonic(), left[0].block if left else 0
-        for number, place in enumerate(left):
+        self._started, self._left = started, len(left)
+        for number, (_, block) in enumerate(groupby(left, lambda place: place.block)):
+            generation = self._generation + number // self._profile.blocks_per_generation
+            if number and self._spare_s(0) < 0:
+                return
+            if generation != self._session.generation:
+                self._session.restart(generation)
+            self._measure_block(list(block))
+
+    def _measure_block(self, places: list[Place]) -> None:
+        """Measure each place, then repeat those that the machine disturbed while there is time."""
+        disturbed = []
+        for place in places:
             if place.block and self._spare_s(0) < 0:
                 return
-            if place.block > first_block or time.monotonic() - started > PROVISIONAL_S_MAX:
+            if time.monotonic() - self._started > PROVISIONAL_S_MAX:
                 self._show_once()
-            self._restart_when_due(place, first_block)
-            self._tell(self._progress(place, number, len(left), time.monotonic() - begin))
-            self._measure_place(place, len(left) - number - 1)
+            disturbed += [] if self._measure_place(place) else [place]
+            self._left -= 1
+        if self._left:
+            self._show_once()
+        kept_s = (1 - REPEATS_SHARE_MAX) * self._profile.spare_s
+        for _ in range(REPEATS_MAX):
+            disturbed = [
+                place
+                for place in disturbed
+                if self._spare_s(self._left) > kept_s and not self._measure_place(place)
+            ]
 
     def _prepare(self) -> list[Cell]:
         """Start all variants and calibrate; return the cells of a block."""
@@ -139,31 +159,18 @@ class _Run:
         """The time that is left when so many more windows take no longer than planned."""
         return self._end - time.monotonic() - left * self._profile.window_s
 
-    def _measure_place(self, place: Place, left: int) -> None:
-        """Record a window, and repeat it while the machine disturbs it and there is time."""
-        kept_s = (1 - REPEATS_SHARE_MAX) * self._profile.spare_s
-        for _ in range(1 + REPEATS_MAX):
-            found = self._window(place)
-            self._record.append(found)
-            disturbed = not found["valid"] and validity.is_of_the_machine(found["reasons"])
-            # The first answer does not wait for repeats.
-            if not disturbed or self._provisional or self._spare_s(left) <= kept_s:
-                return
-
-    def _restart_when_due(self, place: Place, first_block: int) -> None:
-        due = (place.block - first_block) // self._profile.blocks_per_generation
-        generation = self._generation + due
-        if generation != self._session.generation:
-            self._session.restart(generation)
-
-    def _progress(self, place: Place, number: int, total: int, spent_s: float) -> str:
-        each = self._profile.window_s if not number else spent_s / number
-        left_s = round(max(0.0, min(each * (total - number), self._spare_s(0))))
-        return (
+    def _measure_place(self, place: Place) -> bool:
+        """Record a window; return False if the machine disturbed it."""
+        cell = place.cell
+        left_s = round(max(0.0, min(self._left * self._profile.window_s, self._spare_s(0))))
+        self._tell(
             f"block {place.block + 1}/{self._profile.blocks}, "
-            f"{left_s // 60}:{left_s % 60:02d} left: {place.cell.variant}, "
-            f"{place.cell.workload}, {place.cell.load} loop"
+            f"{left_s // 60}:{left_s % 60:02d} left: {cell.variant}, {cell.workload}, "
+            f"{cell.load} loop"
         )
+        found = self._window(place)
+        self._record.append(found)
+        return bool(found["valid"]) or not validity.is_of_the_machine(found["reasons"])
 
     def _calibrate(self) -> None:
         """Find plaintext's peak in every workload that needs one, and set the offered rates."""
