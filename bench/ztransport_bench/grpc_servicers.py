@@ -14,7 +14,6 @@ import importlib.util
 import os
 import re
 import shutil
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -27,15 +26,17 @@ import grpc
 from google.protobuf.wrappers_pb2 import BytesValue
 
 from ztransport_bench import report
+from ztransport_bench.analysis import bootstrap
 from ztransport_bench.host import environment
-from ztransport_bench.host.processes import Role
+from ztransport_bench.host.placement import placement
+from ztransport_bench.host.processes import Role, scratch_folder
 
 OURS = "ztransport.grpc"
 SERVERS = (OURS, "grpc.aio", "pygrpc_native.aio")
 """Modules with a function ``server``."""
 
 SERVICE = "bench.Calls"
-SERVER_CORE, CLIENT_CORE = 0, 1
+SERVER_CORE, CLIENT_CORE = placement()["broker"], placement()["generator"]
 LOADS = {"16 B": (16, 4, 16), "1 MiB": (1 << 20, 4, 2)}
 """Bytes each way, connections, and calls in flight on each."""
 
@@ -138,7 +139,9 @@ async def upload_round_trips(port: int) -> float:
 
 
 def _spread(values: list[float], digits: int) -> str:
-    low, median, high = (f"{f(values):,.{digits}f}" for f in (min, statistics.median, max))
+    if (found := bootstrap.level(dict(enumerate(values)), seed=0)) is None:
+        return report.NONE
+    low, median, high = (f"{one:,.{digits}f}" for one in (found.low, found.median, found.high))
     return f"{median} [{low} – {high}]"
 
 
@@ -196,9 +199,9 @@ def main() -> None:
         sys.exit("h2load is missing: install nghttp2-client")
     if len(os.sched_getaffinity(0)) < 2:
         sys.exit("two cores are needed: one for the servers, one for the load")
-    with tempfile.TemporaryDirectory() as folder:
+    with scratch_folder("servicers") as folder:
         for table in (compare, scale):
-            sys.stdout.write(f"{table(Path(folder), given.seconds, given.rounds)}\n\n")
+            sys.stdout.write(f"{table(folder, given.seconds, given.rounds)}\n\n")
 
 
 if __name__ == "__main__":
