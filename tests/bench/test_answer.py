@@ -58,7 +58,7 @@ def test_the_users_rate_is_stated_even_if_it_overloads_a_variant(tmp_path):
     marks = {row[0]: row[-1].lstrip("0123456789.") for row in found.table.rows}
     assert "at 110,000 messages/s" in found.caption
     assert (marks["TLS at nginx"], marks["TLS in the process"]) == ("!*", "")
-    assert found.legend == "! overloaded  * server's core saturated"
+    assert found.legend == "! overloaded  * server's core saturated  tie = within the noise"
     assert "quiet machine" in found.conditions
 
 

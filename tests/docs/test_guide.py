@@ -25,7 +25,11 @@ import pytest
 from tests.support.pages import BLOCK
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs/guide").glob("*.md"))]
+# The benchmark's page measures for minutes: tests/bench runs it with short windows.
+PAGES = [
+    ROOT / "README.md",
+    *sorted({*ROOT.glob("docs/guide/*.md")} - {ROOT / "docs/guide/benchmark.md"}),
+]
 PAGE_SECONDS_MAX = 120
 COMMAND = re.compile(r"^(\^[C\\]|\$ (?:.*\\\n)*.*)\n", re.MULTILINE)
 KEYS = {"^C": signal.SIGINT, "^\\": signal.SIGQUIT}

@@ -51,8 +51,8 @@ def lookups(command, folder):
 def write_wheels(dist):
     """Write wheels with the real metadata and no code: pip resolves by metadata alone."""
     dist.mkdir()
-    for project in (ROOT, ROOT / "bench"):
-        folder = dist.parent / f"metadata-{project.name}"
+    for number, project in enumerate((ROOT, ROOT / "bench")):
+        folder = dist.parent / f"metadata-{number}"
         folder.mkdir()
         command = ["maturin", "pep517", "write-dist-info", "--metadata-directory", folder]
         subprocess.run(command, cwd=project, env=os.environ | {"PATH": PATH}, check=True)

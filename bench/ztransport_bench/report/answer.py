@@ -25,7 +25,7 @@ UNCOMPARED = "This run does not compare encryption with plaintext."
 PHRASES = {
     st.THROUGHPUT: ("throughput", "carries {} more messages/s", "carries {} fewer messages/s"),
     st.CPU: ("CPU", "uses {} more CPU", "uses {} less CPU"),
-    st.P50: ("p50", "has a {} higher p50", "has a {} lower p50"),
+    st.P50: ("p50", "has {} higher p50", "has {} lower p50"),
 }
 
 
@@ -50,11 +50,15 @@ class Sweep:
         return costs.throughput.median if costs and costs.throughput else None
 
     def best(self, prefix: str) -> str | None:
-        """The variant with a prefix that has the most throughput, or else the least CPU."""
+        """The variant with a prefix that has the most throughput, or else the least CPU.
 
-        def merit(variant: str) -> tuple[float, float]:
+        The built-in relay is no proxy that one could deploy, so it comes last.
+        """
+
+        def merit(variant: str) -> tuple[bool, float, float]:
             costs = self.stated and self.stated.of(variant)
-            return self.throughput(variant) or 0, -(costs.cores or 0) if costs else 0
+            is_real = not variant.endswith(":relay")
+            return is_real, self.throughput(variant) or 0, -(costs.cores or 0) if costs else 0
 
         return max(
             (one for one in self.variants if one.startswith(prefix)), key=merit, default=None
@@ -76,7 +80,7 @@ class Answer:
 
     def table_text(self) -> str:
         """The main table with its title."""
-        return "\n".join(self._table(len(self.table.rows)))
+        return "\n".join(self._table(len(self.table.rows), _legend(self.table)))
 
     def __str__(self) -> str:
         """At most `LINES_MAX` lines of `WIDTH` columns; what does not fit is left to --verbose."""
@@ -85,16 +89,16 @@ class Answer:
         end += [line for note in notes for line in _wrapped(note, lines_max=1 + (len(notes) < 3))]
         others = ["", *words.aligned(self.others)] if self.others.rows else []
         left, rows = LINES_MAX - len(end), len(self.table.rows)
-        frame = len(self._table(rows)) - rows
+        frame = len(self._table(rows, self.legend)) - rows
         if frame + rows + len(others) > left:
             others = others if frame + min(rows, 7) + 1 + len(others) <= left else []
             rows = min(rows, left - frame - len(others) - 1)
             others = [f"({len(self.table.rows) - rows} more variants: see --verbose)", *others]
-        return "\n".join([*self._table(rows), *others, *end])
+        return "\n".join([*self._table(rows, self.legend), *others, *end])
 
-    def _table(self, rows: int) -> list[str]:
+    def _table(self, rows: int, legend: str) -> list[str]:
         shown = words.aligned(Grid(self.table.headers, self.table.rows[:rows]))
-        return [words.shortened(self.title), self.caption, *shown, *_wrapped(self.legend)]
+        return [words.shortened(self.title), self.caption, *shown, *_wrapped(legend)]
 
     def _repr_html_(self) -> str:
         return f"<pre>{html.escape(str(self))}</pre>"
@@ -116,7 +120,7 @@ def of(summary: Summary) -> Answer:
         title=f"{label}: {sweep.title}" if label else sweep.title,
         caption=f"Throughput in closed loop (95 % interval); {rate or 'no offered rate'}.",
         table=table,
-        legend=_legend("".join(cell for row in table.rows + others.rows for cell in row[1:])),
+        legend=_legend(table, others),
         others=others,
         sentences=sentences(sweep),
         conditions=conditions.line(summary),
@@ -182,8 +186,10 @@ def _at_rate(costs: Costs | None) -> list[str]:
     return [*latencies, f"{costs.cores:.2f}", f"{costs.server_cores:.2f}{words.marks(costs)}"]
 
 
-def _legend(cells: str) -> str:
-    meanings = {**words.MARKS, "?": f"no verdict below {bootstrap.BLOCKS_MIN} blocks"}
+def _legend(*grids: Grid) -> str:
+    cells = " ".join(cell for grid in grids for row in grid.rows for cell in row[1:])
+    unsure = f"no verdict below {bootstrap.BLOCKS_MIN} blocks"
+    meanings = {**words.MARKS, "?": unsure, "tie": "= within the noise"}
     return "  ".join(f"{mark} {meaning}" for mark, meaning in meanings.items() if mark in cells)
 
 
