@@ -394,7 +394,7 @@ def test_a_window_the_machine_spoiled_is_measured_again(
 def test_repeats_leave_half_of_the_spare_time_for_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     profile = dataclasses.replace(TINY, spare_s=8.5 * TINY.window_s)
     sitting = Sitting(profile, profile.window_s, itertools.repeat(DISTURBED))
-    assert sum(sitting.windows(monkeypatch)) == 2 * CELLS + 5
+    assert sum(sitting.windows(monkeypatch)) == 2 * CELLS + 4
 
 
 # Regression: `ztransport bench run` measured all blocks, however long a busy machine took for them.

@@ -21,6 +21,7 @@ import trio
 
 import ztransport as zt
 from tests.edge_upstream.stage import Stage, free_port, wait_for_port
+from tests.support.nginx import portable
 from tests.support.tools import ROOT, built
 from ztransport.edge import zeebe
 from ztransport_bench.host.environment import cpu_ns
@@ -99,6 +100,7 @@ def _server(stage: Stage, *arguments: object) -> tuple[int, str]:
 def _nginx(stage: Stage, upstream: str) -> tuple[int, str]:
     port = free_port()
     text = NGINX.format(port=port, upstream=upstream, chain=stage.chain, key=stage.key)
+    text = portable(text, nginx.find())
     (stage.folder / f"{port}.conf").write_text(text)
     options = "-p", stage.folder, "-c", f"{port}.conf", "-e", "stderr"
     process = stage.start("nginx", nginx.find().path, *options)

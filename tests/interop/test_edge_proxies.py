@@ -17,6 +17,7 @@ import trio
 from tests.edge_sessions import expected, session
 from tests.support.edge_identities import AUDIENCE, Client, IdentityProvider, edge, idp, shared_idp
 from tests.support.edges import cluster
+from tests.support.nginx import portable
 from tests.support.tls import LOOPBACK
 from ztransport.certs import Authority
 from ztransport.edge import Access, Rule
@@ -47,7 +48,7 @@ http {{
 
 
 def nginx(folder: Path, facts: dict[str, str]) -> list[str]:
-    (folder / "nginx.conf").write_text(NGINX.format_map(facts))
+    (folder / "nginx.conf").write_text(portable(NGINX.format_map(facts), TOOLS["nginx"]))
     return ["-p", str(folder), "-c", "nginx.conf", "-e", "stderr"]
 
 
@@ -129,7 +130,7 @@ def documented(name: str, folder: Path, facts: dict[str, str]) -> list[str]:
         "/etc/ssl/certs/ca-certificates.crt": facts["ca"],
     }.items():
         text = text.replace(shown, own)
-    (folder / file).write_text(text)
+    (folder / file).write_text(portable(text, TOOLS[name]) if name == "nginx" else text)
     if name == "nginx":
         return ["-p", str(folder), "-c", file, "-e", "stderr", "-g", "daemon off; pid nginx.pid;"]
     return ["-c", str(folder / file), "--use-dynamic-base-id", "-l", "warning"]

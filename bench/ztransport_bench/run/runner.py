@@ -127,7 +127,7 @@ class _Run:
             disturbed = [
                 place
                 for place in disturbed
-                if self._spare_s(self._left) > kept_s and not self._measure_place(place)
+                if self._spare_s(self._left + 1) > kept_s and not self._measure_place(place)
             ]
 
     def _prepare(self) -> list[Cell]:
