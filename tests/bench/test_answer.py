@@ -186,3 +186,12 @@ def test_figures_of_an_emulated_processor_are_not_published(tmp_path):
     path = swept(tmp_path / "run", blocks=1, environment={"machine": {"is_emulated": True}})
     with pytest.raises(SystemExit, match="emulated processor"):
         headline.main([str(path)])
+
+
+def test_a_large_difference_beside_a_noisy_control_is_unsure_and_no_tie():
+    windows = [
+        window(name, block, costs={"broker": cost})
+        for block in range(6)
+        for name, cost in {"plain": 4, "plain-twin-1": 2 + block, "tls": 5}.items()
+    ]
+    assert "uses 25 % more CPU (unsure)" in of_windows(windows).sentences[0]

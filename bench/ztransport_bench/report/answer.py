@@ -188,7 +188,7 @@ def _at_rate(costs: Costs | None) -> list[str]:
 
 def _legend(*grids: Grid) -> str:
     cells = " ".join(cell for grid in grids for row in grid.rows for cell in row[1:])
-    unsure = f"no verdict below {bootstrap.BLOCKS_MIN} blocks"
+    unsure = f"unsure: under {bootstrap.BLOCKS_MIN} blocks, or a noisy control"
     meanings = {**words.MARKS, "?": unsure, "tie": "= within the noise"}
     return "  ".join(f"{mark} {meaning}" for mark, meaning in meanings.items() if mark in cells)
 
@@ -259,7 +259,7 @@ def _between(scene: Scene, own: str, other: str, metric: str) -> Comparison | No
 def _phrase(one: Comparison) -> str:
     name, more, less = PHRASES[one.metric]
     size = words.signed(one.ratio.median)[1:]
-    if one.verdict == bootstrap.NOT_RESOLVED or size == "0 %":
+    if words.is_tie(one) or size == "0 %":
         return f"ties in {name} {words.bounds(one.ratio)}"
     said = (more if one.ratio.median > 1 else less).format(size)
     return f"{said} {words.bounds(one.ratio) if one.is_resolved else '(unsure)'}"

@@ -20,6 +20,7 @@ __all__ = [
     "change",
     "count",
     "duration",
+    "is_tie",
     "marked",
     "marks",
     "noise",
@@ -33,6 +34,7 @@ __all__ = [
 
 WIDTH = 100
 UNKNOWN = "-"
+TIE_SHARE = 0.05
 PROXY_TITLES = {"haproxy": "HAProxy", "envoy": "Envoy", "relay": "the built-in relay"}
 MARKS = {"!": "overloaded", "*": "server's core saturated", "^": "load generator saturated"}
 
@@ -124,11 +126,17 @@ def bounds(ratio: Estimate) -> str:
     return f"({math.floor(low):+,} to {math.ceil(high):+,} %)"
 
 
+def is_tie(one: Comparison) -> bool:
+    """Whether no difference shows. A large one that a noisy control hides is unsure, not a tie."""
+    is_near = one.ratio.low <= 1 + TIE_SHARE and one.ratio.high >= 1 - TIE_SHARE
+    return one.verdict == bootstrap.NOT_RESOLVED and is_near
+
+
 def change(one: Comparison | None, *, with_bounds: bool = True) -> str:
     """A comparison for a table: a change, a tie, or a change that has no verdict yet."""
     if one is None:
         return UNKNOWN
-    if one.verdict == bootstrap.TOO_FEW:
+    if not one.is_resolved and not is_tie(one):
         return f"{signed(one.ratio.median)}?"
     said = signed(one.ratio.median) if one.is_resolved else "tie"
     return f"{said} {bounds(one.ratio)}" if with_bounds else said
