@@ -90,13 +90,14 @@ impl Node {
         let mut parts = Parts::new(self.settings.datagram_bytes_max);
         let slots = self.table.slots();
         let start = self.random.below(slots.into()) as u32;
-        // Ourselves first: the other side may not know who answers.
+        // Ourselves first and described: the other side may not know who answers.
         let order = std::iter::once(self.own)
             .chain(start..slots)
             .chain(0..start);
         for record in order.filter_map(|slot| self.table.get(slot)) {
             let bucket = self.table.bucket_of(record.sid);
-            if differs[bucket] && !parts.put(record, lacks(bucket)) {
+            let whole = lacks(bucket) || record.sid == self.sid;
+            if differs[bucket] && !parts.put(record, whole) {
                 break;
             }
         }

@@ -3,7 +3,7 @@
 use ztransport_gossip::limits::LEAVE_WAIT_MS;
 use ztransport_gossip::{EventKind, Node, Settings, Time};
 
-use crate::pair::{Flight, Table, address, identity, key, node, sent};
+use crate::pair::{Flight, Table, address, identity, identity_with_seed, key, node, sent};
 
 /// Two members, of which the second has told the first of itself; what the first answers is not
 /// delivered but returned.
@@ -38,6 +38,24 @@ fn g_34_who_leaves_before_it_knows_anybody_is_still_heard() {
     assert_eq!(happened, [EventKind::Left], "it came and went");
     table.run(3_000);
     assert!(table.nodes[1].is_departed());
+}
+
+/// One pair of ids in 256 shares a bucket, which the newcomer's digest then shows as not empty.
+#[test]
+fn g_41_a_member_that_has_joined_knows_its_seed() {
+    for seed in 0..1_500 {
+        let identity = identity_with_seed(2, seed + 1_000);
+        let newcomer = Node::new(Settings::default(), &identity, Time::ZERO).unwrap();
+        let mut table = Table::of(vec![node(1), newcomer]);
+        table.nodes[1].join(Time::ZERO, &[address(1)]).unwrap();
+        for from in [1, 0, 1, 0] {
+            for flight in sent(&mut table.nodes[from]) {
+                table.deliver(&flight);
+            }
+        }
+        assert!(table.nodes[1].is_joined());
+        assert_eq!(table.nodes[1].view().present(), 2, "seed {seed}");
+    }
 }
 
 #[test]
