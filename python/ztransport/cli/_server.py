@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
@@ -16,6 +17,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from ztransport.cli._settings import Settings
+
+GC_THRESHOLD: Final = 20_000
+"""New objects that start a garbage collection. A few dozen calls in flight exceed Python's own."""
 
 SERVER: Final = (
     Setting("listen", ADDRESS, "Address to listen on; port 0 picks a free one.", "127.0.0.1:0"),
@@ -46,6 +50,8 @@ def server_arguments(settings: Settings) -> dict[str, Any]:
 
 async def serve(settings: Settings, node: zt.Node, **more: object) -> None:
     """Print the addresses as a line of JSON, and wait for the signal to shut down."""
+    gc.freeze()
+    gc.set_threshold(GC_THRESHOLD)
     with _metrics(settings["metrics"], node) as metrics:
         await serving.ended(node.address, with_stdin=settings["end_with_stdin"], **more, **metrics)
 
