@@ -8,6 +8,7 @@ and once to a ztransport node, which is fast enough to saturate them.
 from __future__ import annotations
 
 import asyncio
+import operator
 import os
 import re
 import statistics
@@ -141,7 +142,7 @@ def _subjects(stage: Stage) -> tuple[list[Subject], str]:
     return subjects, stage.authorization(edge["token_url"])
 
 
-def run(folder: Path, rounds: int = 5, seconds: int = 2) -> str:
+def run(folder: Path, rounds: int = 15, seconds: int = 1) -> str:
     """Measure all in turn, round by round, and return the table of medians."""
     cores, message = os.sched_getaffinity(0), MESSAGE.SerializeToString()
     (folder / "message").write_bytes(len(message).to_bytes(5) + message)
@@ -158,20 +159,21 @@ def run(folder: Path, rounds: int = 5, seconds: int = 2) -> str:
             subject.cpu.append((cpu_ns(subject.pid) - before) / calls / 1e3)
             subject.rate.append(calls / seconds)
             subject.latency.append(1e6 / _load(stage, subject, token, "-D1"))
-    bare = statistics.median(subjects[0].cpu)
     columns = [
         "CPU µs/call, 64 in flight",
         "of grpc.aio's",
         "calls/s",
         "round trip µs, 1 in flight",
     ]
-    return table(["process", *columns], [_row(subject, bare) for subject in subjects])
+    return table(["process", *columns], [_row(subject, subjects[0]) for subject in subjects])
 
 
-def _row(subject: Subject, bare: float) -> list[str]:
+def _row(subject: Subject, bare: Subject) -> list[str]:
     cpu, rate, latency = map(statistics.median, (subject.cpu, subject.rate, subject.latency))
     spread = f"{cpu:.0f} [{min(subject.cpu):.0f} – {max(subject.cpu):.0f}]"
-    return [subject.name, spread, f"{cpu / bare:.2f}", f"{rate:,.0f}", f"{latency:.0f}"]
+    # Within each round, because the speed of a virtual machine drifts.
+    share = statistics.median(map(operator.truediv, subject.cpu, bare.cpu))
+    return [subject.name, spread, f"{share:.2f}", f"{rate:,.0f}", f"{latency:.0f}"]
 
 
 if __name__ == "__main__":
