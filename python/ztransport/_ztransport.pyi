@@ -3,6 +3,7 @@
 
 from asyncio import Future
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
+from contextvars import Context
 from os import PathLike
 from typing import Any, Protocol, Self, TypeAlias, final
 
@@ -300,8 +301,11 @@ class Worker:
         """Answer with what the handler raised."""
     def woken(self, waiter: Waiter) -> tuple[Any, Any]:
         """Return the handler and argument that the task has waited for."""
-    def next(self) -> tuple[Any, Any] | Waiter | None:
-        """Return the next handler and argument, or a waiter for them; `None`: end the task."""
+    def next(self) -> tuple[Any, Any, Context | None] | Waiter | None:
+        """Return the next job or a waiter for it; `None`: end the task.
+
+        A job is a handler, its argument, and a new context if the task's own has changed.
+        """
     def end(self) -> None:
         """Say that the task is over; a job it did not end is answered for it."""
 

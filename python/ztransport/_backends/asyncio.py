@@ -322,7 +322,7 @@ async def _work(worker: Worker, handler: Any, argument: Any) -> None:
                 await job
                 handler, argument = worker.woken(job)
             else:
-                handler, argument = job
+                handler, argument, _ = job
     finally:
         worker.end()
         # A cancelled task holds its exception, which holds this frame and so the message.

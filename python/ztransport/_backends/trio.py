@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import math
+import types
 from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -32,12 +33,14 @@ from ztransport.config import SPINS
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+    from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator
+    from contextvars import Context
 
     from ztransport._ztransport import Seed, Worker
     from ztransport.config import IdleStrategy
 
 Loaded = TypeVar("Loaded")
+Result = TypeVar("Result")
 
 now = trio.current_time
 sleep = trio.sleep
@@ -334,21 +337,10 @@ async def _work(worker: Worker, handler: Any, argument: Any) -> None:
     """One task of the pool. A cancelled request cancels its scope, and another takes its place."""
     try:
         with trio.CancelScope() as scope:
-            going_on = worker.start(scope.cancel)
-            while going_on:
-                try:
-                    result = await handler(argument)
-                except Exception as error:
-                    worker.fail(error)
-                else:
-                    worker.finish(result)
-                if (job := worker.next()) is None:
-                    return
-                if isinstance(job, Waiter):
-                    await job
-                    handler, argument = worker.woken(job)
-                else:
-                    handler, argument = job
+            job = await _handle(worker, handler, argument) if worker.start(scope.cancel) else None
+            while job is not None:
+                handler, argument, context = job
+                job = await _run_in(context, _handle(worker, handler, argument))
     except Exception as error:
         if not scope.cancel_called:
             raise
@@ -356,6 +348,44 @@ async def _work(worker: Worker, handler: Any, argument: Any) -> None:
         worker.fail(error)
     finally:
         worker.end()
+
+
+async def _handle(worker: Worker, handler: Any, argument: Any) -> tuple[Any, Any, Context] | None:
+    """Run jobs until the task should end, or return the first that needs another context."""
+    while True:
+        try:
+            result = await handler(argument)
+        except Exception as error:
+            worker.fail(error)
+        else:
+            worker.finish(result)
+        if (job := worker.next()) is None:
+            return None
+        if isinstance(job, Waiter):
+            await job
+            handler, argument = worker.woken(job)
+        else:
+            handler, argument, context = job
+            if context is not None:
+                return handler, argument, context
+
+
+@types.coroutine
+def _run_in(context: Context, steps: Coroutine[Any, Any, Result]) -> Generator[Any, Any, Result]:
+    """Give this task another context at once: Trio would enter it only after a pass of its loop."""
+    current_task().context = context
+    try:
+        trap = context.run(steps.send, None)
+        while True:
+            try:
+                outcome = yield trap
+            except BaseException as error:
+                trap = steps.throw(error)
+            else:
+                trap = steps.send(outcome)
+    except StopIteration as end:
+        result: Result = end.value
+        return result
 
 
 def _trap() -> Callable[[Callable[[Any], Abort]], object]:

@@ -3,12 +3,13 @@
 //! Waking a task costs more than a short handler. So a turn wakes one, which takes the waiting jobs
 //! one after the other. If a handler suspends it, the next turn gives each remaining job its own task.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use pyo3::intern;
+use foldhash::{HashMap, HashSet};
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
+use pyo3::{IntoPyObjectExt, intern};
 use ztransport_engine::limits::TURN_TASKS_MAX;
 use ztransport_engine::{ConnectionKey, NodeKey, Value};
 use ztransport_proto::fault::{FaultCode, Retry};
@@ -466,7 +467,8 @@ impl Worker {
         }
     }
 
-    /// The next job, a pair of handler and argument, or a waiter for it; none: the task should end.
+    /// The next job or a waiter for it; none: the task should end. A job is a handler, its argument,
+    /// and the context that it needs if the task's own has changed.
     fn next(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let (py, own) = (slf.py(), slf.get());
         let engine = own.engine.get();
@@ -474,7 +476,12 @@ impl Worker {
         if own.state.lock().cancelled {
             return Ok(None);
         }
-        let is_clean = own.context.is_here(py)?;
+        let context = match own.context.is_here(py)? {
+            true => None,
+            // An asyncio task cannot change its context.
+            false if engine.host().has_futures() => return Ok(None),
+            false => Some(own.context.fresh(py)?),
+        };
         let chain = |core: &mut Core| {
             let chained = core.workers().chain(slf)?;
             // The replies so far must not wait for a long chain.
@@ -483,19 +490,16 @@ impl Worker {
             }
             Some(chained)
         };
-        if is_clean && let Some((start, _)) = engine.with(py, chain)? {
-            let pair = [start.handler.function.bind(py), &start.job.argument(py)];
-            let pair = PyTuple::new(py, pair)?;
+        if let Some((start, _)) = engine.with(py, chain)? {
+            let job = (&start.handler.function, start.job.argument(py), context);
+            let job = job.into_py_any(py)?;
             own.set_job(start.job);
-            return Ok(Some(pair.into_any().unbind()));
-        }
-        if !is_clean && engine.host().has_futures() {
-            return Ok(None);
+            return Ok(Some(job));
         }
         let sleeper = engine.host().sleeper(py)?;
-        if !is_clean {
+        if let Some(context) = context {
             // Trio lets a task have another context from its next step on.
-            sleeper.setattr(py, intern!(py, "context"), own.context.fresh(py)?)?;
+            sleeper.setattr(py, intern!(py, "context"), context)?;
         }
         let waiter = engine.with(py, |core| core.park_idle(slf, sleeper))??;
         Ok(waiter.map(Py::into_any))
