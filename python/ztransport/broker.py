@@ -139,12 +139,17 @@ class Broker:
         using = self.topics.using(stream.payload, stream.metadata)
         with using as partition, _one_of(self._subscribers), partition.subscribe() as subscription:
             start = subscription.offset
-            await stream.send(OFFSET.pack(start))
-            async with serving.tasks() as tasks:
-                tasks.start_soon(_until_finished, stream, tasks.cancel_scope)
-                tasks.start_soon(_release, stream, partition, subscription)
-                tasks.start_soon(self._watch, stream, partition, subscription)
-                await self._push(stream, partition, start)
+
+            def release(count: int) -> None:
+                # The first message was only the offset.
+                partition.acknowledge(subscription, start + count - 1)
+
+            with stream.on_acknowledged(release):
+                await stream.send(OFFSET.pack(start))
+                async with serving.tasks() as tasks:
+                    tasks.start_soon(_until_finished, stream, tasks.cancel_scope)
+                    tasks.start_soon(self._watch, stream, partition, subscription)
+                    await self._push(stream, partition, start)
 
     async def _push(self, stream: zt.Stream, partition: Partition, start: int) -> None:
         """Send what is queued from ``start`` on, as far as the subscriber gives credit."""
@@ -204,17 +209,6 @@ async def _queue(stream: zt.Stream, partition: Partition) -> None:
         stream.acknowledge(queued)
         if taken < len(batch):
             raise zt.Overloaded(QUEUE_FULL)
-
-
-async def _release(stream: zt.Stream, partition: Partition, subscription: Subscription) -> None:
-    """Release what the subscriber acknowledges; the first message was only the offset."""
-    before = subscription.offset - 1
-    try:
-        async for count in stream.acknowledgements():
-            partition.acknowledge(subscription, before + count)
-    finally:
-        # The last count arrives together with the end of the stream, which cancels this task.
-        partition.acknowledge(subscription, before + max(stream.acknowledged_count, 1))
 
 
 async def _until_finished(stream: zt.Stream, scope: trio.CancelScope) -> None:

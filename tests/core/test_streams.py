@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+import ztransport as zt
 from tests.support.backends import Face, every_face, open_node, pair
 
 
@@ -437,6 +438,44 @@ def test_sending_as_many_as_there_is_room_for(face: Face) -> None:
                     assert [chunk async for chunk in stream] == sent
 
     face.run(main)
+
+
+@every_face
+def test_a_callback_gets_each_new_count_inside_its_block(face: Face, caplog) -> None:
+    counts = []
+
+    def note(count):
+        counts.append(count)
+        if count == 2:
+            raise ValueError("of the callback")
+
+    async def handler(stream):
+        async for _ in stream:
+            pass
+
+    async def main() -> None:
+        async with pair(face) as (server, peer):
+            server.handle_stream("jobs", handler)
+            async with peer.open_stream("jobs") as stream:
+
+                async def deliver():
+                    await stream.send(b"job")
+                    await stream.acknowledged(stream.sent_count)
+
+                with stream.on_acknowledged(note):
+                    for _ in range(3):
+                        await deliver()
+                    with pytest.raises(zt.ConfigurationError), stream.on_acknowledged(note):
+                        pass
+                await deliver()
+                with stream.on_acknowledged(note):
+                    await stream.send(b"last")
+                    stream.finish()
+                    await stream.acknowledged(5)
+
+    face.run(main)
+    assert counts == [1, 2, 3, 5]
+    assert "of the callback" in caplog.text
 
 
 @every_face

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import functools
 import sys
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ztransport._core.sending import in_turn
+from ztransport._errors import ConfigurationError
 from ztransport._ztransport import Inbox, StreamCore
 from ztransport.config import check_seconds
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterable
+    from collections.abc import Callable, Generator, Iterable, Iterator
     from types import TracebackType
     from typing import Self, TypeAlias
 
@@ -42,7 +43,7 @@ class Stream(StreamCore):
     acknowledges nothing more and resets the stream. The peer's next use of it raises.
     """
 
-    __slots__ = ("_open_timeout",)
+    __slots__ = ("_on_acknowledged", "_open_timeout")
 
     def _opened_within(self, timeout: float | None) -> Self:
         self._open_timeout = None if timeout is None else check_seconds("timeout", timeout)
@@ -150,6 +151,21 @@ class Stream(StreamCore):
     def acknowledgements(self) -> Acknowledgements:
         """Iterate over the peer's acknowledged count each time it increases."""
         return Acknowledgements(self)
+
+    @contextmanager
+    def on_acknowledged(self, callback: Callable[[int], object]) -> Iterator[None]:
+        """Call ``callback(count)`` when the acknowledged count increases, inside a ``with`` block.
+
+        This costs less than a task that iterates over `acknowledgements`. The callback runs in the
+        event loop and must not block; what it raises is logged. A stream has one at a time.
+        """
+        if hasattr(self, "_on_acknowledged"):
+            raise ConfigurationError("this stream has a callback: call both from one function")
+        self._on_acknowledged = callback
+        try:
+            yield
+        finally:
+            del self._on_acknowledged
 
     async def aclose(self) -> None:
         """Close the stream as the end of its block does, also during exception handling."""

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use pyo3::exceptions::PyException;
+use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use ztransport_engine::{Batch, Failure};
@@ -10,6 +12,7 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
 use crate::convert;
+use crate::handlers::message::report_failure;
 use crate::peer::handle::Link;
 use crate::routing::routes::Route;
 use crate::runtime::Key;
@@ -85,16 +88,35 @@ pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) ->
         Event::StreamEnd { id } => with(engine, (on, id), |stream| stream.end_received(py)),
         Event::StreamRoom { id } => with(engine, (on, id), |stream| stream.wake_senders(py)),
         Event::StreamAcknowledged { id, count } => {
-            with(engine, (on, id), |stream| stream.acknowledge(py, count))
+            find(engine, (on, id))?.map_or(Ok(()), |stream| acknowledge(stream.bind(py), count))
         }
         Event::StreamReset { id, code, text } => {
             let why = StreamError::Reset(code, convert::text(batch.bytes(&text)));
             forget(engine, (on, id))?.map_or(Ok(()), |stream| stream.get().fail(py, why))
         }
-        Event::StreamClosed { id } => {
-            forget(engine, (on, id))?.map_or(Ok(()), |stream| stream.get().closed(py))
-        }
+        // Both sides have ended, and all is consumed.
+        Event::StreamClosed { id } => forget(engine, (on, id))?.map_or(Ok(()), |stream| {
+            let sent = stream.get().state.lock().sent;
+            acknowledge(stream.bind(py), sent)
+        }),
         _ => Ok(()),
+    }
+}
+
+/// The callback is an attribute in Python, where the garbage collector sees it.
+fn acknowledge(stream: &Bound<'_, StreamCore>, count: u64) -> PyResult<()> {
+    let (py, own) = (stream.py(), stream.get());
+    let is_more = count > own.state.lock().acknowledged;
+    own.acknowledge(py, count)?;
+    let callback = stream.getattr_opt(intern!(py, "_on_acknowledged"))?;
+    match callback
+        .filter(|_| is_more)
+        .map(|call| call.call1((count,)))
+    {
+        Some(Err(error)) if error.is_instance_of::<PyException>(py) => {
+            report_failure(own.link(), own.name(py), error.into_value(py).bind(py))
+        }
+        called => called.transpose().map(drop),
     }
 }
 

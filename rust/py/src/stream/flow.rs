@@ -208,12 +208,6 @@ impl StreamCore {
         self.wake_reader(py)
     }
 
-    /// Both sides have ended and all is consumed.
-    pub(crate) fn closed(&self, py: Python<'_>) -> PyResult<()> {
-        let sent = self.state.lock().sent;
-        self.acknowledge(py, sent)
-    }
-
     /// The peer is gone: whoever uses the stream learns that, and a handler that does not is cancelled.
     pub(crate) fn fail(&self, py: Python<'_>, why: StreamError) -> PyResult<()> {
         let key = self.job_key();
