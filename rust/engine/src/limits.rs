@@ -1,6 +1,6 @@
 //! The engine's limits. Each name ends in its unit.
 
-use ztransport_proto::limits::GRPC_PATIENCE_MS;
+use ztransport_proto::limits::{FRAGMENT_BYTES_SENT, GRPC_PATIENCE_MS};
 
 /// Bytes read from one socket in one turn: more would starve the other connections.
 pub const READ_BYTES_PER_TURN: usize = 256 * 1024;
@@ -22,9 +22,10 @@ pub const OUTPUT_AGE_NANOS_MAX: u64 = 80_000;
 /// A message that follows a pause of this length is written at once: its sender may compute next.
 pub const WRITE_PAUSE_NANOS: u64 = 1_000_000;
 /// Output of one connection at which it is written in mid-turn.
-pub const OUTPUT_BYTES_MID_TURN: usize = 128 * 1024;
-/// Bytes sealed ahead of the socket: what is sealed cannot be overtaken by a control frame.
-pub const SEAL_AHEAD_BYTES_MAX: usize = 128 * 1024;
+pub const OUTPUT_BYTES_MID_TURN: usize = SEAL_AHEAD_BYTES_MAX;
+/// Bytes sealed ahead of the socket: what is sealed cannot be overtaken by a control frame. It is
+/// two fragments, so that a write ends without a small third segment.
+pub const SEAL_AHEAD_BYTES_MAX: usize = 2 * FRAGMENT_BYTES_SENT;
 /// Unsent bytes the kernel keeps before it stops calling the socket writable.
 pub const NOT_SENT_LOW_WATER_BYTES: u32 = 128 * 1024;
 /// Sockets reported by one wait.
@@ -146,7 +147,6 @@ impl ConnectionLimits {
 const _: () = {
     assert!(READ_BYTES_PER_TURN <= TURN_BYTES_MAX);
     assert!(BATCH_MESSAGES_MAX <= TURN_MESSAGES_MAX);
-    assert!(OUTPUT_BYTES_MID_TURN <= SEAL_AHEAD_BYTES_MAX);
     assert!(HANDSHAKES_PER_BUSY_TURN <= HANDSHAKES_PER_IDLE_TURN);
     assert!(CONNECTION_AGE_SPREAD_PERCENT < 100);
     assert!(PING_PONG_QUICK_NANOS_MAX <= PING_PONG_SPIN_NANOS_MAX);

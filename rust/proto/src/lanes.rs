@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::assembly::Key;
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA};
 use crate::hello::Hello;
-use crate::limits::{FRAGMENT_BYTES_MAX, HEADER_BYTES, LANES_STARTED_MAX};
+use crate::limits::{FRAGMENT_BYTES_MAX, FRAGMENT_BYTES_SENT, HEADER_BYTES, LANES_STARTED_MAX};
 
 /// A message in a lane.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl Item {
     /// Takes the next frame off the front.
     fn next(&mut self) -> Turn {
         let (first, start) = (self.sent == 0, self.sent);
-        self.sent += self.rest().min(FRAGMENT_BYTES_MAX);
+        self.sent += fragment_bytes(self.rest());
         let last = self.rest() == 0;
         let mut header = self.header;
         header.flags = self.flags(first, last);
@@ -78,6 +78,15 @@ impl Item {
     fn fields(&self, last: bool) -> Vec<u8> {
         let total = (!last).then_some(self.body.len() as u32);
         message_fields(None, total, &self.metadata)
+    }
+}
+
+/// How much of the rest of a message goes into its next frame.
+#[must_use]
+pub(crate) fn fragment_bytes(rest: usize) -> usize {
+    match rest <= FRAGMENT_BYTES_MAX {
+        true => rest,
+        false => FRAGMENT_BYTES_SENT,
     }
 }
 
@@ -326,11 +335,11 @@ mod tests {
         );
         lanes.push(Key::Reply(2), item(Kind::Reply, 2, FRAGMENT_BYTES_MAX + 2));
         let frames = [
-            (1, 0, 65_536),
-            (2, 0, 65_536),
-            (1, 4, 65_536),
-            (2, 5, 2),
-            (1, 5, 1),
+            (1, 0, 64_512),
+            (2, 0, 64_512),
+            (1, 4, 64_512),
+            (2, 5, 1_026),
+            (1, 5, 2_049),
         ];
         assert_eq!(drain(&mut lanes), frames);
         assert_eq!((lanes.bytes(), lanes.started, lanes.answers), (0, 0, 0));
@@ -343,11 +352,14 @@ mod tests {
             Key::Stream(1),
             item(Kind::StreamData, 1, FRAGMENT_BYTES_MAX + 1),
         );
-        lanes.push(Key::Stream(1), item(Kind::StreamData, 1, 5));
+        lanes.push(
+            Key::Stream(1),
+            item(Kind::StreamData, 1, FRAGMENT_BYTES_MAX),
+        );
         lanes.push(Key::Stream(1), item(Kind::StreamEnd, 1, 0));
         assert_eq!(
             drain(&mut lanes),
-            [(1, 0, 65_536), (1, 5, 1), (1, 1, 5), (1, 0, 0)]
+            [(1, 0, 64_512), (1, 5, 1_025), (1, 1, 65_536), (1, 0, 0)]
         );
     }
 

@@ -8,6 +8,9 @@ pub const PREFACE_BYTES: usize = 8;
 pub const HEADER_BYTES: usize = 16;
 /// Payload bytes of one fragment at most.
 pub const FRAGMENT_BYTES_MAX: usize = 64 * 1024;
+/// Payload of the fragments that this side sends, except the last. With its header it fills four TLS
+/// records and fits one of the kernel's 64 KiB segments; the maximum would spill into one more of each.
+pub const FRAGMENT_BYTES_SENT: usize = 63 * 1024;
 /// Payload bytes of a fragment that is not the last, at least: more frames would be noise.
 pub const FRAGMENT_BYTES_MIN: usize = 4 * 1024;
 /// Bytes of a metadata block at most.
@@ -97,7 +100,7 @@ pub const ZEEBE_UNPACK_RATIO_MAX: u64 = 100;
 pub const ZEEBE_ASKED_COUNT_MAX: usize = 1 << 16;
 
 /// Fragments take their turns until this many bytes wait for the driver.
-pub const OUTPUT_CHUNK_BYTES: usize = 64 * 1024;
+pub const OUTPUT_CHUNK_BYTES: usize = FRAGMENT_BYTES_SENT;
 /// Bytes given to the driver at once, unless one frame is longer: what gathers within a turn leaves
 /// with one write.
 pub const OUTPUT_LENT_BYTES_MAX: usize = 160 * 1024;
@@ -107,7 +110,7 @@ pub const OUTPUT_MARK_BYTES: usize = 32 * 1024;
 pub const REQUEST_OUTPUT_FACTOR: usize = 4;
 
 const _: () = {
-    assert!(FRAGMENT_BYTES_MIN < FRAGMENT_BYTES_MAX);
+    assert!(FRAGMENT_BYTES_MIN < FRAGMENT_BYTES_SENT && FRAGMENT_BYTES_SENT < FRAGMENT_BYTES_MAX);
     assert!(HELLO_BYTES_MAX < FRAME_BODY_BYTES_MAX);
     assert!(METADATA_BYTES_MAX <= u16::MAX as usize);
     assert!(4 + 4 + 2 <= FRAME_FIELDS_BYTES_MAX);

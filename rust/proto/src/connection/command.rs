@@ -8,8 +8,10 @@ use crate::event::{Body, Caller, Event, SendError};
 use crate::fault::{FaultCode, Retry};
 use crate::flow_control::{Bounds, Flow, Held, Limit, NOBODY, Shares};
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA, reason_body};
-use crate::lanes::{Item, message_fields};
-use crate::limits::{FRAGMENT_BYTES_MAX, REQUEST_OUTPUT_FACTOR, SUBJECT_NAME_BYTES_MAX};
+use crate::lanes::{Item, fragment_bytes, message_fields};
+use crate::limits::{
+    FRAGMENT_BYTES_MAX, FRAGMENT_BYTES_SENT, REQUEST_OUTPUT_FACTOR, SUBJECT_NAME_BYTES_MAX,
+};
 use crate::metadata;
 use crate::request::Work;
 use crate::table::Phase;
@@ -235,7 +237,7 @@ impl Connection {
             let header = Header::new(Kind::Request, LAST, subject, id);
             return self.output.put(header, &deadline_ms.to_le_bytes(), payload);
         }
-        let (first, rest) = payload.split_at(payload.len().min(FRAGMENT_BYTES_MAX));
+        let (first, rest) = payload.split_at(fragment_bytes(payload.len()));
         let flags = if metadata.is_empty() { 0 } else { METADATA };
         let flags = flags | if rest.is_empty() { LAST } else { 0 };
         let total = (!rest.is_empty()).then_some(payload.len() as u32);
@@ -247,7 +249,7 @@ impl Connection {
         );
         if !rest.is_empty() {
             let header = Header::new(Kind::Request, CONTINUED, 0, id);
-            let (body, sent) = (body.into_bytes(), FRAGMENT_BYTES_MAX);
+            let (body, sent) = (body.into_bytes(), FRAGMENT_BYTES_SENT);
             let item = Item {
                 header,
                 metadata: Box::default(),
