@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import ast
 import json
+import os
 import shutil
 import struct
 import subprocess
 import tomllib
 from importlib import resources
 from pathlib import Path
+from types import SimpleNamespace
 
 import jsonschema
+import psutil
 import pytest
 
 from tests.support.bench_runs import manifest
@@ -183,3 +186,15 @@ def test_an_arm_program_on_an_x86_kernel_is_emulated(monkeypatch):
     for architecture, emulated in (("aarch64", True), ("x86_64", False)):
         monkeypatch.setattr("platform.machine", lambda own=architecture: own)
         assert machine.is_emulated() is emulated
+
+
+def test_pinning_passes_over_a_thread_that_has_ended(monkeypatch):
+    with (
+        subprocess.Popen(["true"]) as ended,
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE) as live,
+    ):
+        ended.wait()
+        threads = [SimpleNamespace(id=one.pid) for one in (ended, live)]
+        monkeypatch.setattr(psutil.Process, "threads", lambda _: threads)
+        environment.pin(live.pid, core := min(os.sched_getaffinity(0)))
+        assert os.sched_getaffinity(live.pid) == {core}

@@ -25,7 +25,7 @@ from tests.edge_upstream.stage import Stage, free_port, wait_for_port
 from tests.support.nginx import portable
 from tests.support.tools import ROOT, built
 from ztransport.edge import zeebe
-from ztransport_bench.host.environment import cpu_ns
+from ztransport_bench.host.environment import cpu_ns, pin
 from ztransport_bench.proxies import nginx
 from ztransport_bench.report import table
 
@@ -126,11 +126,6 @@ def _load(stage: Stage, subject: Subject, token: str, *shape: str) -> int:
     return calls
 
 
-def _pin(pid: int, core: int) -> None:
-    for thread in Path(f"/proc/{pid}/task").iterdir():
-        os.sched_setaffinity(int(thread.name), {core})
-
-
 def _subjects(stage: Stage) -> tuple[list[Subject], str]:
     subjects = [Subject(BARE, *_server(stage, "aio", stage.key, stage.chain))]
     for name, kind in ("grpc.aio", "aio"), ("a ztransport node", "node"):
@@ -151,7 +146,7 @@ def run(folder: Path, rounds: int = 15, seconds: int = 1) -> str:
         os.sched_setaffinity(0, {max(cores)})
         subjects, token = _subjects(stage)
         for subject in subjects:
-            _pin(subject.pid, min(cores))
+            pin(subject.pid, min(cores))
             _load(stage, subject, token, "-n500", "-c4", "-m16")
         for subject in subjects * rounds:
             before = cpu_ns(subject.pid)

@@ -6,7 +6,7 @@ import json
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
@@ -143,6 +143,7 @@ def _prefer(pid: int) -> None:
     """Keep other processes of the machine off a role's core while the role wants it."""
     try:
         for thread in psutil.Process(pid).threads():
-            os.sched_setscheduler(thread.id, os.SCHED_FIFO, os.sched_param(FIFO_PRIORITY))
+            with suppress(ProcessLookupError):
+                os.sched_setscheduler(thread.id, os.SCHED_FIFO, os.sched_param(FIFO_PRIORITY))
     except PermissionError:
         raise BenchError("--realtime needs the right to set priorities: leave it out") from None

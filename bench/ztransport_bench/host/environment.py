@@ -12,6 +12,7 @@ import ssl
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from importlib import metadata, resources
 from pathlib import Path
 
@@ -154,7 +155,8 @@ def pin(pid: int, core: int) -> None:
     """Bind all threads of a process to one core; a core this machine lacks is taken modulo."""
     cores = {core % (os.cpu_count() or 1)}
     for thread in psutil.Process(pid).threads():
-        os.sched_setaffinity(thread.id, cores)
+        with suppress(ProcessLookupError):  # it has ended since it was listed
+            os.sched_setaffinity(thread.id, cores)
 
 
 def _cpu_model(info: str) -> str | None:
