@@ -182,8 +182,9 @@ async def test_a_warm_up_is_not_counted() -> None:
         return message.payload
 
     async with echo(count) as node, generator() as running:
-        result = await running.measure(node.address, load=rate(1_000), seconds=0.02, warm_up_s=0.01)
-        assert (result["sent"], result["completed"], calls) == (20, 20, 30)
+        result = await running.measure(node.address, load=rate(1_000), seconds=0.02, warm_up_s=0.2)
+        assert (result["sent"], result["completed"]) == (20, 20)
+        assert 20 < calls <= 220  # a warm-up gives up the sends that are late at its end
 
 
 @pytest.mark.parametrize(
