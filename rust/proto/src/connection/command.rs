@@ -9,9 +9,7 @@ use crate::fault::{FaultCode, Retry};
 use crate::flow_control::{Bounds, Flow, Held, Limit, NOBODY, Shares};
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA, reason_body};
 use crate::lanes::{Item, fragment_bytes, message_fields};
-use crate::limits::{
-    FRAGMENT_BYTES_MAX, FRAGMENT_BYTES_SENT, REQUEST_OUTPUT_FACTOR, SUBJECT_NAME_BYTES_MAX,
-};
+use crate::limits::{FRAGMENT_BYTES_MAX, REQUEST_OUTPUT_FACTOR, SUBJECT_NAME_BYTES_MAX};
 use crate::metadata;
 use crate::request::Work;
 use crate::table::Phase;
@@ -249,7 +247,7 @@ impl Connection {
         );
         if !rest.is_empty() {
             let header = Header::new(Kind::Request, CONTINUED, 0, id);
-            let (body, sent) = (body.into_bytes(), FRAGMENT_BYTES_SENT);
+            let (sent, body) = (first.len(), body.into_bytes());
             let item = Item {
                 header,
                 metadata: Box::default(),
