@@ -108,15 +108,17 @@ fn acknowledge(stream: &Bound<'_, StreamCore>, count: u64) -> PyResult<()> {
     let (py, own) = (stream.py(), stream.get());
     let is_more = count > own.state.lock().acknowledged;
     own.acknowledge(py, count)?;
-    let callback = stream.getattr_opt(intern!(py, "_on_acknowledged"))?;
-    match callback
-        .filter(|_| is_more)
-        .map(|call| call.call1((count,)))
-    {
-        Some(Err(error)) if error.is_instance_of::<PyException>(py) => {
+    if !is_more {
+        return Ok(());
+    }
+    let Some(callback) = stream.getattr_opt(intern!(py, "_on_acknowledged"))? else {
+        return Ok(());
+    };
+    match callback.call1((count,)) {
+        Err(error) if error.is_instance_of::<PyException>(py) => {
             report_failure(own.link(), own.name(py), error.into_value(py).bind(py))
         }
-        called => called.transpose().map(drop),
+        called => called.map(drop),
     }
 }
 
