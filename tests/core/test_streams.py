@@ -18,6 +18,11 @@ async def send_forever(stream: Any) -> None:
         await stream.acknowledged(stream.sent_count)
 
 
+async def discard(stream):
+    async for _ in stream:
+        pass
+
+
 @every_face
 def test_messages_go_both_ways(face: Face) -> None:
     async def echo(stream: Any) -> None:
@@ -220,13 +225,9 @@ def test_finishing_and_leaving_lets_the_peer_read_everything(face: Face) -> None
 
 @every_face
 def test_a_finished_side_cannot_send(face: Face) -> None:
-    async def handler(stream: Any) -> None:
-        async for _ in stream:
-            pass
-
     async def main() -> None:
         async with pair(face) as (server, peer):
-            server.handle_stream("jobs", handler)
+            server.handle_stream("jobs", discard)
             async with peer.open_stream("jobs") as stream:
                 await stream.finish()
                 stream.finish()
@@ -449,13 +450,9 @@ def test_a_callback_gets_each_new_count_inside_its_block(face: Face, caplog) -> 
         if count == 2:
             raise ValueError("of the callback")
 
-    async def handler(stream):
-        async for _ in stream:
-            pass
-
     async def main() -> None:
         async with pair(face) as (server, peer):
-            server.handle_stream("jobs", handler)
+            server.handle_stream("jobs", discard)
             async with peer.open_stream("jobs") as stream:
 
                 async def deliver():

@@ -8,7 +8,6 @@ and once to a ztransport node, which is fast enough to saturate them.
 from __future__ import annotations
 
 import asyncio
-import operator
 import os
 import re
 import statistics
@@ -25,6 +24,7 @@ from tests.edge_upstream.stage import Stage, free_port, wait_for_port
 from tests.support.nginx import portable
 from tests.support.tools import ROOT, built
 from ztransport.edge import zeebe
+from ztransport_bench.analysis import bootstrap
 from ztransport_bench.host.environment import cpu_ns, pin
 from ztransport_bench.proxies import nginx
 from ztransport_bench.report import table
@@ -167,7 +167,7 @@ def _row(subject: Subject, bare: Subject) -> list[str]:
     cpu, rate, latency = map(statistics.median, (subject.cpu, subject.rate, subject.latency))
     spread = f"{cpu:.0f} [{min(subject.cpu):.0f} – {max(subject.cpu):.0f}]"
     # Within each round, because the speed of a virtual machine drifts.
-    share = statistics.median(map(operator.truediv, subject.cpu, bare.cpu))
+    share = bootstrap.ratio(dict(enumerate(subject.cpu)), dict(enumerate(bare.cpu)), 0).median
     return [subject.name, spread, f"{share:.2f}", f"{rate:,.0f}", f"{latency:.0f}"]
 
 
