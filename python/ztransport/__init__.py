@@ -35,6 +35,6 @@ __all__ += (
     "open_node",
 )
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 _moved.install()

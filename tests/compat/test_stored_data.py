@@ -1,13 +1,23 @@
 """Files written by a release open whole and mean the same. Never regenerate these files."""
 
+import base64
+import hashlib
 import json
 import shutil
+import socket
+import ssl
 import subprocess
 import sys
+import time
+from contextlib import contextmanager
 from pathlib import Path
+from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from joserfc.jwk import ECKey
 
+import ztransport.sync as zt
 from ztransport.edge import Access, Caller
 from ztransport.edge.passwords import Passwords
 from ztransport_bench import load
@@ -15,6 +25,8 @@ from ztransport_bench import load
 pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
+COMMAND = Path(sys.executable).with_name("ztransport")
+since_4f754d6 = pytest.mark.parametrize("stored", [HERE / "stored-4f754d6"], indirect=True)
 
 
 @pytest.fixture(params=sorted(HERE.glob("stored-*")), ids=lambda path: path.name)
@@ -28,8 +40,22 @@ def expected(stored):
 
 
 def ztransport(*words):
-    command = [Path(sys.executable).with_name("ztransport"), *words]
-    return subprocess.run(command, capture_output=True, text=True, check=False)
+    return subprocess.run([COMMAND, *words], capture_output=True, text=True, check=False)
+
+
+@contextmanager
+def server(folder, authority, *words):
+    """Run a server with new certificates in `folder`/pki; give the line that it prints first."""
+    (folder / "pki").mkdir()
+    (folder / "users").chmod(0o600)
+    authority.write(folder / "pki")
+    authority.issue(["127.0.0.1"]).write(folder / "pki", "server")
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([COMMAND, *words], cwd=folder, **pipes) as process:
+        try:
+            yield json.loads(process.stdout.readline())
+        finally:
+            process.kill()
 
 
 def test_an_audit_log_verifies_until_it_is_changed(stored, expected):
@@ -53,9 +79,111 @@ async def test_users_log_in(stored, expected):
 
 def test_access_rules_decide_the_same(stored, expected):
     access = Access(stored / "rules.toml")
-    for name, method, resource, allowed in expected["rules"]:
-        caller = Caller(name, "user", "password") if name else Caller("", "anonymous", "none")
-        assert access.allows(caller, method, resource) == allowed, (name, method, resource)
+    for name, method, resource, allowed, *more in expected["rules"]:
+        facts = {k: frozenset(v) if isinstance(v, list) else v for k, v in dict(*more).items()}
+        tenant = [facts.pop("tenant")] if "tenant" in facts else []
+        caller = Caller(name, *(("user", "password") if name else ("anonymous", "none")), **facts)
+        assert access.allows(caller, method, resource, *tenant) == allowed, (name, method, more)
+
+
+@since_4f754d6
+def test_a_closed_audit_log_shows_missing_files_and_added_lines(stored, expected):
+    key = (stored / "audit.pub").read_text().strip()
+    verify = ("audit", "verify", stored / "audit", "--key", key)
+    against_newest = (*verify, "--checkpoint", stored / expected["closed_audit"])
+    assert ztransport(*against_newest).returncode == 0
+    for file in (stored / "audit").glob("000001.*"):
+        file.unlink()
+    assert ztransport(*against_newest).returncode != 0
+    assert ztransport(*against_newest, "--first-file", "2").returncode == 0
+    last = stored / "audit/000002.jsonl"
+    last.write_bytes(last.read_bytes() + last.read_bytes().splitlines(keepends=True)[-1])
+    assert ztransport(*against_newest, "--first-file", "2").returncode != 0
+
+
+@since_4f754d6
+def test_an_audit_key_gives_its_verifier_key(stored, expected):
+    private = Ed25519PrivateKey.generate()
+    public = b"\x01" + private.public_key().public_bytes_raw()
+    identifier = hashlib.sha256(b"edge\n" + public).hexdigest()[:8]
+    secret = base64.b64encode(b"\x01" + private.private_bytes_raw()).decode()
+    (file := stored / "audit.key").touch(0o600)
+    file.write_text(expected["audit_key"].format(name="edge", id=identifier, key=secret))
+    verifier = f"edge+{identifier}+{base64.b64encode(public).decode()}\n"
+    assert ztransport("audit", "key", file).stdout == verifier
+
+
+@since_4f754d6
+def test_a_brokers_configuration_sets_its_name_rules_and_limits(stored, expected, authority):
+    wanted = expected["broker"]
+
+    def client(name):
+        leaf = authority.issue([name])
+        tls = zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
+        return zt.open_node(None, cluster=wanted["cluster"], node_id="client", tls=tls)
+
+    def publish(partition):
+        peer.request("publish", b"", metadata={"topic": b"t", "partition": b"%d" % partition})
+
+    with server(stored, authority, "broker", "--config", "broker.toml") as ready:
+        with client("old.shop.example") as node, pytest.raises(zt.IdentityNotAllowed):
+            node.connect(ready["address"])
+        with client("new.shop.example") as node:
+            peer = node.connect(ready["address"])
+            assert peer.node_id == wanted["node_id"]
+            peer.request("echo", bytes(wanted["message_bytes"]))
+            with pytest.raises(zt.LimitExceeded):
+                peer.request("echo", bytes(wanted["message_bytes"] + 1))
+            for _ in range(wanted["queue"]):
+                publish(wanted["partitions"] - 1)
+            with pytest.raises(zt.Overloaded):
+                publish(wanted["partitions"] - 1)
+            with pytest.raises(zt.Rejected):
+                publish(wanted["partitions"])
+
+
+@since_4f754d6
+def test_an_edges_configuration_and_token_keys_issue_the_same_tokens(stored, expected, authority):
+    wanted = expected["edge"]
+    document = json.loads((stored / "token-keys.template.json").read_text())
+    for key, age_s in zip(document["keys"], (600, 60), strict=True):
+        made = ECKey.generate_key("P-256").as_dict(private=True)
+        key.update(d=made["d"], x=made["x"], y=made["y"], nbf=time.time() - age_s)
+    (keys := stored / "token-keys.json").touch(0o600)
+    keys.write_text(json.dumps(document))
+    form = "grant_type=client_credentials&client_id={}&client_secret={}".format(*wanted["client"])
+    with socket.socket() as upstream:
+        upstream.bind(("127.0.0.1", 0))  # it does not listen: an edge starts without its upstream
+        address = f"127.0.0.1:{upstream.getsockname()[1]}"
+        words = ("edge", "--config", "edge.toml", "--upstream", address)
+        with server(stored, authority, *words) as ready:
+            tls = ssl.create_default_context(cafile=stored / "pki/ca.pem")
+            web = build_opener(ProxyHandler({}), HTTPSHandler(context=tls))
+            with web.open(ready["token_url"], form.encode(), timeout=60) as reply:
+                parts = json.load(reply)["access_token"].split(".")[:2]
+            key_set = f"https://{ready['token_endpoint']}/.well-known/jwks.json"
+            with web.open(key_set, timeout=60) as reply:
+                assert [key["kid"] for key in json.load(reply)["keys"]] == wanted["listed"]
+    header, claims = (json.loads(base64.urlsafe_b64decode(part + "==")) for part in parts)
+    assert (header["kid"], claims["aud"]) == (wanted["signs"], wanted["audience"])
+    assert claims["exp"] - claims["iat"] == wanted["lifetime"]
+    assert ztransport("tokens", "rotate", keys).returncode == 0
+
+
+def subset(found, wanted):
+    """What `found` has at the keys of `wanted`, at every depth."""
+    if not isinstance(wanted, dict):
+        return found
+    return {key: subset(found[key], one) for key, one in wanted.items()}
+
+
+@since_4f754d6
+def test_a_benchmark_file_describes_the_same_run(stored, expected):
+    config, record = stored / "benchmark.toml", stored / "record"
+    done = ztransport("bench", "run", "--config", config, "--directory", record)
+    assert done.returncode in (0, 3), done.stderr  # 3: the machine was busy
+    manifest = json.loads((record / "manifest.json").read_text(encoding="utf-8"))
+    assert subset(manifest, expected["benchmark"]) == expected["benchmark"]
 
 
 def test_a_benchmark_record_opens_whole_and_reports(tmp_path):

@@ -1,0 +1,40 @@
+"""Programs that users could have written for a release keep working. Never adapt these programs.
+
+They check results, exception types, JSON keys and exit codes, and no wording.
+"""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+PROGRAMS = sorted(Path(__file__).parent.glob("programs-*/*.py"))
+SETTINGS = ("ZTRANSPORT_", "ZEEBE_", "CAMUNDA_")
+TIMEOUT_S = 240
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: f"{path.parent.name}/{path.stem}")
+def test_a_program_of_a_release_succeeds(program, tmp_path_factory):
+    variables = {name: one for name, one in os.environ.items() if not name.startswith(SETTINGS)}
+    variables["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), variables["PATH"]])
+    log = tmp_path_factory.mktemp("log") / "output"
+    with log.open("w") as output:
+        process = subprocess.Popen(
+            [sys.executable, program],
+            cwd=tmp_path_factory.mktemp("program"),
+            env=variables,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
+    with suppress(subprocess.TimeoutExpired):
+        process.wait(TIMEOUT_S)
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)  # with the servers that it has started
+    assert process.wait() == 0, log.read_text(errors="replace")
