@@ -133,12 +133,12 @@ notebook: $(BUILD_STAMP) $(VENV)/.stamp-notebook ## open the latest run in Jupyt
 	$(BIN)/jupyter lab $(NOTEBOOK_ARGS) notebooks/tls_or_proxy.ipynb
 
 contenders: build $(CONTENDERS)/bin/nats-server #+ compare ztransport with pyzmq, gRPC, NATS and others (5 minutes)
-	$(BIN)/python -m ztransport_bench.contenders $(CONTENDERS_ARGS)
-	-$(BIN)/python -m ztransport_bench.grpc_calls
-	-$(BIN)/python -m ztransport_bench.grpc_servicers
+	$(BIN)/python -m ztransport_bench.comparisons.contenders $(CONTENDERS_ARGS)
+	-$(BIN)/python -m ztransport_bench.comparisons.grpc_calls
+	-$(BIN)/python -m ztransport_bench.comparisons.grpc_servicers
 
 zeebe: build interop #+ compare ztransport with Zeebe's messaging (4 minutes)
-	$(BIN)/python -m ztransport_bench.zeebe $(ZEEBE_ARGS)
+	$(BIN)/python -m ztransport_bench.comparisons.zeebe $(ZEEBE_ARGS)
 
 # One after another, also under `make -j`: they measure times.
 stress: ## run the long tests: abuse, rolling updates, simulation, fuzzing, endurance
@@ -165,7 +165,7 @@ endurance: build #+ check that a busy node's memory and descriptors do not grow
 sim: build #+ table and curves of the stored gossip simulation; SIM_ARGS="--run RECORD" measures again
 	cargo build --locked --quiet -p ztransport-sim
 	cargo build --release --locked --quiet -p ztransport-sim
-	$(BIN)/python -m ztransport_bench.sim $(SIM_ARGS)
+	$(BIN)/python -m ztransport_bench.comparisons.sim $(SIM_ARGS)
 
 storm: #+ deterministic simulation of the engine with new seeds; STORM_ARGS="--minutes=60" or --help
 	cargo build --release --locked --quiet -p ztransport-sim
@@ -173,7 +173,7 @@ storm: #+ deterministic simulation of the engine with new seeds; STORM_ARGS="--m
 	target/release/ztransport-storm --record=results/storm.json $(STORM_ARGS)
 
 membership: build #+ the stored comparison with kinship; MEMBERSHIP_ARGS="--run RECORD" measures (10 minutes)
-	$(BIN)/python -m ztransport_bench.membership $(MEMBERSHIP_ARGS)
+	$(BIN)/python -m ztransport_bench.comparisons.membership $(MEMBERSHIP_ARGS)
 
 interop:
 	@scripts/interop.sh $(INTEROP)

@@ -17,7 +17,8 @@ if TYPE_CHECKING:
 
 __all__ = ["answer", "latest", "load", "measure"]
 
-sys.meta_path.append(Aliases())
+# First, or the path finder would load second copies of the modules of a moved package.
+sys.meta_path.insert(0, Aliases())
 
 # The functions import on use: the measured processes import this package and need none of it.
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import importlib
+import importlib.util
 import sys
 from importlib.abc import Loader
 from importlib.machinery import ModuleSpec
-from types import ModuleType
+from types import CodeType, ModuleType
+from typing import Any
 
 MOVED = {
     "belief": "analysis.coverage",
@@ -14,35 +15,55 @@ MOVED = {
     "bootstrap": "analysis.bootstrap",
     "choices": "plan.options",
     "columns": "analysis.columns",
-    "doctor": "host.doctor",
+    "contenders": "comparisons.contenders",
+    "doctor": "diagnostics.doctor",
     "driving": "run.driver",
     "environment": "host.environment",
-    "fairness": "plan.tls_settings",
+    "fairness": "host.tls_settings",
     "figures": "report.figures",
     "generator": "host.generator",
+    "grpc_calls": "comparisons.grpc_calls",
+    "grpc_servicers": "comparisons.grpc_servicers",
     "handshake": "run.tap.handshake",
+    "headline": "comparisons.update_docs",
     "histograms": "analysis.histograms",
+    "host.doctor": "diagnostics.doctor",
     "interface": "host.interface",
     "judging": "analysis.validity",
     "keeper": "host.reaper",
     "listing": "plan.listing",
     "machine": "host.machine",
+    "membership": "comparisons.membership",
     "overheard": "run.tap.capture",
     "page": "report.page",
     "placement": "host.placement",
+    "plan.tls_settings": "host.tls_settings",
     "processes": "host.processes",
     "readings": "host.cpu",
     "record": "analysis.record",
+    "report.headline": "comparisons.update_docs",
+    "run.tap.wiretap": "diagnostics.wiretap",
+    "run.windows": "comparisons.windows",
     "runner": "run.runner",
     "session": "run.session",
+    "sim": "comparisons.sim",
     "stack": "run.stack",
     "statistics": "analysis.statistics",
     "variants": "plan.variants",
     "verdict": "report.verdict",
-    "windows": "run.windows",
-    "wiretap": "run.tap.wiretap",
+    "windows": "comparisons.windows",
+    "wiretap": "diagnostics.wiretap",
     "workloads": "plan.workloads",
+    "zeebe": "comparisons.zeebe",
 }
+"""The modules inside a moved package have moved with it."""
+
+
+def _target(name: str) -> str | None:
+    for old, new in MOVED.items():
+        if f"{name}.".startswith(f"{__package__}.{old}."):
+            return f"{__package__}.{new}{name.removeprefix(f'{__package__}.{old}')}"
+    return None
 
 
 class Aliases(Loader):
@@ -50,10 +71,17 @@ class Aliases(Loader):
 
     def find_spec(self, name: str, *_: object) -> ModuleSpec | None:
         """Claim the released names."""
-        package, _dot, module = name.rpartition(".")
-        return ModuleSpec(name, self) if package == __package__ and module in MOVED else None
+        if (target := _target(name)) is None or (real := importlib.util.find_spec(target)) is None:
+            return None
+        is_package = real.submodule_search_locations is not None
+        return ModuleSpec(name, self, origin=real.origin, is_package=is_package)
 
     def exec_module(self, module: ModuleType) -> None:
         """Replace the placeholder with the real module."""
-        target = MOVED[module.__name__.rpartition(".")[2]]
-        sys.modules[module.__name__] = importlib.import_module(f"{__package__}.{target}")
+        sys.modules[module.__name__] = importlib.import_module(str(_target(module.__name__)))
+
+    def get_code(self, name: str) -> CodeType:
+        """The code that `python -m` runs for a released name."""
+        real: Any = importlib.util.find_spec(str(_target(name)))
+        code: CodeType = real.loader.get_code(real.name)
+        return code

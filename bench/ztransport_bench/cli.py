@@ -21,14 +21,14 @@ import typer
 
 from ztransport_bench import proxies
 from ztransport_bench.analysis import coverage, record, statistics
-from ztransport_bench.host import doctor, processes
+from ztransport_bench.diagnostics import doctor, wiretap
+from ztransport_bench.host import processes
 from ztransport_bench.job import Job
 from ztransport_bench.plan import listing
 from ztransport_bench.plan.settings import Settings, read
 from ztransport_bench.report import answer, compare, details, export
 from ztransport_bench.run import manifest
 from ztransport_bench.run.hosts import HostLost
-from ztransport_bench.run.tap import wiretap
 
 __all__ = ["main"]
 
@@ -39,7 +39,7 @@ PROGRAMS = {
     "zeebe": ("zeebe", "Measure ztransport against Zeebe's messaging."),
     "membership": ("membership", "Compare the membership protocol with another."),
     "sim": ("sim", "Simulate the membership protocol in large clusters."),
-    "update-docs": ("headline", "Write a record's figures into the documentation."),
+    "update-docs": ("update_docs", "Write a record's figures into the documentation."),
 }
 """Commands with options of their own, and their modules."""
 
@@ -263,9 +263,8 @@ def _add_program(name: str, module: str, text: str) -> None:
 
     @app.command(name, help=text, context_settings=passed_on)
     def _program(context: typer.Context) -> None:
-        os.execv(
-            sys.executable, [sys.executable, "-m", f"ztransport_bench.{module}", *context.args]
-        )
+        program = f"ztransport_bench.comparisons.{module}"
+        os.execv(sys.executable, [sys.executable, "-m", program, *context.args])
 
 
 for _name, (_module, _text) in PROGRAMS.items():

@@ -11,9 +11,10 @@ from tests.support.bench_runs import SWEPT, WORKLOADS, manifest, swept, window, 
 from ztransport_bench import load
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Run, open_run
+from ztransport_bench.comparisons import update_docs
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import variants, workloads
-from ztransport_bench.report import answer, budget, compare, export, headline
+from ztransport_bench.report import answer, budget, compare, export
 
 
 @pytest.fixture(scope="module")
@@ -185,7 +186,7 @@ def test_runs_with_nothing_in_common_do_not_pass(record, tmp_path):
 def test_figures_of_an_emulated_processor_are_not_published(tmp_path):
     path = swept(tmp_path / "run", blocks=1, environment={"machine": {"is_emulated": True}})
     with pytest.raises(SystemExit, match="emulated processor"):
-        headline.main([str(path)])
+        update_docs.main([str(path)])
 
 
 def test_a_large_difference_beside_a_noisy_control_is_unsure_and_no_tie():

@@ -8,8 +8,9 @@ import socket
 import pytest
 
 from tests.support.server_hello import hello
+from ztransport_bench.host import tls_settings
 from ztransport_bench.host.processes import InvalidMeasurement
-from ztransport_bench.plan import tls_settings, variants
+from ztransport_bench.plan import variants
 from ztransport_bench.run.session import Session
 from ztransport_bench.run.tap import capture
 from ztransport_bench.run.tap.capture import Records

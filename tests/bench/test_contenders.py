@@ -10,10 +10,17 @@ import pytest
 
 from tests.support.tree import ROOT
 from ztransport_bench.analysis import record
-from ztransport_bench.contenders import frames, plan, rounds, tables
-from ztransport_bench.contenders.__main__ import ENVIRONMENT, main
-from ztransport_bench.contenders.processes import SPIN, Cell
-from ztransport_bench.contenders.protocol import ALL_WORKS, CALLS, EACH, IDLE, PING, Sample
+from ztransport_bench.comparisons.contenders import frames, plan, rounds, tables
+from ztransport_bench.comparisons.contenders.__main__ import ENVIRONMENT, main
+from ztransport_bench.comparisons.contenders.processes import SPIN, Cell
+from ztransport_bench.comparisons.contenders.protocol import (
+    ALL_WORKS,
+    CALLS,
+    EACH,
+    IDLE,
+    PING,
+    Sample,
+)
 
 MESSAGES = [(1, b""), (2, b"a"), (frames.COUNT_ID - 1, bytes(300))]
 

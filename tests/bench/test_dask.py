@@ -16,8 +16,8 @@ from distributed import Client, Security
 import ztransport_bench
 from ztransport_bench.analysis import histograms
 from ztransport_bench.cluster import client, worker
+from ztransport_bench.host import tls_settings
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.plan import tls_settings
 from ztransport_bench.proxies import Ports
 
 BIN = Path(sys.executable).parent

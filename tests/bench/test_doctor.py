@@ -10,11 +10,12 @@ import psutil
 import pytest
 
 from ztransport_bench import proxies
-from ztransport_bench.host import doctor, machine, placement
-from ztransport_bench.host.doctor import Finding
+from ztransport_bench.diagnostics import doctor
+from ztransport_bench.diagnostics.doctor import Finding
+from ztransport_bench.host import machine, placement
 from ztransport_bench.plan import listing, variants, workloads
 
-DOCTOR = "ztransport_bench.host.doctor"
+DOCTOR = "ztransport_bench.diagnostics.doctor"
 
 
 def found(check: str, monkeypatch: pytest.MonkeyPatch) -> list[Finding]:

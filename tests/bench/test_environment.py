@@ -21,8 +21,7 @@ from tests.support.bench_runs import manifest
 from ztransport import _ztransport as extension
 from ztransport_bench import proxies
 from ztransport_bench.analysis.record import open_run
-from ztransport_bench.host import environment, interface, machine
-from ztransport_bench.plan import tls_settings
+from ztransport_bench.host import environment, interface, machine, tls_settings
 
 ROOT = Path(__file__).resolve().parents[2]
 KEPT = ROOT / "tests/compat/record-b3e305a"

@@ -7,7 +7,7 @@ import struct
 import pytest
 
 from tests.support.server_hello import hello
-from ztransport_bench.plan import tls_settings
+from ztransport_bench.host import tls_settings
 from ztransport_bench.run.tap import handshake
 
 

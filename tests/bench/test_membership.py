@@ -7,7 +7,7 @@ import struct
 
 import pytest
 
-from ztransport_bench.membership import cell, isolation, loss, table
+from ztransport_bench.comparisons.membership import cell, isolation, loss, table
 
 
 @pytest.mark.parametrize(("share", "kept"), [(0.0, 20), (1 - 2**-32, 0)])

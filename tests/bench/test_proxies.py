@@ -13,8 +13,9 @@ from typing import Self
 import pytest
 
 from ztransport_bench import proxies
+from ztransport_bench.host import tls_settings
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.plan import tls_settings, variants
+from ztransport_bench.plan import variants
 from ztransport_bench.proxies import KINDS, Leg, Ports, Proxy, Tool, model
 from ztransport_bench.run.session import Session
 

@@ -26,9 +26,9 @@ import pytest
 from tests.support.bench_runs import manifest
 from ztransport_bench.analysis import record, validity
 from ztransport_bench.analysis.record import Record, RunDirectory
-from ztransport_bench.host import processes
+from ztransport_bench.host import processes, tls_settings
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.plan import options, tls_settings, variants, workloads
+from ztransport_bench.plan import options, variants, workloads
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.run import blocks, runner, session
 from ztransport_bench.run import manifest as manifests

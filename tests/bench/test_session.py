@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from ztransport_bench import proxies
-from ztransport_bench.host import cpu
+from ztransport_bench.host import cpu, tls_settings
 from ztransport_bench.host.processes import BenchError, InvalidMeasurement, Program
-from ztransport_bench.plan import tls_settings, variants, workloads
+from ztransport_bench.plan import variants, workloads
 from ztransport_bench.run.driver import Asked
 from ztransport_bench.run.session import Outcome, Session
 from ztransport_bench.run.stack import Stack

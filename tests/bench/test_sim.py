@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from ztransport_bench.sim import plan, table
-from ztransport_bench.sim.reference import reference
+from ztransport_bench.comparisons.sim import plan, table
+from ztransport_bench.comparisons.sim.reference import reference
 
 
 def test_the_reference_reaches_all_in_the_known_number_of_ticks() -> None:

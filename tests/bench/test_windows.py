@@ -5,8 +5,8 @@ from __future__ import annotations
 import trio
 
 from ztransport_bench import report
+from ztransport_bench.comparisons import windows
 from ztransport_bench.host import environment
-from ztransport_bench.run import windows
 
 
 async def test_a_phase_is_closed_loop_and_counts_each_call() -> None:

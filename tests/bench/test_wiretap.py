@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ztransport_bench import proxies
+from ztransport_bench.diagnostics import wiretap
 from ztransport_bench.plan import variants
-from ztransport_bench.run.tap import wiretap
 
 TOOLS, MISSING = proxies.found()
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from ztransport_bench.analysis import record
-from ztransport_bench.contenders.protocol import CALLS, CONNECT, EVERY_WORK, Sample
-from ztransport_bench.zeebe import plan, table
+from ztransport_bench.comparisons.contenders.protocol import CALLS, CONNECT, EVERY_WORK, Sample
+from ztransport_bench.comparisons.zeebe import plan, table
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "benchmarks" / "comparisons.md"

@@ -126,3 +126,10 @@ def test_moved_benchmark_modules_import_under_their_released_names():
     for old, new in MOVED.items():
         modules = [pkgutil.resolve_name(f"ztransport_bench.{name}:") for name in (old, new)]
         assert modules[0] is modules[1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["contenders", "sim", "grpc_calls", "headline", "report.headline"])
+def test_moved_benchmark_programs_run_under_their_released_names(name):
+    command = [sys.executable, "-m", f"ztransport_bench.{name}", "--help"]
+    assert subprocess.check_output(command, text=True).startswith("usage: ")

@@ -12,7 +12,7 @@ from tests.known_answers import burning, planted, reaching, refusing, waiting
 from tests.known_answers.findings import Experiment, Finding, Told
 from tests.support.findings import table
 from ztransport_bench.analysis import record
-from ztransport_bench.host import doctor
+from ztransport_bench.diagnostics import doctor
 from ztransport_bench.host.processes import BenchError, Progress
 
 EXPERIMENTS: dict[str, Experiment] = {

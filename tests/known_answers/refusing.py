@@ -15,8 +15,8 @@ from tests.known_answers.beside import HOG, beside
 from tests.known_answers.findings import Finding, Told, measured
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.host.processes import BenchError, scratch_folder
+from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.plan import options, variants, workloads
-from ztransport_bench.plan.tls_settings import Files
 from ztransport_bench.proxies import KINDS, Leg, Tool, found
 from ztransport_bench.run import runner
 from ztransport_bench.run.driver import Asked, Measured

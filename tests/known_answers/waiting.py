@@ -13,8 +13,8 @@ from unittest import mock
 from tests.known_answers.beside import IDLER, beside
 from tests.known_answers.findings import Finding, Told, measured, quantile_us
 from ztransport_bench.host import cpu
+from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.plan import variants, workloads
-from ztransport_bench.plan.tls_settings import Files
 from ztransport_bench.proxies import Leg, Ports, Proxy, relay
 from ztransport_bench.run.driver import Asked
 from ztransport_bench.run.session import Session

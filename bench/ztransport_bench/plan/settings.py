@@ -19,9 +19,9 @@ import ztransport as zt
 from ztransport._formats import files as formats
 from ztransport.cli._values import BYTES, SECONDS
 from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.tls_settings import CIPHERS
 from ztransport_bench.plan import handler as handlers
 from ztransport_bench.plan import options, workloads
-from ztransport_bench.plan.tls_settings import CIPHERS
 from ztransport_bench.plan.workloads import Profile, Workload
 
 __all__ = ["CUSTOM", "PATTERNS", "Settings", "profile_of", "read"]

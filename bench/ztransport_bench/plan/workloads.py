@@ -10,9 +10,9 @@ from importlib import resources
 from typing import Any, Literal, TypeVar
 
 from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.tls_settings import CIPHER_SUITE
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.handler import Handler
-from ztransport_bench.plan.tls_settings import CIPHER_SUITE
 
 __all__ = ["Entry", "Profile", "Workload", "load_profiles", "load_workloads", "profile", "workload"]
 

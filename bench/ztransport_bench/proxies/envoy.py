@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from ztransport_bench.plan.tls_settings import ALPN, GROUP, SERVER_NAME, Files
+from ztransport_bench.host.tls_settings import ALPN, GROUP, SERVER_NAME, Files
 from ztransport_bench.proxies.model import (
     Kind,
     Leg,

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from ztransport_bench.host import environment
 from ztransport_bench.host.processes import LOOPBACK, BenchError, address
-from ztransport_bench.plan.tls_settings import Files
+from ztransport_bench.host.tls_settings import Files
 
 __all__ = [
     "Kind",

@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from ztransport_bench.plan.tls_settings import (
+from ztransport_bench.host.tls_settings import (
     ALPN,
     GROUP,
     SERVER_NAME,

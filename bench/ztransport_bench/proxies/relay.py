@@ -15,7 +15,7 @@ from pathlib import Path
 
 from ztransport_bench.host import generator
 from ztransport_bench.host.environment import tls_library
-from ztransport_bench.plan.tls_settings import GROUP, SERVER_NAME, Files
+from ztransport_bench.host.tls_settings import GROUP, SERVER_NAME, Files
 from ztransport_bench.proxies.model import Kind, Leg, Tool
 
 __all__ = ["RELAY", "delaying"]

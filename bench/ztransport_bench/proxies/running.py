@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from typing import Self
 
 from ztransport_bench.host.processes import BenchError, Program, scratch_folder
-from ztransport_bench.plan.tls_settings import Files
+from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.proxies.model import Kind, Leg, Tool
 
 __all__ = ["Proxy"]

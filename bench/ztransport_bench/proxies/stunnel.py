@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from ztransport_bench.plan.tls_settings import GROUP, VERSION, Files
+from ztransport_bench.host.tls_settings import GROUP, VERSION, Files
 from ztransport_bench.proxies.model import Kind, Leg, Tool, first_usable, on_path, said_by
 
 __all__ = ["STUNNEL"]

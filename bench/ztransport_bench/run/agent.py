@@ -16,7 +16,7 @@ from functools import cached_property
 from typing import Any
 
 from ztransport_bench import proxies
-from ztransport_bench.host import cpu, environment
+from ztransport_bench.host import cpu, environment, tls_settings
 from ztransport_bench.host.placement import placement, spare_core
 from ztransport_bench.host.processes import (
     LOOPBACK,
@@ -26,7 +26,6 @@ from ztransport_bench.host.processes import (
     needing_room,
     scratch_folder,
 )
-from ztransport_bench.plan import tls_settings
 from ztransport_bench.plan.settings import TIMESTAMP_BYTES
 from ztransport_bench.plan.variants import Variant
 from ztransport_bench.plan.workloads import Workload

@@ -13,7 +13,7 @@ from ztransport_bench.analysis import histograms
 from ztransport_bench.host import generator
 from ztransport_bench.host.cpu import Spent
 from ztransport_bench.host.processes import LOOPBACK, BenchError, Role, address
-from ztransport_bench.plan.tls_settings import NEGOTIATED, SERVER_NAME, Files
+from ztransport_bench.host.tls_settings import NEGOTIATED, SERVER_NAME, Files
 from ztransport_bench.plan.variants import Variant
 from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.run import server

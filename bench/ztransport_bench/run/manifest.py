@@ -20,8 +20,9 @@ from ztransport_bench.analysis.record import (
     open_run,
     timestamp,
 )
+from ztransport_bench.host import tls_settings
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.plan import tls_settings, variants
+from ztransport_bench.plan import variants
 from ztransport_bench.plan.workloads import Profile, Workload
 from ztransport_bench.run.hosts import Hosts
 

@@ -11,10 +11,10 @@ from pathlib import Path
 from ztransport_bench.analysis import validity
 from ztransport_bench.analysis.histograms import decoded
 from ztransport_bench.analysis.record import SCHEMA_VERSION, Record, RunDirectory, timestamp
-from ztransport_bench.host import environment
+from ztransport_bench.host import environment, tls_settings
 from ztransport_bench.host.cpu import unmeasured
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.plan import tls_settings, variants
+from ztransport_bench.plan import variants
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.run import calibration, manifest
 from ztransport_bench.run.agent import Checked

@@ -8,10 +8,9 @@ from dataclasses import dataclass
 from typing import Any, Self
 
 from ztransport_bench.analysis import histograms, validity
-from ztransport_bench.host import cpu
+from ztransport_bench.host import cpu, tls_settings
 from ztransport_bench.host.placement import placement
 from ztransport_bench.host.processes import BenchError, HandlerError, InvalidMeasurement
-from ztransport_bench.plan import tls_settings
 from ztransport_bench.plan.variants import Variant
 from ztransport_bench.plan.workloads import Entry, Workload
 from ztransport_bench.run.agent import Agent

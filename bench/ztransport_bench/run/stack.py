@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
+from ztransport_bench.host import tls_settings
 from ztransport_bench.host.placement import Placement
 from ztransport_bench.host.processes import (
     LOOPBACK,
@@ -19,8 +20,7 @@ from ztransport_bench.host.processes import (
     port_of,
     tree_of,
 )
-from ztransport_bench.plan import tls_settings
-from ztransport_bench.plan.tls_settings import Files
+from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.plan.variants import MTLS, PLAIN, Variant
 from ztransport_bench.proxies import Kind, Leg, Ports, Proxy, Tool
 from ztransport_bench.run import server

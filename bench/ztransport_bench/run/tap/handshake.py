@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ztransport_bench.plan import tls_settings
+from ztransport_bench.host import tls_settings
 
 __all__ = ["is_resumed", "server_hello"]
 

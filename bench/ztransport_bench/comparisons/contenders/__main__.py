@@ -1,0 +1,130 @@
+"""`ztransport bench contenders`: measure ztransport and other systems, interleaved."""
+
+from __future__ import annotations
+
+import argparse
+import secrets
+import sys
+import time
+from collections.abc import Callable, Collection
+from functools import partial
+from pathlib import Path
+
+from ztransport_bench.analysis import bootstrap, record
+from ztransport_bench.comparisons.contenders import plan, rounds, tables
+from ztransport_bench.comparisons.contenders.processes import (
+    CROSS,
+    PLACEMENTS,
+    PLAIN,
+    SLEEP,
+    TLS,
+    open_stage,
+)
+from ztransport_bench.comparisons.contenders.protocol import ALL_WORKS
+from ztransport_bench.host.processes import BenchError, Progress
+
+ENVIRONMENT = Path("target/contenders")
+
+
+def _arguments(given: list[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="ztransport bench contenders", description=__doc__)
+    parser.add_argument("--seconds", type=float, default=0.5, help="length of a window")
+    parser.add_argument("--rounds", type=int, default=bootstrap.BLOCKS_MIN)
+    for flag, known, default in (
+        ("--works", ALL_WORKS, plan.DEFAULT_WORKS),
+        ("--only", plan.CONTENDERS, None),
+        ("--security", (TLS, PLAIN), (TLS,)),
+        ("--placements", PLACEMENTS, (CROSS, SLEEP)),
+    ):
+        text = f"comma-separated, of {', '.join(known)}"
+        parser.add_argument(flag, type=_names(known), default=default, help=text)
+    parser.add_argument(
+        "--realtime", action="store_true", help="run the roles at SCHED_FIFO, before all others"
+    )
+    parser.add_argument(
+        "--before", type=Path, metavar="CHECKOUT", help="compare with another, built checkout"
+    )
+    parser.add_argument(
+        "--environment",
+        type=Path,
+        default=ENVIRONMENT,
+        help="the virtual environment of the other systems, which `make contenders` creates",
+    )
+    parser.add_argument("--seed", type=int, default=None, help="order of the cells")
+    parser.add_argument("--record", type=Path, default=None, help="where to write the JSON record")
+    parser.add_argument("--show", type=Path, help="print the tables of a record, measure nothing")
+    return parser.parse_args(given)
+
+
+def _names(known: Collection[str]) -> Callable[[str], list[str]]:
+    def parse(text: str) -> list[str]:
+        chosen = text.split(",")
+        if unknown := [name for name in chosen if name not in known]:
+            raise argparse.ArgumentTypeError(f"{unknown[0]}: choose from {', '.join(known)}")
+        return chosen
+
+    return parse
+
+
+def _installed(options: argparse.Namespace) -> dict[str, str]:
+    """The chosen contenders and their versions. Only those named must be installed."""
+    found = {}
+    for name in options.only or [*plan.OURS, *plan.PEERS]:
+        if (version := plan.version_of(name, options.environment)) is not None:
+            found[name] = version
+            continue
+        entry = plan.CONTENDERS[name]
+        needs = " and ".join(filter(None, [entry.package, entry.program]))
+        text = f"{name} needs {needs}: `make contenders` installs into {options.environment}"
+        if options.only:
+            raise BenchError(text)
+        print(f"left out: {text}", file=sys.stderr)
+    return found
+
+
+def _measure(options: argparse.Namespace, given: list[str]) -> record.Record:
+    seed = options.seed if options.seed is not None else secrets.randbits(32)
+    versions = _installed(options)
+    cells = [
+        cell
+        for cell in plan.cells(versions, options.works, before=options.before is not None)
+        if cell.security in options.security and cell.placement in options.placements
+    ]
+    if not cells or options.rounds < 1:
+        raise BenchError("these choices leave nothing to measure")
+    stage = open_stage(realtime=options.realtime, before=options.before, others=options.environment)
+    with stage as opened, Progress() as progress:
+        measure = partial(opened.measure, seconds=options.seconds)
+        samples = rounds.run(cells, options.rounds, seed, measure, progress)
+    body: dict[str, object] = {
+        "seconds": options.seconds,
+        "rounds": options.rounds,
+        "realtime": options.realtime,
+        "versions": [version for version in versions.values() if version],
+        "cells": rounds.stored({c: found for c, found in samples.items() if not c.is_before}),
+        "cells_before": rounds.stored({c: found for c, found in samples.items() if c.is_before}),
+    }
+    command = ["ztransport", "bench", "contenders", *given]
+    return record.create("contenders", command, seed, body)
+
+
+def main(given: list[str]) -> int:
+    """Measure or read, print, record; 2 when a role fails or a path cannot be used."""
+    options, begin = _arguments(given), time.monotonic()
+    try:
+        found = record.read(options.show) if options.show else _measure(options, given)
+        samples = tables.samples_of(found)
+        parts = [tables.details(samples), tables.speeds(samples), tables.ratios(samples)]
+        print(*filter(None, parts), tables.NOTE, sep="\n\n")
+        if options.show is None:
+            print(f"\nseed {found['seed']}, {time.monotonic() - begin:.0f} s")
+        if options.record is not None:
+            record.write(options.record, found)
+    except (BenchError, OSError, ValueError) as error:
+        print(f"ztransport bench contenders: {error}", file=sys.stderr)
+        return 2
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

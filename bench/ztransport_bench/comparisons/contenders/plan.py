@@ -1,0 +1,120 @@
+"""Who is compared, and which cells a run has."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from importlib import metadata
+from itertools import chain
+from pathlib import Path
+
+from ztransport_bench.comparisons.contenders import protocol as works
+from ztransport_bench.comparisons.contenders.processes import (
+    CROSS,
+    PLAIN,
+    SAME,
+    SLEEP,
+    SPIN,
+    TLS,
+    Cell,
+    variables_of,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A contender: its name in tables, what it can do, and the package and program it needs."""
+
+    title: str
+    works: frozenset[str]
+    package: str | None = None
+    program: str | None = None
+
+
+FRAMED = frozenset(works.WORKS)
+COMMON = frozenset({works.PING, works.CALLS, works.EACH, works.BULK_64K, works.BULK_1M})
+AWAITED = frozenset(works.ALL_WORKS)
+TRIO, UVLOOP, SYNC, ZMQ = "zt-trio", "zt-uvloop", "zt-sync", "pyzmq"
+
+OURS = {
+    UVLOOP: Entry("**ztransport** on uvloop", AWAITED - {works.FANOUT}),
+    "zt-asyncio": Entry("**ztransport** on asyncio", AWAITED - {works.FANOUT}),
+    TRIO: Entry("**ztransport** on Trio", AWAITED),
+    SYNC: Entry("**ztransport.sync**", COMMON - {works.CALLS}),
+}
+PEERS = {
+    "aiofastnet": Entry("aiofastnet, own framing", FRAMED | COMMON, "aiofastnet"),
+    "picows": Entry("picows", COMMON, "picows"),
+    ZMQ: Entry("pyzmq, blocking", COMMON | {works.FANOUT}, "pyzmq"),
+    "zenoh": Entry("zenoh", COMMON, "eclipse-zenoh"),
+    "nats": Entry("nats-py", COMMON, "nats-py", "nats-server"),
+    "grpc": Entry("grpc.aio", COMMON, "grpcio"),
+}
+REFERENCES = {
+    "trio": Entry("Trio, own framing", FRAMED),
+    "asyncio": Entry("asyncio, own framing", FRAMED | COMMON),
+    "uvloop": Entry("uvloop, own framing", FRAMED | COMMON),
+    "zt-rust": Entry("ztransport, Rust to Rust", FRAMED),
+    "trio-alone": Entry("Trio without a transport", frozenset({works.CALLS})),
+}
+"""Floors and ceilings, measured only on request."""
+CONTENDERS = OURS | PEERS | REFERENCES
+
+DEFAULT_WORKS = (
+    works.PING,
+    works.CALLS,
+    works.ASYNC,
+    works.EACH,
+    works.BULK_1M,
+    works.MANY,
+    works.MANY_ASYNC,
+    works.MANY_CONTEXT,
+    works.FANOUT,
+)
+
+
+def cells(contenders: Iterable[str], asked: Iterable[str], *, before: bool = False) -> list[Cell]:
+    """All cells of a round. With `before`, ztransport's are there for both checkouts."""
+    found = [
+        Cell(contender, work, security, placement)
+        for work in dict.fromkeys(asked)
+        for contender in dict.fromkeys(contenders)
+        if work in CONTENDERS[contender].works
+        for security, placement in _ways(contender, work)
+    ]
+    earlier = [replace(cell, is_before=True) for cell in found if cell.contender in OURS]
+    return found + earlier if before else found
+
+
+def _ways(contender: str, work: str) -> Iterator[tuple[str, str]]:
+    yield TLS, CROSS
+    if work != works.FANOUT:
+        yield PLAIN, CROSS
+    if work in (works.PING, works.CALLS):
+        yield TLS, SAME
+        if contender.startswith("zt-"):
+            yield TLS, SPIN
+    if work == works.PING and contender in OURS.keys() - {SYNC}:
+        yield TLS, SLEEP
+
+
+def version_of(contender: str, others: Path | None) -> str | None:
+    """The versions of what a contender needs, empty if it needs nothing; None if one is missing."""
+    entry, variables = CONTENDERS[contender], variables_of(others)
+    if entry.package is None:
+        return ""
+    own = metadata.distributions(
+        name=entry.package, path=variables.get("PYTHONPATH", "").split(":")
+    )
+    package = next(chain(own, metadata.distributions(name=entry.package)), None)
+    if package is None:
+        return None
+    version = f"{entry.package} {package.version}"
+    if entry.program is None:
+        return version
+    if (program := shutil.which(entry.program, path=variables.get("PATH"))) is None:
+        return None
+    said = subprocess.run([program, "--version"], capture_output=True, text=True, check=False)
+    return f"{version} with {entry.program} {said.stdout.rpartition('v')[2].strip()}"

@@ -1,0 +1,149 @@
+"""Starts a server and a driver for each contender, and has them measure one window at a time."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+
+import psutil
+
+import ztransport_bench
+from ztransport import certs
+from ztransport_bench.comparisons.contenders.protocol import IDLE, Config, Sample, write_trust
+from ztransport_bench.host import environment
+from ztransport_bench.host.placement import placement
+from ztransport_bench.host.processes import BenchError, Role, port_of, scratch_folder, tree_of
+
+ROLE = "ztransport_bench.comparisons.contenders.role"
+FIFO_PRIORITY = 10
+TLS, PLAIN = "tls", "plain"
+CROSS, SAME, SPIN, SLEEP = "cross", "same", "spin", "sleep"
+PLACEMENTS = {CROSS: None, SLEEP: "sleep", SPIN: "spin", SAME: "sleep"}
+"""ztransport's idle strategy in each; None is its default. Only `SAME` uses one core."""
+
+
+@dataclass(frozen=True, slots=True)
+class Cell:
+    """One figure of a table: who does what, secured how, placed where."""
+
+    contender: str
+    work: str
+    security: str = TLS
+    placement: str = CROSS
+    protocol: str = "zt/1"
+    is_before: bool = False
+    """Whether it runs the ztransport of the earlier checkout."""
+
+    def __str__(self) -> str:
+        return f"{self.contender} {self.work} {self.security} {self.placement}"
+
+
+@contextmanager
+def open_stage(
+    *, realtime: bool = False, before: Path | None = None, others: Path | None = None
+) -> Iterator[Stage]:
+    """A stage whose processes end with the block.
+
+    `before` is a built checkout, and `others` the environment of the other systems.
+    """
+    python = None if before is None else before.resolve() / ".venv/bin/python"
+    if python is not None and not python.exists():
+        raise BenchError(f"{before} is not a built checkout: run `make build` there first")
+    with scratch_folder("contenders") as folder, ExitStack() as roles:
+        yield Stage(folder, roles, realtime=realtime, python_before=python, others=others)
+
+
+class Stage:
+    """The processes of one run. Each is started when it is first needed."""
+
+    def __init__(
+        self,
+        folder: Path,
+        roles: ExitStack,
+        *,
+        realtime: bool,
+        python_before: Path | None,
+        others: Path | None,
+    ) -> None:
+        self.folder = folder
+        self.client_core, self.server_core = placement()["generator"], placement()["broker"]
+        authority = certs.create_authority("ztransport contenders")
+        leaf = authority.issue(["127.0.0.1", "localhost"])
+        self.secured = write_trust(folder, leaf.chain_pem, leaf.key_pem, authority.certificate_pem)
+        self._roles = roles
+        self._realtime = realtime
+        self._python_before = python_before
+        self._others = others
+        self._servers: dict[Cell, tuple[Role, int]] = {}
+        self._drivers: dict[tuple[str, bool], Role] = {}
+
+    def measure(self, cell: Cell, seconds: float) -> Sample:
+        """Measure one window of one cell."""
+        config = self.secured if cell.security == TLS else Config()
+        config = replace(config, idle=PLACEMENTS[cell.placement], protocol=cell.protocol)
+        config = replace(config, cores=sorted({self.client_core, self.server_core}))
+        key = replace(cell, work="")
+        # Growth of memory shows only in a server that has freed nothing yet.
+        if key not in self._servers or cell.work == IDLE:
+            server = self._start("serve", cell, config, self.server_core)
+            self._servers[key] = server, port_of(server.answer()["address"])
+        server, port = self._servers[key]
+        driver = self._driver(cell)
+        if self._realtime:
+            _prefer(server.pid)
+            _prefer(driver.pid)
+        told = replace(config, port=port, work=cell.work, seconds=seconds)
+        return Sample(**driver.ask(asdict(replace(told, server_pids=tree_of(server.pid)))))
+
+    def _driver(self, cell: Cell) -> Role:
+        key = (cell.contender, cell.is_before)
+        core = self.server_core if cell.placement == SAME else self.client_core
+        if key not in self._drivers:
+            self._drivers[key] = self._start("drive", cell, Config(), core)
+        environment.pin(self._drivers[key].pid, core)
+        return self._drivers[key]
+
+    def _start(self, role: str, cell: Cell, config: Config, core: int) -> Role:
+        python, variables = sys.executable, variables_of(self._others)
+        if cell.is_before:
+            # This harness drives both checkouts, so that they do the same work.
+            python, variables = str(self._python_before), {"PYTHONPATH": str(self._harness())}
+        command = [python, "-m", ROLE, role, cell.contender, json.dumps(asdict(config))]
+        title, errors = f"{cell.contender} ({role})", self.folder / f"{cell.contender}-{role}.err"
+        started = Role(title, command, errors, core=core, variables=variables)
+        return self._roles.enter_context(closing(started))
+
+    def _harness(self) -> Path:
+        """A folder that holds this package and nothing else."""
+        link = self.folder / "harness" / "ztransport_bench"
+        if not link.exists():
+            link.parent.mkdir()
+            link.symlink_to(Path(ztransport_bench.__file__).parent)
+        return link.parent
+
+
+def variables_of(others: Path | None) -> dict[str, str]:
+    """What lets this interpreter find the packages and programs of another environment first."""
+    if others is None:
+        return {}
+    folder, version = others.resolve(), "python{}.{}".format(*sys.version_info)
+    first = {"PYTHONPATH": folder / "lib" / version / "site-packages", "PATH": folder / "bin"}
+    return {
+        name: os.pathsep.join(filter(None, [str(path), os.environ.get(name)]))
+        for name, path in first.items()
+    }
+
+
+def _prefer(pid: int) -> None:
+    """Keep other processes of the machine off a role's core while the role wants it."""
+    try:
+        for thread in psutil.Process(pid).threads():
+            with suppress(ProcessLookupError):
+                os.sched_setscheduler(thread.id, os.SCHED_FIFO, os.sched_param(FIFO_PRIORITY))
+    except PermissionError:
+        raise BenchError("--realtime needs the right to set priorities: leave it out") from None

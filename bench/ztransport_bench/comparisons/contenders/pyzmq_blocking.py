@@ -1,0 +1,141 @@
+"""pyzmq's blocking sockets, encrypted with CURVE: ZeroMQ has no TLS."""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import zmq
+
+from ztransport_bench.comparisons.contenders import blocking
+from ztransport_bench.comparisons.contenders.frames import Tally
+from ztransport_bench.comparisons.contenders.protocol import (
+    EVERY_WORK,
+    FANOUT,
+    SUBSCRIBERS,
+    Config,
+    Sample,
+)
+
+JOIN_PAUSE_S = 0.1
+
+
+def serve(config: Config, ready: Callable[[int], None]) -> None:
+    """Serve each pattern on its own socket and thread. A plaintext socket lists them."""
+    context, tally, (public, secret) = zmq.Context(), Tally(), zmq.curve_keypair()
+    ports: dict[str, int] = {}
+
+    def bound(name: str, kind: int) -> Any:
+        socket = context.socket(kind)
+        socket.backlog = 2 * SUBSCRIBERS
+        if config.trust_path is not None and name != "directory":
+            socket.curve_server, socket.curve_secretkey = True, secret
+        ports[name] = socket.bind_to_random_port(f"tcp://{config.host}")
+        return socket
+
+    for serving in (
+        partial(_echo, bound("echo", zmq.REP)),
+        partial(_pull, bound("each", zmq.PULL), tally),
+        partial(_answer, bound("count", zmq.REP), tally.reply),
+        partial(zmq.proxy, bound("publish", zmq.PULL), bound("subscribe", zmq.PUB)),
+    ):
+        threading.Thread(target=serving, daemon=True).start()
+    directory = bound("directory", zmq.REP)
+    ready(ports["directory"])
+    _answer(directory, lambda _: json.dumps([public.decode(), ports]).encode())
+
+
+def _echo(socket: Any) -> None:
+    while True:
+        socket.send(socket.recv())
+
+
+def _answer(socket: Any, handler: Callable[[bytes], bytes]) -> None:
+    while True:
+        socket.send(handler(socket.recv()))
+
+
+def _pull(socket: Any, tally: Tally) -> None:
+    while True:
+        tally.take(socket.recv())
+
+
+def drive(config: Config) -> Sample:
+    """Measure one window."""
+    context = zmq.Context()
+    context.set(zmq.MAX_SOCKETS, 2 * SUBSCRIBERS)
+    try:
+        return _drive(config, _dialler(config, context))
+    finally:
+        context.destroy(linger=0)
+
+
+def _dialler(config: Config, context: Any) -> Callable[[str, int], Any]:
+    directory, keys = context.socket(zmq.REQ), zmq.curve_keypair()
+    directory.connect(f"tcp://{config.host}:{config.port}")
+    server_key, ports = json.loads(_call(directory, b""))
+    directory.close()
+
+    def dial(name: str, kind: int) -> Any:
+        socket = context.socket(kind)
+        if config.trust_path is not None:
+            socket.curve_serverkey = server_key.encode()
+            socket.curve_publickey, socket.curve_secretkey = keys
+        if EVERY_WORK[config.work].is_bulk:
+            # The default queues 1,000 messages, however large they are.
+            socket.sndhwm = 16
+        socket.connect(f"tcp://{config.host}:{ports[name]}")
+        return socket
+
+    return dial
+
+
+def _call(socket: Any, payload: bytes) -> bytes:
+    socket.send(payload)
+    reply: bytes = socket.recv()
+    return reply
+
+
+def _drive(config: Config, dial: Callable[[str, int], Any]) -> Sample:
+    work = EVERY_WORK[config.work]
+    payload = bytes(work.payload_bytes)
+    if config.work == FANOUT:
+        return _fan_out(config, dial, payload)
+    if work.callers == 1:
+        return blocking.measure_calls(config, partial(_call, dial("echo", zmq.REQ), payload))
+    if work.callers:
+        dealer = dial("echo", zmq.DEALER)
+
+        def ask() -> None:
+            dealer.send(b"", zmq.SNDMORE)
+            dealer.send(payload)
+
+        return blocking.measure_pipelined(config, ask, lambda _: (dealer.recv(), dealer.recv()))
+    count = partial(_call, dial("count", zmq.REQ), b"")
+    return blocking.measure_one_way(config, dial("each", zmq.PUSH).send, count)
+
+
+def _fan_out(config: Config, dial: Callable[[str, int], Any], payload: bytes) -> Sample:
+    publisher = dial("publish", zmq.PUSH)
+    subscribers = [dial("subscribe", zmq.SUB) for _ in range(SUBSCRIBERS)]
+    for subscriber in subscribers:
+        subscriber.subscribe(b"")
+    # A subscriber learns that it has joined only by receiving something.
+    while not all(subscriber.poll(0) for subscriber in subscribers):
+        publisher.send(b"joined?")
+        time.sleep(JOIN_PAUSE_S)
+    publisher.send(b"")
+    for subscriber in subscribers:
+        while subscriber.recv():
+            pass
+
+    def publish() -> None:
+        publisher.send(payload)
+        for subscriber in subscribers:
+            subscriber.recv()
+
+    return blocking.measure_calls(config, publish, SUBSCRIBERS)

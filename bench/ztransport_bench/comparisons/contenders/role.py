@@ -1,0 +1,72 @@
+"""One process of a run: `serve` prints its address and serves; `drive` measures what it is told.
+
+The driver reads one JSON config a line and prints one JSON sample a line, so that a process is
+started once and not once a window. Both end when their standard input does.
+"""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import sys
+import threading
+from dataclasses import asdict
+from typing import cast
+
+from ztransport_bench.comparisons.contenders.protocol import Config, Contender
+
+MODULES = {
+    "zt-trio": "zt_trio",
+    "zt-asyncio": "zt_asyncio",
+    "zt-uvloop": "zt_uvloop",
+    "zt-sync": "zt_sync",
+    "aiofastnet": "aiofastnet_uvloop",
+    "picows": "picows_socket",
+    "pyzmq": "pyzmq_blocking",
+    "zenoh": "zenoh_session",
+    "nats": "nats_client",
+    "grpc": "grpc_aio",
+    "trio": "trio_streams",
+    "asyncio": "asyncio_streams",
+    "uvloop": "uvloop_protocol",
+    "zt-rust": "zt_rust",
+    "trio-alone": "trio_alone",
+}
+
+
+def load(key: str) -> Contender:
+    """The contender of one file."""
+    module = importlib.import_module(f"ztransport_bench.comparisons.contenders.{MODULES[key]}")
+    return cast("Contender", getattr(module, "CONTENDER", module))
+
+
+def _say(message: object) -> None:
+    print(json.dumps(message), flush=True)
+
+
+def _end_with_input() -> None:
+    sys.stdin.read()
+    os._exit(0)
+
+
+def _serve(contender: Contender, config: Config) -> None:
+    threading.Thread(target=_end_with_input, daemon=True).start()
+    contender.serve(config, lambda port: _say({"address": f"{config.host}:{port}"}))
+
+
+def _drive(contender: Contender) -> None:
+    for line in sys.stdin:
+        _say(asdict(contender.drive(Config(**json.loads(line)))))
+
+
+def main(role: str, key: str, config: str) -> None:
+    """Play one role of one contender."""
+    if role == "serve":
+        _serve(load(key), Config(**json.loads(config)))
+    else:
+        _drive(load(key))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:4])

@@ -1,0 +1,186 @@
+"""The tables of a run, as Markdown."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from operator import attrgetter
+
+from ztransport_bench import report
+from ztransport_bench.analysis.bootstrap import Estimate
+from ztransport_bench.analysis.record import Record
+from ztransport_bench.comparisons.contenders import protocol as works
+from ztransport_bench.comparisons.contenders import rounds
+from ztransport_bench.comparisons.contenders.plan import (
+    CONTENDERS,
+    OURS,
+    PEERS,
+    SYNC,
+    TRIO,
+    UVLOOP,
+    ZMQ,
+)
+from ztransport_bench.comparisons.contenders.processes import CROSS, SLEEP, Cell
+from ztransport_bench.comparisons.contenders.protocol import ALL_WORKS, Sample
+
+Samples = dict[Cell, list[Sample]]
+NONE = "–"
+NOTE = """\
+Medians of the rounds; a ratio is the median of the ratios within each round. Brackets hold the 95 %
+interval, or the whole range with fewer than 6 rounds. CPU is µs per message, client + server."""
+
+COLUMNS = {
+    works.PING: "requests, 1 in flight",
+    works.CALLS: "requests, 64 in flight",
+    works.EACH: "one-way messages",
+    works.BULK_1M: "bytes, 1 MiB each",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """A cell of ztransport, and the cells whose best it is divided by."""
+
+    title: str
+    cell: Cell
+    base_title: str
+    bases: Sequence[Cell]
+    figure: rounds.Figure
+
+
+def _comparisons() -> Iterator[Comparison]:
+    for title, work in (("`sync` send", works.EACH), ("`sync` request", works.PING)):
+        base = "pyzmq, per CPU second"
+        yield Comparison(title, Cell(SYNC, work), base, [Cell(ZMQ, work)], rounds.per_cpu_second)
+    loops = {TRIO: "Trio", UVLOOP: "uvloop"}
+    for title, work in (
+        ("`async def` handler", works.MANY_ASYNC),
+        ("the same, setting a context variable", works.MANY_CONTEXT),
+    ):
+        for name, loop in loops.items():
+            base, plain = "a synchronous one, per server CPU second", [Cell(name, works.MANY)]
+            cell = Cell(name, work)
+            yield Comparison(f"{title}, {loop}", cell, base, plain, rounds.per_server_second)
+    for title, work, placement, base_work in (
+        ("1 request in flight", works.PING, CROSS, works.PING),
+        ('the same with `idle="sleep"`', works.PING, SLEEP, works.PING),
+        ("64 in flight", works.CALLS, CROSS, works.CALLS),
+        ("the same with an `async def` handler", works.ASYNC, CROSS, works.CALLS),
+        ("`await send`", works.EACH, CROSS, works.EACH),
+        ("1 MiB", works.BULK_1M, CROSS, works.BULK_1M),
+    ):
+        for name, loop in loops.items():
+            cell, peers = Cell(name, work, placement=placement), [Cell(p, base_work) for p in PEERS]
+            yield Comparison(f"{title}, {loop}", cell, "rate of {}", peers, rounds.rate)
+    base, proxy = "a ZeroMQ proxy, per server CPU second", [Cell(ZMQ, works.FANOUT)]
+    yield Comparison(
+        "broker fan-out", Cell(TRIO, works.FANOUT), base, proxy, rounds.per_server_second
+    )
+
+
+def samples_of(record: Record) -> Samples:
+    """The samples of a record of the contenders."""
+    earlier = rounds.loaded(record.get("cells_before", []), Cell)
+    before = {replace(cell, is_before=True): found for cell, found in earlier.items()}
+    return rounds.loaded(record["cells"], Cell) | before
+
+
+def speeds(samples: Samples) -> str:
+    """The rate of every contender in the works that all can do; the best is bold."""
+    names = [name for name in CONTENDERS if any(Cell(name, work) in samples for work in COLUMNS)]
+    columns = []
+    for work in COLUMNS:
+        best = _best(samples, (Cell(name, work) for name in names), rounds.rate)
+        rates = {name: _rate(samples, Cell(name, work)) for name in names}
+        columns.append([f"**{rates[n]}**" if Cell(n, work) == best else rates[n] for n in names])
+    rows = list(zip((CONTENDERS[name].title for name in names), *columns, strict=True))
+    return report.table(["per second, encrypted", *COLUMNS.values()], rows)
+
+
+def ratios(samples: Samples) -> str:
+    """How ztransport compares, in the earlier checkout too if that was measured."""
+    has_before = any(cell.is_before for cell in samples)
+    rows = []
+    for one in _comparisons():
+        base = _best(samples, one.bases, one.figure)
+        if base is None or one.cell not in samples:
+            continue
+        row = [one.title, one.base_title.format(CONTENDERS[base.contender].title.split(",")[0])]
+        for is_before in (True, False) if has_before else (False,):
+            over = samples.get(replace(one.cell, is_before=is_before), [])
+            under = samples.get(replace(base, is_before=is_before and base.contender in OURS), [])
+            row.append(ratio_text(rounds.ratio(over, under, one.figure)))
+        rows.append(row)
+    headers = ["work", "divided by", *(["before", "now"] if has_before else ["ratio"])]
+    return report.table(headers, rows) if rows else ""
+
+
+def details(samples: Samples) -> str:
+    """Every cell: rate, latency and CPU time, and their change since the earlier checkout."""
+    has_before = any(cell.is_before for cell in samples)
+    headers = ["work", "contender", "rate", "p50 µs", "p99 µs", "CPU µs", "other"]
+    rows = []
+    for cell, found in samples.items():
+        if cell.is_before:
+            continue
+        placed = [cell.work, cell.security] + [cell.placement] * (cell.placement != CROSS)
+        row = [", ".join(placed), cell.contender, _rate(samples, cell, interval=True)]
+        row += [_median(found, attrgetter(name), 0) for name in ("p50_us", "p99_us")]
+        row += [
+            f"{cpu_micros(found, 'client_cpu_s')} + {cpu_micros(found, 'server_cpu_s')}",
+            _extra(found),
+        ]
+        if has_before:
+            before = samples.get(replace(cell, is_before=True), [])
+            row += [ratio_text(rounds.ratio(found, before, rounds.rate))]
+            row += [ratio_text(rounds.ratio(before, found, rounds.per_cpu_second))]
+        rows.append(row)
+    return report.table(headers + ["rate ÷ before", "CPU ÷ before"] * has_before, rows)
+
+
+def _best(samples: Samples, cells: Iterable[Cell], figure: rounds.Figure) -> Cell | None:
+    levels = {cell: rounds.level(samples.get(cell, []), figure) for cell in cells}
+    medians = {cell: level.median for cell, level in levels.items() if level is not None}
+    return max(medians, key=medians.__getitem__, default=None)
+
+
+def _rate(samples: Samples, cell: Cell, *, interval: bool = False) -> str:
+    work = ALL_WORKS[cell.work]
+    scale = work.payload_bytes if work.is_bulk else 1
+    found = rounds.level(samples.get(cell, []), lambda sample: rounds.rate(sample) * scale)
+    return rate_text(found) if interval or found is None else report.quantity(found.median)
+
+
+def rate_text(found: Estimate | None) -> str:
+    """A rate with its interval."""
+    if found is None:
+        return NONE
+    middle, low, high = map(report.quantity, (found.median, found.low, found.high))
+    return f"{middle} [{low} – {high}]"
+
+
+def ratio_text(found: Estimate | None) -> str:
+    """A ratio with its interval."""
+    if found is None:
+        return NONE
+    digits = 3 if found.median < 0.1 else 2
+    return f"{found.median:.{digits}f} [{found.low:.{digits}f} – {found.high:.{digits}f}]"
+
+
+def _median(samples: list[Sample], figure: rounds.Figure, digits: int) -> str:
+    found = rounds.level(samples, figure)
+    return NONE if found is None else f"{found.median:.{digits}f}"
+
+
+def cpu_micros(samples: list[Sample], name: str) -> str:
+    """The median CPU time per message of one side."""
+    return _median(
+        samples, lambda one: one.count and (getattr(one, name) or 0) * 1e6 / one.count, 2
+    )
+
+
+def _extra(samples: list[Sample]) -> str:
+    def median(name: str) -> str:
+        return _median(samples, lambda one: one.extra[name], 1)
+
+    return ", ".join(f"{name} {median(name)}" for name in samples[0].extra)

@@ -1,0 +1,236 @@
+"""ztransport from Python: the same works for Trio, asyncio and uvloop.
+
+All that a loop adds is how to run it, and several tasks in it.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, Protocol, cast
+
+import ztransport as zt
+from ztransport.broker import CREDIT_TIMEOUT_SECONDS, Broker
+from ztransport.topics import Topics
+from ztransport_bench.comparisons.contenders.frames import Tally
+from ztransport_bench.comparisons.contenders.protocol import (
+    ALL_WORKS,
+    CALLS,
+    CONNECT,
+    CONNECT_8,
+    EVERY_WORK,
+    FANOUT,
+    IDLE,
+    MANY,
+    MANY_ASYNC,
+    MANY_CONTEXT,
+    SUBSCRIBERS,
+    Config,
+    Sample,
+    measure_calls,
+    measure_one_way,
+    measure_sends,
+)
+from ztransport_bench.comparisons.windows import Phase, repeat
+from ztransport_bench.host import environment
+from ztransport_bench.host.processes import port_of
+
+CLUSTER = "bench"
+BATCH = 64
+IDLE_CONNECTIONS = 1_000
+REQUEST_ID: ContextVar[bytes] = ContextVar("request_id")
+Job = Callable[[], Awaitable[None]]
+
+
+class Face(Protocol):
+    """A host loop."""
+
+    def run(self, main: Callable[[], Awaitable[Any]]) -> Any:
+        """Run a loop until `main` returns."""
+
+    async def together(self, jobs: list[Job]) -> None:
+        """Run jobs at once and return when all have ended."""
+
+
+class FaceContender:
+    """ztransport on one event loop. A broker needs Trio."""
+
+    def __init__(self, face: Face, *, has_broker: bool = False) -> None:
+        self._face = face
+        self._has_broker = has_broker
+
+    def serve(self, config: Config, ready: Callable[[int], None]) -> None:
+        """Serve until the process is ended."""
+        self._face.run(partial(self._serve, config, ready))
+
+    def drive(self, config: Config) -> Sample:
+        """Measure one window."""
+        sample: Sample = self._face.run(partial(_drive, self._face, config))
+        return sample
+
+    async def _serve(self, config: Config, ready: Callable[[int], None]) -> None:
+        tally = Tally()
+
+        async def batches(subscription: zt.Subscription) -> None:
+            async for payloads in subscription.payloads():
+                tally.messages += len(payloads)
+
+        async def each(subscription: zt.Subscription) -> None:
+            async for message in subscription:
+                tally.take(message.payload)
+
+        async with zt.open_node(**settings(config, is_server=True)) as node:
+            node.handle("echo", lambda message: message.payload)
+            node.handle("async", _echo)
+            node.handle("context", _echo_in_context)
+            node.handle("count", tally.reply)
+            if self._has_broker:
+                Broker(node, Topics(), CREDIT_TIMEOUT_SECONDS)
+            readers = [
+                partial(batches, node.subscribe("sink")),
+                partial(each, node.subscribe("each")),
+            ]
+            ready(port_of(node.address))
+            await self._face.together([*readers])
+
+
+def settings(config: Config, *, is_server: bool) -> dict[str, Any]:
+    """The arguments of `open_node`."""
+    tls = None
+    if config.trust_path is not None:
+        own = (config.chain_path, config.key_path) if is_server else (None, None)
+        tls = zt.TLSConfig(
+            certificate_chain_path=own[0], private_key_path=own[1], trust=(config.trust_path,)
+        )
+    return {
+        "address": f"{config.host}:0" if is_server else None,
+        "cluster": CLUSTER,
+        "node_id": "server" if is_server else "client",
+        "tls": tls,
+        "protocols": tuple(dict.fromkeys(("zt/1", config.protocol))),
+        **({} if config.idle is None else {"idle": config.idle}),
+    }
+
+
+async def _echo(message: zt.Message) -> bytes:
+    return message.payload
+
+
+async def _echo_in_context(message: zt.Message) -> bytes:
+    REQUEST_ID.set(message.payload)
+    return message.payload
+
+
+async def _drive(face: Face, config: Config) -> Sample:
+    async with zt.open_node(**settings(config, is_server=False)) as node:
+        address = f"{config.host}:{config.port}"
+        if config.work in (CONNECT, CONNECT_8):
+            return await _drive_connects(face, config, node, address)
+        if config.work == FANOUT:
+            return await _drive_fanout(config, node, address)
+        peer = await node.connect(address, protocol=cast("Any", config.protocol))
+        negotiated = f"{peer.tls.version} {peer.tls.cipher_suite}" if peer.tls else None
+        sample = await _drive_peer(face, config, node, peer)
+        sample.negotiated = negotiated
+        return sample
+
+
+async def _drive_peer(face: Face, config: Config, node: Any, peer: Any) -> Sample:
+    work = EVERY_WORK[config.work]
+    if config.work in (MANY, MANY_ASYNC, MANY_CONTEXT):
+        payloads = [bytes(work.payload_bytes)] * BATCH
+        batches = _callers(face, partial(peer.request_many, work.subject, payloads), 1)
+        return await measure_calls(config, batches, calls_each=BATCH)
+    if config.work == IDLE:
+        return await _drive_idle(face, config, node, peer)
+    if work.callers:
+        call = partial(peer.request, work.subject, bytes(work.payload_bytes))
+        return await measure_calls(config, _callers(face, call, work.callers))
+    return await _drive_one_way(config, node, peer)
+
+
+def _callers(
+    face: Face, call: Callable[[], Awaitable[object]], callers: int
+) -> Callable[[Phase], Awaitable[None]]:
+    async def run(stretch: Phase) -> None:
+        await face.together([partial(repeat, call, stretch)] * callers)
+
+    return run
+
+
+async def _drive_one_way(config: Config, node: Any, peer: Any) -> Sample:
+    work = EVERY_WORK[config.work]
+    asker = await node.connect(f"{config.host}:{config.port}", pooled=False)
+    received = partial(asker.request, "count", b"")
+    if work.subject == "each":
+        return await measure_sends(config, peer.send, received, work.subject)
+    send = partial(_send, peer, work.subject, bytes(work.payload_bytes))
+    return await measure_one_way(config, send, received)
+
+
+async def _send(peer: Any, subject: str, payload: bytes, stretch: Phase) -> None:
+    send, clock, end = peer.send_nowait, time.perf_counter_ns, stretch.end_ns
+    while clock() < end:
+        try:
+            for _ in range(BATCH):
+                send(subject, payload)
+        except zt.WouldBlock:
+            await peer.wait_room(subject)
+
+
+async def _drive_fanout(config: Config, node: Any, address: str) -> Sample:
+    """Publish one message at a time to subscribers that have a connection each."""
+    payload, topic = bytes(EVERY_WORK[config.work].payload_bytes), b"%d" % time.monotonic_ns()
+    async with AsyncExitStack() as streams:
+
+        async def opened(subject: str) -> Any:
+            peer = await node.connect(address, pooled=False)
+            return await streams.enter_async_context(peer.open_stream(subject, topic))
+
+        publisher = await opened("publish")
+        subscribers = [await opened("subscribe") for _ in range(SUBSCRIBERS)]
+        for subscriber in subscribers:
+            await anext(subscriber)
+        count = 1
+
+        async def publish() -> None:
+            nonlocal count
+            count += 1
+            await publisher.send(payload)
+            for subscriber in subscribers:
+                await anext(subscriber)
+                subscriber.acknowledge(count)
+
+        return await measure_calls(config, partial(repeat, publish), SUBSCRIBERS)
+
+
+async def _drive_connects(face: Face, config: Config, node: Any, address: str) -> Sample:
+    work = EVERY_WORK[config.work]
+    payload = bytes(work.payload_bytes)
+
+    async def connect_and_call() -> None:
+        peer = await node.connect(address, pooled=False, protocol=config.protocol)
+        await peer.request("echo", payload)
+        await peer.aclose()
+
+    return await measure_calls(config, _callers(face, connect_and_call, work.callers))
+
+
+async def _drive_idle(face: Face, config: Config, node: Any, peer: Any) -> Sample:
+    call = partial(peer.request, "echo", bytes(ALL_WORKS[CALLS].payload_bytes))
+    run = _callers(face, call, ALL_WORKS[CALLS].callers)
+    quiet = await measure_calls(config, run)
+    before = environment.resident_bytes(config.server_pids[0])
+    address = f"{config.host}:{config.port}"
+    idle = [await node.connect(address, pooled=False) for _ in range(IDLE_CONNECTIONS)]
+    after = environment.resident_bytes(config.server_pids[0])
+    sample = await measure_calls(config, run)
+    sample.extra = {
+        "idle_connections": len(idle),
+        "kib_per_idle_connection": (after - before) / 1024 / len(idle),
+        "rate_kept": (sample.count / sample.seconds) / (quiet.count / quiet.seconds),
+    }
+    return sample

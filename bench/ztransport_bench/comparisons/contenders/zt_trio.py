@@ -1,0 +1,23 @@
+"""ztransport under Trio."""
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import trio
+
+from ztransport_bench.comparisons.contenders.zt_face import FaceContender, Job
+
+
+class TrioFace:
+    """Trio as host loop."""
+
+    def run(self, main: Callable[[], Awaitable[Any]]) -> Any:
+        return trio.run(main)
+
+    async def together(self, jobs: list[Job]) -> None:
+        async with trio.open_nursery() as nursery:
+            for job in jobs:
+                nursery.start_soon(job)
+
+
+CONTENDER = FaceContender(TrioFace(), has_broker=True)

@@ -1,0 +1,110 @@
+"""`ztransport bench membership`: members of ztransport and kinship, side by side.
+
+All groups of one loss run at the same time, each in a network of its own: about three minutes for
+one loss, nine in all. With --run a record is begun or gone on with; without it the newest kept one
+is shown.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+import tempfile
+import time
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from ztransport_bench.analysis import record
+from ztransport_bench.comparisons.membership import contenders, isolation, table
+from ztransport_bench.comparisons.membership.cell import Cell
+from ztransport_bench.host.processes import BenchError, Role
+
+SIZES, LOSSES = (20, 50), (0.0, 1.0, 10.0)
+TRIAL_SECONDS_MAX = 300
+# A wave of joins takes a few seconds.
+BETWEEN_SECONDS = 5.0
+
+
+def _arguments(given: list[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="ztransport bench membership", description=__doc__)
+    parser.add_argument(
+        "--run", type=Path, metavar="RECORD", help="measure what RECORD lacks, and write it there"
+    )
+    parser.add_argument(
+        "--at-most", type=int, metavar="LOSSES", help="stop after so many; resumable"
+    )
+    parser.add_argument("--sizes", type=int, nargs="+", default=SIZES)
+    parser.add_argument("--losses", type=float, nargs="+", default=LOSSES)
+    parser.add_argument("--record", type=Path, help="the record to show; the newest without it")
+    return parser.parse_args(given)
+
+
+class Trial(Role):
+    """One group in a network of its own, and the process that drives it."""
+
+    def __init__(self, cell: Cell, command: list[str], folder: Path) -> None:
+        self.cell = cell
+        errors = folder / f"{cell.contender}-{cell.size}.err"
+        asked = {"cell": asdict(cell), "command": command, "errors": str(errors)}
+        line = [
+            *isolation.WRAPPER,
+            sys.executable,
+            "-m",
+            "ztransport_bench.comparisons.membership.cell",
+        ]
+        super().__init__(str(cell), [*line, json.dumps(asked)], errors)
+
+
+def _measure(cells: list[Cell], commands: dict[str, list[str]]) -> list[dict[str, Any]]:
+    """Run groups side by side, their joins one after the other. Raises BenchError."""
+    with tempfile.TemporaryDirectory(prefix="ztransport-membership-") as folder:
+        trials = [Trial(cell, commands[cell.contender], Path(folder)) for cell in cells]
+        try:
+            for trial in trials:
+                trial.line(TRIAL_SECONDS_MAX)  # its members have started
+            for trial in trials:
+                trial.say("go")
+                time.sleep(BETWEEN_SECONDS)
+            return [asdict(one.cell) | one.answer(TRIAL_SECONDS_MAX) for one in trials]
+        finally:
+            for trial in trials:
+                trial.close()
+
+
+def _run(options: argparse.Namespace) -> Path:
+    commands, versions = contenders.available()
+    body: dict[str, Any] = {"versions": versions, "cells": [], "missing": []}
+    if options.run.exists():
+        body["cells"] = record.read(options.run)["cells"]
+    held = {cell["loss"] for cell in body["cells"]}
+    missing = [loss for loss in options.losses if loss not in held]
+    for number, loss in enumerate(missing[: options.at_most], start=1):
+        cells = [Cell(name, size, loss) for size in options.sizes for name in commands]
+        print(f"loss {loss:g} %: {len(cells)} groups", file=sys.stderr, flush=True)
+        body["cells"] += _measure(cells, commands)
+        body["missing"] = [f"loss {one:g} %" for one in missing[number:]]
+        command = [
+            "python",
+            "-m",
+            "ztransport_bench.comparisons.membership",
+            "--run",
+            options.run.name,
+        ]
+        record.write(options.run, record.create("membership", command, 0, body))
+    return Path(options.run)
+
+
+def main(given: list[str]) -> None:
+    """Measure if asked to, then print the table."""
+    options = _arguments(given)
+    try:
+        path = _run(options) if options.run else options.record or record.newest("membership")
+    except BenchError as error:
+        raise SystemExit(str(error)) from None
+    print(table.table(record.read(path)))
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

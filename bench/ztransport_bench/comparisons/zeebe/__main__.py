@@ -1,0 +1,134 @@
+"""`ztransport bench zeebe`: measure a real Zeebe and ztransport interleaved."""
+
+from __future__ import annotations
+
+import argparse
+import secrets
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from ztransport_bench.analysis import record
+from ztransport_bench.comparisons.contenders import rounds
+from ztransport_bench.comparisons.contenders.processes import TLS, open_stage
+from ztransport_bench.comparisons.contenders.protocol import Sample
+from ztransport_bench.comparisons.zeebe import table
+from ztransport_bench.comparisons.zeebe.pairs import WARM_UP_OF_ZEEBE_S, RealPair, java, works_of
+from ztransport_bench.comparisons.zeebe.plan import IDLE, REAL, SECURITIES, Cell, cells
+from ztransport_bench.host.processes import BenchError, Progress
+
+PAGE = Path("docs/benchmarks/comparisons.md")
+Samples = dict[Cell, list[Sample]]
+
+
+def _arguments(given: list[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="ztransport bench zeebe", description=__doc__)
+    parser.add_argument("--seconds", type=float, default=1.0, help="length of a window")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--works", type=lambda text: text.split(","), default=None)
+    parser.add_argument("--security", choices=list(SECURITIES), default=None)
+    parser.add_argument("--seed", type=int, default=None, help="order of the cells")
+    parser.add_argument("--record", type=Path, default=None, help="where to write the JSON record")
+    parser.add_argument(
+        "--show", type=Path, default=None, help="print the tables of a record, measure nothing"
+    )
+    parser.add_argument(
+        "--page", type=Path, default=None, help=f"also put the tables into a page, as {PAGE}"
+    )
+    return parser.parse_args(given)
+
+
+def _chosen(options: argparse.Namespace) -> list[Cell]:
+    return [
+        cell
+        for cell in cells()
+        if (options.works is None or cell.work in options.works)
+        and options.security in (None, cell.security)
+    ]
+
+
+def _measure(options: argparse.Namespace, seed: int) -> record.Record:
+    chosen = _chosen(options)
+    if not chosen:
+        raise BenchError("there is no such work: leave --works out to see all")
+    samples = _run(chosen, options, seed)
+    return {
+        "seconds": options.seconds,
+        "rounds": options.rounds,
+        "zeebe": _zeebe_version(),
+        "java": _java_version(),
+        "warmed_s": WARM_UP_OF_ZEEBE_S,
+        "idle": IDLE,
+        "negotiated": _negotiated(samples),
+        "cells": rounds.stored(samples),
+    }
+
+
+def _run(chosen: list[Cell], options: argparse.Namespace, seed: int) -> Samples:
+    with open_stage() as stage, ExitStack() as stack, Progress() as progress:
+        real = {}
+        for security in sorted({cell.security for cell in chosen}):
+            progress(f"warming Zeebe up, {security}")
+            real[security] = stack.enter_context(closing(RealPair(stage, security)))
+            real[security].warm_up(works_of(secured=security == TLS))
+
+        def measure(cell: Cell) -> Sample:
+            if cell.contender == REAL:
+                return real[cell.security].measure(cell.work, options.seconds)
+            return stage.measure(cell.staged(), options.seconds)
+
+        return rounds.run(chosen, options.rounds, seed, measure, progress)
+
+
+def _negotiated(samples: Samples) -> str:
+    """What ztransport's TLS agreed on; Zeebe's does not tell."""
+    found = {one.negotiated for many in samples.values() for one in many if one.negotiated}
+    return f"ztransport's {', '.join(sorted(found))}" if found else "no TLS"
+
+
+def _zeebe_version() -> str:
+    (found,) = Path("target/interop/sources").glob("zeebe-atomix-cluster-*")
+    return found.name.rpartition("-")[2]
+
+
+def _java_version() -> str:
+    """The first line of `java -version`, which goes to standard error."""
+    done = subprocess.run([java(), "-version"], capture_output=True, text=True, check=True)
+    return done.stderr.splitlines()[0].replace('"', "")
+
+
+def _obtain(options: argparse.Namespace, given: list[str]) -> record.Record:
+    if options.show is not None:
+        return record.read(options.show)
+    seed = options.seed if options.seed is not None else secrets.randbits(32)
+    body = _measure(options, seed)
+    created = record.create("zeebe", ["ztransport", "bench", "zeebe", *given], seed, body)
+    if options.record is not None:
+        record.write(options.record, created)
+    return created
+
+
+def main(given: list[str]) -> int:
+    """Measure or read, print, record; 2 when that cannot be done."""
+    options, begin = _arguments(given), time.monotonic()
+    try:
+        found = _obtain(options, given)
+        shown = table.tables(found)
+        print(shown)
+        for line in table.behind(found):
+            print(f"not ahead: {line}")
+        if options.page is not None:
+            text = options.page.read_text(encoding="utf-8")
+            options.page.write_text(table.page(text, shown), encoding="utf-8")
+        if options.show is None:
+            print(f"\nseed {found['seed']}, {time.monotonic() - begin:.0f} s")
+    except (BenchError, OSError, ValueError) as error:
+        print(f"ztransport bench zeebe: {error}", file=sys.stderr)
+        return 2
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,92 @@
+"""Two nodes of a real Zeebe, one of which calls the other."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+from ztransport_bench.comparisons.contenders.processes import TLS, Stage
+from ztransport_bench.comparisons.contenders.protocol import CONNECT, EVERY_WORK, Sample
+from ztransport_bench.comparisons.windows import WARM_UP_S
+from ztransport_bench.comparisons.zeebe.plan import WORKS
+from ztransport_bench.host.processes import BenchError, Role
+
+INTEROP = Path("target/interop")
+CLUSTER = "zeebe-cluster"
+HEAP = "-Xmx1g"
+WARM_UP_OF_ZEEBE_S = 24.0
+"""For each pair of Java nodes, shared by the works: compilers want to have seen all of them."""
+PATIENCE_S = 60.0
+
+
+class ZeebeNode(Role):
+    """A node of tests/interop: one line of words in, one line out."""
+
+    def __init__(self, name: str, scratch: Path, core: int, tls: tuple[str, str] | None) -> None:
+        arguments = [CLUSTER, "none", *(tls or ())]
+        command = [java(), HEAP, "--enable-native-access=ALL-UNNAMED", "-cp", _classes()]
+        errors = scratch / f"zeebe-{name}.err"
+        super().__init__(f"Zeebe ({name})", [*command, "ZeebePeer", *arguments], errors, core=core)
+        self.address = self._after("ready")
+
+    def do(self, *words: object) -> str:
+        """Let it do something. Raises BenchError when that fails."""
+        self.say(" ".join(map(str, words)))
+        return self._after("ok")
+
+    def _after(self, expected: str) -> str:
+        line = self.line(PATIENCE_S)
+        word, _, rest = line.partition(" ")
+        if word != expected:
+            raise BenchError(f"{self.title} says {line!r}")
+        return rest
+
+
+def java() -> str:
+    """The `java` that `make interop` found. Raises BenchError with the reason if it found none."""
+    found, missing = INTEROP / "java", INTEROP / "missing"
+    if found.exists():
+        return found.read_text().strip()
+    reason = missing.read_text().strip() if missing.exists() else "run make interop"
+    raise BenchError(f"there is no real Zeebe to measure: {reason}")
+
+
+def _classes() -> str:
+    return f"{INTEROP / 'classes'}:{INTEROP / 'jars'}/*"
+
+
+class RealPair:
+    """Two JVMs with Zeebe's own messaging. They are warm only after `warm_up`."""
+
+    def __init__(self, stage: Stage, security: str) -> None:
+        files = (str(stage.secured.chain_path), str(stage.secured.key_path))
+        tls = files if security == TLS else None
+        self._server = ZeebeNode(f"{security} server", stage.folder, stage.server_core, tls)
+        self._client = ZeebeNode(f"{security} client", stage.folder, stage.client_core, tls)
+
+    def warm_up(self, works: list[str]) -> None:
+        """Run all works that will be measured, for `WARM_UP_OF_ZEEBE_S` in all."""
+        for work in works:
+            self._run(work, WARM_UP_OF_ZEEBE_S / len(works))
+
+    def measure(self, work: str, seconds: float) -> Sample:
+        """One window of a closed loop, behind a short warm-up."""
+        self._run(work, WARM_UP_S)
+        return self._run(work, seconds)
+
+    def _run(self, work: str, seconds: float) -> Sample:
+        asked = EVERY_WORK[work]
+        way = "fresh" if work == CONNECT else "pooled"
+        loop = (asked.payload_bytes, asked.callers, int(seconds * 1e3), way)
+        found = json.loads(self._client.do("measure", self._server.address, *loop))
+        return Sample(payload_bytes=found["count"] * asked.payload_bytes, **found)
+
+    def close(self) -> None:
+        """End both."""
+        self._client.close()
+        self._server.close()
+
+
+def works_of(secured: bool) -> list[str]:
+    """What a pair is measured with."""
+    return [work for work in WORKS if secured or work != CONNECT]

@@ -1,0 +1,119 @@
+"""The tables of a record, as Markdown: who reaches what, and who is ahead of the real Zeebe."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from operator import attrgetter
+
+from ztransport_bench.analysis.record import Record
+from ztransport_bench.comparisons.contenders import rounds
+from ztransport_bench.comparisons.contenders.processes import TLS
+from ztransport_bench.comparisons.contenders.protocol import Sample
+from ztransport_bench.comparisons.zeebe.plan import OWN, REAL, SECURITIES, TITLES, WORKS, Cell
+from ztransport_bench.report import quantity, table
+
+MARK = "bench/zeebe"
+"""Where a page keeps the tables: between two comments that begin with this."""
+NOTE = """\
+Calls per second, and p50 / p99 in µs: medians over the rounds; ÷ is the median of the rounds' own
+ratios to the real Zeebe. Closed loops, a reply as long as its request. Real Zeebe answers on the
+thread that reads and calls again from the thread that brings the answer; ztransport's handlers and
+callers are Python. With `idle="spin"` ztransport looks for work for up to 150 µs before it sleeps;
+Zeebe has no such choice. {idle}\
+A new connection of ztransport agrees on its key by X25519MLKEM768, one
+of Zeebe's by X25519."""
+
+IDLE_NOTES = {
+    "sleep": "",
+    "adaptive": """\
+Rows that do not say otherwise have the default, `idle="adaptive"`: up
+to 100 µs, and only while single messages go back and forth fast. """,
+}
+"""By what the rows had that do not say otherwise; the first records sleep."""
+
+
+def tables(record: Record) -> str:
+    """All tables and what to know of them."""
+    samples = rounds.loaded(record["cells"], Cell)
+    idle = IDLE_NOTES[record.get("idle", "sleep")]
+    parts = [_measured_as(record), NOTE.replace("{idle}", idle)]
+    parts += [_figures(samples, security) for security in SECURITIES]
+    parts += ["How many times a real Zeebe's calls per second, and its p99:"]
+    parts += [_ratios(samples, security) for security in SECURITIES]
+    return "\n\n".join(parts)
+
+
+def page(text: str, shown: str) -> str:
+    """A page with its tables replaced. Raises ValueError when it has no place for them."""
+    begin, end = f"<!-- {MARK} begin -->\n", f"<!-- {MARK} end -->"
+    head, found, rest = text.partition(begin)
+    _, closed, tail = rest.partition(end)
+    if not (found and closed):
+        raise ValueError(f"the page has no {begin.strip()} and {end}")
+    return f"{head}{begin}{shown}\n{end}{tail}"
+
+
+def behind(record: Record) -> list[str]:
+    """The TLS rows in which ztransport under Trio is not ahead in both figures."""
+    samples = rounds.loaded(record["cells"], Cell)
+    return [
+        f"{WORKS[cell.work]}, {TITLES[cell.contender]}: {calls:.2f} × calls, {p99:.2f} × p99"
+        for cell, calls, p99 in _compared(samples)
+        if cell.security == TLS and cell.contender.endswith("trio") and (calls <= 1 or p99 >= 1)
+    ]
+
+
+def _measured_as(record: Record) -> str:
+    return (
+        f"Measured {record['finished_at'][:10]} by `{record['command']}`: {record['rounds']} "
+        f"interleaved rounds of {record['seconds']:g} s, each side on a core "
+        f"of its own; Zeebe {record['zeebe']} on {record['java']}, warmed for "
+        f"{record['warmed_s']:.0f} s; {record['negotiated']}; ECDSA P-256 certificates on both "
+        "sides."
+    )
+
+
+def _figures(samples: dict[Cell, list[Sample]], security: str) -> str:
+    rows = []
+    for work, title in _works(samples, security):
+        cells = [_figure(samples.get(Cell(one, work, security), [])) for one in TITLES]
+        rows.append([title, *cells])
+    return table([SECURITIES[security], *TITLES.values()], rows)
+
+
+def _figure(samples: list[Sample]) -> str:
+    if (found := rounds.level(samples, rounds.rate)) is None:
+        return "–"
+    rate = quantity(found.median)
+    return f"{rate} ({_median(samples, 'p50_us')} / {_median(samples, 'p99_us')})"
+
+
+def _ratios(samples: dict[Cell, list[Sample]], security: str) -> str:
+    found = {cell: (calls, p99) for cell, calls, p99 in _compared(samples)}
+    rows = []
+    for work, title in _works(samples, security):
+        row = [found.get(Cell(one, work, security)) for one in OWN]
+        rows.append([title, *(f"{one[0]:.2f}, {one[1]:.2f}" if one else "–" for one in row)])
+    return table([f"÷ {SECURITIES[security]}", *(TITLES[one] for one in OWN)], rows)
+
+
+def _compared(samples: dict[Cell, list[Sample]]) -> Iterator[tuple[Cell, float, float]]:
+    """Ratios of calls per second and of p99 to the real Zeebe in the same round."""
+    for cell, own in samples.items():
+        base = samples.get(Cell(REAL, cell.work, cell.security))
+        if cell.contender == REAL or not base:
+            continue
+        calls, p99 = (rounds.ratio(own, base, of) for of in (rounds.rate, attrgetter("p99_us")))
+        yield cell, calls.median if calls else 0.0, p99.median if p99 else math.inf
+
+
+def _works(samples: dict[Cell, list[Sample]], security: str) -> list[tuple[str, str]]:
+    measured = {cell.work for cell in samples if cell.security == security}
+    return [(work, title) for work, title in WORKS.items() if work in measured]
+
+
+def _median(samples: list[Sample], name: str) -> str:
+    """A percentile needs a hundred calls to be known."""
+    found = rounds.level(samples, attrgetter(name))
+    return "–" if found is None else f"{found.median:,.0f}"

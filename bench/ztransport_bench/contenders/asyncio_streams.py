@@ -1,5 +1,0 @@
-"""asyncio's own loop with length framing."""
-
-from ztransport_bench.contenders.asyncio_protocol import ProtocolContender
-
-CONTENDER = ProtocolContender()

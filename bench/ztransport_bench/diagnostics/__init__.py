@@ -1,0 +1,1 @@
+"""Commands that examine the machine and the variants, and measure nothing."""
