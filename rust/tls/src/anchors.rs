@@ -244,7 +244,8 @@ fn collect(
         TrustSource::Source(source) => {
             let name = source::name(source, TRUST_OPTION);
             let has_lists = !options.revocation_lists.is_empty();
-            let trusted = certificates::read_trusted(source, TRUST_OPTION, has_lists)?;
+            let password = options.private_key_password.as_ref();
+            let trusted = certificates::read_trusted(source, TRUST_OPTION, has_lists, password)?;
             Ok((trusted, name))
         }
     }

@@ -6,7 +6,7 @@ use x509_cert::der::{Encode, Header, Reader, SliceReader};
 use crate::config::{Password, Source};
 use crate::error::Error;
 use crate::pem::{self, Section};
-use crate::private_key::{is_store, store_certificates};
+use crate::private_key::{check_not_java_store, is_store, store_certificates};
 use crate::source::Content;
 
 const LIST_LABEL: &str = "X509 CRL";
@@ -39,6 +39,7 @@ pub(crate) fn read_trusted(
     source: &Source,
     option: &str,
     has_lists: bool,
+    password: Option<&Password>,
 ) -> Result<Vec<CertificateDer<'static>>, Error> {
     let content = Content::read(source, option)?;
     let sections = pem::sections(&content.bytes).unwrap_or_default();
@@ -46,13 +47,19 @@ pub(crate) fn read_trusted(
         let reason = "holds a revocation list, which has no effect here; also name it in crl_paths";
         return Err(content.error(reason));
     }
-    parse(&content.bytes, None).map_err(|reason| content.error(reason))
+    // A store without a password also opens beside a key that has one.
+    let opened = parse(&content.bytes, None).or_else(|reason| match password {
+        Some(_) => parse(&content.bytes, password),
+        None => Err(reason),
+    });
+    opened.map_err(|reason| content.error(reason))
 }
 
 fn parse(
     bytes: &[u8],
     password: Option<&Password>,
 ) -> Result<Vec<CertificateDer<'static>>, &'static str> {
+    check_not_java_store(bytes)?;
     if !pem::is_pem(bytes) && is_store(bytes) {
         return store_certificates(bytes, password);
     }

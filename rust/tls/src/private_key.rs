@@ -34,7 +34,10 @@ const WRONG_PASSWORD: &str =
 const OLD_PASSWORD_FORMAT: &str = "is encrypted with a weak legacy scheme (PBES1 or DEK-Info); \
      convert it with openssl pkcs8 -topk8 -v2 aes-256-cbc";
 const OLD_STORE: &str = "is a PKCS#12 store with legacy encryption (RC2 or 3DES with SHA-1); \
-     convert it with openssl pkcs12 -export, or keytool of Java 17 and later";
+     convert it with openssl pkcs12 -export, or keytool of Java 17 and later; in cert-manager, \
+     set keystores.pkcs12.profile: Modern2023";
+const JAVA_STORE: &str = "is a Java key store (JKS or JCEKS); convert it with keytool \
+     -importkeystore -srckeystore FILE -destkeystore FILE.p12 -deststoretype PKCS12";
 const DSA: &str = "is a DSA key, which TLS 1.3 does not support; make an ECDSA, Ed25519 or RSA key";
 const RSASSA_PSS: &str = "is an RSASSA-PSS key, which is not supported; make a plain RSA key, which \
      TLS 1.3 uses with PSS as well, or an ECDSA one";
@@ -80,6 +83,14 @@ impl PrivateKey {
             der,
             certificates,
         }
+    }
+}
+
+/// Refuses Java's own key store formats, which their first four bytes identify.
+pub(crate) fn check_not_java_store(bytes: &[u8]) -> Result<(), &'static str> {
+    match bytes {
+        [0xFE, 0xED, 0xFE, 0xED, ..] | [0xCE, 0xCE, 0xCE, 0xCE, ..] => Err(JAVA_STORE),
+        _ => Ok(()),
     }
 }
 
@@ -145,6 +156,7 @@ fn from_section(section: Section, password: Option<&Password>) -> Result<Private
 
 /// DER has no label: the first two elements tell the form.
 fn from_der(der: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'static str> {
+    check_not_java_store(der)?;
     let copy = || Zeroizing::new(der.to_vec());
     match (first_element(der), second_tag(der)) {
         (Some((Tag::Integer, [3])), _) => from_store(der, password),
