@@ -166,3 +166,13 @@ def test_names_in_certificates_are_shown_printable(tmp_path: Path) -> None:
         shown = CliRunner().invoke(cli.app, command).stdout
         assert "title" in shown
         assert all(line.isprintable() for line in shown.split("\n"))
+
+
+async def test_the_observer_joins_after_a_key_rotation(tmp_path: Path) -> None:
+    (tmp_path / "key").write_bytes(KEY)
+    opened = zt.open_node("127.0.0.1:0", cluster="tests", node_id="rotated", tls=None)
+    async with opened as node, zt.open_cluster(node, key=KEY[::-1]) as cluster:
+        await cluster.rotate_key(KEY)
+        options = ["--cluster=tests", f"--key-file={tmp_path}/key", "--key-epoch=1", "--once"]
+        command = [sys.executable, "-m", "ztransport", "members", node.address, *options]
+        assert b"rotated" in (await trio.run_process(command, capture_stdout=True)).stdout

@@ -96,6 +96,9 @@ def members_command(
     key_file: Annotated[
         Path | None, typer.Option(help="The cluster key: 32 bytes or 64 hexadecimal digits.")
     ] = None,
+    key_epoch: Annotated[
+        int, typer.Option(min=0, max=255, help="How often the key was rotated, modulo 256.")
+    ] = 0,
     sealing: Annotated[str | None, typer.Option(help="Set to none for plaintext gossip.")] = None,
     protocol: Annotated[str, typer.Option(help="Membership protocol: zt/1 or zeebe.")] = "zt/1",
     transport: Annotated[str, typer.Option(help="Gossip transport: udp or tcp.")] = "udp",
@@ -133,6 +136,7 @@ def members_command(
         transport=transport,  # type: ignore[arg-type]
         listen=listen,
         tls=tls,
+        key_epoch=key_epoch,
     )
     members.run(observer, once=once)
 

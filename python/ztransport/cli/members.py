@@ -44,6 +44,7 @@ class Observer:
     transport: Transport
     listen: str
     tls: zt.TLSConfig | None
+    key_epoch: int = 0
 
     def __post_init__(self) -> None:
         """Refuse what `open_cluster` would refuse, in the words of the command line."""
@@ -116,6 +117,7 @@ async def watch(observer: Observer, show: Callable[[str], None], view: View) -> 
             seeds=observer.seeds,
             properties={"role": "observer"},
             key=observer.key,
+            key_epoch=observer.key_epoch,
             sealing=observer.sealing,
             protocol=observer.protocol,
             transport=observer.transport,
@@ -138,7 +140,8 @@ async def _answered(cluster: Cluster, observer: Observer) -> None:
     if len(cluster.members) == 1:
         places = " or ".join(observer.seeds)
         text = f"no member has answered at {places}: check the address, --cluster, the key"
-        raise zt.ConnectFailed(f"{text}, --protocol and --transport; members ignore a mismatch")
+        options = "--key-epoch, --protocol and --transport"
+        raise zt.ConnectFailed(f"{text}, {options}; members ignore a mismatch")
 
 
 async def _tell(cluster: Cluster, show: Callable[[str], None]) -> None:
