@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping
 
 from ztransport._errors import ConfigurationError, redacted
 
+_logger = logging.getLogger("ztransport")
 
-def check_flag(name: str, value: object) -> None:
-    """Refuse anything but `True` and `False`: `None` or ``""`` must not switch a check off."""
-    if not isinstance(value, bool):
+
+def check_flag(name: str, value: object) -> bool:
+    """Return a switch as `True` or `False`. `None` or ``""`` must not switch a check off."""
+    if type(value) is int and value in (0, 1):
+        _logger.warning("%s=%d is read as %s: write True or False", name, value, bool(value))
+    elif not isinstance(value, bool):
         raise ConfigurationError(f"{name} is True or False, not a {type(value).__name__}")
+    return bool(value)
 
 
 def check_given(name: str, value: object) -> None:

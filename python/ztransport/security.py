@@ -160,7 +160,7 @@ class TLSConfig:
         for name, choices in kinds.items():
             check_choice(name, getattr(self, name), get_args(choices))
         for name in ("verify_hostname", "close_at_expiry", "require_alpn", "accept_absent_alpn"):
-            check_flag(name, getattr(self, name))
+            object.__setattr__(self, name, check_flag(name, getattr(self, name)))
         self._check_collections()
 
     def _check_collections(self) -> None:

@@ -2,6 +2,7 @@
 
 import dataclasses
 import http.client
+import resource
 import sys
 from pathlib import Path
 
@@ -10,7 +11,9 @@ import trio
 
 import ztransport as zt
 from tests.support.servers import PLAINTEXT, refused, talking
+from ztransport.cli._abbreviations import written_out
 from ztransport.cli._node import TLS, node_arguments, node_table
+from ztransport.cli._server import BROKERS
 from ztransport.cli._settings import Settings
 
 __all__ = ["refused"]
@@ -125,12 +128,60 @@ def test_zeebes_policy_is_not_dropped_when_options_turn_tls_on(refused, monkeypa
         ("CRL", "is empty"),
         ("CLIENTAUTH", "did you mean"),
         ("TLS_CLIENTAUTH", "did you mean"),
+        ("SSL_CLIENT_AUTH", "did you mean"),
+        ("TLS_TRSUT", "did you mean"),
         ("MTLS", "no setting"),
+        ("TLS_ENABLED", "no setting"),
     ],
 )
 def test_a_bad_variable_is_refused(refused, monkeypatch, name, said):
     monkeypatch.setenv(f"ZTRANSPORT_{name}", "")
     assert said in refused("broker", *PLAINTEXT)
+
+
+@pytest.mark.parametrize("name", ["TLS_DIR", "TLS_CRT", "SSL_KEY_FILE", "URL", "PARTITION", "TLS"])
+def test_a_variable_of_the_users_own_is_a_warning(monkeypatch, caplog, name):
+    monkeypatch.setenv(f"ZTRANSPORT_{name}", "1")
+    given = Settings((*BROKERS, *node_table("a")), {"private_key": "k"}).given
+    assert given == {"private_key": "k"}
+    assert f"ZTRANSPORT_{name} is not a setting" in caplog.text
+
+
+def test_a_variable_is_not_read_beside_its_option(monkeypatch):
+    monkeypatch.setenv("ZTRANSPORT_PARTITIONS", "auto")
+    assert Settings(BROKERS, {"partitions": "2"})["partitions"] == 2
+
+
+@pytest.mark.parametrize(
+    ("given", "meant"),
+    [
+        ("--plain --priv=k --cert c", "--plaintext --private-key=k --certificate-chain c"),
+        ("--cluster --plain --plain", "--cluster --plain --plaintext"),
+        ("--c x --verify --client-auht x", "--c x --verify --client-auht x"),
+    ],
+)
+def test_options_of_the_first_release_may_be_abbreviated(caplog, given, meant):
+    assert written_out("broker", node_table("a"), given.split()) == meant.split()
+    assert ("--plain is read as --plaintext" in caplog.text) == (given != meant)
+
+
+def test_one_and_zero_are_switches_with_a_warning(caplog):
+    tls = zt.TLSConfig(verify_hostname=0, close_at_expiry=1)
+    assert (tls.verify_hostname is False, tls.close_at_expiry is True) == (True, True)
+    assert "verify_hostname=0 is read as False" in caplog.text
+    for value in (2, 1.0, "0", None):
+        with pytest.raises(zt.ConfigurationError, match="True or False"):
+            zt.TLSConfig(verify_hostname=value)
+
+
+async def test_a_server_raises_its_limit_of_open_files():
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard - 1, hard))
+    try:
+        async with talking("broker", *PLAINTEXT) as (process, _):
+            assert resource.prlimit(process.pid, resource.RLIMIT_NOFILE) == (hard, hard)
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
 async def request(*arguments):

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import inspect
 import logging
+import resource
+import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -11,6 +14,7 @@ from typer.core import TyperCommand
 
 from ztransport._errors import ConfigurationError
 from ztransport.cli import _run, _zeebe
+from ztransport.cli._abbreviations import written_out
 from ztransport.cli._settings import Settings
 from ztransport.cli._workers import WORKERS, fork_workers
 
@@ -48,7 +52,6 @@ def run_with_settings(
     _, *positional = inspect.signature(body, eval_str=True).parameters.values()
 
     def command(**options: Any) -> None:
-        logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
         settings = Settings(table, options)
         if "log_level" in settings.given:
             for logger in ("ztransport", "ztransport.edge"):
@@ -58,6 +61,8 @@ def run_with_settings(
         elif settings.zeebe_files:
             raise ConfigurationError("--config is TOML here: only broker and gateway read YAML")
         settings.check_required()
+        if "listen" in settings.table:
+            _raise_open_files_limit()
         if WORKERS in table:
             fork_workers(settings)
         trio.run(body, settings, *(options[one.name] for one in positional))
@@ -68,4 +73,14 @@ def run_with_settings(
     app = _run.new_app()
     text = (inspect.getdoc(body) or "") + HELP + (_zeebe.HELP if zeebe_role else "")
     app.command(cls=_TextCommand, help=text, context_settings=app.info.context_settings)(command)
-    _run.run(app, f"ztransport {name}", arguments)
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
+    given = sys.argv[1:] if arguments is None else arguments
+    _run.run(app, f"ztransport {name}", written_out(name, table, given))
+
+
+def _raise_open_files_limit() -> None:
+    """Raise the soft limit, usually 1,024, to the hard one: each connection needs a descriptor."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    # A sandbox may forbid it. A listener that then runs out of descriptors logs the remedy.
+    with suppress(OSError, ValueError):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

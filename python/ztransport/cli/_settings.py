@@ -16,6 +16,7 @@ import typer
 from ztransport._errors import ConfigurationError, redacted
 from ztransport._formats.files import check_path, read_toml
 from ztransport.cli import _values
+from ztransport.zeebe_settings import FALSEHOODS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -27,8 +28,17 @@ SECTIONS: Final = ("tls", "limits")
 """Tables of a file, and prefixes of variables, under which settings may be grouped."""
 
 _SECTION: Final = re.compile(rf"^({'|'.join(SECTIONS)})_")
-_SECURITY: Final = re.compile(r"(^|_)(m?tls|ssl|security)(_|$)")
-"""An unknown variable with one of these words must not be passed over."""
+_SECURITY: Final = re.compile(r"^(m?tls|ssl|security)(_|$)")
+"""What users put before the name of a security setting."""
+
+_SECURITY_SWITCH: Final = re.compile(r"((enable|require|use)_)?(m?tls|ssl|security)(_enabled?)?")
+"""Variables that are meant to turn security on, which no setting does under such a name."""
+
+_HARMLESS: Final = re.compile(
+    r"cluster|node_id|log_level|listen|advertise|metrics|workers|brokers?|partitions|end_with_stdin"
+    r"|.*_(max|ms|count|bytes|timeout|grace)"
+)
+"""Settings that do not decide who is admitted or what is protected. All others may."""
 
 _KUBERNETES: Final = re.compile(r"(^|_)(service_(host|port.*)|port(_\d+_.*)?)$")
 """Variables that Kubernetes sets for a service whose name starts with ``ztransport``."""
@@ -103,7 +113,8 @@ class Settings:
     def __init__(self, table: Sequence[Setting], options: Mapping[str, Any]) -> None:
         self.table = {one.name: one for one in table}
         self._by_key = {one.field: one for one in table if one.field} | self.table
-        outer = self._from_environment() | self._from_options(options)
+        chosen = self._from_options(options)
+        outer = self._from_environment(chosen) | chosen
         files = outer.get("config", ())
         for file in files:
             check_path("--config", file)
@@ -156,25 +167,50 @@ class Settings:
             _add(found, setting, value, file)
         return found
 
-    def _from_environment(self) -> dict[str, Any]:
+    def _from_environment(self, chosen: Mapping[str, Any]) -> dict[str, Any]:
         found: dict[str, Any] = {}
         for variable, text in os.environ.items():
             key = variable[len(PREFIX) :].lower()
             if not variable.upper().startswith(PREFIX) or _KUBERNETES.search(key):
                 continue
             name = key if key in self._by_key else _SECTION.sub("", key)
-            if setting := self._by_key.get(name):
+            if (setting := self._by_key.get(name)) is None:
+                _check_switch(variable, key, text, chosen)
+                self._check_unknown(variable, key)
+            elif setting.name not in chosen:
                 text = text.rstrip("\r\n") if setting.kind is _values.PASSWORD else text.strip()
                 items = [item.strip() for item in text.split(",")]
                 _add(found, setting, items if setting.many else text, variable)
-            elif close := difflib.get_close_matches(name, self._by_key, 1, cutoff=0.85):
-                meant = PREFIX + close[0].upper()
-                raise ConfigurationError(f"there is no setting {variable}: did you mean {meant}?")
-            elif _SECURITY.search(key):
-                raise ConfigurationError(f"there is no setting {variable}: see --help, or unset it")
-            else:
-                _logger.warning("%s is not a setting of this command", variable)
         return found
+
+    def _check_unknown(self, variable: str, key: str) -> None:
+        """Refuse a misspelt security setting. Any other variable may be the user's own."""
+        meant = _meant(_SECURITY.sub("", _SECTION.sub("", key)), list(self._by_key))
+        hint = "" if meant is None else f": did you mean {PREFIX}{meant.upper()}?"
+        if meant is not None and not _HARMLESS.fullmatch(meant):
+            raise ConfigurationError(f"there is no setting {variable}{hint}")
+        _logger.warning("%s is not a setting of this command%s", variable, hint)
+
+
+def _check_switch(variable: str, key: str, text: str, chosen: Mapping[str, Any]) -> None:
+    """Refuse a variable that asks for TLS, unless the options provide what it asks for."""
+    is_provided = ("client_auth" if "mtls" in key else "private_key") in chosen
+    if _SECURITY_SWITCH.fullmatch(key) and not is_provided and text.lower() not in FALSEHOODS:
+        raise ConfigurationError(f"there is no setting {variable}: see --help, or unset it")
+
+
+def _meant(word: str, names: Sequence[str]) -> str | None:
+    """Return the name of which ``word`` is a misspelling, if there is one."""
+    close = difflib.get_close_matches(word, names, 1, cutoff=0.85)
+    # One wrong letter puts a short name below any useful cutoff.
+    slips = (name for name in names if len(name) == len(word) > 4 and _is_slip(word, name))
+    return close[0] if close else next(slips, None)
+
+
+def _is_slip(word: str, name: str) -> bool:
+    """Whether two words of one length differ by one letter, or by two that are swapped."""
+    wrong = sum(ours != theirs for ours, theirs in zip(word, name, strict=True))
+    return wrong == 1 or (wrong == 2 and sorted(word) == sorted(name))
 
 
 def _is_yaml(file: str) -> bool:

@@ -1,0 +1,55 @@
+"""Abbreviated options, which the server commands of release 0.1.0 accepted.
+
+An abbreviation is resolved among the options of that release, so newer options cannot make it
+ambiguous or change its meaning.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Final
+
+from ztransport.cli._values import FLAG
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from ztransport.cli._settings import Setting
+
+_SHARED: Final = (
+    "help listen cluster node-id certificate-chain private-key trust client-auth accept dial"
+    " cipher-suite group plaintext drain-timeout end-with-stdin partitions"
+)
+_OPTIONS: Final = {
+    "broker": f"{_SHARED} topics-max queue-messages-max queue-bytes-max credit-timeout",
+    "gateway": f"{_SHARED} broker waiting-max relays-max",
+    "edge": (
+        f"{_SHARED} broker access only-log-refusals issuer audience issuer-trust certificates users"
+        " directory user-dn proxy proxy-identity proxy-certificate audit audit-key audit-failure"
+    ),
+}
+
+_logger = logging.getLogger("ztransport")
+
+
+def written_out(command: str, table: Sequence[Setting], arguments: Sequence[str]) -> list[str]:
+    """Return the arguments with abbreviated options in full, and warn about each."""
+    released = [f"--{name}" for name in _OPTIONS.get(command, "").split()]
+    takes_value = {one.flag: one.kind is not FLAG for one in table} | {"--help": False}
+    result: list[str] = []
+    is_value = False
+    for argument in arguments:
+        option, equals, value = argument.partition("=")
+        if not is_value and option not in takes_value and option.startswith("--"):
+            option = _completed(option, released)
+        is_value = not is_value and not equals and takes_value.get(option, False)
+        result.append(option + equals + value)
+    return result
+
+
+def _completed(prefix: str, options: Sequence[str]) -> str:
+    matches = [option for option in options if option.startswith(prefix)]
+    if len(matches) != 1:
+        return prefix
+    _logger.warning("%s is read as %s: write options in full", prefix, matches[0])
+    return matches[0]
