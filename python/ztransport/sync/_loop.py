@@ -14,6 +14,7 @@ import time
 from contextlib import AsyncExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 
+from ztransport._buffers import is_buffer, snapshot
 from ztransport._errors import (
     Closed,
     ConfigurationError,
@@ -283,7 +284,7 @@ def _copy(argument: Any) -> Any:
         return [_copy(item) for item in argument]
     if isinstance(argument, dict):
         return {key: _copy(value) for key, value in argument.items()}
-    return bytes(argument) if isinstance(argument, bytearray | memoryview) else argument
+    return snapshot(argument) if is_buffer(argument) else argument
 
 
 _begins = threading.Lock()

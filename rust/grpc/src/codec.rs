@@ -243,7 +243,7 @@ impl ExternalCodec for Connection {
     fn reply(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError> {
         let length = self.check_size(&body)?;
         if let Some(call) = self.answerable(id)? {
-            call.response.send(body, true);
+            call.response.send(&body, true);
             self.statistics.sent.replies.add(length);
             self.finish(id as u32, &Status::ok());
         }
@@ -292,7 +292,7 @@ impl ExternalCodec for Connection {
             call.is_blocked = true;
             return Err(SendError::WouldBlock);
         }
-        call.response.send(body, false);
+        call.response.send(&body, false);
         self.statistics.sent.streams.add(length);
         self.send_now(id as u32);
         Ok(())
@@ -333,7 +333,7 @@ impl ExternalCodec for Connection {
 impl Connection {
     /// Clients do not announce their limit, so this node has its own.
     fn check_size(&self, body: &Body<'_>) -> Result<usize, SendError> {
-        let (length, limits) = (body.as_slice().len(), &self.settings.limits);
+        let (length, limits) = (body.size(), &self.settings.limits);
         let limit = match limits.grpc_response_bytes_max {
             0 => limits.message_bytes_max,
             own => own,

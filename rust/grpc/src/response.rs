@@ -108,18 +108,18 @@ impl Response {
 
     /// Sends a message as far as the client's window allows. A small one that `is_only` need not wait
     /// for it: there are no more of those than calls.
-    pub(crate) fn send(&mut self, body: Body<'_>, is_only: bool) {
+    pub(crate) fn send(&mut self, body: &Body<'_>, is_only: bool) {
         self.send_headers();
         self.has_message = true;
         let encoding = self.encoding.filter(|_| self.compresses);
         let compressed = encoding.and_then(|encoding| encoding.compress(body.as_slice()));
-        let wire = match (compressed, body) {
+        let wire = match (compressed, body.shared()) {
             (Some(wire), _) => wire,
-            (None, Body::Owned(message)) if message.len() > SMALL_BYTES_MAX => {
+            (None, Some(message)) if message.len() > SMALL_BYTES_MAX => {
                 self.queue(Bytes::copy_from_slice(&prefix(false, message.len())));
-                message
+                message.clone()
             }
-            (None, body) => framed(body.as_slice()),
+            (None, _) => framed(body.as_slice()),
         };
         match &mut self.stream {
             Some(stream) if is_only && wire.len() <= SMALL_BYTES_MAX => {

@@ -16,9 +16,37 @@ pub enum Body<'a> {
     Borrowed(&'a [u8]),
     /// Kept, and copied fragment by fragment when its turn comes.
     Owned(Bytes),
+    /// Read only once the message is accepted, so that a refusal costs no copy.
+    Deferred(&'a dyn DeferredBytes),
+}
+
+/// Bytes whose size is known, and which cost a copy to read.
+pub trait DeferredBytes {
+    /// The number of bytes.
+    fn size(&self) -> usize;
+
+    /// The bytes. The first call makes the copy.
+    fn bytes(&self) -> &Bytes;
+}
+
+impl fmt::Debug for dyn DeferredBytes + '_ {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} bytes", self.size())
+    }
 }
 
 impl Body<'_> {
+    /// The size of the message in bytes. Checks that may refuse it use this, not its bytes.
+    #[inline]
+    #[must_use]
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Borrowed(bytes) => bytes.len(),
+            Self::Owned(bytes) => bytes.len(),
+            Self::Deferred(source) => source.size(),
+        }
+    }
+
     /// The bytes of the message.
     #[inline]
     #[must_use]
@@ -26,15 +54,28 @@ impl Body<'_> {
         match self {
             Self::Borrowed(bytes) => bytes,
             Self::Owned(bytes) => bytes,
+            Self::Deferred(source) => source.bytes(),
         }
     }
 
-    /// The same body, owned: free for `Owned`, a copy for `Borrowed`.
+    /// The bytes of the message, if they can be kept without another copy.
+    #[inline]
+    #[must_use]
+    pub fn shared(&self) -> Option<&Bytes> {
+        match self {
+            Self::Borrowed(_) => None,
+            Self::Owned(bytes) => Some(bytes),
+            Self::Deferred(source) => Some(source.bytes()),
+        }
+    }
+
+    /// The same body, owned: free for `Owned`, a copy for the others.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         match self {
             Self::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
             Self::Owned(bytes) => bytes,
+            Self::Deferred(source) => source.bytes().clone(),
         }
     }
 }

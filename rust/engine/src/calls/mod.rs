@@ -201,7 +201,7 @@ impl Calls {
     ) -> Result<CallKey, Refusal> {
         let slot = peers.get(peer)?.node;
         let node = nodes.get(slot).ok_or(Refusal::NoPeer)?;
-        let bytes = request.body.as_slice().len();
+        let bytes = request.body.size();
         let limit = node.settings.limits.message_bytes_max;
         if bytes > limit as usize {
             let limit = limit.into();

@@ -109,7 +109,7 @@ impl Connection {
     ) -> Result<u64, SendError> {
         let asker = asker.into();
         self.now = now;
-        let size = body.as_slice().len();
+        let size = body.size();
         self.check_message(subject, size, metadata)?;
         let bytes = size + metadata.len();
         self.check_request_room(asker.caller, subject, size, bytes)?;
@@ -299,7 +299,7 @@ impl Connection {
             }
             _ => return Err(SendError::Unknown),
         }
-        let size = body.as_slice().len();
+        let size = body.size();
         self.check_size(size)?;
         self.statistics.sent.replies.add(size);
         if size > FRAGMENT_BYTES_MAX {
@@ -340,7 +340,7 @@ impl Connection {
     /// Sends a one-way message.
     #[inline]
     pub fn send(&mut self, subject: u16, body: Body<'_>, metadata: &[u8]) -> Result<(), SendError> {
-        let size = body.as_slice().len();
+        let size = body.size();
         self.check_message(subject, size, metadata)?;
         let bytes = size + metadata.len();
         self.check_flow(Flow::Subject(subject), bytes)?;

@@ -209,7 +209,7 @@ impl Connection {
         if self.is_closed() {
             return Err(SendError::Closed);
         }
-        let size = body.as_slice().len();
+        let size = body.size();
         if !self
             .streams
             .get_mut(id)

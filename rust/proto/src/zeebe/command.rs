@@ -55,7 +55,7 @@ impl Connection {
         token: u64,
     ) -> Result<u64, SendError> {
         self.now = now;
-        let length = body.as_slice().len();
+        let length = body.size();
         self.check_message(subject, length, metadata)?;
         if self.output.bytes() >= REQUEST_OUTPUT_FACTOR * self.settings.limits.output_bytes_high {
             self.blocked.insert(None);
@@ -84,7 +84,7 @@ impl Connection {
     /// Answers a request of the peer.
     pub fn reply(&mut self, id: u64, body: &Body<'_>) -> Result<(), SendError> {
         let (wire, _) = self.find_served(id)?;
-        let length = body.as_slice().len();
+        let length = body.size();
         self.check_size(length)?;
         self.statistics.sent.replies.add(length);
         self.put_reply(id, wire, body, status::OK);
@@ -122,7 +122,7 @@ impl Connection {
         body: &Body<'_>,
         metadata: &[u8],
     ) -> Result<(), SendError> {
-        let length = body.as_slice().len();
+        let length = body.size();
         self.check_message(subject, length, metadata)?;
         if self.output.bytes() >= self.settings.limits.output_bytes_high {
             self.blocked.insert(Some(subject));

@@ -84,13 +84,13 @@ impl Output {
     /// A long payload that may be kept is not copied: the memory for it would be new each time.
     #[inline]
     fn put_body(&mut self, body: &Body<'_>) {
-        match body {
-            Body::Owned(bytes) if bytes.len() > OUTPUT_CHUNK_BYTES => {
+        match body.shared() {
+            Some(bytes) if bytes.len() > OUTPUT_CHUNK_BYTES => {
                 let (at, rest) = (self.written(), bytes.clone());
                 self.kept.push_back(Kept { at, rest });
                 self.kept_bytes += bytes.len();
             }
-            body => append(&mut self.ready, body.as_slice()),
+            _ => append(&mut self.ready, body.as_slice()),
         }
     }
 

@@ -21,9 +21,10 @@ impl Link {
         is_last: bool,
     ) -> PyResult<bool> {
         let (py, engine) = (payload.py(), self.engine.get());
-        let body = convert::body(payload)?;
+        let mut held = None;
+        let body = convert::deferred_body(payload, &mut held)?;
         let sent = engine.with(py, |core| {
-            if engine.host().has_turns() && !core.send_budget.goes_on(body.as_slice().len()) {
+            if engine.host().has_turns() && !core.send_budget.goes_on(body.size()) {
                 return Ok(false);
             }
             self.send_now(core, subject, body, block, is_last)

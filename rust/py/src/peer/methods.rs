@@ -29,7 +29,8 @@ impl Link {
         timeout: Option<f64>,
         metadata: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Py<Waiter>> {
-        let body = convert::body(payload)?;
+        let mut held = None;
+        let body = convert::deferred_body(payload, &mut held)?;
         let block = convert::metadata_block(metadata)?;
         self.request(py, subject, body, timeout, &block)
     }
@@ -65,7 +66,8 @@ impl Link {
         metadata: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<()> {
         convert::check_subject(py, subject)?;
-        let body = convert::body(payload)?;
+        let mut held = None;
+        let body = convert::deferred_body(payload, &mut held)?;
         let block = convert::metadata_block(metadata)?;
         let sent = self
             .engine

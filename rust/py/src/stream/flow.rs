@@ -30,7 +30,8 @@ impl StreamCore {
     /// Sends a message unless it would have to wait. It `is_last` of those in one call.
     pub(crate) fn send(&self, payload: &Bound<'_, PyAny>, is_last: bool) -> PyResult<bool> {
         let py = payload.py();
-        let body = convert::body(payload)?;
+        let mut held = None;
+        let body = convert::deferred_body(payload, &mut held)?;
         let Some(id) = self.state.lock().id else {
             return Err(self.raised(py, &StreamError::NotOpen));
         };

@@ -1,18 +1,20 @@
 //! Conversions of bytes, metadata and times between Python and Rust.
 
+mod buffer;
+
 use std::time::Duration;
 
 use bytes::Bytes;
-use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyTypeError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyMapping, PyString};
-use ztransport_proto::event::Body;
+use ztransport_proto::event::{Body, DeferredBytes};
 use ztransport_proto::limits::SUBJECT_NAME_BYTES_MAX;
 use ztransport_proto::metadata;
 
+use self::buffer::Buffer;
 use crate::errors;
 
 /// Payloads up to this size are copied into the output during the call; larger ones are kept.
@@ -31,6 +33,19 @@ const TIMEOUT_SECONDS_MIN: f64 = 0.001;
 #[inline(always)]
 pub(crate) fn body<'a>(object: &'a Bound<'_, PyAny>) -> PyResult<Body<'a>> {
     body_under(object, None)
+}
+
+/// Like [`body`], for a message that may be refused: a buffer is copied only if it is accepted.
+/// `held` keeps it until the caller has unlocked the engine.
+#[inline(always)]
+pub(crate) fn deferred_body<'a, 'py>(
+    object: &'a Bound<'py, PyAny>,
+    held: &'a mut Option<Buffer<'py>>,
+) -> PyResult<Body<'a>> {
+    match object.cast::<PyBytes>() {
+        Ok(bytes) => Ok(body_of_bytes(bytes)),
+        Err(_) => Ok(Body::Deferred(held.insert(Buffer::of(object, None)?))),
+    }
 }
 
 /// A message, or what the metadata has under a key.
@@ -53,23 +68,7 @@ pub(crate) fn body_of_bytes<'a>(bytes: &'a Bound<'_, PyBytes>) -> Body<'a> {
 
 #[cold]
 fn copied(object: &Bound<'_, PyAny>, key: Option<&str>) -> PyResult<Body<'static>> {
-    let what = key.map_or_else(
-        || "messages are".to_owned(),
-        |key| format!("metadata[{key:?}] is"),
-    );
-    if object.is_instance_of::<PyString>() {
-        let text = format!("{what} bytes, not text: encode it, as in text.encode()");
-        return Err(PyTypeError::new_err(text));
-    }
-    let py = object.py();
-    let buffer = PyBuffer::<u8>::get(object).map_err(|error| match object.get_type().name() {
-        Ok(kind) if error.is_instance_of::<PyTypeError>(py) => {
-            let remedy = "serialize it, as in json.dumps(value).encode()";
-            PyTypeError::new_err(format!("{what} bytes, not {kind}: {remedy}"))
-        }
-        _ => error,
-    })?;
-    Ok(Body::Owned(Bytes::from(buffer.to_vec(py)?)))
+    Ok(Body::Owned(Buffer::of(object, key)?.bytes().clone()))
 }
 
 /// The wire form of a mapping of `str` to bytes-like values; empty for `None`.

@@ -1,0 +1,62 @@
+"""Buffers of any item type and shape as bytes, in the order of ``tobytes()``."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+_FIELD_NAMES: Final = re.compile(r":[^:]*:")
+
+
+def checked_view(buffer: Any, what: str = "messages are") -> memoryview:
+    """Return a view of a buffer that holds data. ``what`` begins the text of an error."""
+    if isinstance(buffer, str):
+        raise TypeError(f"{what} bytes, not text: encode it, as in text.encode()")
+    try:
+        view = memoryview(buffer)
+    except TypeError:
+        remedy = "serialize it, as in json.dumps(value).encode()"
+        raise TypeError(f"{what} bytes, not {type(buffer).__name__}: {remedy}") from None
+    except ValueError as error:  # NumPy's dates and times have no format in the buffer protocol.
+        remedy = 'send a view of plain numbers, as in array.view("int64")'
+        raise BufferError(
+            f"this {type(buffer).__name__} is no buffer ({error}): {remedy}"
+        ) from None
+    if "O" in view.format and "O" in _FIELD_NAMES.sub("", view.format):
+        raise TypeError(f"{what} bytes, not an array of Python objects: serialize its items")
+    return view
+
+
+def contiguous_view(buffer: Any, what: str = "messages are") -> memoryview:
+    """Return a flat view of bytes, unless the buffer is in Fortran order. It copies nothing."""
+    view = checked_view(buffer, what)
+    if view.nbytes == 0:
+        return memoryview(b"")
+    if not view.contiguous:
+        remedy = "copy it first, with numpy.ascontiguousarray(array) or view.tobytes()"
+        raise BufferError(f"this {type(buffer).__name__} is not contiguous: {remedy}")
+    return view.cast("B") if view.c_contiguous else view
+
+
+def byte_buffer(buffer: Any, what: str = "messages are") -> memoryview:
+    """Return a buffer of unsigned bytes. The extension calls this for what it cannot read."""
+    view = contiguous_view(buffer, what)
+    return view if view.c_contiguous else memoryview(view.tobytes())
+
+
+def snapshot(payload: Any) -> bytes:
+    """Return a payload as `bytes`, which later changes of the buffer do not reach."""
+    if type(payload) is bytes:
+        return payload
+    view = checked_view(payload)
+    # As in the extension, bytes may have any layout.
+    return (view if view.format == "B" else contiguous_view(payload)).tobytes()
+
+
+def is_buffer(value: Any) -> bool:
+    """Whether an object supports the buffer protocol."""
+    try:
+        memoryview(value).release()
+    except (TypeError, ValueError):
+        return False
+    return True

@@ -1,0 +1,58 @@
+//! Python buffers other than `bytes` as payloads. Their owner may change them, so they are copied.
+
+use std::cell::OnceCell;
+
+use bytes::Bytes;
+use pyo3::buffer::PyBuffer;
+use pyo3::intern;
+use pyo3::prelude::*;
+use ztransport_proto::event::DeferredBytes;
+
+/// A buffer that is copied when its bytes are first read.
+///
+/// Releasing a buffer can run Python code, so this must be dropped outside the engine's lock.
+pub(crate) struct Buffer<'py> {
+    py: Python<'py>,
+    view: PyBuffer<u8>,
+    copy: OnceCell<Bytes>,
+}
+
+impl<'py> Buffer<'py> {
+    /// `key` is the name of the metadata that the buffer belongs to, for the text of errors.
+    ///
+    /// # Errors
+    /// `TypeError` if the object is no buffer of data, `BufferError` if it is not contiguous.
+    #[cold]
+    pub(crate) fn of(object: &Bound<'py, PyAny>, key: Option<&str>) -> PyResult<Buffer<'py>> {
+        let view = PyBuffer::get(object).or_else(|_| PyBuffer::get(&as_bytes(object, key)?))?;
+        Ok(Buffer {
+            py: object.py(),
+            view,
+            copy: OnceCell::new(),
+        })
+    }
+}
+
+/// A view of unsigned bytes for items of any other type.
+fn as_bytes<'py>(object: &Bound<'py, PyAny>, key: Option<&str>) -> PyResult<Bound<'py, PyAny>> {
+    let py = object.py();
+    let what = key.map_or_else(
+        || "messages are".to_owned(),
+        |key| format!("metadata[{key:?}] is"),
+    );
+    py.import(intern!(py, "ztransport._buffers"))?
+        .call_method1(intern!(py, "byte_buffer"), (object, what))
+}
+
+impl DeferredBytes for Buffer<'_> {
+    fn size(&self) -> usize {
+        self.view.len_bytes()
+    }
+
+    fn bytes(&self) -> &Bytes {
+        self.copy.get_or_init(|| {
+            let copy = self.view.to_vec(self.py);
+            Bytes::from(copy.expect("a buffer that is held can be copied into its own length"))
+        })
+    }
+}

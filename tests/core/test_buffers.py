@@ -1,0 +1,106 @@
+"""Payloads that are buffers other than `bytes`."""
+
+import array
+import ctypes
+import pickle
+import resource
+
+import numpy as np
+import pytest
+
+import ztransport as zt
+from tests.support.backends import AsyncioFace, every_face, pair
+
+MATRIX = np.arange(12.0).reshape(3, 4)
+BUFFERS = {
+    "matrix": MATRIX,
+    "large": np.arange(50_000),
+    "Fortran order": MATRIX.T,
+    "big-endian": np.arange(5, dtype=">i4"),
+    "signed bytes": np.arange(5, dtype="i1"),
+    "complex": np.arange(5) * 1j,
+    "records": np.ones(3, dtype=[("Order", "i4"), ("price", "f8")]),
+    "no dimension": np.array(2.5),
+    "empty": np.empty((3, 0)),
+    "view": MATRIX.data,
+    "array": array.array("d", range(5)),
+    "ctypes": (ctypes.c_uint16 * 5)(*range(5)),
+    "pickle": pickle.PickleBuffer(MATRIX),
+    "every second byte": memoryview(bytes(range(10)))[::2],
+}
+
+
+@every_face
+def test_a_contiguous_buffer_arrives_as_its_bytes_on_every_path(face):
+    async def mirror(stream):
+        await stream.send(stream.payload)
+        await stream.send(await anext(stream))
+
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle("echo", lambda message: message.payload + message.metadata["m"])
+            server.handle("get", lambda message: BUFFERS[message.payload.decode()])
+            server.handle_stream("mirror", mirror)
+            inbox = server.subscribe("note")
+            for name, buffer in BUFFERS.items():
+                wanted = memoryview(buffer).tobytes()
+                small = buffer if len(wanted) < 1_000 else b""
+                extra = memoryview(small).tobytes()
+                assert await peer.request("echo", buffer, metadata={"m": small}) == wanted + extra
+                assert await peer.request("get", name.encode()) == wanted
+                await peer.send("note", buffer)
+                assert (await anext(inbox)).payload == wanted
+                async with peer.open_stream("mirror", small) as stream:
+                    await stream.send(buffer)
+                    assert [each async for each in stream] == [extra, wanted]
+
+    face.run(main)
+
+
+@pytest.mark.parametrize(
+    ("payload", "kind", "remedy"),
+    [
+        (MATRIX[:, 1], BufferError, "not contiguous.*ascontiguousarray"),
+        (np.array([object()]), TypeError, "Python objects: serialize"),
+        (np.ones(1, dtype=[("a", "i4"), ("b", "O")]), TypeError, "Python objects: serialize"),
+        (np.zeros(2, dtype="M8[s]"), BufferError, "array.view"),
+    ],
+    ids=["column", "objects", "records with objects", "dates"],
+)
+async def test_an_array_that_cannot_be_sent_gets_its_remedy(payload, kind, remedy):
+    async with pair(AsyncioFace()) as (_, peer):
+        with pytest.raises(kind, match=remedy):
+            await peer.request("echo", payload)
+        with pytest.raises(kind, match=remedy):
+            peer.send_nowait("note", payload)
+
+
+async def test_a_buffer_is_free_to_change_when_its_send_returns():
+    async with pair(AsyncioFace()) as (server, peer):
+        inbox, buffer = server.subscribe("note"), bytearray(b"a" * 200_000)
+        await peer.send("note", buffer)
+        buffer[:] = b"b"
+        assert (await anext(inbox)).payload == b"a" * 200_000
+
+
+async def test_a_buffer_without_credit_is_not_read():
+    """Reading fresh memory faults its pages in, at least once for each huge page."""
+    size = 64 << 20
+    limits = zt.Limits(message_bytes_max=size, connection_bytes_max=4 * size)
+
+    def faults_of_refusal(send):
+        untouched = np.empty(size // 8)
+        before = resource.getrusage(resource.RUSAGE_THREAD).ru_minflt
+        with pytest.raises(zt.WouldBlock):
+            send(untouched)
+        return resource.getrusage(resource.RUSAGE_THREAD).ru_minflt - before
+
+    async with pair(AsyncioFace(), limits=limits, drain_timeout=0) as (server, peer):
+        server.handle("note", lambda _: None)
+        server.handle_stream("rows", lambda stream: stream.wait_draining())
+        async with peer.open_stream("rows") as stream:
+            for send in (stream.send_nowait, lambda payload: peer.send_nowait("note", payload)):
+                with pytest.raises(zt.WouldBlock):  # noqa: PT012
+                    for _ in range(1_000):
+                        send(bytes(60_000))
+                assert min(faults_of_refusal(send) for _ in range(3)) < 16
