@@ -255,6 +255,13 @@ class ConfigurationError(Error, ValueError):
         return not self._is_passed_on
 
 
+class ListenFailed(ConfigurationError, OSError):
+    """An address could not be bound. Catch it as an `OSError`, whose ``errno`` has the reason."""
+
+    def __reduce__(self) -> tuple[type["ListenFailed"], tuple[str], dict[str, object]]:
+        return type(self), (self.text,), {**self.__dict__, "errno": self.errno}
+
+
 class AlreadyAnswered(Error, RuntimeError):
     """The message was already replied to, deferred or forwarded."""
 

@@ -8,7 +8,7 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from ztransport import _fork
-from ztransport._errors import ConfigurationError
+from ztransport._errors import ConfigurationError, ListenFailed
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -103,7 +103,9 @@ def _bound(host: str, port: int) -> socket.socket:
     except OSError as error:
         bound.close()
         text = f"membership needs the UDP port of the node's number, {port}: {error.strerror}"
-        raise ConfigurationError(f"{text}; open the node on another port") from None
+        failure = ListenFailed(f"{text}; open the node on another port")
+        failure.errno = error.errno
+        raise failure from None
     return bound
 
 

@@ -53,6 +53,7 @@ pub struct Failure {
     peer: Option<Box<str>>,
     cause: Box<str>,
     remedy: &'static str,
+    errno: Option<i32>,
 }
 
 impl Failure {
@@ -63,6 +64,7 @@ impl Failure {
             peer: None,
             cause: cause.into().into(),
             remedy: "",
+            errno: None,
         }
     }
 
@@ -84,7 +86,10 @@ impl Failure {
             }
             _ => FailureKind::Os(error.raw_os_error().unwrap_or(0)),
         };
-        Failure::new(kind, format!("{what}: {error}"))
+        Failure {
+            errno: error.raw_os_error(),
+            ..Failure::new(kind, format!("{what}: {error}"))
+        }
     }
 
     /// This machine cannot listen at an address: a matter of settings, whatever the reason is.
@@ -163,6 +168,12 @@ impl Failure {
     #[must_use]
     pub fn remedy(&self) -> &'static str {
         self.remedy
+    }
+
+    /// The system's error number, if a system call has failed on this side.
+    #[must_use]
+    pub fn errno(&self) -> Option<i32> {
+        self.errno
     }
 
     /// A short stable name, used for counters by reason.

@@ -52,7 +52,10 @@ fn remedied(py: Python<'_>, made: PyErr, remedy: &str) -> PyErr {
 
 /// The exception for what ended a connection, a listener or a call.
 pub(crate) fn failure(py: Python<'_>, failure: &Failure, retry: Option<Retry>) -> PyErr {
-    let class = failure_class(failure.kind());
+    let class = match (failure_class(failure.kind()), failure.errno()) {
+        ("ConfigurationError", Some(_)) => "ListenFailed",
+        (class, _) => class,
+    };
     let made = error(py, class, &failure.to_string(), retry);
     match explain(&made, py, failure) {
         Ok(()) => made,
@@ -65,6 +68,9 @@ fn explain(made: &PyErr, py: Python<'_>, failure: &Failure) -> PyResult<()> {
     let value = made.value(py);
     value.setattr(intern!(py, "peer"), failure.peer())?;
     value.setattr(intern!(py, "cause"), failure.cause())?;
+    if let Some(errno) = failure.errno() {
+        value.setattr(intern!(py, "errno"), errno)?;
+    }
     let remedy = match failure.kind() {
         FailureKind::DeadlineExceeded => WAIT_LONGER.to_owned(),
         FailureKind::Limit(
