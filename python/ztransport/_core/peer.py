@@ -174,7 +174,7 @@ class Peer(Link):
 
     async def wait_closed(self) -> None:
         """Wait until the peer is permanently closed. Cancelling has no effect on the peer."""
-        if (waiter := self._closing()) is not None:
+        while (waiter := self._closing()) is not None:
             await waiter
 
     async def aclose(self) -> None:

@@ -122,6 +122,8 @@ pub struct PeerStatistics {
 pub struct PeerInfo {
     /// The address that was dialled, or the one the peer came from.
     pub address: String,
+    /// This side's address; none while there is no connection.
+    pub local_address: Option<String>,
     /// The node id the peer greeted with.
     pub node_id: String,
     /// The address the peer says it can be dialled at; empty if it cannot.

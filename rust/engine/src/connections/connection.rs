@@ -536,6 +536,12 @@ impl<O: Os> Connection<O> {
         address.unwrap_or_else(|| "unix:".to_owned())
     }
 
+    /// This side's address.
+    pub(crate) fn local_address(&self) -> String {
+        let address = self.socket.local_ip();
+        address.map_or_else(|| "unix:".to_owned(), |address| address.to_string())
+    }
+
     /// Where the peer is, and who it says it is.
     pub(super) fn place(&self) -> String {
         match self.hello().filter(|hello| !hello.node_id.is_empty()) {

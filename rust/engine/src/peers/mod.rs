@@ -475,6 +475,7 @@ impl Peers {
         let address = dialled.or_else(|| link.map(Connection::address));
         Some(PeerInfo {
             address: address.unwrap_or_else(|| "unix:".to_owned()),
+            local_address: link.map(Connection::local_address),
             node_id: hello.map(|hello| hello.node_id.clone()).unwrap_or_default(),
             advertise: hello
                 .map(|hello| hello.advertise.clone())

@@ -217,6 +217,9 @@ impl Turn<'_, '_> {
                 notices::complete(self.engine, token, Err(errors::expired(self.py)))
             }
             Event::Cancelled { id } => pool::cancel(self.engine, (self.from, id)),
+            Event::GoAway { .. } => {
+                (self.link.as_ref()).map_or(Ok(()), |link| link.get().retire(self.py))
+            }
             Event::Room { subject } => self.engine.get().with(self.py, |core| {
                 let tokens = core.senders.release_subject(batch.peer, subject);
                 core.wake(tokens);

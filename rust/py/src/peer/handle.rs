@@ -1,5 +1,6 @@
 //! The handle of a peer: what is known of it, and how errors name it.
 
+use std::mem::take;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use pyo3::intern;
@@ -68,7 +69,9 @@ pub(crate) struct Link {
     up: AtomicBool,
     /// Whether its connection ended while the next one was being dialled, which has not failed yet.
     is_changing: AtomicBool,
-    /// Whether it ever was.
+    /// Whether its connection only finishes what has begun, as after a GOAWAY.
+    is_retiring: AtomicBool,
+    /// Whether it ever was up.
     was_up: AtomicBool,
     /// Whether the connection is to end with this object.
     is_users: AtomicBool,
@@ -111,6 +114,7 @@ impl Link {
             known: Guarded::default(),
             up: AtomicBool::new(false),
             is_changing: AtomicBool::new(false),
+            is_retiring: AtomicBool::new(false),
             was_up: AtomicBool::new(false),
             is_users: AtomicBool::new(false),
         }
@@ -130,6 +134,21 @@ impl Link {
     /// Whether it has no connection, and not only because one is being replaced by the next.
     pub(crate) fn is_away(&self) -> bool {
         !self.is_up() && !self.is_changing.load(Ordering::Relaxed)
+    }
+
+    /// Whether it is up and its connection takes new calls.
+    #[inline]
+    pub(crate) fn takes_calls(&self) -> bool {
+        self.is_up() && !self.is_retiring.load(Ordering::Relaxed)
+    }
+
+    /// Notes that the connection takes no new calls, and wakes the tasks that wait for its end.
+    pub(crate) fn retire(&self, py: Python<'_>) -> PyResult<()> {
+        self.is_retiring.store(true, Ordering::Relaxed);
+        self.engine.get().with(py, |core| {
+            let closing = core.peer(self.peer).map(|entry| take(&mut entry.closing));
+            core.wake(closing.unwrap_or_default());
+        })
     }
 
     pub(crate) fn protocol(&self) -> Option<&'static str> {
@@ -182,6 +201,7 @@ impl Link {
     pub(crate) fn set_up(&self, up: bool) -> bool {
         self.was_up.fetch_or(up, Ordering::Relaxed);
         self.set_changing(false);
+        self.is_retiring.store(false, Ordering::Relaxed);
         self.up.swap(up, Ordering::Relaxed)
     }
 

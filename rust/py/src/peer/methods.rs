@@ -140,11 +140,44 @@ impl Link {
         waiter.map(Some).ok_or_else(|| self.gone_error(py))
     }
 
-    /// What to wait for until the peer is gone; none if it is.
+    /// What to wait for until the peer is gone, or its connection retires; none if it is gone.
     fn _closing(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
         Engine::park_in(self.engine.bind(py), |engine| {
             Some(&mut PeerEntry::of(engine, self.peer())?.closing)
         })
+    }
+
+    /// What to wait for until an unpooled peer takes no new calls; none if it retires.
+    ///
+    /// # Errors
+    /// What has ended its connection.
+    fn _retiring(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
+        if self.is_up() && !self.takes_calls() {
+            return Ok(None);
+        }
+        let waiter = self._closing(py)?;
+        waiter.map(Some).ok_or_else(|| self.gone_error(py))
+    }
+
+    /// Marks the connection as retiring, as a GOAWAY does. The peer is not notified.
+    fn _retire(&self, py: Python<'_>) -> PyResult<()> {
+        self.retire(py)
+    }
+
+    #[getter]
+    fn _takes_calls(&self) -> bool {
+        self.takes_calls()
+    }
+
+    /// Cancels a request and raises `error` in its task; `False` if it has ended already.
+    fn _interrupt(&self, waiter: &Waiter, error: Bound<'_, PyAny>) -> PyResult<bool> {
+        let (py, engine, token) = (error.py(), self.engine.get(), waiter.token());
+        let is_waiting = engine.with(py, |core| core.waiters.get(token).is_some())?;
+        if is_waiting {
+            engine.abort(py, token)?;
+            waiter.resume(py, Err(PyErr::from_value(error)))?;
+        }
+        Ok(is_waiting)
     }
 
     /// Begins a graceful close.
@@ -172,6 +205,11 @@ impl Link {
     #[getter]
     fn address(&self) -> Option<String> {
         self.info(|info| info.address.clone())
+    }
+
+    #[getter]
+    fn _local_address(&self) -> Option<String> {
+        self.info(|info| info.local_address.clone()).flatten()
     }
 
     #[getter]

@@ -126,6 +126,13 @@ impl StreamCore {
         self.state.lock().ended
     }
 
+    /// Whether the stream has ended: closed here, reset, lost, or finished by both sides.
+    #[getter]
+    fn _is_closed(&self) -> bool {
+        let state = self.state.lock();
+        state.left || state.failure.is_some() || (state.finished && state.ended)
+    }
+
     /// Whether this node is shutting down.
     #[getter]
     fn is_draining(&self, py: Python<'_>) -> PyResult<bool> {
@@ -336,6 +343,11 @@ impl StreamCore {
     /// The user leaves through an exception.
     fn _abort(&self, py: Python<'_>) -> PyResult<()> {
         self.leave(py, true)
+    }
+
+    /// Resets the stream with an error, which the peer's next use raises.
+    fn _refuse(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.reset(error.py(), &errors::to_fault(error, false))
     }
 
     fn __repr__(&self, py: Python<'_>) -> String {

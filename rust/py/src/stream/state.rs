@@ -80,9 +80,10 @@ impl StreamError {
     #[cold]
     fn raised(&self, py: Python<'_>) -> PyErr {
         match self {
-            StreamError::NotOpen => {
-                errors::configuration(py, "use the stream inside its `async with` block")
-            }
+            StreamError::NotOpen => errors::configuration(
+                py,
+                "use the stream inside its `async with` block, or await it first",
+            ),
             StreamError::Ended => PyStopAsyncIteration::new_err(()),
             StreamError::Finished => errors::closed(py, "stream's sending side"),
             StreamError::Closed => errors::closed(py, "stream"),
