@@ -75,10 +75,10 @@ class Log:
         words = "%r with %s has waited %d ms for %s", subject, peer, milliseconds, limit
         self._peers.write(logging.WARNING, words, limit)
 
-    def unconfirmed(self, node: str, count: int) -> None:
-        """A node has closed before its peers confirmed its last one-way messages."""
-        text = "%s: %d one-way messages may be lost: no peer confirmed them within drain_timeout"
-        self._peers.write(logging.WARNING, (text, node, count), object())
+    def left_over(self, node: str, count: int, state: str) -> None:
+        """A drain or a close has left one-way messages in this state."""
+        words = f"%s: %d one-way messages {state}", node, count
+        self._peers.write(logging.WARNING, words, object())
 
     def came(self, node: str, peer: str | None, _: str | None) -> None:
         """A peer has connected, or is connected again."""

@@ -45,6 +45,7 @@ __all__ = [
     "gossip_seal",
     "grpc_status",
     "limit_defaults",
+    "sole_error",
 ]
 
 def limit_defaults() -> dict[str, int]:
@@ -124,7 +125,7 @@ class Host:
         reschedule: Callable[..., None],
         aborted: Any,
         clock: Callable[[], float],
-        spawn: Callable[[Worker, Any, Any], None],
+        spawn: Callable[[Worker, Context | None], None],
         resolve: Callable[[Seed, str, int], None],
         log: _Log,
         soon: Callable[[Callable[[], None]], object],
@@ -135,7 +136,7 @@ class Host:
         create_future: Callable[[], Awaitable[Any]],
         wake_flusher: Callable[[], None],
         clock: Callable[[], float],
-        spawn: Callable[[Worker, Any, Any], None],
+        spawn: Callable[[Worker, Context | None], None],
         resolve: Callable[[Seed, str, int], None],
         log: _Log,
         soon: Callable[[Callable[[], None]], object],
@@ -206,6 +207,9 @@ class CallQueue:
         """Reply with what the handler returned."""
     def fail(self, message: Message, error: BaseException) -> None:
         """Reply with what the handler raised."""
+    @staticmethod
+    def is_one_way(message: Message) -> bool:
+        """Whether a message is a one-way message, which a drain counts."""
     def backlog(self) -> tuple[int, float]:
         """Return how many calls wait, and for how many seconds the oldest has."""
     def close(self) -> None:
@@ -293,21 +297,26 @@ class Waiter:
 class Worker:
     """One task of the pool for async handlers."""
 
-    def start(self, cancel: Callable[[], object]) -> bool:
-        """Say that the task has begun and how to cancel it; ``False``: it need not go on."""
+    def start(self, cancel: Callable[[], object]) -> tuple[Any, Any, Context | None] | None:
+        """Say that the task has begun and how to cancel it; return what `woken` does."""
+    def woken(self) -> tuple[Any, Any, Context | None] | None:
+        """Take the oldest job for which a task was woken; `None`: end the task.
+
+        A job is a handler, its argument, and the context to run in unless the task's own will do.
+        """
     def finish(self, result: Any) -> None:
         """Answer with what the handler returned."""
     def fail(self, error: BaseException) -> None:
         """Answer with what the handler raised."""
-    def woken(self, waiter: Waiter) -> tuple[Any, Any]:
-        """Return the handler and argument that the task has waited for."""
     def next(self) -> tuple[Any, Any, Context | None] | Waiter | None:
-        """Return the next job or a waiter for it; `None`: end the task.
-
-        A job is a handler, its argument, and a new context if the task's own has changed.
-        """
+        """Return the next job, or a waiter after which to call `woken`; `None`: end the task."""
+    def has_one_way(self, node: NodeCore) -> bool:
+        """Whether the task is handling a one-way message of this node."""
     def end(self) -> None:
         """Say that the task is over; a job it did not end is answered for it."""
+
+def sole_error(error: Exception) -> Exception:
+    """Return our error if it is the only exception in a group, else the argument."""
 
 @final
 class Seed:
@@ -751,6 +760,8 @@ class NodeCore:
     def _publish_tls(self, material: Material) -> int: ...
     def _count_tls_failure(self) -> None: ...
     def _drain(self) -> None: ...
+    def _count_handlers(self, change: int) -> None: ...
+    def _unread(self) -> int: ...
     def _drained(self) -> Waiter | None: ...
     def _close(self) -> None: ...
 

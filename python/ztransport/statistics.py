@@ -215,3 +215,6 @@ class NodeStatistics(_Counters):
 
     grpc_calls: dict[str, GrpcMethod] = field(default_factory=dict)
     """Finished gRPC calls by method. Those of unknown methods are under ``"other"``."""
+
+    unfinished: int = 0
+    """One-way messages whose handler is queued or running, or was cancelled or never started."""

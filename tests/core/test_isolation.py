@@ -302,32 +302,6 @@ def test_each_node_of_a_loop_has_variables_of_its_own(face: Face, handler: Any) 
     face.run(main)
 
 
-@every_face
-def test_a_task_whose_variables_did_not_change_is_used_again(face: Face) -> None:
-    tasks: set[int] = set()
-    kept: list[Any] = []
-
-    async def note(_: Any) -> None:
-        running: Any = asyncio.current_task() if face.name != "trio" else _trio_task()
-        tasks.add(id(running))
-        kept.append(running)
-
-    async def main() -> None:
-        async with pair(face) as (server, peer):
-            server.handle("note", note)
-            for _ in range(10):
-                await peer.request("note", b"")
-
-    face.run(main)
-    assert len(tasks) == 1
-
-
-def _trio_task() -> Any:
-    import trio
-
-    return trio.lowlevel.current_task()
-
-
 # Regression: A task that left its block closed the peer of others, and cancellations met the next
 # handler.
 

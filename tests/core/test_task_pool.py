@@ -2,16 +2,38 @@
 
 import asyncio
 import contextvars
+import itertools
 import types
+import weakref
 
 import pytest
 import trio
 
 import ztransport as zt
-from tests.support.backends import TrioFace, every_face, pair
+from tests.support.backends import AsyncioFace, TrioFace, UvloopFace, every_face, pair
+from ztransport._backends import asyncio as on_asyncio
+from ztransport._backends import reuse
+from ztransport._backends import trio as on_trio
+from ztransport._backends.safe_mode import is_safe_mode
+
+asyncio_faces = pytest.mark.parametrize("face", [AsyncioFace(), UvloopFace()], ids=["std", "uv"])
 
 CALLER = contextvars.ContextVar("caller", default=b"nobody")
 BURST = [b"%d" % number for number in range(300)]
+
+
+@pytest.fixture
+def spawned(monkeypatch):
+    """Counts the tasks of the pool, without touching them."""
+    workers = []
+    for loop in (on_asyncio.Loop, on_trio.Loop):
+
+        def spawn(self, worker, context, spawn=loop._spawn):
+            workers.append(worker)
+            spawn(self, worker, context)
+
+        monkeypatch.setattr(loop, "_spawn", spawn)
+    return workers
 
 
 def current_task(face):
@@ -19,23 +41,23 @@ def current_task(face):
 
 
 @every_face
-def test_a_burst_of_short_handlers_runs_in_order_in_few_tasks(face):
-    seen, tasks = [], set()
+def test_a_burst_of_short_handlers_runs_in_order_in_few_tasks(face, spawned):
+    seen = []
 
     async def note(message):
         seen.append(message.payload)
-        tasks.add(current_task(face))
         return message.payload
 
     async def main():
         async with pair(face) as (server, peer):
             server.handle("note", note)
-            assert await peer.request_many("note", BURST) == BURST
+            for payload in BURST[:2]:
+                await peer.request("note", payload)
+            assert await peer.request_many("note", BURST[2:]) == BURST[2:]
 
     face.run(main)
     assert seen == BURST
-    assert None not in tasks
-    assert len(tasks) < len(BURST) / 10
+    assert (len(spawned) == len(BURST)) if is_safe_mode() else (len(spawned) < len(BURST) / 10)
 
 
 @every_face
@@ -79,22 +101,19 @@ def test_each_request_of_a_burst_has_its_own_context(face, suspends):
     face.run(main)
 
 
+@pytest.mark.skipif(is_safe_mode(), reason="no task is reused")
 async def test_trio_changes_the_context_without_a_pass_of_its_loop():
-    steps = []
-
-    class Steps(trio.abc.Instrument):
-        def before_task_step(self, task):
-            steps.append(task)
+    passes = set()
 
     async def note(message):
         CALLER.set(message.payload)
+        passes.add(server.statistics().turns)
         return trio.lowlevel.current_task().context[CALLER]
 
     async with pair(TrioFace()) as (server, peer):
         server.handle("note", note)
-        trio.lowlevel.add_instrument(Steps())
         assert await peer.request_many("note", BURST) == BURST
-    assert len(steps) < len(BURST) / 2
+    assert len(passes) < len(BURST) / 10
 
 
 @pytest.mark.parametrize("payload", [b"fail", b"thread", b"timeout", b"foreign"])
@@ -163,3 +182,174 @@ def test_a_failure_or_a_cancellation_ends_only_its_own_request(face, sets_variab
             assert await peer.request_many("choose", BURST) == BURST
 
     face.run(main)
+
+
+def call_in_every_way(face, handler, prepare=lambda: None):
+    """Call a handler singly and in a burst, once the pool has idle tasks. Returns the count."""
+
+    async def echo(message):
+        return message.payload
+
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle("echo", echo)
+            server.handle("call", handler)
+            for _ in range(3):
+                await peer.request("echo", b"")
+            prepare()
+            for _ in range(5):
+                assert await peer.request("call", b"") == b""
+            assert await peer.request_many("call", [b""] * 50) == [b""] * 50
+
+    face.run(main)
+    return 55
+
+
+@every_face
+@pytest.mark.parametrize("suspends", [False, True])
+@pytest.mark.parametrize("kind", [set, weakref.WeakSet])
+def test_a_task_that_a_handler_refers_to_serves_no_other_call(face, kind, suspends):
+    tasks = kind()
+
+    async def keep(_):
+        assert current_task(face) not in tasks
+        tasks.add(current_task(face))
+        if suspends:
+            await face.checkpoint()
+
+    call_in_every_way(face, keep)
+
+
+@every_face
+def test_the_name_that_a_handler_gives_its_task_is_not_inherited(face):
+    async def rename(_):
+        task = current_task(face)
+        if face.name == "trio":
+            before, task.name = task.name, "mine"
+        else:
+            before = task.get_name()
+            task.set_name("mine")
+        assert before != "mine"
+
+    call_in_every_way(face, rename)
+
+
+@asyncio_faces
+def test_an_attribute_of_a_task_is_not_inherited(face):
+    async def mark(_):
+        assert not hasattr(asyncio.current_task(), "user")
+        asyncio.current_task().user = "ann"
+
+    call_in_every_way(face, mark)
+
+
+@asyncio_faces
+def test_a_done_callback_runs_after_its_own_call(face):
+    noted, done = itertools.count(), []
+
+    async def note(_):
+        number = next(noted)
+        asyncio.current_task().add_done_callback(lambda _: done.append(number))
+        if number < 5:
+            assert done == list(range(number))
+
+    count = call_in_every_way(face, note)
+    assert sorted(done) == list(range(count))
+
+
+@asyncio_faces
+@pytest.mark.parametrize("is_eager", [False, True])
+def test_a_task_factory_creates_a_task_for_each_call(face, is_eager):
+    if is_eager and not hasattr(asyncio, "eager_task_factory"):
+        pytest.skip("needs Python 3.12")
+    number, numbers, seen = contextvars.ContextVar("number"), itertools.count(), []
+
+    def factory(loop, coroutine, **_):
+        context = contextvars.copy_context()
+        context.run(number.set, next(numbers))
+        eager = {"eager_start": True} if is_eager else {}
+        return asyncio.Task(coroutine, loop=loop, context=context, **eager)
+
+    async def note(_):
+        seen.append(number.get())
+
+    count = call_in_every_way(
+        face, note, lambda: asyncio.get_running_loop().set_task_factory(factory)
+    )
+    assert len(set(seen)) == count
+
+
+def test_a_trio_instrument_sees_a_task_for_each_call():
+    fresh = set()
+
+    class Spawns(trio.abc.Instrument):
+        def task_spawned(self, task):
+            fresh.add(id(task))
+
+    async def note(_):
+        fresh.remove(id(trio.lowlevel.current_task()))
+
+    call_in_every_way(TrioFace(), note, lambda: trio.lowlevel.add_instrument(Spawns()))
+
+
+@every_face
+def test_a_check_that_fails_its_trial_turns_reuse_off(face, spawned, monkeypatch):
+    monkeypatch.setattr(reuse, "_is_watchable", {})
+    monkeypatch.setattr(reuse, "getweakrefcount", lambda _: 0)
+
+    async def nothing(_):
+        pass
+
+    assert call_in_every_way(face, nothing) + 3 == len(spawned)
+
+
+@asyncio_faces
+@pytest.mark.parametrize("is_idle", [False, True])
+def test_a_job_outlives_a_task_that_is_cancelled_before_it_runs(face, is_idle):
+    async def echo(message):
+        return message.payload
+
+    async def main():
+        own = asyncio.current_task()
+
+        def cancel_others(_):
+            for task in asyncio.all_tasks() - {own}:
+                task.cancel()
+
+        async with pair(face) as (server, peer):
+            server.handle("echo", echo)
+            server.handle("cancel", cancel_others)
+            for _ in range(3 * is_idle):
+                await peer.request("echo", b"")
+            for _ in range(10):  # All but the first of a burst arrive in one turn.
+                peer.send_nowait("echo", b"")
+                peer.send_nowait("cancel", b"")
+            assert await peer.request("echo", b"served") == b"served"
+            assert server.statistics().unfinished == 0
+
+    face.run(main)
+
+
+@every_face
+@pytest.mark.parametrize("is_decorated", [False, True])
+def test_handlers_that_suspend_start_in_the_order_of_their_messages(face, is_decorated):
+    seen = []
+
+    async def note(message):
+        seen.append(message.payload)
+        await face.checkpoint()
+
+    def decorated(message):
+        if int(message.payload) % 3:
+            CALLER.set(message.payload)
+        return note(message)
+
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle("note", decorated if is_decorated else note)
+            for _ in range(10):
+                await peer.send_many("note", BURST)
+                await peer.request("note", b"0")
+
+    face.run(main)
+    assert seen == [*BURST, b"0"] * 10

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakKeyDictionary
 
 from ztransport._backends import resolver as _names
+from ztransport._backends.reuse import NO_REUSE, AsyncioWatch, tried
+from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
 from ztransport._ztransport import Engine, Host, Waiter
@@ -20,6 +22,7 @@ from ztransport.config import SPINS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Coroutine, Iterator
+    from contextvars import Context
     from typing import Self
 
     from ztransport._ztransport import Seed, Worker
@@ -195,6 +198,7 @@ class Loop:
     """The engine of one asyncio loop and the tasks it has started, shared by all its nodes."""
 
     def __init__(self, idle: IdleStrategy) -> None:
+        self._is_safe_mode = is_safe_mode()
         self._loop = asyncio.get_running_loop()
         self.log = Log(functools.partial(self._loop.call_later, INTERVAL_SECONDS))
         host = Host.asyncio(
@@ -207,11 +211,11 @@ class Loop:
             soon=self._loop.call_soon_threadsafe,
         )
         self.idle = idle
-        self.failure = None
+        self.is_broken = False
         self.engine = Engine(host, SPINS[idle], getattr(self._loop, "ztransport_lock", None))
         self.users = 0
         self._is_turn_scheduled = False
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[asyncio.Task[None], Worker | None] = {}
         self._loop.add_reader(self.engine.fileno(), self._turn)
 
     # No generator: asyncio ends all that were left open at once, and a node's needs this one.
@@ -284,49 +288,74 @@ class Loop:
         if self.users:
             self.engine.flush()
 
-    def _spawn(self, worker: Worker, handler: Any, argument: Any) -> None:
-        self._start(_work(worker, handler, argument))
+    def current_worker(self) -> Worker | None:
+        """Return the worker of the running task, if that belongs to the pool."""
+        return self._tasks.get(_current_task())
 
     def _resolve_soon(self, seed: Seed, host: str, port: int) -> None:
         self._start(_names.answer(seed, functools.partial(look_up, host, port)))
 
     def _start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = self._loop.create_task(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        return self._keep(self._loop.create_task(coroutine), None)
+
+    def _spawn(self, worker: Worker, context: Context | None) -> None:
+        coroutine = self._work(worker)
+        if context is None:
+            task = self._loop.create_task(coroutine)
+        else:
+            try:
+                task = self._loop.create_task(coroutine, context=context)
+            except TypeError:
+                # A task factory from before Python 3.11 takes no context, and copies the current.
+                task = context.run(self._loop.create_task, coroutine)
+        self._keep(task, worker)
+
+    def _keep(self, task: asyncio.Task[None], worker: Worker | None) -> asyncio.Task[None]:
+        self._tasks[task] = worker
+        task.add_done_callback(self._forget)
         return task
 
+    def _forget(self, task: asyncio.Task[None]) -> None:
+        # A task that is cancelled before its first step never runs its `finally`.
+        if (worker := self._tasks.pop(task, None)) is not None:
+            worker.end()
 
-async def _work(worker: Worker, handler: Any, argument: Any) -> None:
-    """One task of the pool. A cancelled request cancels it, and another takes its place."""
+    async def _work(self, worker: Worker) -> None:
+        """One task of the pool. A cancelled request cancels it, and another takes its place."""
+        task = _current_task()
+        try:
+            job = worker.start(task.cancel)
+            watch = NO_REUSE if self._is_safe_mode else tried(AsyncioWatch(task))
+            watch.begin()
+            while job is not None:
+                try:
+                    result = await job[0](job[1])
+                except asyncio.CancelledError as error:
+                    if task.cancelling():
+                        raise
+                    # Not of this task, but of something that the handler has waited for.
+                    worker.fail(error)
+                except Exception as error:
+                    worker.fail(error)
+                else:
+                    worker.finish(result)
+                following = worker.next() if watch.is_untouched() else None
+                if isinstance(following, Waiter):
+                    job = result = None
+                    await following
+                    following = worker.woken() if watch.is_untouched() else None
+                job = following
+        finally:
+            worker.end()
+            # A cancelled task holds its exception, which holds this frame and so the message.
+            del task
+            watch = NO_REUSE
+
+
+def _current_task() -> asyncio.Task[Any]:
     task = asyncio.current_task()
     assert task is not None
-    try:
-        going_on = worker.start(task.cancel)
-        while going_on:
-            try:
-                result = await handler(argument)
-            except asyncio.CancelledError as error:
-                if task.cancelling():
-                    raise
-                # Not of this task, but of something that the handler has waited for.
-                worker.fail(error)
-            except Exception as error:
-                worker.fail(error)
-            else:
-                worker.finish(result)
-            # A cancellation that a handler has kept to itself is not for the next one.
-            if task.cancelling() or (job := worker.next()) is None:
-                return
-            if isinstance(job, Waiter):
-                await job
-                handler, argument = worker.woken(job)
-            else:
-                handler, argument, _ = job
-    finally:
-        worker.end()
-        # A cancelled task holds its exception, which holds this frame and so the message.
-        del task
+    return task
 
 
 _loops: WeakKeyDictionary[asyncio.AbstractEventLoop, Loop] = WeakKeyDictionary()

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager, AbstractContextManager
 
     from ztransport._log import Log
-    from ztransport._ztransport import Engine, Waiter
+    from ztransport._ztransport import Engine, Waiter, Worker
     from ztransport.config import IdleStrategy
 
 Loaded = TypeVar("Loaded")
@@ -26,9 +26,11 @@ class Loop(Protocol):
     engine: Engine
     log: Log
 
-    @property
-    def failure(self) -> BaseException | None:
-        """What has ended a task that serves the engine: nothing can be waited for any more."""
+    is_broken: bool
+    """Whether nothing drives the engine any more, so that nothing can be waited for."""
+
+    def current_worker(self) -> Worker | None:
+        """Return the worker of the running task, if that belongs to the pool."""
 
     def block(
         self, task: Callable[[], Coroutine[Any, Any, None]] | None

@@ -17,6 +17,8 @@ from trio.lowlevel import (
     current_clock,
     current_task,
     current_trio_token,
+    disable_ki_protection,
+    enable_ki_protection,
     remove_instrument,
     reschedule,
     spawn_system_task,
@@ -26,6 +28,8 @@ from trio.lowlevel import (
 
 from ztransport._backends import resolver as _names
 from ztransport._backends import trio_poller
+from ztransport._backends.reuse import NO_REUSE, TrioWatch, Watch, tried
+from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
 from ztransport._ztransport import Engine, Host, Waiter
@@ -38,6 +42,8 @@ if TYPE_CHECKING:
 
     from ztransport._ztransport import Seed, Worker
     from ztransport.config import IdleStrategy
+
+    Job = tuple[Any, Any, Context | None]
 
 Loaded = TypeVar("Loaded")
 Result = TypeVar("Result")
@@ -178,6 +184,9 @@ class _Spin(trio.abc.Instrument):
             self._spin(timeout)
 
 
+TrioWatch.harmless.add(_Spin)
+
+
 @contextmanager
 def _spinning(engine: Engine, idle: IdleStrategy) -> Iterator[None]:
     """Let this Trio run spin for the time of the block, unless its engine always sleeps."""
@@ -196,6 +205,7 @@ class Loop:
     """The engine of one Trio run and the tasks that serve it, shared by all its nodes."""
 
     def __init__(self, idle: IdleStrategy) -> None:
+        self._is_safe_mode = is_safe_mode()
         self.log = Log(self._call_later)
         host = Host.trio(
             current_task=current_task,
@@ -214,7 +224,10 @@ class Loop:
         self.engine = Engine(host, SPINS[idle])
         self.users = 0
         self._blocks: set[trio.CancelScope] = set()
-        self.failure: BaseException | None = None
+        self._workers: dict[trio.lowlevel.Task, Worker] = {}
+        self.is_broken = False
+        self._failure: BaseException | None = None
+        self._is_failure_raised = False
         self._nursery: trio.Nursery | None = None
         self._started = trio.Event()
         self._stopped = trio.Event()
@@ -253,8 +266,13 @@ class Loop:
             finally:
                 self._blocks.remove(scope)
                 beside.cancel()
-        if self.failure is not None:
-            raise self.failure
+        self.raise_failure()
+
+    def raise_failure(self, *, again: bool = True) -> None:
+        """Raise what has escaped a task of this loop, if anything has."""
+        if self._failure is not None and (again or not self._is_failure_raised):
+            self._is_failure_raised = True
+            raise self._failure
 
     def begin(self, task: Callable[[], Awaitable[None]]) -> None:
         """Start a task that ends with the last node."""
@@ -273,12 +291,20 @@ class Loop:
             del self.engine
             self._stopped.set()
 
+    @enable_ki_protection
     async def _drive(self) -> None:
-        await trio_poller.drive(self.engine, spins=self.idle != "sleep", failed=self._fail)
-        # This Trio cannot be hooked into.
-        self.begin(self._flush)
-        with _spinning(self.engine, self.idle):
-            await self._pump()
+        try:
+            if not self._is_safe_mode:
+                spins = self.idle != "sleep"
+                await trio_poller.drive(self.engine, self._turn, spins=spins, failed=self._break)
+            # This Trio cannot be hooked into.
+            self.begin(self._flush)
+            with _spinning(self.engine, self.idle):
+                await self._pump()
+        except trio.Cancelled:
+            raise
+        except BaseException as error:
+            self._break(error)
 
     async def _guard(self, serve: Callable[..., Awaitable[None]], *arguments: Any) -> None:
         """What escapes a task of ours ends the blocks of all nodes and is raised there."""
@@ -289,28 +315,70 @@ class Loop:
         except BaseException as error:
             self._fail(error)
 
+    @enable_ki_protection
     def _fail(self, error: BaseException) -> None:
-        self.failure = self.failure or error
+        """End the blocks of all nodes, which still drain, and raise the error there."""
+        self._failure = self._failure or error
         for block in self._blocks:
             block.cancel()
 
+    def _break(self, error: BaseException) -> None:
+        """Like `_fail`, when the engine is no longer driven."""
+        self.is_broken = True
+        self._fail(error)
+
+    def _turn(self) -> bool:
+        """Run a turn. It survives Ctrl-C or `sys.exit` in a synchronous handler."""
+        try:
+            return _interruptible(self.engine)
+        except (KeyboardInterrupt, SystemExit) as error:
+            self._fail(error)
+            return True
+
     async def _pump(self) -> None:
-        turn, descriptor = self.engine.turn, self.engine.fileno()
+        turn, descriptor = self._turn, self.engine.fileno()
         while True:
             if turn():
                 await checkpoint()
             else:
                 await wait_readable(descriptor)
 
+    @enable_ki_protection
     async def _flush(self) -> None:
         engine = self.engine
         while True:
             engine.flush()
             await engine.park_flusher()
 
-    def _spawn(self, worker: Worker, handler: Any, argument: Any) -> None:
+    def current_worker(self) -> Worker | None:
+        """Return the worker of the running task, if that belongs to the pool."""
+        return self._workers.get(current_task())
+
+    @enable_ki_protection
+    def _spawn(self, worker: Worker, _context: Context | None) -> None:
         assert self._nursery is not None
-        self._nursery.start_soon(self._guard, _work, worker, handler, argument)
+        self._nursery.start_soon(self._guard, self._work, worker, name="ztransport.handler")
+
+    async def _work(self, worker: Worker) -> None:
+        """One task of the pool. A cancelled request cancels its scope, which ends the task."""
+        try:
+            self._workers[current_task()] = worker
+            with trio.CancelScope() as scope:
+                watch = NO_REUSE if self._is_safe_mode else tried(TrioWatch(current_task()))
+                watch.begin()
+                job = worker.start(scope.cancel)
+                while job is not None:
+                    context, steps = job[2], _handle(worker, job, watch)
+                    del job  # The task may idle for long, and must not keep the message.
+                    job = await (steps if context is None else _run_in(context, steps))
+        except Exception as error:
+            if not scope.cancel_called:
+                raise
+            # A handler failed while it was cancelled: the scope has removed its own exception.
+            worker.fail(error)
+        finally:
+            worker.end()
+            self._workers.pop(current_task(), None)
 
     def _call_later(self, function: Callable[..., None], *arguments: Any) -> None:
         assert self._nursery is not None
@@ -323,6 +391,12 @@ class Loop:
         )
 
 
+@disable_ki_protection
+def _interruptible(engine: Engine) -> bool:
+    """Run a turn, in whose handlers Ctrl-C is raised at once."""
+    return engine.turn()
+
+
 async def _after_interval(function: Callable[..., None], *arguments: Any) -> None:
     await trio.sleep(INTERVAL_SECONDS)
     function(*arguments)
@@ -333,41 +407,25 @@ async def _within(scope: trio.CancelScope, task: Callable[[], Awaitable[None]]) 
         await task()
 
 
-async def _work(worker: Worker, handler: Any, argument: Any) -> None:
-    """One task of the pool. A cancelled request cancels its scope, and another takes its place."""
-    try:
-        with trio.CancelScope() as scope:
-            job = await _handle(worker, handler, argument) if worker.start(scope.cancel) else None
-            while job is not None:
-                handler, argument, context = job
-                job = await _run_in(context, _handle(worker, handler, argument))
-    except Exception as error:
-        if not scope.cancel_called:
-            raise
-        # A handler failed while it was cancelled: the scope has taken its own part of that away.
-        worker.fail(error)
-    finally:
-        worker.end()
-
-
-async def _handle(worker: Worker, handler: Any, argument: Any) -> tuple[Any, Any, Context] | None:
+async def _handle(worker: Worker, job: Job | None, watch: Watch) -> Job | None:
     """Run jobs until the task should end, or return the first that needs another context."""
-    while True:
+    while job is not None:
         try:
-            result = await handler(argument)
+            result = await job[0](job[1])
         except Exception as error:
             worker.fail(error)
         else:
             worker.finish(result)
-        if (job := worker.next()) is None:
-            return None
-        if isinstance(job, Waiter):
-            await job
-            handler, argument = worker.woken(job)
-        else:
-            handler, argument, context = job
-            if context is not None:
-                return handler, argument, context
+        following = worker.next() if watch.is_untouched() else None
+        if isinstance(following, Waiter):
+            job = result = None
+            await following
+            del following  # It refers to this task.
+            following = worker.woken() if watch.is_untouched() else None
+        job = following
+        if job is not None and job[2] is not None:
+            break
+    return job
 
 
 @types.coroutine
@@ -412,6 +470,8 @@ async def serving(idle: IdleStrategy) -> AsyncIterator[Loop]:
     try:
         await loop.start()
         yield loop
+        # Ctrl-C may have hit a handler during the drain, after the node's block.
+        loop.raise_failure(again=False)
     finally:
         loop.users -= 1
         if loop.users == 0:

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import trio
-from trio.lowlevel import checkpoint, current_task, disable_ki_protection
+from trio.lowlevel import checkpoint, current_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -43,8 +43,14 @@ def _run_context() -> Any:
     return GLOBAL_RUN_CONTEXT if is_known else None
 
 
-async def drive(engine: Engine, *, spins: bool, failed: Callable[[BaseException], None]) -> None:
-    """Drive the engine until cancelled. Handlers see the calling task as the current one."""
+async def drive(
+    engine: Engine,
+    turn: Callable[[], bool],
+    *,
+    spins: bool,
+    failed: Callable[[BaseException], None],
+) -> None:
+    """Drive the engine until cancelled. Synchronous handlers see the calling task as theirs."""
     if (context := _run_context()) is None:
         return
     runner, descriptor = context.runner, engine.fileno()
@@ -59,7 +65,7 @@ async def drive(engine: Engine, *, spins: bool, failed: Callable[[BaseException]
             # Trio asks for as many events as this table has entries.
             manager._registered[descriptor]
             try:
-                _hook(stand_in, manager, context, engine, spins=spins, failed=failed)
+                _hook(stand_in, manager, context, engine, turn, spins=spins, failed=failed)
                 await trio.sleep_forever()
             finally:
                 del manager._registered[descriptor]
@@ -92,6 +98,7 @@ def _hook(
     manager: Any,
     context: Any,
     engine: Engine,
+    turn: Callable[[], bool],
     *,
     spins: bool,
     failed: Callable[[BaseException], None],
@@ -102,10 +109,6 @@ def _hook(
     expire, now = context.runner.deadlines.expire, context.runner.clock.current_time
     readable = (engine.fileno(), select.EPOLLIN)
     has_more = True
-
-    @disable_ki_protection
-    def turn() -> bool:
-        return engine.turn()
 
     def get_events(timeout: float) -> Events:
         flush()

@@ -14,7 +14,7 @@ from weakref import WeakSet
 from ztransport import _fork
 from ztransport._backends import base as _loop
 from ztransport._backends import resolver as _names
-from ztransport._core import health
+from ztransport._core import health, shutdown
 from ztransport._core.peer import Peer
 from ztransport._core.stream import Stream, Subscription
 from ztransport._core.tls_reload import Rotating, begin
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
     from ztransport._core.stream import Payload
     from ztransport._log import Log
-    from ztransport._ztransport import Message
+    from ztransport._ztransport import Message, Worker
     from ztransport.config import Accept, Dial, Protocol, ServedProtocol, ZeebeCompression
 
     Handler: TypeAlias = Callable[[Message], Payload | Awaitable[Payload | None] | None]
@@ -100,6 +100,8 @@ class Node(Rotating):
     _has_grpc = False
 
     _log: Log
+    _leftovers: shutdown.Leftovers
+    _current_worker: Callable[[], Worker | None]
     _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
     """Starts a task that ends with the last node of the loop."""
 
@@ -156,12 +158,14 @@ class Node(Rotating):
         for 0.1 seconds. So do one-way messages that start to arrive before the first handler or
         subscription.
 
-        Each call runs in a copy of the `contextvars` context in which the node was opened.
+        Each call runs in one copy of the `contextvars` context in which the node was opened, from
+        its decorators to the log record of its failure. Async handlers start in the order of their
+        messages.
         """
         name = _subject(subject)
 
         def register(function: _Handler) -> None:
-            self._handle(name, _callable(function), _is_async(function))
+            self._handle(name, *_prepared(function))
 
         return self._register(register, handler)
 
@@ -181,7 +185,7 @@ class Node(Rotating):
         _check_reserved(prefix)
 
         def register(function: _Handler) -> None:
-            self._handle_prefix(prefix, _callable(function), _is_async(function))
+            self._handle_prefix(prefix, *_prepared(function))
 
         return self._register(register, handler)
 
@@ -427,27 +431,36 @@ class Node(Rotating):
     async def drain(self, timeout: float = DRAIN_TIMEOUT_SECONDS) -> bool:
         """Shut down gracefully, giving running calls up to ``timeout`` seconds.
 
-        The node stops accepting connections and notifies its peers. Returns `True` if all calls
-        finished and every one-way message was confirmed as delivered to a handler or subscription.
-        Otherwise ``statistics()`` counts the ``unconfirmed`` messages, and the forwarded ones that
-        are ``undelivered``. If the call is cancelled, the node keeps draining.
+        The node stops accepting connections and notifies its peers. It also waits for the running
+        and queued handlers of one-way messages. Returns `True` if all of them and all calls
+        finished, and every one-way message that it sent was confirmed as delivered to a handler or
+        subscription. Otherwise it logs what is left, and ``statistics()`` counts the messages that
+        are ``unfinished`` here, ``unconfirmed``, or forwarded and ``undelivered``.
+
+        If the call is cancelled, the node keeps draining.
         """
         check_seconds("timeout", timeout)
-        self._drain()
-        waiter = self._drained()
-        ended = waiter is None or await self._driver.wait_bounded(waiter, timeout, shield=False)
-        counted = self.statistics()
-        return ended and counted.unconfirmed == counted.undelivered == 0
+        with shutdown.excusing(self, is_handler=self._is_in_one_way_handler()):
+            ended = await shutdown.drain(self, timeout, shield=False)
+            counted = self.statistics()
+        is_complete = ended and counted.unconfirmed == counted.undelivered == 0
+        if not is_complete:
+            self._leftovers.report(counted)
+        return is_complete
+
+    def _is_in_one_way_handler(self) -> bool:
+        worker = self._current_worker()
+        return worker is not None and worker.has_one_way(self)
 
     async def _shut(self, timeout: float) -> None:
         """End the node: drain it, whatever is cancelled around, then cut what is left."""
         self._keep_early(None)
-        self._drain()
         try:
-            waiter = self._drained()
-            ended = waiter is None or await self._driver.wait_bounded(waiter, timeout, shield=True)
-            if not ended and timeout > 0 and (count := self.statistics().unconfirmed):
-                self._log.unconfirmed(self.node_id, count)
+            with shutdown.excusing(self, is_handler=self._is_in_one_way_handler()):
+                try:
+                    await shutdown.drain(self, timeout, shield=True)
+                finally:
+                    self._leftovers.report(self.statistics(), self._unread())
         finally:
             self._close()
             for membership in tuple(self._memberships):
@@ -494,6 +507,24 @@ def _serving(handler: StreamHandler) -> Callable[[Stream], Awaitable[None]]:
     return serve
 
 
+def _prepared(handler: Handler) -> tuple[Handler, bool]:
+    """Return the function to call for a handler, and whether to call it in a task."""
+    if _is_async(_callable(handler)) or not _decorates_async(handler):
+        return handler, _is_async(handler)
+
+    # The decorator is part of the call, and must see the task that the rest runs in.
+    async def decorated(message: Message) -> Any:
+        result = handler(message)
+        return await result if inspect.isawaitable(result) else result
+
+    return decorated, True
+
+
+def _decorates_async(handler: object) -> bool:
+    """Whether `functools.wraps` shows an async function behind a plain one."""
+    return inspect.isroutine(handler) and _is_async(inspect.unwrap(handler, stop=_is_async))
+
+
 def _is_async(handler: object) -> bool:
     if isinstance(handler, functools.partial):
         return _is_async(handler.func)
@@ -532,6 +563,8 @@ async def _opened(
         )
         node._driver, node._loader, node._rotation = driver, loader, rotation
         node._opened_at, node._begin, node._log = driver.now(), loop.begin, loop.log
+        node._leftovers = shutdown.Leftovers(loop.log, node.node_id)
+        node._current_worker = loop.current_worker
         node._reuse_port, node._has_grpc = reuse_port, "grpc" in settings["protocols"]
         if node._has_grpc:
             health.serve(node, node._health)
@@ -544,7 +577,7 @@ async def _opened(
                     await node.listen(address)
                 yield node
         finally:
-            if loop.failure is None:
+            if not loop.is_broken:
                 await node._shut(drain_timeout)
 
 
@@ -577,8 +610,8 @@ def open_node(
 
     - ``advertise``: the address that others should dial, behind NAT or a load balancer. Port 0
       means the bound port.
-    - ``drain_timeout``: seconds to wait for running calls on exit, even if the block is cancelled.
-      Remaining calls are then aborted.
+    - ``drain_timeout``: seconds to wait on exit for running calls and the handlers of one-way
+      messages, even if the block is cancelled. What remains is then logged and aborted.
     - ``limits``: message sizes, flow-control windows and timeouts; see `Limits`.
     - ``expose_errors``: send the text of a handler's exception to its caller.
     - ``roles``: roles to advertise to peers, which can verify them against the certificate.

@@ -13,6 +13,7 @@ import grpc
 from ztransport._core.node import Node
 from ztransport._core.stream import Stream
 from ztransport._errors import ConfigurationError, LimitExceeded, NotSupported, Rejected
+from ztransport._ztransport import sole_error
 from ztransport.config import COUNT_MAX, check_range
 from ztransport.grpc import Status
 from ztransport.grpc._context import Context, Requests, SyncContext, SyncRequests, encoding_of
@@ -148,7 +149,7 @@ class Services:
                 context._prepare_message()
             return None if method.response_streaming else method.serialize(response)
         except Exception as error:
-            self._fail(context, error)
+            self._fail(context, sole_error(error))
             return None
         except BaseException:
             context._is_cancelled = True

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import sniffio
 
+from ztransport._backends.threads import result_in
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from concurrent.futures import Executor, Future
@@ -41,7 +43,7 @@ class Portal(ABC):
             await self._wait(future)
         finally:
             future.cancel()
-        return future.result()
+        return result_in(context, future)
 
     def call(self, function: Callable[[], Result]) -> Result:
         """From a thread: call a function in the loop."""

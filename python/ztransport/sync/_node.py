@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
 import ztransport as awaited
 from ztransport._backends.asyncio import serving
+from ztransport._core import shutdown
 from ztransport._errors import ConfigurationError
 from ztransport._ztransport import InThread
 from ztransport.config import (
@@ -24,7 +25,7 @@ from ztransport.sync._peer import Message, Opened, Peer, Stream, Subscription
 from ztransport.sync._threads import CallThreads, Threads
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
     from contextlib import AbstractAsyncContextManager
 
     from ztransport._core.stream import Payload
@@ -50,6 +51,7 @@ STREAM_THREADS: Final = 1_024
 LATER: Final[Any] = ...
 """A placeholder for the handler when `Node.handle` is used as a decorator."""
 
+Result = TypeVar("Result")
 Handling = TypeVar("Handling", bound="Callable[[Message], Payload | None]")
 HandlingStreams = TypeVar("HandlingStreams", bound="Callable[[Stream], Payload | None]")
 
@@ -239,9 +241,28 @@ class Node(Opened[awaited.Node]):
     def drain(self, timeout: float = DRAIN_TIMEOUT_SECONDS) -> bool:
         """Shut down gracefully, giving running calls up to ``timeout`` seconds.
 
-        Returns `True` if all calls finished and every one-way message was confirmed.
+        Returns `True` if all calls and the handlers of one-way messages finished, and every one-way
+        message that it sent was confirmed.
         """
-        return self._loop.run(self._inner.drain, timeout)
+        return self._loop.run(self._excusing_caller(self._inner.drain), timeout)
+
+    def close(self) -> None:
+        """Close it gracefully, and wait until it is closed."""
+        self._loop.do(self._excusing_caller(self._stack.aclose))
+        self._loop.log.flush()
+
+    def _excusing_caller(
+        self, drain: Callable[..., Awaitable[Result]]
+    ) -> Callable[..., Awaitable[Result]]:
+        """Wrap a drain so that it does not wait for the handler that calls it."""
+        threads = self._threads[Message]
+        is_handler = isinstance(threads, CallThreads) and threads.is_in_one_way_handler()
+
+        async def excused(*arguments: object) -> Result:
+            with shutdown.excusing(self._inner, is_handler=is_handler):
+                return await drain(*arguments)
+
+        return excused
 
     def reload_tls(self) -> None:
         """Reload certificates, key, trust and CRLs."""

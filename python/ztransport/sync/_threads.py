@@ -12,6 +12,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from ztransport._backends.threads import result_in
 from ztransport._ztransport import Bell, CallQueue
 
 if TYPE_CHECKING:
@@ -37,6 +38,7 @@ class CallThreads:
         self._shortage = Bell(engine)
         self.queue = CallQueue(engine, self._shortage)
         self._context = contextvars.copy_context()
+        self._running = threading.local()
         self._spare = count_max
         self._on_long_wait = on_long_wait
         self._task = asyncio.create_task(self._supervise())
@@ -45,6 +47,11 @@ class CallThreads:
         """Drop the waiting calls, and end the threads once their calls have ended."""
         self._task.cancel()
         self.queue.close()
+
+    def is_in_one_way_handler(self) -> bool:
+        """Whether the calling thread is one of these, and handles a one-way message."""
+        message = getattr(self._running, "message", None)
+        return message is not None and self.queue.is_one_way(message)
 
     async def _supervise(self) -> None:
         """Start threads when calls find none, and log when that is no longer possible."""
@@ -78,14 +85,20 @@ class CallThreads:
     def _serve(self, call: tuple[Callable[[Message], Any], Message] | None) -> bool:
         if call is None:
             return False
-        handler, message = call
+        self._context.copy().run(self._call, *call)
+        return True
+
+    def _call(self, handler: Callable[[Message], Any], message: Message) -> None:
+        """Run a handler. Its failure is logged from here, and so in its context."""
+        self._running.message = message
         try:
-            result = self._context.copy().run(handler, message)
+            result = handler(message)
         except BaseException as error:
             self.queue.fail(message, _contained(error))
         else:
             self.queue.finish(message, result)
-        return True
+        finally:
+            self._running.message = None
 
 
 def _contained(error: BaseException) -> Exception:
@@ -120,10 +133,11 @@ class Threads:
         if self._idle == 0:
             self._begin()
         self._idle -= 1
-        called = functools.partial(contextvars.copy_context().run, function, argument)
+        context = contextvars.copy_context()
+        called = functools.partial(context.run, function, argument)
         self._calls.put(functools.partial(self._call, called, ended))
         try:
-            return (await ended).result()
+            return result_in(context, await ended)
         finally:
             # An error holds this frame, and the future holds the error.
             del ended

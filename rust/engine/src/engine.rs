@@ -291,6 +291,12 @@ impl<O: Os> Engine<O> {
         self.turn.drain_node(node);
     }
 
+    /// While `is_held`, a draining node keeps its connections open for work that the engine does
+    /// not know of, such as the handlers of one-way messages.
+    pub fn hold_drain(&mut self, node: NodeKey, is_held: bool) {
+        self.turn.hold_drain(node, is_held);
+    }
+
     /// Ends a node at once: what still waits fails, and its keys are dead. Returns what was kept with it.
     pub fn close_node(&mut self, node: NodeKey) -> Value {
         self.turn.close_node(node)

@@ -431,6 +431,16 @@ impl<O: Os> Turn<O> {
         self.check_drained();
     }
 
+    pub(crate) fn hold_drain(&mut self, node: NodeKey, is_held: bool) {
+        let slot = self.nodes.slot_of(node).ok();
+        if let Some(node) = slot.and_then(|slot| self.nodes.get_mut(slot))
+            && std::mem::replace(&mut node.is_drain_held, is_held)
+            && !is_held
+        {
+            self.connections.reactor.wake();
+        }
+    }
+
     /// What still runs for one peer may have something to send to another: so the connections of a
     /// node that drains close together, when everything has ended on all of them. Those that have not
     /// greeted are not worth waiting for.
@@ -464,7 +474,8 @@ impl<O: Os> Turn<O> {
     fn has_work(&self, node: u32) -> bool {
         let mut connections = self.connections.iter().filter(|link| link.node == node);
         let awaits = |peer| self.peers.get(peer).is_ok_and(|peer| peer.node == node);
-        connections.any(|link| link.greeted && !link.is_settled())
+        self.nodes.get(node).is_some_and(|node| node.is_drain_held)
+            || connections.any(|link| link.greeted && !link.is_settled())
             || self.calls.awaited().any(awaits)
     }
 

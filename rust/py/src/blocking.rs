@@ -9,9 +9,10 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
 use crate::dispatch;
+use crate::handlers::drain::release;
 use crate::handlers::message::Message;
+use crate::handlers::outcome::refuse;
 use crate::handlers::threads::{Call, CallQueue};
-use crate::handlers::workers::release;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::guests::{Guests, Polling, Sleeper};
@@ -218,9 +219,15 @@ impl CallQueue {
     fn fail(&self, message: &Message, error: Bound<'_, PyAny>) -> PyResult<()> {
         let py = error.py();
         Visit::begin(self.engine.bind(py)).map_or(Ok(()), |_visit| {
-            message.refuse(py, PyErr::from_value(error))?;
+            refuse(message, error)?;
             release(py, message)
         })
+    }
+
+    /// Whether a message is a one-way message, which a drain counts.
+    #[staticmethod]
+    fn is_one_way(message: &Message) -> bool {
+        message.request_key().is_none()
     }
 
     /// How many calls wait for a thread, and for how many seconds the oldest has.

@@ -27,8 +27,9 @@ mod runtime;
 mod statistics;
 mod stream;
 
-/// The extension module.
-#[pyo3::pymodule(gil_used = false)]
+/// The extension module. It needs the GIL: cleaning up after a fork relies on it, and nothing is
+/// tested without it.
+#[pyo3::pymodule(gil_used = true)]
 mod _ztransport {
     #[pymodule_export]
     use crate::built::built_with;
@@ -58,6 +59,8 @@ mod _ztransport {
     use crate::handlers::message::Message;
     #[pymodule_export]
     use crate::handlers::message::Reply;
+    #[pymodule_export]
+    use crate::handlers::outcome::sole_error;
     #[pymodule_export]
     use crate::handlers::threads::CallQueue;
     #[pymodule_export]

@@ -341,15 +341,34 @@ impl NodeCore {
     /// Accepts no new calls and finishes those that run.
     fn _drain(&self, py: Python<'_>) -> PyResult<()> {
         self.notify_handlers(py)?;
-        self.with(py, |node| node.is_leaving = true)?;
-        self.engine
-            .get()
-            .with(py, |core| core.engine.drain_node(self.key))
+        self.engine.get().with(py, |core| {
+            core.update_drain(self.key, |node| node.is_leaving = true);
+            core.engine.drain_node(self.key);
+        })
+    }
+
+    /// Adds to the one-way handlers that a drain waits for. One that drains its node subtracts itself.
+    fn _count_handlers(&self, py: Python<'_>, change: i64) -> PyResult<()> {
+        self.engine.get().with(py, |core| {
+            core.update_drain(self.key, |node| node.counters.handling += change);
+        })
+    }
+
+    /// How many messages wait in the node's subscriptions.
+    fn _unread(&self, py: Python<'_>) -> PyResult<usize> {
+        let unread = self.with(py, |node| {
+            let inboxes = node.routes.inboxes();
+            let inboxes = inboxes.filter_map(|inbox| inbox.bind(py).cast::<Inbox>().ok());
+            inboxes.map(|inbox| inbox.get().unread()).sum()
+        })?;
+        Ok(unread.unwrap_or(0))
     }
 
     /// What to wait for until the drain is over; none if it is.
     fn _drained(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
-        self.park(py, |node| (!node.drained).then_some(&mut node.draining))
+        self.park(py, |node| {
+            (!node.is_drained()).then_some(&mut node.draining)
+        })
     }
 
     /// Aborts everything; what still waits fails in the next turn.

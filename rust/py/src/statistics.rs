@@ -22,6 +22,10 @@ pub(crate) struct Slow {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) unroutable: u64,
+    /// One-way messages that are queued for a task or a thread, or running in one.
+    pub(crate) handling: i64,
+    /// One-way messages whose handler was cancelled or never started.
+    pub(crate) abandoned: u64,
     pub(crate) long_waits: BTreeMap<&'static str, u64>,
     pub(crate) unanswered: u64,
     pub(crate) handler_failures: u64,
@@ -134,6 +138,7 @@ dataclasses! {
         unconfirmed: u64,
         undelivered: u64,
         unroutable: u64,
+        unfinished: u64,
         long_waits: BTreeMap<&'static str, u64>,
         unanswered: u64,
         handler_failures: u64,
@@ -250,6 +255,7 @@ impl NodeStatistics {
             unconfirmed: counted.protocol.unconfirmed,
             undelivered: counted.undelivered,
             unroutable: own.unroutable,
+            unfinished: own.abandoned + u64::try_from(own.handling).unwrap_or(0),
             long_waits: own.long_waits.clone(),
             unanswered: own.unanswered,
             handler_failures: own.handler_failures,

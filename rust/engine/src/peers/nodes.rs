@@ -36,6 +36,8 @@ pub(crate) struct Node {
     /// The names that peers are verified by, where their certificates do not hold their addresses.
     pub(crate) names: Names,
     pub(crate) draining: bool,
+    /// The application still works on one-way messages: a drain keeps the connections open.
+    pub(crate) is_drain_held: bool,
     pub(crate) drained: bool,
     /// Makes connections of a protocol that this engine does not know; none if listeners take none.
     pub(crate) external: Option<Arc<dyn CodecFactory>>,
@@ -379,6 +381,7 @@ impl Node {
             names: Names::default(),
             external: None,
             draining: false,
+            is_drain_held: false,
             drained: false,
             accepted_open: 0,
             unproven: 0,

@@ -278,10 +278,7 @@ fn wake_senders(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
 
 fn drained(engine: &Bound<'_, Engine>, node: NodeKey) -> PyResult<()> {
     engine.get().with(engine.py(), |core| {
-        let Some(entry) = core.node(node) else { return };
-        entry.drained = true;
-        let draining = take(&mut entry.draining);
-        core.wake(draining);
+        core.update_drain(node, |entry| entry.drained = true);
     })
 }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use pyo3::exceptions::PyException;
+use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use ztransport_engine::{Batch, ConnectionKey};
@@ -14,8 +15,8 @@ use crate::convert;
 use crate::errors::Fault;
 use crate::handlers::inbox::Run;
 use crate::handlers::message::{Envelope, Message};
-use crate::handlers::pool;
 use crate::handlers::threads::InThread;
+use crate::handlers::{outcome, pool};
 use crate::peer::handle::Link;
 use crate::routing::routes::{Handler, Route};
 use crate::runtime::core::Engine;
@@ -103,30 +104,24 @@ impl<'a, 'py> Turn<'a, 'py> {
         if let Ok(handler) = handler.function.bind(self.py).cast_exact::<InThread>() {
             return handler.get().begin(message).map(|()| false);
         }
-        let mut has_ended = true;
-        let called = handler
-            .context
-            .call(handler.function.bind(self.py), message.as_any());
-        match called {
+        let context = handler.context.lend(self.py)?;
+        match context.call_method1(intern!(self.py, "run"), (&handler.function, message)) {
             Ok(result) if convert::is_awaitable(&result)? => {
-                has_ended = false;
-                let rest = handler.going_on(result)?;
+                let rest = handler.going_on(result, context)?;
                 pool::begin_message(self.engine, &rest, message)?;
+                return self.after_handler(route).map(|()| false);
             }
-            Ok(result) => message.get().answer(&result)?,
-            Err(error) => self.failed(message, error)?,
+            Ok(result) => outcome::answer_in(&context, message, &result)?,
+            Err(error) if error.is_instance_of::<PyException>(self.py) => {
+                outcome::refuse_in(&context, message, error)?;
+            }
+            Err(error) => {
+                message.get().fault(self.py, &Fault::handler_failure())?;
+                self.fatal = Some(error);
+            }
         }
-        self.after_handler(route)?;
-        Ok(has_ended)
-    }
-
-    fn failed(&mut self, message: &Bound<'py, Message>, error: PyErr) -> PyResult<()> {
-        if error.is_instance_of::<PyException>(self.py) {
-            return message.get().refuse(self.py, error);
-        }
-        message.get().fault(self.py, &Fault::handler_failure())?;
-        self.fatal = Some(error);
-        Ok(())
+        handler.context.give_back(context);
+        self.after_handler(route).map(|()| true)
     }
 
     /// Watches the handler's time, and that its peers' output does not wait for the next handlers.

@@ -147,6 +147,10 @@ impl Inbox {
 }
 
 impl Inbox {
+    pub(crate) fn unread(&self) -> usize {
+        self.state.lock().items.len()
+    }
+
     fn check_messages(&self, py: Python<'_>) -> PyResult<()> {
         match self.state.lock().payloads_only {
             true => Err(payloads_only(py)),

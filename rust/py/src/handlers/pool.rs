@@ -2,21 +2,22 @@
 //!
 //! Waking a task costs more than a short handler. So a turn wakes one, which takes the waiting jobs
 //! one after the other. If a handler suspends it, the next turn gives each remaining job its own task.
+//!
+//! Trio runs woken tasks in any order. So a task is not woken for a particular job: it takes the
+//! oldest one when it runs, and handlers start in the order of their messages.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
 use pyo3::prelude::*;
-use pyo3::types::PyTuple;
-use pyo3::{IntoPyObjectExt, intern};
 use ztransport_engine::limits::TURN_TASKS_MAX;
 use ztransport_engine::{ConnectionKey, NodeKey, Value};
 use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::errors::Fault;
 use crate::handlers::message::Message;
-use crate::handlers::workers::{Job, JobKey, Worker, cancelled_fault, closed_fault, release};
+use crate::handlers::workers::{Expected, Job, JobKey, Worker, cancelled_fault};
 use crate::routing::routes::Handler;
 use crate::runtime::Key;
 use crate::runtime::core::{Core, Engine, Waiter};
@@ -42,12 +43,15 @@ const UNCHAINED_JOBS: usize = 1_024;
 #[derive(Default)]
 pub(crate) struct Workers {
     /// Which worker has which job.
-    running: HashMap<JobKey, Py<Worker>>,
+    pub(crate) running: HashMap<JobKey, Py<Worker>>,
     count: usize,
     /// Tasks that wait for the next job of their node, and the tokens that they wait with.
     idle: BTreeMap<NodeKey, Vec<(u64, Py<Worker>)>>,
+    /// Jobs for each of which a task is about to run. Later jobs must not overtake them.
+    assigned: VecDeque<Start>,
+    /// Jobs that have no task yet.
     waiting: VecDeque<Start>,
-    /// Those of the waiting jobs that were not given up.
+    /// Those of the assigned and waiting jobs that were not given up.
     wanted: HashSet<JobKey>,
     /// Requests that wait for a handler thread and were not given up.
     pub(crate) for_threads: HashSet<JobKey>,
@@ -63,16 +67,36 @@ pub(crate) struct Workers {
     chained_left: usize,
     /// Jobs that still get a task each before chaining is tried again.
     unchained_left: usize,
-    /// Tasks that have a job and have not run since. Later jobs must not overtake theirs.
-    starting: usize,
     /// Whether this turn has woken a task for a message.
     has_woken: bool,
 }
 
 /// A job that waits for a task.
-struct Start {
-    handler: Arc<Handler>,
-    job: Job,
+pub(crate) struct Start {
+    pub(crate) handler: Arc<Handler>,
+    pub(crate) job: Job,
+    /// That of the job. Asking a stream for it takes a lock that `lose_peer`'s caller holds.
+    key: Option<JobKey>,
+}
+
+impl Start {
+    /// The context that the job's task must be created with: an asyncio task cannot change its own.
+    fn task_context(&self, engine: &Engine) -> Option<&Py<PyAny>> {
+        (self.handler.call_context.as_ref()).filter(|_| engine.host().has_futures())
+    }
+
+    /// Whether a worker can run the job. `created_with` is the context that its task was made for.
+    fn fits(&self, worker: &Worker, created_with: Option<&Py<PyAny>>) -> bool {
+        let needed = self.task_context(worker.engine.get());
+        self.job.node() == worker.node && needed.map(Py::as_ptr) == created_with.map(Py::as_ptr)
+    }
+}
+
+/// What a woken task finds.
+pub(crate) enum Taken {
+    /// With the worker that had the job's key before, which is only dropped.
+    Wanted(Start, Option<Py<Worker>>),
+    Cancelled(Start),
 }
 
 /// A job for a running task, and the worker that had its key before, which is only dropped.
@@ -97,7 +121,7 @@ impl Workers {
         let Some(key) = key else { return };
         if self.running.contains_key(&key) {
             self.lost[0].push(key);
-        } else if !outlives_peer {
+        } else if !outlives_peer && !self.assigned.iter().any(|one| one.key == Some(key)) {
             self.wanted.remove(&key);
         }
     }
@@ -126,10 +150,10 @@ impl Workers {
     }
 
     /// Gives the first waiting job to a task that has finished one, if it is a message of its node.
-    fn chain(&mut self, worker: &Bound<'_, Worker>) -> Option<Chained> {
-        let front = &self.waiting.front().filter(|_| self.starting == 0)?.job;
-        let is_next = matches!(front, Job::Message(_)) && front.node() == worker.get().node;
-        let key = front.key();
+    pub(crate) fn chain(&mut self, worker: &Bound<'_, Worker>) -> Option<Chained> {
+        let front = self.waiting.front().filter(|_| self.assigned.is_empty())?;
+        let is_next = matches!(front.job, Job::Message(_)) && front.fits(worker.get(), None);
+        let key = front.key;
         if !is_next || self.chained_left == 0 || key.is_some_and(|key| !self.wanted.remove(&key)) {
             return None;
         }
@@ -137,6 +161,25 @@ impl Workers {
         let start = self.waiting.pop_front()?;
         let replaced = key.and_then(|key| self.running.insert(key, worker.clone().unbind()));
         Some((start, replaced))
+    }
+
+    /// Gives a task that was woken or created the oldest assigned job that it can run.
+    pub(crate) fn take_assigned(&mut self, worker: &Bound<'_, Worker>) -> Option<Taken> {
+        let own = worker.get();
+        let expected = own.state.lock().expected.take()?;
+        let fits = |start: &Start| start.fits(own, expected.context.as_ref());
+        let start = self.assigned.remove(self.assigned.iter().position(fits)?)?;
+        let Some(key) = start.key else {
+            return Some(Taken::Wanted(start, None));
+        };
+        if !self.wanted.remove(&key) {
+            return Some(Taken::Cancelled(start));
+        }
+        let replaced = self.running.insert(key, worker.clone().unbind());
+        if start.job.is_lost() {
+            self.lose_peer(Some(key), true);
+        }
+        Some(Taken::Wanted(start, replaced))
     }
 
     /// Cancels the worker that has this job, or lets the job never start; `false` if there is none.
@@ -163,7 +206,7 @@ impl Core {
     }
 
     /// Parks a task until the next job of its node; none if enough of them wait.
-    fn park_idle(
+    pub(crate) fn park_idle(
         &mut self,
         worker: &Bound<'_, Worker>,
         sleeper: Py<PyAny>,
@@ -187,14 +230,28 @@ impl Core {
         self.park(own.engine.bind(worker.py()), sleeper).map(Some)
     }
 
-    fn idle_worker(&mut self, node: NodeKey) -> Option<(Py<Waiter>, Py<Worker>)> {
+    /// Wakes an idle task of a node.
+    fn wake_idle(&mut self, node: NodeKey) -> Option<Py<Worker>> {
         let idle = Workers::of(&mut self.workers).idle.get_mut(&node)?;
-        while let Some((token, worker)) = idle.pop() {
-            if let Some(waiter) = self.waiters.take_signal(token) {
-                return Some((waiter, worker));
-            }
+        let mut latest_first = std::iter::from_fn(|| idle.pop());
+        let (token, worker) = latest_first.find(|(token, _)| self.waiters.get(*token).is_some())?;
+        self.wake([token]);
+        Some(worker)
+    }
+
+    /// A task has ended. If it was woken for a job, the latest such job waits for another task.
+    pub(crate) fn end_task(&mut self, worker: &Worker) {
+        let workers = self.workers();
+        workers.count = workers.count.saturating_sub(1);
+        let Some(expected) = worker.state.lock().expected.take() else {
+            return;
+        };
+        let fits = |start: &Start| start.fits(worker, expected.context.as_ref());
+        let latest = workers.assigned.iter().rposition(fits);
+        if let Some(start) = latest.and_then(|latest| workers.assigned.remove(latest)) {
+            workers.waiting.push_front(start);
+            self.engine.wake();
         }
-        None
     }
 }
 
@@ -214,11 +271,15 @@ fn too_many() -> Fault {
 
 /// Starts a job in an idle task or a new one, or lets it wait for the next turn.
 pub(crate) fn begin(engine: &Bound<'_, Engine>, handler: &Arc<Handler>, job: Job) -> PyResult<()> {
-    let py = engine.py();
-    let step = engine.get().with(py, |core| {
-        let is_message = matches!(job, Job::Message(_));
+    let handler = Arc::clone(handler);
+    let key = job.key();
+    let start = Start { handler, job, key };
+    let step = engine.get().with(engine.py(), |core| {
+        if let Job::Message(message) = &start.job {
+            core.count_queued(message.get());
+        }
         let workers = core.workers();
-        let is_chained = is_message && workers.is_chaining();
+        let is_chained = matches!(start.job, Job::Message(_)) && workers.is_chaining();
         workers.unchained_left = workers.unchained_left.saturating_sub(1);
         // A long queue ends the turn too. The rest waits in its socket, where peers take turns and
         // one that reads no replies is stopped.
@@ -227,18 +288,17 @@ pub(crate) fn begin(engine: &Bound<'_, Engine>, handler: &Arc<Handler>, job: Job
         }
         if core.workers().waiting.is_empty()
             && !is_chained
-            && let Some(task) = core.task(engine, handler, job.node())?
+            && let Some(step) = core.find_task(engine, &start)?
         {
-            core.workers().has_woken |= is_message;
-            let replaced = core.assign(py, &task, job);
-            return Ok(Step::Run(task, Arc::clone(handler), replaced));
+            core.workers().wanted.extend(start.key);
+            core.workers().assigned.push_back(start);
+            return Ok(step);
         }
-        let (workers, handler) = (core.workers(), Arc::clone(handler));
-        let start = Start { handler, job };
+        let workers = core.workers();
         if workers.count + workers.waiting.len() >= WORKERS_MAX {
             return Ok(Step::Refuse(start, too_many()));
         }
-        workers.wanted.extend(start.job.key());
+        workers.wanted.extend(start.key);
         workers.waiting.push_back(start);
         PyResult::Ok(Step::Wait)
     })??;
@@ -247,8 +307,10 @@ pub(crate) fn begin(engine: &Bound<'_, Engine>, handler: &Arc<Handler>, job: Job
 
 /// What is left to do for a job once the engine is unlocked.
 enum Step {
-    /// With the worker that had the job's key before, which is only dropped.
-    Run(Task, Arc<Handler>, Option<Py<Worker>>),
+    /// An idle task was woken for it. The worker is only dropped.
+    Woken(Py<Worker>),
+    /// A task is to be created, in this context or else in a copy of the node's.
+    Spawn(Py<Worker>, Option<Py<PyAny>>),
     Refuse(Start, Fault),
     Wait,
 }
@@ -258,7 +320,8 @@ impl Step {
     #[inline]
     fn take(self, engine: &Bound<'_, Engine>) -> PyResult<bool> {
         match self {
-            Step::Run(task, handler, _replaced) => task.run(engine, &handler)?,
+            Step::Woken(_worker) => {}
+            Step::Spawn(worker, context) => spawn(worker.bind(engine.py()), context)?,
             Step::Refuse(start, fault) => start.job.refuse(engine.py(), &fault)?,
             Step::Wait => return Ok(false),
         }
@@ -266,30 +329,27 @@ impl Step {
     }
 }
 
-/// An idle task, or one to be spawned.
-struct Task {
-    waiter: Option<Py<Waiter>>,
-    worker: Py<Worker>,
-}
-
-impl Task {
-    fn run(&self, engine: &Bound<'_, Engine>, handler: &Arc<Handler>) -> PyResult<()> {
-        let py = engine.py();
-        let function = handler.function.bind(py);
-        let Some(argument) = self.worker.get().argument(py) else {
-            return Ok(());
-        };
-        let host = engine.get().host();
-        match &self.waiter {
-            Some(waiter) => {
-                let pair = PyTuple::new(py, [function, &argument])?;
-                waiter.get().resume(py, Ok(pair.into_any().unbind()))
-            }
-            None => handler
-                .context
-                .start(py, (&host.spawn, &self.worker, function, argument)),
-        }
+/// Creates a task. If the program's task factory raises, one job is refused in its place.
+fn spawn(worker: &Bound<'_, Worker>, context: Option<Py<PyAny>>) -> PyResult<()> {
+    let (py, own) = (worker.py(), worker.get());
+    let engine = own.engine.get();
+    let Err(error) = (own.context).start(py, (&engine.host().spawn, worker, context)) else {
+        return Ok(());
+    };
+    let taken = engine.with(py, |core| {
+        let taken = core.workers().take_assigned(worker)?;
+        let (Taken::Wanted(start, _) | Taken::Cancelled(start)) = &taken;
+        let running = start
+            .job
+            .key()
+            .map(|key| core.workers().running.remove(&key));
+        core.end_task(own);
+        Some((taken, running))
+    })?;
+    if let Some((Taken::Wanted(start, _) | Taken::Cancelled(start), _)) = taken {
+        start.job.refuse(py, &Fault::handler_failure())?;
     }
+    Err(error)
 }
 
 impl Core {
@@ -301,41 +361,28 @@ impl Core {
         }
     }
 
-    /// A task for one more job; none if this turn may not have another.
-    fn task(
-        &mut self,
-        engine: &Bound<'_, Engine>,
-        handler: &Handler,
-        node: NodeKey,
-    ) -> PyResult<Option<Task>> {
-        if let Some((waiter, worker)) = self.idle_worker(node) {
-            return Ok(Some(Task {
-                waiter: Some(waiter),
-                worker,
-            }));
-        }
-        if self.workers().changes_left == 0 || self.workers().count >= WORKERS_MAX {
+    /// Wakes or prepares a task for a job, which the caller must then add to `assigned`. None if
+    /// this turn may not have another task.
+    fn find_task(&mut self, engine: &Bound<'_, Engine>, start: &Start) -> PyResult<Option<Step>> {
+        let (py, node) = (engine.py(), start.job.node());
+        let context = || start.task_context(engine.get()).map(|of| of.clone_ref(py));
+        let expected = Expected { context: context() };
+        let step = if expected.context.is_none()
+            && let Some(worker) = self.wake_idle(node)
+        {
+            worker.get().state.lock().expected = Some(expected);
+            Step::Woken(worker)
+        } else if self.workers().changes_left > 0 && self.workers().count < WORKERS_MAX {
+            let worker = Py::new(py, Worker::new(engine, node, &start.handler.context))?;
+            worker.get().state.lock().expected = Some(expected);
+            self.workers().changes_left -= 1;
+            self.workers().count += 1;
+            Step::Spawn(worker, context())
+        } else {
             return Ok(None);
-        }
-        let worker = Py::new(engine.py(), Worker::new(engine, node, &handler.context))?;
-        self.workers().changes_left -= 1;
-        self.workers().count += 1;
-        Ok(Some(Task {
-            waiter: None,
-            worker,
-        }))
-    }
-
-    /// Notes what a task will do. Whatever was noted before is to be dropped after unlocking.
-    fn assign(&mut self, py: Python<'_>, task: &Task, job: Job) -> Option<Py<Worker>> {
-        let worker = task.worker.clone_ref(py);
-        let replaced = job
-            .key()
-            .and_then(|key| self.workers().running.insert(key, worker));
-        task.worker.get().set_job(job);
-        task.worker.get().state.lock().is_starting = true;
-        self.workers().starting += 1;
-        replaced
+        };
+        self.workers().has_woken |= matches!(start.job, Job::Message(_));
+        Ok(Some(step))
     }
 }
 
@@ -343,7 +390,7 @@ impl Core {
 pub(crate) fn begin_turn(core: &mut Core) {
     let workers = core.workers();
     // Jobs are left over because a handler has suspended its task, or else because they were many.
-    if !workers.waiting.is_empty() && workers.chained_left > 0 && workers.starting == 0 {
+    if !workers.waiting.is_empty() && workers.chained_left > 0 && workers.assigned.is_empty() {
         workers.unchained_left = UNCHAINED_JOBS;
     }
     workers.changes_left = WORKER_CHANGES_PER_TURN;
@@ -371,7 +418,10 @@ fn cancel_next(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let Some((worker, key)) = next else {
         return Ok(false);
     };
-    worker.get().cancel_job(engine.py(), key).map(|()| true)
+    if !worker.get().cancel_job(engine.py(), key)? {
+        (engine.get()).with(engine.py(), |core| core.free_place(key))?;
+    }
+    Ok(true)
 }
 
 fn start_next(engine: &Bound<'_, Engine>) -> PyResult<bool> {
@@ -382,23 +432,15 @@ fn start_next(engine: &Bound<'_, Engine>) -> PyResult<bool> {
         let Some(start) = next.flatten() else {
             return Ok(Step::Wait);
         };
-        let (key, is_lost) = (start.job.key(), start.job.is_lost());
-        if key.is_some_and(|key| !core.workers().wanted.contains(&key)) {
+        if start.key.is_some_and(|key| !workers.wanted.contains(&key)) {
             return Ok(Step::Refuse(start, cancelled_fault()));
         }
-        let Some(task) = core.task(engine, &start.handler, start.job.node())? else {
+        let Some(step) = core.find_task(engine, &start)? else {
             core.workers().waiting.push_front(start);
             return Ok(Step::Wait);
         };
-        core.workers().has_woken |= matches!(start.job, Job::Message(_));
-        if let Some(key) = key {
-            core.workers().wanted.remove(&key);
-        }
-        let replaced = core.assign(py, &task, start.job);
-        if is_lost {
-            core.workers().lose_peer(key, true);
-        }
-        PyResult::Ok(Step::Run(task, start.handler, replaced))
+        core.workers().assigned.push_back(start);
+        PyResult::Ok(step)
     })??;
     step.take(engine)
 }
@@ -425,139 +467,4 @@ pub(crate) fn cancel_all(engine: &Bound<'_, Engine>, from: ConnectionKey) -> PyR
             .cancelling
             .extend(lost.map(|(key, worker)| (worker, key)));
     })
-}
-
-#[pymethods]
-impl Worker {
-    /// The task has begun and can be cancelled with `cancel`. `False`: it need not go on.
-    fn start(&self, py: Python<'_>, cancel: Py<PyAny>) -> PyResult<bool> {
-        self.note_started(py)?;
-        let mut state = self.state.lock();
-        state.cancel = Some(cancel);
-        Ok(!state.cancelled)
-    }
-
-    /// The task was woken: returns the job that it has waited for.
-    fn woken(&self, py: Python<'_>, waiter: &Waiter) -> PyResult<Py<PyAny>> {
-        self.note_started(py)?;
-        waiter.unwrap()
-    }
-
-    /// The handler returned.
-    fn finish(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
-        match self.take_job(result.py())? {
-            Some(Job::Message(message)) => {
-                message.get().answer(result)?;
-                release(result.py(), message.get())
-            }
-            Some(Job::Stream(stream)) => stream.finish(result.py()),
-            None => Ok(()),
-        }
-    }
-
-    /// The handler raised.
-    fn fail(&self, py: Python<'_>, error: Bound<'_, PyAny>) -> PyResult<()> {
-        match self.take_job(py)? {
-            Some(Job::Message(message)) => {
-                message.get().refuse(py, PyErr::from_value(error))?;
-                release(py, message.get())
-            }
-            Some(Job::Stream(stream)) => stream.fail(&error),
-            None => Ok(()),
-        }
-    }
-
-    /// The next job or a waiter for it; none: the task should end. A job is a handler, its argument,
-    /// and the context that it needs if the task's own has changed.
-    fn next(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
-        let (py, own) = (slf.py(), slf.get());
-        let engine = own.engine.get();
-        // The next handler must neither be cancelled with the last one nor see what that has set.
-        if own.state.lock().cancelled {
-            return Ok(None);
-        }
-        let context = match own.context.is_here(py)? {
-            true => None,
-            // An asyncio task cannot change its context.
-            false if engine.host().has_futures() => return Ok(None),
-            false => Some(own.context.fresh(py)?),
-        };
-        let chain = |core: &mut Core| {
-            let chained = core.workers().chain(slf)?;
-            // The replies so far must not wait for a long chain.
-            if core.engine.flush_overdue() {
-                core.flush();
-            }
-            Some(chained)
-        };
-        if let Some((start, _)) = engine.with(py, chain)? {
-            let job = (&start.handler.function, start.job.argument(py), context);
-            let job = job.into_py_any(py)?;
-            own.set_job(start.job);
-            return Ok(Some(job));
-        }
-        let sleeper = engine.host().sleeper(py)?;
-        if let Some(context) = context {
-            // Trio lets a task have another context from its next step on.
-            sleeper.setattr(py, intern!(py, "context"), context)?;
-        }
-        let waiter = engine.with(py, |core| core.park_idle(slf, sleeper))??;
-        Ok(waiter.map(Py::into_any))
-    }
-
-    /// The task is over. A job it did not end is answered for it.
-    fn end(&self, py: Python<'_>) -> PyResult<()> {
-        self.note_started(py)?;
-        let job = self.take_job(py)?;
-        let given_up = self.state.lock().given_up;
-        self.engine.get().with(py, |core| {
-            core.workers().count -= 1;
-            if let Some(key) = given_up {
-                core.free_place(key);
-            }
-        })?;
-        // `cancel` leads to the task, whose last error may lead back here.
-        let (cancelled, _) = self
-            .state
-            .with(|state| (state.cancelled, state.cancel.take()));
-        let chosen = if cancelled {
-            cancelled_fault()
-        } else {
-            closed_fault()
-        };
-        job.map_or(Ok(()), |job| job.refuse(py, &chosen))
-    }
-}
-
-impl Worker {
-    fn note_started(&self, py: Python<'_>) -> PyResult<()> {
-        self.engine.get().with(py, |core| {
-            let was_starting = std::mem::take(&mut self.state.lock().is_starting);
-            let starting = &mut core.workers().starting;
-            *starting = starting.saturating_sub(was_starting.into());
-        })
-    }
-
-    fn take_job(&self, py: Python<'_>) -> PyResult<Option<Job>> {
-        let job = self.state.lock().job.take();
-        if let Some(key) = job.as_ref().and_then(Job::key) {
-            self.engine
-                .get()
-                .with(py, |core| core.workers().running.remove(&key))?;
-        }
-        Ok(job)
-    }
-
-    /// Cancels the task if it still has this job.
-    fn cancel_job(&self, py: Python<'_>, key: JobKey) -> PyResult<()> {
-        if self
-            .state
-            .with(|state| state.job.as_ref().and_then(Job::key))
-            != Some(key)
-        {
-            return self.engine.get().with(py, |core| core.free_place(key));
-        }
-        self.state.lock().given_up = Some(key);
-        self.cancel(py)
-    }
 }

@@ -83,6 +83,7 @@ impl InThread {
             let mut state = queue.state.lock();
             let cancelled = state.sweep(core);
             core.workers().for_threads.extend(call.key());
+            core.count_queued(message.get());
             state.calls.push_back(call);
             let is_own = |idle: &Py<Waiter>| idle.get().guest(py).is_some_and(Sleeper::is_own);
             let thread = match state.idle.iter().rposition(is_own) {

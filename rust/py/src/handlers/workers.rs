@@ -1,4 +1,4 @@
-//! A task that runs async handlers, and the job that it has. Its Python methods are in `pool`.
+//! A task that runs async handlers, and the job that it has. Its Python methods are in `task`.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use ztransport_engine::NodeKey;
 use ztransport_proto::fault::{FaultCode, Retry};
 
 use crate::errors::Fault;
+use crate::handlers::drain::abandon;
 use crate::handlers::message::Message;
 use crate::routing::context::Context;
 use crate::runtime::Key;
@@ -78,18 +79,24 @@ impl Job {
         match self {
             Job::Message(message) => {
                 message.get().fault(py, chosen)?;
-                release(py, message.get())
+                abandon(py, message.get())
             }
             Job::Stream(stream) => stream.refuse(py, chosen),
         }
     }
 }
 
+/// A task was woken or created, and one assigned job relies on it.
+pub(crate) struct Expected {
+    /// The context that the task was created with, if that belongs to one particular job.
+    pub(crate) context: Option<Py<PyAny>>,
+}
+
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) job: Option<Job>,
-    /// Whether the task has not run since it got its job.
-    pub(crate) is_starting: bool,
+    pub(crate) expected: Option<Expected>,
+    pub(crate) has_ended: bool,
     /// Cancels the task.
     pub(crate) cancel: Option<Py<PyAny>>,
     pub(crate) cancelled: bool,
@@ -117,14 +124,13 @@ impl Worker {
         }
     }
 
-    /// Notes what the task does next.
-    pub(crate) fn set_job(&self, job: Job) {
-        self.state.lock().job = Some(job);
-    }
-
-    /// What the handler is called with.
-    pub(crate) fn argument<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
-        self.state.lock().job.as_ref().map(|job| job.argument(py))
+    /// Cancels the task if it still has this job, and returns whether it has.
+    pub(crate) fn cancel_job(&self, py: Python<'_>, key: JobKey) -> PyResult<bool> {
+        if (self.state).with(|state| state.job.as_ref().and_then(Job::key)) != Some(key) {
+            return Ok(false);
+        }
+        self.state.lock().given_up = Some(key);
+        self.cancel(py).map(|()| true)
     }
 
     /// Whether the task has something to do without the peer of its stream.
@@ -139,18 +145,6 @@ impl Worker {
         });
         cancel.map_or(Ok(()), |cancel| cancel.call0(py).map(drop))
     }
-}
-
-/// A one-way message was consumed: its sender may send another.
-pub(crate) fn release(py: Python<'_>, message: &Message) -> PyResult<()> {
-    if message.envelope.request.is_some() || message.is_passed_on() {
-        return Ok(());
-    }
-    let (from, subject) = (message.envelope.from, message.envelope.number);
-    let bytes = message.credit_bytes(py);
-    message
-        .engine()
-        .with(py, |core| core.engine.release(from, subject, 1, bytes))
 }
 
 pub(crate) fn cancelled_fault() -> Fault {

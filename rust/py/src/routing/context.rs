@@ -8,6 +8,14 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 
 static COPY_CONTEXT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+static GETREFCOUNT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+/// What [`references`] returns for an object with one owner.
+static UNSHARED_REFERENCES: PyOnceLock<usize> = PyOnceLock::new();
+
+fn references(object: &Bound<'_, PyAny>) -> PyResult<usize> {
+    let count = GETREFCOUNT.import(object.py(), "sys", "getrefcount")?;
+    count.call1((object,))?.extract()
+}
 
 fn copy_context(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
     COPY_CONTEXT
@@ -36,24 +44,36 @@ impl Context {
         self.context.bind(py).call_method0(intern!(py, "copy"))
     }
 
-    /// Calls a synchronous handler.
-    pub(crate) fn call<'py>(
-        &self,
-        handler: &Bound<'py, PyAny>,
-        argument: &Bound<'py, PyAny>,
-    ) -> PyResult<Bound<'py, PyAny>> {
-        let py = handler.py();
+    /// A copy for one call of a synchronous handler.
+    #[inline]
+    pub(crate) fn lend<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         let copy = self.copy().take();
-        let copy = match copy {
-            Some(copy) => copy.into_bound(py),
-            None => self.fresh(py)?,
-        };
-        let result = copy.call_method1(intern!(py, "run"), (handler, argument));
+        copy.map_or_else(|| self.fresh(py), |copy| Ok(copy.into_bound(py)))
+    }
+
+    /// Keeps a copy for the next call, unless it was changed.
+    #[inline]
+    pub(crate) fn give_back(&self, copy: Bound<'_, PyAny>) {
         let replaced = self
             .is_like(&copy)
             .then(|| self.copy().replace(copy.unbind()));
         drop(replaced);
-        result
+    }
+
+    /// Returns a lent copy in which a call must continue; none if any other copy will do.
+    ///
+    /// Equal values are not enough: a token refers to its context, and resets only that one.
+    pub(crate) fn unless_interchangeable(
+        &self,
+        copy: Bound<'_, PyAny>,
+    ) -> PyResult<Option<Py<PyAny>>> {
+        let py = copy.py();
+        let unshared = UNSHARED_REFERENCES.get_or_try_init(py, || references(&self.fresh(py)?))?;
+        if !self.is_like(&copy) || references(&copy)? != *unshared {
+            return Ok(Some(copy.unbind()));
+        }
+        self.give_back(copy);
+        Ok(None)
     }
 
     /// Calls a function that starts a task, which gets a copy. The arguments begin with the function.

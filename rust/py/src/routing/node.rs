@@ -39,10 +39,16 @@ pub(crate) struct NodeEntry {
     pub(crate) peer_changes: u64,
     /// It takes nothing new.
     pub(crate) is_leaving: bool,
+    /// Its connections have ended after a drain.
     pub(crate) drained: bool,
 }
 
 impl NodeEntry {
+    /// Whether a drain has nothing left to wait for.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.drained && self.counters.handling <= 0
+    }
+
     /// The entry of a node, beside which the rest of the core can be used.
     pub(crate) fn of(engine: &mut Engine, key: NodeKey) -> Option<&mut NodeEntry> {
         engine.node_value(key)?.get_mut()

@@ -22,16 +22,23 @@ pub(crate) struct Handler {
     /// Whether it needs a task of its own.
     pub(crate) is_async: bool,
     pub(crate) context: Arc<Context>,
+    /// The context in which this one call has begun and must continue.
+    pub(crate) call_context: Option<Py<PyAny>>,
 }
 
 impl Handler {
     /// Handles one message further with what a synchronous handler has returned to wait for.
-    pub(crate) fn going_on(&self, awaitable: Bound<'_, PyAny>) -> PyResult<Arc<Handler>> {
+    pub(crate) fn going_on(
+        &self,
+        awaitable: Bound<'_, PyAny>,
+        begun_in: Bound<'_, PyAny>,
+    ) -> PyResult<Arc<Handler>> {
         let py = awaitable.py();
         let function = Py::new(py, Awaited(awaitable.unbind()))?.into_any();
         Ok(Arc::new(Handler {
             function,
             is_async: true,
+            call_context: self.context.unless_interchangeable(begun_in)?,
             context: Arc::clone(&self.context),
         }))
     }
@@ -87,6 +94,7 @@ impl Routes {
             function,
             is_async,
             context: Arc::clone(&self.context),
+            call_context: None,
         })
     }
 

@@ -42,7 +42,7 @@ enum Kind {
 pub(crate) struct Host {
     kind: Kind,
     clock: Py<PyAny>,
-    /// Starts a worker task: `spawn(worker, handler, argument)`.
+    /// Starts a worker task: `spawn(worker, context)`.
     pub(crate) spawn: Py<PyAny>,
     /// Looks a name up: `resolve(engine, seed, host, port)`.
     pub(crate) resolve: Py<PyAny>,

@@ -1,0 +1,19 @@
+"""The setting that turns off task reuse and all use of Trio's internals."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from ztransport._errors import ConfigurationError
+
+VARIABLE: Final = "ZTRANSPORT_SAFE_MODE"
+_VALUES: Final = {"": False, "0": False, "false": False, "1": True, "true": True}
+
+
+def is_safe_mode() -> bool:
+    """Read the setting. Raises `ConfigurationError` for a value that is not a switch."""
+    value = os.environ.get(VARIABLE, "")
+    if value.lower() not in _VALUES:
+        raise ConfigurationError(f"{VARIABLE} is {value!r}: set it to 1 or 0, or unset it")
+    return _VALUES[value.lower()]

@@ -1,0 +1,58 @@
+"""The drain of a node, and the log of the one-way messages that it leaves."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from ztransport._core.node import Node
+    from ztransport._log import Log
+    from ztransport.statistics import NodeStatistics
+
+UNCONFIRMED: Final = (
+    "may be lost: no peer confirmed them before its connection or drain_timeout ended"
+)
+UNFINISHED: Final = (
+    "are unfinished: their handlers were cancelled, or need longer than drain_timeout"
+)
+UNREAD: Final = "are unread in subscriptions as the node closes: read them before that"
+
+
+async def drain(node: Node, timeout: float, *, shield: bool) -> bool:
+    """Begin the drain, and return whether it has ended within ``timeout`` seconds."""
+    node._drain()
+    waiter = node._drained()
+    return waiter is None or await node._driver.wait_bounded(waiter, timeout, shield=shield)
+
+
+@contextmanager
+def excusing(node: Node, *, is_handler: bool) -> Iterator[None]:
+    """Keep a one-way handler that drains its own node from waiting for itself."""
+    if not is_handler:
+        yield
+        return
+    node._count_handlers(-1)
+    try:
+        yield
+    finally:
+        node._count_handlers(1)
+
+
+class Leftovers:
+    """Logs what a node's drain and close leave, without repeating an unchanged count."""
+
+    def __init__(self, log: Log, node_id: str) -> None:
+        self._log = log
+        self._node_id = node_id
+        self._logged: dict[str, int] = {}
+
+    def report(self, counted: NodeStatistics, unread: int = 0) -> None:
+        """Log each count that is not zero."""
+        counts = {UNCONFIRMED: counted.unconfirmed, UNFINISHED: counted.unfinished, UNREAD: unread}
+        for state, count in counts.items():
+            if count not in {0, self._logged.get(state)}:
+                self._log.left_over(self._node_id, count, state)
+        self._logged = counts

@@ -1,0 +1,205 @@
+"""One call is one context, and what a handler raises reaches its caller as it was meant."""
+
+import asyncio
+import contextvars
+import functools
+import logging
+import queue
+
+import pytest
+import trio
+
+import ztransport as zt
+import ztransport.sync
+from tests.support.backends import CLUSTER, HANG_SECONDS, AsyncioFace, every_face, pair
+
+TENANT = contextvars.ContextVar("tenant", default=b"nobody")
+
+
+@pytest.fixture
+def logged(caplog, monkeypatch):
+    """The tenant in whose context each failure was logged."""
+    tenants = queue.SimpleQueue()
+
+    def note(record):
+        if record.levelno == logging.ERROR:
+            tenants.put(TENANT.get())
+        return False
+
+    monkeypatch.setattr(caplog.handler, "filters", [note])
+    return functools.partial(tenants.get, timeout=HANG_SECONDS)
+
+
+@every_face
+@pytest.mark.parametrize("wraps", [False, True])
+@pytest.mark.parametrize("tenant", [b"ann", b"opener"])
+def test_a_plain_decorator_and_its_async_handler_share_a_context(face, wraps, tenant):
+    async def whose(token):
+        await face.checkpoint()
+        seen = TENANT.get()
+        TENANT.reset(token)  # Raises in any other context.
+        return seen
+
+    def decorated(message):
+        assert TENANT.get() == b"opener"
+        return whose(TENANT.set(message.payload))
+
+    async def main():
+        TENANT.set(b"opener")
+        async with pair(face) as (server, peer):
+            server.handle("whose", functools.wraps(whose)(decorated) if wraps else decorated)
+            assert await peer.request("whose", tenant) == tenant
+            assert await peer.request_many("whose", [tenant] * 200) == [tenant] * 200
+
+    face.run(main)
+
+
+@every_face
+def test_a_wrapping_decorator_runs_in_the_task_of_its_handler(face):
+    current_task = trio.lowlevel.current_task if face.name == "trio" else asyncio.current_task
+
+    async def compare(task):
+        return b"same" if task is current_task() else b"another"
+
+    @functools.wraps(compare)
+    def decorated(message):
+        return b"cached" if message.payload else compare(current_task())
+
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle("compare", decorated)
+            assert await peer.request_many("compare", [b"", b"hit"]) == [b"same", b"cached"]
+
+    face.run(main)
+
+
+def test_a_task_factory_without_a_context_keeps_the_variables_of_a_decorator():
+    async def whose():
+        return TENANT.get()
+
+    def decorated(message):
+        TENANT.set(message.payload)
+        return whose()
+
+    async def main():
+        async with pair(AsyncioFace()) as (server, peer):
+            server.handle("whose", decorated)
+            loop = asyncio.get_running_loop()
+            loop.set_task_factory(lambda loop, steps: asyncio.Task(steps, loop=loop))
+            assert await peer.request("whose", b"ann") == b"ann"
+
+    AsyncioFace().run(main)
+
+
+def raises(message):
+    TENANT.set(message.payload)
+    raise ValueError
+
+
+def returns_no_payload(message):
+    TENANT.set(message.payload)
+    return object()
+
+
+async def raises_in_a_task(message):
+    raises(message)
+
+
+def raises_after_its_decorator(message):
+    async def fail():
+        raise ValueError
+
+    TENANT.set(message.payload)
+    return fail()
+
+
+@every_face
+@pytest.mark.parametrize(
+    "handler", [raises, returns_no_payload, raises_in_a_task, raises_after_its_decorator]
+)
+def test_a_failure_is_logged_in_the_context_of_its_call(face, handler, logged):
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle("fail", handler)
+            with pytest.raises(zt.HandlerFailure):
+                await peer.request("fail", b"ann")
+
+    face.run(main)
+    assert logged() == b"ann"
+
+
+def test_a_failure_in_a_thread_is_logged_in_the_context_of_its_call(logged):
+    with ztransport.sync.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="n", tls=None) as node:
+        node.handle("raises", raises)
+        node.handle("returns", returns_no_payload)
+        node.handle_stream("stream", raises)
+        peer = node.connect(node.address)
+        for subject in ("raises", "returns"):
+            with pytest.raises(zt.HandlerFailure):
+                peer.request(subject, subject.encode())
+            assert logged() == subject.encode()
+        with pytest.raises(zt.HandlerFailure), peer.open_stream("stream", b"ann") as stream:
+            next(stream)
+        assert logged() == b"ann"
+
+
+def group(*errors):
+    return ExceptionGroup("of tasks", errors)
+
+
+GROUPS = {
+    "one": (lambda: group(zt.Rejected(404, "no")), zt.Rejected),
+    "nested": (lambda: group(group(zt.Overloaded("later"))), zt.Overloaded),
+    "two": (lambda: group(zt.Rejected(404, "no"), zt.Rejected(403, "no")), zt.HandlerFailure),
+    "with a bug": (lambda: group(zt.Rejected(404, "no"), ValueError()), zt.HandlerFailure),
+    "a bug": (lambda: group(ValueError()), zt.HandlerFailure),
+}
+
+
+@every_face
+@pytest.mark.parametrize(("make", "expected"), GROUPS.values(), ids=GROUPS)
+def test_only_a_group_of_exactly_one_of_our_errors_is_unwrapped(face, make, expected, caplog):
+    def fail(_):
+        raise make()
+
+    async def fail_later(message):
+        fail(message)
+
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle("sync", fail)
+            server.handle("async", fail_later)
+            server.handle_stream("stream", fail_later)
+            for subject in ("sync", "async"):
+                with pytest.raises(expected):
+                    await peer.request(subject, b"")
+            async with peer.open_stream("stream") as stream:
+                with pytest.raises(expected):
+                    await anext(stream)
+
+    face.run(main)
+    failures = [record.exc_info[0] for record in caplog.records if record.exc_info]
+    assert failures == ([ExceptionGroup] * 3 if expected is zt.HandlerFailure else [])
+
+
+def test_a_group_of_one_of_our_errors_is_unwrapped_in_a_thread():
+    def fail(_):
+        raise group(zt.Rejected(404, "no"))
+
+    with ztransport.sync.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="n", tls=None) as node:
+        node.handle("fail", fail)
+        with pytest.raises(zt.Rejected):
+            node.connect(node.address).request("fail", b"")
+
+
+@every_face
+def test_a_group_that_leaves_the_programs_own_blocks_stays_whole(face):
+    raised = group(zt.Rejected(404, "no"))
+
+    async def main():
+        async with pair(face) as (server, peer), peer, server.subscribe("events"):
+            raise raised
+
+    with pytest.raises(ExceptionGroup) as caught:
+        face.run(main)
+    assert caught.value is raised

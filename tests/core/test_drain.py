@@ -1,0 +1,187 @@
+"""A graceful shutdown finishes the one-way messages that it has accepted, or reports them."""
+
+import queue
+import threading
+
+import pytest
+import trio
+
+import ztransport.sync
+from tests.support.backends import CLUSTER, HANG_SECONDS, TrioFace, every_face, open_node, pair
+
+EVENTS = [b"%d" % number for number in range(300)]
+
+
+def open_blocking(address="127.0.0.1:0", **settings):
+    return ztransport.sync.open_node(address, cluster=CLUSTER, node_id="n", tls=None, **settings)
+
+
+@every_face
+@pytest.mark.parametrize("has_sender_left", [False, True])
+def test_a_drain_waits_for_the_handlers_of_one_way_messages(face, has_sender_left, caplog):
+    async def main():
+        may_end, stored = face.Event(), []
+
+        async def store(message):
+            await may_end.wait()
+            stored.append(message.payload)
+
+        async with pair(face) as (server, peer):
+            server.handle("store", store)
+            await peer.send_many("store", EVENTS)
+            if has_sender_left:
+                await peer.aclose()
+            assert not await server.drain(0.2)
+            assert server.statistics().unfinished == len(EVENTS)
+            may_end.set()
+            assert await server.drain(HANG_SECONDS)
+            assert sorted(stored) == sorted(EVENTS)
+            assert server.statistics().unfinished == 0
+
+    face.run(main)
+    assert caplog.text.count("server: 300 one-way messages are unfinished") == 1
+
+
+@every_face
+def test_a_one_way_handler_can_send_to_other_peers_during_the_drain(face):
+    async def main():
+        began, may_go_on = face.Event(), face.Event()
+
+        async def store(message):
+            began.set()
+            await may_go_on.wait()
+            await database.send("insert", message.payload)
+
+        async with open_node(face) as other, pair(face) as (server, peer):
+            inserted = other.subscribe("insert")
+            database = await server.connect(other.address)
+            server.handle("store", store)
+            await peer.send("store", b"event")
+            await began.wait()
+            assert not await server.drain(0.05)
+            may_go_on.set()
+            assert await server.drain(HANG_SECONDS)
+            assert (await anext(inserted)).payload == b"event"
+
+    face.run(main)
+
+
+@every_face
+@pytest.mark.parametrize("drain_timeout", [0, 0.05])
+def test_a_close_logs_the_messages_that_it_leaves(face, drain_timeout, caplog):
+    async def main():
+        async with pair(face, drain_timeout=drain_timeout) as (server, peer):
+            server.handle("hang", lambda _: face.sleep_forever())
+            server.handle("ping", lambda _: None)
+            server.subscribe("unread")
+            await peer.send_many("hang", EVENTS[:3])
+            await peer.send_many("unread", EVENTS[:2])
+            await peer.request("ping", b"")
+
+    face.run(main)
+    assert "server: 3 one-way messages are unfinished" in caplog.text
+    assert "server: 2 one-way messages are unread" in caplog.text
+
+
+@every_face
+def test_a_one_way_handler_that_drains_its_node_does_not_wait_for_itself(face, caplog):
+    async def main():
+        ended, results = face.Event(), []
+
+        async def stop(_):
+            results.append(await server.drain(HANG_SECONDS))
+            ended.set()
+
+        async with pair(face) as (server, peer):
+            server.handle("stop", stop)
+            await peer.send("stop", b"")
+            await ended.wait()
+        assert results == [True]
+
+    face.run(main)
+    assert "unfinished" not in caplog.text
+
+
+def test_a_drain_waits_for_the_messages_that_are_queued_for_threads(caplog):
+    may_end, stored = threading.Event(), []
+
+    def store(message):
+        may_end.wait(HANG_SECONDS)
+        stored.append(message.payload)
+
+    with open_blocking(handler_threads=1) as server:
+        server.handle("store", store)
+        with open_blocking(None) as client:
+            client.connect(server.address).send_many("store", EVENTS)
+            assert client.drain(HANG_SECONDS)
+        assert not server.drain(0.05)
+        assert server.statistics().unfinished == len(EVENTS)
+        may_end.set()
+    assert stored == EVENTS
+    assert caplog.text.count("300 one-way messages are unfinished") == 1
+
+
+@pytest.mark.parametrize("method", ["drain", "close"])
+def test_a_thread_that_stops_its_node_does_not_wait_for_itself(method):
+    results = queue.SimpleQueue()
+    with open_blocking(drain_timeout=3 * HANG_SECONDS) as server, open_blocking(None) as client:
+        server.handle("stop", lambda _: results.put(getattr(server, method)()))
+        client.connect(server.address).send("stop", b"")
+        assert results.get(timeout=HANG_SECONDS) is not False
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit])
+def test_an_interrupt_in_a_trio_handler_ends_the_block_and_drains(kind, is_async):
+    face, replies = TrioFace(), []
+
+    def interrupt(_):
+        raise kind
+
+    async def interrupt_in_a_task(message):
+        interrupt(message)
+
+    async def main():
+        began, block_ended = trio.Event(), trio.Event()
+
+        async def slow(_):
+            began.set()
+            await block_ended.wait()
+            await trio.sleep(0.01)
+            return b"done"
+
+        async def call():
+            with trio.CancelScope(shield=True):
+                replies.append(await peer.request("slow", b""))
+
+        async with open_node(face, None) as client, trio.open_nursery() as nursery:
+            with trio.CancelScope(shield=True), pytest.raises(kind):  # noqa: PT012
+                async with open_node(face) as server:
+                    server.handle("slow", slow)
+                    server.handle("interrupt", interrupt_in_a_task if is_async else interrupt)
+                    peer = await client.connect(server.address)
+                    nursery.start_soon(call)
+                    await began.wait()
+                    await peer.send("interrupt", b"")
+                    try:
+                        await trio.sleep_forever()
+                    finally:
+                        block_ended.set()
+
+    with pytest.raises(kind):
+        face.run(main)
+    assert replies == [b"done"]
+
+
+def test_an_interrupt_in_a_trio_handler_during_the_drain_is_raised():
+    async def main():
+        async def interrupt(_):
+            await trio.sleep(0.05)
+            raise KeyboardInterrupt
+
+        async with open_node(TrioFace()) as node:
+            node.handle("interrupt", interrupt)
+            await (await node.connect(node.address)).send("interrupt", b"")
+
+    with pytest.raises(KeyboardInterrupt):
+        TrioFace().run(main)
