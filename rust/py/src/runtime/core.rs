@@ -15,6 +15,7 @@ use pyo3::prelude::*;
 use try_lock::{Locked, TryLock};
 use ztransport_engine as engine;
 use ztransport_engine::{Batch, ConnectionKey, NodeKey, PeerKey, Value};
+use ztransport_handoff::this_thread;
 use ztransport_proto::time::Time;
 
 use crate::errors::{self, Fault};
@@ -24,7 +25,6 @@ use crate::runtime::backend::Host;
 use crate::runtime::guarded::Guarded;
 use crate::runtime::guests::Sleeper;
 use crate::runtime::long_waits::Waits;
-use crate::runtime::loop_lock::this_thread;
 use crate::runtime::pacer::Pacer;
 use crate::runtime::send_budget::SendBudget;
 use crate::runtime::senders::{Flow, Senders};

@@ -1,10 +1,9 @@
 //! The lock that lets other threads use an engine while its event loop sleeps.
 
-use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicUsize};
 
 use pyo3::prelude::*;
-use rustix::thread::futex;
+use ztransport_handoff::{Lock, this_thread};
 
 use crate::runtime::shutdown;
 
@@ -12,15 +11,7 @@ use crate::runtime::shutdown;
 /// usually does not release the GIL meanwhile, so threads rarely wait for each other.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 #[derive(Default)]
-pub(crate) struct LoopLock {
-    /// The thread that holds it, or 0.
-    holder: AtomicUsize,
-    loop_thread: AtomicUsize,
-    waiting_guests: AtomicUsize,
-    is_loop_waiting: AtomicBool,
-    /// The futex that waiting threads sleep on.
-    releases: AtomicU32,
-}
+pub(crate) struct LoopLock(Lock<AtomicU32, AtomicUsize>);
 
 /// The lock, held by a guest: a thread other than the loop's.
 pub(crate) struct Held<'a>(&'a LoopLock);
@@ -38,87 +29,40 @@ impl LoopLock {
         LoopLock::default()
     }
 
-    /// Takes the lock for the loop. Waiting guests go first, or a busy loop would starve them.
+    /// Takes the lock for the loop.
     fn acquire(&self, py: Python<'_>) {
-        self.loop_thread.store(this_thread(), SeqCst);
-        self.is_loop_waiting.store(true, SeqCst);
-        loop {
-            let seen = self.releases.load(SeqCst);
-            if self.is_held() || (self.waiting_guests.load(SeqCst) == 0 && self.try_take()) {
-                break;
-            }
-            self.sleep(py, seen);
-        }
-        self.is_loop_waiting.store(false, SeqCst);
+        (self.0).acquire_for_loop(this_thread(), |block| shutdown::detach(py, block));
     }
 
     #[inline]
     fn release(&self) {
-        self.holder.store(0, SeqCst);
-        if self.waiting_guests.load(SeqCst) > 0 || self.is_loop_waiting.load(SeqCst) {
-            self.releases.fetch_add(1, SeqCst);
-            futex::wake(&self.releases, futex::Flags::PRIVATE, u32::MAX >> 1).ok();
-        }
+        self.0.release();
     }
 
     /// Whether this thread holds the lock as a guest.
     #[inline]
     pub(crate) fn is_guest(&self) -> bool {
-        self.is_held() && self.loop_thread.load(SeqCst) != this_thread()
+        self.is_held() && !self.0.is_loop(this_thread())
     }
 
     /// Whether this thread may take the lock as a guest. Green threads may not: they all run in the
     /// loop's thread.
     #[inline]
     pub(crate) fn admits(&self) -> bool {
-        !self.is_held() && self.loop_thread.load(SeqCst) != this_thread()
+        !self.is_held() && !self.0.is_loop(this_thread())
     }
 }
 
 impl LoopLock {
     #[inline]
     pub(crate) fn is_held(&self) -> bool {
-        self.holder.load(SeqCst) == this_thread()
+        self.0.is_held_by(this_thread())
     }
 
     /// Takes the lock as a guest. It is not interruptible: the loop holds it only for one pass.
     #[inline]
     pub(crate) fn enter(&self, py: Python<'_>) -> Held<'_> {
-        if !self.try_take() {
-            self.wait(py);
-        }
+        (self.0).acquire_for_guest(this_thread(), |block| shutdown::detach(py, block));
         Held(self)
     }
-
-    #[cold]
-    fn wait(&self, py: Python<'_>) {
-        self.waiting_guests.fetch_add(1, SeqCst);
-        loop {
-            let seen = self.releases.load(SeqCst);
-            if self.try_take() {
-                break;
-            }
-            self.sleep(py, seen);
-        }
-        self.waiting_guests.fetch_sub(1, SeqCst);
-    }
-
-    #[inline]
-    fn try_take(&self) -> bool {
-        let taken = (self.holder).compare_exchange(0, this_thread(), SeqCst, SeqCst);
-        taken.is_ok()
-    }
-
-    fn sleep(&self, py: Python<'_>, seen: u32) {
-        shutdown::detach(py, || {
-            futex::wait(&self.releases, futex::Flags::PRIVATE, seen, None).ok()
-        });
-    }
-}
-
-/// A number no other living thread has: the address of something of its own.
-#[inline]
-pub(crate) fn this_thread() -> usize {
-    thread_local!(static HERE: u8 = const { 0 });
-    HERE.with(|here| std::ptr::from_ref(here) as usize)
 }

@@ -1,0 +1,137 @@
+//! Futexes, eventfd and epoll behind the traits of this crate.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU32, AtomicUsize};
+use std::time::Duration;
+
+use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, epoll, eventfd, poll};
+use rustix::thread::futex;
+
+use crate::{Atomic, Events, Word};
+
+macro_rules! atomic {
+    ($atomic:ty, $number:ty) => {
+        impl Atomic<$number> for $atomic {
+            #[inline]
+            fn load(&self) -> $number {
+                self.load(SeqCst)
+            }
+
+            #[inline]
+            fn store(&self, value: $number) {
+                self.store(value, SeqCst);
+            }
+
+            #[inline]
+            fn swap(&self, value: $number) -> $number {
+                self.swap(value, SeqCst)
+            }
+
+            #[inline]
+            fn replace_if(&self, old: $number, new: $number) -> bool {
+                self.compare_exchange(old, new, SeqCst, SeqCst).is_ok()
+            }
+        }
+    };
+}
+
+atomic!(AtomicU32, u32);
+atomic!(AtomicUsize, usize);
+
+impl Word for AtomicU32 {
+    #[inline]
+    fn add(&self, change: i32) {
+        self.fetch_add(change.cast_unsigned(), SeqCst);
+    }
+
+    fn wait(&self, seen: u32, timeout: Option<Duration>) {
+        futex::wait(
+            self,
+            futex::Flags::PRIVATE,
+            seen,
+            timespec(timeout).as_ref(),
+        )
+        .ok();
+    }
+
+    fn wake(&self) {
+        futex::wake(self, futex::Flags::PRIVATE, u32::MAX >> 1).ok();
+    }
+}
+
+/// The descriptors that the loop and the polling guest block on.
+pub struct Descriptors {
+    engine: Arc<OwnedFd>,
+    /// What the loop polls: `loop_event`, and the engine's descriptor unless a guest polls that.
+    watched: OwnedFd,
+    loop_event: OwnedFd,
+    poller_event: OwnedFd,
+}
+
+impl Descriptors {
+    /// Opens them around the descriptor that is readable when the engine has work.
+    ///
+    /// # Errors
+    /// The process has no descriptors left.
+    pub fn new(engine: Arc<OwnedFd>) -> io::Result<Descriptors> {
+        let event = || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
+        let (watched, loop_event) = (epoll::create(epoll::CreateFlags::CLOEXEC)?, event()?);
+        for source in [engine.as_fd(), loop_event.as_fd()] {
+            let data = epoll::EventData::new_u64(0);
+            epoll::add(&watched, source, data, epoll::EventFlags::IN)?;
+        }
+        Ok(Descriptors {
+            engine,
+            watched,
+            loop_event,
+            poller_event: event()?,
+        })
+    }
+
+    /// Returns the descriptor that is readable when the loop must run a turn.
+    pub fn watched(&self) -> BorrowedFd<'_> {
+        self.watched.as_fd()
+    }
+}
+
+impl Events for Descriptors {
+    fn set_loop_event(&self, is_set: bool) {
+        set(&self.loop_event, is_set);
+    }
+
+    fn set_loop_watching(&self, is_watching: bool) {
+        let mut events = epoll::EventFlags::empty();
+        events.set(epoll::EventFlags::IN, is_watching);
+        // It allocates nothing, and both descriptors are open: it cannot fail.
+        let data = epoll::EventData::new_u64(0);
+        epoll::modify(&self.watched, &self.engine, data, events).ok();
+    }
+
+    fn interrupt_poll(&self) {
+        set(&self.poller_event, true);
+    }
+
+    fn poll(&self, timeout: Option<Duration>) -> bool {
+        let sources = [self.engine.as_fd(), self.poller_event.as_fd()];
+        let mut sources = sources.map(|source| PollFd::from_borrowed_fd(source, PollFlags::IN));
+        poll(&mut sources, timespec(timeout).as_ref()).ok();
+        if !sources[1].revents().is_empty() {
+            set(&self.poller_event, false);
+        }
+        !sources[0].revents().is_empty()
+    }
+}
+
+fn set(event: &OwnedFd, is_set: bool) {
+    match is_set {
+        true => rustix::io::write(event, &1_u64.to_ne_bytes()).ok(),
+        false => rustix::io::read(event, &mut [0_u8; 8]).ok(),
+    };
+}
+
+fn timespec(timeout: Option<Duration>) -> Option<Timespec> {
+    timeout.and_then(|timeout| Timespec::try_from(timeout).ok())
+}
