@@ -72,8 +72,16 @@ async def wait_bounded(waiter: Waiter, seconds: float, *, shield: bool) -> bool:
 
 async def look_up(host: str, port: int) -> list[Any]:
     """Return the addresses of a name."""
-    loop = asyncio.get_running_loop()
-    return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return await _getaddrinfo(host, port, type=socket.SOCK_STREAM)
+
+
+async def _getaddrinfo(host: str, port: int, **hints: int) -> list[Any]:
+    try:
+        return await asyncio.get_running_loop().getaddrinfo(host, port, **hints)
+    except RuntimeError:
+        # Executors refuse work once the main thread has ended, although other threads go on.
+        look_up = functools.partial(socket.getaddrinfo, host, port, **hints)
+        return await Loader("ztransport-resolver").run(look_up)
 
 
 async def outlast(
@@ -96,7 +104,8 @@ async def outlast(
 class Loader:
     """Runs blocking calls in a thread, one at a time. A hung call does not block exit."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str = "ztransport-tls") -> None:
+        self._name = name
         self._loop = asyncio.get_running_loop()
         self._free = asyncio.Semaphore()
 
@@ -106,7 +115,7 @@ class Loader:
         ended: asyncio.Future[Future[Loaded]] = self._loop.create_future()
         # A daemon, which a pool's threads are not: the interpreter waits for those.
         threading.Thread(
-            target=self._load, args=(load, ended), name="ztransport-tls", daemon=True
+            target=self._load, args=(load, ended), name=self._name, daemon=True
         ).start()
         return (await ended).result()
 
@@ -175,8 +184,7 @@ class Background:
     @staticmethod
     async def resolve(host: str, port: int, family: int) -> list[Any]:
         """Look up a name's addresses of one family. Raises what the resolver raises."""
-        loop = asyncio.get_running_loop()
-        found = await loop.getaddrinfo(host, port, family=family, type=socket.SOCK_DGRAM)
+        found = await _getaddrinfo(host, port, family=family, type=socket.SOCK_DGRAM)
         return [entry[4] for entry in found]
 
     async def _guard(
