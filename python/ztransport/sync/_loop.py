@@ -11,7 +11,7 @@ import queue
 import selectors
 import threading
 import time
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 
 from ztransport._buffers import is_buffer, snapshot
@@ -24,6 +24,7 @@ from ztransport._errors import (
 )
 from ztransport._ztransport import LoopLock
 from ztransport.config import check_seconds
+from ztransport.sync._child_exit import call_at_child_exit
 from ztransport.sync._log_thread import LogThread
 
 if TYPE_CHECKING:
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
 
 STOP_TIMEOUT_SECONDS: Final = 1.0
 """How long the end of the interpreter waits for a loop that a callback blocks."""
+
+SIGNAL_INTERVAL_SECONDS: Final = 0.1
 
 _logger = logging.getLogger("ztransport")
 
@@ -152,7 +155,7 @@ class BackgroundLoop:
         started = functools.partial(function, *arguments, **named)
         self._loop.call_soon_threadsafe(self._start, ended, started, _limit.ends_at)
         try:
-            task = ended.get()
+            task = _get(ended)
         except BaseException:
             self._loop.call_soon_threadsafe(self._cancel, ended)
             raise
@@ -262,6 +265,31 @@ class BackgroundLoop:
             raise WrongThread(text)
 
 
+def _get(ended: Ended) -> asyncio.Task[Any]:
+    while True:
+        with suppress(queue.Empty):
+            return ended.get(timeout=wait_slice())
+
+
+def wait_slice() -> float | None:
+    """Return for how many seconds this thread may block before it must look for signals.
+
+    Python runs signal handlers in the main thread. A signal that another thread receives, or that
+    arrives just before a wait, does not interrupt that wait.
+    """
+    is_main = threading.get_ident() == threading.main_thread().ident
+    return SIGNAL_INTERVAL_SECONDS if is_main else None
+
+
+def acquire(lock: threading.Lock) -> None:
+    """Take a lock within the enclosing `timeout` block, and stay responsive to signals."""
+    while not lock.acquire(blocking=False):
+        if (seconds := time_left(wait_slice())) == 0:
+            raise expired()
+        if lock.acquire(timeout=-1 if seconds is None else min(seconds, threading.TIMEOUT_MAX)):
+            return
+
+
 async def _await(started: Callable[[], Awaitable[Result]]) -> Result:
     return await started()
 
@@ -296,6 +324,7 @@ def shared_loop() -> BackgroundLoop:
     with _begins:
         if not _loops:
             _loops.append(BackgroundLoop())
+            call_at_child_exit(_stop)
         return _loops[0]
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 import ztransport as awaited
 from ztransport._errors import Error, UsedAfterFork
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
-from ztransport.sync._loop import expired, own_timeout, time_left
+from ztransport.sync._loop import acquire, expired, own_timeout, time_left
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Iterator
@@ -164,11 +164,8 @@ class Reading(Generic[Item]):
         return next(self._through_loop) if item is NotImplemented else item
 
     def _wait(self) -> Item:
-        turn, left = self._turn, time_left()
-        if turn is not None and not turn.acquire(
-            timeout=-1 if left is None else min(left, threading.TIMEOUT_MAX)
-        ):
-            raise expired()
+        if (turn := self._turn) is not None:
+            acquire(turn)
         try:
             item: Item | None = self._engine.read(self._take, self._readable, time_left())
         finally:

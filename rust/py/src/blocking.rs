@@ -20,12 +20,25 @@ use crate::runtime::loop_lock::Held;
 use crate::runtime::notifier::Bell;
 use crate::runtime::shutdown;
 
+/// How often a waiting main thread looks for signals. A signal interrupts its system call only if it
+/// arrives in this thread, and during that call.
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Whether Python runs signal handlers in this thread.
+fn is_main_thread(py: Python<'_>) -> PyResult<bool> {
+    let threading = py.import("threading")?;
+    let main = threading.call_method0("main_thread")?.getattr("ident")?;
+    main.eq(threading.call_method0("get_ident")?)
+}
+
 /// A thread's visit to the engine.
 pub(crate) struct Visit<'a, 'py> {
     engine: &'a Bound<'py, Engine>,
     guests: &'a Guests,
     polling: Option<Polling<'a>>,
     held: Option<Held<'a>>,
+    /// Cleared once a long wait has shown that this is not the main thread.
+    may_get_signals: bool,
 }
 
 impl<'a, 'py> Visit<'a, 'py> {
@@ -38,6 +51,7 @@ impl<'a, 'py> Visit<'a, 'py> {
             engine,
             guests,
             polling: None,
+            may_get_signals: true,
             held: Some(guests.lock().enter(engine.py())),
         })
     }
@@ -127,27 +141,44 @@ impl<'a, 'py> Visit<'a, 'py> {
     }
 
     fn run_until(&mut self, sleeper: &Sleeper, deadline: Option<Instant>) -> PyResult<bool> {
-        let (py, engine) = (self.engine.py(), self.engine.get());
-        engine.flush_due(py)?;
+        self.engine.get().flush_due(self.engine.py())?;
+        let mut signals_due = None;
         while !sleeper.is_resumed() {
-            let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-            if left == Some(Duration::ZERO) {
+            let now = Instant::now();
+            if deadline.is_some_and(|deadline| now >= deadline) {
                 return Ok(false);
             }
-            if self.block(sleeper, left)? {
+            let due =
+                (self.may_get_signals).then(|| *signals_due.get_or_insert(now + SIGNAL_INTERVAL));
+            let end = [deadline, due].into_iter().flatten().min();
+            let left = end.map(|end| end.saturating_duration_since(now));
+            if left != Some(Duration::ZERO) && self.block(sleeper, left)? {
                 self.hold();
                 if !dispatch::guest_turn(self.engine)? {
                     self.polling = None;
                     self.guests.wake_loop();
                 }
             } else if !sleeper.is_resumed() {
-                self.polling = None;
-                py.check_signals()?;
-                // A signal handler may have forked.
-                engine.check_process(py)?;
+                self.run_signal_handlers()?;
+                signals_due = None;
             }
         }
         Ok(true)
+    }
+
+    #[cold]
+    fn run_signal_handlers(&mut self) -> PyResult<()> {
+        let py = self.engine.py();
+        self.held = None;
+        let was_polling = self.polling.take().is_some();
+        py.check_signals()?;
+        // A signal handler may have forked.
+        self.engine.get().check_process(py)?;
+        self.may_get_signals = is_main_thread(py)?;
+        if was_polling {
+            self.polling = self.guests.take_polling();
+        }
+        Ok(())
     }
 
     /// Releases the lock and blocks. Returns whether the engine has work for this thread.
@@ -189,6 +220,7 @@ impl CallQueue {
         let Some(mut visit) = Visit::begin(engine) else {
             return Ok(None);
         };
+        visit.may_get_signals = false;
         loop {
             visit.hold();
             if let Some(call) = self.take(py)? {

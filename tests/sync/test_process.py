@@ -1,0 +1,148 @@
+"""Signals, and the ends of threads and processes. Each test runs a program of its own."""
+
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+import ztransport.sync as zt
+from tests.support.backends import HANG_SECONDS
+
+pytestmark = pytest.mark.slow
+
+HEAD = """
+import multiprocessing, signal, sys, threading, time
+import ztransport.sync as zt
+
+def open_node():
+    return zt.open_node(None, cluster="c", node_id="client", tls=None)
+"""
+
+
+@pytest.fixture
+def server():
+    with zt.open_node("127.0.0.1:0", cluster="c", node_id="server", tls=None) as node:
+        node.handle("echo", lambda message: message.payload)
+        node.handle("hang", lambda message: kept.append(message.defer()))
+        kept = []
+        yield node
+
+
+@pytest.fixture
+def run(server, tmp_path):
+    def run(program, *arguments):
+        (path := tmp_path / "program.py").write_text(HEAD + textwrap.dedent(program))
+        command = [sys.executable, path, server.address, *arguments]
+        ran = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS)
+        assert (ran.returncode, ran.stderr) == (0, "")
+        return ran.stdout
+
+    return run
+
+
+@pytest.mark.parametrize("callers", [0, 3])
+def test_a_signal_in_another_thread_interrupts_every_wait_of_the_main_thread(run, callers):
+    """Such a signal interrupts no system call, like one that arrives between two of them."""
+    program = """
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        node = open_node()
+        peer = node.connect(sys.argv[1])
+        own, shared = node.subscribe("own"), node.subscribe("shared")
+        is_over = False
+
+        def call():
+            time.sleep(0.05)
+            while not is_over:
+                peer.request("echo", b"")
+                time.sleep(0.001)
+
+        threads = [threading.Thread(target=call) for _ in range(int(sys.argv[2]))]
+        threads.append(threading.Thread(target=next, args=(shared, None)))
+        for thread in threads:
+            thread.start()
+        waits = {
+            "read": lambda: next(own),
+            "request": lambda: peer.request("hang", b"", timeout=None),
+            "loop": peer.wait_closed,
+            "turn": lambda: next(shared),
+        }
+        for name, wait in waits.items():
+            try:
+                threading.Timer(0.15, signal.raise_signal, [signal.SIGINT]).start()
+                wait()
+            except KeyboardInterrupt:
+                print(name)
+        is_over = True
+        shared.close()
+        for thread in threads:
+            thread.join()
+    """
+    assert run(program, str(callers)).split() == ["read", "request", "loop", "turn"]
+
+
+def test_host_names_resolve_after_the_main_thread_has_ended(run):
+    program = """
+        def work():
+            threading.main_thread().join()
+            with open_node() as node:
+                peer = node.connect(sys.argv[1].replace("127.0.0.1", "localhost"))
+                print(peer.request("echo", b"answered").decode())
+
+        threading.Thread(target=work).start()
+    """
+    assert run(program) == "answered\n"
+
+
+@pytest.mark.parametrize("sender", ["main", "thread"])
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+def test_a_multiprocessing_child_delivers_its_last_messages(run, server, method, sender):
+    program = """
+        def send(peer):
+            for number in range(500):
+                peer.send("events", b"%d" % number)
+
+        def send_last(peer):
+            threading.main_thread().join()
+            send(peer)
+
+        def child(address, sender):
+            peer = open_node().connect(address)
+            if sender == "main":
+                send(peer)
+            else:
+                threading.Thread(target=send_last, args=(peer,)).start()
+
+        if __name__ == "__main__":
+            context = multiprocessing.get_context(sys.argv[3])
+            process = context.Process(target=child, args=sys.argv[1:3])
+            process.start()
+            process.join()
+            sys.exit(process.exitcode)
+    """
+    with server.subscribe("events") as events, zt.timeout(HANG_SECONDS):
+        run(program, sender, method)
+        assert [int(next(events).payload) for _ in range(500)] == list(range(500))
+
+
+def test_a_sender_logs_what_a_lost_connection_left_unconfirmed(caplog):
+    program = """
+import time, ztransport as zt, trio
+async def main():
+    async with zt.open_node("127.0.0.1:0", cluster="c", node_id="receiver", tls=None) as node:
+        node.handle("hang", lambda _: print(flush=True) or time.sleep(60))
+        print(node.address, flush=True)
+        await trio.sleep(60)
+trio.run(main)
+"""
+    command = [sys.executable, "-c", program]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as receiver:
+        try:
+            with zt.open_node(None, cluster="c", node_id="sender", tls=None) as node:
+                peer = node.connect(receiver.stdout.readline().strip())
+                peer.send_many("hang", [b""] * 7)
+                receiver.stdout.readline()
+                receiver.kill()
+        finally:
+            receiver.kill()
+    assert "sender: 7 one-way messages may be lost" in caplog.text
