@@ -91,6 +91,26 @@ fn a_guest_that_waits_goes_before_a_busy_loop() {
     });
 }
 
+#[test]
+fn a_resumed_guest_wakes_whether_it_sleeps_or_polls() {
+    type Shared = (Wakeups<Futex, Epoll>, [Sleeper<Futex>; 2]);
+    check(3, || {
+        let guest = |(wakeups, sleepers): &Shared, thread: usize| {
+            let (sleeper, polling) = (&sleepers[thread - GUESTS[0]], wakeups.take_polling());
+            while !sleeper.is_resumed() {
+                assert!(!sleeper.block(polling.as_ref(), None));
+            }
+        };
+        let event_loop = |(wakeups, sleepers): &Shared| {
+            for sleeper in sleepers {
+                sleeper.resume(wakeups);
+            }
+        };
+        let shared = (Wakeups::new(Epoll::default()), Default::default());
+        run(shared, &GUESTS, guest, event_loop);
+    });
+}
+
 /// An engine whose peer replies at once, used as the binding uses it.
 struct Engine {
     lock: Lock,
