@@ -50,6 +50,7 @@ GAUGES: Final = {
     "connections": ("Open connections, accepted and dialled", ()),
     "plaintext_connections": ("Open connections without TLS", ()),
     "unconfirmed_messages": ("One-way messages sent that their receiver has not confirmed", ()),
+    "unfinished_messages": ("One-way messages whose handler is pending or was cancelled", ()),
     "turn_seconds_max": ("Longest iteration of the engine since the node was opened", ()),
     "peer_queue_bytes": ("Bytes that wait to be written to a peer", ("peer",)),
     "peer_pending_calls": ("Calls that wait for a connection or for credit", ("peer",)),
@@ -130,6 +131,7 @@ def _samples(counted: NodeStatistics) -> Iterator[Sample]:
     yield "connections", (), counted.connections
     yield "plaintext_connections", (), sum(counted.plaintext_connections.values())
     yield "unconfirmed_messages", (), counted.unconfirmed
+    yield "unfinished_messages", (), counted.unfinished
     yield "turn_seconds_max", (), counted.turn_max_ms / 1e3
     yield "connections_accepted", (), counted.accepted
     yield "connections_dialled", (), counted.dialled

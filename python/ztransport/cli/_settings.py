@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import typer
 
+from ztransport._backends import safe_mode
 from ztransport._errors import ConfigurationError, redacted
 from ztransport._formats.files import check_path, read_toml
 from ztransport.cli import _values
@@ -172,6 +173,8 @@ class Settings:
         for variable, text in os.environ.items():
             key = variable[len(PREFIX) :].lower()
             if not variable.upper().startswith(PREFIX) or _KUBERNETES.search(key):
+                continue
+            if variable == safe_mode.VARIABLE:
                 continue
             name = key if key in self._by_key else _SECTION.sub("", key)
             if (setting := self._by_key.get(name)) is None:
