@@ -1,0 +1,179 @@
+"""Libraries that keep state by task or by context see each call as their own."""
+
+import asyncio
+import logging
+
+import anyio
+import pytest
+import sentry_sdk
+import sqlalchemy
+import structlog
+from sentry_sdk.integrations.logging import EventHandler
+from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
+
+import ztransport as zt
+import ztransport.sync
+from tests.support import tree
+from tests.support.backends import CLUSTER, AsyncioFace, UvloopFace, every_face, pair
+from tests.support.pages import BLOCK
+
+USERS = [b"user-%d" % number for number in range(50)]
+
+
+async def call_each(peer, subject):
+    """Call singly and then in a burst, so that both idle and running tasks are on offer."""
+    singly = [await peer.request(subject, user) for user in USERS[:5]]
+    return singly + await peer.request_many(subject, USERS[5:])
+
+
+@pytest.mark.parametrize("face", [AsyncioFace(), UvloopFace()], ids=["std", "uv"])
+def test_sqlalchemy_does_not_commit_a_rejected_order_with_the_next(face, tmp_path):
+    class Base(sqlalchemy.orm.DeclarativeBase):
+        pass
+
+    class Order(Base):
+        __tablename__ = "orders"
+        item = sqlalchemy.Column(sqlalchemy.String, primary_key=True)
+
+    async def main():
+        engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/orders.db")
+        session = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
+
+        async def order(message):
+            session.add(Order(item=message.payload.decode()))
+            if message.payload.startswith(b"gold"):
+                raise zt.Rejected(403, "not for sale")
+            await session.commit()
+
+        async with engine.begin() as connection:
+            await connection.run_sync(Base.metadata.create_all)
+        async with pair(face) as (server, peer):
+            server.handle("order", order)
+            for number in range(3):
+                with pytest.raises(zt.Rejected):
+                    await peer.request("order", b"gold %d" % number)
+                await peer.request("order", b"tea %d" % number)
+        async with engine.connect() as connection:
+            items = list(await connection.scalars(sqlalchemy.select(Order.item)))
+        await engine.dispose()
+        assert sorted(items) == ["tea 0", "tea 1", "tea 2"]
+
+    face.run(main)
+
+
+@every_face
+def test_structlog_binds_for_one_call_up_to_the_record_of_its_failure(face, caplog):
+    caplog.handler.setFormatter(
+        structlog.stdlib.ProcessorFormatter(
+            foreign_pre_chain=[structlog.contextvars.merge_contextvars],
+            processors=[structlog.processors.KeyValueRenderer()],
+        )
+    )
+
+    async def whose():
+        await face.checkpoint()
+        if (user := structlog.contextvars.get_contextvars()["user"]) == b"mallory":
+            raise ValueError
+        return user
+
+    def bind(message):
+        assert structlog.contextvars.get_contextvars() == {}
+        structlog.contextvars.bind_contextvars(user=message.payload)
+        return whose()
+
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle("whose", bind)
+            assert await call_each(peer, "whose") == USERS
+            with pytest.raises(zt.HandlerFailure):
+                await peer.request("whose", b"mallory")
+
+    face.run(main)
+    assert "user=b'mallory'" in caplog.text
+
+
+@every_face
+def test_anyio_scopes_groups_and_limiters_belong_to_one_call(face):
+    async def reject():
+        raise zt.Rejected(404, "not on the menu")
+
+    async def in_group(_):
+        async with anyio.create_task_group() as group:
+            group.start_soon(reject)
+
+    async def main():
+        limiter = anyio.CapacityLimiter(len(USERS))
+
+        async def borrow(message):
+            await limiter.acquire()  # Raises if this task has borrowed before.
+            with anyio.move_on_after(0) as scope:
+                await anyio.sleep_forever()
+            assert scope.cancelled_caught
+            return message.payload
+
+        async with pair(face) as (server, peer):
+            server.handle("borrow", borrow)
+            server.handle("group", in_group)
+            assert await call_each(peer, "borrow") == USERS
+            with pytest.raises(zt.Rejected):
+                await peer.request("group", b"")
+
+    face.run(main)
+
+
+@pytest.fixture
+def reported():
+    """The user of each event, from a Sentry client that sends nothing."""
+    users = []
+
+    class Keeping(sentry_sdk.Transport):
+        def capture_envelope(self, envelope):
+            if event := envelope.get_event():
+                users.append(event.get("user", {}).get("id"))
+
+    # The logging integration would patch `logging` for all later tests. This is its handler.
+    sentry_sdk.init(transport=Keeping(), default_integrations=False, auto_session_tracking=False)
+    logging.getLogger("ztransport").addHandler(handler := EventHandler(logging.ERROR))
+    yield users
+    logging.getLogger("ztransport").removeHandler(handler)
+    sentry_sdk.get_client().close()
+    sentry_sdk.get_global_scope().set_client(None)
+
+
+def with_sentry_scope(handler):
+    blocks = BLOCK.findall((tree.ROOT / "docs/guide/handlers.md").read_text())
+    exec(next(text for _, name, text in blocks if name == "sentry_scope.py"), names := {})
+    return names["with_sentry_scope"](handler)
+
+
+def fail(message):
+    if message.payload:
+        sentry_sdk.set_user({"id": message.payload.decode()})
+        raise KeyError
+    raise ValueError
+
+
+async def fail_in_a_task(message):
+    await anyio.lowlevel.checkpoint()
+    fail(message)
+
+
+@every_face
+@pytest.mark.parametrize("handler", [fail, fail_in_a_task])
+def test_the_decorator_of_the_guide_gives_each_call_a_sentry_scope(face, handler, reported):
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle("fail", with_sentry_scope(handler))
+            for user in (b"ann", b""):
+                await peer.request_many("fail", [user])
+
+    face.run(main)
+    assert reported == ["ann", None]
+
+
+def test_the_decorator_of_the_guide_works_in_threads(reported):
+    with ztransport.sync.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="n", tls=None) as node:
+        node.handle("fail", with_sentry_scope(fail))
+        for user in (b"ann", b""):
+            node.connect(node.address).request_many("fail", [user])
+    assert reported == ["ann", None]
