@@ -30,12 +30,26 @@ pub const SEAL_AHEAD_BYTES_MAX: usize = 2 * FRAGMENT_BYTES_SENT;
 pub const NOT_SENT_LOW_WATER_BYTES: u32 = 128 * 1024;
 /// Sockets reported by one wait.
 pub const READY_MAX: usize = 256;
-/// Connections accepted from one listener in one turn.
+/// Connections accepted from one listener each time it is reported ready.
 pub const ACCEPTS_PER_TURN: usize = 32;
-/// Handshakes advanced in one turn that also served established connections.
+/// Handshakes advanced in any turn that also served established connections.
 pub const HANDSHAKES_PER_BUSY_TURN: usize = 1;
-/// Handshakes advanced in a turn without other traffic.
+/// Handshakes advanced in any turn without other traffic.
 pub const HANDSHAKES_PER_IDLE_TURN: usize = 16;
+/// Beyond those, handshakes run for this percentage of the time for which they were kept waiting.
+pub const HANDSHAKE_SHARE_PERCENT: u64 = 50;
+/// The longest that they delay established connections at a time.
+pub const HANDSHAKE_SHARE_NANOS_MAX: u64 = 250_000_000;
+/// A handshake is stalled when its peer has not responded to our last message for this long.
+pub const HANDSHAKE_STALL_NANOS: u64 = 1_000_000_000;
+/// Handshakes are making progress for this long after one has finished.
+pub const HANDSHAKE_PROGRESS_NANOS: u64 = 100_000_000;
+/// Sockets that are checked for unread input in one search for a stalled handshake.
+pub const HANDSHAKE_PEEKS_MAX: usize = 8;
+/// Pause of a listener whose handshakes are at their limit.
+pub const ACCEPT_RETRY_NANOS: u64 = 5_000_000;
+/// The least time between two attempts to reach a peer when `connect` cuts its backoff short.
+pub const EARLY_REDIAL_NANOS_MIN: u64 = 250_000_000;
 /// Pause of a listener after the system ran out of descriptors or memory.
 pub const ACCEPT_PAUSE_NANOS: u64 = 100_000_000;
 /// Bytes read and discarded from a refused peer so that it can still read why.
@@ -64,8 +78,6 @@ pub const PING_PONG_REST_TURNS_MAX: u32 = 1_024;
 pub const PING_PONG_PATIENCE_MAX: u32 = 8;
 /// Early finds after which the next failure counts as the first.
 pub const PING_PONG_QUICK_TURNS: u32 = 64;
-/// Entries of settled links kept in the order of arrival before they are swept out.
-pub const UNPROVEN_STALE_MAX: usize = 64;
 /// The last part of a connection's greatest age, in percent: it is replaced at a random moment
 /// within it, so that connections that began together do not all end together.
 pub const CONNECTION_AGE_SPREAD_PERCENT: u64 = 20;

@@ -11,17 +11,29 @@ use ztransport_proto::time::Time;
 
 use crate::batch::{Batch, PeerEvent, Poll};
 use crate::calls::Calls;
-use crate::connections::{Close, ConnectionEvent, Connections, Graceful, Used, Verdict};
+use crate::connections::{
+    Close, ConnectionEvent, Connections, Graceful, HandshakeBudget, Used, Verdict,
+};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
 use crate::limits::{
-    ACCEPTS_PER_TURN, READ_AHEAD_NANOS, TURN_BYTES_MAX, TURN_MESSAGES_MAX, TURN_NANOS_MAX,
-    TURN_TASKS_MAX,
+    ACCEPTS_PER_TURN, READ_AHEAD_NANOS, READY_MAX, TURN_BYTES_MAX, TURN_MESSAGES_MAX,
+    TURN_NANOS_MAX, TURN_TASKS_MAX,
 };
 use crate::members::{GOSSIP_SUBJECT, Members};
 use crate::os::{Idle, IdleStrategy, Os, Owner, Reactor, Ready, Source};
 use crate::peers::{Nodes, Peers, check_claim, displace_unproven, down};
 use crate::value::Value;
+
+/// The order in which ready sockets are served. Finishing a handshake before starting another keeps
+/// an overloaded node from spending its time on handshakes that will time out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    Established,
+    BegunHandshake,
+    NewHandshake,
+    Listener,
+}
 
 /// All layers of an engine, and the state of its current iteration.
 pub(crate) struct Turn<O: Os> {
@@ -33,6 +45,7 @@ pub(crate) struct Turn<O: Os> {
     pub(crate) idle: Idle,
     ready: VecDeque<Ready>,
     found: Vec<Ready>,
+    handshakes: HandshakeBudget,
     /// The connection whose messages the host has been given, to be confirmed when it comes back.
     delivering: Option<ConnectionKey>,
     /// The only connection that was ready when the poller was asked last. If it was so the time
@@ -44,6 +57,8 @@ pub(crate) struct Turn<O: Os> {
     pub(crate) messages: usize,
     /// Tasks that the host has begun for them.
     pub(crate) tasks: usize,
+    /// Time that handshakes had earned and have spent in it, by which it may be longer.
+    extra_nanos: u64,
 }
 
 impl<O: Os> Turn<O> {
@@ -58,11 +73,13 @@ impl<O: Os> Turn<O> {
             idle: Idle::new(idle),
             ready: VecDeque::new(),
             found: Vec::new(),
+            handshakes: HandshakeBudget::default(),
             delivering: None,
             alone: (None, Time::ZERO),
             polled: false,
             messages: 0,
             tasks: 0,
+            extra_nanos: 0,
         }
     }
 
@@ -77,7 +94,7 @@ impl<O: Os> Turn<O> {
             self.connections.reactor.begin_turn();
             self.connections.used = Used::default();
             (self.began, self.polled) = (now, false);
-            (self.messages, self.tasks) = (0, 0);
+            (self.messages, self.tasks, self.extra_nanos) = (0, 0, 0);
         }
         self.confirm_delivered();
         self.settle();
@@ -114,10 +131,11 @@ impl<O: Os> Turn<O> {
     }
 
     fn is_turn_over(&self) -> bool {
+        let length = self.connections.reactor.now().saturating_since(self.began);
         self.connections.used.bytes >= TURN_BYTES_MAX
             || self.messages >= TURN_MESSAGES_MAX
             || self.tasks >= TURN_TASKS_MAX
-            || self.connections.reactor.now().saturating_since(self.began) >= TURN_NANOS_MAX
+            || length >= TURN_NANOS_MAX + self.extra_nanos
     }
 
     fn end_turn(&mut self, batch: &mut Batch) {
@@ -193,8 +211,60 @@ impl<O: Os> Turn<O> {
             }
             self.wait_ready()?;
         }
-        let ready = self.ready.pop_front();
-        Ok(ready.map(|ready| self.serve(ready, batch)).is_some())
+        let Some(ready) = self.ready.pop_front() else {
+            return Ok(false);
+        };
+        match self.priority(ready) {
+            Priority::Established => self.serve(ready, batch),
+            _ => self.serve_handshake(ready, batch),
+        }
+        Ok(true)
+    }
+
+    fn priority(&self, ready: Ready) -> Priority {
+        match ready.source {
+            Source::Connection(slot, serial) => {
+                match self.connections.get(ConnectionKey { slot, serial }) {
+                    Some(link) if link.greeted => Priority::Established,
+                    Some(link) if link.is_handshaking() && link.bytes_received == 0 => {
+                        Priority::NewHandshake
+                    }
+                    _ => Priority::BegunHandshake,
+                }
+            }
+            Source::Listener(_) => Priority::Listener,
+            Source::Timer | Source::Gossip(_) => Priority::Established,
+        }
+    }
+
+    /// Serves a listener or a connection that is not established, as far as their budget allows.
+    fn serve_handshake(&mut self, ready: Ready, batch: &mut Batch) {
+        if let Source::Connection(slot, serial) = ready.source
+            && let Some(link) = self.connections.get(ConnectionKey { slot, serial })
+            && link.is_handshaking()
+            && !self.handshakes.take_step()
+        {
+            return;
+        }
+        let began = self.connections.reactor.read_clock();
+        self.serve(ready, batch);
+        let now = self.connections.reactor.read_clock();
+        self.extra_nanos += self.handshakes.spend(began, now);
+    }
+
+    /// Accepts waiting connections. That costs little, so earned time allows as many as one poll reports.
+    fn accept(&mut self, listener: u32) {
+        let count_max = match self.handshakes.has_time() {
+            true => READY_MAX,
+            false => ACCEPTS_PER_TURN,
+        };
+        for _ in 0..count_max {
+            if !self.nodes.accept(&mut self.connections, listener) {
+                return;
+            }
+            self.settle();
+        }
+        self.handshakes.defer();
     }
 
     /// While one connection alone has messages, it is read without asking the poller first. That lasts
@@ -219,22 +289,23 @@ impl<O: Os> Turn<O> {
         has_read || !batch.is_empty()
     }
 
-    /// Asks the poller. Established links come before handshakes, which cost more and can wait.
+    /// Asks the poller, and queues what is ready by priority.
     fn wait_ready(&mut self) -> Result<(), Failure> {
         self.found.clear();
         let waited = self.connections.reactor.os.wait(&mut self.found);
         waited.map_err(|error| Failure::os("the poller failed", &error))?;
-        let is_proven = |ready: &&Ready| match ready.source {
-            Source::Connection(slot, serial) => {
-                let link = self.connections.get(ConnectionKey { slot, serial });
-                link.is_some_and(|link| link.greeted)
-            }
-            Source::Listener(_) => false,
-            Source::Timer | Source::Gossip(_) => true,
-        };
-        self.ready.extend(self.found.iter().filter(is_proven));
-        let unproven = self.found.iter().filter(|ready| !is_proven(ready));
-        self.ready.extend(unproven);
+        let mut found = std::mem::take(&mut self.found);
+        let is_established = |ready: &Ready| self.priority(*ready) == Priority::Established;
+        if found.iter().all(is_established) {
+            self.handshakes = HandshakeBudget::default();
+        } else {
+            let is_busy = found.iter().any(is_established);
+            let now = self.connections.reactor.now();
+            self.handshakes.renew(now, is_busy);
+            found.sort_by_cached_key(|ready| self.priority(*ready));
+        }
+        self.ready.extend(&found);
+        self.found = found;
         let alone = match self.found[..] {
             [
                 Ready {
@@ -253,14 +324,7 @@ impl<O: Os> Turn<O> {
         match ready.source {
             // The due deadlines have been run already: only the wake-up is left to take.
             Source::Timer => self.connections.reactor.acknowledge(),
-            Source::Listener(slot) => {
-                for _ in 0..ACCEPTS_PER_TURN {
-                    if !self.nodes.accept(&mut self.connections, slot) {
-                        return;
-                    }
-                    self.settle();
-                }
-            }
+            Source::Listener(slot) => self.accept(slot),
             Source::Gossip(slot) => {
                 let (connections, nodes) = (&mut self.connections, &mut self.nodes);
                 for peer in self.members.pump(connections, nodes, &mut self.peers, slot) {
@@ -289,7 +353,10 @@ impl<O: Os> Turn<O> {
                 self.peers.due(connections, nodes, peer);
                 self.settle();
             }
-            Owner::Listener(listener) => nodes.resume(&connections.reactor, listener),
+            Owner::Listener(listener) => {
+                nodes.resume(connections, listener);
+                self.settle();
+            }
             Owner::Wake => {}
         }
     }
@@ -561,7 +628,7 @@ impl<O: Os> Turn<O> {
         let Some(link) = connections.get(connection) else {
             return;
         };
-        nodes.note_proof(link);
+        nodes.note_proof(link, connections.reactor.now());
         let (node, dialled) = (link.node, link.peer);
         let made = dialled.or_else(|| self.peers.accept(connections, node, connection));
         let Some(peer) = made else {

@@ -68,6 +68,8 @@ pub(crate) struct Connection<O: Os> {
     pub(super) shutdown: Shutdown,
     pub(super) close_reason: Option<CloseReason>,
     pub(crate) greeted: bool,
+    /// During the handshake, since when it is the peer's turn.
+    pub(crate) waiting_since: Time,
     /// Opened bytes that do not make a whole frame yet.
     pub(super) carry: Vec<u8>,
     /// Whether it is on the list of those with output.
@@ -131,6 +133,7 @@ impl<O: Os> Connection<O> {
             shutdown: Shutdown::None,
             close_reason: None,
             greeted: false,
+            waiting_since: now,
             carry: Vec::new(),
             dirty: false,
             watched: Some((true, phase == Phase::Connecting)),
@@ -247,8 +250,13 @@ impl<O: Os> Connection<O> {
         let is_first = self.bytes_received == input.len() as u64;
         if let Filter::Tls(tls) = &mut self.filter {
             let opened = tls.handle_input(cipher, input);
-            if self.phase == Phase::Handshaking && !tls.is_handshaking() {
-                self.open_codec(now);
+            if self.phase == Phase::Handshaking {
+                if !tls.is_handshaking() {
+                    self.open_codec(now);
+                }
+                if self.phase == Phase::Open || self.filter.pending_bytes() > 0 {
+                    self.waiting_since = now;
+                }
             }
             opened.map_err(|error| Failure::tls(&error))?;
         } else if is_first && let Err(failure) = check_first_bytes(self.role, input) {
@@ -511,6 +519,16 @@ impl<O: Os> Connection<O> {
         let left = self.identity().expires_in();
         let left = left.map(|left| u64::try_from(left.as_nanos()).unwrap_or(u64::MAX));
         self.expire_at = left.map(|nanos| now.after_nanos(nanos));
+    }
+
+    /// Whether the TLS handshake is under way.
+    pub(crate) fn is_handshaking(&self) -> bool {
+        self.phase == Phase::Handshaking
+    }
+
+    /// Whether bytes have arrived that were not read yet.
+    pub(crate) fn has_unread_input(&self) -> bool {
+        self.socket.has_input()
     }
 
     // Who is at the other end.

@@ -14,7 +14,7 @@ use super::{ConnectionEvent, Connections, Verdict};
 use crate::batch::Batch;
 use crate::error::{Failure, FailureKind};
 use crate::keys::ConnectionKey;
-use crate::limits::{BATCH_MESSAGES_MAX, HANDSHAKES_PER_BUSY_TURN, HANDSHAKES_PER_IDLE_TURN};
+use crate::limits::BATCH_MESSAGES_MAX;
 use crate::os::{Os, Ready, Socket};
 
 impl<O: Os> Connections<O> {
@@ -47,7 +47,6 @@ impl<O: Os> Connections<O> {
                 }
                 Verdict::GoesOn
             }
-            Phase::Handshaking if self.is_handshake_deferred() => Verdict::GoesOn,
             _ if is_unwatched && !ready.broken => Verdict::GoesOn,
             _ if is_unwatched => self.broke_unread(slot),
             _ => self.read(slot, ready.readable, batch),
@@ -71,23 +70,11 @@ impl<O: Os> Connections<O> {
         }
     }
 
-    /// Handshakes share a turn with established links instead of displacing them: what is left
-    /// unread makes the descriptor readable again at once.
-    fn is_handshake_deferred(&mut self) -> bool {
-        let budget = match self.used.served_established {
-            true => HANDSHAKES_PER_BUSY_TURN,
-            false => HANDSHAKES_PER_IDLE_TURN,
-        };
-        self.used.handshakes += 1;
-        self.used.handshakes > budget
-    }
-
     /// Reads one share of a socket and parses it.
     fn read(&mut self, slot: usize, readable: bool, batch: &mut Batch) -> Verdict {
         self.keep_rest(batch);
         let now = self.reactor.now();
         let link = &mut self.connections[slot];
-        self.used.served_established |= link.greeted;
         link.take_carry(&mut batch.input);
         (batch.base, batch.parsed, batch.link) = (0, 0, Some(link.key));
         let arrived = match readable {

@@ -6,6 +6,7 @@
 mod connection;
 mod ending;
 mod filter;
+mod handshakes;
 mod input;
 mod state;
 
@@ -22,6 +23,7 @@ use ztransport_proto::time::Time;
 
 pub(crate) use connection::{Connection, Parts};
 pub(crate) use filter::{Filter, TLS_HELLO};
+pub(crate) use handshakes::HandshakeBudget;
 pub(crate) use state::{Close, Graceful};
 use state::{Phase, ReadHalf, WriteHalf};
 
@@ -80,8 +82,6 @@ pub(crate) enum Verdict {
 #[derive(Default)]
 pub(crate) struct Used {
     pub(crate) bytes: usize,
-    handshakes: usize,
-    served_established: bool,
 }
 
 pub(crate) struct Connections<O: Os> {

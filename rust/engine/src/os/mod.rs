@@ -176,6 +176,11 @@ pub trait Socket: io::Write + Sized {
     /// `WouldBlock` if nothing has arrived, and those of the system.
     fn read(&self, into: &mut Vec<u8>, room: usize) -> io::Result<usize>;
 
+    /// Whether bytes have arrived that were not read yet. A socket that cannot tell says no.
+    fn has_input(&self) -> bool {
+        false
+    }
+
     /// Closing will reset the connection and give its unsent bytes back at once: for a peer that
     /// does not read, the kernel would keep them for minutes.
     fn abandon(&self);

@@ -252,6 +252,10 @@ impl Socket for SystemSocket {
         }
     }
 
+    fn has_input(&self) -> bool {
+        rustix::io::ioctl_fionread(&self.0).is_ok_and(|bytes| bytes > 0)
+    }
+
     fn abandon(&self) {
         // Only a socket that is broken already refuses this.
         let _ = self.0.set_linger(Some(Duration::ZERO));

@@ -6,53 +6,67 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 use ztransport_proto::table::Role;
+use ztransport_proto::time::Time;
 use ztransport_tls::Alpn;
 
+use super::handshakes::Admission;
 use super::nodes::Nodes;
 use crate::batch::PeerEvent;
 use crate::connections::{Close, Connection, Connections, Filter, Parts};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, PeerKey};
-use crate::limits::{ACCEPT_PAUSE_NANOS, UNPROVEN_STALE_MAX};
+use crate::limits::{ACCEPT_PAUSE_NANOS, ACCEPT_RETRY_NANOS};
 use crate::node::{Accept, NodeSettings};
 use crate::os::{Os, Owner, Reactor, Socket, Source};
 
 impl<O: Os> Nodes<O> {
-    /// Takes one waiting connection in, or turns it away; `false` when none waits.
+    /// Accepts one waiting connection. Returns whether the next may be tried now.
     pub(crate) fn accept(&mut self, connections: &mut Connections<O>, listener: u32) -> bool {
-        let Some(entry) = self.listeners.get(listener as usize) else {
+        let entry = self.listeners.get(listener as usize);
+        let Some(entry) = entry.filter(|entry| !entry.paused) else {
             return false;
         };
         let node = entry.node;
-        match entry.socket.accept() {
-            Ok((socket, source)) => self.accepted(connections, node, socket, source),
-            Err(error) => match classify(&error) {
-                AcceptFailure::Empty => return false,
-                AcceptFailure::Skip => self.count_closed(node, "accept_skipped"),
-                AcceptFailure::Pause => {
-                    self.count_closed(node, "accept_paused");
-                    let remedy = "raise the limit of open files, or lower connections_max";
-                    let what = "cannot accept connections";
-                    let error = Failure::os(what, &error).remedied(remedy);
-                    self.tell(node, PeerKey::default(), PeerEvent::Refused { error });
-                    self.drop_oldest_unproven(connections, None);
-                    self.watch_listener(&connections.reactor, listener, false);
-                    let until = connections.reactor.now().after_nanos(ACCEPT_PAUSE_NANOS);
-                    connections
-                        .reactor
-                        .schedule(until, Owner::Listener(listener));
-                    return false;
+        let error = match entry.socket.accept() {
+            Ok((socket, source)) => return self.admit(connections, listener, socket, source),
+            Err(error) => error,
+        };
+        match classify(&error) {
+            AcceptFailure::Empty => false,
+            AcceptFailure::Skip => {
+                self.count_closed(node, "accept_skipped");
+                true
+            }
+            AcceptFailure::Pause => {
+                self.count_closed(node, "accept_paused");
+                let remedy = "raise the limit of open files, or lower connections_max";
+                let error = Failure::os("cannot accept connections", &error).remedied(remedy);
+                self.tell(node, PeerKey::default(), PeerEvent::Refused { error });
+                if let Some(oldest) = self.get(node).and_then(|node| node.handshakes.oldest()) {
+                    evict(connections, oldest, "handshakes_max");
                 }
-            },
+                self.pause(&mut connections.reactor, listener, ACCEPT_PAUSE_NANOS);
+                false
+            }
         }
-        true
     }
 
-    /// A pause is over.
-    pub(crate) fn resume(&mut self, reactor: &Reactor<O>, listener: u32) {
-        let entry = self.listeners.get(listener as usize);
-        if entry.is_some_and(|entry| entry.paused) {
-            self.watch_listener(reactor, listener, true);
+    /// Leaves new connections in the kernel's backlog for a while.
+    fn pause(&mut self, reactor: &mut Reactor<O>, listener: u32, nanos: u64) {
+        self.watch_listener(reactor, listener, false);
+        reactor.schedule(reactor.now().after_nanos(nanos), Owner::Listener(listener));
+    }
+
+    /// A listener's pause is over.
+    pub(crate) fn resume(&mut self, connections: &mut Connections<O>, listener: u32) {
+        let entry = self.listeners.get_mut(listener as usize);
+        let Some(entry) = entry.filter(|entry| entry.paused) else {
+            return;
+        };
+        let waiting = entry.waiting.take();
+        self.watch_listener(&connections.reactor, listener, true);
+        if let Some((socket, source)) = waiting {
+            self.admit(connections, listener, socket, source);
         }
     }
 
@@ -64,24 +78,56 @@ impl<O: Os> Nodes<O> {
         debug_assert!(watched.is_ok(), "the descriptor is registered");
     }
 
-    fn accepted(
+    /// Applies the node's limits to a connection. Returns `false` if it has to wait.
+    fn admit(
+        &mut self,
+        connections: &mut Connections<O>,
+        listener: u32,
+        socket: O::Socket,
+        source: Option<IpAddr>,
+    ) -> bool {
+        let slot = self.listeners[listener as usize].node;
+        let node = &mut self.nodes[slot as usize];
+        if node.draining {
+            node.count_closed("shutting_down");
+            return true;
+        }
+        if node.accepted_open >= node.limits.connections_max {
+            self.refuse_when_full(slot);
+            return true;
+        }
+        match node.handshakes.admission(connections, &node.limits, source) {
+            Admission::Admit => {}
+            Admission::Evict(stalled, limit) => evict(connections, stalled, limit),
+            Admission::Wait => {
+                self.listeners[listener as usize].waiting = Some((socket, source));
+                self.pause(&mut connections.reactor, listener, ACCEPT_RETRY_NANOS);
+                return false;
+            }
+        }
+        self.begin_handshake(connections, slot, socket, source);
+        true
+    }
+
+    fn refuse_when_full(&mut self, slot: u32) {
+        let node = &mut self.nodes[slot as usize];
+        node.counters.accepted += 1;
+        node.count_closed("connections_max");
+        let text = format!("{} connections are open", node.accepted_open);
+        let error = Failure::new(FailureKind::Limit("connections_max"), text)
+            .remedied("raise Limits.connections_max, or add a server");
+        self.tell(slot, PeerKey::default(), PeerEvent::Refused { error });
+    }
+
+    fn begin_handshake(
         &mut self,
         connections: &mut Connections<O>,
         slot: u32,
         socket: O::Socket,
         source: Option<IpAddr>,
     ) {
-        let Some(node) = self.nodes.get_mut(slot as usize) else {
-            return;
-        };
-        node.counters.accepted += 1;
-        match node.refuses(source) {
-            Some("handshakes_max") => self.drop_oldest_unproven(connections, None),
-            Some("handshakes_per_source_max") => self.drop_oldest_unproven(connections, source),
-            Some(reason) => return node.count_closed(reason),
-            None => {}
-        }
         let node = &mut self.nodes[slot as usize];
+        node.counters.accepted += 1;
         let (alpn, protocols) = node.protocols();
         let made = Parts {
             socket,
@@ -97,57 +143,25 @@ impl<O: Os> Nodes<O> {
         };
         if let Some(connection) = connections.add(made) {
             node.accepted_open += 1;
-            node.count_unproven(source);
-            self.remember_unproven(connections, connection);
+            let now = connections.reactor.now();
+            node.handshakes.begin(connection, source, now);
         }
     }
 
-    /// Keeps the order of arrival; entries of links that have greeted or gone are swept out once
-    /// they outnumber the rest.
-    fn remember_unproven(&mut self, connections: &Connections<O>, connection: ConnectionKey) {
-        let standing = self.nodes.iter().map(|(_, node)| node.unproven);
-        if self.unproven.len() > 2 * standing.sum::<usize>() + UNPROVEN_STALE_MAX {
-            self.unproven.retain(|key| is_unproven(connections, *key));
-        }
-        self.unproven.push_back(connection);
-    }
-
-    /// Makes room for a newcomer: whoever has had the longest time to prove itself goes, of all or of
-    /// those from one address.
-    fn drop_oldest_unproven(&mut self, connections: &mut Connections<O>, source: Option<IpAddr>) {
-        while self
-            .unproven
-            .front()
-            .is_some_and(|key| !is_unproven(connections, *key))
-        {
-            self.unproven.pop_front();
-        }
-        let is_meant = |key: &ConnectionKey| {
-            let link = connections.get(*key).filter(|link| !link.greeted);
-            link.is_some_and(|link| source.is_none() || link.source == source)
-        };
-        let Some(index) = self.unproven.iter().position(is_meant) else {
-            return;
-        };
-        let name = match source {
-            None => "handshakes_max",
-            Some(_) => "handshakes_per_source_max",
-        };
-        if let Some(oldest) = self.unproven.remove(index) {
-            let text = "too many handshakes are in progress: the oldest was closed";
-            let failure = Failure::new(FailureKind::Limit(name), text);
-            connections.close(oldest, Close::Lost(failure));
-        }
-    }
-
-    /// An accepted connection has greeted: it no longer counts among the unproven.
-    pub(crate) fn note_proof(&mut self, link: &Connection<O>) {
+    /// A connection has finished its handshake, HELLO included.
+    pub(crate) fn note_proof(&mut self, link: &Connection<O>, now: Time) {
         if link.role == Role::Acceptor
             && let Some(node) = self.nodes.get_mut(link.node as usize)
         {
-            node.forget_unproven(link.source);
+            node.handshakes.end(link.key, link.source, Some(now));
         }
     }
+}
+
+fn evict<O: Os>(connections: &mut Connections<O>, key: ConnectionKey, limit: &'static str) {
+    let text = "too many handshakes are in progress: the oldest stalled one was closed";
+    let failure = Failure::new(FailureKind::Limit(limit), text);
+    connections.close(key, Close::Lost(failure));
 }
 
 fn accepting_filter(settings: &NodeSettings, alpn: Alpn) -> Filter {
@@ -157,12 +171,6 @@ fn accepting_filter(settings: &NodeSettings, alpn: Alpn) -> Filter {
         // Neither of the others is let open without keys and trust.
         _ => Filter::plain(),
     }
-}
-
-fn is_unproven<O: Os>(connections: &Connections<O>, connection: ConnectionKey) -> bool {
-    connections
-        .get(connection)
-        .is_some_and(|link| !link.greeted)
 }
 
 /// What a failed accept means for the listener.

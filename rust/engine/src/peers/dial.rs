@@ -17,7 +17,9 @@ use crate::batch::PeerEvent;
 use crate::connections::{Close, Connections, Filter, Parts};
 use crate::error::{Failure, FailureKind};
 use crate::keys::{ConnectionKey, PeerKey};
-use crate::limits::{ConnectionLimits, NEXT_ADDRESS_CONNECTED_NANOS, NEXT_ADDRESS_NANOS};
+use crate::limits::{
+    ConnectionLimits, EARLY_REDIAL_NANOS_MIN, NEXT_ADDRESS_CONNECTED_NANOS, NEXT_ADDRESS_NANOS,
+};
 use crate::os::{Os, Owner};
 use crate::value::Value;
 
@@ -63,6 +65,8 @@ pub(super) struct Dial {
     pub(super) protocol: Protocol,
     pub(super) server_name: Option<String>,
     pub(super) attempt: Attempt,
+    /// When the last attempt began.
+    began_at: Time,
     /// Attempts that have failed since the peer was last up.
     pub(super) failures: u32,
     /// Whether the peer was ever up: before that, a failure is the end.
@@ -102,6 +106,7 @@ impl Dial {
             protocol: options.protocol,
             server_name: options.server_name.map(str::to_owned),
             attempt: Attempt::Idle,
+            began_at: Time::ZERO,
             failures: 0,
             was_up: false,
             is_closed: false,
@@ -150,6 +155,7 @@ impl Peers {
         };
         let Some(dial) = &mut peer.dial else { return };
         peer.redials += u64::from(dial.was_up);
+        dial.began_at = connections.reactor.now();
         match dial.address.clone() {
             Address::Ip(address) => self.race(connections, nodes, key, [address.into()].into()),
             Address::Unix(path) => match SockAddr::unix(&path) {
@@ -360,6 +366,19 @@ impl Peers {
         dial.failures = dial.failures.saturating_add(1);
         dial.attempt = Attempt::BackingOff(until);
         connections.reactor.schedule(until, Owner::Peer(key));
+    }
+
+    /// Cuts a peer's backoff short, because its user has reason to think that it is back.
+    pub(super) fn redial_early<O: Os>(&mut self, connections: &mut Connections<O>, key: PeerKey) {
+        let Some(dial) = self.dial_mut(key) else {
+            return;
+        };
+        let earliest = dial.began_at.after_nanos(EARLY_REDIAL_NANOS_MIN);
+        let at = earliest.max(connections.reactor.now());
+        if matches!(dial.attempt, Attempt::BackingOff(until) if until > at) {
+            dial.attempt = Attempt::BackingOff(at);
+            connections.reactor.schedule(at, Owner::Peer(key));
+        }
     }
 
     /// Milliseconds until the peer is dialled again, if that has to wait.

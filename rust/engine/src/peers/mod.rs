@@ -4,6 +4,7 @@
 mod accept;
 mod claims;
 mod dial;
+mod handshakes;
 mod names;
 mod nodes;
 
@@ -219,8 +220,9 @@ impl Peers {
         }
         let dial = Dial::new(address, options);
         let name = (slot, dial.pool_name());
-        if let Some(peer) = self.pool.get(&name).filter(|_| options.is_pooled) {
-            return Ok(*peer);
+        if let Some(&peer) = self.pool.get(&name).filter(|_| options.is_pooled) {
+            self.redial_early(connections, peer);
+            return Ok(peer);
         }
         let key = self.add(connections.reactor.next_serial(), slot, Some(dial));
         let key = key.ok_or_else(|| {

@@ -1,6 +1,6 @@
 //! Nodes with their listeners and counters.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use ztransport_proto::statistics::Statistics as ProtocolStatistics;
 use ztransport_proto::table::Role;
 use ztransport_tls::{self as tls, Alpn};
 
+use super::handshakes::Handshakes;
 use super::names::Names;
 use crate::address::Address;
 use crate::batch::PeerEvent;
@@ -42,8 +43,7 @@ pub(crate) struct Node {
     /// Makes connections of a protocol that this engine does not know; none if listeners take none.
     pub(crate) external: Option<Arc<dyn CodecFactory>>,
     pub(super) accepted_open: usize,
-    pub(super) unproven: usize,
-    unproven_by_source: HashMap<IpAddr, usize>,
+    pub(super) handshakes: Handshakes,
     pub(crate) counters: Counters,
     /// What the user keeps with it.
     pub(crate) value: Value,
@@ -72,14 +72,14 @@ pub(super) struct Listener<O: Os> {
     /// The file to remove when a Unix listener closes.
     path: Option<PathBuf>,
     pub(super) paused: bool,
+    /// An accepted connection that waits for a free handshake slot, and its source.
+    pub(super) waiting: Option<(O::Socket, Option<IpAddr>)>,
 }
 
 /// All nodes and listeners of an engine, and their pending events.
 pub(crate) struct Nodes<O: Os> {
     pub(super) nodes: Slab<Node>,
     pub(super) listeners: Slab<Listener<O>>,
-    /// Accepted connections that have not greeted, oldest first; those that have or are gone are skipped.
-    pub(super) unproven: VecDeque<ConnectionKey>,
     /// Nodes that drain and have not finished.
     pub(crate) draining: usize,
     pub(crate) notices: VecDeque<(PeerKey, NodeKey, PeerEvent)>,
@@ -90,7 +90,6 @@ impl<O: Os> Nodes<O> {
         Nodes {
             nodes: Slab::new(),
             listeners: Slab::new(),
-            unproven: VecDeque::new(),
             draining: 0,
             notices: VecDeque::new(),
         }
@@ -231,6 +230,7 @@ impl<O: Os> Nodes<O> {
             node: slot,
             path,
             paused: false,
+            waiting: None,
         });
         let source = Source::Listener(index as u32);
         let added = reactor.os.add(&self.listeners[index].socket, source, false);
@@ -281,7 +281,10 @@ impl<O: Os> Nodes<O> {
     }
 
     pub(crate) fn sockets(&self) -> impl Iterator<Item = &O::Socket> {
-        self.listeners.iter().map(|(_, listener)| &listener.socket)
+        self.listeners.iter().flat_map(|(_, listener)| {
+            let waiting = listener.waiting.iter().map(|(socket, _)| socket);
+            waiting.chain([&listener.socket])
+        })
     }
 
     pub(crate) fn is_listening(&self, slot: u32) -> bool {
@@ -332,7 +335,7 @@ impl<O: Os> Nodes<O> {
         if ended.role == Role::Acceptor {
             node.accepted_open -= 1;
             if !ended.greeted {
-                node.forget_unproven(ended.source);
+                node.handshakes.end(ended.connection, ended.source, None);
             }
         }
         if ended.was_connecting {
@@ -351,7 +354,7 @@ impl<O: Os> Nodes<O> {
         let node = &self.nodes[slot as usize];
         let counters = &node.counters;
         let mut statistics = NodeStatistics {
-            handshaking: node.unproven,
+            handshaking: node.handshakes.count(),
             accepted: counters.accepted,
             dialled: counters.dialled,
             tls_reloads: counters.tls_reloads,
@@ -384,8 +387,7 @@ impl Node {
             is_drain_held: false,
             drained: false,
             accepted_open: 0,
-            unproven: 0,
-            unproven_by_source: HashMap::new(),
+            handshakes: Handshakes::default(),
             counters: Counters::default(),
             value: Value::default(),
         }
@@ -415,44 +417,6 @@ impl Node {
             *advertised = format!("{host}:{}", bound.port());
         }
         self.protocol = Arc::new(protocol(&self.settings));
-    }
-
-    /// Why another connection from `source` must be turned away before any cryptography.
-    pub(super) fn refuses(&self, source: Option<IpAddr>) -> Option<&'static str> {
-        let limits = &self.settings.links;
-        let from_source = source
-            .and_then(|source| self.unproven_by_source.get(&source))
-            .copied()
-            .unwrap_or(0);
-        if self.draining {
-            Some("shutting_down")
-        } else if self.accepted_open >= limits.connections_max {
-            Some("connections_max")
-        } else if self.unproven >= limits.handshakes_max {
-            Some("handshakes_max")
-        } else if from_source >= limits.handshakes_per_source_max {
-            Some("handshakes_per_source_max")
-        } else {
-            None
-        }
-    }
-
-    pub(super) fn count_unproven(&mut self, source: Option<IpAddr>) {
-        self.unproven += 1;
-        if let Some(source) = source {
-            *self.unproven_by_source.entry(source).or_insert(0) += 1;
-        }
-    }
-
-    pub(super) fn forget_unproven(&mut self, source: Option<IpAddr>) {
-        self.unproven -= 1;
-        let Some(source) = source else { return };
-        if let Some(count) = self.unproven_by_source.get_mut(&source) {
-            *count -= 1;
-            if *count == 0 {
-                self.unproven_by_source.remove(&source);
-            }
-        }
     }
 
     pub(super) fn count_closed(&mut self, reason: &'static str) {

@@ -5,6 +5,7 @@ mod bounds;
 mod fairness;
 mod faults;
 mod forwarding;
+mod handshakes;
 mod members;
 mod messages;
 mod pair;

@@ -1,0 +1,124 @@
+//! A node's accepted connections that have not finished their handshake, and their limits.
+//!
+//! At a limit, closing the oldest handshake admits an honest client past silent sockets. But when
+//! many honest clients arrive at once, it throws away work that was about to finish, and none gets
+//! in. So only a stalled handshake is evicted. If there is none, the newcomer waits.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
+
+use ztransport_proto::time::Time;
+
+use crate::connections::{Connection, Connections};
+use crate::keys::ConnectionKey;
+use crate::limits::{
+    ConnectionLimits, HANDSHAKE_PEEKS_MAX, HANDSHAKE_PROGRESS_NANOS, HANDSHAKE_STALL_NANOS,
+};
+use crate::os::Os;
+
+/// What to do with a connection that was just accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    Admit,
+    /// Admit it in place of a stalled handshake, because the named limit is reached.
+    Evict(ConnectionKey, &'static str),
+    Wait,
+}
+
+/// The handshakes that one limit counts.
+#[derive(Debug, Default)]
+struct Pending {
+    /// Oldest first, by the connection's serial number.
+    connections: BTreeSet<(u32, ConnectionKey)>,
+    /// When one last finished, or when the first began.
+    progress_at: Option<Time>,
+}
+
+/// The handshakes of one node, in all and by source address.
+#[derive(Debug, Default)]
+pub(super) struct Handshakes {
+    all: Pending,
+    by_source: HashMap<IpAddr, Pending>,
+}
+
+impl Handshakes {
+    pub(super) fn count(&self) -> usize {
+        self.all.connections.len()
+    }
+
+    pub(super) fn begin(&mut self, key: ConnectionKey, source: Option<IpAddr>, now: Time) {
+        self.all.insert(key, now);
+        if let Some(source) = source {
+            self.by_source.entry(source).or_default().insert(key, now);
+        }
+    }
+
+    /// A handshake has finished at some time, or else has failed.
+    pub(super) fn end(&mut self, key: ConnectionKey, source: Option<IpAddr>, at: Option<Time>) {
+        self.all.remove(key, at);
+        if let Some(source) = source
+            && let Some(pending) = self.by_source.get_mut(&source)
+        {
+            pending.remove(key, at);
+            if pending.connections.is_empty() {
+                self.by_source.remove(&source);
+            }
+        }
+    }
+
+    pub(super) fn admission<O: Os>(
+        &self,
+        connections: &Connections<O>,
+        limits: &ConnectionLimits,
+        source: Option<IpAddr>,
+    ) -> Admission {
+        // A source at its own limit pays for its newcomer itself.
+        let (pending, limit) = match source.and_then(|source| self.by_source.get(&source)) {
+            Some(own) if own.connections.len() >= limits.handshakes_per_source_max => {
+                (own, "handshakes_per_source_max")
+            }
+            _ if self.count() >= limits.handshakes_max.max(1) => (&self.all, "handshakes_max"),
+            _ => return Admission::Admit,
+        };
+        let stalled = pending.oldest_stalled(connections);
+        stalled.map_or(Admission::Wait, |key| Admission::Evict(key, limit))
+    }
+
+    /// The handshake that has had the longest time to finish.
+    pub(super) fn oldest(&self) -> Option<ConnectionKey> {
+        self.all.connections.first().map(|(_, key)| *key)
+    }
+}
+
+impl Pending {
+    fn insert(&mut self, key: ConnectionKey, now: Time) {
+        if self.connections.is_empty() {
+            self.progress_at = Some(now);
+        }
+        self.connections.insert((key.serial, key));
+    }
+
+    fn remove(&mut self, key: ConnectionKey, finished_at: Option<Time>) {
+        self.connections.remove(&(key.serial, key));
+        self.progress_at = finished_at.or(self.progress_at);
+    }
+
+    /// While none finishes, a peer that has not completed its first message gets no time at all, so
+    /// a backlog of silent sockets is cleared as fast as it can be accepted.
+    fn oldest_stalled<O: Os>(&self, connections: &Connections<O>) -> Option<ConnectionKey> {
+        let now = connections.reactor.now();
+        let is_recent = |at| now.saturating_since(at) < HANDSHAKE_PROGRESS_NANOS;
+        let is_progressing = self.progress_at.is_some_and(is_recent);
+        let is_late = |link: &&Connection<O>| {
+            let is_answered = link.bytes_sent > 0 || link.has_output();
+            now.saturating_since(link.waiting_since) >= HANDSHAKE_STALL_NANOS
+                || !(is_answered || is_progressing)
+        };
+        let links = self.connections.iter();
+        let links = links.filter_map(|(_, key)| connections.get(*key));
+        let mut late = links.filter(is_late).take(HANDSHAKE_PEEKS_MAX);
+        // With unread input it is this side that is late.
+        late.find(|link| !link.has_unread_input())
+            .map(|link| link.key)
+    }
+}
