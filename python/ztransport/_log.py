@@ -28,6 +28,13 @@ REASONS_MAX: Final = 4
 CLOSED: Final = "the peer closed the connection"
 """Without TLS, a peer that was killed ends like one that closes and says nothing."""
 
+BLOCKED: Final = (
+    "%s: the event loop was blocked for at least %.1f s and sent no keepalives, so peers may have"
+    " disconnected: move long work to a thread (to_thread), or to a process if it holds the GIL, or"
+    " raise Limits.liveness_timeout_ms and write_stall_ms on both sides (gRPC clients:"
+    " grpc.keepalive_timeout_ms)"
+)
+
 _logger = logging.getLogger("ztransport")
 _connections = logging.getLogger("ztransport.connections")
 
@@ -53,6 +60,12 @@ class Log:
         """A sync handler kept everything else waiting."""
         words = "the synchronous handler of %r took %d ms", subject, milliseconds
         self._handlers.write(logging.WARNING, words, subject)
+
+    def loop_blocked(self, node: str, milliseconds: int) -> None:
+        """The event loop has not run for so long that peers may have disconnected."""
+        self._handlers.write(
+            logging.WARNING, (BLOCKED, node, milliseconds / 1_000), (node, BLOCKED)
+        )
 
     def threads_busy(self, node: str, setting: str, count: int) -> None:
         """A call has waited long for a thread of `ztransport.sync`."""

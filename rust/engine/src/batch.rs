@@ -100,6 +100,11 @@ pub enum PeerEvent {
         /// Why.
         error: Failure,
     },
+    /// The event loop has not run for so long that the node's peers may have disconnected.
+    LoopBlocked {
+        /// A lower bound of that time.
+        milliseconds: u64,
+    },
     /// A draining node has nothing in flight any more.
     Drained,
 }

@@ -15,6 +15,7 @@ mod members;
 pub mod node;
 pub mod os;
 mod peers;
+mod stalls;
 mod turn;
 pub mod value;
 

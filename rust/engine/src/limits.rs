@@ -85,6 +85,12 @@ pub const CONNECTION_AGE_SPREAD_PERCENT: u64 = 20;
 pub const NEXT_ADDRESS_NANOS: u64 = 250_000_000;
 /// The same for one that has taken the connection and not greeted yet: its process may stand still.
 pub const NEXT_ADDRESS_CONNECTED_NANOS: u64 = 1_000_000_000;
+/// Shorter delays of the event loop are below any liveness timeout.
+pub const STALL_NANOS_MIN: u64 = 50_000_000;
+/// The delay from which gRPC clients may disconnect. They do not advertise their keepalive timeout.
+pub const GRPC_STALL_MS: u64 = 2_000;
+/// How often the event loop's delay is measured while gRPC clients may be connected.
+pub const STALL_PROBE_NANOS: u64 = 1_000_000_000;
 /// Peers of one engine, dialled and accepted.
 pub const PEERS_MAX: usize = 1 << 20;
 

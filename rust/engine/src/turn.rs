@@ -23,6 +23,7 @@ use crate::limits::{
 use crate::members::{GOSSIP_SUBJECT, Members};
 use crate::os::{Idle, IdleStrategy, Os, Owner, Reactor, Ready, Source};
 use crate::peers::{Nodes, Peers, check_claim, displace_unproven, down};
+use crate::stalls::Stalls;
 use crate::value::Value;
 
 /// The order in which ready sockets are served. Finishing a handshake before starting another keeps
@@ -46,6 +47,7 @@ pub(crate) struct Turn<O: Os> {
     ready: VecDeque<Ready>,
     found: Vec<Ready>,
     handshakes: HandshakeBudget,
+    stalls: Stalls,
     /// The connection whose messages the host has been given, to be confirmed when it comes back.
     delivering: Option<ConnectionKey>,
     /// The only connection that was ready when the poller was asked last. If it was so the time
@@ -65,6 +67,7 @@ impl<O: Os> Turn<O> {
     pub(crate) fn new(reactor: Reactor<O>, idle: IdleStrategy) -> Turn<O> {
         Turn {
             began: reactor.now(),
+            stalls: Stalls::new(reactor.now()),
             connections: Connections::new(reactor),
             nodes: Nodes::new(),
             peers: Peers::default(),
@@ -90,6 +93,7 @@ impl<O: Os> Turn<O> {
     pub(crate) fn poll(&mut self, batch: &mut Batch) -> Result<Poll, Failure> {
         batch.clear();
         let now = self.connections.reactor.read_clock();
+        self.stalls.check(&self.connections, &mut self.nodes);
         if !self.connections.reactor.is_in_turn() {
             self.connections.reactor.begin_turn();
             self.connections.used = Used::default();
@@ -144,6 +148,7 @@ impl<O: Os> Turn<O> {
         self.nodes.note_turn(now.saturating_since(self.began));
         self.idle.note_turn(self.messages, self.began, now);
         self.members.beat();
+        (self.stalls).probe(&mut self.connections.reactor, &self.nodes);
         self.connections.reactor.end_turn();
         if !self.nodes.notices.is_empty() {
             self.connections.reactor.wake();

@@ -172,6 +172,11 @@ impl<O: Os> Connection<O> {
         let _ = self.socket.tune(Duration::from_millis(dead_after));
     }
 
+    /// This side's limits for the protocol.
+    pub(crate) fn protocol_limits(&self) -> &ztransport_proto::limits::Limits {
+        &self.protocol.limits
+    }
+
     fn is_grpc(&self) -> bool {
         matches!(self.codec, Some(Codec::External(_)))
     }

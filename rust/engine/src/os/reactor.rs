@@ -114,6 +114,11 @@ impl<O: Os> Reactor<O> {
         debug_assert!(armed.is_ok(), "the timer descriptor is open");
     }
 
+    /// When the alarm goes off, or went off if it was not acknowledged yet.
+    pub(crate) fn alarm_at(&self) -> Option<Time> {
+        self.deadlines.armed.map(|_| self.deadlines.rings_at)
+    }
+
     /// Takes the alarm that has gone off.
     pub(crate) fn acknowledge(&mut self) {
         self.deadlines.clock.acknowledge();
@@ -141,6 +146,8 @@ struct Deadlines<C> {
     clock: C,
     due: BinaryHeap<Reverse<(Time, Owner)>>,
     armed: Option<Time>,
+    /// The real time of that alarm: a deadline may have been in the past when it was set.
+    rings_at: Time,
 }
 
 impl<C: Clock> Deadlines<C> {
@@ -149,6 +156,7 @@ impl<C: Clock> Deadlines<C> {
             clock,
             due: BinaryHeap::new(),
             armed: None,
+            rings_at: Time::ZERO,
         }
     }
 
@@ -168,6 +176,7 @@ impl<C: Clock> Deadlines<C> {
         }
         let wait_nanos = earliest.as_nanos().saturating_sub(now.as_nanos()).max(1);
         self.armed = Some(*earliest);
+        self.rings_at = self.clock.now().after_nanos(wait_nanos);
         self.clock.wake_after(wait_nanos)
     }
 }

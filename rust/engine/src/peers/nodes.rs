@@ -162,6 +162,11 @@ impl<O: Os> Nodes<O> {
         coming.chain(kept.map(|(_, node)| std::mem::take(&mut node.value)))
     }
 
+    pub(crate) fn may_have_grpc_clients(&self) -> bool {
+        let mut nodes = self.nodes.iter();
+        nodes.any(|(_, node)| node.external.is_some() && node.accepted_open > 0)
+    }
+
     pub(crate) fn note_turn(&mut self, nanos: u64) {
         for (_, node) in &mut self.nodes {
             node.counters.turns += 1;

@@ -80,6 +80,10 @@ pub(crate) fn handle(
             let words = (name_of(engine, node)?, raised.into_value(py));
             engine.get().host().log(py, "refused", words)
         }
+        PeerEvent::LoopBlocked { milliseconds } => {
+            let words = (name_of(engine, node)?, milliseconds);
+            engine.get().host().log(py, "loop_blocked", words)
+        }
         PeerEvent::Drained => drained(engine, node),
         _ => Ok(()),
     }

@@ -1,0 +1,54 @@
+"""A node logs it when its event loop was blocked for long enough to cost connections."""
+
+import time
+
+import grpc
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support.backends import TrioFace, every_face, open_node
+
+IMPATIENT = zt.Limits(liveness_timeout_ms=300, ping_interval_ms=100)
+
+
+def block(message):
+    time.sleep(float(message.payload))
+
+
+async def block_in_a_task(message):
+    block(message)
+
+
+@every_face
+@pytest.mark.parametrize("handler", [block, block_in_a_task])
+def test_the_node_whose_peer_is_impatient_logs_the_remedy(face, handler, caplog):
+    async def main():
+        async with (
+            open_node(face, node_id="server") as server,
+            open_node(face, None, node_id="client", limits=IMPATIENT) as client,
+        ):
+            server.handle("work", handler)
+            peer = await client.connect(server.address)
+            await peer.request("work", b"0.4")
+            await peer.request("work", b"0")
+
+    face.run(main)
+    assert "server: the event loop was blocked" in caplog.text
+    assert "client: the event loop" not in caplog.text, "the server allows it 15 s"
+    assert all(word in caplog.text for word in ("to_thread", "liveness_timeout_ms"))
+
+
+@pytest.mark.slow
+async def test_a_grpc_server_logs_seconds_of_blocking_and_not_of_idling(caplog):
+    async with open_node(TrioFace(), protocols=("zt/1", "grpc")) as server:
+        server.handle("shop.Model/Predict", block_in_a_task)
+        with grpc.insecure_channel(server.address) as channel:
+            predict = channel.unary_unary("/shop.Model/Predict")
+            await trio.to_thread.run_sync(predict, b"0")
+            await trio.sleep(2.2)
+            await trio.to_thread.run_sync(predict, b"0")
+            assert "was blocked" not in caplog.text
+            for seconds in (b"3.1", b"0"):
+                await trio.to_thread.run_sync(predict, seconds)
+    assert "grpc.keepalive_timeout_ms" in caplog.text
