@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from typing import Any
+from functools import partial
 
 import pytest
 
-from tests.support.backends import Face, every_face, open_node, pair, seeded_bytes
+from tests.support.backends import Face, TrioFace, every_face, open_node, pair, seeded_bytes
 
 
 @every_face
@@ -245,17 +246,53 @@ def test_calls_beyond_what_may_wait_are_refused_and_safe_to_repeat(face: Face) -
 
     async def main() -> None:
         async with open_node(face, limits=limits(request_window_count=window)) as server:
-            server.handle("s", lambda message: message.payload)
+            opened = face.Event()
+
+            @server.handle("s")
+            async def echo(message: Any) -> Any:
+                await opened.wait()
+                return message.payload
+
             async with open_node(face, None, limits=limits(pending_calls_max=waiting)) as client:
                 peer = await client.connect(server.address)
                 payloads = [b"%d" % number for number in range(window + waiting + 1)]
-                replies = await peer.request_many("s", payloads)
-                assert replies[:-1] == payloads[:-1]
+                replies = payloads.copy()
+
+                async def ask(number: int) -> None:
+                    try:
+                        replies[number] = await peer.request("s", payloads[number])
+                    except face.zt.Error as error:
+                        replies[number] = error
+                        opened.set()
+
+                async with face.tasks() as tasks:
+                    for number in range(len(payloads)):
+                        tasks.start(partial(ask, number))
+                replies.sort(key=lambda reply: isinstance(reply, Exception))
+                assert set(replies[:-1]) < set(payloads)
                 assert isinstance(replies[-1], face.zt.Overloaded)
                 assert replies[-1].retry_safe
                 assert "pending_calls_max" in str(replies[-1])
 
     face.run(main)
+
+
+@pytest.mark.parametrize("limit", [{"pending_calls_max": 2}, {"pending_bytes_max": 2_000}])
+async def test_batches_may_be_larger_than_the_queue(limit: dict[str, int]) -> None:
+    face, payloads = TrioFace(), [(b"%d" % number).ljust(1_000) for number in range(500)]
+
+    async def ask() -> None:
+        assert await peer.request_many("s", payloads, timeout=None) == payloads
+
+    async with (
+        open_node(face, limits=face.zt.Limits(request_window_count=64)) as server,
+        open_node(face, None, limits=face.zt.Limits(**limit)) as client,
+        face.tasks() as tasks,
+    ):
+        server.handle("s", lambda message: message.payload)
+        peer = await client.connect(server.address)
+        tasks.start(ask)
+        tasks.start(ask)
 
 
 @every_face

@@ -1,4 +1,4 @@
-"""Run the released build against this one. Whatever works between old builds must still work."""
+"""Run the released builds against this one. Whatever works between old builds must still work."""
 
 import argparse
 import itertools
@@ -8,21 +8,21 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-RELEASE = "c871384"
+RELEASES = ("c871384", "4f754d6")
 ROOT = Path(__file__).parents[2]
 NODE = Path(__file__).with_name("node.py")
 
 
-def build_release():
+def build_release(release):
     """Install the released commit into an environment of its own, once; return its interpreter."""
-    folder = ROOT / "target" / f"release-{RELEASE}"
+    folder = ROOT / "target" / f"release-{release}"
     python, stamp = folder / "venv/bin/python", folder / "installed"
     if not stamp.exists():
-        print(f"Building {RELEASE} in {folder}: this takes some minutes", flush=True)
+        print(f"Building {release} in {folder}: this takes some minutes", flush=True)
         folder.mkdir(parents=True, exist_ok=True)
         source = folder / "source.tar"
         for command in (
-            ["git", "archive", "--prefix=source/", f"--output={source}", RELEASE],
+            ["git", "archive", "--prefix=source/", f"--output={source}", release],
             [sys.executable, "-m", "venv", folder / "venv"],
             [python, "-m", "pip", "install", "--quiet", source],
         ):
@@ -48,8 +48,15 @@ def exchange(client, *others):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--old", help=f"an interpreter that has {RELEASE} (default: build one)")
-    pythons = {"old": parser.parse_args().old or build_release(), "new": sys.executable}
+    text = f"an interpreter with a release; repeatable (default: build {' and '.join(RELEASES)})"
+    parser.add_argument("--old", action="append", help=text)
+    releases = parser.parse_args().old or map(build_release, RELEASES)
+    return sum(map(count_regressions, releases)) > 0
+
+
+def count_regressions(old):
+    print(f"old is {old}")
+    pythons = {"old": old, "new": sys.executable}
     regressions = 0
     for roles in (["client", "server"], ["client", "gateway", "server"]):
         all_old = None
@@ -63,7 +70,7 @@ def main():
                 regressions += not all_old[name]
                 print(f"  {name}: {error}")
     print(f"{regressions} failures that old builds do not have among themselves")
-    return regressions > 0
+    return regressions
 
 
 sys.exit(main())

@@ -62,6 +62,8 @@ async def serve_stream(stream):
     kind, count, size = json.loads(stream.payload)
     if kind == "download":
         await write(stream.send, count, size)
+    elif kind == "results":
+        await stream.send_many(payloads(count, size))
     elif kind == "upload":
         await read_slowly(stream, count, size)
         assert await anext(stream, None) is None
@@ -124,6 +126,14 @@ async def leaving_early(peer):
     await transfer("download", 5, 4 * MIB, peer)
 
 
+async def first_results(peer):
+    """Leave more streams unread than the burst of resets that 0.1.0 tolerates, which is 2,024."""
+    for _ in range(5_000):
+        async with open_stream(peer, "results", 3, 10) as stream:
+            stream.finish()
+            await anext(stream)
+
+
 SCENARIOS = {
     "small requests": partial(requests, 3_000, 100),
     "large requests": partial(requests, 40, MIB),
@@ -138,6 +148,7 @@ SCENARIOS = {
     "20 echoes": partial(many, 20, "echo", 3, MIB),
     "a download beside 50 unread": beside_unread,
     "readers that leave early": leaving_early,
+    "readers of the first result": first_results,
 }
 
 

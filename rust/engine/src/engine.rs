@@ -356,6 +356,12 @@ impl<O: Os> Engine<O> {
         current.is_some_and(|current| self.turn.connections.get(current).is_some())
     }
 
+    /// Whether a call or a forwarded message waits for the peer.
+    #[must_use]
+    pub fn has_waiting(&self, peer: PeerKey) -> bool {
+        self.turn.calls.has_waiting(peer)
+    }
+
     /// Who a peer is, as far as its present connection tells.
     #[must_use]
     pub fn peer_info(&self, peer: PeerKey) -> Option<PeerInfo> {
@@ -403,12 +409,33 @@ impl<O: Os> Engine<O> {
         metadata: &[u8],
         token: u64,
     ) -> Result<CallKey, Refusal> {
+        self.request_in_batch(peer, subject, body, timeout, metadata, token, false)
+    }
+
+    /// The same for a request of a batch. If an earlier one was accepted it `is_batched`, and waits
+    /// whatever the queue's limits are: its caller holds all the payloads anyway.
+    ///
+    /// # Errors
+    /// Those of [`request`](Engine::request).
+    #[inline]
+    #[expect(clippy::too_many_arguments, reason = "those of `request`, and a flag")]
+    pub fn request_in_batch(
+        &mut self,
+        peer: PeerKey,
+        subject: &str,
+        body: Body<'_>,
+        timeout: Option<Duration>,
+        metadata: &[u8],
+        token: u64,
+        is_batched: bool,
+    ) -> Result<CallKey, Refusal> {
         let turn = &mut self.turn;
         if turn.nodes.is_leaving(turn.peers.get(peer)?.node) {
             return Err(Refusal::Draining);
         }
         let now = turn.connections.reactor.renew();
         let request = Request {
+            is_batched,
             subject,
             body,
             metadata,
@@ -592,6 +619,13 @@ impl<O: Os> Engine<O> {
         text: &str,
     ) {
         self.tell(on, |codec| codec.stream_reset(id, code, retry, text));
+    }
+
+    /// Asks whether a stream that could also be read to its end may be reset (W-39).
+    pub fn spend_optional_reset(&mut self, on: ConnectionKey, id: u64) -> bool {
+        let connections = &mut self.turn.connections;
+        let asked = connections.command(on, |codec, now| Ok(codec.spend_optional_reset(now, id)));
+        asked.unwrap_or(true)
     }
 
     /// Why [`stream_send`](Engine::stream_send) has just returned `WouldBlock`.

@@ -448,7 +448,13 @@ impl Codec {
     ) -> Result<(), SendError> {
         which!(self,
             codec => codec.fault(id, code, retry, text),
-            codec.fault(id, code, text),
+            // Zeebe's protocol has no retry class, and its NO_HANDLER implies "not started".
+            match (code, retry) {
+                (FaultCode::NoHandler, Retry::Unknown) => {
+                    codec.fault(id, FaultCode::HandlerFailure, text)
+                }
+                _ => codec.fault(id, code, text),
+            },
             codec.fault(id, code, retry, text))
     }
 
@@ -571,6 +577,12 @@ impl Codec {
     /// The application waits for the next message of a stream.
     pub fn await_stream(&mut self, id: u64) {
         which!(self, codec => codec.await_stream(id), (), codec.await_stream(id));
+    }
+
+    /// Asks whether a stream that could also be read to its end may be reset (W-39).
+    pub fn spend_optional_reset(&mut self, now: Time, id: u64) -> bool {
+        self.zt()
+            .is_none_or(|codec| codec.spend_optional_reset(now, id))
     }
 
     /// Tells the peer now what has been consumed on a stream.

@@ -84,6 +84,7 @@ impl Calls {
             return Ok(());
         }
         let request = Request {
+            is_batched: false,
             subject: forward.subject,
             body: forward.body,
             metadata: forward.metadata,

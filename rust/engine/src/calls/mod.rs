@@ -37,6 +37,8 @@ pub(crate) struct Request<'a> {
     pub(crate) body: Body<'a>,
     pub(crate) metadata: &'a [u8],
     pub(crate) deadline: Option<Time>,
+    /// Whether it continues a batch, which counts against the queue's limits only once.
+    pub(crate) is_batched: bool,
 }
 
 /// The caller that waits for a reply.
@@ -78,6 +80,7 @@ struct Unsent {
     long_at: Time,
     body: Bytes,
     metadata: Box<[u8]>,
+    is_batched: bool,
 }
 
 struct Call {
@@ -209,8 +212,10 @@ impl Calls {
         }
         let key = self.next_key();
         let (queue, caller) = (self.waiting.entry(peer).or_default(), asker.caller());
-        queue.check(&node.limits, caller, bytes)?;
-        queue.count(caller, bytes);
+        if !request.is_batched {
+            queue.check(&node.limits, caller, bytes)?;
+        }
+        queue.count(caller, bytes, request.is_batched);
         queue.calls.push(caller, request.subject, key);
         let long_at = connections.reactor.now().after_millis(LONG_WAIT_MS);
         queue.long_waits.insert((long_at, key));
@@ -221,6 +226,7 @@ impl Calls {
             long_at,
             body: request.body.into_bytes(),
             metadata: request.metadata.into(),
+            is_batched: request.is_batched,
         };
         self.calls.insert(Call {
             serial: key.serial,
@@ -241,6 +247,12 @@ impl Calls {
 
     pub(crate) fn waiting_count(&self, peer: PeerKey) -> usize {
         self.waiting.get(&peer).map_or(0, |queue| queue.all.0)
+    }
+
+    /// Whether a call or a forwarded message waits for a peer.
+    pub(crate) fn has_waiting(&self, peer: PeerKey) -> bool {
+        let is_used = |queue: &Queue| queue.all.0 > 0 || !queue.messages.is_empty();
+        self.waiting.get(&peer).is_some_and(is_used)
     }
 
     /// Peers for which one-way messages wait that were passed on.

@@ -28,6 +28,8 @@ pub(super) struct Queue {
     alarm: Option<Time>,
     /// Calls and their bytes.
     pub(super) all: (usize, usize),
+    /// Those of them that count against the limits.
+    limited: (usize, usize),
     /// The same for each caller whose calls are passed on.
     passed: BTreeMap<u64, (usize, usize)>,
     pub(super) stale: usize,
@@ -43,10 +45,10 @@ impl Queue {
         bytes: usize,
     ) -> Result<(), Refusal> {
         let own = self.passed.get(&caller).copied().unwrap_or_default();
-        if own.0 + self.all.0 >= limits.pending_calls_max {
+        if own.0 + self.limited.0 >= limits.pending_calls_max {
             return Err(Refusal::Limit("pending_calls_max"));
         }
-        if own.1 + self.all.1 + bytes > limits.pending_bytes_max {
+        if own.1 + self.limited.1 + bytes > limits.pending_bytes_max {
             return Err(Refusal::Limit("pending_bytes_max"));
         }
         Ok(())
@@ -72,8 +74,11 @@ impl Queue {
     }
 
     /// A call waits from now on.
-    pub(super) fn count(&mut self, caller: u64, bytes: usize) {
+    pub(super) fn count(&mut self, caller: u64, bytes: usize, is_batched: bool) {
         self.all = (self.all.0 + 1, self.all.1 + bytes);
+        if !is_batched {
+            self.limited = (self.limited.0 + 1, self.limited.1 + bytes);
+        }
         if caller > 0 {
             let own = self.passed.entry(caller).or_default();
             *own = (own.0 + 1, own.1 + bytes);
@@ -84,6 +89,9 @@ impl Queue {
     pub(super) fn forget(&mut self, key: CallKey, call: &Call, unsent: &Unsent) {
         let (caller, bytes) = (call.asker.caller(), unsent.body.len());
         self.all = (self.all.0 - 1, self.all.1 - bytes);
+        if !unsent.is_batched {
+            self.limited = (self.limited.0 - 1, self.limited.1 - bytes);
+        }
         if let Some(own) = self.passed.get_mut(&caller) {
             *own = (own.0 - 1, own.1 - bytes);
             if own.0 == 0 {

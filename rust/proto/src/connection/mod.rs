@@ -80,6 +80,8 @@ pub struct Connection {
     reports: Reports,
     /// How many streams the peer may reset.
     resets: Overhead,
+    /// The avoidable resets that we send to a peer that charges for every reset.
+    optional_resets: Overhead,
     liveness: Liveness,
     blocking: Blocking,
     /// Events that commands have caused.
@@ -89,6 +91,10 @@ pub struct Connection {
     /// STREAM_RESET and CREDIT frames for streams that were gone.
     late_frames: u64,
 }
+
+/// Both are about a tenth of what such a peer tolerates, which leaves the rest to unavoidable resets.
+const OPTIONAL_RESETS_BURST: u32 = 200;
+const OPTIONAL_RESETS_PER_SECOND: u32 = 10;
 
 impl Connection {
     /// A connection over bytes that begin `now`. A dialer has its preface and HELLO as output at
@@ -133,6 +139,7 @@ impl Connection {
                 limits.overhead_per_second,
                 now,
             ),
+            optional_resets: Overhead::new(OPTIONAL_RESETS_BURST, OPTIONAL_RESETS_PER_SECOND, now),
             liveness: Liveness::new(limits, pace, now),
             blocking: Blocking::default(),
             pending: Vec::new(),

@@ -270,6 +270,14 @@ impl Connection {
         self.settle_stream(id);
     }
 
+    /// Asks whether a stream that could also be read to its end may be reset. A peer without
+    /// `BYTE_CREDIT` counts every reset of our streams as a flood (W-39).
+    pub fn spend_optional_reset(&mut self, now: Time, id: u64) -> bool {
+        self.peer.has_byte_credit()
+            || self.streams.is_theirs(id)
+            || self.optional_resets.spend(now, 0)
+    }
+
     /// Sends END or RESET behind the messages of the stream. Returns whether none were waiting.
     fn put_last(&mut self, kind: Kind, id: u64, body: Vec<u8>) -> bool {
         let (key, header) = (Key::Stream(id), Header::new(kind, 0, 0, id));

@@ -119,3 +119,21 @@ fn w_31_a_peer_without_the_capability_gets_no_small_credit_of_bytes_alone() {
         assert_eq!(end.write(Time::ZERO), expected);
     }
 }
+
+#[test]
+fn w_39_optional_resets_are_rationed_only_for_a_peer_without_the_capability() {
+    for (capability, expected) in [(0, [200, 10]), (1, [5_000, 5_000])] {
+        let mut hello = hello_frame(&settings("peer", Limits::default()));
+        let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 1]);
+        hello[field.unwrap() + 4] = capability;
+        let own = settings("new", Limits::default());
+        let mut dialer = End::new(Role::Dialer, own).connection;
+        (dialer.handle_input(Time::ZERO, &hello, &mut Vec::new(), usize::MAX)).unwrap();
+        let allowed = [0, 1_000].map(|millis| {
+            let now = Time::ZERO.after_millis(millis);
+            let asked = (0..5_000).filter(|_| dialer.spend_optional_reset(now, 0x1_0001));
+            asked.count()
+        });
+        assert_eq!(allowed, expected);
+    }
+}

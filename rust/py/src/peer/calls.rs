@@ -113,9 +113,9 @@ impl Link {
             let group = core.waiters.open_group(waiter.clone_ref(py), bodies.len());
             for (position, body) in bodies.into_iter().enumerate() {
                 let token = core.waiters.add_part(group, position);
-                match core
-                    .engine
-                    .request(self.peer(), subject, body, timeout, metadata, token)
+                let (peer, is_batched) = (self.peer(), refused.len() < position);
+                match (core.engine)
+                    .request_in_batch(peer, subject, body, timeout, metadata, token, is_batched)
                 {
                     Ok(call) => core.waiters.set_call(token, call),
                     Err(refusal) => refused.push((token, refusal)),

@@ -157,6 +157,7 @@ impl StreamCore {
         if !has_failed && self.state.lock().ended {
             self.finish_sending(py)?;
         }
+        let has_failed = !self.avoid_reset(py, has_failed)? && has_failed;
         let unfinished = self.state.with(|state| {
             if has_failed || !state.finished {
                 Some("the peer has left the stream")
@@ -173,6 +174,24 @@ impl StreamCore {
         self.advance(py)?;
         // A blocked sender learns that nobody reads only when its next message arrives.
         self.report_demand(py)
+    }
+
+    /// Consumes what is unread instead of resetting the stream, if a peer of release 0.1.0 would
+    /// disconnect for one more reset. That acknowledges discarded messages, as its own readers do.
+    fn avoid_reset(&self, py: Python<'_>, has_failed: bool) -> PyResult<bool> {
+        let optional = self.state.with(|state| {
+            let can_end = (state.finished || state.ended) && !state.ledger.is_holding();
+            let would_reset = has_failed || !state.chunks.is_empty();
+            state.id.filter(|_| can_end && would_reset)
+        });
+        let Some(id) = optional else { return Ok(false) };
+        let on = self.connection();
+        if (self.engine()).with(py, |core| core.engine.spend_optional_reset(on, id))? {
+            return Ok(false);
+        }
+        self.finish_sending(py)?;
+        while let Some(_unread) = self.state.with(|state| state.take(py, false)) {}
+        Ok(true)
     }
 
     /// Wakes whoever waits for anything of this stream.

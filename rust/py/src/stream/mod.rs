@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString};
 use ztransport_engine::Refusal;
+use ztransport_proto::fault::FaultCode;
 use ztransport_proto::time::Time;
 
 use crate::convert;
@@ -20,7 +21,7 @@ use crate::routing::node::NodeEntry;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::senders::Flow;
-use crate::stream::state::{State, StreamCore};
+use crate::stream::state::{State, StreamCore, StreamError};
 
 #[pymethods]
 impl StreamCore {
@@ -348,6 +349,16 @@ impl StreamCore {
     /// Resets the stream with an error, which the peer's next use raises.
     fn _refuse(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
         self.reset(error.py(), &errors::to_fault(error, false))
+    }
+
+    /// Whether the peer has finished or closed the stream, as opposed to having been lost.
+    fn _is_closed_by_peer(&self) -> bool {
+        let state = self.state.lock();
+        state.ended
+            || matches!(
+                state.failure,
+                Some(StreamError::Reset(FaultCode::Cancelled, _))
+            )
     }
 
     fn __repr__(&self, py: Python<'_>) -> String {
