@@ -5,6 +5,7 @@ class also derives from it, so that ``except TimeoutError`` works.
 """
 
 import re
+import sys
 from typing import ClassVar, Final, Literal, Self
 
 RetryClass = Literal["not_started", "unknown", "failed"]
@@ -21,6 +22,18 @@ _KEY_MATERIAL: Final = re.compile(
     r"|\b(?:LS0tLS1|MI[GHI]|MHcC|MC4C)[A-Za-z0-9+/]{56,}.*",  # PEM or DER in base64
     re.DOTALL,
 )
+
+
+_LIBRARY: Final = re.compile(r"ztransport(?!\.(broker|gateway|edge)\b)(\.|$)")
+"""The modules that handlers call. The servers in this package are handlers themselves."""
+
+
+def _is_created_by_application() -> bool:
+    """Whether the code that is calling an error's constructor is outside the library."""
+    frame = sys._getframe().f_back
+    while frame is not None and frame.f_globals is globals():
+        frame = frame.f_back
+    return frame is not None and not _LIBRARY.match(str(frame.f_globals.get("__name__")))
 
 
 def redacted(text: str) -> str:
@@ -51,8 +64,12 @@ class Error(Exception):
 
     _is_passed_on = False
 
+    _is_deliberate = False
+    """Whether the application created it. The binding clears it on the errors that it creates."""
+
     def __init__(self, text: str = "", retry: RetryClass | None = None) -> None:
         super().__init__(text)
+        self._is_deliberate = _is_created_by_application()
         self.text = text
         self.cause = text
         """What happened, in one line."""
@@ -83,11 +100,20 @@ class Error(Exception):
 
         By default, an error that escapes from a handler's nested call is logged, and the caller
         gets it with `retry_safe` false, because the handler may have done work before that call.
-        The caller gets its text only with ``expose_errors``. `Rejected` is always propagated
-        unchanged.
+        The caller gets its text only with ``expose_errors``. A `Rejected` keeps its code and text.
         """
         self._is_passed_on = True
         return self
+
+    def _retry_after_handler(self) -> RetryClass:
+        """Return the retry class for the caller of a handler that has ended with this error.
+
+        An error of the library says only that one operation has not started. Whether the handler
+        has done work before that operation is known to the handler alone.
+        """
+        has_only_forwarded = self._call is not None and self._call[0] == "forward"
+        is_vouched_for = self._is_deliberate or self._is_passed_on or has_only_forwarded
+        return "unknown" if self.retry_safe and not is_vouched_for else self.retry
 
     def _has_escaped(self) -> bool:
         """Whether it ended a call that a handler made, and is not the handler's own choice."""
@@ -183,8 +209,6 @@ class Rejected(Error):
     61,439. A retry gets the same result until the cause is gone.
     """
 
-    _is_passed_on = True
-
     def __init__(self, code: int, text: str = "", retry: RetryClass | None = None) -> None:
         if type(code).__name__ == "StatusCode":  # grpcio's, whose values are pairs
             code = code.value[0]  # type: ignore[attr-defined]
@@ -197,6 +221,9 @@ class Rejected(Error):
 
     def __str__(self) -> str:
         return f"rejected with code {self.code}: {super().__str__()}"
+
+    def _has_escaped(self) -> bool:
+        return False
 
     def __reduce__(self) -> tuple[type["Rejected"], tuple[int, str], dict[str, object]]:
         return type(self), (self.code, self.text), self.__dict__

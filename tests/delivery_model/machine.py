@@ -1,7 +1,9 @@
 """What applications do, in any order: the rules of the state machine."""
 
+import itertools
 import queue
 import sys
+from collections import Counter
 from contextlib import ExitStack
 
 import hypothesis
@@ -57,6 +59,7 @@ class Delivery(RuleBasedStateMachine):
         self.backend = self.stack.enter_context(BACKENDS[backend]().running())
         self.accepted = queue.SimpleQueue()
         self.clients, self.streams, self.topics = [], [], []
+        self.orders, self.attempts, self.booked = itertools.count(), Counter(), Counter()
 
     @initialize(
         limits=st.sampled_from(list(LIMITS)),
@@ -87,7 +90,21 @@ class Delivery(RuleBasedStateMachine):
         node = self.stack.enter_context(backend.entered(opened))
         backend.call(node.handle_stream, "publish", backend.stream_handler(self.accepted))
         backend.call(node.handle, "get", backend.handler(lambda message: reply_to(message.payload)))
+        backend.call(node.handle, "book", backend.handler(self._book))
         return node
+
+    def _book(self, message):
+        """Refuse an order a few times, then do its work and end as the order says."""
+        _, refusals, ending = message.payload.split()
+        self.attempts[message.payload] += 1
+        if self.attempts[message.payload] <= int(refusals):
+            raise zt.Overloaded("not now")
+        self.booked[message.payload] += 1
+        if ending == b"library":
+            message.set_trailers({"only": b"gRPC has them"})
+        elif ending == b"bug":
+            raise KeyError(ending)
+        return bytes(self.limits.message_bytes_max + 1 if ending == b"oversize" else 1)
 
     def _open_gateway(self, server):
         loop = self.stack.enter_context(Trio().running())
@@ -119,6 +136,20 @@ class Delivery(RuleBasedStateMachine):
         replies = self.backend.call(ask, "get", requests, timeout=HANG_SECONDS, within=None)
         for request, reply in zip(requests, replies, strict=True):
             assert reply == reply_to(request), f"a request got no reply: {reply!r:.200}"
+
+    @rule(
+        peer=indexes,
+        refusals=st.integers(0, 2),
+        ending=st.sampled_from([b"reply", b"oversize", b"library", b"bug"]),
+    )
+    def retry_while_safe(self, peer, refusals, ending):
+        order = b"%d %d %s" % (next(self.orders), refusals, ending)
+        ask = pick(self.peers, peer).request_many
+        for _ in range(refusals + 2):
+            [reply] = self.backend.call(ask, "book", [order], timeout=HANG_SECONDS, within=None)
+            if not (isinstance(reply, zt.Error) and reply.retry_safe):
+                break
+        assert self.booked[order] == 1, f"safe retries ran the work {self.booked[order]} times"
 
     # One-way messages.
 

@@ -56,7 +56,7 @@ def serve(node: NodeCore, statuses: dict[str, bool]) -> None:
             elif (change := node._handlers_changed()) is not None:
                 await change
             else:
-                raise ShuttingDown("the node is shutting down")
+                raise ShuttingDown("the node is shutting down").passed_on()
 
     node._handle(CHECK, check, False)
     node._handle_stream(WATCH, watch)

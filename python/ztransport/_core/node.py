@@ -338,7 +338,7 @@ class Node(Rotating):
                 break
         if handler is None:
             self._handle_early(None)
-            raise NoHandler(f"no handler for {call.subject}")
+            raise NoHandler(f"no handler for {call.subject}").passed_on()
         answer = handler(call)
         return await answer if inspect.isawaitable(answer) else answer
 

@@ -22,7 +22,16 @@ fn class<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyAny>> {
 /// An exception of the named class; `None` takes the class's own retry class.
 pub(crate) fn error(py: Python<'_>, name: &str, text: &str, retry: Option<Retry>) -> PyErr {
     let made = class(py, name).and_then(|class| class.call1((text, retry.map(retry_name))));
-    made.map_or_else(|error| error, PyErr::from_value)
+    of_library(made)
+}
+
+/// Marks a new exception as the library's: its constructor sees only the calling Python frame.
+fn of_library(made: PyResult<Bound<'_, PyAny>>) -> PyErr {
+    let marked = made.and_then(|made| {
+        made.setattr(intern!(made.py(), "_is_deliberate"), false)?;
+        Ok(made)
+    });
+    marked.map_or_else(|error| error, PyErr::from_value)
 }
 
 pub(crate) fn configuration(py: Python<'_>, text: &str) -> PyErr {
@@ -201,7 +210,7 @@ fn rejected(py: Python<'_>, wire: u16, retry: Retry, text: &str) -> PyErr {
     let code = wire - FaultCode::REJECTED_MIN;
     let made =
         class(py, "Rejected").and_then(|class| class.call1((code, text, Some(retry_name(retry)))));
-    made.map_or_else(|error| error, PyErr::from_value)
+    of_library(made)
 }
 
 pub(crate) fn expired(py: Python<'_>) -> PyErr {
@@ -250,7 +259,8 @@ impl Fault {
     }
 }
 
-/// An exception of ours keeps its code and retry class; of any other only `expose` tells more.
+/// The fault for a handler that was entered. An exception of ours keeps its code, and its retry class
+/// as far as `Error._retry_after_handler` allows. Of any other, only `expose` tells more.
 pub(crate) fn to_fault(error: &Bound<'_, PyAny>, expose: bool) -> Fault {
     if let Ok(Some(fault)) = relayed(error) {
         return fault;
@@ -263,13 +273,10 @@ pub(crate) fn to_fault(error: &Bound<'_, PyAny>, expose: bool) -> Fault {
 }
 
 /// What a handler's caller gets. The error of a call that the handler made keeps only its code: its
-/// text may name inner services, and the handler may have done work before that call.
+/// text may name inner services.
 pub(crate) fn to_answer(error: &Bound<'_, PyAny>, expose: bool) -> PyResult<Fault> {
     let mut fault = to_fault(error, expose);
     if is_ours(error)? && error.call_method0("_has_escaped")?.is_truthy()? {
-        if fault.retry == Retry::NotStarted {
-            fault.retry = Retry::Unknown;
-        }
         // `NotSupported` never comes from a peer: its text is about the handler's own code.
         if !expose && !error.is_instance(&class(error.py(), "NotSupported")?)? {
             "a call that the handler made has failed".clone_into(&mut fault.text);
@@ -302,7 +309,9 @@ fn relayed(error: &Bound<'_, PyAny>) -> PyResult<Option<Fault>> {
         return Ok(None);
     }
     let code = FaultCode::from_wire(error.getattr(intern!(py, "fault_code"))?.extract()?);
-    let retry: String = error.getattr(intern!(py, "retry"))?.extract()?;
+    let retry: String = error
+        .call_method0(intern!(py, "_retry_after_handler"))?
+        .extract()?;
     let text = error.getattr(intern!(py, "text"))?.extract()?;
     Ok(Some(Fault {
         code,

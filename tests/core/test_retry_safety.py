@@ -1,0 +1,131 @@
+"""Once a handler was entered, only the handler can say that a retry is safe."""
+
+import pickle
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+import trio
+
+import ztransport as zt
+import ztransport.sync
+from tests.support import roles
+from ztransport import _errors
+
+CLASSES = {
+    kind.__name__: kind
+    for kind in vars(_errors).values()
+    if isinstance(kind, type) and issubclass(kind, zt.Error)
+}
+SETTINGS = {"cluster": roles.CLUSTER, "tls": None, "drain_timeout": 0}
+HANDLERS = ["synchronous", "async", "awaitable", "deferred", "thread"]
+through = pytest.mark.parametrize("gateway", [False, True], ids=["direct", "gateway"])
+
+
+def created(name, module):
+    """An error that claims not to have started, as code in ``module`` creates it."""
+    arguments = (7, "no") if name == "Rejected" else ("no",)
+    scope = {"__name__": module, "kind": CLASSES[name], "arguments": arguments}
+    return eval("kind(*arguments, retry='not_started')", scope)  # noqa: S307
+
+
+def handler_of(kind, work):
+    async def awaited(message):
+        await trio.lowlevel.checkpoint()
+        return work(message)
+
+    def deferred(message):
+        reply = message.defer()
+        try:
+            reply.send(work(message))
+        except zt.Error as error:
+            reply.fault(error)
+
+    kinds = {"async": awaited, "awaitable": lambda message: awaited(message), "deferred": deferred}
+    return kinds.get(kind, work)
+
+
+@asynccontextmanager
+async def serving(kind, work, gateway):
+    """Yield the peer of a node whose subject ``work`` has a handler of this kind."""
+    async with AsyncExitStack() as stack:
+        library = zt.sync if kind == "thread" else zt
+        opened = library.open_node(roles.LOOPBACK, node_id="server", **SETTINGS)
+        if kind == "thread":
+            node = stack.enter_context(opened)
+        else:
+            node = await stack.enter_async_context(opened)
+        node.handle("work", handler_of(kind, work))
+        if gateway:
+            node = (await stack.enter_async_context(roles.gateway(node.address))).node
+        yield await stack.enter_async_context(roles.client(node.address, message_bytes_max=1 << 16))
+
+
+@through
+@pytest.mark.parametrize("kind", HANDLERS)
+async def test_an_error_is_safe_only_if_the_handler_made_it_or_passed_it_on(kind, gateway):
+    def work(message):
+        name, origin = message.payload.decode().split()
+        error = created(name, "shop" if origin == "own" else "ztransport.cluster")
+        raise error.passed_on() if origin == "passed_on" else error
+
+    async with serving(kind, work, gateway) as peer:
+        for origin, is_safe in {"own": True, "library": False, "passed_on": True}.items():
+            errors = await peer.request_many(
+                "work", [f"{one} {origin}".encode() for one in CLASSES]
+            )
+            found = {name: error.retry_safe for name, error in zip(CLASSES, errors, strict=True)}
+            assert found == dict.fromkeys(CLASSES, is_safe), origin
+
+
+@through
+@pytest.mark.parametrize("kind", HANDLERS)
+async def test_real_failures_after_the_work_are_not_safe(kind, gateway):
+    def work(message):
+        match message.payload:
+            case b"trailers":  # only gRPC has them
+                message.set_trailers({"a": b"b"})
+            case b"setting":
+                zt.Limits(streams_max=-1)
+        return bytes(int(message.payload))
+
+    async with serving(kind, work, gateway) as peer:
+        payloads = [b"trailers", b"setting", b"%d" % (1 << 17), b"%d" % (5 << 20)]
+        errors = await peer.request_many("work", payloads)
+    assert [error.retry_safe for error in errors] == 4 * [False]
+    assert [type(error) for error in errors[2:]] == 2 * [zt.LimitExceeded]
+
+
+@pytest.mark.parametrize("protocol", ["zt/1", "zeebe"])
+@pytest.mark.parametrize("inner", ["rejects", "missing"])
+async def test_a_nested_calls_error_is_not_safe(protocol, inner):
+    def rejects(_):
+        raise zt.Rejected(7, "later", retry="not_started")
+
+    opened = zt.open_node(roles.LOOPBACK, node_id="n", protocols=("zt/1", "zeebe"), **SETTINGS)
+    async with opened as node:
+        own = await node.connect(node.address)
+        node.handle("rejects", rejects)
+        node.handle("work", lambda _: own.request(inner, b""))
+        peer = await node.connect(node.address, protocol=protocol)
+        [direct], [nested] = [
+            await own.request_many(inner, [b""]),
+            await peer.request_many("work", [b""]),
+        ]
+    assert (direct.retry_safe, nested.retry_safe) == (True, False)
+
+
+async def test_a_handler_that_cannot_forward_has_not_started():
+    async with zt.open_node(roles.LOOPBACK, node_id="n", **SETTINGS) as node:
+        gone = await node.connect(node.address, pooled=False)
+        await gone.aclose()
+        node.handle("work", lambda message: message.forward(gone))
+        [error] = await (await node.connect(node.address)).request_many("work", [b""])
+    assert error.retry_safe
+
+
+@pytest.mark.parametrize("module", ["shop", "ztransport.cluster"])
+def test_an_error_keeps_its_origin_through_a_process_pool(module):
+    for name in CLASSES:
+        error = created(name, module)
+        copy = pickle.loads(pickle.dumps(error))  # noqa: S301
+        assert copy._retry_after_handler() == error._retry_after_handler()
