@@ -4,6 +4,7 @@ import argparse
 import asyncio
 import gc
 import logging
+import resource
 import statistics
 import sys
 import time
@@ -58,7 +59,21 @@ async def prefix_handlers(server, peer, count):
         await peer.request(f"tenant-{number}.get", b"")
 
 
-LOADS = {waiting_senders: 1_000, busy_streams: 1_000, prefix_handlers: 2_000}
+async def arriving_peers(server, peer, count):
+    """A task copies ``peers`` whenever it changes, while clients connect one by one."""
+
+    async def wait():
+        while len(server.peers) <= 2 * count:
+            await server.peers_changed()
+
+    async def connect():
+        for number in range(count):
+            await server.connect(server.address, pool=str(number))
+
+    await side_by_side([wait, connect])
+
+
+LOADS = {arriving_peers: 400, waiting_senders: 1_000, busy_streams: 1_000, prefix_handlers: 2_000}
 LOOPS = {"asyncio": lambda main: asyncio.run(main()), "trio": trio.run}
 
 
@@ -87,6 +102,8 @@ def main():
     parser.add_argument("--rounds", type=int, default=3, help="the median counts (default: 3)")
     rounds, worst = range(parser.parse_args().rounds), 0
     logging.disable()
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     for load, count in LOADS.items():
         for loop, run in LOOPS.items():
             times = statistics.median(ratio(run, load, count) for _ in rounds)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import ztransport as zt
-from tests.support.backends import Face, every_face, open_node, pair
+from tests.support.backends import Face, TrioFace, every_face, open_node, pair
 
 
 @every_face
@@ -195,3 +195,20 @@ def test_a_peer_that_is_dropped_in_another_thread_is_closed(face: Face) -> None:
                 assert await other.request("echo", b"x") == b"x"
 
     face.run(main)
+
+
+async def test_peer_count_follows_connections_in_both_directions() -> None:
+    async def until_count(node: Any, count: int) -> None:
+        while node.peer_count != count:
+            await node.peers_changed()
+        assert len(node.peers) == count
+
+    async with open_node(TrioFace(), None) as client:
+        async with open_node(TrioFace()) as server:
+            peers = [await client.connect(server.address, pool=str(one)) for one in range(300)]
+            await peers[0].aclose()
+            for node in (client, server):
+                await until_count(node, 299)
+        await until_count(client, 0)
+        async with open_node(TrioFace(), server.address) as server:
+            await until_count(client, 299)

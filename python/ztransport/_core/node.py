@@ -14,6 +14,7 @@ from weakref import WeakSet
 from ztransport import _fork
 from ztransport._backends import base as _loop
 from ztransport._backends import resolver as _names
+from ztransport._checks import check_flag
 from ztransport._core import health, shutdown
 from ztransport._core.peer import Peer
 from ztransport._core.stream import Stream, Subscription
@@ -73,6 +74,10 @@ NEXT_HANDLER_SECONDS: Final = 0.1
 REDIAL_SECONDS_MIN: Final = 0.05
 REDIAL_SECONDS_MAX: Final = 1.0
 """The maximum backoff between the attempts of `Node.connect`."""
+
+MANY_PEERS: Final = 256
+GATHER_SECONDS_PER_PEER: Final = 2e-6
+"""From that many peers on, `Node.peers_changed` waits this much longer for further changes."""
 
 _Handler = TypeVar("_Handler", bound="Handler")
 _StreamHandler = TypeVar("_StreamHandler", bound="StreamHandler")
@@ -282,12 +287,24 @@ class Node(Rotating):
         """The connected peers, inbound and outbound."""
         return tuple(self._peers())
 
+    @property
+    def peer_count(self) -> int:
+        """The number of connected peers. Unlike ``len(peers)``, it takes constant time."""
+        return self._peer_count()
+
     async def peers_changed(self) -> None:
         """Wait until a peer connects or disconnects.
 
-        To wait for three of them: ``while len(node.peers) < 3: await node.peers_changed()``.
+        To wait for three of them: ``while node.peer_count < 3: await node.peers_changed()``.
         """
         await self._peers_changed()
+        await self._gather_peer_changes()
+
+    async def _gather_peer_changes(self) -> None:
+        """Report changes in batches when there are many peers: the caller may copy `peers`."""
+        count = self._peer_count()
+        if count >= MANY_PEERS and self._driver.is_real_time():
+            await self._driver.sleep(count * GATHER_SECONDS_PER_PEER)
 
     def _register(
         self, register: Callable[[_Function], None], handler: _Function
@@ -376,9 +393,10 @@ class Node(Rotating):
         in any order. By default, the first failure is raised.
 
         With ``pooled``, the same address returns the same peer, which reconnects automatically.
-        While it reconnects it is returned immediately, and calls wait until their timeouts. An
-        unpooled peer has its own connection and ends with it; the connection closes once nothing
-        refers to the peer, its messages or its streams.
+        While it reconnects it is returned immediately, and calls wait until their timeouts. Calling
+        `connect` then cuts its backoff short, up to four times a second. An unpooled peer has its
+        own connection and ends with it; the connection closes once nothing refers to the peer, its
+        messages or its streams.
 
         Peers are shared only within a ``pool``. Another pool name gives a second connection to the
         same address, with its own flow control.
@@ -634,6 +652,8 @@ def open_node(
     check_text("node_id", node_id, "orders-1")
     check_type("advertise", advertise, str)
     check_range("handler_budget_ms", handler_budget_ms, 0, COUNT_MAX)
+    if isinstance(expose_errors, int):
+        expose_errors = check_flag("expose_errors", expose_errors)
     check_type("expose_errors", expose_errors, bool)
     check_type("reuse_port", reuse_port, bool)
     check_type("tls", tls, TLSConfig)

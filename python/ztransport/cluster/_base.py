@@ -20,7 +20,7 @@ from ztransport._ztransport import Bell
 from ztransport.cluster._broker_info import broker_info
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Sequence
+    from collections.abc import Callable, Generator, Sequence
     from typing import Self
 
     from ztransport._core.node import Node
@@ -155,8 +155,12 @@ class ClusterStatistics:
 class Roster:
     """The present members, and the readers of their events."""
 
-    def __init__(self, own: Member) -> None:
+    def __init__(
+        self, own: Member, note_presence: Callable[[str, str, bool], None] = lambda *_: None
+    ) -> None:
+        """``note_presence(name, address, is_present)`` is called when another joins or ends."""
         self.own_name: Final = own.name
+        self._note_presence = note_presence
         self._members = {own.name: own}
         self._sorted: tuple[Member, ...] | None = None
         self._readers: WeakSet[MemberEvents] = WeakSet()
@@ -186,9 +190,15 @@ class Roster:
             self._members[member.name] = member
         else:
             self._members.pop(member.name, None)
-        if member.name != self.own_name:
-            for reader in self._readers:
-                reader._note(before, member)
+        if member.name == self.own_name:
+            return
+        has_moved = before is not None and before.address != member.address
+        if before is not None and has_moved:
+            self._note_presence(before.name, before.address, False)
+        if before is None or has_moved or not member.is_present:
+            self._note_presence(member.name, member.address, member.is_present)
+        for reader in self._readers:
+            reader._note(before, member)
 
     def add_reader(self, reader: MemberEvents) -> None:
         """Tell a reader all members and, as long as somebody holds it, all changes from now on."""
@@ -298,7 +308,7 @@ class Cluster(ABC):
     def __init__(self, node: Node, own: Member) -> None:
         self.node: Final = node
         """The node that is the member."""
-        self._roster = Roster(own)
+        self._roster = Roster(own, node._note_member)
         self._bell = Bell(node.engine)
         self._ended = False
         self._failure: Error | None = None

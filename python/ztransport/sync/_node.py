@@ -98,16 +98,24 @@ class Node(Opened[awaited.Node]):
         self._seen.changes, peers = self._loop.call(lambda: (node._peer_changes(), node.peers))
         return tuple(Peer(inner, self._loop) for inner in peers)
 
-    def peers_changed(self) -> None:
-        """Wait until `peers` has changed since this thread last read it.
+    @property
+    def peer_count(self) -> int:
+        """The number of connected peers. Unlike ``len(peers)``, it takes constant time."""
+        node = self._inner
+        self._seen.changes, count = self._loop.call(lambda: (node._peer_changes(), node.peer_count))
+        return count
 
-        To wait for three of them: ``while len(node.peers) < 3: node.peers_changed()``.
+    def peers_changed(self) -> None:
+        """Wait until `peers` has changed since this thread last read it or `peer_count`.
+
+        To wait for three of them: ``while node.peer_count < 3: node.peers_changed()``.
         """
         node, seen = self._inner, getattr(self._seen, "changes", None)
 
         async def changed() -> int:
             if seen in {None, node._peer_changes()}:
-                await node.peers_changed()
+                await node._peers_changed()
+            await node._gather_peer_changes()
             return node._peer_changes()
 
         self._seen.changes = self._loop.run(changed)

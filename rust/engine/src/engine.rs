@@ -349,6 +349,13 @@ impl<O: Os> Engine<O> {
         slot.map_or_else(|_| Vec::new(), |slot| self.turn.peers.of_node(slot))
     }
 
+    /// Those of them that it has dialled into a pool.
+    #[must_use]
+    pub fn pooled_peers(&self, node: NodeKey) -> Vec<PeerKey> {
+        let slot = self.turn.nodes.slot_of(node);
+        slot.map_or_else(|_| Vec::new(), |slot| self.turn.peers.pooled_by(slot))
+    }
+
     /// Whether the peer has greeted and its connection stands.
     #[must_use]
     pub fn is_up(&self, peer: PeerKey) -> bool {

@@ -14,6 +14,7 @@ use crate::errors;
 use crate::handlers::inbox::Inbox;
 use crate::limits;
 use crate::material::Material;
+use crate::peer::departed;
 use crate::peer::entry::{Held, PeerEntry, new_link};
 use crate::peer::handle::Link;
 use crate::routing::context::Context;
@@ -80,6 +81,7 @@ impl NodeCore {
             for_handlers: Vec::new(),
             watching: Vec::new(),
             peer_changes: 0,
+            peer_count: 0,
             is_leaving: false,
             drained: false,
         };
@@ -317,6 +319,24 @@ impl NodeCore {
     fn _peers_changed(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
         let waiter = self.park(py, |node| Some(&mut node.watching))?;
         waiter.ok_or_else(|| errors::closed(py, "node"))
+    }
+
+    /// The number of connected peers.
+    fn _peer_count(&self, py: Python<'_>) -> PyResult<usize> {
+        Ok(self.with(py, |node| node.peer_count)?.unwrap_or(0))
+    }
+
+    /// A member of this node's cluster has joined, or has left or failed.
+    fn _note_member(
+        &self,
+        py: Python<'_>,
+        name: &str,
+        address: &str,
+        is_present: bool,
+    ) -> PyResult<()> {
+        self.engine.get().with(py, |core| {
+            departed::note_member(core, self.key, name, address, is_present);
+        })
     }
 
     /// How often peers have come and gone.

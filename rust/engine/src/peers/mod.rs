@@ -112,6 +112,12 @@ impl Peers {
         own.map(|(_, peer)| peer.key).collect()
     }
 
+    /// The pooled peers of a node, in no order.
+    pub(crate) fn pooled_by(&self, node: u32) -> Vec<PeerKey> {
+        let own = self.pool.iter().filter(|((owner, _), _)| *owner == node);
+        own.map(|(_, peer)| *peer).collect()
+    }
+
     /// The pooled peer at an address.
     pub(crate) fn pooled(&self, node: u32, address: String) -> Option<PeerKey> {
         self.pool.get(&(node, address)).copied()

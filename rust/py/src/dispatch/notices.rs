@@ -10,6 +10,7 @@ use crate::cluster;
 use crate::dispatch::{long_waits, streams};
 use crate::errors;
 use crate::handlers::pool;
+use crate::peer::departed;
 use crate::peer::entry::{Held, PeerEntry, new_link};
 use crate::peer::handle::{Link, Seed};
 use crate::runtime::core::Engine;
@@ -60,7 +61,10 @@ pub(crate) fn handle(
             gone: None,
             next_ms,
         } => lost(engine, peer, error.as_ref(), next_ms),
-        PeerEvent::Unreached { error, next_ms } => unreached(engine, peer, &error, next_ms),
+        PeerEvent::Unreached { error, next_ms } => {
+            unreached(engine, peer, &error, next_ms)?;
+            departed::close_if_unused(engine, peer)
+        }
         PeerEvent::Resolve { host, port } => look_up(engine, seed(None), host, port),
         PeerEvent::ResolveSeed { host, port } => {
             look_up(engine, seed(Some(host.clone())), host, port)
@@ -146,6 +150,7 @@ fn accepted(
     let held = Held::Here(link.clone_ref(engine.py()));
     engine.get().with(engine.py(), |core| {
         core.keep_peer(peer, PeerEntry::new(held, node));
+        core.count_peer(peer, true);
     })?;
     report(engine, node, Some(&link), "came", None)
 }
@@ -159,7 +164,12 @@ fn up(engine: &Bound<'_, Engine>, peer: PeerKey, info: Option<Box<PeerInfo>>) ->
         link.get().set_up(true)
     });
     engine.get().with(engine.py(), |core| {
-        let opening = core.peer(peer).map(|entry| take(&mut entry.opening));
+        core.count_peer(peer, true);
+        let opening = core.peer(peer).map(|entry| {
+            // Whoever is at its address now may be another node, or a member again.
+            entry.has_left_cluster &= was_up;
+            take(&mut entry.opening)
+        });
         core.wake(opening.unwrap_or_default());
     })?;
     if !was_up {
@@ -208,6 +218,7 @@ fn lost(
         link.get().set_up(false);
         link.get().set_changing(next_ms.is_none());
     }
+    engine.get().with(py, |core| core.count_peer(peer, false))?;
     if let Some((node_id, place)) = wake_watching(engine, node, link.as_ref())? {
         let words = (node_id, place, error.map(Failure::cause), next_ms);
         engine.get().host().log(py, "lost", words)?;
@@ -249,6 +260,9 @@ fn gone(
         return Ok(());
     };
     let opening: Vec<_> = engine.get().with(py, |core| {
+        if let Some(node) = core.node(entry.node) {
+            node.peer_count -= usize::from(entry.is_counted);
+        }
         let tokens = entry.opening.iter();
         tokens
             .filter_map(|token| core.waiters.take_signal(*token))

@@ -38,6 +38,10 @@ impl Held {
 pub(crate) struct PeerEntry {
     pub(crate) held: Held,
     pub(crate) node: NodeKey,
+    /// Whether it is counted among its node's connected peers.
+    pub(crate) is_counted: bool,
+    /// Whether it is a member that has left the cluster, or failed.
+    pub(crate) has_left_cluster: bool,
     /// Wait until the peer has completed the handshake.
     pub(crate) opening: Vec<u64>,
     /// Limits for which a long wait was logged.
@@ -60,6 +64,8 @@ impl PeerEntry {
         PeerEntry {
             held,
             node,
+            is_counted: false,
+            has_left_cluster: false,
             opening: Vec::new(),
             logged_limits: BTreeSet::new(),
             closing: Vec::new(),
@@ -91,6 +97,22 @@ impl Core {
     #[inline]
     pub(crate) fn peer(&mut self, key: PeerKey) -> Option<&mut PeerEntry> {
         PeerEntry::of(&mut self.engine, key)
+    }
+
+    /// Keeps the number of a node's connected peers up to date.
+    pub(crate) fn count_peer(&mut self, peer: PeerKey, is_up: bool) {
+        let Some(entry) = self.peer(peer).filter(|entry| entry.is_counted != is_up) else {
+            return;
+        };
+        entry.is_counted = is_up;
+        let node = entry.node;
+        if let Some(node) = self.node(node) {
+            node.peer_count = if is_up {
+                node.peer_count + 1
+            } else {
+                node.peer_count - 1
+            };
+        }
     }
 
     pub(crate) fn keep_peer(&mut self, peer: PeerKey, entry: PeerEntry) {

@@ -1,6 +1,7 @@
 //! Peers as Python sees them: their handles, requests and one-way messages.
 
 mod calls;
+pub(crate) mod departed;
 pub(crate) mod entry;
 pub(crate) mod handle;
 mod methods;

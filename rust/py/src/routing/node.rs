@@ -37,6 +37,8 @@ pub(crate) struct NodeEntry {
     pub(crate) watching: Vec<u64>,
     /// How often that has happened.
     pub(crate) peer_changes: u64,
+    /// How many peers are connected.
+    pub(crate) peer_count: usize,
     /// It takes nothing new.
     pub(crate) is_leaving: bool,
     /// Its connections have ended after a drain.

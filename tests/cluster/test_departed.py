@@ -1,0 +1,39 @@
+"""A member that has left is dialled only for as long as the program needs its peer."""
+
+import weakref
+
+import pytest
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.backends import TrioFace, open_node
+
+KEY = bytes(32)
+QUICK = zt.Limits(redial_base_ms=1, redial_cap_ms=5)
+
+
+@pytest.mark.parametrize("is_member", [True, False])
+async def test_redialling_ends_with_the_last_reference_to_a_former_member(is_member):
+    async def several_redials():
+        redials = kept().statistics().redials
+        await roles.until(lambda: kept().statistics().redials > redials + 3)
+
+    async with (
+        open_node(TrioFace(), node_id="caller", limits=QUICK) as node,
+        zt.open_cluster(node, key=KEY) as cluster,
+    ):
+        async with open_node(TrioFace(), node_id="worker") as worker:
+            peer = await node.connect(worker.address)
+            kept = weakref.ref(peer)
+            if is_member:
+                async with zt.open_cluster(worker, seeds=[node.address], key=KEY):
+                    await roles.until(lambda: len(cluster.members) == 2)
+                await roles.until(lambda: len(cluster.members) == 1)
+        await several_redials()
+        del peer
+        if is_member:
+            await roles.until(lambda: kept() is None)
+            with pytest.raises(zt.ConnectFailed):
+                await node.connect(worker.address)
+        else:
+            await several_redials()
