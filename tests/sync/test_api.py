@@ -402,3 +402,16 @@ with zt.open_node("127.0.0.1:0", **settings) as node, zt.open_cluster(node, seed
 @pytest.mark.parametrize("membership", ["key=os.urandom(32)", "protocol='zeebe'"])
 def test_a_child_keeps_no_socket_and_the_parent_goes_on(membership):
     subprocess.run([sys.executable, "-c", SOCKETS.format(membership)], check=True, timeout=60)
+
+
+@pytest.mark.parametrize(
+    ("settings", "warnings"),
+    [({}, 0), ({"handler_threads": 16}, 1), ({"handler_threads": 1, "stream_threads": 1}, 0)],
+)
+def test_handler_threads_alone_warns_that_streams_are_not_limited(settings, warnings, caplog):
+    with zt.open_node(None, cluster="tests", node_id="n", tls=None, **settings) as node:
+        node.handle("a", bytes)
+        assert not caplog.text
+        node.handle_stream("a", list)
+        node.handle_stream_prefix("b", list)
+    assert caplog.text.count("set stream_threads too") == warnings

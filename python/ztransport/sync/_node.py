@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import logging
 import threading
 from contextlib import AsyncExitStack, ExitStack
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
@@ -42,11 +43,22 @@ if TYPE_CHECKING:
     from ztransport.statistics import NodeStatistics
     from ztransport.sync._loop import BackgroundLoop
 
-HANDLER_THREADS: Final = 16
+
+class _Default(int):
+    """A default value that can be told from the same number given by the caller."""
+
+
+HANDLER_THREADS: Final[int] = _Default(16)
 """How many handlers of requests and one-way messages a node runs at once by default."""
 
 STREAM_THREADS: Final = 1_024
 """The same for stream handlers, which keep their threads while their streams are idle."""
+
+STREAMS_NOT_LIMITED: Final = (
+    "%s: handler_threads does not limit stream handlers, as it did in 0.1.0: set stream_threads too"
+)
+
+_logger = logging.getLogger("ztransport")
 
 LATER: Final[Any] = ...
 """A placeholder for the handler when `Node.handle` is used as a decorator."""
@@ -63,7 +75,7 @@ class Node(Opened[awaited.Node]):
     it first; calls that still wait then raise `Closed`.
     """
 
-    __slots__ = ("_seen", "_threads")
+    __slots__ = ("_seen", "_threads", "_warns_of_streams")
 
     def __init__(
         self,
@@ -75,6 +87,7 @@ class Node(Opened[awaited.Node]):
         super().__init__(inner, loop, stack)
         self._threads = threads
         self._seen = threading.local()
+        self._warns_of_streams = False
 
     @property
     def address(self) -> str:
@@ -294,6 +307,9 @@ class Node(Opened[awaited.Node]):
             text = f"a handler of ztransport.sync is a plain function, not {handler!r}"
             raise ConfigurationError(text)
 
+        if kind is Stream and self._warns_of_streams:
+            self._warns_of_streams = False
+            _logger.warning(STREAMS_NOT_LIMITED, self.node_id)
         loop, threads = self._loop, self._threads[kind]
 
         def call(inner: Any) -> Any:
@@ -335,6 +351,7 @@ def open_node(
     ``handler_threads`` if that is more). Threads start when they are needed.
     """
     check_range("handler_threads", handler_threads, 1, COUNT_MAX)
+    is_ambiguous = stream_threads is None and handler_threads is not HANDLER_THREADS
     if stream_threads is None:
         stream_threads = max(STREAM_THREADS, handler_threads)
     check_range("stream_threads", stream_threads, 1, COUNT_MAX)
@@ -358,9 +375,11 @@ def open_node(
         zeebe_compression=zeebe_compression,
         reuse_port=reuse_port,
     )
-    return loop.run(
+    node = loop.run(
         _open, loop, opened, idle, handler_threads, stream_threads, threading.get_native_id()
     )
+    node._warns_of_streams = is_ambiguous
+    return node
 
 
 async def _open(
