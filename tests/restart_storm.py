@@ -57,17 +57,18 @@ async def measure(count, folder):
             await asyncio.gather(*map(connect, range(AT_ONCE)))
             orderly, peers, first_dials = time.monotonic() - began, node.peers, dials(node)
         while node.peers:
-            await asyncio.sleep(0.05)
+            await node.peers_changed()
         async with server(address, folder):
             began = time.monotonic()
-            while len(node.peers) < count and time.monotonic() - began < GIVE_UP_SECONDS:
+            end = began + GIVE_UP_SECONDS
+            while len(node.peers) < count and time.monotonic() < end:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
             back, restart = len(node.peers), time.monotonic() - began
             attempts = sum(peer.statistics().redials for peer in peers)
             print(f"orderly start: {count} clients in {orderly:.1f} s, {first_dials} dials")
             print(
                 f"restart: {back} back in {restart:.1f} s ({restart / orderly:.2f} times),"
-                f" {dials(node) - first_dials} dials; {attempts} attempts with those while it was down"
+                f" {dials(node) - first_dials} dials; {attempts} with those that were refused"
             )
     return back < count or restart > RATIO_MAX * orderly
 

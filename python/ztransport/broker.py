@@ -18,8 +18,14 @@ queue survives the connection, but not the process. When it is full, the stream 
 
 **Stream** ``subscribe``, opened with a topic's name, sends the starting offset (8 bytes,
 little-endian) and then the queued messages. Acknowledging releases them; otherwise they are
-delivered again, so deduplicate by offset. A subscriber that is behind and acknowledges nothing for
+delivered again. With the metadata ``with_epoch``, the epoch follows the offset in the first
+message: deduplicate by both. A subscriber that is behind and acknowledges nothing for
 ``credit_timeout`` gets `Overloaded`, because it would keep the queue full for all others.
+
+A subscriber that is lost or cut off keeps its place, by node id, for ``subscriber_grace``, unless
+publishers need the space. It has missed messages if it resumes above the offset that it expects.
+
+**Request** ``epoch`` replies with 8 bytes, which change whenever offsets restart at 0.
 """
 
 from __future__ import annotations
@@ -34,7 +40,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
-from ztransport.topics import Topics
+from ztransport.topics import SUBSCRIBER_KEY, Topics
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
@@ -51,6 +57,9 @@ OFFSET: Final = Struct("<Q")
 
 CREDIT_TIMEOUT_SECONDS: Final = 5.0
 """Default for how long a subscriber that is behind may acknowledge nothing."""
+
+SUBSCRIBER_GRACE_SECONDS: Final = 60.0
+"""Default for how long a lost subscriber keeps its place."""
 
 PUSH_MESSAGES_MAX: Final = 4_096
 """The maximum batch of messages for one subscriber."""
@@ -104,11 +113,18 @@ def _takes_all(stream: zt.Stream, messages: list[bytes]) -> bool:
 class Broker:
     """Serves topics on a node. Create one with `open_broker`."""
 
-    def __init__(self, node: zt.Node, topics: Topics, credit_timeout: float) -> None:
+    def __init__(
+        self,
+        node: zt.Node,
+        topics: Topics,
+        credit_timeout: float,
+        subscriber_grace: float = SUBSCRIBER_GRACE_SECONDS,
+    ) -> None:
         self.node = node
         """The broker's node, to which you can add handlers."""
         self.topics = topics
         self._credit_timeout = credit_timeout
+        self._subscriber_grace = subscriber_grace
         self._is_draining = False
         self._publishers: set[trio.CancelScope] = set()
         self._subscribers: set[trio.CancelScope] = set()
@@ -116,14 +132,19 @@ class Broker:
         node.handle("publish", self._publish_one)
         node.handle_stream("publish", self._publish)
         node.handle_stream("subscribe", self._subscribe)
+        node.handle("epoch", lambda _: self.topics.epoch)
 
     def _publish_one(self, message: zt.Message) -> bytes:
         self._refuse_when_draining()
         metadata = message.metadata
-        with self.topics.using(metadata.get("topic", b""), metadata) as partition:
-            offset = partition.end
-            if not partition.append([message.payload]):
-                raise zt.Overloaded(QUEUE_FULL)
+        try:
+            with self.topics.using(metadata.get("topic", b""), metadata) as partition:
+                offset = partition.end
+                if not partition.append([message.payload]):
+                    raise zt.Overloaded(QUEUE_FULL)
+        except zt.LimitExceeded as error:
+            error.passed_on()  # Nothing was queued.
+            raise
         return OFFSET.pack(offset)
 
     async def _publish(self, stream: zt.Stream) -> None:
@@ -137,19 +158,35 @@ class Broker:
     async def _subscribe(self, stream: zt.Stream) -> None:
         self._refuse_when_draining()
         using = self.topics.using(stream.payload, stream.metadata)
-        with using as partition, _one_of(self._subscribers), partition.subscribe() as subscription:
+        with (
+            using as partition,
+            _one_of(self._subscribers),
+            self._subscribed(stream, partition) as subscription,
+        ):
             start = subscription.offset
+            epoch = self.topics.epoch if "with_epoch" in stream.metadata else b""
 
             def release(count: int) -> None:
                 # The first message was only the offset.
                 partition.acknowledge(subscription, start + count - 1)
 
             with stream.on_acknowledged(release):
-                await stream.send(OFFSET.pack(start))
+                await stream.send(OFFSET.pack(start) + epoch)
                 async with serving.tasks() as tasks:
                     tasks.start_soon(_until_finished, stream, tasks.cancel_scope)
                     tasks.start_soon(self._watch, stream, partition, subscription)
                     await self._push(stream, partition, start)
+
+    @contextmanager
+    def _subscribed(self, stream: zt.Stream, partition: Partition) -> Iterator[Subscription]:
+        """Subscribe, and keep the place afterwards unless the subscriber itself has left."""
+        relayed = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace")
+        name = relayed or stream.peer.node_id
+        with partition.subscribe(name, self._subscriber_grace) as subscription:
+            try:
+                yield subscription
+            finally:
+                subscription.is_closed = stream.is_closed_by_peer
 
     async def _push(self, stream: zt.Stream, partition: Partition, start: int) -> None:
         """Send what is queued from ``start`` on, as far as the subscriber gives credit."""
@@ -238,6 +275,7 @@ async def open_broker(
     tls: TLSConfig | None,
     topics: Topics | None = None,
     credit_timeout: float = CREDIT_TIMEOUT_SECONDS,
+    subscriber_grace: float = SUBSCRIBER_GRACE_SECONDS,
     limits: zt.Limits | None = None,
     drain_timeout: float = DRAIN_TIMEOUT_SECONDS,
     **settings: Unpack[NodeSettings],
@@ -245,11 +283,14 @@ async def open_broker(
     """Serve topics for the duration of an ``async with`` block.
 
     ``cluster``, ``node_id``, ``tls`` and ``settings`` are those of `ztransport.open_node`. Pass
-    ``topics`` to take over the queues of an earlier broker in this process. Timeouts are in
-    seconds. Exiting the block takes at most twice ``drain_timeout``.
+    ``topics`` to take over the queues of an earlier broker in this process. A lost subscriber
+    keeps its place for ``subscriber_grace``. Times are in seconds. Exiting the block takes at most
+    twice ``drain_timeout``.
     """
     if not credit_timeout >= 0:
         raise zt.ConfigurationError("credit_timeout is a number of seconds, 0 or more")
+    if not subscriber_grace >= 0:
+        raise zt.ConfigurationError("subscriber_grace is a number of seconds, 0 or more")
     async with zt.open_node(
         address,
         cluster=cluster,
@@ -259,7 +300,8 @@ async def open_broker(
         drain_timeout=drain_timeout,
         **settings,
     ) as node:
-        broker = Broker(node, Topics() if topics is None else topics, credit_timeout)
+        queues = Topics() if topics is None else topics
+        broker = Broker(node, queues, credit_timeout, subscriber_grace)
         try:
             yield broker
         finally:

@@ -14,9 +14,9 @@ It keeps a connection to each broker, redials it when it is lost, and forwards c
   and cancellation without running Python.
 - **Streams** ``publish`` and ``subscribe`` are reopened at the broker. A message is acknowledged
   only after the next hop has acknowledged it, so a gateway crash loses nothing that was
-  acknowledged. Flow control is end to end. Each client's streams have a separate connection to the
-  broker, so a stalled client blocks no other. That costs gateway and broker a descriptor each
-  (``ulimit -n``).
+  acknowledged. The broker learns each subscriber's node id, and keeps its place under it. Flow
+  control is end to end. Each client's streams have a separate connection to the broker, so a
+  stalled client blocks no other. That costs gateway and broker a descriptor each (``ulimit -n``).
 
 It sheds load with `Overloaded` when ``waiting_max`` requests wait for one broker, or ``relays_max``
 streams are open. One client can use at most half of ``waiting_max``, and ``limits.streams_max``
@@ -41,7 +41,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport.config import DRAIN_TIMEOUT_SECONDS
-from ztransport.topics import partition_of
+from ztransport.topics import SUBSCRIBER_KEY, partition_of
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
@@ -179,7 +179,13 @@ class _Upstream:
         self._streams_count += 1
         try:
             async with await self._open(stream) as onward:
-                yield onward
+                try:
+                    yield onward
+                except BaseException:
+                    # The broker keeps the place of a subscriber that has not left by itself.
+                    if stream.subject == "subscribe" and not stream.is_closed_by_peer:
+                        onward.reset(zt.ConnectionLost("the gateway has lost its client"))
+                    raise
         finally:
             self._streams_count -= 1
             self._was_used = True
@@ -189,9 +195,10 @@ class _Upstream:
             await self._dialled.wait()
             if self._peer is None:
                 raise zt.ConnectFailed(f"the broker at {self._address} is unreachable")
-            onward = self._peer.open_stream(
-                stream.subject, stream.payload, metadata=stream.metadata
-            )
+            metadata = stream.metadata
+            if stream.subject == "subscribe":
+                metadata = {**metadata, SUBSCRIBER_KEY: (stream.peer.node_id or "").encode()}
+            onward = self._peer.open_stream(stream.subject, stream.payload, metadata=metadata)
             return await onward.__aenter__()
         raise zt.Overloaded("the broker did not accept the stream in time")
 

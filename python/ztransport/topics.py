@@ -4,6 +4,9 @@ A message's number in its partition is its *offset*. A partition keeps a message
 subscriber has acknowledged it, and keeps everything while it has no subscriber. A subscriber that
 reconnects gets its unacknowledged messages again.
 
+A subscriber that was lost is *absent*, and keeps its place under its name. What is kept for absent
+subscribers alone is given up when a publisher needs the space.
+
 A topic without messages or users is removed. If its name is used again, offsets continue above the
 earlier ones, so subscribers can still deduplicate by offset.
 
@@ -12,29 +15,39 @@ earlier ones, so subscribers can still deduplicate by offset.
 
 from __future__ import annotations
 
+import logging
+import math
+import os
 import zlib
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+import trio
 from trio.lowlevel import ParkingLot
 
 import ztransport as zt
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
 __all__ = ["Partition", "Subscription", "Topics", "partition_of"]
 
 TOPIC_BYTES_MAX: Final = 255
 """The maximum length of a topic's name in bytes."""
 
+SUBSCRIBER_KEY: Final = "subscriber_node_id"
+"""The metadata in which a gateway names the client for which it subscribes."""
+
 PARTITIONS_MAX: Final = 4_096
 """The maximum number of partitions of a topic."""
 
 BAD_REQUEST: Final = 1
 """The rejection code for an invalid topic or partition."""
+
+_logger = logging.getLogger("ztransport.broker")
 
 
 def partition_of(metadata: Mapping[str, bytes], partitions: int) -> int:
@@ -58,15 +71,29 @@ class Subscription:
     offset: int
     """The first message it has not acknowledged."""
 
+    name: str | None = None
+    """The name under which it keeps its place when it ends; `None` to keep none."""
+
+    is_closed: bool = False
+    """Set it if the subscriber leaves on purpose: no place is then kept under its name."""
+
 
 class Partition:
     """The queue of one partition.
 
-    ``messages_max`` and ``bytes_max`` bound it; bytes are those of the payloads.
+    ``messages_max`` and ``bytes_max`` bound it; bytes are those of the payloads. ``label``
+    names it in the log, and ``on_place_lost`` is called when an absent subscriber loses its place.
     """
 
     def __init__(
-        self, messages_max: int, bytes_max: int, subscriptions_max: int, begin: int = 0
+        self,
+        messages_max: int,
+        bytes_max: int,
+        subscriptions_max: int,
+        begin: int = 0,
+        *,
+        label: str = "a partition",
+        on_place_lost: Callable[[], object] = lambda: None,
     ) -> None:
         self._messages_max = messages_max
         self._bytes_max = bytes_max
@@ -74,8 +101,16 @@ class Partition:
         self._messages: list[bytes] = []
         self._bytes = 0
         self._subscriptions: set[Subscription] = set()
+        self._absent: dict[Subscription, trio.CancelScope] = {}
+        """The places of absent subscribers, longest absent first, and their timers."""
+        self._needed = begin
+        """The oldest message that would be kept if nobody were absent."""
+        self._consumed = begin
+        """The highest value of `_needed` so far, where new subscribers start."""
         self._holding_oldest = 0
-        """How many subscriptions are at `begin`. Nothing can be released before they move on."""
+        """How many subscriptions are at `_needed`. Nothing can be released before they move on."""
+        self._label = label
+        self._on_place_lost = on_place_lost
         self._appended = ParkingLot()
         self._released = ParkingLot()
         self._refused = ParkingLot()
@@ -91,17 +126,29 @@ class Partition:
         return len(self._subscriptions)
 
     @property
+    def absent_count(self) -> int:
+        """The number of absent subscribers whose places are kept."""
+        return len(self._absent)
+
+    @property
+    def is_consumed(self) -> bool:
+        """Whether its messages, if it has any, are kept for absent subscribers alone."""
+        return self._needed == self.end
+
+    @property
     def end(self) -> int:
         """The offset that the next message gets."""
         return self.begin + len(self._messages)
 
     def append(self, batch: Sequence[bytes]) -> int:
-        """Queue as many messages as fit, in order, and return their number."""
-        count = min(len(batch), self._messages_max - len(self._messages))
-        size = sum(map(len, islice(batch, count)))
-        while size > self._bytes_max - self._bytes:
-            count -= 1
-            size -= len(batch[count])
+        """Queue as many messages as fit, in order, and return their number.
+
+        To make them fit, the absent subscribers that are furthest behind lose their places.
+        """
+        count, size = self._fitting(batch)
+        while count < len(batch) and self.begin < self._needed and self._may_fit(batch[count]):
+            self._release_place(min(self._absent, key=lambda one: one.offset), "the queue is full")
+            count, size = self._fitting(batch)
         self._messages += batch[:count]
         self._bytes += size
         if count:
@@ -109,6 +156,18 @@ class Partition:
         if count < len(batch):
             self._refused.unpark_all()
         return count
+
+    def _fitting(self, batch: Sequence[bytes]) -> tuple[int, int]:
+        """Return the number and the bytes of the first messages for which there is space."""
+        count = min(len(batch), self._messages_max - len(self._messages))
+        size = sum(map(len, islice(batch, count)))
+        while size > self._bytes_max - self._bytes:
+            count -= 1
+            size -= len(batch[count])
+        return count, size
+
+    def _may_fit(self, message: bytes) -> bool:
+        return len(message) <= self._bytes_max
 
     def read(self, offset: int, count_max: int) -> list[bytes]:
         """Return at most ``count_max`` messages from ``offset`` on, which stay queued."""
@@ -125,46 +184,108 @@ class Partition:
         await self._refused.park()
 
     async def wait_delivered(self) -> None:
-        """Wait until all messages are acknowledged, or there is no subscriber."""
-        while self._messages and self._subscriptions:
+        """Wait until the current subscribers, if any, have acknowledged all messages."""
+        while self._subscriptions and not self.is_consumed:
             await self._released.park()
 
     @contextmanager
-    def subscribe(self) -> Iterator[Subscription]:
-        """Subscribe from the oldest queued message, for the duration of the block.
+    def subscribe(self, name: str | None = None, grace: float = math.inf) -> Iterator[Subscription]:
+        """Subscribe for the duration of the block, from the oldest unacknowledged message.
+
+        With a ``name``, it resumes at the place that was kept under that name. When the block ends,
+        its own place is kept for ``grace`` seconds, unless `Subscription.is_closed` was set.
 
         Raises `Overloaded` if the partition has the maximum number of subscribers.
         """
         if self.subscribers_count >= self._subscriptions_max:
             raise zt.Overloaded(f"the partition has {self._subscriptions_max} subscribers")
-        subscription = Subscription(self.begin)
+        subscription = Subscription(self._take_place(name), name)
         self._subscriptions.add(subscription)
-        self._holding_oldest += 1
+        self._release()
+        if self.subscribers_count + len(self._absent) > self._subscriptions_max:
+            self._release_place(next(iter(self._absent)), "there are too many subscribers")
         try:
             yield subscription
         finally:
             self._subscriptions.remove(subscription)
-            self._holding_oldest -= subscription.offset == self.begin
+            if subscription.is_closed:
+                for place in self._places_of(name):
+                    self._remove_place(place)
+            elif name is not None and grace > 0:
+                self._keep_place(subscription, grace)
             self._release()
+
+    def _keep_place(self, place: Subscription, grace: float) -> None:
+        timer = self._absent[place] = trio.CancelScope()
+        if grace < math.inf:
+            timer.deadline = trio.current_time() + grace
+            # The place outlives the stream's task, and the broker too if another takes over.
+            trio.lowlevel.spawn_system_task(self._expire, place, timer)
+
+    def _places_of(self, name: str | None) -> list[Subscription]:
+        return [place for place in self._absent if place.name == name]
+
+    def _take_place(self, name: str | None) -> int:
+        """Return the offset at which a subscriber starts.
+
+        Streams may share a name, and a lost one may not have been noticed yet. So it starts at the
+        earliest offset of its name, and leaves the earlier places to those that return after it.
+        """
+        places = self._places_of(name)
+        namesakes = [one for one in self._subscriptions if name is not None and one.name == name]
+        offsets = [one.offset for one in places + namesakes]
+        if not places:
+            return min([self._consumed, *offsets])
+        self._remove_place(max(places, key=lambda one: one.offset))
+        return min(offsets)
+
+    def _remove_place(self, place: Subscription) -> None:
+        self._absent.pop(place).cancel()
+
+    def _release_place(self, place: Subscription, reason: str) -> None:
+        """Give up an absent subscriber's place, and log what it will miss."""
+        if (missed := self._consumed - place.offset) > 0:
+            text = "the absent subscriber %r loses its place in %s and misses %d messages: %s"
+            _logger.warning(text, place.name, self._label, missed, reason)
+        self._remove_place(place)
+        self._release()
+        self._on_place_lost()
+
+    async def _expire(self, place: Subscription, timer: trio.CancelScope) -> None:
+        try:
+            with timer:
+                await trio.sleep_forever()
+        finally:
+            if place in self._absent:
+                reason = (
+                    "its grace period is over" if timer.cancel_called else "the broker has ended"
+                )
+                self._release_place(place, reason)
+
+    def release_places(self, reason: str) -> None:
+        """Give up the places of all absent subscribers. ``reason`` is for the log."""
+        for place in list(self._absent):
+            self._release_place(place, reason)
 
     def acknowledge(self, subscription: Subscription, offset: int) -> None:
         """A subscriber has consumed all messages before ``offset``."""
-        self._holding_oldest += (offset == self.begin) - (subscription.offset == self.begin)
+        self._holding_oldest += (offset == self._needed) - (subscription.offset == self._needed)
         subscription.offset = offset
-        self._release()
+        if not self._holding_oldest:
+            self._release()
 
     def _release(self) -> None:
         """Drop what every subscriber has consumed; the last to leave leaves all it has not."""
-        if self._holding_oldest:
-            return
         offsets = [one.offset for one in self._subscriptions]
-        needed = min(offsets, default=self.begin)
-        self._holding_oldest = offsets.count(needed)
-        done = needed - self.begin
-        if done:
+        self._needed = begin = min(offsets, default=self._consumed)
+        self._consumed = max(self._consumed, self._needed)
+        self._holding_oldest = offsets.count(self._needed)
+        if self._absent:
+            begin = min(begin, *(place.offset for place in self._absent))
+        if done := begin - self.begin:
             self._bytes -= sum(map(len, islice(self._messages, done)))
             del self._messages[:done]
-            self.begin = needed
+            self.begin = begin
         self._released.unpark_all()
 
 
@@ -174,6 +295,10 @@ class _Topic:
     def __init__(self, partitions: list[Partition]) -> None:
         self.partitions = partitions
         self.users = 0
+
+    def is_needed(self) -> bool:
+        """Whether it would be kept if nobody were absent."""
+        return self.users > 0 or not all(one.is_consumed for one in self.partitions)
 
 
 class Topics:
@@ -202,6 +327,8 @@ class Topics:
                 f"a topic has 1 to {PARTITIONS_MAX} partitions, and its bounds are at least 1"
             )
         self.partitions = partitions
+        self.epoch = os.urandom(8)
+        """Eight random bytes. Offsets are comparable only within one epoch."""
         self._topics_max = topics_max
         self._bounds = (queue_messages_max, queue_bytes_max, subscriptions_max)
         self._topics: dict[str, _Topic] = {}
@@ -222,10 +349,14 @@ class Topics:
             yield found.partitions[number]
         finally:
             found.users -= 1
-            if not found.users and not any(map(len, found.partitions)):
-                del self._topics[name]
-                ends = (partition.end for partition in found.partitions)
-                self._forgotten_end = max(self._forgotten_end, *ends)
+            self._remove_if_unused(name)
+
+    def _remove_if_unused(self, name: str) -> None:
+        topic = self._topics[name]
+        if not topic.is_needed() and not any(one.absent_count for one in topic.partitions):
+            del self._topics[name]
+            ends = (partition.end for partition in topic.partitions)
+            self._forgotten_end = max(self._forgotten_end, *ends)
 
     def partition(self, topic: bytes, metadata: Mapping[str, bytes]) -> Partition:
         """Return the partition for a topic's name, in UTF-8, and metadata.
@@ -243,11 +374,23 @@ class Topics:
         name = _topic_name(topic)
         if name not in self._topics:
             if len(self._topics) >= self._topics_max:
-                raise zt.LimitExceeded(f"the broker has {self._topics_max} topics: topics_max")
-            begin = self._forgotten_end
-            partitions = [Partition(*self._bounds, begin) for _ in range(self.partitions)]
-            self._topics[name] = _Topic(partitions)
+                self._evict_topic()
+            numbers = range(self.partitions)
+            self._topics[name] = _Topic([self._new_partition(name, one) for one in numbers])
         return number, name
+
+    def _new_partition(self, name: str, number: int) -> Partition:
+        label, tidy = f"partition {number} of {name!r}", partial(self._remove_if_unused, name)
+        return Partition(*self._bounds, self._forgotten_end, label=label, on_place_lost=tidy)
+
+    def _evict_topic(self) -> None:
+        """Remove a topic that is kept for absent subscribers alone, or raise `LimitExceeded`."""
+        unneeded = [topic for topic in self._topics.values() if not topic.is_needed()]
+        if not unneeded:
+            raise zt.LimitExceeded(f"the broker has {self._topics_max} topics: topics_max")
+        smallest = min(unneeded, key=lambda topic: sum(map(len, topic.partitions)))
+        for partition in smallest.partitions:
+            partition.release_places("the broker has too many topics")
 
     def __iter__(self) -> Iterator[Partition]:
         # A list: topics may come and go while the caller looks at one.

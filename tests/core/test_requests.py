@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
 from functools import partial
+from typing import Any
 
 import pytest
 
@@ -195,8 +195,8 @@ def test_a_relayed_error_keeps_code_and_retry_class(face: Face) -> None:
             upstream: list[Any] = []
 
             async def relay(message: Any) -> bytes:
-                reply: bytes = await upstream[0].request("far", message.payload)
-                return reply
+                [error] = await upstream[0].request_many("far", [message.payload])
+                raise error.passed_on()
 
             def far(message: Any) -> bytes:
                 raise face.zt.Reject(61_439, "last code", "not_started")

@@ -25,7 +25,7 @@ def created(name, module):
     """An error that claims not to have started, as code in ``module`` creates it."""
     arguments = (7, "no") if name == "Rejected" else ("no",)
     scope = {"__name__": module, "kind": CLASSES[name], "arguments": arguments}
-    return eval("kind(*arguments, retry='not_started')", scope)  # noqa: S307
+    return eval("kind(*arguments, retry='not_started')", scope)
 
 
 def handler_of(kind, work):
@@ -127,5 +127,5 @@ async def test_a_handler_that_cannot_forward_has_not_started():
 def test_an_error_keeps_its_origin_through_a_process_pool(module):
     for name in CLASSES:
         error = created(name, module)
-        copy = pickle.loads(pickle.dumps(error))  # noqa: S301
+        copy = pickle.loads(pickle.dumps(error))
         assert copy._retry_after_handler() == error._retry_after_handler()

@@ -26,11 +26,13 @@ async def broker(topics: Topics | None = None, **settings: Any) -> AsyncIterator
 
 
 @asynccontextmanager
-async def client(address: str, **limits: int) -> AsyncIterator[zt.Peer]:
+async def client(
+    address: str, node_id: str = "client", *, pooled: bool = True, **limits: int
+) -> AsyncIterator[zt.Peer]:
     """Dial a broker or gateway; leaving the block loses the connection."""
-    settings: dict[str, Any] = {"cluster": CLUSTER, "node_id": "client", "tls": None}
+    settings: dict[str, Any] = {"cluster": CLUSTER, "node_id": node_id, "tls": None}
     async with zt.open_node(None, limits=zt.Limits(**limits), drain_timeout=0, **settings) as node:
-        yield await node.connect(address)
+        yield await node.connect(address, pooled=pooled)
 
 
 @asynccontextmanager

@@ -6,7 +6,7 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 from ztransport._errors import ConfigurationError
-from ztransport.broker import CREDIT_TIMEOUT_SECONDS, open_broker
+from ztransport.broker import CREDIT_TIMEOUT_SECONDS, SUBSCRIBER_GRACE_SECONDS, open_broker
 from ztransport.cli._command import run_with_settings
 from ztransport.cli._node import node_table
 from ztransport.cli._server import SERVER, serve, server_arguments
@@ -23,11 +23,19 @@ TOPICS: Final = (
     Setting("queue_messages_max", COUNT, "Maximum messages queued per partition.", 131_072),
     Setting("queue_bytes_max", BYTES, "Maximum bytes queued per partition.", 64 << 20),
 )
-CREDIT: Final = Setting(
-    "credit_timeout",
-    SECONDS,
-    "Drop a subscriber that is behind and acknowledges nothing for this long.",
-    CREDIT_TIMEOUT_SECONDS,
+SUBSCRIBERS: Final = (
+    Setting(
+        "credit_timeout",
+        SECONDS,
+        "Drop a subscriber that is behind and acknowledges nothing for this long.",
+        CREDIT_TIMEOUT_SECONDS,
+    ),
+    Setting(
+        "subscriber_grace",
+        SECONDS,
+        "Keep the place of a lost subscriber for this long.",
+        SUBSCRIBER_GRACE_SECONDS,
+    ),
 )
 ONE_WORKER: Final = Setting("workers", COUNT, "Must be 1: queues live in one process.", 1)
 
@@ -41,7 +49,7 @@ async def _broker(settings: Settings) -> None:
         )
     topics = Topics(**settings.fields(TOPICS))
     async with open_broker(
-        topics=topics, credit_timeout=settings["credit_timeout"], **server_arguments(settings)
+        topics=topics, **settings.fields(SUBSCRIBERS), **server_arguments(settings)
     ) as broker:
         broker.node.handle("echo", lambda message: message.payload)
         await serve(settings, broker.node)
@@ -51,5 +59,5 @@ async def _broker(settings: Settings) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run a broker until it is stopped."""
-    table = (*SERVER, *TOPICS, CREDIT, ONE_WORKER, *node_table("broker"))
+    table = (*SERVER, *TOPICS, *SUBSCRIBERS, ONE_WORKER, *node_table("broker"))
     run_with_settings("broker", _broker, table, arguments, "broker")

@@ -351,8 +351,15 @@ impl StreamCore {
         self.reset(error.py(), &errors::to_fault(error, false))
     }
 
+    /// Resets the stream with an error, which the peer's next use raises.
+    #[pyo3(name = "reset")]
+    fn reset_with(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
+        self._refuse(error)
+    }
+
     /// Whether the peer has finished or closed the stream, as opposed to having been lost.
-    fn _is_closed_by_peer(&self) -> bool {
+    #[getter]
+    fn is_closed_by_peer(&self) -> bool {
         let state = self.state.lock();
         state.ended
             || matches!(

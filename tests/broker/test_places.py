@@ -1,0 +1,211 @@
+"""A lost subscriber keeps its place, until it leaves or publishers need the space."""
+
+import itertools
+from contextlib import ExitStack, suppress
+
+import pytest
+import trio
+from hypothesis import given
+from hypothesis import strategies as st
+
+import ztransport as zt
+from tests.support import roles
+from tests.support.servers import PLAINTEXT, talking
+from ztransport.broker import OFFSET
+from ztransport.topics import Partition, Topics
+
+FIVE = [b"%d" % number for number in range(5)]
+
+
+async def subscribed(peer):
+    stream = await peer.open_stream("subscribe", b"jobs").__aenter__()
+    return stream, await roles.offset_of(stream)
+
+
+async def consume_all(address, node_id):
+    """Subscribe, acknowledge what is queued, and leave. Return the offset and the messages."""
+    async with roles.client(address, node_id) as peer:
+        stream, offset = await subscribed(peer)
+        stream.finish()
+        return offset, await roles.drained(stream)
+
+
+async def lose_a_subscriber(broker, address, ending="lost"):
+    """``slow`` subscribes and goes. Then ``fast`` consumes five new messages."""
+    partition = broker.topics.partition(b"jobs", {})
+    async with roles.client(address, "slow") as peer:
+        stream, _ = await subscribed(peer)
+        if ending == "finished":
+            stream.finish()
+        elif ending == "closed":
+            await stream.aclose()
+        await roles.until(lambda: ending == "lost" or not partition.subscribers_count)
+    await roles.until(lambda: not partition.subscribers_count)
+    partition.append(FIVE)
+    assert await consume_all(address, "fast") == (0, FIVE)
+    await roles.until(lambda: not partition.subscribers_count)
+    return partition
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+@pytest.mark.parametrize("ending", ["lost", "closed", "finished"])
+async def test_only_a_lost_subscriber_keeps_its_place(is_direct, ending):
+    async with roles.broker() as broker, roles.gateway(broker.node.address) as gateway:
+        addresses = [broker.node.address, gateway.node.address]
+        partition = await lose_a_subscriber(broker, addresses[not is_direct], ending)
+        assert await consume_all(addresses[0], "new") == (5, [])
+        expected = (0, FIVE) if ending == "lost" else (5, [])
+        assert await consume_all(addresses[is_direct], "slow") == expected
+        await roles.until(lambda: len(partition) == 0)
+
+
+async def test_a_gateway_that_stops_leaves_the_places_of_its_subscribers():
+    opened = zt.open_node(None, cluster=roles.CLUSTER, node_id="slow", tls=None)
+    async with roles.broker() as broker, opened as slow:
+        partition = broker.topics.partition(b"jobs", {})
+        async with roles.gateway(broker.node.address) as gateway:
+            await subscribed(await slow.connect(gateway.node.address))
+        await roles.until(lambda: not partition.subscribers_count)
+        partition.append(FIVE)
+        for node_id in ("fast", "slow"):
+            assert await consume_all(broker.node.address, node_id) == (0, FIVE)
+
+
+def test_a_place_ends_with_the_grace_period_and_the_loss_is_logged(caplog):
+    clock = trio.testing.MockClock()
+
+    async def main():
+        async with roles.broker(subscriber_grace=30) as broker:
+            partition = await lose_a_subscriber(broker, broker.node.address)
+            clock.jump(29.9)
+            await trio.testing.wait_all_tasks_blocked()
+            assert len(partition) == 5
+            clock.jump(0.2)
+            await roles.until(lambda: len(partition) == 0)
+            assert await consume_all(broker.node.address, "slow") == (5, [])
+
+    trio.run(main, clock=clock)
+    assert "'slow' loses its place in partition 0 of 'jobs' and misses 5 messages" in caplog.text
+
+
+async def test_a_place_passes_to_the_next_broker_and_does_not_delay_the_stop():
+    topics = Topics()
+    async with roles.broker(topics, drain_timeout=3_600) as broker:
+        await lose_a_subscriber(broker, broker.node.address)
+    async with roles.broker(topics) as broker:
+        assert await consume_all(broker.node.address, "slow") == (0, FIVE)
+
+
+@pytest.mark.parametrize("limit", [{"queue_messages_max": 5}, {"queue_bytes_max": 5}])
+async def test_publishers_are_not_refused_for_an_absent_subscriber(limit):
+    async with roles.served(Topics(**limit)) as (broker, peer):
+        await lose_a_subscriber(broker, broker.node.address)
+        await roles.publish(peer, b"jobs", FIVE)
+        assert await consume_all(broker.node.address, "slow") == (5, FIVE)
+
+
+def test_a_topic_that_only_absent_subscribers_hold_makes_way():
+    topics = Topics(topics_max=1)
+    with topics.using(b"old", {}) as partition, partition.subscribe("slow"):
+        pass
+    assert list(topics) == [partition]
+    with topics.using(b"new", {}) as partition, partition.subscribe("slow"):
+        partition.append(FIVE)
+    assert list(topics) == [partition]
+    with pytest.raises(zt.LimitExceeded):  # nobody has consumed these
+        topics.partition(b"third", {})
+
+
+STEPS = st.tuples(st.sampled_from(["append", "come", "lose", "close", "read"]), st.integers(0, 3))
+
+
+@given(st.lists(STEPS, max_size=60))
+def test_a_subscriber_misses_messages_only_if_the_queue_was_full(steps):
+    partition, present, expected = Partition(6, 99, 9), {}, {}
+    for step, number in steps:
+        if step == "append":
+            if len(partition) + number > 6:
+                expected = {name: expected[name] for name in present}
+            if partition.append(number * [b"m"]) < number and present:
+                assert partition.begin == min(expected.values())
+        elif step == "come" and number not in present:
+            stack = ExitStack()
+            subscription = stack.enter_context(partition.subscribe(str(number)))
+            assert subscription.offset == expected.setdefault(number, subscription.offset)
+            present[number] = stack, subscription
+        elif step == "read" and number in present:
+            expected[number] = min(expected[number] + 2, partition.end)
+            partition.acknowledge(present[number][1], expected[number])
+        elif step in ("lose", "close") and number in present:
+            stack, subscription = present.pop(number)
+            if step == "close":
+                subscription.is_closed = True
+                del expected[number]
+            stack.close()
+        assert partition.begin <= min(expected.values(), default=partition.end)
+
+
+def test_subscribers_that_share_a_name_miss_nothing():
+    partition = Partition(9, 99, 9)
+    partition.append(FIVE)
+    with partition.subscribe("same") as first, partition.subscribe("same") as second:
+        partition.acknowledge(first, 1)
+        partition.acknowledge(second, 4)
+    with partition.subscribe("same") as first:
+        assert first.offset == 1
+        partition.acknowledge(first, 5)
+        with partition.subscribe("same") as second:
+            assert second.offset == 1
+
+
+async def test_the_epoch_changes_when_offsets_restart():
+    topics, epochs = Topics(), []
+    for queues in (topics, topics, Topics()):
+        async with (
+            roles.broker(queues) as broker,
+            roles.gateway(broker.node.address) as gateway,
+            roles.client(gateway.node.address) as peer,
+            peer.open_stream("subscribe", b"jobs", metadata={"with_epoch": b""}) as stream,
+        ):
+            epochs.append(await peer.request("epoch", b""))
+            assert await anext(stream) == OFFSET.pack(0) + epochs[-1]
+    assert epochs[0] == epochs[1] != epochs[2]
+
+
+@pytest.mark.slow
+async def test_two_subscribers_miss_nothing_through_twenty_gateway_kills():
+    acknowledged, received = set(), {"billing": set(), "shipping": set()}
+    numbers = itertools.count()
+
+    async def publish(address):
+        with suppress(zt.Error):
+            async with roles.client(address, "shop", pooled=False) as peer:
+                while True:
+                    order = b"%d" % next(numbers)
+                    await peer.request("publish", order, metadata={"topic": b"jobs"})
+                    acknowledged.add(order)
+
+    async def consume(address, name, task_status):
+        with suppress(zt.Error):
+            async with roles.client(address, name) as peer:
+                stream, _ = await subscribed(peer)
+                task_status.started()
+                async for order in stream:
+                    received[name].add(order)
+
+    async with roles.broker() as broker:
+        options = *PLAINTEXT, "--broker", broker.node.address
+        for kill in range(21):
+            async with trio.open_nursery() as tasks, talking("gateway", *options) as (_, said):
+                # The first to return reads all that is queued before the second is back.
+                for name in sorted(received, reverse=bool(kill % 2)):
+                    await tasks.start(consume, said["address"], name)
+                    await roles.until(lambda name=name: acknowledged <= received[name])
+                goal = len(acknowledged) + 200
+                for _ in range(8):
+                    tasks.start_soon(publish, said["address"])
+                await roles.until(lambda goal=goal: len(acknowledged) >= goal)
+                # Whatever the subscribers' timing is, these are queued when the gateway dies.
+                last = [b"%d" % next(numbers) for _ in range(50)]
+                assert broker.topics.partition(b"jobs", {}).append(last) == 50
+                acknowledged.update(last)
