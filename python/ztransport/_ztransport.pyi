@@ -7,7 +7,7 @@ from contextvars import Context
 from os import PathLike
 from typing import Any, Protocol, Self, TypeAlias, final
 
-from typing_extensions import disjoint_base
+from typing_extensions import Buffer, disjoint_base
 
 from ztransport._core.peer import Peer
 from ztransport._errors import Error
@@ -445,7 +445,7 @@ class Link:
     def send_nowait(
         self,
         subject: str,
-        payload: bytes | bytearray | memoryview,
+        payload: Buffer,
         metadata: Mapping[str, bytes] | None = None,
     ) -> None:
         """Send a one-way message without waiting.
@@ -461,6 +461,8 @@ class Link:
     @property
     def address(self) -> str | None:
         """The dialled address, or the source address of an inbound peer."""
+    @property
+    def _local_address(self) -> str | None: ...
     @property
     def node_id(self) -> str | None:
         """The name that the peer sent in the handshake."""
@@ -481,14 +483,14 @@ class Link:
     def _request(
         self,
         subject: str,
-        payload: bytes | bytearray | memoryview,
+        payload: Buffer,
         timeout: float | None,
         metadata: Mapping[str, bytes] | None,
     ) -> Waiter: ...
     def _request_many(
         self,
         subject: str,
-        payloads: Iterable[bytes | bytearray | memoryview],
+        payloads: Iterable[Buffer],
         timeout: float | None,
         metadata: Mapping[str, bytes] | None,
     ) -> Waiter | list[bytes | Error]: ...
@@ -499,19 +501,24 @@ class Link:
     def _send(
         self,
         subject: str,
-        payload: bytes | bytearray | memoryview,
+        payload: Buffer,
         metadata: Mapping[str, bytes] | None,
     ) -> bool: ...
     def _send_many(
         self,
         subject: str,
-        payloads: list[bytes | bytearray | memoryview],
+        payloads: list[Buffer],
         start: int,
         metadata: Mapping[str, bytes] | None,
     ) -> int: ...
     def _ticket(self, subject: str) -> Ticket: ...
     def _opening(self) -> Waiter | None: ...
     def _closing(self) -> Waiter | None: ...
+    def _retiring(self) -> Waiter | None: ...
+    def _retire(self) -> None: ...
+    @property
+    def _takes_calls(self) -> bool: ...
+    def _interrupt(self, waiter: Waiter, error: Exception) -> bool: ...
     def _close(self) -> None: ...
     def _tls(self) -> dict[str, Any] | None: ...
 
@@ -577,7 +584,7 @@ class Reply:
     If it is dropped unsent, the caller gets a `HandlerFailure`, and it counts as ``unanswered``.
     """
 
-    def send(self, payload: bytes | bytearray | memoryview) -> None:
+    def send(self, payload: Buffer) -> None:
         """Reply with a payload. Raises `AlreadyAnswered` the second time."""
     def fault(self, reason: Exception | int, text: str = "") -> None:
         """Reply with an `Error`, or with the code and text of a rejection."""
@@ -598,7 +605,7 @@ class StreamCore:
         cls,
         peer: Link,
         subject: str,
-        payload: bytes | bytearray | memoryview,
+        payload: Buffer,
         metadata: Mapping[str, bytes] | None = None,
     ) -> Self: ...
     @property
@@ -637,9 +644,9 @@ class StreamCore:
     @property
     def acknowledged_count(self) -> int:
         """The number of sent messages that the peer has acknowledged."""
-    def send_nowait(self, payload: bytes | bytearray | memoryview) -> None:
+    def send_nowait(self, payload: Buffer) -> None:
         """Send a message without waiting. Without credit, it raises `WouldBlock` instead."""
-    def send_many_nowait(self, payloads: list[bytes] | list[bytes | bytearray | memoryview]) -> int:
+    def send_many_nowait(self, payloads: list[bytes] | list[Buffer]) -> int:
         """Send messages in order while there is credit, and return how many were sent.
 
         If some are left, `wait_room` waits for more credit.
@@ -648,13 +655,13 @@ class StreamCore:
     def is_peer_finished(self) -> bool:
         """Whether the peer has finished its side. Some of its messages may still be unread."""
     @property
+    def _is_closed(self) -> bool: ...
+    @property
     def is_draining(self) -> bool:
         """Whether this node has begun its graceful shutdown."""
     def _open(self) -> bool: ...
-    def _send(self, payload: bytes | bytearray | memoryview) -> bool: ...
-    def _send_many(
-        self, payloads: list[bytes] | list[bytes | bytearray | memoryview], start: int
-    ) -> int: ...
+    def _send(self, payload: Buffer) -> bool: ...
+    def _send_many(self, payloads: list[bytes] | list[Buffer], start: int) -> int: ...
     def _finish(self) -> None: ...
     def acknowledge(self, count: int) -> None:
         """Acknowledge the first ``count`` messages of the stream.
@@ -675,6 +682,7 @@ class StreamCore:
         """Whether the peer has finished its side or closed the stream, as opposed to being lost."""
     def reset(self, error: Exception) -> None:
         """Abort the stream. The peer gets ``error``, as if a handler had raised it."""
+    def _refuse(self, error: Error) -> None: ...
     def _abort(self) -> None: ...
     def _acknowledged(self, count: int) -> Waiter | None: ...
     def _leave(self) -> None: ...
@@ -734,6 +742,7 @@ class NodeCore:
     def statistics(self) -> NodeStatistics:
         """Return the counters since the node was opened."""
     def _advertised(self) -> tuple[str, bool]: ...
+    def _stop_listening(self) -> None: ...
     def _listen(self, address: str, reuse_port: bool) -> str: ...
     def _dial(
         self,

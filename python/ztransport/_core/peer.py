@@ -166,9 +166,11 @@ class Peer(Link):
     ) -> Stream:
         """Return a stream to be used as ``async with peer.open_stream(…) as stream``.
 
-        ``payload`` is what the peer's handler finds in ``stream.payload``. Entering the block
-        waits for a connection and for credit, and raises `DeadlineExceeded` after ``timeout``
-        seconds. An open stream has no timeout.
+        Without a block, write ``stream = await peer.open_stream(…)`` and call `Stream.close` later.
+
+        ``payload`` is what the peer's handler finds in ``stream.payload``. Opening waits for a
+        connection and for credit, and raises `DeadlineExceeded` after ``timeout`` seconds. An open
+        stream has no timeout.
         """
         return Stream(self, subject, payload, metadata)._opened_within(timeout)
 
@@ -184,6 +186,11 @@ class Peer(Link):
         """
         self._close()
         await self.wait_closed()
+
+    @property
+    def local_address(self) -> str | None:
+        """This side's address on the latest connection; ``"unix:"`` on a Unix socket."""
+        return self._local_address
 
     @property
     def tls(self) -> security.TLSSession | None:

@@ -5,21 +5,27 @@ from __future__ import annotations
 import functools
 import sys
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
+from ztransport._core import parts as _parts
 from ztransport._core.sending import in_turn
 from ztransport._errors import ConfigurationError
 from ztransport._ztransport import Inbox, StreamCore
 from ztransport.config import check_seconds
 
 if TYPE_CHECKING:
+    from collections import deque
     from collections.abc import Callable, Generator, Iterable, Iterator
     from types import TracebackType
     from typing import Self, TypeAlias
 
-    from ztransport._ztransport import Message, Waiter
+    from typing_extensions import Buffer
 
-    Payload: TypeAlias = bytes | bytearray | memoryview
+    from ztransport._ztransport import Bell, Message, Waiter
+
+    Payload: TypeAlias = Buffer
+
+Part = TypeVar("Part")
 
 
 class Done:
@@ -43,7 +49,9 @@ class Stream(StreamCore):
     acknowledges nothing more and resets the stream. The peer's next use of it raises.
     """
 
-    __slots__ = ("_on_acknowledged", "_open_timeout")
+    __slots__ = ("_on_acknowledged", "_open_timeout", "_part_senders")
+
+    _part_senders: deque[Bell]
 
     def _opened_within(self, timeout: float | None) -> Self:
         self._open_timeout = None if timeout is None else check_seconds("timeout", timeout)
@@ -54,6 +62,10 @@ class Stream(StreamCore):
         if not self._open():
             await in_turn(self._opening_ticket(), self._open, getattr(self, "_open_timeout", None))
         return self
+
+    def __await__(self) -> Generator[Any, Any, Self]:
+        """Open the stream without a block. It stays open until `close`."""
+        return self.__aenter__().__await__()
 
     async def __aexit__(
         self,
@@ -105,6 +117,35 @@ class Stream(StreamCore):
         while (sent := self._send_many(items, sent)) < len(items):
             await in_turn(self._ticket(), functools.partial(self._send, items[sent]))
             sent += 1
+
+    async def send_parts(self, parts: Iterable[Payload]) -> None:
+        """Send contiguous buffers of any size as one unit, for the peer's `receive_parts`.
+
+        They are copied piece by piece as credit arrives, so leave them unchanged until this
+        returns. Units of several tasks are sent one after another. If it fails or is cancelled
+        after it has begun to send, it resets the stream.
+        """
+        await _parts.send(self, parts)
+
+    @overload
+    async def receive_parts(self, *, bytes_max: int = ...) -> list[bytearray] | None: ...
+    @overload
+    async def receive_parts(
+        self, *, bytes_max: int = ..., allocate: Callable[[int], Part]
+    ) -> list[Part] | None: ...
+    async def receive_parts(
+        self, *, bytes_max: int = _parts.PARTS_BYTES_MAX, allocate: Callable[[int], Any] = bytearray
+    ) -> list[Any] | None:
+        """Return the next unit of `send_parts`, or `None` if the peer has finished.
+
+        ``allocate(size)`` is called for each part in order, and returns the writable buffer of
+        exactly that many bytes which the part is received into.
+
+        Raises `LimitExceeded`, before anything is allocated, if the parts together exceed
+        ``bytes_max`` (default: 64 MiB). If it fails or is cancelled after the unit has begun to
+        arrive, it resets the stream.
+        """
+        return await _parts.receive(self, bytes_max, allocate)
 
     async def forward(self, sink: Stream) -> None:
         """Send the peer's messages on another stream, until the peer finishes.
@@ -167,11 +208,26 @@ class Stream(StreamCore):
         finally:
             del self._on_acknowledged
 
-    async def aclose(self) -> None:
-        """Close the stream as the end of its block does, also during exception handling."""
+    @property
+    def is_closed(self) -> bool:
+        """Whether the stream has ended: closed here, reset, lost, or finished by both sides.
+
+        Messages that arrived before that may still be unread.
+        """
+        return self._is_closed
+
+    def close(self) -> None:
+        """Close the stream as the end of its block does, also during exception handling.
+
+        It never waits. Call `finish` first, or messages that are still under way may be lost.
+        """
         if sys.exception() is not None:
             self._abort()
         self._leave()
+
+    async def aclose(self) -> None:
+        """Call `close`."""
+        self.close()
 
 
 class Acknowledgements:

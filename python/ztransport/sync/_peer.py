@@ -7,16 +7,18 @@ import functools
 import inspect
 import sys
 import threading
+from collections.abc import Iterator
 from contextlib import AsyncExitStack, suppress
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 
 import ztransport as awaited
+from ztransport._core.parts import PARTS_BYTES_MAX
 from ztransport._errors import Error, UsedAfterFork
 from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 from ztransport.sync._loop import acquire, expired, own_timeout, time_left
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterable
     from datetime import datetime
     from types import TracebackType
     from typing import Self
@@ -355,6 +357,11 @@ class Stream(Block[awaited.Stream]):
         return self._inner.is_peer_finished
 
     @property
+    def is_closed(self) -> bool:
+        """Whether the stream has ended: closed here, reset, lost, or finished by both sides."""
+        return self._inner.is_closed
+
+    @property
     def is_draining(self) -> bool:
         """Whether this node has begun its graceful shutdown."""
         return self._loop.call(lambda: self._inner.is_draining)
@@ -385,6 +392,32 @@ class Stream(Block[awaited.Stream]):
     def send_many(self, payloads: Iterable[Payload]) -> None:
         """Send messages in order, waiting for credit as needed."""
         self._loop.do(self._inner.send_many, list(payloads))
+
+    def send_parts(self, parts: Iterable[Payload]) -> None:
+        """Send contiguous buffers of any size as one unit, for the peer's `receive_parts`.
+
+        If it fails or is interrupted after it has begun to send, it resets the stream.
+        """
+        # A generator may block, so it runs in this thread.
+        listed = list(parts) if isinstance(parts, Iterator) else parts
+        self._loop.run(self._inner.send_parts, listed)
+
+    @overload
+    def receive_parts(self, *, bytes_max: int = ...) -> list[bytearray] | None: ...
+    @overload
+    def receive_parts(
+        self, *, bytes_max: int = ..., allocate: Callable[[int], Item]
+    ) -> list[Item] | None: ...
+    def receive_parts(
+        self, *, bytes_max: int = PARTS_BYTES_MAX, allocate: Callable[[int], Any] = bytearray
+    ) -> list[Any] | None:
+        """Return the next unit of `send_parts`, or `None` if the peer has finished.
+
+        ``allocate(size)`` returns the writable buffer for each part. It runs in the background
+        thread, and must not block. Raises `LimitExceeded` if the parts exceed ``bytes_max``.
+        """
+        receive = functools.partial(self._inner.receive_parts, allocate=allocate)
+        return self._loop.run(receive, bytes_max=bytes_max)
 
     def send_nowait(self, payload: Payload) -> None:
         """Send a message without waiting. Without credit, it raises `WouldBlock` instead."""
@@ -613,6 +646,11 @@ class Peer(Block[awaited.Peer]):
     def address(self) -> str | None:
         """The dialled address, or the source address of an inbound peer."""
         return self._inner.address
+
+    @property
+    def local_address(self) -> str | None:
+        """This side's address on the latest connection; ``"unix:"`` on a Unix socket."""
+        return self._inner.local_address
 
     @property
     def node_id(self) -> str | None:

@@ -1,0 +1,197 @@
+"""Units of several buffers on a stream. docs/guide/arrays.md has the format."""
+
+from __future__ import annotations
+
+import struct
+from collections import deque
+from contextlib import asynccontextmanager
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from ztransport._buffers import contiguous_view, is_buffer
+from ztransport._errors import ConfigurationError, LimitExceeded, ProtocolError
+from ztransport._ztransport import Bell
+from ztransport.config import check_range
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+
+    from ztransport._core.stream import Payload, Stream
+
+Part = TypeVar("Part")
+
+CHUNK_BYTES: Final = 63 << 10
+"""A message of this size fits into one frame, so the receiver's engine reassembles nothing."""
+
+PARTS_BYTES_MAX: Final = 64 << 20
+"""The default for ``bytes_max``."""
+
+PARTS_MAX: Final = 1 << 20
+FREE_PARTS_MAX: Final = 1 << 16
+"""Empty parts cost memory too: beyond this many, a unit has at most ``bytes_max`` parts."""
+
+MAGIC: Final = b"ZTP\x01"
+HEAD: Final = struct.Struct("<4sIQ")
+"""The magic, the number of parts, and the sum of their sizes."""
+
+END: Final = b"ZTP\x00"
+"""Follows a unit of several messages. If another task sent or took one in between, it is missed."""
+
+
+async def send(stream: Stream, parts: Iterable[Payload]) -> None:
+    """Send one unit."""
+    if is_buffer(parts):
+        raise TypeError("parts is a list of buffers: write send_parts([buffer])")
+    views = [contiguous_view(part, "parts are") for part in parts]
+    if len(views) > PARTS_MAX:
+        raise LimitExceeded(f"a unit has at most {PARTS_MAX} parts, not {len(views)}: split it")
+    sizes = [view.nbytes for view in views]
+    header = HEAD.pack(MAGIC, len(sizes), sum(sizes)) + struct.pack(f"<{len(sizes)}Q", *sizes)
+    chunks = _chunks([memoryview(header), *views])
+    async with _exclusively(stream):
+        await stream.send(next(chunks))
+        if len(header) + sum(sizes) > CHUNK_BYTES:
+            await _send_rest(stream, chunks)
+
+
+async def _send_rest(stream: Stream, chunks: Iterator[Payload]) -> None:
+    count = stream.sent_count
+    try:
+        for chunk in chunks:
+            await stream.send(chunk)
+            _check_sole_sender(stream, count := count + 1)
+        await stream.send(END)
+    except BaseException:
+        stream._abort()
+        raise
+
+
+def _check_sole_sender(stream: Stream, count: int) -> None:
+    if stream.sent_count != count:
+        text = "another task sent a message during send_parts, which has reset the stream"
+        raise ConfigurationError(f"{text}: use send_parts for all its messages", "unknown")
+
+
+@asynccontextmanager
+async def _exclusively(stream: Stream) -> AsyncIterator[None]:
+    """Let tasks send their units one after another, in the order of their calls."""
+    if not hasattr(stream, "_part_senders"):
+        stream._part_senders = deque()
+    queue, turn = stream._part_senders, Bell(stream.peer._engine)
+    queue.append(turn)
+    try:
+        while queue[0] is not turn:
+            await turn.wait()
+        yield
+    finally:
+        queue.remove(turn)
+        if queue:
+            queue[0].ring()
+
+
+def _chunks(views: list[memoryview]) -> Iterator[Payload]:
+    """Cut the concatenation into chunks. Only a chunk that spans several views is copied."""
+    joined = bytearray()
+    for view in chain.from_iterable(map(_blocks, views)):
+        start = 0
+        if joined:
+            start = CHUNK_BYTES - len(joined)
+            joined += view[:start]
+            if len(joined) < CHUNK_BYTES:
+                continue
+            yield joined
+        while start + CHUNK_BYTES <= len(view):
+            yield view[start : start + CHUNK_BYTES]
+            start += CHUNK_BYTES
+        joined = bytearray(view[start:])
+    if joined:
+        yield joined
+
+
+def _blocks(view: memoryview) -> Iterator[memoryview]:
+    """Yield flat views. An array in Fortran order is rearranged a few rows at a time."""
+    if view.c_contiguous:
+        yield view
+        return
+    rows = max(1, CHUNK_BYTES * len(view) // view.nbytes)
+    for start in range(0, len(view), rows):
+        yield memoryview(view[start : start + rows].tobytes())
+
+
+async def receive(
+    stream: Stream, bytes_max: int, allocate: Callable[[int], Part]
+) -> list[Part] | None:
+    """Receive one unit, or `None` if the peer has finished instead."""
+    check_range("bytes_max", bytes_max, 0, (1 << 64) - 1)
+    if not callable(allocate):
+        raise ConfigurationError(f"allocate is a function that takes a size, not {allocate!r}")
+    if (first := await anext(stream, None)) is None:
+        return None
+    try:
+        reader = _Reader(stream, first)
+        sizes = await reader.sizes(bytes_max)
+        parts = []
+        for size in sizes:
+            parts.append(part := allocate(size))
+            await reader.fill(_target(part, size))
+        await reader.finish()
+    except BaseException as error:
+        if isinstance(error, LimitExceeded | ProtocolError):
+            stream._refuse(error)
+        stream._abort()
+        raise
+    return parts
+
+
+def _target(part: Any, size: int) -> memoryview:
+    """Return the memory that ``allocate`` has supplied as a flat view of bytes."""
+    view = contiguous_view(part, "allocate returns") if is_buffer(part) else None
+    if view is None or view.nbytes != size or (size and (view.readonly or not view.c_contiguous)):
+        wanted = f"a writable, C-contiguous buffer of exactly {size} bytes"
+        raise ConfigurationError(f"allocate({size}) must return {wanted}, such as a bytearray")
+    return view
+
+
+class _Reader:
+    """Reads the messages of one unit as a sequence of bytes."""
+
+    def __init__(self, stream: Stream, first: bytes) -> None:
+        self._stream = stream
+        self._rest = memoryview(first)
+        self._has_several = False
+
+    async def sizes(self, bytes_max: int) -> tuple[int, ...]:
+        """Read the header, and check it before anything is allocated for the parts."""
+        if len(self._rest) < HEAD.size or bytes(self._rest[: len(MAGIC)]) != MAGIC:
+            raise ProtocolError("this message begins no parts: the peer must use send_parts")
+        _, count, total = HEAD.unpack_from(self._rest)
+        self._rest = self._rest[HEAD.size :]
+        if total > bytes_max or count > min(PARTS_MAX, max(FREE_PARTS_MAX, bytes_max)):
+            text = f"{count} parts of {total} bytes exceed the receiver's bytes_max={bytes_max}"
+            raise LimitExceeded(f"{text}: send less, or raise it in receive_parts", "unknown")
+        table = bytearray(8 * count)
+        await self.fill(memoryview(table))
+        sizes = struct.unpack(f"<{count}Q", table)
+        if sum(sizes) != total:
+            raise ProtocolError("the sizes of the parts do not add up to their announced total")
+        return sizes
+
+    async def fill(self, target: memoryview) -> None:
+        """Copy the next bytes."""
+        start = 0
+        while start < len(target):
+            if not self._rest:
+                self._rest, self._has_several = memoryview(await self._next()), True
+            piece = self._rest[: len(target) - start]
+            target[start : start + len(piece)] = piece
+            self._rest, start = self._rest[len(piece) :], start + len(piece)
+
+    async def finish(self) -> None:
+        """Check that the unit ends here."""
+        if self._rest or (self._has_several and await self._next() != END):
+            raise ProtocolError("the parts are longer than announced, or mixed with other messages")
+
+    async def _next(self) -> bytes:
+        if (message := await anext(self._stream, None)) is None:
+            raise ProtocolError("the stream has ended before the parts were complete")
+        return message

@@ -1,0 +1,228 @@
+"""Units of several buffers on a stream."""
+
+import random
+import struct
+import tracemalloc
+from contextlib import asynccontextmanager
+
+import numpy as np
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support.backends import TrioFace, every_face, pair, seeded_bytes
+from ztransport._core.parts import CHUNK_BYTES, END, HEAD, MAGIC, PARTS_MAX
+
+TRIO = TrioFace()
+LARGE = 40 << 20
+"""More than any flow-control window."""
+
+
+@asynccontextmanager
+async def ends(face=TRIO, **settings):
+    """Yield both ends of a stream."""
+    accepted, has_begun, has_ended = [], face.Event(), face.Event()
+
+    async def hand_over(stream):
+        accepted.append(stream)
+        has_begun.set()
+        await has_ended.wait()
+
+    async with pair(face, **settings) as (server, peer):
+        server.handle_stream("parts", hand_over)
+        async with peer.open_stream("parts") as stream:
+            await has_begun.wait()
+            try:
+                yield stream, accepted[0]
+            finally:
+                has_ended.set()
+
+
+def random_units():
+    choose = random.Random(1).choice
+    sizes = [0, 1, 7, 1_000, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES]
+    one_message = CHUNK_BYTES - HEAD.size - 8
+    yield from ([], [b""], [b"x"] * 20_000, [seeded_bytes(5 << 20)])
+    yield from ([seeded_bytes(one_message + more)] for more in (-1, 0, 1, CHUNK_BYTES))
+    for count in range(1, 30):
+        yield [seeded_bytes(choose(sizes)) for _ in range(count % 6)]
+
+
+@every_face
+def test_units_of_any_shape_arrive_whole_among_ordinary_messages(face):
+    async def main():
+        smallest = zt.Limits(message_bytes_max=64 << 10)
+        async with ends(face, limits=smallest) as (sender, receiver), face.tasks() as tasks:
+
+            async def send():
+                for unit in random_units():
+                    await sender.send_parts(unit)
+                    await sender.send(b"between")
+                sender.finish()
+
+            tasks.start(send)
+            for unit in random_units():
+                parts = await receiver.receive_parts(bytes_max=sum(map(len, unit)))
+                assert parts == unit
+                assert all(type(part) is bytearray for part in parts)
+                assert await anext(receiver) == b"between"
+            assert await receiver.receive_parts() is None
+
+    face.run(main)
+
+
+async def test_arrays_arrive_in_the_callers_memory():
+    matrix = np.arange(60_000.0).reshape(200, 300)
+    sent = [matrix, matrix.T, np.array(7, ">i2"), np.empty((0, 3))]
+    targets = [np.empty(array.shape, array.dtype) for array in sent]
+    async with ends() as (sender, receiver), trio.open_nursery() as nursery:
+        nursery.start_soon(sender.send_parts, sent)
+        unused = iter(targets)
+        parts = await receiver.receive_parts(allocate=lambda _: next(unused))
+    assert all(part is target for part, target in zip(parts, targets, strict=True))
+    assert all(map(np.array_equal, targets, sent))
+
+
+async def test_neither_side_holds_a_second_copy():
+    source, target = np.ones(2 * LARGE, "u1"), np.zeros(2 * LARGE, "u1")
+    async with ends() as (sender, receiver), trio.open_nursery() as nursery:
+        tracemalloc.start()
+        try:
+            nursery.start_soon(sender.send_parts, [source])
+            await receiver.receive_parts(bytes_max=source.nbytes, allocate=lambda _: target)
+            _, peak = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+    assert target.all()
+    assert peak < 16 << 20
+
+
+async def test_the_format_is_stable():
+    async with ends() as (sender, receiver):
+        await sender.send_parts([b"ab", b"c"])
+        assert await anext(receiver) == b"ZTP\1" + struct.pack("<IQQQ", 2, 3, 2, 1) + b"abc"
+        await sender.send_parts([bytes(CHUNK_BYTES)])
+        assert [len(await anext(receiver)) for _ in range(2)] == [64_512, 24]
+        assert await anext(receiver) == b"ZTP\0"
+
+
+async def test_a_unit_beyond_bytes_max_is_refused_on_both_sides_before_any_allocation():
+    async with ends() as (sender, receiver), trio.open_nursery() as nursery:
+
+        async def send():
+            with pytest.raises(zt.LimitExceeded, match="bytes_max"):
+                await sender.send_parts([b"x", bytes(LARGE)])
+
+        nursery.start_soon(send)
+        with pytest.raises(zt.LimitExceeded, match=f"bytes_max={LARGE}.*raise it"):
+            await receiver.receive_parts(bytes_max=LARGE, allocate=pytest.fail)
+        assert receiver.is_closed
+
+
+def header(count, total, *sizes):
+    return HEAD.pack(MAGIC, count, total) + struct.pack(f"<{len(sizes)}Q", *sizes)
+
+
+@pytest.mark.parametrize(
+    ("messages", "kind"),
+    [
+        ([b""], zt.ProtocolError),
+        ([b"an ordinary message of some length"], zt.ProtocolError),
+        ([header(PARTS_MAX, 0)], zt.LimitExceeded),
+        ([header(1, 1, 1 << 60)], zt.ProtocolError),
+        ([header(1, 2, 2) + b"abc"], zt.ProtocolError),
+        ([header(1, 2, 2) + b"a"], zt.ProtocolError),
+        ([header(1, 2, 2), b"ab"], zt.ProtocolError),
+        ([header(1, 2, 2), b"??", b"ab", END], zt.ProtocolError),
+    ],
+    ids=["empty", "plain", "many", "sum", "long", "short", "no end", "mixed"],
+)
+async def test_what_is_no_complete_unit_raises_and_resets(messages, kind):
+    async with ends() as (sender, receiver):
+        await sender.send_many(messages)
+        sender.finish()
+        with pytest.raises(kind):
+            await receiver.receive_parts(bytes_max=100)
+        assert receiver.is_closed
+
+
+@every_face
+def test_a_cancelled_sender_resets_the_stream(face):
+    async def main():
+        async with ends(face) as (receiver, sender), face.tasks() as tasks:
+            cancel = tasks.start(lambda: sender.send_parts([bytes(LARGE)]))
+
+            def allocate(size):
+                cancel()
+                return bytearray(size)
+
+            with pytest.raises(zt.Error):
+                await receiver.receive_parts(allocate=allocate)
+            assert sender.is_closed
+            assert receiver.is_closed
+
+    face.run(main)
+
+
+async def test_a_cancelled_receiver_resets_the_stream_only_inside_a_unit():
+    async with ends() as (sender, receiver):
+        with trio.move_on_after(0.01):
+            await receiver.receive_parts()
+        assert not receiver.is_closed
+        await sender.send(header(1, 2, 2))
+        with trio.CancelScope() as scope:
+            await receiver.receive_parts(allocate=lambda size: scope.cancel() or bytearray(size))
+        assert receiver.is_closed
+        with pytest.raises(zt.Error):
+            await anext(sender)
+
+
+@every_face
+def test_units_of_several_tasks_do_not_mix(face):
+    async def main():
+        async with ends(face) as (sender, receiver), face.tasks() as tasks:
+            units = [[bytes([number]) * size] for number, size in enumerate([3 << 20, 5] * 4)]
+            for unit in units:
+                tasks.start(lambda unit=unit: sender.send_parts(unit))
+            assert sorted([await receiver.receive_parts() for _ in units]) == units
+
+    face.run(main)
+
+
+async def test_a_message_in_the_middle_of_a_unit_fails_both_sides():
+    async with ends() as (receiver, sender), trio.open_nursery() as nursery:
+
+        async def send():
+            with pytest.raises(zt.ConfigurationError, match="another task sent"):
+                await sender.send_parts([bytes(LARGE)])
+
+        def allocate(size):
+            nursery.start_soon(sender.send, bytes(CHUNK_BYTES))
+            return bytearray(size)
+
+        nursery.start_soon(send)
+        with pytest.raises(zt.Error):
+            await receiver.receive_parts(allocate=allocate)
+
+
+@pytest.mark.parametrize(
+    ("parts", "kind", "text"),
+    [
+        (np.zeros((2, 2)), TypeError, r"send_parts\(\[buffer\]\)"),
+        ([b"a", "text"], TypeError, "encode it"),
+        ([b"a", np.zeros((3, 3), "u1")[:, 1]], BufferError, "ascontiguousarray"),
+    ],
+)
+async def test_wrong_parts_are_refused_before_anything_is_sent(parts, kind, text):
+    async with ends() as (sender, _):
+        with pytest.raises(kind, match=text):
+            await sender.send_parts(parts)
+        assert (sender.sent_count, sender.is_closed) == (0, False)
+
+
+@pytest.mark.parametrize("allocate", [bytes, np.empty, lambda _: None])
+async def test_memory_that_does_not_fit_a_part_is_refused(allocate):
+    async with ends() as (sender, receiver):
+        await sender.send_parts([b"abc"])
+        with pytest.raises(zt.ConfigurationError, match="writable.* exactly 3 bytes"):
+            await receiver.receive_parts(allocate=allocate)
