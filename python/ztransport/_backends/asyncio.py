@@ -369,12 +369,12 @@ def _current_task() -> asyncio.Task[Any]:
 _loops: WeakKeyDictionary[asyncio.AbstractEventLoop, Loop] = WeakKeyDictionary()
 
 
-def serving(idle: IdleStrategy) -> Loop:
+def serving(idle: IdleStrategy | None, default: IdleStrategy = "adaptive") -> Loop:
     """The engine's side of the running loop, kept as long as one node needs it."""
     running = asyncio.get_running_loop()
     loop = _loops.get(running)
     if loop is None:
-        loop = _loops[running] = Loop(idle)
-    if loop.idle != idle:
+        loop = _loops[running] = Loop(idle or default)
+    if idle not in {None, loop.idle}:
         raise ConfigurationError(f"the nodes of one loop share the idle strategy {loop.idle!r}")
     return loop

@@ -81,7 +81,7 @@ class Driver(Protocol):
     def Background(self, failed: Callable[[Exception], None], /) -> Background:  # noqa: N802
         """Make work beside the block that begins it."""
 
-    def serving(self, idle: IdleStrategy, /) -> AbstractAsyncContextManager[Loop]:
+    def serving(self, idle: IdleStrategy | None, /) -> AbstractAsyncContextManager[Loop]:
         """Serve the engine of the running loop at least for the time of the block."""
 
     def is_real_time(self) -> bool:

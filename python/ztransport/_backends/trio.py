@@ -458,13 +458,13 @@ _loop: RunVar[Loop | None] = RunVar("ztransport", None)
 
 
 @asynccontextmanager
-async def serving(idle: IdleStrategy) -> AsyncIterator[Loop]:
+async def serving(idle: IdleStrategy | None) -> AsyncIterator[Loop]:
     """The loop of this Trio run, kept as long as one node needs it."""
     loop = _loop.get()
     if loop is None:
-        loop = Loop(idle)
+        loop = Loop(idle or "adaptive")
         _loop.set(loop)
-    if loop.idle != idle:
+    if idle not in {None, loop.idle}:
         raise ConfigurationError(f"the nodes of one loop share the idle strategy {loop.idle!r}")
     loop.users += 1
     try:

@@ -14,8 +14,10 @@ from weakref import WeakSet
 from ztransport import _fork
 from ztransport._backends import base as _loop
 from ztransport._backends import resolver as _names
+from ztransport._buffers import is_buffer
 from ztransport._checks import check_flag
 from ztransport._core import health, shutdown
+from ztransport._core.owner import AwaitableBlock
 from ztransport._core.peer import Peer
 from ztransport._core.stream import Stream, Subscription
 from ztransport._core.tls_reload import Rotating, begin
@@ -48,9 +50,9 @@ from ztransport.security import TLSConfig
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-    from contextlib import AbstractAsyncContextManager
     from typing import TypeAlias
 
+    from ztransport._core.owner import Owner
     from ztransport._core.stream import Payload
     from ztransport._log import Log
     from ztransport._ztransport import Message, Worker
@@ -103,6 +105,12 @@ class Node(Rotating):
 
     _reuse_port = False
     _has_grpc = False
+    _dials_tls = False
+
+    _drain_timeout: float
+    _is_closed = False
+    _owner: Owner[Node] | None = None
+    """What holds the block of a node that was awaited."""
 
     _log: Log
     _leftovers: shutdown.Leftovers
@@ -129,7 +137,7 @@ class Node(Rotating):
 
         Use it on a node that was opened with ``None``, to register handlers before calls arrive.
 
-        Raises `ConfigurationError` if the address cannot be bound.
+        If that fails, the `ConfigurationError` is also an `OSError` with ``errno``.
         """
         check_text("address", address, "127.0.0.1:9000")
         places = await _names.places(address, self._driver.look_up)
@@ -141,6 +149,10 @@ class Node(Rotating):
                     raise
             else:
                 return self.address
+
+    def stop_listening(self) -> None:
+        """Close the listening sockets. Open connections go on, and the node can still dial."""
+        self._stop_listening()
 
     @overload
     def handle(self, subject: str) -> Callable[[_Handler], _Handler]: ...
@@ -470,16 +482,34 @@ class Node(Rotating):
         worker = self._current_worker()
         return worker is not None and worker.has_one_way(self)
 
+    async def aclose(self) -> None:
+        """Close the node as the end of its block does: drain it for up to ``drain_timeout``.
+
+        Cancelling does not stop the close, and closing again has no effect.
+        """
+        try:
+            await self._shut(self._drain_timeout)
+        finally:
+            if self._owner is not None:
+                await self._owner.release()
+
+    def _adopt(self, owner: Owner[Node]) -> None:
+        self._owner = owner
+
     async def _shut(self, timeout: float) -> None:
         """End the node: drain it, whatever is cancelled around, then cut what is left."""
+        if self._is_closed:
+            return
         self._keep_early(None)
         try:
             with shutdown.excusing(self, is_handler=self._is_in_one_way_handler()):
                 try:
                     await shutdown.drain(self, timeout, shield=True)
                 finally:
-                    self._leftovers.report(self.statistics(), self._unread())
+                    if not self._is_closed:  # Another task may have closed it meanwhile.
+                        self._leftovers.report(self.statistics(), self._unread())
         finally:
+            self._is_closed = True
             self._close()
             for membership in tuple(self._memberships):
                 membership._node_closed()
@@ -516,10 +546,10 @@ def _serving(handler: StreamHandler) -> Callable[[Stream], Awaitable[None]]:
     _callable(handler)
 
     async def serve(stream: Stream) -> None:
-        result = handler(stream)
-        if result is not None and not isinstance(result, bytes | bytearray | memoryview):
+        result: Any = handler(stream)
+        if result is not None and (inspect.isawaitable(result) or not is_buffer(result)):
             result = await result
-        if isinstance(result, bytes | bytearray | memoryview) and stream.peer.protocol == "grpc":
+        if result is not None and stream.peer.protocol == "grpc" and is_buffer(result):
             await stream.send(result)
 
     return serve
@@ -562,7 +592,7 @@ def _peer_class(driver: _loop.Driver) -> type[Peer]:
 async def _opened(
     address: str | None,
     tls: TLSConfig | None,
-    idle: IdleStrategy,
+    idle: IdleStrategy | None,
     drain_timeout: float,
     reuse_port: bool,
     settings: dict[str, Any],
@@ -584,6 +614,8 @@ async def _opened(
         node._leftovers = shutdown.Leftovers(loop.log, node.node_id)
         node._current_worker = loop.current_worker
         node._reuse_port, node._has_grpc = reuse_port, "grpc" in settings["protocols"]
+        node._dials_tls = tls is not None and settings["dial"] != "plaintext"
+        node._drain_timeout = drain_timeout
         if node._has_grpc:
             health.serve(node, node._health)
         node._expect_handlers(FIRST_HANDLER_SECONDS)
@@ -608,7 +640,7 @@ def open_node(
     roles: Sequence[str] = (),
     advertise: str | None = None,
     limits: Limits | None = None,
-    idle: IdleStrategy = "adaptive",
+    idle: IdleStrategy | None = None,
     handler_budget_ms: int = HANDLER_BUDGET_MILLISECONDS,
     expose_errors: bool = False,
     drain_timeout: float = DRAIN_TIMEOUT_SECONDS,
@@ -617,8 +649,10 @@ def open_node(
     protocols: Sequence[ServedProtocol] = ("zt/1",),
     zeebe_compression: ZeebeCompression = "none",
     reuse_port: bool = False,
-) -> AbstractAsyncContextManager[Node]:
+) -> AwaitableBlock[Node]:
     """Open a node in the running loop, for the duration of an ``async with`` block.
+
+    Under asyncio, ``node = await open_node(…)`` keeps it open until `Node.aclose` instead.
 
     The address is ``host:port``, ``[v6]:port`` or ``unix:path``. Port 0 picks a free port, and
     ``None`` opens a node that only dials. Peers must have the same ``cluster`` name. ``node_id``
@@ -641,10 +675,12 @@ def open_node(
     - ``reuse_port``: share one TCP port among all processes that set it; the kernel spreads
       connections over them. Such a node cannot be a member of a cluster.
     - ``idle``: whether the loop busy-polls before it sleeps. ``"spin"`` polls for up to 150 µs,
-      ``"adaptive"`` only during ping-pong traffic, and ``"sleep"`` never.
+      ``"adaptive"`` only during ping-pong traffic, and ``"sleep"`` never. The nodes of a loop
+      share it: the default is that of the open ones, and ``"adaptive"`` for the first.
     - ``handler_budget_ms``: synchronous handlers that take longer are counted and logged.
 
     Raises `ConfigurationError` for invalid settings, such as ``accept="tls"`` without ``tls``.
+    If the address cannot be bound, it is also an `OSError` with ``errno``.
     """
     if address is not None:
         check_text("address", address, "127.0.0.1:9000")
@@ -658,7 +694,8 @@ def open_node(
     check_type("reuse_port", reuse_port, bool)
     check_type("tls", tls, TLSConfig)
     check_type("limits", limits, Limits)
-    check_choice("idle", idle, get_args(IdleStrategy))
+    if idle is not None:
+        check_choice("idle", idle, get_args(IdleStrategy))
     for name, several in (("roles", roles), ("protocols", protocols)):
         check_several(name, several)
     settings = {
@@ -675,4 +712,5 @@ def open_node(
         "zeebe_compression": zeebe_compression,
     }
     check_seconds("drain_timeout", drain_timeout)
-    return _opened(address, tls, idle, drain_timeout, bool(reuse_port), settings)
+    block = _opened(address, tls, idle, drain_timeout, bool(reuse_port), settings)
+    return AwaitableBlock(block, Node._adopt)

@@ -140,6 +140,10 @@ class Node(Opened[awaited.Node]):
         """
         return self._loop.run(self._inner.listen, address)
 
+    def stop_listening(self) -> None:
+        """Close the listening sockets. Open connections go on, and the node can still dial."""
+        self._loop.do(self._inner.stop_listening)
+
     @overload
     def handle(self, subject: str) -> Callable[[Handling], Handling]: ...
     @overload
@@ -331,7 +335,7 @@ def open_node(
     roles: Sequence[str] = (),
     advertise: str | None = None,
     limits: Limits | None = None,
-    idle: IdleStrategy = "sleep",
+    idle: IdleStrategy | None = None,
     handler_budget_ms: int = HANDLER_BUDGET_MILLISECONDS,
     expose_errors: bool = False,
     drain_timeout: float = DRAIN_TIMEOUT_SECONDS,
@@ -348,7 +352,8 @@ def open_node(
     Use it in a ``with`` block, or keep it for as long as the program runs. The parameters are those
     of `ztransport.open_node`. ``handler_threads`` limits how many handlers of requests and one-way
     messages run at once, and ``stream_threads`` how many stream handlers do (default: 1,024, or
-    ``handler_threads`` if that is more). Threads start when they are needed.
+    ``handler_threads`` if that is more). Threads start when they are needed. The first node of a
+    process has ``idle="sleep"`` by default.
     """
     check_range("handler_threads", handler_threads, 1, COUNT_MAX)
     is_ambiguous = stream_threads is None and handler_threads is not HANDLER_THREADS
@@ -385,7 +390,7 @@ def open_node(
 async def _open(
     loop: BackgroundLoop,
     opened: Callable[[], AbstractAsyncContextManager[awaited.Node]],
-    idle: IdleStrategy,
+    idle: IdleStrategy | None,
     handler_threads: int,
     stream_threads: int,
     caller: int,
@@ -396,7 +401,7 @@ async def _open(
     async with AsyncExitStack() as stack:
         opening = opened()
         # The threads end after the node, whose drain waits for them, and before its engine.
-        await stack.enter_async_context(serving(idle))
+        await stack.enter_async_context(serving(idle, "sleep"))
         pools = stack.enter_context(ExitStack())
         inner = await stack.enter_async_context(opening)
         streams = Threads(stream_threads, busy("stream_threads", stream_threads))

@@ -249,6 +249,14 @@ impl<O: Os> Engine<O> {
         nodes.listen(&connections.reactor, slot, address, true)
     }
 
+    /// Closes a node's listeners. Its connections go on.
+    pub fn stop_listening(&mut self, node: NodeKey) {
+        let turn = &mut self.turn;
+        if let Ok(slot) = turn.nodes.slot_of(node) {
+            turn.nodes.close_listeners(&turn.connections.reactor, slot);
+        }
+    }
+
     /// The address others are told, empty if there is none, and whether listeners take Zeebe's
     /// protocol; none if the node is closed.
     #[must_use]

@@ -140,6 +140,12 @@ impl NodeCore {
         bound.map_err(|failure| errors::failure(py, &failure, None))
     }
 
+    fn _stop_listening(&self, py: Python<'_>) -> PyResult<()> {
+        self.engine
+            .get()
+            .with(py, |core| core.engine.stop_listening(self.key))
+    }
+
     /// Begins to dial and returns the peer; a pooled one may be up already.
     #[pyo3(signature = (address, pooled, protocol, server_name=None, pool=""))]
     fn _dial(

@@ -1,0 +1,165 @@
+"""Nodes and streams inside a framework, which opens and closes them without blocks."""
+
+import asyncio
+import errno
+import gc
+import pickle
+import socket
+
+import pytest
+
+import ztransport as zt
+from tests.support.backends import AsyncioFace, TrioFace, UvloopFace, every_face, open_node, pair
+
+under_asyncio = pytest.mark.parametrize("face", [AsyncioFace(), UvloopFace()], ids=lambda f: f.name)
+
+
+@under_asyncio
+def test_an_awaited_node_outlives_its_task_and_drains_when_it_is_closed(face):
+    async def main():
+        async def start():
+            return await open_node(face)
+
+        before = asyncio.all_tasks()
+        server, client = await asyncio.create_task(start()), await open_node(face, None)
+        began, may_end = asyncio.Event(), asyncio.Event()
+
+        async def work(_):
+            began.set()
+            await may_end.wait()
+            return b"done"
+
+        server.handle("work", work)
+        reply = asyncio.create_task((await client.connect(server.address)).request("work", b""))
+        await began.wait()
+        closing = asyncio.gather(server.aclose(), server.aclose())
+        await asyncio.sleep(0)
+        may_end.set()
+        assert await reply == b"done"
+        await closing
+        with pytest.raises(zt.ConnectFailed):
+            await client.connect(server.address, pooled=False)
+        await client.aclose()
+        await client.aclose()
+        assert asyncio.all_tasks() == before
+
+    face.run(main)
+
+
+@under_asyncio
+def test_an_awaited_node_serves_without_references_and_ends_with_its_loop(face):
+    addresses = []
+
+    async def main():
+        node = await open_node(face)
+        node.handle("echo", lambda message: message.payload)
+        addresses.append(node.address)
+        del node
+        gc.collect()
+        async with open_node(face, None) as client:
+            assert await (await client.connect(addresses[0])).request("echo", b"x") == b"x"
+
+    face.run(main)
+    host, port = addresses[0].split(":")
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection((host, int(port)))
+
+
+@under_asyncio
+@pytest.mark.parametrize("steps", [1, 2, 3])
+def test_a_cancelled_opening_leaves_nothing(face, steps):
+    async def main():
+        before = asyncio.all_tasks()
+        opening = asyncio.ensure_future(open_node(face))
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        opening.cancel()
+        await asyncio.wait([opening])
+        assert opening.cancelled()
+        assert asyncio.all_tasks() == before
+
+    face.run(main)
+
+
+async def test_trio_is_told_to_use_the_block():
+    with pytest.raises(zt.NotSupported, match="async with"):
+        await open_node(TrioFace())
+
+
+@every_face
+def test_a_port_in_use_is_an_os_error_with_its_errno(face):
+    async def main():
+        async with open_node(face) as first:
+            with pytest.raises(OSError, match="choose another port") as raised:
+                await open_node(face, first.address).__aenter__()
+        for error in (raised.value, pickle.loads(pickle.dumps(raised.value))):
+            assert isinstance(error, zt.ConfigurationError)
+            assert (error.errno, str(error)) == (errno.EADDRINUSE, str(raised.value))
+
+    face.run(main)
+
+
+@every_face
+def test_a_node_that_stops_listening_keeps_its_connections_and_frees_its_port(face):
+    async def main():
+        async with pair(face) as (server, peer):
+            server.handle("echo", lambda message: message.payload)
+            server.stop_listening()
+            server.stop_listening()
+            with pytest.raises(zt.ConnectFailed):
+                await server.connect(server.address)
+            assert await peer.request("echo", b"x") == b"x"
+            assert await server.listen(server.address) == server.address
+            await server.connect(server.address)
+
+    face.run(main)
+
+
+@every_face
+def test_an_awaited_stream_is_open_until_either_side_closes_it(face):
+    async def main():
+        async with pair(face) as (server, peer):
+            was_reset = face.Event()
+
+            async def serve(stream):
+                try:
+                    await stream.send(await anext(stream))
+                    await anext(stream)
+                    stream.close()
+                except zt.Error:
+                    assert stream.is_closed
+                    was_reset.set()
+
+            server.handle_stream("chat", serve)
+            ours, theirs = await peer.open_stream("chat"), await peer.open_stream("chat")
+            for stream in (ours, theirs):
+                await stream.send(b"x")
+                assert (await anext(stream), stream.is_closed) == (b"x", False)
+            ours.close()
+            ours.close()
+            await was_reset.wait()
+            with pytest.raises(zt.Closed):
+                await ours.send(b"late")
+            await theirs.send(b"close it")
+            with pytest.raises(zt.Error):
+                await anext(theirs)
+            assert ours.is_closed
+            assert theirs.is_closed
+
+    face.run(main)
+
+
+async def test_each_side_knows_its_own_address():
+    async with pair(TrioFace()) as (server, peer):
+        server.handle("ends", lambda m: f"{m.peer.address} {m.peer.local_address}".encode())
+        assert await peer.request("ends", b"") == f"{peer.local_address} {server.address}".encode()
+
+
+@every_face
+@pytest.mark.parametrize("idle", ["sleep", "spin"])
+def test_a_node_without_an_idle_strategy_takes_that_of_its_loop(face, idle):
+    async def main():
+        async with open_node(face, idle=idle) as first, open_node(face) as second:
+            assert second.engine is first.engine
+
+    face.run(main)
