@@ -15,6 +15,7 @@ from ztransport import grpc as grpc
 from ztransport._core.node import Node, open_node
 from ztransport._core.peer import Peer
 from ztransport._core.stream import Stream, Subscription
+from ztransport._group.group import Group, open_group
 from ztransport._shared import *  # noqa: F403
 from ztransport._shared import __all__ as __all__
 from ztransport._ztransport import Message, Reply
@@ -23,6 +24,7 @@ from ztransport.cluster._base import Cluster, KeyRotation, MemberEvents
 
 __all__ += (
     "Cluster",
+    "Group",
     "KeyRotation",
     "MemberEvents",
     "Message",
@@ -32,6 +34,7 @@ __all__ += (
     "Stream",
     "Subscription",
     "open_cluster",
+    "open_group",
     "open_node",
 )
 

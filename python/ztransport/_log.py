@@ -130,6 +130,11 @@ class Log:
         reasons.add(reason)
         return True
 
+    def ejected(self, group: str, peer: str, reason: str) -> None:
+        """A group has begun to avoid a peer."""
+        words = "the group %s avoids %s until it passes a probe: %s", group, peer, reason
+        self._connections.write(logging.WARNING, words, (group, peer))
+
     def left(self, node: str, peer: str | None, reason: str | None) -> None:
         """A connection ended for good."""
         words = "%s: connection with %s ended: %s", node, peer, reason or CLOSED

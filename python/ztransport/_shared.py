@@ -39,6 +39,7 @@ from ztransport._errors import (
     WrongKeyUsage,
     WrongThread,
 )
+from ztransport._group.statistics import GroupPeerStatistics
 from ztransport.cluster._base import ClusterStatistics, Member, MemberEvent, RotationProgress
 from ztransport.cluster._broker_info import BrokerInfo, broker_info
 from ztransport.config import ClusterSettings, Limits
@@ -64,6 +65,7 @@ __all__: tuple[str, ...] = (
     "ConnectionLost",
     "DeadlineExceeded",
     "Error",
+    "GroupPeerStatistics",
     "HandlerFailure",
     "HandshakeTimeout",
     "Identity",

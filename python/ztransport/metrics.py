@@ -13,6 +13,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import threading
 import time
 from collections import defaultdict
@@ -24,6 +25,7 @@ from prometheus_client.registry import Collector as PrometheusCollector
 
 from ztransport._core.node import Node
 from ztransport._errors import Error, NotSupported
+from ztransport._group.pool import pools_of
 from ztransport.config import check_type
 from ztransport.sync._node import Node as BlockingNode
 
@@ -45,6 +47,8 @@ SCRAPE_TIMEOUT_SECONDS: Final = 1.0
 PEERS_MAX: Final = 100
 """Peers of a node with metrics of their own: each adds time series to Prometheus."""
 
+_IN_GROUP: Final = ("group", "peer")
+
 GAUGES: Final = {
     "statistics_age_seconds": ("Age of these values, which grows while the loop is busy", ()),
     "connections": ("Open connections, accepted and dialled", ()),
@@ -56,6 +60,8 @@ GAUGES: Final = {
     "peer_pending_calls": ("Calls that wait for a connection or for credit", ("peer",)),
     "peer_requests_in_flight": ("Requests to a peer that await a reply", ("peer",)),
     "peer_round_trip_seconds": ("Smoothed round-trip time to a peer", ("peer",)),
+    "group_peer_state": ("1 for the state that a peer of a group is in", (*_IN_GROUP, "state")),
+    "group_calls_in_flight": ("Calls of a group that wait for a peer", _IN_GROUP),
 }
 COUNTERS: Final = {
     "connections_accepted": ("Connections accepted", ()),
@@ -71,6 +77,12 @@ COUNTERS: Final = {
     "unanswered": ("Deferred replies that were dropped", ()),
     "tls_reloads": ("Times that certificates and keys were read again", ("result",)),
     "grpc_calls": ("Finished gRPC calls", ("method", "status")),
+    "group_calls": ("Attempts of a group at a peer", _IN_GROUP),
+    "group_errors": ("Attempts that failed, timeouts included", _IN_GROUP),
+    "group_timeouts": ("Attempts that timed out", _IN_GROUP),
+    "group_retries": ("Attempts after which another one was begun", _IN_GROUP),
+    "group_retries_denied": ("Attempts not retried because the budget was empty", _IN_GROUP),
+    "group_ejections": ("Times that a group began to avoid a peer", _IN_GROUP),
 }
 HISTOGRAMS: Final = {
     "grpc_call_seconds": ("Time from a gRPC call's headers to its status", ("method",)),
@@ -88,7 +100,7 @@ class Collector(PrometheusCollector):
     If a loop does not respond within a second, its nodes' last values are served.
 
     Peers that are connected have metrics with the label ``peer``, the first 100 of each node by
-    name.
+    name. The nodes' groups are included, with the labels ``group`` and ``peer``.
     """
 
     def __init__(self, *nodes: Node | BlockingNode) -> None:
@@ -171,6 +183,20 @@ def _peer_samples(peers: Iterable[Peer]) -> Iterator[Sample]:
         yield "peer_round_trip_seconds", (name,), max(each.rtt_ms for each in counted) / 1e3
 
 
+def _group_samples(node: Node) -> Iterator[Sample]:
+    for pool in pools_of(node):
+        for name in sorted(pool.replicas)[:PEERS_MAX]:
+            labels, counted = (
+                (pool.name, name),
+                dataclasses.asdict(pool.replicas[name].statistics()),
+            )
+            for state in ("healthy", "ejected", "disconnected"):
+                yield "group_peer_state", (*labels, state), int(counted["state"] == state)
+            for field, value in counted.items():
+                if isinstance(value, int):
+                    yield f"group_{field}", labels, value
+
+
 class _Reader:
     """The latest samples of a node, which only its loop can read."""
 
@@ -210,7 +236,7 @@ class _Reader:
     def _read(self) -> None:
         try:
             samples = [*_samples(self._node.statistics()), *_peer_samples(self._node.peers)]
-            self._latest = time.monotonic(), samples
+            self._latest = time.monotonic(), [*samples, *_group_samples(self._node)]
         except Error:  # The node is closed.
             self._latest = None
         self._is_fresh.set()

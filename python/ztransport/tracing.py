@@ -25,6 +25,7 @@ import ztransport
 from ztransport._core.node import Node
 from ztransport._core.peer import Peer
 from ztransport._core.stream import Stream
+from ztransport._group.group import Group
 from ztransport._ztransport import InThread
 
 if TYPE_CHECKING:
@@ -46,21 +47,30 @@ CALLS: Final = {
 }
 """The traced methods of a peer, and their span kinds."""
 
+_GROUP_CALLS: Final = {
+    "request": SpanKind.CLIENT,
+    "request_all": SpanKind.CLIENT,
+    "send": SpanKind.PRODUCER,
+    "send_all": SpanKind.PRODUCER,
+}
+"""The same for a group. One span covers all attempts of a call."""
+
 SYSTEM: Final = {"rpc.system": "ztransport"}
 
 _replaced: list[tuple[type, str, Any]] = []
 
 
 def instrument(tracer_provider: TracerProvider | None = None) -> None:
-    """Trace the calls of all peers, and the handlers that are registered from now on.
+    """Trace the calls of all peers and groups, and the handlers that are registered from now on.
 
     It applies to Trio, asyncio and `ztransport.sync`. A stream's span ends with its block.
     """
     if _replaced:
         return
     tracer = trace.get_tracer("ztransport", ztransport.__version__, tracer_provider)
-    for name, kind in CALLS.items():
-        _replace(Peer, name, _calling(getattr(Peer, name), tracer, kind))
+    for owner, calls in ((Peer, CALLS), (Group, _GROUP_CALLS)):
+        for name, kind in calls.items():
+            _replace(owner, name, _calling(getattr(owner, name), tracer, kind))
     _replace(Peer, "open_stream", _opening(Peer.open_stream, tracer))
     for name in ("_handle", "_handle_prefix", "_handle_stream", "_handle_stream_prefix"):
         _replace(Node, name, _handling(getattr(Node, name), tracer))
@@ -83,7 +93,7 @@ def _calling(
 ) -> Callable[..., Awaitable[Any]]:
     @functools.wraps(call)
     async def traced(
-        peer: Peer, subject: str, *sent: Any, metadata: Metadata | None = None, **named: Any
+        peer: Peer | Group, subject: str, *sent: Any, metadata: Metadata | None = None, **named: Any
     ) -> Any:
         with trace.use_span(_begin(tracer, peer, subject, kind), end_on_exit=True):
             return await call(peer, subject, *sent, metadata=_carried(peer, metadata), **named)
@@ -91,14 +101,15 @@ def _calling(
     return traced
 
 
-def _begin(tracer: Tracer, peer: Peer, subject: str, kind: SpanKind) -> Span:
-    attributes = {**SYSTEM, "rpc.method": subject, "server.address": peer.address or ""}
+def _begin(tracer: Tracer, peer: Peer | Group, subject: str, kind: SpanKind) -> Span:
+    address = peer._pool.name if isinstance(peer, Group) else peer.address
+    attributes = {**SYSTEM, "rpc.method": subject, "server.address": address or ""}
     return tracer.start_span(subject, kind=kind, attributes=attributes)
 
 
-def _carried(peer: Peer, metadata: Metadata | None) -> Metadata | None:
+def _carried(peer: Peer | Group, metadata: Metadata | None) -> Metadata | None:
     """The metadata with the trace context, but for Zeebe's protocol, which has none."""
-    if peer.protocol == "zeebe":
+    if isinstance(peer, Peer) and peer.protocol == "zeebe":
         return metadata
     carrier: dict[str, str] = {}
     propagate.inject(carrier)

@@ -16,12 +16,14 @@ from ztransport import __version__ as __version__
 from ztransport._shared import *  # noqa: F403
 from ztransport._shared import __all__ as __all__
 from ztransport.sync._cluster import Cluster, KeyRotation, MemberEvents, open_cluster
+from ztransport.sync._group import Group, open_group
 from ztransport.sync._loop import timeout
 from ztransport.sync._node import Node, open_node
 from ztransport.sync._peer import Message, Peer, Reply, Stream, Subscription
 
 __all__ += (
     "Cluster",
+    "Group",
     "KeyRotation",
     "MemberEvents",
     "Message",
@@ -31,6 +33,7 @@ __all__ += (
     "Stream",
     "Subscription",
     "open_cluster",
+    "open_group",
     "open_node",
     "timeout",
 )

@@ -1,0 +1,1 @@
+"""Peer groups: load balancing and failover over replicas."""

@@ -1,0 +1,159 @@
+"""Peer selection and outlier ejection. These rules do no I/O, and take the time as an argument.
+
+An endpoint that times out, or fails several times in a row, is ejected. It returns in two steps,
+like a half-open circuit breaker: it must answer a probe, which risks no call of the application,
+and after its ejection period it must complete one real call, its trial.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections import deque
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from zlib import crc32
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+FAILURES_MAX: Final = 5
+"""Consecutive failures that eject an endpoint."""
+
+EJECTION_SECONDS_MIN: Final = 1.0
+EJECTION_SECONDS_MAX: Final = 10.0
+"""The ejection period, which doubles with each failed trial."""
+
+HEALTHY_SHARE_MIN: Final = 1 / 3
+"""The share of the connected endpoints that ejection leaves in service."""
+
+_LOAD: Final = attrgetter("running")
+
+
+class Endpoint:
+    """What the balancer knows of one peer."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.running = 0
+        """Calls in flight, counted by the caller."""
+        self.failures = 0
+        """Failures since the last success. It is not 0 while the endpoint is ejected."""
+        self.is_connected = False
+        self.is_ejected = False
+        self.is_responsive = True
+        """Whether it has answered a probe since it was ejected."""
+        self.is_on_trial = False
+        self.trial_at = 0.0
+        self.ejection_seconds = 0.0
+        digest = hashlib.blake2b(name.encode(), digest_size=8).digest()
+        self.multiplier = int.from_bytes(digest) | 1
+
+
+Item = TypeVar("Item", bound=Endpoint)
+
+
+class Balancer(Generic[Item]):
+    """Chooses among the connected endpoints."""
+
+    def __init__(self) -> None:
+        self.healthy: deque[Item] = deque()
+        self._ejected: list[Item] = []
+
+    def connected(self, endpoint: Item) -> None:
+        """Put an endpoint into service. If it is ejected, its handshake counts as a probe."""
+        endpoint.is_connected = endpoint.is_responsive = True
+        endpoint.trial_at = -math.inf
+        (self._ejected if endpoint.is_ejected else self.healthy).append(endpoint)
+
+    def disconnected(self, endpoint: Item) -> None:
+        """Take an endpoint out of service, if it is in service."""
+        if endpoint.is_connected:
+            endpoint.is_connected = False
+            (self._ejected if endpoint.is_ejected else self.healthy).remove(endpoint)
+
+    def pick(self, now: float, key: bytes | None, tried: Collection[Item] = ()) -> Item | None:
+        """Choose the least busy endpoint, or the owner of ``key``. Ties go round robin."""
+        healthy = self.healthy
+        if tried or self._ejected or not healthy:
+            return self._pick_degraded(now, key, tried)
+        if key is not None:
+            return _owner(healthy, key)
+        healthy.rotate()
+        best = healthy[0]
+        for endpoint in healthy:  # For a few endpoints, this is twice as fast as `min` with a key.
+            if endpoint.running < best.running:
+                best = endpoint
+        return best
+
+    def _pick_degraded(self, now: float, key: bytes | None, tried: Collection[Item]) -> Item | None:
+        self.healthy.rotate()
+        healthy = [each for each in self.healthy if each not in tried]
+        ejected = [each for each in self._ejected if each not in tried]
+        responsive = [each for each in ejected if each.is_responsive]
+        due = [each for each in responsive if each.trial_at <= now]
+        preferred = (due or healthy) if key is None else due + healthy
+        # A peer that may be frozen is used only if there is no other connection at all.
+        candidates = preferred or responsive or ([] if self.healthy else ejected)
+        if not candidates:
+            return None
+        chosen = min(candidates, key=_LOAD) if key is None else _owner(candidates, key)
+        if chosen.is_ejected:
+            chosen.is_on_trial, chosen.trial_at = True, now + chosen.ejection_seconds
+        return chosen
+
+    def succeeded(self, endpoint: Item) -> None:
+        """Note a reply. A late one, to a call from before the ejection, restores nothing."""
+        if not endpoint.is_ejected:
+            endpoint.failures = 0
+        elif endpoint.is_on_trial:
+            self._restore(endpoint)
+
+    def failed(self, endpoint: Item, now: float, *, is_timeout: bool = False) -> bool:
+        """Note a failure. Returns whether it has ejected the endpoint, which needs a probe then."""
+        endpoint.failures += 1
+        if endpoint.is_on_trial:
+            _begin_ejection(endpoint, now, 2 * endpoint.ejection_seconds)
+            return True
+        if endpoint.is_ejected or not endpoint.is_connected:
+            return False
+        return (is_timeout or endpoint.failures >= FAILURES_MAX) and self._eject(endpoint, now)
+
+    def _eject(self, endpoint: Item, now: float) -> bool:
+        connected = len(self.healthy) + len(self._ejected)
+        if len(self.healthy) - 1 < connected * HEALTHY_SHARE_MIN:
+            # When the last ones fail too, the others were no outliers: the load must be shared.
+            for other in [each for each in self._ejected if each.is_responsive]:
+                self._restore(other)
+            return False
+        self.healthy.remove(endpoint)
+        self._ejected.append(endpoint)
+        _begin_ejection(endpoint, now, EJECTION_SECONDS_MIN)
+        return True
+
+    def _restore(self, endpoint: Item) -> None:
+        endpoint.is_ejected = endpoint.is_on_trial = False
+        endpoint.failures = 0
+        if endpoint.is_connected:
+            self._ejected.remove(endpoint)
+            self.healthy.append(endpoint)
+
+
+def _begin_ejection(endpoint: Endpoint, now: float, seconds: float) -> None:
+    endpoint.is_ejected = True
+    endpoint.is_responsive = endpoint.is_on_trial = False
+    endpoint.ejection_seconds = min(seconds, EJECTION_SECONDS_MAX)
+    endpoint.trial_at = now + endpoint.ejection_seconds
+
+
+def _owner(endpoints: Iterable[Item], key: bytes) -> Item:
+    """Rendezvous hashing, with a multiply-shift hash for each endpoint.
+
+    Clients of all versions must agree on the owner, so the scores must never change.
+    """
+    hashed, highest = crc32(key, 1), -1
+    for endpoint in endpoints:
+        score = hashed * endpoint.multiplier & 0xFFFF_FFFF_FFFF_FFFF
+        if score > highest:
+            best, highest = endpoint, score
+    return best

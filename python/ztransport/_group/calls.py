@@ -1,0 +1,183 @@
+"""One call through a group: its attempts, each at one replica, within one deadline."""
+
+from __future__ import annotations
+
+import copy
+import math
+import random
+from typing import TYPE_CHECKING, Final
+
+from ztransport._errors import ConnectionLost, DeadlineExceeded, Error, Overloaded, ShuttingDown
+from ztransport._group.retries import retry_cost
+from ztransport.config import check_seconds
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from ztransport._core.peer import Metadata, Peer
+    from ztransport._group.pool import Pool, Replica
+    from ztransport._ztransport import Waiter
+
+ATTEMPTS_MIN: Final = 3
+"""A call tries each peer once. In a smaller group, it tries again after a pause."""
+
+PAUSE_SECONDS: Final = 0.05
+
+TRANSIENT: Final = (ConnectionLost, DeadlineExceeded, Overloaded, ShuttingDown)
+"""Errors after which the same peer may do better."""
+
+
+class Call:
+    """The state of a call over all its attempts."""
+
+    def __init__(
+        self,
+        pool: Pool,
+        subject: str,
+        key: bytes | None,
+        began: float,
+        timeout: float | None,
+        idempotent: bool = False,
+    ) -> None:
+        self.pool = pool
+        self.subject = subject
+        self.key = key
+        self.timeout = timeout
+        self.deadline = math.inf if timeout is None else began + check_seconds("timeout", timeout)
+        self.idempotent = idempotent
+        self.tried: tuple[Replica, ...] = ()
+        self.has_run = False
+        """Whether an attempt that has not replied may have reached a handler."""
+        self._attempts = 0
+        self._error: Error | None = None
+
+    def left(self) -> float:
+        """Return the seconds until the deadline."""
+        return max(0.0, self.deadline - self.pool.now())
+
+    async def next_replica(self) -> Replica:
+        """Choose the replica for the next attempt, and wait for a connection if there is none."""
+        pool = self.pool
+        while (replica := pool.balancer.pick(pool.now(), self.key, self.tried)) is None:
+            if not any(each.is_connected for each in self.tried):
+                await self.wait_for_connection()
+            elif self._may_try_again():
+                await pool.sleep(random.uniform(PAUSE_SECONDS / 2, PAUSE_SECONDS))  # noqa: S311
+            else:
+                assert self._error is not None
+                raise self.final(copy.copy(self._error))
+            self.tried = ()
+        return replica
+
+    def _may_try_again(self) -> bool:
+        is_transient = isinstance(self._error, TRANSIENT)
+        return is_transient and self._attempts < ATTEMPTS_MIN and self.left() > 2 * PAUSE_SECONDS
+
+    async def wait_for_connection(self) -> None:
+        """Wait until a replica is connected. Raises `DeadlineExceeded` with the reasons."""
+        pool = self.pool
+        while not any(each.is_connected for each in pool.replicas.values()):
+            if pool.is_closed:
+                raise self.final(pool.closed_error())
+            if not await pool.wait(pool.changed, self.left()):
+                raise self.final(pool.no_peer())
+
+    def report(self, replica: Replica, peer: Peer | None, error: Error) -> None:
+        """Account for a failed attempt at a request, and name it in its error."""
+        if peer is not None:
+            peer._name(error, self.subject, self.timeout)
+        self.pool.report(replica, error)
+
+    def retries(self, replica: Replica, error: Error) -> bool:
+        """Decide whether another attempt follows a failed one. If not, ``error`` is final."""
+        cost = retry_cost(
+            error,
+            idempotent=self.idempotent,
+            is_connected=replica.is_connected,
+            has_run=self.has_run,
+        )
+        self.has_run |= not error.retry_safe
+        is_in_time = self.left() > 0
+        if cost == "never" or not is_in_time or (cost == "budget" and not self.pays(replica)):
+            self.final(error)
+            return False
+        replica.retries += 1
+        if replica.is_connected:
+            self.tried += (replica,)
+            self._attempts += 1
+            # A copy has no traceback, which would hold this call and its payload in a cycle.
+            self._error = copy.copy(error)
+        return True
+
+    def pays(self, replica: Replica) -> bool:
+        """Take a retry of an attempt at ``replica`` from the budget."""
+        is_paid = self.pool.budget.withdraw(self.pool.now())
+        replica.retries_denied += not is_paid
+        return is_paid
+
+    def final(self, error: Error) -> Error:
+        """Make an error speak for the whole call: it is retry-safe only if all attempts were."""
+        if self.has_run and error.retry_safe:
+            error.retry = "unknown"
+        error._call = error._call or ("call", self.subject, f"<Group {self.pool.name}>")
+        return error
+
+
+def begin(
+    pool: Pool,
+    replica: Replica,
+    subject: str,
+    payload: bytes,
+    timeout: float | None,
+    metadata: Metadata | None,
+) -> Waiter:
+    """Begin one attempt at a request, and count it as running until the caller uncounts it."""
+    replica.running += 1
+    peer = replica.peer
+    if peer is None or not peer._takes_calls:
+        peer = pool.usable(replica)
+    replica.calls += 1
+    if pool.is_real_time or timeout is None:
+        return peer._request(subject, payload, timeout, metadata)
+    waiter = peer._request(subject, payload, None, metadata)
+    pool.tasks.start(_expire, pool, peer, waiter, pool.now() + check_seconds("timeout", timeout))
+    return waiter
+
+
+async def _expire(pool: Pool, peer: Peer, waiter: Waiter, deadline: float) -> None:
+    """Under a mock clock, timeouts follow that clock and not the engine's."""
+    await pool.sleep(deadline - pool.now())
+    peer._interrupt(waiter, DeadlineExceeded("no answer before the deadline"))
+
+
+def abandon(pool: Pool, replica: Replica, waiter: Waiter | None) -> None:
+    """End an attempt whose task was cancelled."""
+    if waiter is not None:
+        waiter.cancel()
+        # Callers that bound their calls by cancelling them would never time out a frozen peer.
+        pool.probe(replica)
+
+
+async def ask(
+    call: Call,
+    replica: Replica,
+    payload: bytes,
+    metadata: Metadata | None,
+    began: Callable[[Waiter], object] = id,
+) -> bytes:
+    """Make one attempt at a request. ``began`` gets its waiter, in order to interrupt it."""
+    pool, peer, waiter = call.pool, replica.peer, None
+    try:
+        began(waiter := begin(pool, replica, call.subject, payload, call.left(), metadata))
+        await waiter
+        reply: bytes = waiter.unwrap()
+    except Error as error:
+        call.report(replica, peer, error)
+        raise
+    except BaseException:
+        abandon(pool, replica, waiter)
+        raise
+    finally:
+        replica.running -= 1
+    pool.balancer.succeeded(replica)
+    return reply

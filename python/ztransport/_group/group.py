@@ -1,0 +1,400 @@
+"""`Group` and `open_group`."""
+
+from __future__ import annotations
+
+import functools
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from ztransport._buffers import snapshot
+from ztransport._core.node import Node
+from ztransport._core.opening import Opening
+from ztransport._errors import ConfigurationError, DeadlineExceeded, Error
+from ztransport._group.broadcast import Gathering, at_replica
+from ztransport._group.calls import Call, abandon, begin
+from ztransport._group.hedging import Hedger, Superseded
+from ztransport._group.pool import STOP_SECONDS, Pool, Replica, Tasks
+from ztransport._group.sources import source_of
+from ztransport.config import (
+    COUNT_MAX,
+    DRAIN_TIMEOUT_SECONDS,
+    REQUEST_TIMEOUT_SECONDS,
+    check_range,
+    check_type,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from types import TracebackType
+    from typing import Self
+
+    from ztransport._core.peer import Metadata, Peer
+    from ztransport._core.stream import Payload, Stream
+    from ztransport._group.statistics import GroupPeerStatistics
+    from ztransport.cluster._base import Cluster, Member
+
+FIRST_DIAL_SECONDS: Final = 1.0
+"""How long `open_group` waits for its first dials."""
+
+CREDIT_WAIT_SECONDS: Final = 0.1
+"""How long a one-way message without a key waits at one peer before it tries the others again."""
+
+
+class Group:
+    """Interchangeable peers, with load balancing and failover. Create one with `open_group`.
+
+    While no peer is connected, every call waits. At its ``timeout`` it raises `DeadlineExceeded`
+    with the last error of each peer.
+    """
+
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        self._hedger = Hedger(pool)
+        self._broadcasts = Tasks(pool.node)
+
+    def __repr__(self) -> str:
+        return f"<Group {self._pool.name}>"
+
+    async def __aenter__(self) -> Self:
+        """Return the group, which is already open."""
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        """Close the group."""
+        await self.aclose()
+
+    @property
+    def peers(self) -> dict[str, Peer]:
+        """The connected peers, ejected ones included, by address or by member name.
+
+        A peer ends with its connection: look it up for each call.
+        """
+        peers = {name: replica.peer for name, replica in self._pool.replicas.items()}
+        return {name: peer for name, peer in peers.items() if peer and peer._takes_calls}
+
+    def statistics(self) -> dict[str, GroupPeerStatistics]:
+        """Return the state and the counters of each peer, connected or not, by name."""
+        return {name: replica.statistics() for name, replica in self._pool.replicas.items()}
+
+    async def request(  # noqa: C901 - the hot path, in one frame
+        self,
+        subject: str,
+        payload: Payload,
+        *,
+        key: bytes | str | None = None,
+        idempotent: bool = False,
+        timeout: float | None = REQUEST_TIMEOUT_SECONDS,
+        metadata: Metadata | None = None,
+    ) -> bytes:
+        """Send a request to the least busy healthy peer, and return the reply.
+
+        With ``key``, all clients choose the same peer for as long as it is healthy.
+
+        A `retry_safe` error is retried at another peer. An ``idempotent`` request is also retried
+        after a lost connection, and gets a second attempt if half of ``timeout`` passes without a
+        reply. ``timeout`` covers all attempts. Retries that add load are limited to a fifth of the
+        calls; beyond that, the error is raised.
+
+        Raises what `Peer.request` does. The error is `retry_safe` only if no attempt has run.
+        """
+        pool, call = self._pool, None
+        # Every attempt sends the same bytes.
+        payload = payload if type(payload) is bytes else snapshot(payload)
+        key = key if key is None or type(key) is bytes else _key_bytes(key)
+        pool.budget.calls += 1
+        now = pool.now()
+        replica = pool.balancer.pick(now, key)
+        while True:
+            if replica is None:
+                call = call or Call(pool, subject, key, now, timeout, idempotent)
+                replica = await call.next_replica()
+                now, timeout = pool.now(), call.left()
+            # This is `ask`, inlined: another coroutine would add a fifth to the cost of a request.
+            peer, waiter = replica.peer, None
+            try:
+                waiter = begin(pool, replica, subject, payload, timeout, metadata)
+                if idempotent and timeout is not None:
+                    attempt = now, timeout, replica, peer, subject, key, payload, metadata
+                    self._hedger.watch(waiter, attempt)
+                await (waiter.future or waiter)  # asyncio awaits its own futures fastest.
+                reply: bytes = waiter.unwrap()
+            except Error as error:
+                call = call or Call(pool, subject, key, now, timeout, idempotent)
+                call.has_run |= self._hedger.has_backup(waiter)
+                call.report(replica, peer, error)
+                if not call.retries(replica, error):
+                    raise
+            except Superseded as superseded:
+                return superseded.result()
+            except BaseException:
+                abandon(pool, replica, waiter)
+                raise
+            else:
+                if replica.failures:
+                    pool.balancer.succeeded(replica)
+                return reply
+            finally:
+                replica.running -= 1
+                if idempotent:
+                    self._hedger.forget(waiter)
+            replica = None
+
+    async def request_all(
+        self,
+        subject: str,
+        payload: Payload,
+        *,
+        quorum: int | None = None,
+        timeout: float | None = REQUEST_TIMEOUT_SECONDS,
+        metadata: Metadata | None = None,
+    ) -> dict[str, bytes | Error]:
+        """Send a request to every peer, and return each one's reply or `Error` by name.
+
+        With ``quorum``, it returns as soon as so many have replied. The other requests are missing
+        from the result and run on until ``timeout``, as they do if this call is cancelled. If the
+        quorum is not reached, it returns all results and does not raise: count the replies.
+
+        Ejected peers are asked too. An unreachable one has its last error in the result.
+        """
+        if quorum is not None:
+            check_range("quorum", quorum, 1, COUNT_MAX)
+        call = self._call(subject, None, timeout)
+        gathering = Gathering(call, snapshot(payload), metadata and {**metadata})
+        await call.wait_for_connection()
+        return await gathering.run(self._broadcasts, quorum)
+
+    async def send(
+        self,
+        subject: str,
+        payload: Payload,
+        *,
+        key: bytes | str | None = None,
+        timeout: float | None = REQUEST_TIMEOUT_SECONDS,
+        metadata: Metadata | None = None,
+    ) -> None:
+        """Send a one-way message to a healthy peer that has credit, or to the peer of ``key``.
+
+        Returns when the message is queued. It is never sent again, so it is lost if that peer
+        fails. After ``timeout`` seconds it raises `DeadlineExceeded` and has sent nothing.
+        """
+        call = self._call(subject, key, timeout)
+        self._pool.budget.calls += 1
+        while True:
+            replica = await call.next_replica()
+            try:
+                if call.key is not None:
+                    return await self._send(call, replica, payload, metadata, call.left())
+                if self._send_to_any(replica, subject, payload, metadata):
+                    return None
+                seconds = min(call.left(), CREDIT_WAIT_SECONDS)
+                return await self._send(call, replica, payload, metadata, seconds)
+            except Error as error:
+                is_still_waiting = isinstance(error, DeadlineExceeded) and call.left() > 0
+                if not is_still_waiting and not call.retries(replica, error):
+                    raise
+
+    def _send_to_any(
+        self, first: Replica, subject: str, payload: Payload, metadata: Metadata | None
+    ) -> bool:
+        """Send without waiting. Errors are left to the waiting attempt that follows."""
+        for replica in (first, *self._pool.balancer.healthy):
+            with suppress(Error):
+                if self._pool.usable(replica)._send(subject, payload, metadata):
+                    self._queued(replica)
+                    return True
+        return False
+
+    async def _send(
+        self,
+        call: Call,
+        replica: Replica,
+        payload: Payload,
+        metadata: Metadata | None,
+        seconds: float,
+    ) -> None:
+        peer = self._pool.usable(replica)
+        replica.running += 1
+        try:
+            await peer.send(call.subject, payload, metadata=metadata, timeout=seconds)
+        except Error as error:
+            # A short wait for credit is back-pressure and no failure.
+            if not isinstance(error, DeadlineExceeded) or call.key is not None:
+                self._pool.report(replica, error)
+            raise
+        finally:
+            replica.running -= 1
+        self._queued(replica)
+
+    def _queued(self, replica: Replica) -> None:
+        """Count a message or a stream. It has no reply, so it ends a trial but no run of errors."""
+        replica.calls += 1
+        if replica.is_on_trial:
+            self._pool.balancer.succeeded(replica)
+
+    async def send_all(
+        self,
+        subject: str,
+        payload: Payload,
+        *,
+        timeout: float | None = REQUEST_TIMEOUT_SECONDS,
+        metadata: Metadata | None = None,
+    ) -> dict[str, Error | None]:
+        """Send a one-way message to every peer, waiting for credit for up to ``timeout`` seconds.
+
+        Returns by name `None` where the message was queued, and otherwise the `Error`. A peer
+        without credit does not delay the message to those that have some.
+        """
+        call = self._call(subject, None, timeout)
+        await call.wait_for_connection()
+        results: dict[str, Error | None] = {}
+        replicas = list(self._pool.replicas.values())
+        for replica in replicas:
+            with suppress(Error):
+                if self._pool.usable(replica)._send(subject, payload, metadata):
+                    self._queued(replica)
+                    results[replica.name] = None
+
+        async def send(replica: Replica) -> None:
+            await self._send(call, replica, payload, metadata, call.left())
+
+        for replica in replicas:
+            if replica.name not in results:
+                attempt = functools.partial(send, replica)
+                results[replica.name] = await at_replica(call, replica, attempt)
+        return results
+
+    def open_stream(
+        self,
+        subject: str,
+        payload: Payload = b"",
+        *,
+        key: bytes | str | None = None,
+        timeout: float | None = REQUEST_TIMEOUT_SECONDS,
+        metadata: Metadata | None = None,
+    ) -> Opening[Stream]:
+        """Open a stream at the healthy peer with the fewest streams, or at the peer of ``key``.
+
+        Use it with ``async with``, or await it and close the stream later. ``timeout`` is for the
+        opening. An open stream stays with its peer, and fails with it.
+        """
+        body = snapshot(payload)
+
+        async def opened() -> Stream:
+            call = self._call(subject, key, timeout)
+            self._pool.budget.calls += 1
+            while True:
+                replica = self._with_fewest_streams(call, await call.next_replica())
+                try:
+                    return await self._open_stream(call, replica, body, metadata)
+                except Error as error:
+                    if not call.retries(replica, error):
+                        raise
+
+        return Opening(opened)
+
+    def _with_fewest_streams(self, call: Call, chosen: Replica) -> Replica:
+        """Streams are counted apart from requests: an idle one must not repel all of those."""
+        if call.key is not None or chosen.is_ejected:
+            return chosen
+
+        def streams(replica: Replica) -> int:
+            peer = replica.peer
+            return peer.statistics().streams_open if peer and peer._takes_calls else COUNT_MAX
+
+        others = [each for each in self._pool.balancer.healthy if each not in call.tried]
+        return min([chosen, *others], key=streams)
+
+    async def _open_stream(
+        self, call: Call, replica: Replica, payload: bytes, metadata: Metadata | None
+    ) -> Stream:
+        peer = self._pool.usable(replica)
+        try:
+            stream = await peer.open_stream(
+                call.subject, payload, metadata=metadata, timeout=call.left()
+            )
+        except Error as error:
+            self._pool.report(replica, error)
+            raise
+        self._queued(replica)
+        return stream
+
+    def _call(self, subject: str, key: bytes | str | None, timeout: float | None) -> Call:
+        hashed = None if key is None else _key_bytes(key)
+        return Call(self._pool, subject, hashed, self._pool.now(), timeout)
+
+    async def aclose(self) -> None:
+        """Close the group and its connections, even if this task is cancelled.
+
+        The slower requests of `request_all` first get up to five seconds. Other running calls and
+        streams fail with `Closed`; queued one-way messages are still delivered.
+        """
+        if self._pool.is_closed:
+            return
+        try:
+            await self._broadcasts.join(DRAIN_TIMEOUT_SECONDS)
+        finally:
+            self._pool.close()
+        await self._pool.tasks.join(STOP_SECONDS)
+
+
+def _key_bytes(key: object) -> bytes:
+    if isinstance(key, str):
+        return key.encode(errors="surrogatepass")
+    if isinstance(key, bytes | bytearray | memoryview):
+        return bytes(key)
+    raise TypeError(f"key is bytes or a str, not {type(key).__name__}: write key=str(value)")
+
+
+def check_node(node: object, kind: type) -> None:
+    """Refuse what is no node, or one of the other API."""
+    if not isinstance(node, kind):
+        remedy = "take open_node and open_group from the same module"
+        raise ConfigurationError(f"a group needs an open node, not {node!r}: {remedy}")
+
+
+def open_group(
+    node: Node,
+    source: Sequence[str] | str | Cluster,
+    *,
+    where: Callable[[Member], object] | None = None,
+    name: str | None = None,
+) -> Opening[Group]:
+    """Connect to a set of replicas. Use it with ``async with``, or await it and call ``aclose``.
+
+    ``source`` is one of:
+
+    - a list of addresses, each of which is one peer;
+    - ``"name:port"``: all addresses of a DNS name, resolved every five seconds. Certificates are
+      verified against the name. If it stops resolving, its last addresses are kept;
+    - a `Cluster`: its members for which ``where(member)`` is true, including this one.
+
+    Opening waits up to a second for the first connections, and succeeds without any. ``name``
+    labels the group in errors, logs and metrics; by default it is taken from the source.
+
+    Raises `ConfigurationError` for invalid arguments.
+    """
+    check_node(node, Node)
+    check_type("name", name, str)
+    found = source_of(source, where)
+
+    async def opened() -> Group:
+        node.statistics()  # It raises if the node is closed, or belongs to another thread.
+        pool = Pool(node, name or found.name)
+        try:
+            group = Group(pool)
+            found.start(pool)
+            deadline = pool.now() + FIRST_DIAL_SECONDS
+            while not found.is_known or any(each.is_pending for each in pool.replicas.values()):
+                if not await pool.wait(pool.changed, deadline - pool.now()):
+                    break
+        except BaseException:
+            pool.close()
+            raise
+        return group
+
+    return Opening(opened)

@@ -1,0 +1,146 @@
+"""Backup attempts for idempotent requests whose peer is silent.
+
+A retry after a timeout needs time within the same deadline. Cutting the first attempt short would
+fail every request that needs most of its timeout. So the first attempt keeps the whole deadline,
+another peer gets a backup when half of it has passed, and the first reply wins.
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+from typing import TYPE_CHECKING, Final
+
+from ztransport._errors import DeadlineExceeded, Error, Rejected
+from ztransport._group.calls import Call, ask
+from ztransport._ztransport import Bell
+
+if TYPE_CHECKING:
+    from typing import TypeAlias
+
+    from ztransport._core.peer import Metadata, Peer
+    from ztransport._group.pool import Pool, Replica
+    from ztransport._ztransport import Waiter
+
+    Attempt: TypeAlias = tuple[
+        float, float, Replica, Peer | None, str, bytes | None, bytes, Metadata | None
+    ]
+    """Start, timeout, replica, peer, subject, key, payload and metadata. An object would cost each
+    idempotent request several times as much, and few ever need a backup."""
+
+BACKUPS_MAX: Final = 2
+"""Chances for a backup: each comes when half of the remaining time has passed."""
+
+SCAN_SECONDS_MIN: Final = 0.01
+"""Each scan visits all idempotent requests in flight."""
+
+
+class Superseded(Exception):
+    """Interrupts an attempt because another one has ended the call, with this outcome."""
+
+    def __init__(self, outcome: bytes | Rejected = b"") -> None:
+        self._outcome = outcome
+
+    def result(self) -> bytes:
+        """Return the reply, or raise the rejection."""
+        if isinstance(self._outcome, bytes):
+            return self._outcome
+        raise copy.copy(self._outcome) from None
+
+
+class Hedger:
+    """The one timer for all idempotent requests of a group; a timer for each would cost more."""
+
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        self._attempts: dict[Waiter | None, Attempt] = {}
+        self._races: dict[Waiter | None, _Race] = {}
+        """The attempts that have been due for a backup, which have moved here."""
+        self._scan_at = math.inf
+        self._rescheduled = Bell(pool.node.engine)
+        pool.bells.append(self._rescheduled)
+        pool.tasks.start(self._run)
+
+    def watch(self, waiter: Waiter, attempt: Attempt) -> None:
+        """Schedule a backup for an attempt."""
+        self._attempts[waiter] = attempt
+        if (due := attempt[0] + attempt[1] / 2) < self._scan_at:
+            self._scan_at = due
+            self._rescheduled.ring()
+
+    def has_backup(self, waiter: Waiter | None) -> bool:
+        """Whether another peer has got the request of an attempt."""
+        return waiter in self._races and bool(self._races[waiter].backups)
+
+    def forget(self, waiter: Waiter | None) -> None:
+        """An attempt has ended: withdraw its backups."""
+        if self._attempts.pop(waiter, None) is None and waiter in self._races:
+            self._races.pop(waiter).end()
+
+    async def _run(self) -> None:
+        pool = self._pool
+        while not pool.is_closed:
+            if (now := pool.now()) >= self._scan_at:
+                self._scan_at = self._scan(now)
+            await pool.wait(self._rescheduled, max(self._scan_at - now, SCAN_SECONDS_MIN))
+
+    def _scan(self, now: float) -> float:
+        """Start the backups that are due, and return when the next is."""
+        dues = {waiter: each[0] + each[1] / 2 for waiter, each in self._attempts.items()}
+        for waiter in [waiter for waiter, due in dues.items() if due <= now]:
+            assert waiter is not None
+            self._races[waiter] = _Race(self._pool, waiter, self._attempts.pop(waiter))
+        for waiter, race in self._races.items():
+            dues[waiter] = race.advance(now)
+        return min(dues.values(), default=math.inf)
+
+
+class _Race:
+    """An attempt whose peer is silent, and its backups, each of which runs in a background task."""
+
+    def __init__(self, pool: Pool, waiter: Waiter, attempt: Attempt) -> None:
+        began, timeout, self._silent, peer, subject, key, self._payload, self._metadata = attempt
+        assert peer is not None
+        self._call = Call(pool, subject, key, began, timeout)
+        self._interrupt = peer._interrupt
+        self._waiter = waiter
+        self.backups: list[Replica] = []
+        self._backup_waiters: list[Waiter] = []
+        self._chances, self._due = BACKUPS_MAX, began
+        self._has_ended = False
+
+    def advance(self, now: float) -> float:
+        """Start a backup if one is due, and there is a peer and a budget. Returns the next time."""
+        if now >= self._due:
+            call, silent = self._call, self._silent
+            replica = call.pool.balancer.pick(now, call.key, [silent, *self.backups])
+            if replica is not None and call.pays(silent):
+                silent.retries += 1
+                self.backups.append(replica)
+                call.pool.tasks.start(self._back_up, replica)
+            self._chances -= 1
+            self._due = (now + call.deadline) / 2 if self._chances else math.inf
+        return self._due
+
+    async def _back_up(self, replica: Replica) -> None:
+        if self._has_ended:
+            return
+        began = self._backup_waiters.append
+        try:
+            self._supersede(await ask(self._call, replica, self._payload, self._metadata, began))
+        except Rejected as rejection:
+            if not rejection.retry_safe:
+                self._supersede(copy.copy(rejection))
+        except (Error, Superseded, TypeError):
+            return  # The caller's own attempt decides. It may have changed its metadata, too.
+
+    def _supersede(self, outcome: bytes | Rejected) -> None:
+        """Wake the caller's task with a backup's outcome, and count its attempt as timed out."""
+        if self._interrupt(self._waiter, Superseded(outcome)):
+            overtaken = DeadlineExceeded("no answer before that of a second attempt")
+            self._call.pool.report(self._silent, overtaken)
+
+    def end(self) -> None:
+        self._has_ended = True
+        for waiter in self._backup_waiters:
+            self._interrupt(waiter, Superseded())

@@ -1,0 +1,335 @@
+"""The connections of a group: dialling, probing, and reporting to the balancer."""
+
+from __future__ import annotations
+
+import copy
+import itertools
+import random
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from weakref import WeakSet
+
+from ztransport._errors import (
+    Closed,
+    ConnectFailed,
+    ConnectionLost,
+    DeadlineExceeded,
+    Error,
+    HandlerFailure,
+    Overloaded,
+    Rejected,
+    ShuttingDown,
+)
+from ztransport._group.balancer import Balancer, Endpoint
+from ztransport._group.retries import RetryBudget
+from ztransport._group.statistics import GroupPeerStatistics
+from ztransport._ztransport import Bell
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from ztransport._core.node import Node
+    from ztransport._core.peer import Peer
+
+REDIAL_SECONDS_MIN: Final = 0.05
+REDIAL_SECONDS_MAX: Final = 1.0
+"""The backoff between dials. It starts again after a connection that has outlived the maximum."""
+
+PROBE_SUBJECT: Final = "zt/probe"
+"""No node handles this reserved subject, so each whose loop is running replies with `NoHandler`."""
+
+PROBE_SECONDS: Final = 1.0
+
+STOP_SECONDS: Final = 1.0
+"""How long closing waits for the pool's tasks, which normally end in the next loop iteration."""
+
+PEER_FAILURES: Final = (ConnectionLost, DeadlineExceeded, HandlerFailure, Overloaded, ShuttingDown)
+"""Errors that count against a peer's health. The others are about the call."""
+
+
+class Target(NamedTuple):
+    """Where a peer is dialled. If any of this changes, it is a new peer."""
+
+    address: str
+    server_name: str | None = None
+    generation: int = 0
+
+
+class Replica(Endpoint):
+    """One peer of a group, over all its connections."""
+
+    def __init__(self, name: str, target: Target) -> None:
+        super().__init__(name)
+        self.target = target
+        self.peer: Peer | None = None
+        """The connection in use, or the one being dialled."""
+        self.is_pending = True
+        """Whether no dial has ended since the replica was added or lost its connection."""
+        self.is_removed = False
+        self.is_probed = False
+        self.last_error: Error | None = None
+        self.calls = self.errors = self.timeouts = self.ejections = 0
+        self.retries = self.retries_denied = 0
+
+    def note_error(self, error: Error) -> None:
+        """Keep an error without its traceback, whose frames hold payloads and connections."""
+        self.last_error = copy.copy(error)
+
+    def unreachable(self) -> Error:
+        """Return the error of a call that was not sent because there is no connection."""
+        error = self.last_error
+        if error is None or not error.retry_safe or self.is_pending:
+            return ConnectFailed(f"{self.name} is not connected")
+        return copy.copy(error)
+
+    def statistics(self) -> GroupPeerStatistics:
+        """Return the state and the counters."""
+        return GroupPeerStatistics(
+            state=("ejected" if self.is_ejected else "healthy")
+            if self.is_connected
+            else "disconnected",
+            calls_in_flight=self.running,
+            calls=self.calls,
+            errors=self.errors,
+            timeouts=self.timeouts,
+            retries=self.retries,
+            retries_denied=self.retries_denied,
+            ejections=self.ejections,
+            last_error="" if self.last_error is None else _described(self.last_error),
+        )
+
+
+class Tasks:
+    """Background tasks that end by themselves, and a way to wait for that on any backend."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._count = 0
+        self._ended = Bell(node.engine)
+
+    def start(self, function: Callable[..., Awaitable[None]], *arguments: Any) -> None:
+        """Start a task, which must not raise."""
+
+        async def run() -> None:
+            try:
+                await function(*arguments)
+            finally:
+                self._count -= 1
+                if self._count == 0:
+                    self._ended.ring()
+
+        self._count += 1
+        self._node._begin(run)
+
+    async def join(self, seconds: float) -> None:
+        """Wait until all have ended, for at most ``seconds``, even if this task is cancelled."""
+        if self._count:
+            await self._node._driver.wait_bounded(self._ended.wait(), seconds, shield=True)
+
+
+class Pool:
+    """Keeps one connection to each replica.
+
+    The connections are not the node's pooled ones, which hold calls back while they reconnect. An
+    unpooled connection also closes with its last reference, so one that is dropped here first
+    serves its running calls and streams to their end.
+    """
+
+    def __init__(self, node: Node, name: str) -> None:
+        self.node = node
+        self.name: str = _unused(name, {pool.name for pool in pools_of(node)})
+        self.is_real_time = node._driver.is_real_time()
+        self.now = time.monotonic if self.is_real_time else node._driver.now
+        self.replicas: dict[str, Replica] = {}
+        self.balancer: Balancer[Replica] = Balancer()
+        self.budget = RetryBudget(self.now())
+        self.tasks = Tasks(node)
+        self.changed = Bell(node.engine)
+        """Rings when a dial ends, the replicas change, or the pool closes."""
+        self.source_error = ""
+        self.is_closed = False
+        self._closed = Bell(node.engine)
+        self.bells = [self.changed, self._closed]
+        """What the tasks wait for. All ring when the pool closes."""
+        self._peers: WeakSet[Peer] = WeakSet()
+        node._memberships.add(self)
+
+    def update(self, targets: Mapping[str, Target]) -> None:
+        """Dial new replicas, and let go of those that are missing."""
+        for replica in list(self.replicas.values()):
+            if targets.get(replica.name) != replica.target:
+                self._remove(replica)
+        for name, target in targets.items():
+            if name not in self.replicas and not self.is_closed:
+                replica = self.replicas[name] = Replica(name, target)
+                self.tasks.start(self._keep_connected, replica)
+        self.changed.ring()
+
+    def _remove(self, replica: Replica) -> None:
+        del self.replicas[replica.name]
+        self.balancer.disconnected(replica)
+        replica.is_removed, replica.is_pending = True, False
+        if (peer := replica.peer) is not None:
+            (peer._retire if peer.is_up else peer._close)()
+
+    def close(self) -> None:
+        """Close all connections. Running calls fail, and queued one-way messages are delivered."""
+        if self.is_closed:
+            return
+        self.is_closed = True
+        self.node._memberships.discard(self)
+        self.update({})
+        for peer in list(self._peers):
+            peer._close()
+        for bell in self.bells:
+            bell.ring()
+
+    _node_closed = close
+
+    def closed_error(self) -> Error:
+        """Return the error of a call after `close`."""
+        return Closed("this side closed the group or its node")
+
+    async def wait(self, bell: Bell, seconds: float) -> bool:
+        """Wait for at most ``seconds``, and return whether the bell has rung."""
+        return await self.node._driver.wait_bounded(bell.wait(), seconds, shield=False)
+
+    async def sleep(self, seconds: float) -> None:
+        """Sleep, but not beyond the end of the pool."""
+        if not self.is_closed:
+            await self.wait(self._closed, max(seconds, 0.0))
+
+    def no_peer(self) -> Error:
+        """Return the error of a call whose deadline passed while nothing was connected."""
+        reasons = [self.source_error] if self.source_error else []
+        for name, replica in self.replicas.items():
+            error = replica.last_error
+            reasons.append(f"{name}: {'no handshake yet' if error is None else _described(error)}")
+        listed = "".join(f"\n  {reason}" for reason in reasons) or " it has no peers"
+        text = f"no peer of the group {self.name} was reachable before the deadline:{listed}"
+        return DeadlineExceeded(text, "not_started")
+
+    def usable(self, replica: Replica) -> Peer:
+        """Return the replica's connection, or raise a retry-safe error if it has just ended."""
+        peer = replica.peer
+        if peer is not None and peer._takes_calls:
+            return peer
+        self._disconnected(replica)
+        raise replica.unreachable()
+
+    def report(self, replica: Replica, error: Error) -> None:
+        """Account for a call that has ended with an error."""
+        if isinstance(error, Rejected) and not error.retry_safe:
+            self.balancer.succeeded(replica)  # The application's answer, from a working peer.
+            return
+        replica.errors += 1
+        replica.timeouts += isinstance(error, DeadlineExceeded)
+        if replica.peer is None or not replica.peer._takes_calls:
+            self._disconnected(replica)
+            return
+        replica.note_error(error)
+        if isinstance(error, PEER_FAILURES):
+            self._count_failure(replica, error)
+
+    def _count_failure(self, replica: Replica, error: Error) -> None:
+        is_timeout = isinstance(error, DeadlineExceeded)
+        if self.balancer.failed(replica, self.now(), is_timeout=is_timeout):
+            replica.ejections += 1
+            self.probe(replica)
+            with suppress(Exception):  # Log handlers are the program's own.
+                self.node._log.ejected(self.name, replica.name, _described(error))
+
+    def probe(self, replica: Replica) -> None:
+        """Find out in the background whether a peer's loop is running, and eject it if not."""
+        if replica.is_connected and not replica.is_probed:
+            replica.is_probed = True
+            self.tasks.start(self._probe, replica)
+
+    async def _probe(self, replica: Replica) -> None:
+        try:
+            while replica.is_connected and not await self._answers_probe(replica):
+                self._count_failure(replica, DeadlineExceeded("no reply to a probe"))
+            replica.is_responsive = True
+        finally:
+            replica.is_probed = False
+
+    async def _answers_probe(self, replica: Replica) -> bool:
+        try:
+            await self.usable(replica)._request(PROBE_SUBJECT, b"", PROBE_SECONDS, None)
+        except Error as error:
+            return not isinstance(error, DeadlineExceeded)
+        return True
+
+    def _disconnected(self, replica: Replica) -> None:
+        if replica.is_connected:
+            self.balancer.disconnected(replica)
+            replica.is_pending = True
+
+    async def _keep_connected(self, replica: Replica) -> None:
+        backoff, place = REDIAL_SECONDS_MIN, replica.target.address
+        while not replica.is_removed:
+            if await self._dial(replica):
+                assert replica.peer is not None
+                place, began = f"{replica.peer.node_id} at {replica.target.address}", self.now()
+                is_graceful = await self._serve(replica)
+                if self.now() - began > REDIAL_SECONDS_MAX:
+                    backoff = 0.0 if is_graceful else REDIAL_SECONDS_MIN
+            pause = random.uniform(backoff / 2, backoff)  # noqa: S311
+            self._log_failed_dial(replica, place, pause)
+            await self.sleep(pause)
+            backoff = min(max(2 * backoff, REDIAL_SECONDS_MIN), REDIAL_SECONDS_MAX)
+
+    def _log_failed_dial(self, replica: Replica, place: str, pause: float) -> None:
+        """``place`` names the peer as the log does when it connects, which ends the outage."""
+        if not replica.is_pending and not replica.is_removed and replica.last_error is not None:
+            cause, pause_ms = replica.last_error.cause, round(1_000 * pause)
+            with suppress(Exception):  # Log handlers are the program's own.
+                self.node._log.unreached(self.node.node_id, place, cause, pause_ms)
+
+    async def _dial(self, replica: Replica) -> bool:
+        address, server_name, _ = replica.target
+        try:
+            peer = replica.peer = self.node._dial(address, False, "zt/1", server_name, "")
+            self._peers.add(peer)
+            if (waiter := peer._opening()) is not None:
+                await waiter
+            if not replica.is_removed:
+                self.balancer.connected(replica)
+        except Error as error:
+            replica.note_error(error)
+        if not replica.is_connected:
+            replica.peer = None
+        replica.is_pending = False
+        self.changed.ring()
+        return replica.is_connected
+
+    async def _serve(self, replica: Replica) -> bool:
+        """Wait until the connection takes no new calls. Returns whether that was announced."""
+        assert replica.peer is not None
+        try:
+            while (waiter := replica.peer._retiring()) is not None:
+                await waiter
+        except Error as error:
+            is_unexplained = isinstance(error, Closed)
+            replica.note_error(ConnectionLost("the connection ended") if is_unexplained else error)
+            return False
+        finally:
+            self._disconnected(replica)
+            replica.peer = None
+        return True
+
+
+def pools_of(node: Node) -> list[Pool]:
+    """Return the pools of a node's open groups."""
+    return [each for each in node._memberships if isinstance(each, Pool)]
+
+
+def _unused(name: str, taken: set[str]) -> str:
+    """Number a name that is taken: it is a label of metrics."""
+    numbered = (f"{name}#{number}" for number in itertools.count(2))
+    return next(each for each in itertools.chain([name], numbered) if each not in taken)
+
+
+def _described(error: Error) -> str:
+    return f"{type(error).__name__}: {error.cause}"

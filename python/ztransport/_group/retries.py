@@ -1,0 +1,73 @@
+"""When a call is retried. These rules do no I/O, and take the time as an argument."""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+from ztransport._errors import (
+    Closed,
+    ConfigurationError,
+    DeadlineExceeded,
+    Error,
+    NoHandler,
+    ProtocolError,
+    ShuttingDown,
+    UsedAfterFork,
+    WrongThread,
+)
+
+RETRIES_PER_CALL: Final = 0.2
+"""What each call adds to the budget."""
+
+RETRIES_SAVED_MAX: Final = 100
+"""The size of the budget, and so of a burst of retries."""
+
+RETRIES_RESERVE: Final = 20
+RETRIES_PER_SECOND: Final = 10
+"""The budget starts with a reserve, which refills with time, so that rare calls can retry too."""
+
+LOCAL_ERRORS: Final = (Closed, ConfigurationError, UsedAfterFork, WrongThread)
+"""Errors of this process, which no other peer would avoid."""
+
+UNANSWERED: Final = (ConnectionError, DeadlineExceeded, ProtocolError, ShuttingDown)
+"""Timeouts, and the errors of a lost connection: they are named after what has ended it."""
+
+Cost = Literal["never", "free", "budget"]
+
+
+def retry_cost(error: Error, *, idempotent: bool, is_connected: bool, has_run: bool) -> Cost:
+    """Classify the retry after an error.
+
+    ``is_connected`` is whether the peer still takes calls, and ``has_run`` whether an earlier
+    attempt may have run. A free retry adds no load: no handler has seen the call, or, once, the
+    peer that had it is gone.
+    """
+    if isinstance(error, LOCAL_ERRORS):
+        return "never"
+    if error.retry_safe:
+        return "free" if not is_connected or isinstance(error, NoHandler) else "budget"
+    if idempotent and isinstance(error, UNANSWERED):
+        return "budget" if is_connected or has_run else "free"
+    return "never"
+
+
+class RetryBudget:
+    """A token bucket that keeps retries to a fraction of the calls."""
+
+    def __init__(self, now: float) -> None:
+        self.calls = 0
+        """Calls since the last withdrawal, counted by the caller."""
+        self._tokens = float(RETRIES_RESERVE)
+        self._refilled_at = now
+
+    def withdraw(self, now: float) -> bool:
+        """Pay for one retry, if the budget allows it."""
+        refilled = min(
+            RETRIES_RESERVE, self._tokens + RETRIES_PER_SECOND * (now - self._refilled_at)
+        )
+        earned = max(self._tokens, refilled) + RETRIES_PER_CALL * self.calls
+        self._tokens, self._refilled_at, self.calls = min(earned, RETRIES_SAVED_MAX), now, 0
+        if self._tokens < 1:
+            return False
+        self._tokens -= 1
+        return True

@@ -1,0 +1,153 @@
+"""Peer groups in the blocking API."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING, Any
+
+import ztransport as awaited
+from ztransport._group.group import check_node
+from ztransport.config import REQUEST_TIMEOUT_SECONDS
+from ztransport.sync._cluster import Cluster
+from ztransport.sync._loop import own_timeout
+from ztransport.sync._node import Node
+from ztransport.sync._peer import Opened, Peer, Stream
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from ztransport._core.peer import Metadata
+    from ztransport._core.stream import Payload
+    from ztransport._errors import Error
+    from ztransport._group.statistics import GroupPeerStatistics
+    from ztransport.cluster._base import Member
+
+
+class Group(Opened[awaited.Group]):
+    """Interchangeable peers, with load balancing and failover. Threads may share it.
+
+    It stays open until `close`, the end of its ``with`` block, or the end of its node. The methods
+    are those of `ztransport.Group`.
+    """
+
+    __slots__ = ()
+
+    @property
+    def peers(self) -> dict[str, Peer]:
+        """The connected peers, ejected ones included, by address or by member name."""
+        peers = self._loop.call(lambda: self._inner.peers)
+        return {name: Peer(peer, self._loop) for name, peer in peers.items()}
+
+    def statistics(self) -> dict[str, GroupPeerStatistics]:
+        """Return the state and the counters of each peer, connected or not, by name."""
+        return self._loop.call(self._inner.statistics)
+
+    def request(
+        self,
+        subject: str,
+        payload: Payload,
+        *,
+        key: bytes | str | None = None,
+        idempotent: bool = False,
+        timeout: float | None = REQUEST_TIMEOUT_SECONDS,
+        metadata: Metadata | None = None,
+    ) -> bytes:
+        """Send a request to the least busy healthy peer, or to that of ``key``, with retries."""
+        with own_timeout(timeout) as left:
+            return self._loop.run(
+                self._inner.request,
+                subject,
+                payload,
+                key=key,
+                idempotent=idempotent,
+                timeout=left,
+                metadata=metadata,
+            )
+
+    def request_all(
+        self,
+        subject: str,
+        payload: Payload,
+        *,
+        quorum: int | None = None,
+        timeout: float | None = REQUEST_TIMEOUT_SECONDS,
+        metadata: Metadata | None = None,
+    ) -> dict[str, bytes | Error]:
+        """Ask every peer. Return the results by name once ``quorum`` have replied, or all ended."""
+        request_all = self._inner.request_all
+        with own_timeout(timeout) as left:
+            return self._loop.run(
+                request_all, subject, payload, quorum=quorum, timeout=left, metadata=metadata
+            )
+
+    def send(
+        self,
+        subject: str,
+        payload: Payload,
+        *,
+        key: bytes | str | None = None,
+        timeout: float | None = REQUEST_TIMEOUT_SECONDS,
+        metadata: Metadata | None = None,
+    ) -> None:
+        """Send a one-way message to a healthy peer that has credit, or to the peer of ``key``."""
+        with own_timeout(timeout) as left:
+            send = self._inner.send
+            self._loop.do(send, subject, payload, key=key, timeout=left, metadata=metadata)
+
+    def send_all(
+        self,
+        subject: str,
+        payload: Payload,
+        *,
+        timeout: float | None = REQUEST_TIMEOUT_SECONDS,
+        metadata: Metadata | None = None,
+    ) -> dict[str, Error | None]:
+        """Send a one-way message to every peer. Return `None` or the `Error` of each, by name."""
+        with own_timeout(timeout) as left:
+            send_all = self._inner.send_all
+            return self._loop.run(send_all, subject, payload, timeout=left, metadata=metadata)
+
+    def open_stream(
+        self,
+        subject: str,
+        payload: Payload = b"",
+        *,
+        key: bytes | str | None = None,
+        timeout: float | None = REQUEST_TIMEOUT_SECONDS,
+        metadata: Metadata | None = None,
+    ) -> Stream:
+        """Open a stream at the healthy peer with the fewest streams, or at the peer of ``key``.
+
+        Use it in a ``with`` block, or close it explicitly.
+        """
+        with own_timeout(timeout) as left:
+            open_stream = self._inner.open_stream
+            inner = self._loop.run(
+                open_stream, subject, payload, key=key, timeout=left, metadata=metadata
+            )
+        return Stream(inner, self._loop)
+
+
+def open_group(
+    node: Node,
+    source: Sequence[str] | str | Cluster,
+    *,
+    where: Callable[[Member], object] | None = None,
+    name: str | None = None,
+) -> Group:
+    """Connect to a set of replicas, with the parameters of `ztransport.open_group`.
+
+    Use it in a ``with`` block, or keep it for as long as the node is open. ``where`` runs in the
+    background thread, and must not block.
+    """
+    check_node(node, Node)
+    found: Any = source._inner if isinstance(source, Cluster) else source
+    opening = awaited.open_group(node._inner, found, where=where, name=name)
+    return node._loop.run(_open, node, opening)
+
+
+async def _open(node: Node, opening: Awaitable[awaited.Group]) -> Group:
+    stack = AsyncExitStack()
+    inner = await stack.enter_async_context(await opening)
+    node._stack.push_async_callback(stack.aclose)
+    return Group(inner, node._loop, stack)

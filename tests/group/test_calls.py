@@ -1,0 +1,423 @@
+"""Requests, one-way messages and streams through a group."""
+
+import gc
+import weakref
+from collections import Counter
+from contextlib import AsyncExitStack, suppress
+
+import numpy as np
+import pytest
+import trio
+import trio.testing
+
+import ztransport as zt
+from tests.support.backends import TrioFace, every_face, open_node
+from tests.support.replicas import key_of, named, replicas, until, who
+
+TRIO = TrioFace()
+
+
+def raising(error, calls=None):
+    def handler(message):
+        if calls is not None:
+            calls.append(message.payload)
+        raise error()
+
+    return handler
+
+
+@every_face
+def test_requests_go_to_the_least_busy_peer_and_keys_to_their_owner(face):
+    async def main():
+        async with replicas(face) as (group, a, _, _), face.tasks() as tasks:
+            assert await who(group, 3) == {"a", "b", "c"}
+            a.handle("hold", lambda _: face.sleep_forever())
+            key = await key_of(group, a)
+            cancel = tasks.start(lambda: group.request("hold", b"", key=key))
+            await until(lambda: group.statistics()[a.address].calls_in_flight)
+            assert await who(group) == {"b", "c"}
+            assert await who(group, key=key) == await who(group, key=key.encode()) == {"a"}
+            cancel()
+
+    face.run(main)
+
+
+@every_face
+def test_a_refusal_is_retried_elsewhere_and_a_peer_that_keeps_refusing_is_avoided(face):
+    async def main():
+        async with replicas(face) as (group, a, _, _):
+            a.handle("who", raising(zt.Overloaded))
+            assert await who(group, 60) == {"b", "c"}
+            counted = group.statistics()[a.address]
+            assert (counted.state, counted.retries) == ("ejected", counted.calls)
+            assert counted.calls < 10
+
+    face.run(main)
+
+
+async def test_a_subject_that_only_one_peer_handles_costs_no_budget_and_no_health():
+    async with replicas(TRIO) as (group, a, _, _):
+        a.handle("new", lambda _: b"ok")
+        assert {await group.request("new", b"") for _ in range(100)} == {b"ok"}
+        with pytest.raises(zt.NoHandler) as raised:
+            await group.request("typo", b"")
+        assert raised.value.retry_safe
+        assert {each.state for each in group.statistics().values()} == {"healthy"}
+
+
+@pytest.mark.parametrize("idempotent", [False, True])
+@pytest.mark.parametrize("error", [lambda: zt.Rejected(404), KeyError], ids=["rejected", "bug"])
+async def test_a_handler_that_has_failed_is_not_run_again(error, idempotent):
+    async with replicas(TRIO) as (group, *nodes):
+        calls = []
+        for node in nodes:
+            node.handle("work", raising(error, calls))
+        with pytest.raises((zt.Rejected, zt.HandlerFailure)):
+            await group.request("work", b"", idempotent=idempotent)
+        assert len(calls) == 1
+
+
+async def test_retries_do_not_multiply_an_overload():
+    async with replicas(TRIO) as (group, *nodes):
+        calls = []
+        for node in nodes:
+            node.handle("work", raising(zt.Overloaded, calls))
+        for _ in range(1_000):
+            with pytest.raises(zt.Overloaded) as raised:
+                await group.request("work", b"")
+            assert raised.value.retry_safe
+        assert 1_000 < len(calls) < 1_500
+        assert sum(each.retries_denied for each in group.statistics().values()) > 500
+
+
+async def test_a_lone_peer_is_tried_again_after_a_pause():
+    async with replicas(TRIO, "a") as (group, a):
+
+        def refuse_once(_):
+            named(a)
+            raise zt.Overloaded
+
+        a.handle("who", refuse_once)
+        assert await who(group, 1) == {"a"}
+
+
+@every_face
+@pytest.mark.parametrize("idempotent", [False, True])
+def test_only_an_idempotent_request_survives_a_lost_connection(face, idempotent):
+    async def main():
+        async with replicas(face) as (group, a, _, _), face.tasks() as tasks:
+            key = await key_of(group, a)
+
+            async def crash(_):
+                tasks.start(a.aclose)
+                await face.sleep_forever()
+
+            a.handle("who", crash)
+            if idempotent:
+                assert await who(group, 1, key=key, idempotent=True) <= {"b", "c"}
+            else:
+                with pytest.raises(zt.ShuttingDown) as raised:
+                    await group.request("who", b"", key=key)
+                assert not raised.value.retry_safe
+            assert await who(group) == {"b", "c"}
+
+    face.run(main)
+
+
+async def test_an_error_is_not_retry_safe_if_an_earlier_attempt_may_have_run():
+    async with replicas(TRIO, "ab") as (group, a, b):
+        key = await key_of(group, a)
+        a.handle("work", raising(zt.ConnectionLost))
+        b.handle("work", raising(zt.NoHandler))
+        with pytest.raises(zt.NoHandler) as raised:
+            await group.request("work", b"", key=key, idempotent=True)
+        assert not raised.value.retry_safe
+
+
+@every_face
+def test_a_peer_that_times_out_is_avoided_and_gets_its_share_back(face):
+    async def main():
+        async with replicas(face) as (group, a, _, _):
+            key = await key_of(group, a)
+            a.handle("who", lambda _: face.sleep_forever())
+            with pytest.raises(zt.DeadlineExceeded):
+                await group.request("who", b"", key=key, timeout=0.02)
+            assert group.statistics()[a.address].state == "ejected"
+            named(a)
+            while "a" not in await who(group):
+                pass
+            assert await who(group, 3) == {"a", "b", "c"}
+
+    face.run(main)
+
+
+@every_face
+@pytest.mark.parametrize("answer", [b"b", zt.Rejected], ids=["reply", "rejection"])
+def test_a_backup_answers_for_a_silent_peer_whose_handler_is_cancelled(face, answer):
+    async def main():
+        async with replicas(face, "ab") as (group, a, b):
+            key, cancelled = await key_of(group, a), face.Event()
+
+            async def hang(_):
+                try:
+                    await face.sleep_forever()
+                finally:
+                    cancelled.set()
+
+            a.handle("who", hang)
+            if answer is zt.Rejected:
+                b.handle("who", raising(lambda: zt.Rejected(404)))
+            try:
+                outcome = await group.request("who", b"", key=key, idempotent=True, timeout=1)
+            except zt.Rejected as error:
+                outcome = type(error)
+            assert outcome == answer
+            await cancelled.wait()
+            assert group.statistics()[a.address].state == "ejected"
+
+    face.run(main)
+
+
+@every_face
+def test_a_slow_first_attempt_keeps_its_deadline_and_cancels_its_backup(face):
+    async def main():
+        async with replicas(face, "ab") as (group, a, b):
+            key, began, cancelled = await key_of(group, a), face.Event(), face.Event()
+
+            async def slow(_):
+                await began.wait()
+                return b"a"
+
+            async def backup(_):
+                began.set()
+                try:
+                    await face.sleep_forever()
+                finally:
+                    cancelled.set()
+
+            a.handle("who", slow)
+            b.handle("who", backup)
+            assert await who(group, 1, key=key, idempotent=True, timeout=1) == {"a"}
+            await cancelled.wait()
+            assert {each.state for each in group.statistics().values()} == {"healthy"}
+
+    face.run(main)
+
+
+def test_timeouts_follow_a_mock_clock():
+    clock = trio.testing.MockClock()
+
+    async def main():
+        async with replicas(TRIO, "a") as (group, a):
+
+            async def take_an_hour(_):
+                clock.jump(3_600)
+                await trio.sleep_forever()
+
+            a.handle("who", take_an_hour)
+            with pytest.raises(zt.DeadlineExceeded):
+                await group.request("who", b"", timeout=600)
+
+    trio.run(main, clock=clock)
+
+
+@every_face
+def test_a_draining_peer_finishes_its_calls_and_gets_no_new_ones(face):
+    async def main():
+        async with replicas(face) as (group, a, _, _), face.tasks() as tasks:
+            key, began, may_end, replies = await key_of(group, a), face.Event(), face.Event(), []
+
+            async def long(_):
+                began.set()
+                await may_end.wait()
+                return b"done"
+
+            async def call():
+                replies.append(await group.request("long", b"", key=key))
+
+            a.handle("long", long)
+            tasks.start(call)
+            await began.wait()
+            tasks.start(a.drain)
+            while await who(group, 1, key=key) == {"a"}:
+                pass
+            assert await who(group) == {"b", "c"}
+            may_end.set()
+            await until(lambda: replies)
+            assert replies == [b"done"]
+
+    face.run(main)
+
+
+async def test_no_call_fails_or_misses_a_peer_while_connections_are_replaced():
+    limits = zt.Limits(connection_age_max_ms=1_000)
+    async with replicas(TRIO, limits=limits, drain_timeout=5) as (group, *nodes):
+        while min(node.statistics().accepted for node in nodes) < 2:
+            assert set((await group.request_all("who", b"")).values()) == {b"a", b"b", b"c"}
+            await who(group)
+
+
+@every_face
+def test_request_all_returns_replies_and_errors_by_name(face):
+    async def main():
+        async with replicas(face) as (group, a, b, c):
+            b.handle("who", raising(lambda: zt.Rejected(409)))
+            await c.aclose()
+            results = await group.request_all("who", b"", quorum=2)
+            assert results.pop(a.address) == b"a"
+            kinds = {name: type(error) for name, error in results.items()}
+            assert kinds[b.address] is zt.Rejected
+            assert issubclass(kinds[c.address], ConnectionError)
+
+    face.run(main)
+
+
+@every_face
+def test_requests_beyond_the_quorum_finish_even_if_the_group_closes(face):
+    async def main():
+        async with replicas(face) as (group, a, b, c), face.tasks() as tasks:
+            may_end, stored = face.Event(), []
+
+            async def slow(message):
+                await may_end.wait()
+                stored.append(message.payload)
+
+            c.handle("who", slow)
+            payload = np.ones(2, "u2")
+            assert await group.request_all("who", payload, quorum=2) == {
+                a.address: b"a",
+                b.address: b"b",
+            }
+            payload[:] = 0
+            tasks.start(group.aclose)
+            await who(group)
+            may_end.set()
+            await until(lambda: not group.peers)
+            assert stored == [b"\1\0\1\0"]
+
+    face.run(main)
+
+
+@every_face
+def test_messages_are_spread_or_follow_their_key_or_reach_all(face):
+    async def main():
+        async with replicas(face) as (group, *nodes):
+            got = Counter()
+            for node in nodes:
+                node.handle("note", lambda m, name=node.node_id: got.update([(name, m.payload)]))
+            key = await key_of(group, nodes[1])
+            for _ in range(6):
+                await group.send("note", b"any")
+            for _ in range(3):
+                await group.send("note", b"key", key=key)
+            assert await group.send_all("note", b"all") == {node.address: None for node in nodes}
+            await until(lambda: got.total() == 12)
+            spread = {(name, b"any"): 2 for name in "abc"} | {(name, b"all"): 1 for name in "abc"}
+            assert got == {**spread, ("b", b"key"): 3}
+
+    face.run(main)
+
+
+@every_face
+def test_a_peer_without_credit_holds_up_no_message_for_the_others(face):
+    async def main():
+        async with replicas(face, "ab") as (group, a, b):
+            key, unread, got = await key_of(group, a), a.subscribe("note", buffer_bytes_max=0), []
+            b.handle("note", lambda message: got.append(len(message.payload)))
+            for _ in range(200):
+                await group.send("note", bytes(50_000))
+            with pytest.raises(zt.DeadlineExceeded) as raised:  # noqa: PT012
+                for _ in range(200):
+                    await group.peers[a.address].send("note", bytes(50_000), timeout=0.05)
+            results = await group.send_all("note", bytes(50_001), timeout=0.05)
+            assert results[b.address] is None
+            assert isinstance(results[a.address], zt.DeadlineExceeded)
+            with pytest.raises(zt.DeadlineExceeded) as raised:
+                await group.send("note", bytes(50_000), key=key, timeout=0.05)
+            assert raised.value.retry_safe
+            await until(lambda: 50_001 in got)
+            assert len(got) > 150
+            unread.close()
+
+    face.run(main)
+
+
+@every_face
+def test_streams_go_to_the_peer_with_the_fewest(face):
+    async def main():
+        async with replicas(face) as (group, *nodes), AsyncExitStack() as stack:
+
+            async def greet(stream, name):
+                await stream.send(name + stream.payload)
+                await anext(stream, None)
+
+            for node in nodes:
+                node.handle_stream("feed", lambda s, name=node.node_id: greet(s, name.encode()))
+            key = await key_of(group, nodes[0])
+            for _ in range(2):
+                stack.callback((stream := await group.open_stream("feed", key=key)).close)
+                assert await anext(stream) == b"a"
+            opened = [
+                await stack.enter_async_context(group.open_stream("feed", b"!")) for _ in "1234"
+            ]
+            assert Counter([await anext(each) for each in opened]) == {b"b!": 2, b"c!": 2}
+            assert await who(group) == {"a", "b", "c"}
+
+    face.run(main)
+
+
+@every_face
+def test_wrong_arguments_reach_the_caller_and_harm_no_peer(face):
+    async def main():
+        async with replicas(face) as (group, *_):
+            for call in (group.request, group.request_all, group.send, group.send_all):
+                with pytest.raises(zt.ConfigurationError, match="a subject has"):
+                    await call("", b"")
+                with pytest.raises(zt.ConfigurationError, match="timeout"):
+                    await call("who", b"", timeout=float("nan"))
+                with pytest.raises(TypeError, match="encode it"):
+                    await call("who", "text")
+                with pytest.raises(TypeError, match="metadata"):
+                    await call("who", b"", metadata={"a": 1})
+            with pytest.raises(TypeError, match=r"key=str\(value\)"):
+                await group.request("who", b"", key=7)
+            with pytest.raises(zt.ConfigurationError, match="quorum"):
+                await group.request_all("who", b"", quorum=0)
+            counted = group.statistics().values()
+            assert {(each.state, each.calls_in_flight) for each in counted} == {("healthy", 0)}
+
+    face.run(main)
+
+
+async def test_a_groups_error_in_a_handler_is_not_retry_safe_for_its_caller():
+    async with replicas(TRIO, "a") as (group, a), open_node(TRIO) as front:
+        await a.aclose()
+        await until(lambda: not group.peers)
+        front.handle("order", lambda _: group.request("who", b"", timeout=0.01))
+        with pytest.raises(zt.DeadlineExceeded) as raised:
+            await (await front.connect(front.address)).request("order", b"")
+        assert not raised.value.retry_safe
+        assert a.address not in raised.value.text
+
+
+@every_face
+@pytest.mark.parametrize("idempotent", [False, True])
+def test_a_failed_request_is_freed_without_the_garbage_collector(face, idempotent):
+    class Metadata(dict):
+        pass
+
+    async def main():
+        async with replicas(face) as (group, *nodes):
+            for node in nodes:
+                node.handle("work", raising(zt.Overloaded))
+            alive = weakref.ref(metadata := Metadata())
+            with suppress(zt.Overloaded):
+                await group.request("work", b"", metadata=metadata, idempotent=idempotent)
+            del metadata
+            assert alive() is None
+
+    gc.disable()
+    try:
+        face.run(main)
+    finally:
+        gc.enable()

@@ -1,0 +1,52 @@
+"""A group in metrics and traces."""
+
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from prometheus_client import CollectorRegistry
+
+import ztransport as zt
+from tests.support.backends import TrioFace, open_node
+from tests.support.replicas import named, replicas, who
+from ztransport import tracing
+from ztransport.metrics import Collector
+
+TRIO = TrioFace()
+
+
+async def test_each_open_group_of_a_node_has_metrics_by_peer():
+    async with open_node(TRIO) as node:
+        (registry := CollectorRegistry()).register(Collector(named(node)))
+
+        def sample(name, group, peer, **more):
+            labels = {"node": "n", "group": group, "peer": peer, **more}
+            return registry.get_sample_value(f"ztransport_group_{name}", labels)
+
+        async with (
+            zt.open_group(node, [node.address, "unix:/nowhere"], name="stores") as first,
+            zt.open_group(node, [node.address], name="stores") as second,
+        ):
+            await who(first, 3)
+            await who(second, 2)
+            assert sample("calls_total", "stores", node.address) == 3
+            assert sample("calls_total", "stores#2", node.address) == 2
+            assert sample("peer_state", "stores", node.address, state="healthy") == 1
+            assert sample("peer_state", "stores", "unix:/nowhere", state="healthy") == 0
+        assert sample("calls_total", "stores", node.address) is None
+
+
+async def test_the_handlers_of_a_call_are_children_of_its_span():
+    provider, spans = TracerProvider(), InMemorySpanExporter()
+    provider.add_span_processor(SimpleSpanProcessor(spans))
+    tracing.instrument(provider)
+    try:
+        async with replicas(TRIO) as (group, *_):
+            for call, handlers in ((group.request, 1), (group.request_all, 3)):
+                spans.clear()
+                await call("who", b"")
+                *served, called = spans.get_finished_spans()
+                assert [each.parent.span_id for each in served] == [
+                    called.context.span_id
+                ] * handlers
+    finally:
+        tracing.uninstrument()

@@ -1,0 +1,214 @@
+"""How a group finds, loses and lets go of its peers."""
+
+import asyncio
+import socket
+from contextlib import AsyncExitStack
+
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support.backends import AsyncioFace, TrioFace, every_face, open_node
+from tests.support.replicas import named, replicas, until, who
+from tests.support.tls import config
+from ztransport._group import sources
+
+TRIO = TrioFace()
+
+
+@pytest.fixture
+def dns(monkeypatch):
+    """The addresses of ``store.test``. Without any, it does not resolve."""
+    addresses, look_up = [], socket.getaddrinfo
+
+    def getaddrinfo(host, port, family=0, kind=0, protocol=0, flags=0):
+        is_name = host in ("store.test", b"store.test") and not flags & socket.AI_NUMERICHOST
+        hosts = list(addresses) if is_name else [host]
+        if not hosts:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        options = port, family, kind, protocol, socket.AI_NUMERICHOST
+        return [entry for each in hosts for entry in look_up(each, *options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr(sources, "RESOLVE_SECONDS", 0.02)
+    monkeypatch.setattr(sources, "RESOLVE_SECONDS_MIN", 0.01)
+    return addresses
+
+
+async def on_one_port(stack, *tls):
+    """Open a node for each configuration, at 127.0.0.2 and the following addresses."""
+    nodes, port = [], 0
+    for number, (name, each) in enumerate(zip("abc", tls, strict=False), 2):
+        opening = open_node(TRIO, f"127.0.0.{number}:{port}", node_id=name, tls=each)
+        nodes.append(named(await stack.enter_async_context(opening)))
+        port = nodes[0].address.rpartition(":")[2]
+    return f"store.test:{port}", *nodes
+
+
+async def test_a_name_is_followed_and_keeps_its_addresses_when_it_stops_resolving(dns, caplog):
+    async with open_node(TRIO, None) as client, AsyncExitStack() as stack:
+        name, a, b = await on_one_port(stack, None, None)
+        async with zt.open_group(client, name) as group:
+            with pytest.raises(zt.DeadlineExceeded, match="store.test.* is not known"):
+                await group.request("who", b"", timeout=0.01)
+            dns.append("127.0.0.2")
+            assert await who(group) == {"a"}
+            dns.append("127.0.0.3")
+            await until(lambda: set(group.peers) == {a.address, b.address})
+            caplog.clear()
+            dns.clear()
+            await until(lambda: "keeps its last addresses" in caplog.text)
+            assert await who(group) == {"a", "b"}
+
+
+async def test_a_removed_address_finishes_its_calls_and_streams_and_is_then_closed(dns):
+    async with open_node(TRIO, None) as client, AsyncExitStack() as stack:
+        name, a, b = await on_one_port(stack, None, None)
+        dns.append("127.0.0.2")
+
+        async def move(_):
+            dns[:] = ["127.0.0.3"]
+            await until(lambda: set(group.peers) == {b.address})
+            return b"done"
+
+        async def echo(stream):
+            await stream.send(await anext(stream))
+
+        a.handle("move", move)
+        a.handle_stream("echo", echo)
+        async with zt.open_group(client, name) as group:
+            async with group.open_stream("echo") as stream:
+                assert await group.request("move", b"") == b"done"
+                await stream.send(b"still here")
+                assert [each async for each in stream] == [b"still here"]
+            del stream
+            await until(lambda: not a.peers)
+            assert await who(group) == {"b"}
+
+
+async def test_the_addresses_of_a_name_are_verified_by_that_name(dns, authority):
+    right, wrong = (config(authority.issue([name])) for name in ("store.test", "127.0.0.3"))
+    trusting = zt.TLSConfig(trust=(authority.certificate_pem,))
+    async with open_node(TRIO, None, tls=trusting) as client, AsyncExitStack() as stack:
+        name, _, b = await on_one_port(stack, right, wrong)
+        dns += ["127.0.0.2", "127.0.0.3"]
+        async with zt.open_group(client, name) as group:
+            assert await who(group) == {"a"}
+            assert isinstance((await group.request_all("who", b""))[b.address], zt.NameMismatch)
+
+
+@every_face
+def test_a_group_follows_the_members_that_where_selects(face, caplog):
+    async def main():
+        async with AsyncExitStack() as stack:
+            seeds = []
+
+            async def join(name, **properties):
+                node = named(await stack.enter_async_context(open_node(face, node_id=name)))
+                joining = zt.open_cluster(node, seeds=seeds, sealing="none", properties=properties)
+                cluster = await stack.enter_async_context(joining)
+                seeds.append(node.address)
+                return cluster
+
+            own = await join("own", role="store")
+            where = lambda member: member.properties["role"] == b"store"  # noqa: E731
+            async with zt.open_group(own.node, own, where=where) as group:
+                assert await who(group) == {"own"}
+                await join("no-role")
+                late, web = await join("late", role="store"), await join("web", role="web")
+                await until(lambda: len(own.members) == 4 and set(group.peers) == {"own", "late"})
+                web.update_properties({"role": "store"})
+                await late.leave()
+                await until(lambda: set(group.statistics()) == set(group.peers) == {"own", "web"})
+                assert caplog.text.count("where failed for 'no-role'") == 1
+            with pytest.raises(KeyError):
+                await zt.open_group(own.node, own, where=where)
+
+    face.run(main)
+
+
+@every_face
+def test_without_a_peer_calls_wait_and_then_name_the_error_of_each(face):
+    async def main():
+        async with (
+            open_node(face, cluster="other") as other,
+            open_node(face) as down,
+            open_node(face, None) as client,
+        ):
+            down.stop_listening()
+            async with zt.open_group(client, [other.address, down.address]) as group:
+                reasons = f"{other.address}: WrongCluster.*\n.*{down.address}: ConnectFailed"
+                calls = group.request, group.request_all, group.send, group.send_all
+                for call in (*calls, group.open_stream):
+                    with pytest.raises(zt.DeadlineExceeded, match=reasons) as raised:
+                        await call("who", b"", timeout=0.01)
+                    assert raised.value.retry_safe
+                async with face.tasks() as tasks:
+                    tasks.start(lambda: named(down).listen(down.address))
+                    assert await who(group, 1, timeout=None) == {"n"}
+
+    face.run(main)
+
+
+@every_face
+@pytest.mark.parametrize("closed", ["group", "node"])
+def test_closing_ends_the_calls_that_wait(face, closed):
+    async def main():
+        async with open_node(face, None) as client, face.tasks() as tasks:
+            group = await zt.open_group(client, ["unix:/nowhere"])
+            tasks.start(group.aclose if closed == "group" else client.aclose)
+            for _ in range(2):
+                with pytest.raises(zt.Closed):
+                    await group.request("who", b"", timeout=None)
+            await group.aclose()
+
+    face.run(main)
+
+
+def test_a_closed_group_leaves_no_task_and_no_connection_even_with_a_dial_that_hangs():
+    face = AsyncioFace()
+
+    async def main():
+        async with open_node(face) as server, open_node(face, None) as client:
+            named(server)
+            with socket.create_server(("127.0.0.1", 0)) as silent:
+                before = asyncio.all_tasks()
+                addresses = [server.address, f"127.0.0.1:{silent.getsockname()[1]}"]
+                async with zt.open_group(client, addresses) as group:
+                    assert await who(group, idempotent=True) == {"n"}
+                    kept = group.peers
+                assert asyncio.all_tasks() <= before
+                await until(lambda: client.statistics().connections == 0)
+                assert not kept[server.address].is_up
+
+    face.run(main)
+
+
+async def test_messages_that_were_queued_arrive_after_the_group_is_closed():
+    async with replicas(TRIO, "a") as (group, a):
+        inbox = a.subscribe("note")
+        for number in range(100):
+            await group.send("note", b"%d" % number)
+        with trio.CancelScope() as scope:
+            scope.cancel()
+            await group.aclose()
+        assert [int((await anext(inbox)).payload) for _ in range(100)] == list(range(100))
+
+
+@pytest.mark.parametrize(
+    ("source", "options", "text"),
+    [
+        ([], {}, "is empty"),
+        ("store", {}, "host:port"),
+        ("a:1,b:2", {}, "several go into a list"),
+        (["a:1", 7], {}, "7 is none"),
+        (["a:0"], {}, "host:port"),
+        (None, {}, "a list of addresses"),
+        (["a:1"], {"where": bool}, "omit it"),
+        (["a:1"], {"name": 3}, "name is a str"),
+    ],
+)
+async def test_a_wrong_source_is_refused_with_its_remedy(source, options, text):
+    async with open_node(TRIO, None) as client:
+        with pytest.raises(zt.ConfigurationError, match=text):
+            zt.open_group(client, source, **options)

@@ -1,0 +1,85 @@
+"""Groups, parts and lifetimes in the blocking API."""
+
+import errno
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import numpy as np
+import pytest
+
+import ztransport.sync as zt
+
+
+def open_node(address="127.0.0.1:0", name="n", **settings):
+    return zt.open_node(address, cluster="tests", node_id=name, tls=None, **settings)
+
+
+@pytest.fixture
+def nodes():
+    with ExitStack() as stack:
+        opened = [stack.enter_context(open_node(name=name)) for name in "abc"]
+        for node in opened:
+            node.handle("who", lambda _, name=node.node_id: name.encode())
+        yield opened
+
+
+def test_threads_share_a_group_that_fails_over(nodes):
+    addresses = [node.address for node in nodes]
+    with open_node(None) as client, zt.open_group(client, addresses) as group:
+        assert group.request_all("who", b"") == dict(
+            zip(addresses, [b"a", b"b", b"c"], strict=True)
+        )
+        assert group.peers[addresses[1]].request("who", b"") == b"b"
+        with ThreadPoolExecutor(8) as threads:
+            replies = threads.map(lambda _: group.request("who", b""), range(400))
+            nodes[0].close()
+            assert {b"b", b"c"} <= set(replies)
+        assert group.statistics()[addresses[0]].state == "disconnected"
+        inboxes = [node.subscribe("note") for node in nodes[1:]]
+        group.send_all("note", b"all")
+        group.send("note", b"one")
+        group.send("note", b"one")
+        assert [[next(each).payload for _ in "12"] for each in inboxes] == [[b"all", b"one"]] * 2
+    with pytest.raises(zt.Closed):
+        group.request("who", b"")
+
+
+def test_a_group_of_members_ends_with_its_node(nodes):
+    cluster = zt.open_cluster(nodes[0], sealing="none")
+    group = zt.open_group(nodes[0], cluster, where=lambda member: member.name == "a")
+    assert group.request("who", b"", key="k", idempotent=True) == b"a"
+    nodes[0].close()
+    assert group.peers == {}
+
+
+def test_a_timeout_block_bounds_the_wait_for_a_peer():
+    with open_node(None) as client, zt.open_group(client, ["unix:/nowhere"]) as group:  # noqa: SIM117
+        with pytest.raises(zt.DeadlineExceeded, match="nowhere: ConnectFailed"), zt.timeout(0.01):
+            group.request("who", b"", timeout=None)
+
+
+def test_parts_go_both_ways(nodes):
+    def double(stream):
+        while (parts := stream.receive_parts(allocate=lambda n: np.empty(n // 8))) is not None:
+            stream.send_parts(2 * part for part in parts)
+
+    nodes[0].handle_stream("double", double)
+    array = np.arange(1_000_000.0)
+    with zt.open_group(nodes[1], [nodes[0].address]) as group:
+        with group.open_stream("double") as stream:
+            stream.send_parts([array, array[:3]])
+            assert stream.receive_parts() == [(2 * array).tobytes(), (2 * array[:3]).tobytes()]
+            assert not stream.is_closed
+            stream.finish()
+            assert stream.receive_parts() is None
+        assert stream.is_closed
+
+
+def test_a_port_is_in_use_until_its_node_stops_listening():
+    with open_node(idle="spin") as first:
+        with pytest.raises(OSError, match="cannot listen") as raised:
+            open_node(first.address)
+        assert raised.value.errno == errno.EADDRINUSE
+        first.stop_listening()
+        with open_node(first.address) as second:
+            assert first.connect(second.address).local_address.startswith("127.0.0.1:")
