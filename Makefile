@@ -54,7 +54,7 @@ FUZZ_TARGETS = $(patsubst rust/fuzz/fuzz_targets/%.rs,%,$(wildcard rust/fuzz/fuz
 
 .PHONY: help prerequisites build develop test test-tools test-all lint lint-tools audit docs rustdoc
 .PHONY: bench notebook contenders zeebe membership sim stress abuse rolling honesty storm edge endurance fuzz
-.PHONY: interop licences scanner grpc-clients wheels lock clean
+.PHONY: replicas interop licences scanner grpc-clients wheels lock clean
 
 # "##" puts a target into the list, and "#+" into its last line.
 help:
@@ -152,6 +152,9 @@ edge: build #+ real clients, Keycloak and restarting upstreams at an edge, and i
 
 honesty: build #+ the benchmark's self-test: experiments with known answers
 	$(BIN)/python -m tests.known_answers $(HONESTY_ARGS)
+
+replicas: build $(CONTENDERS)/bin/nats-server #+ failover of a group compared with gRPC and NATS, its cost, and 1 GB as parts
+	$(BIN)/python -m tests.group_load --contenders $(CONTENDERS)
 
 rolling: build #+ rotate certificates and move from plaintext to TLS in a cluster under load
 	$(BIN)/python -m tests.rolling_updates $(ROLLING_ARGS)

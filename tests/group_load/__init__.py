@@ -1,0 +1,1 @@
+"""Measurements of groups and parts: ``make replicas``."""

@@ -1,0 +1,17 @@
+"""Server processes that end with an exit stack."""
+
+import multiprocessing
+
+START_SECONDS = 60
+
+
+def start(stack, serve, *arguments):
+    """Run ``serve(pipe, …)`` in a process. Return that, the pipe, and what it sends first."""
+    context = multiprocessing.get_context("spawn")
+    pipe, other_end = context.Pipe()
+    process = context.Process(target=serve, args=(other_end, *arguments), daemon=True)
+    process.start()
+    stack.callback(process.join)
+    stack.callback(process.kill)
+    assert pipe.poll(START_SECONDS), "the server does not start"
+    return process, pipe, pipe.recv()

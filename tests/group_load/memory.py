@@ -1,0 +1,60 @@
+"""How far each side's peak memory grows while 1 GB of arrays moves as parts."""
+
+import asyncio
+import re
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import numpy as np
+
+import ztransport as zt
+from tests.group_load import children
+
+ARRAYS, ITEMS = 10, 12_500_000
+DATA_BYTES = 8 * ARRAYS * ITEMS
+GROWTH_MIB_MAX = 64
+SETTINGS = {"cluster": "memory", "node_id": "n", "tls": None}
+
+
+def resident_bytes(field):
+    return int(re.search(rf"{field}:\s*(\d+)", Path("/proc/self/status").read_text())[1]) << 10
+
+
+def receive(pipe):
+    async def handler(stream):
+        before = resident_bytes("VmRSS")
+        parts = await stream.receive_parts(
+            bytes_max=DATA_BYTES, allocate=lambda size: np.empty(size // 8)
+        )
+        grown = resident_bytes("VmHWM") - before
+        assert [(part.min(), part.max()) for part in parts] == [(n, n) for n in range(ARRAYS)]
+        await stream.send(b"%d" % grown)
+
+    async def main():
+        async with zt.open_node("127.0.0.1:0", **SETTINGS) as node:
+            node.handle_stream("arrays", handler)
+            pipe.send(node.address)
+            await asyncio.sleep(300)
+
+    asyncio.run(main())
+
+
+async def send(address):
+    arrays = [np.full(ITEMS, float(number)) for number in range(ARRAYS)]
+    async with zt.open_node(None, **SETTINGS) as node:
+        peer = await node.connect(address)
+        async with peer.open_stream("arrays") as stream:
+            before, began = resident_bytes("VmRSS"), time.monotonic()
+            await stream.send_parts(arrays)
+            print(f"1 GB as parts: sent in {time.monotonic() - began:.1f} s")
+            receiver = int(await anext(stream)) - DATA_BYTES
+    return {"sender": resident_bytes("VmHWM") - before, "receiver": receiver}
+
+
+def run():
+    with ExitStack() as stack:
+        for side, grown in asyncio.run(send(children.start(stack, receive)[2])).items():
+            print(f"the {side} grew by {grown / (1 << 20):.1f} MiB beyond the data")
+            if grown >= GROWTH_MIB_MAX << 20:
+                yield f"the {side} grew by {GROWTH_MIB_MAX} MiB or more"
