@@ -204,6 +204,32 @@ async def test_faults_are_counted_by_name(error: Exception, name: str) -> None:
         assert nobody["errors"] == {"NoHandler": 20}
 
 
+async def test_a_handlers_rejection_is_a_reply_with_a_latency() -> None:
+    def reject(_: zt.Message) -> bytes:
+        raise zt.Rejected(409, "out of stock")
+
+    async with echo(reject) as node, generator() as running:
+        result = await running.measure(node.address, load=rate(1_000), any_reply=True)
+        assert (result["completed"], result["rejected"], result["errors"]) == (20, 20, {})
+        assert (histograms(result)["response"].count, result["bytes"]) == (20, 20 * 128)
+
+
+async def test_named_connections_stay_open_until_a_window_has_an_error() -> None:
+    replies = [b"wrong"]
+    async with (
+        echo(lambda one: replies.pop() if one.metadata and replies else one.payload) as node,
+        generator() as running,
+    ):
+        for asked in ({}, {"window": 16}, {"load": rate(1_000)}):
+            result = await running.measure(node.address, keep="a", connections=2, **asked)
+            assert result["errors"] == {}
+        assert node.statistics().accepted == 2
+        for errors in ({"WrongReply": 1}, {}):
+            result = await running.measure(node.address, keep="b", metadata=[["k", "v"]])
+            assert result["errors"] == errors
+        assert node.statistics().accepted == 4
+
+
 async def test_a_wrong_reply_is_an_error() -> None:
     async with echo(lambda _: b"short") as node, generator() as running:
         result = await running.measure(node.address, load=rate(1_000))

@@ -9,17 +9,22 @@ input. A window is one JSON object on a line:
 - ``pattern``: ``request`` calls ``subject`` and wants its payload back; ``connect`` does so once on
   each of many new connections; ``publish`` sends to the topic ``subject`` of a broker, from
   ``publishers`` connections to ``subscribers`` ones, and counts deliveries.
-- ``payload_bytes`` of random bytes or of ``payload_file``; ``any_reply``, if a reply may have
-  another length; ``connections``; ``warm_up_s`` and ``seconds``; ``gated``, to wait for a line of
-  input after ``begin``.
+- ``payload_bytes`` of random bytes or of ``payload_file``, or ``bodies_file`` with a body for each
+  message (see `payloads.packed`): each is sent once, or in a cycle from ``bodies_repeat_from``;
+  ``metadata``, pairs of key and value; ``any_reply``, if a reply may have another length or be a
+  rejection.
+- ``connections``; ``warm_up_s`` and ``seconds``; ``keep``, a name under which the connections stay
+  open for later windows, which warm up for ``kept_warm_up_s``; ``gated``, to wait for a line of
+  input after ``begin`` and after ``end``.
 - ``load``: ``{"mode": "closed"}`` keeps ``window`` operations in flight on each connection;
   ``{"mode": "open", "rate": …, "arrivals": "constant" or "poisson", "seed": …}`` has a time for
   each send before the window begins. ``in_flight_max`` and the credit of the receiver bound what
   is in flight; what they held keeps its time, is sent late and counts in ``in_flight_capped``.
 
 It answers ``{"event": "begin"}`` when the window opens, ``{"event": "end"}`` when everything sent
-in it has ended, and then ``{"event": "result", …}`` with ``sent``, ``completed``, ``errors`` by the
-name of the exception, ``seconds`` from begin to end, ``in_flight_capped``, ``in_flight_mean``
+in it has ended, and then ``{"event": "result", …}`` with ``sent``, ``completed``, ``rejected`` (of
+those completed), payload ``bytes`` in both directions, ``errors`` by the name of the exception,
+``seconds`` from begin to end, ``in_flight_capped``, ``in_flight_mean``
 (completions a second times their mean service time: Little's law), ``negotiated`` (of TLS), and
 ``histograms`` of nanoseconds, each the base64 of what `histograms.Histogram` decodes:
 ``response`` from the intended send to the end, ``service`` from the actual one, and ``send_delay``,

@@ -148,6 +148,7 @@ class Generator:
     def result(self) -> Result:
         """Wait until everything that was sent has ended."""
         self._expect("end")
+        self.role.say("")
         return self._expect("result")
 
     def _expect(self, event: str) -> Result:

@@ -1,4 +1,4 @@
-//! gRPC calls on `h2`, tokio and rustls alone: the floor that `ztransport_bench.grpc_calls` compares with.
+//! gRPC calls on `h2`, tokio and rustls alone: the floor that `ztransport bench grpc` compares with.
 //!
 //! `bare_h2 FOLDER` reads `chain.pem` and `key.pem` there, prints its address, and answers each call
 //! with the bytes that came.

@@ -7,52 +7,48 @@ use ztransport_engine::{Batch, DialOptions, Engine, NodeKey, PeerEvent, PeerKey}
 use ztransport_proto::event::Event;
 
 use crate::names;
-use crate::pattern::{CALL_TIMEOUT, Flight, Negotiated, Pattern, Sent, body};
-use crate::spec::{Spec, Target};
+use crate::pattern::{Call, Flight, Negotiated, Pattern, Sent};
+use crate::spec::{Load, Spec, Target};
 use crate::window::Window;
 
 pub(crate) struct Connects {
     node: NodeKey,
     target: Target,
     at_once: usize,
-    flights: HashMap<PeerKey, Flight>,
-    subject: String,
-    payload: Bytes,
-    any_reply: bool,
+    /// Each operation, and the payload that it sends once its connection is up.
+    flights: HashMap<PeerKey, (Flight, Bytes)>,
+    call: Call,
     negotiated: Option<Negotiated>,
 }
 
 impl Connects {
-    /// At most connections times window are dialled at once.
     pub(crate) fn new(node: NodeKey, spec: &Spec, target: &Target) -> Result<Connects, String> {
         Ok(Connects {
             node,
             target: target.clone(),
-            at_once: spec.connections * spec.window,
+            at_once: 0,
             flights: HashMap::new(),
-            subject: spec.subject.clone(),
-            payload: spec.payload()?,
-            any_reply: spec.any_reply,
+            call: Call::new(spec)?,
             negotiated: None,
         })
     }
 
-    /// The connection is up: ask.
-    fn ask(&mut self, engine: &mut Engine, peer: PeerKey, window: &mut Window) {
+    /// Sends the request of a connection that is up.
+    fn request(&mut self, engine: &mut Engine, peer: PeerKey, window: &mut Window) {
         if self.negotiated.is_none() {
             let info = engine.peer_info(peer);
             self.negotiated = info.as_ref().and_then(Negotiated::of);
         }
-        let body = body(&self.payload);
-        let asked = engine.request(peer, &self.subject, body, Some(CALL_TIMEOUT), &[], 0);
-        if let Err(refusal) = asked {
-            self.failed(engine, peer, names::refusal(refusal), window);
+        if let Some((_, payload)) = self.flights.get(&peer)
+            && let Err(refusal) = self.call.send(engine, peer, payload, 0)
+        {
+            self.failed(engine, peer, refusal, window);
         }
     }
 
     /// The operation is over, well or badly; a second end of it says nothing new.
     fn end(&mut self, engine: &mut Engine, peer: PeerKey) -> Option<Flight> {
-        let flight = self.flights.remove(&peer)?;
+        let (flight, _) = self.flights.remove(&peer)?;
         engine.close_peer(peer);
         Some(flight)
     }
@@ -68,25 +64,18 @@ impl Connects {
             window.failed(name, 1);
         }
     }
-
-    fn replied(
-        &mut self,
-        engine: &mut Engine,
-        peer: PeerKey,
-        bytes: usize,
-        window: &mut Window,
-        now: u64,
-    ) {
-        if !self.any_reply && bytes != self.payload.len() {
-            self.failed(engine, peer, names::WRONG_REPLY, window);
-        } else if let Some(flight) = self.end(engine, peer) {
-            window.completed(flight.intended, flight.sent, now);
-        }
-    }
 }
 
 impl Pattern for Connects {
-    fn send(&mut self, engine: &mut Engine, intended: u64, now: u64) -> Sent {
+    /// An open loop dials on schedule, however many earlier connections are still unanswered.
+    fn begin(&mut self, spec: &Spec) {
+        self.at_once = match spec.load {
+            Load::Closed {} => spec.connections * spec.window,
+            Load::Open { .. } => usize::MAX,
+        };
+    }
+
+    fn send(&mut self, engine: &mut Engine, payload: &Bytes, intended: u64, now: u64) -> Sent {
         if self.flights.len() >= self.at_once {
             return Sent::NoRoom;
         }
@@ -96,8 +85,9 @@ impl Pattern for Connects {
                     intended,
                     sent: now,
                     connection: 0,
+                    bytes: payload.len(),
                 };
-                self.flights.insert(peer, flight);
+                self.flights.insert(peer, (flight, payload.clone()));
                 Sent::Gone
             }
             Err(error) => Sent::Refused(names::failure(error.kind())),
@@ -108,7 +98,7 @@ impl Pattern for Connects {
         let peer = batch.peer;
         for notice in &batch.notices {
             match notice {
-                PeerEvent::Up => self.ask(engine, peer, window),
+                PeerEvent::Up => self.request(engine, peer, window),
                 PeerEvent::Resolve { .. } => engine.resolved(peer, Ok(self.target.leads.clone())),
                 PeerEvent::ConnectFailed { error, .. }
                 | PeerEvent::Failed { error, .. }
@@ -124,10 +114,14 @@ impl Pattern for Connects {
         for event in &batch.events {
             match event {
                 Event::Reply { payload, .. } => {
-                    self.replied(engine, peer, payload.len(), window, now);
+                    if let Some(flight) = self.end(engine, peer) {
+                        self.call.replied(flight, payload.len(), window, now);
+                    }
                 }
                 Event::Fault { code, .. } => {
-                    self.failed(engine, peer, names::fault(*code), window);
+                    if let Some(flight) = self.end(engine, peer) {
+                        self.call.faulted(flight, *code, window, now);
+                    }
                 }
                 Event::Expired { .. } => self.failed(engine, peer, names::EXPIRED, window),
                 _ => {}

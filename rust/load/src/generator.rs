@@ -3,9 +3,10 @@
 //!
 //! A window is `{"event": "begin"}` when it opens, `{"event": "end"}` when everything sent in it
 //! has ended, and then its result; or one `{"event": "refused", "error": …}`, after which the next
-//! window may be asked for. A gated window waits for a line of input after `begin`.
+//! window may be asked for. A gated window waits for a line of input after `begin`, and for another
+//! after `end`, so that CPU time can be read at both points.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::{self, BufRead, Read, Write};
 
 use base64::Engine as _;
@@ -13,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use ztransport_engine::{EngineSettings, IdleStrategy};
 
+use crate::bodies::Bodies;
 use crate::clock::{nanos, now_nanos};
 use crate::connect::Connects;
 use crate::histogram::{self, Histogram};
@@ -27,6 +29,12 @@ use crate::window::{Plan, Window};
 
 /// Bytes of one line that asks for a window.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
+/// How long unused connections are kept. Nothing answers their pings meanwhile, so this must be
+/// less than a server's liveness timeout of 15 s.
+const IDLE_NANOS_MAX: u64 = 10_000_000_000;
+
+/// The connections that earlier windows have left open, by name, and when each was last used.
+type Kept = HashMap<String, (Clients, u64)>;
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
@@ -42,6 +50,8 @@ enum Said<'a> {
 struct Outcome<'a> {
     sent: u64,
     completed: u64,
+    rejected: u64,
+    bytes: u64,
     errors: &'a BTreeMap<&'static str, u64>,
     seconds: f64,
     in_flight_capped: u64,
@@ -64,6 +74,7 @@ struct Histograms {
 pub(crate) fn run(input: impl BufRead, mut output: impl Write) -> io::Result<()> {
     let mut lines = input;
     let mut line = String::new();
+    let mut kept = Kept::new();
     loop {
         line.clear();
         let read = (&mut lines).take(LINE_BYTES_MAX).read_line(&mut line)?;
@@ -73,44 +84,67 @@ pub(crate) fn run(input: impl BufRead, mut output: impl Write) -> io::Result<()>
         if read as u64 == LINE_BYTES_MAX {
             return Err(io::Error::other("a line is longer than 64 KiB"));
         }
-        if let Err(text) = measured(&line, &mut lines, &mut output)? {
-            let error = text.replace('\n', " ");
-            say(&mut output, &Said::Refused { error })?;
+        match measure_window(&line, &mut kept, &mut lines, &mut output) {
+            Ok(()) => {}
+            Err(Stop::Io(error)) => return Err(error),
+            Err(Stop::Refused(text)) => {
+                let error = text.replace('\n', " ");
+                say(&mut output, &Said::Refused { error })?;
+            }
         }
     }
 }
 
-/// One window; the inner error is told, the outer one ends the process.
-fn measured(
+/// Why a window has no result.
+enum Stop {
+    /// The harness is told why, and may ask for the next window.
+    Refused(String),
+    /// The harness cannot be reached, which ends the process.
+    Io(io::Error),
+}
+
+impl From<String> for Stop {
+    fn from(text: String) -> Stop {
+        Stop::Refused(text)
+    }
+}
+
+impl From<io::Error> for Stop {
+    fn from(error: io::Error) -> Stop {
+        Stop::Io(error)
+    }
+}
+
+fn measure_window(
     line: &str,
+    kept: &mut Kept,
     input: &mut impl BufRead,
     output: &mut impl Write,
-) -> io::Result<Result<(), String>> {
-    let mut ready = match Ready::new(line) {
-        Ok(ready) => ready,
-        Err(text) => return Ok(Err(text)),
+) -> Result<(), Stop> {
+    let spec = Spec::parse(line)?;
+    let (mut bodies, plan) = (spec.bodies()?, plan(&spec, spec.seconds)?);
+    kept.retain(|_, (_, used)| now_nanos() - *used < IDLE_NANOS_MAX);
+    let (mut clients, warm_up_s) = match spec.keep.as_ref().and_then(|name| kept.remove(name)) {
+        Some((clients, _)) => (clients, spec.kept_warm_up_s),
+        None => (Clients::dial(&spec)?, spec.warm_up_s),
     };
-    let plan = match plan(&ready.spec, ready.spec.seconds) {
-        Ok(plan) => plan,
-        Err(text) => return Ok(Err(text)),
-    };
-    if let Err(text) = ready.warm_up() {
-        return Ok(Err(text));
-    }
+    clients.pattern.begin(&spec);
+    clients.warm_up(&spec, &mut bodies, warm_up_s)?;
     say(output, &Said::Begin)?;
-    if ready.spec.gated && input.skip_until(b'\n')? == 0 {
-        return Ok(Ok(()));
+    if spec.gated && input.skip_until(b'\n')? == 0 {
+        return Ok(());
     }
-    let mut window = ready.window(plan, ready.spec.seconds);
-    let ended = match ready.run(&mut window) {
-        Ok(ended) => ended,
-        Err(text) => return Ok(Err(text)),
-    };
+    let mut window = window(&spec, plan, spec.seconds);
+    let ended = clients.run(&mut bodies, &mut window)?;
     say(output, &Said::End)?;
-    match outcome(&window, ended, ready.pattern.negotiated()) {
-        Ok(outcome) => say(output, &Said::Result(outcome)).map(Ok),
-        Err(text) => Ok(Err(text)),
+    if spec.gated && input.skip_until(b'\n')? == 0 {
+        return Ok(());
     }
+    let outcome = outcome(&window, ended, clients.pattern.negotiated())?;
+    // After an error a connection may be gone, or replies may still be on their way.
+    let name = spec.keep.filter(|_| window.tally.errors().is_empty());
+    kept.extend(name.map(|name| (name, (clients, ended))));
+    Ok(say(output, &Said::Result(outcome))?)
 }
 
 /// What a record tells of this program.
@@ -140,42 +174,36 @@ pub(crate) fn about(mut output: impl Write) -> io::Result<()> {
 }
 
 /// A window's connections.
-struct Ready {
-    spec: Spec,
+struct Clients {
     host: Host,
     pattern: Box<dyn Pattern>,
 }
 
-impl Ready {
-    fn new(line: &str) -> Result<Ready, String> {
-        let spec = Spec::parse(line)?;
+impl Clients {
+    fn dial(spec: &Spec) -> Result<Clients, String> {
         let mut host = Host::new(EngineSettings::default(), &spec.cluster, spec.tls()?)?;
         let target = spec.target()?;
         let pattern: Box<dyn Pattern> = match spec.pattern {
-            Kind::Request => Box::new(Requests::new(&mut host, &spec, &target)?),
-            Kind::Connect => Box::new(Connects::new(host.node, &spec, &target)?),
-            Kind::Publish => Box::new(Messages::new(&mut host, &spec, &target)?),
+            Kind::Request => Box::new(Requests::new(&mut host, spec, &target)?),
+            Kind::Connect => Box::new(Connects::new(host.node, spec, &target)?),
+            Kind::Publish => Box::new(Messages::new(&mut host, spec, &target)?),
         };
-        Ok(Ready {
-            spec,
-            host,
-            pattern,
-        })
+        Ok(Clients { host, pattern })
     }
 
     /// Runs the same load for a while without counting it; nothing of it is left in flight.
-    fn warm_up(&mut self) -> Result<(), String> {
-        let seconds = self.spec.warm_up_s;
-        let sends = match self.spec.load {
+    fn warm_up(&mut self, spec: &Spec, bodies: &mut Bodies, seconds: f64) -> Result<(), String> {
+        let sends = match spec.load {
             Load::Closed {} => 1.0,
             Load::Open { rate, .. } => rate * seconds,
         };
         if seconds == 0.0 || sends < 1.0 {
             return Ok(());
         }
-        let plan = plan(&self.spec, seconds)?;
-        let mut window = self.window(plan, seconds).without_overrun();
-        self.run(&mut window)?;
+        let mut window = window(spec, plan(spec, seconds)?, seconds).without_overrun();
+        bodies.allow(seconds / (seconds + spec.seconds));
+        self.run(bodies, &mut window)?;
+        bodies.allow(1.0);
         if window.tally.completed > 0 || window.tally.sent == 0 {
             return Ok(());
         }
@@ -184,13 +212,13 @@ impl Ready {
         Err(format!("nothing was completed in the warm-up: {errors}"))
     }
 
-    fn window(&self, plan: Plan, seconds: f64) -> Window {
-        Window::new(plan, now_nanos(), nanos(seconds), self.spec.in_flight_max)
+    fn run(&mut self, bodies: &mut Bodies, window: &mut Window) -> Result<u64, String> {
+        measure::run(&mut self.host, self.pattern.as_mut(), bodies, window)
     }
+}
 
-    fn run(&mut self, window: &mut Window) -> Result<u64, String> {
-        measure::run(&mut self.host, self.pattern.as_mut(), window)
-    }
+fn window(spec: &Spec, plan: Plan, seconds: f64) -> Window {
+    Window::new(plan, now_nanos(), nanos(seconds), spec.in_flight_max)
 }
 
 fn plan(spec: &Spec, seconds: f64) -> Result<Plan, String> {
@@ -217,6 +245,8 @@ fn outcome(
     Ok(Outcome {
         sent: tally.sent,
         completed: tally.completed,
+        rejected: tally.rejected,
+        bytes: tally.bytes,
         errors: tally.errors(),
         seconds,
         in_flight_capped: tally.capped,

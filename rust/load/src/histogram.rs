@@ -1,7 +1,7 @@
 //! Histograms of nanoseconds: their bounds, and the bytes they are stored as.
 //!
 //! The bytes are HdrHistogram's V2 encoding, compressed: what every HdrHistogram reads, and
-//! `ztransport_bench.histograms` too.
+//! `ztransport_bench.analysis.histograms` too.
 
 use hdrhistogram::serialization::{Serializer, V2DeflateSerializer};
 

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod alarm;
+mod bodies;
 mod clock;
 mod histogram;
 mod names;

@@ -2,6 +2,7 @@
 
 use ztransport_engine::Engine;
 
+use crate::bodies::Bodies;
 use crate::clock::now_nanos;
 use crate::host::Host;
 use crate::names;
@@ -17,6 +18,7 @@ const SENDS_A_LOOK: usize = 64;
 pub(crate) fn run(
     host: &mut Host,
     pattern: &mut dyn Pattern,
+    bodies: &mut Bodies,
     window: &mut Window,
 ) -> Result<u64, String> {
     let mut ready = true;
@@ -25,9 +27,9 @@ pub(crate) fn run(
         let again = ready
             && host.turn(&mut |engine, batch| {
                 pattern.take(engine, batch, window, now_nanos());
-                send_due(engine, pattern, window);
+                send_due(engine, pattern, bodies, window);
             })?;
-        let next = send_due(&mut host.engine, pattern, window);
+        let next = send_due(&mut host.engine, pattern, bodies, window);
         host.engine.flush();
         if next == Next::Over {
             return drain(host, pattern, window);
@@ -37,7 +39,12 @@ pub(crate) fn run(
 }
 
 /// Sends what is due, but not all of a great arrear at once.
-fn send_due(engine: &mut Engine, pattern: &mut dyn Pattern, window: &mut Window) -> Next {
+fn send_due(
+    engine: &mut Engine,
+    pattern: &mut dyn Pattern,
+    bodies: &mut Bodies,
+    window: &mut Window,
+) -> Next {
     let mut now = 0;
     for index in 0..SENDS_AT_ONCE_MAX {
         if index % SENDS_A_LOOK == 0 {
@@ -47,7 +54,10 @@ fn send_due(engine: &mut Engine, pattern: &mut dyn Pattern, window: &mut Window)
         let Next::Send { intended } = next else {
             return next;
         };
-        match pattern.send(engine, intended, now) {
+        let Some(payload) = bodies.peek() else {
+            return Next::Over;
+        };
+        match pattern.send(engine, payload, intended, now) {
             Sent::Gone => window.sent(intended, now),
             Sent::NoRoom => return window.held(now),
             Sent::Refused(name) => {
@@ -56,6 +66,7 @@ fn send_due(engine: &mut Engine, pattern: &mut dyn Pattern, window: &mut Window)
             }
             Sent::NoPeer => return Next::Over,
         }
+        bodies.advance();
     }
     Next::At(now)
 }

@@ -5,10 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
-use ztransport_engine::{Batch, Engine, PeerInfo};
+use ztransport_engine::{Batch, Engine, PeerInfo, PeerKey};
 use ztransport_proto::event::Body;
+use ztransport_proto::fault::FaultCode;
 use ztransport_proto::limits::FRAGMENT_BYTES_MAX;
 
+use crate::names;
+use crate::spec::Spec;
 use crate::window::Window;
 
 /// How long an answer is waited for.
@@ -29,8 +32,11 @@ pub(crate) enum Sent {
 
 /// A kind of load on its connections.
 pub(crate) trait Pattern {
+    /// Sets how many operations may be in flight. Nothing is in flight when this is called.
+    fn begin(&mut self, spec: &Spec);
+
     /// Sends one operation, if there is room for it.
-    fn send(&mut self, engine: &mut Engine, intended: u64, now: u64) -> Sent;
+    fn send(&mut self, engine: &mut Engine, payload: &Bytes, intended: u64, now: u64) -> Sent;
 
     /// Takes what has arrived.
     fn take(&mut self, engine: &mut Engine, batch: &Batch, window: &mut Window, now: u64);
@@ -68,6 +74,58 @@ pub(crate) struct Flight {
     pub(crate) sent: u64,
     /// The connection it is on.
     pub(crate) connection: u32,
+    /// The length of its payload.
+    pub(crate) bytes: usize,
+}
+
+/// What the requests of a window have in common, and how their replies are counted.
+pub(crate) struct Call {
+    subject: String,
+    metadata: Vec<u8>,
+    any_reply: bool,
+}
+
+impl Call {
+    pub(crate) fn new(spec: &Spec) -> Result<Call, String> {
+        Ok(Call {
+            subject: spec.subject.clone(),
+            metadata: spec.metadata()?,
+            any_reply: spec.any_reply,
+        })
+    }
+
+    /// Sends a request; the error is the name of the refusal.
+    pub(crate) fn send(
+        &self,
+        engine: &mut Engine,
+        peer: PeerKey,
+        payload: &Bytes,
+        token: u64,
+    ) -> Result<(), &'static str> {
+        let (body, timeout) = (body(payload), Some(CALL_TIMEOUT));
+        let sent = engine.request(peer, &self.subject, body, timeout, &self.metadata, token);
+        sent.map(drop).map_err(names::refusal)
+    }
+
+    /// Counts a reply of so many bytes.
+    pub(crate) fn replied(&self, flight: Flight, bytes: usize, window: &mut Window, now: u64) {
+        if self.any_reply || bytes == flight.bytes {
+            window.tally.bytes += (flight.bytes + bytes) as u64;
+            window.completed(flight.intended, flight.sent, now);
+        } else {
+            window.failed(names::WRONG_REPLY, 1);
+        }
+    }
+
+    /// Counts a fault. A handler that rejects a request has replied to it.
+    pub(crate) fn faulted(&self, flight: Flight, code: FaultCode, window: &mut Window, now: u64) {
+        if self.any_reply && matches!(code, FaultCode::Rejected(_) | FaultCode::Overloaded) {
+            window.tally.rejected += 1;
+            self.replied(flight, 0, window, now);
+        } else {
+            window.failed(names::fault(code), 1);
+        }
+    }
 }
 
 /// Random bytes, so that nothing on the way can compress them; the same in every window.
@@ -78,7 +136,7 @@ pub(crate) fn random_bytes(bytes: usize) -> Bytes {
 }
 
 /// Small messages are copied at once; large ones are kept and cut into fragments.
-pub(crate) fn body(payload: &Bytes) -> Body<'_> {
+fn body(payload: &Bytes) -> Body<'_> {
     if payload.len() <= FRAGMENT_BYTES_MAX {
         Body::Borrowed(payload)
     } else {

@@ -16,7 +16,7 @@ use crate::dialled::Dialled;
 use crate::host::Host;
 use crate::names;
 use crate::pattern::{CALL_TIMEOUT, Negotiated, Pattern, Sent};
-use crate::spec::{Load, STAMP_BYTES, Spec, Target};
+use crate::spec::{Load, Spec, Target};
 use crate::subscribe::Subscriptions;
 use crate::window::{Plan, Window};
 
@@ -38,12 +38,14 @@ pub(crate) struct Messages {
     streams: Vec<Stream>,
     subscriptions: Subscriptions,
     topic: String,
+    metadata: Vec<u8>,
     /// The publisher of each message that may be sent, those that waited longest first.
     permits: VecDeque<u32>,
     /// The publisher of each message that some subscriber does not have yet.
     in_flight: VecDeque<u32>,
     /// Messages that every subscriber has.
     delivered: u64,
+    /// The buffer in which a small message is put together.
     message: Vec<u8>,
 }
 
@@ -54,22 +56,18 @@ impl Messages {
         // No stream is opened before all have dialled: what arrives while dialling is not looked at.
         let subscribers = Dialled::dial(host, target, spec.subscribers)?;
         let subscriptions = Subscriptions::new(&mut host.engine, subscribers, &spec.subject)?;
-        let each = match spec.load {
-            Load::Closed {} => spec.window,
-            Load::Open { .. } => spec.in_flight_max.div_ceil(spec.publishers),
-        };
-        let numbers = 0..spec.publishers as u32;
         let mut messages = Messages {
             publishers,
             streams: vec![Stream::default(); spec.publishers],
             subscriptions,
             topic: spec.subject.clone(),
-            permits: (0..each).flat_map(|_| numbers.clone()).collect(),
+            metadata: spec.metadata()?,
+            permits: VecDeque::new(),
             in_flight: VecDeque::new(),
             delivered: 0,
-            message: spec.payload()?.to_vec(),
+            message: Vec::new(),
         };
-        for number in numbers {
+        for number in 0..spec.publishers as u32 {
             messages.open(&mut host.engine, number);
         }
         messages.stand(host)?;
@@ -102,7 +100,7 @@ impl Messages {
         let topic = Body::Borrowed(self.topic.as_bytes());
         let stream = &mut self.streams[number as usize];
         let parked = std::mem::take(&mut stream.parked);
-        match engine.open_stream(self.publishers.peer(number), SUBJECT, topic, &[]) {
+        match engine.open_stream(self.publishers.peer(number), SUBJECT, topic, &self.metadata) {
             Ok((on, id)) => {
                 *stream = Stream {
                     on,
@@ -124,13 +122,13 @@ impl Messages {
     }
 
     /// Publishes for the next publisher that has room.
-    fn publish(&mut self, engine: &mut Engine) -> Sent {
+    fn publish(&mut self, engine: &mut Engine, parts: [&[u8]; 3]) -> Sent {
         while let Some(number) = self.permits.pop_front() {
             if !self.publishers.is_open(number) {
                 continue;
             }
             let stream = &mut self.streams[number as usize];
-            match engine.stream_send(stream.on, stream.id, body(&self.message)) {
+            match engine.stream_send(stream.on, stream.id, joined(parts, &mut self.message)) {
                 Ok(()) => {
                     stream.sent += 1;
                     self.in_flight.push_back(number);
@@ -225,10 +223,23 @@ impl Messages {
 }
 
 impl Pattern for Messages {
-    fn send(&mut self, engine: &mut Engine, intended: u64, now: u64) -> Sent {
-        self.message[..8].copy_from_slice(&intended.to_le_bytes());
-        self.message[8..STAMP_BYTES].copy_from_slice(&now.to_le_bytes());
-        self.publish(engine)
+    fn begin(&mut self, spec: &Spec) {
+        let each = match spec.load {
+            Load::Closed {} => spec.window,
+            Load::Open { .. } => spec.in_flight_max.div_ceil(spec.publishers),
+        };
+        let numbers = 0..spec.publishers as u32;
+        self.permits = (0..each).flat_map(|_| numbers.clone()).collect();
+        for stream in &mut self.streams {
+            stream.parked = 0;
+        }
+    }
+
+    fn send(&mut self, engine: &mut Engine, payload: &Bytes, intended: u64, now: u64) -> Sent {
+        self.publish(
+            engine,
+            [&intended.to_le_bytes(), &now.to_le_bytes(), payload],
+        )
     }
 
     fn take(&mut self, engine: &mut Engine, batch: &Batch, window: &mut Window, now: u64) {
@@ -255,11 +266,14 @@ impl Pattern for Messages {
     }
 }
 
-/// A message is new each time: a large one is copied, because the engine keeps it.
-fn body(message: &[u8]) -> Body<'_> {
-    if message.len() <= FRAGMENT_BYTES_MAX {
-        Body::Borrowed(message)
-    } else {
-        Body::Owned(Bytes::copy_from_slice(message))
+/// Joins the parts of a message. A large one gets memory of its own, because the engine keeps it.
+fn joined<'a>(parts: [&[u8]; 3], buffer: &'a mut Vec<u8>) -> Body<'a> {
+    if parts.iter().map(|part| part.len()).sum::<usize>() > FRAGMENT_BYTES_MAX {
+        return Body::Owned(parts.concat().into());
     }
+    buffer.clear();
+    for part in parts {
+        buffer.extend_from_slice(part);
+    }
+    Body::Borrowed(buffer)
 }

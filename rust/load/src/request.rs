@@ -10,7 +10,7 @@ use ztransport_proto::event::Event;
 use crate::dialled::Dialled;
 use crate::host::Host;
 use crate::names;
-use crate::pattern::{CALL_TIMEOUT, Flight, Negotiated, Pattern, Sent, body};
+use crate::pattern::{Call, Flight, Negotiated, Pattern, Sent};
 use crate::spec::{Load, Spec, Target};
 use crate::window::Window;
 
@@ -22,28 +22,21 @@ pub(crate) struct Requests {
     /// The connection of each operation that may begin, those that waited longest first.
     permits: VecDeque<u32>,
     flights: Slab<Flight>,
-    subject: String,
-    payload: Bytes,
-    any_reply: bool,
+    /// Requests that one connection's peer accepts at once.
+    credit: usize,
+    call: Call,
 }
 
 impl Requests {
-    /// Dials, and gives each connection its permits: the window, or what the peer's credit allows.
+    /// Dials the connections.
     pub(crate) fn new(host: &mut Host, spec: &Spec, target: &Target) -> Result<Requests, String> {
         let connections = Dialled::dial(host, target, spec.connections)?;
-        let credit = credit(&host.engine, &connections, spec.payload_bytes)?;
-        let each = match spec.load {
-            Load::Closed {} => spec.window.min(credit),
-            Load::Open { .. } => credit.min(PERMITS_MAX / spec.connections),
-        };
-        let numbers = 0..spec.connections as u32;
         Ok(Requests {
-            permits: (0..each).flat_map(|_| numbers.clone()).collect(),
-            flights: Slab::with_capacity(each * spec.connections),
+            credit: credit(&host.engine, &connections, spec.payload_bytes)?,
             connections,
-            subject: spec.subject.clone(),
-            payload: spec.payload()?,
-            any_reply: spec.any_reply,
+            permits: VecDeque::new(),
+            flights: Slab::new(),
+            call: Call::new(spec)?,
         })
     }
 
@@ -64,17 +57,6 @@ impl Requests {
         Some(flight)
     }
 
-    fn replied(&mut self, token: u64, bytes: usize, window: &mut Window, now: u64) {
-        let Some(flight) = self.end(token) else {
-            return;
-        };
-        if self.any_reply || bytes == self.payload.len() {
-            window.completed(flight.intended, flight.sent, now);
-        } else {
-            window.failed(names::WRONG_REPLY, 1);
-        }
-    }
-
     fn failed(&mut self, token: u64, name: &'static str, window: &mut Window) {
         if self.end(token).is_some() {
             window.failed(name, 1);
@@ -83,7 +65,18 @@ impl Requests {
 }
 
 impl Pattern for Requests {
-    fn send(&mut self, engine: &mut Engine, intended: u64, now: u64) -> Sent {
+    /// Gives each connection its permits: the window, or what the peer's credit allows.
+    fn begin(&mut self, spec: &Spec) {
+        let wanted = match spec.load {
+            Load::Closed {} => spec.window,
+            Load::Open { .. } => PERMITS_MAX / spec.connections,
+        };
+        let numbers = 0..spec.connections as u32;
+        let each = 0..wanted.min(self.credit);
+        self.permits = each.flat_map(|_| numbers.clone()).collect();
+    }
+
+    fn send(&mut self, engine: &mut Engine, payload: &Bytes, intended: u64, now: u64) -> Sent {
         let Some(connection) = self.permit() else {
             let open = self.connections.is_any_open();
             return if open { Sent::NoRoom } else { Sent::NoPeer };
@@ -92,16 +85,15 @@ impl Pattern for Requests {
             intended,
             sent: now,
             connection,
+            bytes: payload.len(),
         });
         let peer = self.connections.peer(connection);
-        let body = body(&self.payload);
-        let timeout = Some(CALL_TIMEOUT);
-        match engine.request(peer, &self.subject, body, timeout, &[], token as u64) {
-            Ok(_) => Sent::Gone,
+        match self.call.send(engine, peer, payload, token as u64) {
+            Ok(()) => Sent::Gone,
             Err(refusal) => {
                 self.flights.remove(token);
                 self.connections.close(connection);
-                Sent::Refused(names::refusal(refusal))
+                Sent::Refused(refusal)
             }
         }
     }
@@ -122,10 +114,14 @@ impl Pattern for Requests {
         for event in &batch.events {
             match event {
                 Event::Reply { token, payload } => {
-                    self.replied(*token, payload.len(), window, now);
+                    if let Some(flight) = self.end(*token) {
+                        self.call.replied(flight, payload.len(), window, now);
+                    }
                 }
                 Event::Fault { token, code, .. } => {
-                    self.failed(*token, names::fault(*code), window);
+                    if let Some(flight) = self.end(*token) {
+                        self.call.faulted(flight, *code, window, now);
+                    }
                 }
                 Event::Expired { token } => self.failed(*token, names::EXPIRED, window),
                 Event::GoAway { .. } => self.leaving(batch, window),

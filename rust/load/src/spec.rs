@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Deserialize;
+use ztransport_proto::metadata;
 use ztransport_tls as tls;
 
+use crate::bodies::Bodies;
 use crate::pattern::random_bytes;
 use crate::schedule::Arrivals;
 
@@ -87,10 +89,18 @@ pub(crate) struct Spec {
     /// A file whose `payload_bytes` are sent instead of random ones.
     #[serde(default)]
     payload_file: Option<PathBuf>,
-    /// Whether a reply may differ in length from its request.
+    /// A file with a payload for each message, see [`Bodies::parse`].
+    #[serde(default)]
+    bodies_file: Option<PathBuf>,
+    #[serde(default)]
+    bodies_repeat_from: Option<usize>,
+    /// Keys and values that every request, or every publisher's stream, carries.
+    #[serde(default)]
+    metadata: Vec<(String, String)>,
+    /// Whether a user's handler replies: with any length, or with a rejection.
     #[serde(default)]
     pub(crate) any_reply: bool,
-    /// Whether the window waits for a line of input after its warm-up.
+    /// Whether the window waits for a line of input after its warm-up, and before its result.
     #[serde(default)]
     pub(crate) gated: bool,
     #[serde(default = "one")]
@@ -106,6 +116,12 @@ pub(crate) struct Spec {
     pub(crate) in_flight_max: usize,
     #[serde(default)]
     pub(crate) warm_up_s: f64,
+    /// A name under which the connections stay open for later windows of that name.
+    #[serde(default)]
+    pub(crate) keep: Option<String>,
+    /// The warm-up on connections that an earlier window has left open.
+    #[serde(default)]
+    pub(crate) kept_warm_up_s: f64,
     pub(crate) seconds: f64,
 }
 
@@ -140,7 +156,7 @@ impl Spec {
     }
 
     fn check(&self) -> Result<(), String> {
-        let payload_min = if self.pattern == Kind::Publish && self.payload_file.is_none() {
+        let payload_min = if self.pattern == Kind::Publish && self.is_random() {
             STAMP_BYTES
         } else {
             0
@@ -159,6 +175,7 @@ impl Spec {
         within("in_flight_max", self.in_flight_max, 1, IN_FLIGHT_MAX)?;
         lasts("seconds", self.seconds, 1e-6)?;
         lasts("warm_up_s", self.warm_up_s, 0.0)?;
+        lasts("kept_warm_up_s", self.kept_warm_up_s, 0.0)?;
         if self.pattern == Kind::Publish && self.subscribers == 0 {
             return Err(
                 "a publish window needs a subscriber: its deliveries are counted".to_owned(),
@@ -167,20 +184,40 @@ impl Spec {
         Ok(())
     }
 
-    /// What is sent. A published file follows the timestamps, which overwrite random bytes.
-    pub(crate) fn payload(&self) -> Result<Bytes, String> {
-        let Some(path) = &self.payload_file else {
-            return Ok(random_bytes(self.payload_bytes));
+    fn is_random(&self) -> bool {
+        self.payload_file.is_none() && self.bodies_file.is_none()
+    }
+
+    /// What is sent. A published message has its timestamps first; they count as random bytes.
+    pub(crate) fn bodies(&self) -> Result<Bodies, String> {
+        let read = |path: &PathBuf| {
+            let content = std::fs::read(path).map(Bytes::from);
+            content.map_err(|why| format!("{}: {why}", path.display()))
         };
-        let content = std::fs::read(path).map_err(|why| format!("{}: {why}", path.display()))?;
+        if let Some(path) = &self.bodies_file {
+            return Bodies::parse(read(path)?, self.bodies_repeat_from);
+        }
+        let Some(path) = &self.payload_file else {
+            let stamp = usize::from(self.pattern == Kind::Publish) * STAMP_BYTES;
+            return Ok(Bodies::same(random_bytes(self.payload_bytes - stamp)));
+        };
+        let content = read(path)?;
         if content.len() != self.payload_bytes {
             let bytes = self.payload_bytes;
             return Err(format!("{} does not have {bytes} bytes", path.display()));
         }
-        Ok(match self.pattern {
-            Kind::Publish => [&[0; STAMP_BYTES], &content[..]].concat().into(),
-            Kind::Request | Kind::Connect => content.into(),
-        })
+        Ok(Bodies::same(content))
+    }
+
+    /// The metadata as a block of the protocol.
+    pub(crate) fn metadata(&self) -> Result<Vec<u8>, String> {
+        let mut block = Vec::new();
+        for (key, value) in &self.metadata {
+            if !metadata::append(&mut block, key.as_bytes(), value.as_bytes()) {
+                return Err(format!("the metadata {key:?} has no key, or is too long"));
+            }
+        }
+        Ok(block)
     }
 
     /// The TLS material; none for plaintext.

@@ -9,6 +9,8 @@ use crate::spec::STAMP_BYTES;
 use crate::window::Window;
 
 const SUBJECT: &str = "subscribe";
+/// The bit that the benchmark's server sets in the send time of a message that its handler rejected.
+const REJECTED: u64 = 1 << 63;
 
 /// One subscriber's stream.
 #[derive(Clone, Copy, Debug, Default)]
@@ -118,7 +120,9 @@ impl Subscriptions {
             && intended >= window.begin()
         {
             subscription.delivered += 1;
-            window.tally.completed(intended, sent, now);
+            window.tally.completed(intended, sent & !REJECTED, now);
+            window.tally.rejected += u64::from(sent & REJECTED != 0);
+            window.tally.bytes += message.len() as u64;
         }
     }
 

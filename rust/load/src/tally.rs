@@ -17,6 +17,10 @@ pub(crate) struct Tally {
     open: bool,
     pub(crate) sent: u64,
     pub(crate) completed: u64,
+    /// Those of the completed operations that the handler rejected.
+    pub(crate) rejected: u64,
+    /// Payload bytes of the completed operations: requests and replies, or deliveries.
+    pub(crate) bytes: u64,
     /// Intended sends that found the cap or the receiver's credit used up.
     pub(crate) capped: u64,
     errors: BTreeMap<&'static str, u64>,
@@ -31,6 +35,8 @@ impl Tally {
             open,
             sent: 0,
             completed: 0,
+            rejected: 0,
+            bytes: 0,
             capped: 0,
             errors: BTreeMap::new(),
         }
