@@ -23,6 +23,7 @@ __all__ = [
     "encoded",
     "merged",
     "percentile_us",
+    "resampled",
     "samples_min",
 ]
 
@@ -114,10 +115,7 @@ class Histogram:
         if not below[-1]:
             return [0] * len(quantiles)
         ranks = np.maximum(np.ceil(np.asarray(quantiles) * below[-1]), 1)
-        slots = np.searchsorted(below, ranks)
-        powers = np.maximum((slots >> HALF_BITS) - 1, 0)
-        greatest = ((slots - (powers << HALF_BITS) + 1) << powers) - 1
-        return [int(one) for one in greatest]
+        return [int(one) for one in _greatest(np.searchsorted(below, ranks))]
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Histogram) and np.array_equal(self._counts, other._counts)
@@ -126,6 +124,13 @@ class Histogram:
 
     def __repr__(self) -> str:
         return f"<Histogram of {self.count} values, in ns>"
+
+
+def _greatest(slots: Numbers) -> Numbers:
+    """The greatest value that each slot counts."""
+    powers = np.maximum((slots >> HALF_BITS) - 1, 0)
+    greatest: Numbers = ((slots - (powers << HALF_BITS) + 1) << powers) - 1
+    return greatest
 
 
 def _payload(data: bytes) -> bytes:
@@ -197,8 +202,26 @@ def encoded(found: Histogram | None) -> str | None:
 
 def merged(found: Iterable[Histogram | None]) -> Histogram | None:
     """One histogram of all that are there; None when none is."""
-    known = [one for one in found if one is not None]
-    return functools.reduce(lambda left, right: left.merge(right), known) if known else None
+    known = (one for one in found if one is not None)
+    first = next(known, None)
+    return first and functools.reduce(Histogram.merge, known, first)
+
+
+def resampled(
+    parts: Sequence[Histogram | None], weights: Numbers, shares: Sequence[float]
+) -> list[npt.NDArray[np.float64]]:
+    """For each share, its quantile in ns of every weighted sum of some histograms.
+
+    `weights` has a row for each sum and a column for each part. An empty sum gives NaN.
+    """
+    present = {number: one._counts for number, one in enumerate(parts) if one is not None}
+    slots = np.flatnonzero(sum(present.values()))
+    below = np.array([np.cumsum(counts[slots]) for counts in present.values()], np.float64)
+    # Not the matrix product: the threads of a BLAS would go on spinning during the next window.
+    sums = np.einsum("rp,ps->rs", weights[:, list(present)].astype(np.float64), below)
+    values, totals = np.maximum(_greatest(slots), 1), sums[:, -1]
+    ranks = [(sums >= np.ceil(share * totals)[:, None]).argmax(axis=1) for share in shares]
+    return [np.where(totals > 0, values[one], np.nan) for one in ranks]
 
 
 def samples_min(share: float) -> float:
