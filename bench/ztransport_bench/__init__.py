@@ -27,7 +27,7 @@ def measure(config: Path | str | None = None, /, **settings: Any) -> Runs:
     """Run a benchmark, write its record and page, and return it. Raises BenchError.
 
     The settings are the options of `ztransport bench run`, on top of those of a TOML file.
-    `handler` may be a function, and `payload` may be bytes.
+    `handler` may be a function, `payload` bytes or a function, and `metadata` a mapping.
     """
     from ztransport_bench.host.processes import Progress
     from ztransport_bench.job import Job
@@ -36,7 +36,7 @@ def measure(config: Path | str | None = None, /, **settings: Any) -> Runs:
 
     chosen = (Settings() if config is None else read(Path(config))).changed(settings)
     given = [] if config is None else [repr(str(config))]
-    given += [f"{name}={_shown(value)}" for name, value in settings.items()]
+    given += [f"{name}={_shown(name, value)}" for name, value in settings.items()]
     job = Job(chosen, f"ztransport_bench.measure({', '.join(given)})")
     with Progress() as progress:
         runs = load(job.run(progress).path)
@@ -46,11 +46,11 @@ def measure(config: Path | str | None = None, /, **settings: Any) -> Runs:
     return runs
 
 
-def _shown(value: object) -> str:
-    """A setting for the record, which keeps no payload."""
-    return (
-        "..." if isinstance(value, bytes) else getattr(value, "__qualname__", None) or repr(value)
-    )
+def _shown(name: str, value: object) -> str:
+    """A setting for the record, which keeps no payload and no metadata."""
+    if isinstance(value, bytes) or name == "metadata":
+        return "..."
+    return getattr(value, "__qualname__", None) or repr(value)
 
 
 def load(path: Path | str) -> Runs:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import re
 import shlex
 import signal
 import sys
@@ -25,7 +26,7 @@ from ztransport_bench.diagnostics import doctor, wiretap
 from ztransport_bench.host import processes
 from ztransport_bench.job import Job
 from ztransport_bench.plan import listing
-from ztransport_bench.plan.settings import Settings, read
+from ztransport_bench.plan.settings import Settings, budget, read
 from ztransport_bench.report import answer, compare, details, export
 from ztransport_bench.run import manifest
 from ztransport_bench.run.hosts import HostLost
@@ -59,6 +60,7 @@ def _option(metavar: str, text: str) -> Any:
 Text = str | None
 Texts = list[str] | None
 Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="Print every table.")]
+P99 = Annotated[Text, _option("TIME", "The latency budget of the recommendation, such as 5ms.")]
 Csv = Annotated[Path | None, _option("FILE", "Also write the figures as CSV.")]
 
 
@@ -73,22 +75,31 @@ def run_command(
     context: typer.Context,
     *,
     size: Annotated[Text, _option("BYTES", "Message size, such as 4KiB (default: 128).")] = None,
-    payload: Annotated[Text, _option("FILE", "Send this file instead of random bytes.")] = None,
+    payload: Annotated[
+        Text,
+        _option(
+            "SOURCE",
+            "Instead of random bytes: a file, a folder with a file for each message, "
+            "or MODULE:FUNCTION that makes the body for a message's number.",
+        ),
+    ] = None,
+    metadata: Annotated[Texts, _option("KEY=VALUE", "Sent with each request; repeatable.")] = None,
     rate: Annotated[
         Texts,
         _option(
             "RATE",
             "Offered messages/s, such as 20000 or 20k; "
-            "repeat it for your own sweep (default: shares of plaintext's peak).",
+            "repeat it for your own sweep (default: shares of plaintext's capacity).",
         ),
     ] = None,
+    p99: P99 = None,
     connections: Annotated[Text, _option("COUNT", "Client connections (default: 1).")] = None,
     in_flight: Annotated[
         Text,
         _option(
             "COUNT",
             "Messages in flight on all connections when measuring throughput "
-            "(default: 64 requests, fewer if large or slow).",
+            "(default: raised until throughput stops growing).",
         ),
     ] = None,
     pattern: Annotated[
@@ -111,10 +122,15 @@ def run_command(
     variant: Annotated[Texts, _option("NAME", "Only this variant; repeatable.")] = None,
     without: Annotated[Texts, _option("NAME", "Not this variant or proxy; repeatable.")] = None,
     blocks: Annotated[
-        Text, _option("COUNT", "Repetitions; a verdict needs 6 (default: 12).")
+        Text, _option("COUNT", "Repetitions with new processes; a verdict needs 6 (default: 12).")
     ] = None,
     seconds: Annotated[
-        Text, _option("SECONDS", "An open-loop plus a closed-loop window (default: 0.8).")
+        Text,
+        _option(
+            "SECONDS",
+            "For one variant in a block: an open-loop window plus all closed-loop ones "
+            "(default: 1.4 for the first workload, less for the others).",
+        ),
     ] = None,
     cipher: Annotated[Text, _option("NAME", "aes-gcm (default) or chacha20.")] = None,
     rtt: Annotated[Text, _option("TIME", "Emulate this round-trip time, such as 20ms.")] = None,
@@ -148,10 +164,21 @@ def run_command(
     settings = (Settings() if config is None else read(config)).changed(
         {name: one for name, one in given.items() if one not in ((), [])}
     )
-    _run(Job(settings, shlex.join(["ztransport", *sys.argv[1:]])), verbose=verbose)
+    _run(Job(settings, _command(sys.argv[1:])), verbose=verbose)
 
 
 # ruff: enable[ARG001]
+
+
+def _command(arguments: Sequence[str]) -> str:
+    """The command for the record, without the values of its metadata: they may be tokens."""
+    words = ["ztransport"]
+    for word in arguments:
+        if words[-1] == "--metadata" or word.startswith("--metadata="):
+            words.append(re.sub(r"(?s)^((?:--metadata=)?[^=]*)=.*", r"\1=...", word))
+        else:
+            words.append(word)
+    return shlex.join(words)
 
 
 def _run(job: Job, *, verbose: bool) -> None:
@@ -179,11 +206,14 @@ def report_command(
     as_json: Annotated[bool, typer.Option("--json", help="Print the numbers as JSON.")] = False,
     csv: Csv = None,
     verbose: Verbose = False,
+    p99: P99 = None,
 ) -> None:
     """Print the result of a run, and rebuild its page."""
     from ztransport_bench.report import page  # it loads matplotlib
 
     run = record.open_run(directory)
+    if p99 is not None:
+        run.manifest["p99_budget_s"] = budget(p99)
     summary = statistics.summarise(run)
     if csv is not None:
         export.write_csv(csv, summary)
@@ -214,7 +244,10 @@ def compare_command(
     ] = None,
     html: Annotated[Path | None, _option("FILE", "Also write the comparison as a page.")] = None,
 ) -> None:
-    """Show two runs side by side, also of different machines, and fail on a regression."""
+    """Show two runs side by side, also of different machines, and fail on a regression.
+
+    It also fails, with 3, if a variant of A is missing or broken in B.
+    """
     found = compare.of(record.open_run(before), record.open_run(after), threshold, metric or ())
     typer.echo(found)
     if html is not None:
@@ -223,6 +256,8 @@ def compare_command(
         typer.echo(f"Page: {page.build_comparison(html, found)}")
     if found.regressions:
         raise typer.Exit(REGRESSION)
+    if found.faults:
+        raise typer.Exit(INVALID)
 
 
 @app.command("list")
@@ -280,4 +315,7 @@ def main(arguments: Sequence[str]) -> int:
     except processes.BenchError as error:
         typer.echo(f"ztransport: {error}", err=True)
         return INVALID if isinstance(error, processes.InvalidMeasurement) else MISTAKE
+    except MemoryError:
+        typer.echo("ztransport: out of memory; the record is too large for this machine", err=True)
+        return MISTAKE
     return code if isinstance(code, int) else 0

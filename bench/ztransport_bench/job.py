@@ -33,6 +33,7 @@ class Job:
     def run(self, tell: runner.Told, provisional: runner.Shown = lambda _: None) -> RunDirectory:
         """Measure, or resume an unfinished run of the same settings. Raises BenchError."""
         with self._hosts() as hosts:
+            self.profile = hosts.checked(self.profile)
             new = manifest.planned(self.profile, hosts, self._seed, self._command)
             self.directory = self.directory or manifest.directory_for(new, self._results)
             return runner.run(

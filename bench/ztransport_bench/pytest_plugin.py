@@ -3,7 +3,7 @@
 A test is marked `ztransport_benchmark`, optionally with settings of its own, and takes the fixture
 `ztransport_cost`. Without the flag it is skipped. With it, what the selected tests need is measured
 once. The figures go to `user_properties`, which JUnit XML keeps, and to pytest-benchmark if that is
-installed: its rounds are the blocks, and its OPS are messages a second in closed loop.
+installed: its rounds are the windows, and its OPS are messages a second in closed loop.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import dataclasses
 import shlex
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -31,6 +32,8 @@ DEFAULT_PROFILE = "quick"
 PYTEST_BENCHMARK = ("benchmark", "pytest_benchmark.plugin")  # found by itself, or named with -p
 MARKER = "ztransport_benchmark"
 SKIPPED = "measures for minutes: give --benchmark or --benchmark=PROFILE"
+WITH_LATENCY = "request-128-x64"
+"""Released tests read the latency of this workload, which the command no longer measures."""
 BASELINES = ("plain", "plain-twin-1")
 # What of the environment names the machine and stays the same from run to run.
 MACHINE_FACTS = ("architecture", "cpu_model", "cpu_count", "cpu_flags", "kernel", "governor")
@@ -87,7 +90,7 @@ class NotMeasured(Exception):
 
 
 class Replay:
-    """A clock that shows pytest-benchmark what the blocks measured instead of the time."""
+    """A clock that shows pytest-benchmark what the windows measured instead of the time."""
 
     __name__ = "seconds_per_message"
 
@@ -100,7 +103,7 @@ class Replay:
         return self._now
 
     def advance(self) -> None:
-        """Let one block pass. Raises NotMeasured when there is none."""
+        """Let one window pass. Raises NotMeasured when there is none."""
         if self._next == len(self.seconds):
             raise NotMeasured
         self._now += self.seconds[self._next]
@@ -125,12 +128,32 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini(PATHS, f"Replaces testpaths when {FLAG} is given", type="args")
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config, args: list[str]) -> None:
+    """Let a path that follows the flag select tests, as after any other flag of pytest."""
+    for index, (word, following) in enumerate(pairwise(args)):
+        if word == FLAG and _is_test_path(following):
+            args[index] = f"{FLAG}={DEFAULT_PROFILE}"
+            early_config.known_args_namespace.file_or_dir.append(following)  # for its conftest.py
+
+
+def _is_test_path(word: str) -> bool:
+    from ztransport_bench.plan import workloads
+
+    is_settings = word.endswith(".toml") or word in workloads.load_profiles()
+    return not is_settings and Path(word.partition("::")[0]).exists()
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """With the flag, refuse settings that cannot work and select the benchmark's tests."""
     config.addinivalue_line("markers", f"{MARKER}(**settings): {SKIPPED}")
     config.stash[MEASUREMENTS] = {}
     if config.getoption(DESTINATION) is None:
         return
+    if hasattr(config, "workerinput") or config.getoption("dist", "no") != "no":
+        raise pytest.UsageError(
+            f"{FLAG}: workers of pytest-xdist would disturb each other's measurements; add -n 0"
+        )
     _job(config, {})
     if config.args_source != config.ArgsSource.ARGS and (paths := config.getini(PATHS)):
         config.args = [str(config.rootpath / one) for one in paths]
@@ -148,8 +171,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Skip the suite without the flag; with it, tell pytest-benchmark which tests are its."""
     if config.getoption(DESTINATION) is None:
         _skip(items, SKIPPED)
-    elif hasattr(config, "workerinput"):
-        _skip(items, "workers of pytest-xdist would disturb one another's measurement")
     elif any(map(config.pluginmanager.has_plugin, PYTEST_BENCHMARK)):
         for item in _marked(items):
             _hand_over(item)
@@ -237,7 +258,8 @@ def _job(config: pytest.Config, own: dict[str, Any]) -> Job:
     named = [one for one in workloads.load_workloads() if one in config.getoption("keyword")]
     if job.profile.custom is None:
         every = tuple(dict.fromkeys([*job.profile.workloads, *named]))
-        job.profile = dataclasses.replace(job.profile, workloads=every)
+        closed = tuple(one for one in job.profile.throughput_only if one != WITH_LATENCY)
+        job.profile = dataclasses.replace(job.profile, workloads=every, throughput_only=closed)
     return job
 
 
@@ -354,14 +376,17 @@ def _figures(scene: Scene, costs: Costs) -> dict[str, Any]:
     figures["rough"] = costs.rough
     if costs.cpu_us is not None:
         figures["cpu_us"] = costs.cpu_us.median
+    figures |= {name: getattr(costs, name) for name in ("rejected", "failed", "unfinished")}
+    figures["bytes_per_second"] = costs.bytes_per_second
     if scene.load == "open":
         figures |= {"rate": scene.rate, "cores": costs.cores, "overloaded": costs.is_overloaded}
         figures |= {f"response_p{100 * p:g}_us": us for p, us in costs.response_us.items()}
     elif costs.throughput is not None:
-        figures["throughput"] = costs.throughput.median
+        figures |= {"throughput": costs.throughput.median, "limited_by": costs.limited_by}
     for one in scene.comparisons:
         if one.over == costs.variant and one.base == "plain":
             figures[f"{one.metric}_ratio"] = one.ratio.median
             figures[f"{one.metric}_ratio_interval"] = [one.ratio.low, one.ratio.high]
             figures[f"{one.metric}_verdict"] = one.verdict
+            figures[f"{one.metric}_finding"] = one.finding
     return {f"{scene.load}_{name}": value for name, value in figures.items()}

@@ -1,20 +1,20 @@
 """The answer on one screen, the budget, the CSV and the comparison, on runs with known answers."""
 
 import csv
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.support.bench_runs import SWEPT, WORKLOADS, manifest, swept, window, write_run
+from tests.support.bench_runs import SWEPT, WORKLOADS, encoded, manifest, swept, window, write_run
 from ztransport_bench import load
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.comparisons import update_docs
-from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import variants, workloads
-from ztransport_bench.report import answer, budget, compare, export
+from ztransport_bench.report import answer, budget, export
 
 
 @pytest.fixture(scope="module")
@@ -40,26 +40,44 @@ def bench(*words, **options):
     return subprocess.run(command, capture_output=True, check=False, **options)
 
 
-def test_each_variant_has_throughput_and_the_highest_rate_that_saturates_nothing(summary):
+def rows_of(grid):
+    return {name: dict(zip(grid.headers[1:], cells, strict=True)) for name, *cells in grid.rows}
+
+
+def test_each_variant_has_throughput_and_the_highest_rate_that_all_carry(summary):
     found = answer.of(summary)
-    rows = {row[0]: row[1:] for row in found.table.rows}
-    assert "at 20,000 messages/s" in found.caption
-    assert rows["plaintext"][1:] == ["", "80 µs", "80 µs", "0.08", "0.08"]
-    assert rows["plaintext (control)"][1].startswith("tie (")
-    assert rows["TLS at nginx"][1].startswith("-60 % (")
-    assert int(rows["TLS in the process"][0].replace(",", "")) == pytest.approx(200_000, rel=0.01)
+    closed, change = rows_of(found.table), "vs plaintext (95 %)"
+    assert found.at_rate.headers[0] == "at 20,000 messages/s"
+    assert found.at_rate.rows[0][1:] == ["20,000", "80 µs", "80 µs (80 to 80)", "0.08", "0.08"]
+    assert closed["plaintext (control)"][change].startswith("tie (")
+    assert closed["TLS at nginx"][change].startswith("-60 % (")
+    tls = closed["TLS in the process"]
+    assert int(tls["messages/s"].replace(",", "")) == pytest.approx(200_000, rel=0.01)
+    assert (tls["limited by"], float(tls["server µs"])) == ("server", pytest.approx(5, rel=0.01))
     plain, proxy = found.sentences
     assert plain.startswith("Against plaintext, TLS in the process carries 20 % fewer messages/s (")
-    assert proxy.startswith("Against the best proxy (HAProxy), TLS in the process carries 6")
+    assert proxy.startswith(
+        "Against the best proxy (HAProxy), which shares one core with the server, TLS in the "
+        "process carries 6"
+    )
     assert "\x1b" not in str(found)
+
+
+def test_a_single_proxy_is_not_called_the_best_and_its_own_core_is_not_called_shared(tmp_path):
+    run = open_run(swept(tmp_path / "run", {"tls": 5.0, "proxy-tls:nginx": 10.0}))
+    run.manifest["scenario"]["placement"] = {"generator": 0, "broker": 1, "server_proxy": 2}
+    (said,) = answer.of(statistics.summarise(run)).sentences
+    assert said.startswith("Against nginx, TLS in the process carries")
 
 
 def test_the_users_rate_is_stated_even_if_it_overloads_a_variant(tmp_path):
     found = answer.of(load(swept(tmp_path / "run", asked=[110_000])).summary())
-    marks = {row[0]: row[-1].lstrip("0123456789.") for row in found.table.rows}
-    assert "at 110,000 messages/s" in found.caption
-    assert (marks["TLS at nginx"], marks["TLS in the process"]) == ("!*", "")
-    assert found.legend == "! overloaded  * server's core saturated  tie = within the noise"
+    rows = rows_of(found.at_rate)
+    assert found.at_rate.headers[0] == "at 110,000 messages/s"
+    assert rows["TLS at nginx"]["achieved/s"].endswith("!")
+    assert rows["TLS in the process"]["achieved/s"] == "110,000"
+    assert found.legend == "tie = within ±5 %; ! = overloaded; * = server's core saturated"
+    assert found.recommendation.endswith("Not met by TLS at nginx (overloaded).")
     assert "quiet machine" in found.conditions
 
 
@@ -68,17 +86,52 @@ def test_an_older_records_overload_is_a_result_too():
     windows = [window(name, block) for block in range(6) for name in ("plain", "tls")]
     windows += [window("proxy-tls:nginx", block) | behind for block in range(6)]
     found = of_windows(windows)
-    assert found.table.rows[-1][-1].endswith("!")
+    assert found.at_rate.rows[-1][1].endswith("!")
     assert (found.notes, "quiet machine" in found.conditions) == ([], True)
 
 
-def test_a_tie_has_the_bounds_of_its_own_interval():
+def test_a_wide_interval_around_zero_is_inconclusive_and_no_tie():
     windows = [
         window(name, block, costs={"broker": cost})
         for block in range(12)
-        for name, cost in {"plain": 4, "plain-twin-1": 4, "tls": 5.2 if block % 3 else 3.95}.items()
+        for name, cost in {
+            "plain": 4,
+            "plain-twin-1": 4,
+            "tls": 5.2 if block % 6 < 3 else 4,
+        }.items()
     ]
-    assert "ties in CPU (-2 to +30 %)" in of_windows(windows).sentences[0]
+    assert "is inconclusive in CPU (-11 to +46 %)" in of_windows(windows).sentences[0]
+
+
+def test_messages_that_were_rejected_failed_or_given_up_are_counted():
+    errors = {"Unsent": 30_000, "DeadlineExceeded": 10_000}
+    windows = [
+        window("tls", 0, count=9_000) | {"errors": errors, "rejected": 500},
+        window("tls", 1, count=0, reasons=["errors: 1"]) | {"errors": {"ConnectionLost": 1_000}},
+    ]
+    found = of_windows(windows)
+    assert found.at_rate.headers[-3:] == ["rejected", "failed", "unfinished"]
+    assert found.at_rate.rows[0][-3:] == ["500 (1.0 %)", "1,000 (2.0 %)", "40,000 (80 %)"]
+    assert "40,000 (80 %)" in str(found)
+
+
+def test_the_generators_share_of_the_latency_is_stated():
+    one = window(latencies_ns=[100_000] * 100)
+    one["histograms"]["send_delay"] = encoded([30_000] * 100)
+    assert "own delay is 30 % of the first p50" in str(of_windows([one]))
+
+
+def test_workers_on_one_machine_are_not_called_hosts():
+    def hosts(*machines):
+        facts = {"roles": ["generator"], "environment": {}}
+        return {f"w{n}": facts | {"machine_id": one} for n, one in enumerate(machines)}
+
+    lines = (of_windows([window()], hosts=hosts(*one)).conditions for one in ("aa", "aab", "ab"))
+    assert [line.partition(",")[0] for line in lines] == [
+        "2 workers on one machine",
+        "3 workers on 2 hosts",
+        "2 hosts",
+    ]
 
 
 def test_cpu_is_not_compared_on_a_saturated_core():
@@ -90,12 +143,6 @@ def test_cpu_is_not_compared_on_a_saturated_core():
     assert "the server's core is saturated" in of_windows(windows).sentences[0]
 
 
-def test_a_saturated_load_generator_is_marked():
-    windows = [window("plain", 0, costs={"generator": 19.5, "broker": 5}, load="closed")]
-    found = of_windows(windows)
-    assert (found.table.rows[0][1], found.legend) == ("50,000^", "^ load generator saturated")
-
-
 def test_two_variants_compare_without_plaintext_and_its_control():
     windows = [window(name, block) for block in range(6) for name in ("tls", "proxy-tls:nginx")]
     assert "uses 57 % less CPU (-58 to -57 %)" in of_windows(windows).sentences[0]
@@ -105,7 +152,9 @@ def test_every_workload_shows_what_it_resolves(tmp_path):
     found = answer.of(load(write_run(tmp_path / "run", blocks=6)).summary())
     assert found.others.headers[1:] == ["plaintext", "TLS", "mutual TLS", "proxy"]
     ((title, _, tls, _, _),) = found.others.rows
-    assert (title, int(tls.removesuffix(" %"))) == (WORKLOADS[0], pytest.approx(-13, abs=2))
+    assert title == WORKLOADS[0]
+    assert re.fullmatch(r"-1[2-4] % ±\d+ f", tls)
+    assert found.legend.endswith("limited by s = server, p = proxy, f = in flight")
 
 
 def test_the_conditions_name_what_limits_the_machine():
@@ -131,6 +180,7 @@ def test_the_answer_fits_one_screen_whatever_was_measured(count):
     lines = str(of_windows(windows, label="long " * 40, skipped=skipped)).splitlines()
     assert len(lines) < 30
     assert max(map(len, lines)) <= 100
+    assert any(line.startswith("Recommendation") for line in lines[-5:])
 
 
 def test_a_report_prints_in_any_encoding(record):
@@ -141,11 +191,35 @@ def test_a_report_prints_in_any_encoding(record):
 def test_the_budget_interpolates_names_ties_and_never_extrapolates(summary):
     tls = next(one for one in budget.at_rate(summary, 15_000) if one.variant == "tls")
     assert (tls.p99_us, tls.cores) == pytest.approx((75, 0.075), rel=0.01)
-    assert budget.advice(summary, 15_000, 1).endswith(
-        "TLS in the process; mutual TLS in the process."
+    assert budget.recommendation(summary, 14_000, 0.0001).endswith(
+        "TLS in the process (0.07 server cores) or mutual TLS in the process (0.07); no encrypted "
+        "variant is measurably cheaper. Server cores of others that meet it: plaintext (0.06). "
+        "Not met by TLS at nginx (p99 140 µs); TLS at HAProxy (p99 112 µs)."
     )
-    assert budget.advice(summary, 15_000, 0.07).endswith("No encrypted variant meets the budget.")
+    assert "no encrypted variant is shown to meet it" in budget.recommendation(summary, 15e3, 7e-5)
     assert budget.advice(summary, 200_000, 1).endswith("Measure again with --rate 200000.")
+
+
+def test_a_p99_whose_interval_crosses_the_budget_decides_nothing():
+    windows = [
+        window(name, block, costs={"broker": cost}, latencies_ns=[ms * 10**6] * 200)
+        for block in range(12)
+        for name, cost, ms in (("tls", 4, 1 if block else 4), ("proxy-tls:nginx", 8, 2))
+    ]
+    said = of_windows(windows, p99_budget_s=0.005).recommendation
+    assert "p99 within 5.0 ms: TLS at nginx (0.40 server cores), the only encrypted" in said
+    assert "Inconclusive for TLS in the process (p99 up to " in said
+
+
+def test_a_rate_that_no_variant_carries_gets_a_number_of_servers(tmp_path):
+    path = swept(tmp_path / "run", {"tls": 5.0}, rates=[500_000])
+    assert budget.recommendation(load(path).summary()).endswith(
+        "so plan for 3 or more. Not met by TLS in the process (overloaded)."
+    )
+
+
+def test_a_budget_can_be_given_to_a_stored_run(record):
+    assert "p99 within 90 µs" in bench("report", record, "--p99", "90us", text=True).stdout
 
 
 def test_the_csv_has_every_row_and_no_formula(summary, tmp_path):
@@ -158,41 +232,7 @@ def test_the_csv_has_every_row_and_no_formula(summary, tmp_path):
     assert float(tls["throughput_ratio"]) == pytest.approx(0.8, rel=0.02)
 
 
-def test_a_comparison_fails_beyond_its_threshold(record, tmp_path):
-    arm = {"cpu_model": "Arm Neoverse V1", "architecture": "aarch64"}
-    slower = swept(tmp_path / "run", SWEPT | {"tls": 6.0}, environment=arm)
-    a, b = open_run(record), open_run(slower)
-    assert [(one.variant, one.metric) for one in compare.of(a, b).regressions] == [
-        ("tls", "throughput")
-    ]
-    assert not compare.of(a, b, "20%").regressions
-    assert not compare.of(b, a, 0).regressions
-    assert {one.metric for one in compare.of(a, b, 10, ["p50"]).regressions} == {"p50"}
-    done = bench("compare", record, slower, "--html", tmp_path / "both.html", text=True)
-    assert done.returncode == 1
-    for shown in (done.stdout, (tmp_path / "both.html").read_text()):
-        assert "Arm Neoverse V1 (aarch64)" in shown
-        assert "1 regression beyond the threshold of 10 %." in shown
-
-
-def test_runs_with_nothing_in_common_do_not_pass(record, tmp_path):
-    other = open_run(write_run(tmp_path / "run", blocks=1, workloads=WORKLOADS[:1]))
-    with pytest.raises(BenchError, match="no workload and variant in common"):
-        compare.of(open_run(record), other)
-    with pytest.raises(BenchError, match="--threshold nan: give a percentage"):
-        compare.of(other, other, "nan")
-
-
 def test_figures_of_an_emulated_processor_are_not_published(tmp_path):
     path = swept(tmp_path / "run", blocks=1, environment={"machine": {"is_emulated": True}})
     with pytest.raises(SystemExit, match="emulated processor"):
         update_docs.main([str(path)])
-
-
-def test_a_large_difference_beside_a_noisy_control_is_unsure_and_no_tie():
-    windows = [
-        window(name, block, costs={"broker": cost})
-        for block in range(6)
-        for name, cost in {"plain": 4, "plain-twin-1": 2 + block, "tls": 5}.items()
-    ]
-    assert "uses 25 % more CPU (unsure)" in of_windows(windows).sentences[0]

@@ -94,7 +94,9 @@ def test_the_exit_the_note_and_the_table_say_the_same() -> None:
     assert note in verdict.caveats(summary)
     text = report.tables(summary)
     assert f"Note: {note}" in text
-    assert next(line for line in text.splitlines() if "| tls " in line).endswith(" 5/12 |")
+    assert next(line for line in text.splitlines() if "| TLS in the process " in line).endswith(
+        " 5/12 |"
+    )
 
 
 def test_more_thin_rows_are_counted_in_one_line() -> None:

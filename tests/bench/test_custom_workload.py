@@ -1,6 +1,7 @@
 """The user's own workload, from the command line, a TOML file and Python, on real processes."""
 
 import json
+import re
 import runpy
 import signal
 import subprocess
@@ -15,12 +16,15 @@ from tests.support.pages import BLOCK
 from ztransport_bench.host.processes import BenchError, HandlerError
 from ztransport_bench.plan import settings
 from ztransport_bench.plan.settings import Settings, profile_of
+from ztransport_bench.run import manifest
+from ztransport_bench.run.hosts import Hosts
 
 COMMAND = (Path(sys.executable).with_name("ztransport"), "bench", "run")
 SHORT = {"blocks": 1, "seconds": 0.2, "variant": "tls"}
 DOCUMENT = {"order": 17, "items": ["tea", "müsli"]}
 HANDLERS = """
 import asyncio, itertools, json, pathlib, time, trio
+import ztransport as zt
 
 def parse(message):
     print("noise on standard output")
@@ -48,6 +52,18 @@ def raises_later(message, calls=itertools.count()):
 def returns_a_dict(message):
     return {}
 
+def rejects(message, calls=itertools.count()):
+    if (call := next(calls)) % 2 == 0:
+        raise zt.Rejected(409, "out of stock") if call % 4 else zt.Overloaded("busy")
+
+def order(number):
+    return b"%d" % number
+
+def insert(message):
+    assert message.metadata["tenant"] == b"s3cret=1"
+    with open("inserted", "ab") as file:
+        file.write(message.payload + b"\\n")
+
 number = 3
 """
 
@@ -66,7 +82,9 @@ def test_the_command_as_the_guide_types_it():
         [*COMMAND, *words.split(), *more], capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr
-    assert done.stdout.startswith("first try: request/reply, 4 KiB, 64 in flight on 16 connections")
+    assert re.match(
+        r"first try: request/reply, 4 KiB, .*\d in flight on 16 connections", done.stdout
+    )
     assert "at 2,000 messages/s" in done.stdout
     assert "Provisional result" in done.stderr
     assert "first try,custom," in Path("out.csv").read_text()
@@ -91,9 +109,71 @@ def test_every_pattern_runs_the_handler_on_the_payload(pattern, handler, loop):
 
 def test_a_rate_beyond_capacity_is_a_result_with_its_latency():
     runs = ztransport_bench.measure(handler="mine:slow", rate=5_000, **SHORT)
-    ((*_, p50, _, _, server),) = ztransport_bench.answer(runs).table.rows
-    assert "!" in server
+    found = ztransport_bench.answer(runs)
+    ((_, achieved, p50, *_),) = found.at_rate.rows
+    assert "!" in achieved
+    assert found.table.rows[0][3] == "server"
     assert p50.endswith(("ms", " s"))
+
+
+@pytest.mark.parametrize("pattern", ["request", "publish", "gateway", "connect"])
+def test_rejections_are_replies_that_are_counted(pattern):
+    runs = ztransport_bench.measure(handler="mine:rejects", pattern=pattern, rate=200, **SHORT)
+    closed = runs.summary().scenes[-1].of("tls")
+    assert (closed.rejected / closed.offered, closed.failed) == (pytest.approx(0.5, abs=0.05), 0)
+    assert "of the replies were rejections" in ztransport_bench.answer(runs).recommendation
+
+
+@pytest.mark.parametrize("pattern", ["request", "publish", "connect"])
+def test_a_function_gives_each_message_a_body_of_its_own(pattern):
+    given = {"payload": "mine:order", "handler": "mine:insert", "metadata": {"tenant": "s3cret=1"}}
+    runs = ztransport_bench.measure(**given, pattern=pattern, **SHORT | {"blocks": 2})
+    inserted = Path("inserted").read_bytes().split()
+    assert len(set(inserted)) == len(inserted) >= runs["count"].sum() > 0
+    assert not runs.summary().scenes[0].of("tls").unfinished
+
+
+def test_every_file_of_a_folder_is_sent_and_no_metadata_value_is_recorded():
+    for name in ("a", "deep/bb", ".hidden"):
+        Path("orders", name).parent.mkdir(exist_ok=True)
+        Path("orders", name).write_text(name)
+    words = "--payload orders --handler mine:insert --blocks 1 --seconds 0.2 --variant plain"
+    done = subprocess.run(
+        [*COMMAND, *words.split(), "--directory", "run", "--metadata", "tenant=s3cret=1"],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    assert set(Path("inserted").read_text().split()) == {"a", "deep/bb"}
+    assert not [file for file in Path("run").iterdir() if "s3cret" in file.read_text()]
+
+
+@pytest.mark.parametrize("handler", ["shop.api.orders:handle", "shop/api/orders.py:handle"])
+def test_a_change_to_any_of_the_users_code_prevents_resuming(handler):
+    Path("shop/api").mkdir(parents=True)
+    files = {"shop/prices.py": "RATE = 1\n", "shop/late.py": "", "helper.py": ""}
+    orders = "from ..prices import RATE\ndef handle(message): ...\n"
+    for name, text in {**files, "shop/api/orders.py": orders}.items():
+        Path(name).write_text(text)
+
+    def planned():
+        profile = Hosts.local().checked(profile_of(Settings(handler=handler)))
+        return manifest.planned(profile, Hosts.local(), None, "run") | {"seed": 1}
+
+    begun = planned()
+    assert manifest.differs(begun, planned()) is None
+    for name, text in files.items():
+        Path(name).write_text(f"{text}CHANGED = 1\n")
+        assert "other code" in manifest.differs(begun, planned()), name
+        Path(name).write_text(text)
+
+
+def test_an_open_loop_of_new_connections_does_not_wait_for_earlier_ones():
+    given = {"pattern": "connect", "rtt": "50ms", "in_flight": 2, "rate": [100, 200]}
+    runs = ztransport_bench.measure(**given, **SHORT | {"variant": "plain"})
+    assert {one["in_flight_capped"] for one in runs.run.windows} == {0}
+    assert runs.summary().scenes[-1].of("plain").limited_by == "in flight"
 
 
 @pytest.mark.parametrize(
@@ -119,6 +199,10 @@ def test_a_handler_that_fails_is_shown_and_never_counted(name, shown):
         ({"size": 8, "payload": "order.json"}, "the payload has"),
         ({"payload": "absent.json"}, "No such file"),
         *(({"rate": one}, "--rate") for one in (0, -1, "nan", "inf", "fast", 1e9, 1)),
+        ({"payload": "mine:absent"}, "--payload mine:absent: mine has no absent"),
+        ({"payload": "json:dumps"}, "must return bytes, not str"),
+        ({"metadata": "s3cret"}, "^--metadata: write KEY=VALUE, such as tenant=eu$"),
+        ({"metadata": {"a": "x" * 5_000}}, "at most 4,096 bytes"),
         ({"connections": 0}, "--connections 0"),
         ({"connections": 8, "in_flight": 4}, "--in-flight 4"),
         ({"pattern": "stream"}, "choose among request"),

@@ -75,7 +75,8 @@ class Cluster:
         with subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         ) as run:
-            assert any(line.startswith("block 2/") for line in run.stderr)
+            lines = []
+            assert any(lines.append(one) or one.startswith("block 2/") for one in run.stderr), lines
             yield run
 
 

@@ -1,5 +1,6 @@
 """The notebook opens the latest run, draws it, and decides for the budget of one cell."""
 
+import re
 import shutil
 from pathlib import Path
 
@@ -27,5 +28,5 @@ def test_the_notebook_answers_for_the_latest_run(tmp_path):
     assert str(answer(load(latest))) in text
     assert "B: ../results/old" in text
     assert "at 15,000 messages/s" in text
-    assert "tie in CPU: TLS in the process; mutual TLS in the process." in text
+    assert re.search(r"300 µs: TLS in the process .* or mutual TLS in the", text.replace("\n", " "))
     assert sum("image/svg+xml" in one.get("data", {}) for one in outputs) == 3

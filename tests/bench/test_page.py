@@ -147,7 +147,7 @@ def test_what_must_be_known_stands_below_the_verdict(run: Run) -> None:
     caveats = re.findall(r'<p class="note">(.*?)</p>', text)
     assert caveats[0] == "line 9 is cut off; &lt;x&gt;"
     assert "not finished" in caveats[1]
-    assert any("invalid, tls: proxy died (1)" in line for line in caveats)
+    assert any("invalid, TLS in the process: proxy died (1)" in line for line in caveats)
 
 
 @pytest.mark.parametrize("windows", [[], [window("plain", 0)], [window("tls", 0, load="closed")]])
@@ -243,15 +243,16 @@ def test_no_two_neighbouring_roles_or_parts_look_alike() -> None:
         assert len({(colours[name], hatches[name]) for name in colours}) == len(colours)
 
 
-def test_the_page_opens_with_the_terminals_table_and_then_the_charts(text, summary):
+def test_the_page_opens_with_the_recommendation_and_the_terminals_table(text, summary):
     body = text[text.index("<body>") :]
     first = body[: body.index("</table>")]
+    assert re.search(r"</h1>\s*<p[^>]*>(.*?)</p>", first)[1] == answer.of(summary).recommendation
     assert re.findall(r"<td>(.*?)</td>", first) == [
         cell for row in answer.of(summary).table.rows for cell in row
     ]
     assert re.findall(r"<figcaption>(.*?)<", body)[:2] == [
         "Throughput in closed loop",
-        "p99 latency against offered rate",
+        "p99 latency",
     ]
 
 

@@ -20,7 +20,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 OURS, THEIRS = "ztransport_bench.pytest_plugin", "pytest_benchmark.plugin"
 KNOWN = "known_run"
-VARIANTS, WORKS = 6, 3
+VARIANTS, WORKS = 6, 5
 TESTS = VARIANTS * WORKS + 2
 BLOCKS = 6
 SPOILT, REASON = "ZTRANSPORT_TEST_SPOILT", "ZTRANSPORT_TEST_REASON"
@@ -215,6 +215,21 @@ def test_as_typed_at_the_root_it_selects_the_benchmark_alone():
     selected = [line for line in done.stdout.splitlines() if "::" in line]
     assert len(selected) == TESTS, done.stdout
     assert all(line.startswith("bench/test_costs.py") for line in selected)
+
+
+@pytest.mark.parametrize("path", ["test_own.py", "test_own.py::test_own", "own"])
+def test_a_path_after_the_flag_selects_tests(path, tmp_path):
+    (tmp_path / "own").mkdir()
+    for name in ("test_own.py", "own/test_inside.py"):
+        (tmp_path / name).write_text("def test_own(): pass\n")
+    assert "1 passed" in run_pytest(tmp_path, "--benchmark", path).stdout
+
+
+def test_under_xdist_the_flag_is_an_error(tmp_path):
+    done = run_pytest(
+        tmp_path, ROOT / "bench", "--benchmark", "-n2", plugins=("xdist.plugin", OURS)
+    )
+    assert (done.returncode, "add -n 0" in done.stderr) == (pytest.ExitCode.USAGE_ERROR, True)
 
 
 def test_k_measures_only_what_it_selects(tmp_path):

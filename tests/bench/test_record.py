@@ -252,3 +252,24 @@ def test_a_blank_line_is_no_damage(tmp_path):
     with (run.path / "windows.jsonl").open("a") as file:
         file.write("\r\n")
     assert (open_run(run.path).cut, len(open_run(run.path).windows)) == (None, 1)
+
+
+@pytest.mark.parametrize(
+    ("name", "size"),
+    [("manifest.json", 1 << 40), ("windows.jsonl", 1 << 40), ("windows.jsonl", 1 << 28)],
+)
+def test_a_huge_file_is_refused_in_one_line_without_being_read(tmp_path, name, size):
+    run = RunDirectory.create(tmp_path / "run", manifest())
+    os.truncate(run.path / name, size)
+    with pytest.raises(
+        BenchError, match=rf"^\S+{name}: [^\n]* MiB[^\n]*restore it, or measure again$"
+    ):
+        open_run(run.path)
+
+
+@pytest.mark.parametrize("number", ["1e999", "1e-320", "9" * 400])
+def test_a_number_out_of_range_breaks_its_line_and_no_report(tmp_path, number):
+    run = RunDirectory.create(tmp_path / "run", manifest())
+    line = json.dumps(window()).replace('"seconds": 1.0', f'"seconds": {number}')
+    (run.path / "windows.jsonl").write_text(f"{line}\n")
+    assert open_run(run.path).lost == (1,)

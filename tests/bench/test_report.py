@@ -45,18 +45,6 @@ TWINS = {"plain": 4.0, "plain-twin-1": 4.01, "plain-twin-2": 4.0}
 BEGIN = "Against plaintext, TLS in the process "
 
 
-def in_workloads(costs: dict[tuple[str, str], float]) -> Summary:
-    """A run in which TLS costs something else in every workload and load, and plaintext 4.0."""
-    windows = [
-        window(variant, block, costs={"broker": cost * (1 + block / 1e4)}, workload=name, load=load)
-        for (name, load), tls in costs.items()
-        for variant, cost in {**TWINS, "tls": tls}.items()
-        for block in range(6)
-    ]
-    made = manifest([*TWINS, "tls"], dict.fromkeys(name for name, _ in costs), blocks=6)
-    return statistics.summarise(Run(Path("made"), made | {"complete": True}, windows))
-
-
 def test_a_run_without_a_usable_pair_compares_nothing() -> None:
     windows = [window("plain", 0), window("tls", 0, reasons=["errors: 3"]), window("tls", 1)]
     summary = statistics.summarise(Run(Path("made"), manifest(), windows))
@@ -102,27 +90,24 @@ def test_the_tables_say_everything(run_path: Path) -> None:
     assert "request/reply 128 B, 64 in flight at 50,000 messages/s" in text
     assert "request-128-x1, closed loop" in text
     for variant in COSTS:
-        assert text.count(f"| {variant} ") == 4
-    for part in ("hop", "crypto", "proxied crypto", "headline"):
+        assert len(re.findall(rf"\| {re.escape(verdict.way(variant))} +\|", text)) == 4
+    for part in ("proxy hop", "encryption", "encryption at a proxy", "proxy instead of process"):
         assert f"| {part}: " in text
-    ways = next(line for line in text.splitlines() if "p50 latency" in line)
-    assert "CPU, closed loop" in ways
-    assert "| TLS at nginx / TLS in the process" in text
-    assert re.search(r"^\| noise .* ± \d", text, re.MULTILINE)
+    assert "TLS at nginx vs TLS in the process" in text
 
 
-def test_what_is_not_resolved_says_so_in_the_table() -> None:
+def test_every_table_has_the_vocabulary_of_the_answer() -> None:
     text = report.tables(summary_of({**TWINS, "tls": 4.001, "mtls": 5.0}))
-    row = next(line for line in text.splitlines() if line.startswith("| tls "))
-    assert "not resolved" in row
-    assert "not resolved" not in next(line for line in text.splitlines() if "| mtls " in line)
+    assert " tie (" in next(line for line in text.splitlines() if line.startswith("| TLS in"))
+    assert " +25 % (" in next(line for line in text.splitlines() if line.startswith("| mutual"))
+    assert not re.search("resolved|twin", text)
 
 
 def test_invalid_windows_stand_below_the_table() -> None:
     windows = [window(variant, block) for block in range(6) for variant in (*TWINS, "tls")]
     windows.append(window("tls", 6, count=0, reasons=["proxy died: nginx was ended by SIGKILL"]))
     text = report.tables(statistics.summarise(Run(Path("made"), manifest(), windows)))
-    assert "invalid, tls: proxy died (1)" in text
+    assert "invalid, TLS in the process: proxy died (1)" in text
     assert " 6/7 |" in text
 
 
@@ -261,21 +246,8 @@ def test_a_busy_machine_gives_a_rough_answer_everywhere(tmp_path: Path) -> None:
     said = verdict.sentence(summary)
     assert "% more CPU" in said
     assert "busy machine" in answer.of(summary).conditions
-    *_, ways = report.key_grids(summary)
-    assert "rough: the machine was busy" in ways.headers[0]
+    assert "rough: the machine was busy" in report.details(summary)
     assert said in page.render(runs.run, summary)
     assert np.median(runs.where(variant="tls", counts=True)["cpu_us"]) == pytest.approx(
         4.6, rel=0.2
     )
-
-
-# Regression: The headline called TLS and plaintext equal, and its record had resolved 9 % at full
-# load. It looked at the closed loop only where there was no open one, and at one workload alone.
-
-
-PLAIN, SAME = 4.0, 4.001
-
-
-def test_the_noise_stands_beside_what_it_hides() -> None:
-    summary = in_workloads({("request-128-x64", "open"): SAME})
-    assert re.search(r"^\| noise .* ± 0\.2 % ", report.tables(summary), re.MULTILINE)

@@ -32,7 +32,9 @@ from ztransport_bench.plan import options, variants, workloads
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.run import blocks, runner, session
 from ztransport_bench.run import manifest as manifests
+from ztransport_bench.run.calibration import Calibration
 from ztransport_bench.run.hosts import Hosts
+from ztransport_bench.run.schedule import Schedule
 
 COMMAND = (sys.executable, "-c", "from ztransport.cli import main; main()")
 VARIANTS = ("plain", "tls", "proxy-tls:relay")
@@ -100,10 +102,10 @@ def test_a_run_is_stopped_gone_on_with_and_whole(
 
 def assert_whole(done: RunDirectory, partial: record.Run) -> None:
     """Every cell of every block once, the first ones those of the first sitting."""
-    places = [
-        (p.block, p.order, p.cell)
-        for p in blocks.plan(blocks.cells(TINY, done.manifest["scenario"]["sweeps"]), 2, SEED)
-    ]
+    scenario = done.manifest["scenario"]
+    found = {name: Calibration(**one) for name, one in scenario["calibration"].items()}
+    schedule = Schedule(TINY, found, scenario["sweeps"], SEED)
+    places = [(one.block, one.order, one.cell) for one in schedule.places()]
     assert cells_of(done.windows) == places
     assert done.windows[:7] == partial.windows
     assert done.manifest["complete"]
@@ -116,14 +118,15 @@ def assert_whole(done: RunDirectory, partial: record.Run) -> None:
     for one in done.windows:
         assert one["count"] > 0, one["reasons"]
         assert one["errors"].keys() <= validity.OVERLOAD_ERRORS
-        assert (one["negotiated"] is None) == (one["variant"] == "plain")
+        assert (one["negotiated"] is None) == (one["variant"] in ("plain", "reference"))
         assert (one["rate_asked"] is None) == (one["load"] == blocks.CLOSED)
         proxied = one["variant"] == "proxy-tls:relay"
         assert (one["cpu_us"]["server_proxy"] is not None) == proxied
 
 
 def of(done: RunDirectory, workload: str) -> list[Record]:
-    return [one for one in done.windows if one["workload"] == workload]
+    own = (one for one in done.windows if one["variant"] != "reference")
+    return [one for one in own if one["workload"] == workload]
 
 
 def test_two_runs_do_not_write_to_one_directory(tmp_path: Path) -> None:
@@ -326,12 +329,12 @@ def test_a_full_disk_is_one_line_and_what_was_measured_stays(
             resource.setrlimit(resource.RLIMIT_FSIZE, (full, unlimited[1]))
 
     try:
-        with pytest.raises(BenchError, match=r"^[^\n]*File too large; 2 windows are kept[^\n]*$"):
+        with pytest.raises(BenchError, match=r"^[^\n]*File too large; 3 windows are kept[^\n]*$"):
             run(small, tmp_path, fill)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, unlimited)
     kept = record.open_run(tmp_path)
-    assert ([one["block"] for one in kept.windows], kept.cut) == ([0, 0], None)
+    assert ([one["block"] for one in kept.windows], kept.cut) == ([0, 0, 0], None)
     assert not kept.manifest["complete"]
 
 
@@ -345,16 +348,22 @@ def test_the_commands_that_only_look_work() -> None:
 class Sitting(runner._Run):
     """A run in virtual time: its windows take as long and have the reasons that it is given."""
 
+    latency_s = 0.0
+
     def __init__(self, profile: Profile, window_s: float, reasons: Iterable[list[str]]) -> None:
         kept = list[Record]()
         record = types.SimpleNamespace(
             manifest={"seed": SEED}, windows=kept, append=kept.append, update=lambda **_: None
         )
-        super().__init__(MagicMock(), record, profile, lambda _: None)  # type: ignore[arg-type]
+        session = MagicMock(restart=self._restart)
+        super().__init__(session, record, profile, lambda _: None)  # type: ignore[arg-type]
         self.now, self.window_s, self.reasons = 0.0, window_s, iter(reasons)
 
-    def _prepare(self) -> list[blocks.Cell]:
-        return blocks.cells(self._profile, SWEEPS)
+    def _restart(self, _generation: int) -> None:
+        self.now += self._start_s
+
+    def _prepare(self) -> Schedule:
+        return schedule_of(self._profile, self.latency_s)
 
     def _window(self, place: blocks.Place) -> Record:
         self.now += self.window_s
@@ -369,8 +378,13 @@ class Sitting(runner._Run):
         return [*Counter(one["block"] for one in self._record.windows).values()]
 
 
-SWEEPS = {name: [1e3] for name in TINY.workloads}
-CELLS = len(blocks.cells(TINY, SWEEPS))
+def schedule_of(profile: Profile, latency_s: float = 0.0) -> Schedule:
+    found = dict.fromkeys(profile.workloads, Calibration(latency_s, {}, False, 0.0))
+    return Schedule(profile, found, {name: [1e3] for name in profile.workloads}, SEED)
+
+
+CELLS = len(list(schedule_of(TINY).places())) // TINY.blocks
+WINDOW_S = schedule_of(TINY).expected_s(blocks.Cell("plain", TINY.workloads[0], "closed"))
 DISTURBED, FAILED = ["steal: much"], ["errors: ConnectionLost 1"]
 
 
@@ -387,17 +401,26 @@ def test_a_window_the_machine_spoiled_is_measured_again(
     monkeypatch: pytest.MonkeyPatch, spare_s: float, reasons: list[list[str]], repeats: int
 ) -> None:
     profile = dataclasses.replace(TINY, spare_s=spare_s)
-    sitting = Sitting(profile, profile.window_s, reasons)
+    sitting = Sitting(profile, WINDOW_S, reasons)
     assert sitting.windows(monkeypatch) == [CELLS + repeats, CELLS]
 
 
-def test_repeats_leave_half_of_the_spare_time_for_starts(monkeypatch: pytest.MonkeyPatch) -> None:
-    profile = dataclasses.replace(TINY, spare_s=8.5 * TINY.window_s)
-    sitting = Sitting(profile, profile.window_s, itertools.repeat(DISTURBED))
+def test_repeats_leave_half_of_the_spare_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    profile = dataclasses.replace(TINY, spare_s=8.5 * WINDOW_S)
+    sitting = Sitting(profile, WINDOW_S, itertools.repeat(DISTURBED))
     assert sum(sitting.windows(monkeypatch)) == 2 * CELLS + 4
 
 
-# Regression: `ztransport bench run` measured all blocks, however long a busy machine took for them.
+def test_a_disturbed_window_among_many_rounds_is_not_repeated(monkeypatch) -> None:
+    profile = dataclasses.replace(TINY, closed_s=0.2, blocks=1)
+    planned = len(list(schedule_of(profile).places()))
+    assert Sitting(profile, 0.05, [DISTURBED]).windows(monkeypatch) == [planned]
+
+
+def test_long_windows_still_get_the_blocks_that_a_verdict_needs(monkeypatch) -> None:
+    sitting = Sitting(dataclasses.replace(TINY, blocks=12, spare_s=0), 3.0, [])
+    sitting.latency_s = 0.5
+    assert sitting.windows(monkeypatch)[:6] == [CELLS] * 6
 
 
 AN_HOUR_S = 3600.0
@@ -405,7 +428,7 @@ AN_HOUR_S = 3600.0
 
 def test_bench_ends_in_time_with_the_blocks_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
     assert TINY.blocks == 2
-    slow = Sitting(TINY, TINY.seconds_max / (CELLS + 3.5), [])
+    slow = Sitting(TINY, (TINY.seconds_max - 2 * 3 * workloads.START_S) / (CELLS + 3.5), [])
     assert slow.windows(monkeypatch) == [CELLS, 4]
 
 

@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 
 from tests.support.bench_runs import COSTS, WORKLOADS, manifest, window, write_run
 from ztransport_bench.analysis import bootstrap, histograms, statistics
-from ztransport_bench.analysis.bootstrap import Estimate
 from ztransport_bench.analysis.histograms import Histogram
 from ztransport_bench.analysis.record import Run, RunDirectory, open_run
 from ztransport_bench.analysis.statistics import Summary
@@ -82,42 +81,6 @@ def test_the_same_seed_draws_the_same_interval_whatever_else_is_asked() -> None:
     assert bootstrap.ratio(over, base, 7) == first
 
 
-@pytest.mark.parametrize("blocks", [5, 6, 7])
-def test_with_fewer_than_six_blocks_nothing_is_resolved(blocks: int) -> None:
-    base = dict.fromkeys(range(blocks), 1.0)
-    found = bootstrap.ratio({b: 2.0 + b for b in base}, base, 7)
-    assert found is not None
-    assert bootstrap.verdict(found, 1.01) == ("too few blocks" if blocks < 6 else "resolved")
-    if blocks < 6:
-        assert found.low == pytest.approx(2.0)
-        assert found.high == pytest.approx(1.0 + blocks)
-
-
-@pytest.mark.parametrize(
-    ("low", "median", "high", "resolved"),
-    [
-        (1.01, 1.02, 1.03, True),
-        (0.97, 0.98, 0.99, True),
-        (1.005, 1.01, 1.03, False),  # smaller than the floor
-        (0.99, 1.02, 1.03, False),  # the interval holds 1
-        (0.975, 0.991, 0.999, False),
-    ],
-)
-def test_a_difference_must_leave_the_noise_and_exclude_equality(
-    low: float, median: float, high: float, resolved: bool
-) -> None:
-    found = Estimate(median, low, high, 12)
-    assert bootstrap.is_resolved(found, 1.015) is resolved
-    assert bootstrap.is_resolved(found, None) is not (low <= 1 <= high)
-
-
-def test_the_floor_is_the_far_end_of_the_twin() -> None:
-    assert bootstrap.noise_floor(Estimate(1.0, 0.98, 1.01, 12)) == pytest.approx(1 / 0.98)
-    assert bootstrap.noise_floor(Estimate(1.0, 0.99, 1.05, 12)) == 1.05
-    assert bootstrap.noise_floor(Estimate(1.0, 0.9, 1.1, 5)) is None
-    assert bootstrap.noise_floor(None) is None
-
-
 def in_one_scene(seed: int, factors: Mapping[str, float], noise: float, blocks: int) -> Summary:
     """The summary of a run of plain variants and what is planted; no file is needed."""
     source, windows = random.Random(seed), []
@@ -139,22 +102,6 @@ def test_a_planted_five_percent_is_resolved_and_the_second_twin_is_not() -> None
         told_apart += scene.find(statistics.TWIN, statistics.CPU)[0].is_resolved
     assert found == 40
     assert told_apart <= 3
-
-
-@pytest.mark.slow
-def test_equals_are_rarely_told_apart_whatever_the_noise() -> None:
-    told_apart = 0
-    for seed in range(120):
-        source, noise = random.Random(seed), (0.002, 0.02, 0.2)[seed % 3]
-        blocks = range((6, 12)[seed // 3 % 2])
-        plain, first, second = (
-            {block: math.exp(source.gauss(0, noise)) for block in blocks} for _ in range(3)
-        )
-        floor = bootstrap.noise_floor(bootstrap.ratio(first, plain, seed))
-        twin = bootstrap.ratio(second, plain, seed)
-        assert twin is not None
-        told_apart += bootstrap.is_resolved(twin, floor)
-    assert told_apart <= 6, f"{told_apart} of 120 seeds: more than 5 %"
 
 
 @pytest.mark.slow
@@ -279,3 +226,57 @@ def test_an_empty_run_has_no_scene(tmp_path: Path) -> None:
     summary = statistics.summarise(open_run(run.path))
     assert summary.scenes == []
     assert verdict.sentence(summary) == "This run does not compare encryption with plaintext."
+
+
+def scene_of(windows, **scenario):
+    made = manifest(dict.fromkeys(one["variant"] for one in windows), WORKLOADS[:1])
+    made["scenario"] |= scenario
+    return statistics.summarise(Run(Path("made"), made, windows)).scenes[0]
+
+
+def test_the_rates_divide_to_their_ratio_even_if_some_windows_are_lost():
+    source = random.Random(1)
+    windows = [
+        window(name, block, load="closed", count=source.randrange(400_000, 900_000))
+        for block in range(12)
+        for name in ("plain", "tls")
+    ]
+    scene = scene_of(windows[3:])
+    plain, tls = (scene.of(name).throughput.median for name in ("plain", "tls"))
+    assert tls / plain == pytest.approx(scene.between("tls", "plain", "throughput").ratio.median)
+
+
+def test_the_reference_is_no_variant():
+    windows = [window(name, 0, load="closed") for name in ("plain", "reference")]
+    assert [one.variant for one in scene_of(windows).costs] == ["plain"]
+
+
+CALIBRATED = {"latency_s": 0.001, "in_flight": {}, "is_plateau": False, "blocked_s": 0.0}
+
+
+@pytest.mark.parametrize(
+    ("cores", "facts", "limit"),
+    [
+        ({"generator": 0.5, "broker": 0.95}, {}, "server"),
+        ({"generator": 0.95, "broker": 0.5}, {}, "load generator"),
+        ({"generator": 0.2, "broker": 0.2, "server_proxy": 0.75}, {}, "proxy"),
+        ({"generator": 0.2, "broker": 0.5, "server_proxy": 0.45}, {}, "server+proxy"),
+        ({"generator": 0.2, "broker": 0.6, "server_proxy": 0.95}, {}, "proxy"),
+        ({"generator": 0.5, "broker": 0.65}, {}, "in flight"),
+        ({"generator": 0.5, "broker": 0.65}, {"is_plateau": True}, "server"),
+        ({"generator": 0.1, "broker": 0.1}, {"is_plateau": True}, "in flight"),
+        ({"generator": 0.1, "broker": 0.1}, {"blocked_s": 17e-6}, "server"),
+    ],
+)
+def test_a_closed_loop_names_what_limited_it(cores, facts, limit):
+    costs = {role: 20 * share for role, share in cores.items()}  # at 50,000 a second
+    calibration = {WORKLOADS[0]: CALIBRATED | facts}
+    scene = scene_of([window(costs=costs, load="closed")], calibration=calibration)
+    assert scene.costs[0].limited_by == limit
+
+
+def test_a_round_trip_does_not_lower_the_achieved_rate():
+    distant = window(latencies_ns=[200_000_000]) | {"seconds": 1.2, "seconds_asked": 1.0}
+    (costs,) = scene_of([distant]).costs
+    assert costs.throughput.median == pytest.approx(50_000, rel=0.001)
+    assert not costs.is_overloaded

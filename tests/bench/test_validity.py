@@ -124,6 +124,23 @@ def test_clocks_are_read_by_role_and_shares_by_core() -> None:
     assert found.cpu_us_per(1_000)["broker"] == 0
 
 
+def test_the_load_of_other_programs_is_judged_over_several_short_windows() -> None:
+    def short(steal: float = 0.0, foreign: float = 0.0) -> cpu.Spent:
+        return dataclasses.replace(spent(steal=steal, foreign=foreign), ticks=10, foreign_error=0.5)
+
+    calm = [short()] * 20
+    assert judged({}, used=cpu.pooled([*calm, short(steal=0.1, foreign=0.4)])) == []
+    assert judged({}, used=cpu.pooled([*calm, short(steal=0.3)]))[0].startswith("steal")
+    assert judged({}, used=cpu.pooled([*calm, *[short(foreign=0.4)] * 10]))[0].startswith("load")
+
+
+def test_a_proxy_on_a_core_of_its_own_does_not_fill_the_servers() -> None:
+    shared = spent(broker_s=0.5)
+    shared.cpu_s["server_proxy"] = 0.4
+    apart = dataclasses.replace(shared, cores={**shared.cores, "server_proxy": 2})
+    assert (shared.server_busy_share, apart.server_busy_share) == (0.9, 0.5)
+
+
 def test_a_process_that_has_ended_counts_nothing() -> None:
     ticks = cpu.Ticks(0, 0, 0)
     begin = cpu.Reading(0, {"broker": 5_000}, ticks)

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import math
 from dataclasses import replace
+from itertools import groupby
 
 import pytest
 
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import options, variants, workloads
+from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.proxies import KINDS, Tool
 from ztransport_bench.run import blocks, calibration
-from ztransport_bench.run.agent import Checked
 
 QUICK = workloads.profile("quick")
-SWEEPS = {"request-128-x64": [1e3, 1e4, 1e5]}
+NAMES = ["plain", "tls", "mtls"]
+SERIES = [blocks.Series("a", None, 4), blocks.Series("a", 1e3), blocks.Series("b", None, 1)]
 
 
 def test_the_shipped_workloads_cover_what_the_suite_is_for() -> None:
@@ -91,26 +93,26 @@ def test_the_factorial_is_whole() -> None:
     assert {"proxy-mesh:nginx", "proxy-mesh:envoy"} <= set(variants.VARIANTS)
 
 
-def test_a_block_holds_every_cell_once_and_a_seed_repeats_the_order() -> None:
-    of_a_block = blocks.cells(QUICK, SWEEPS)
-    assert len(of_a_block) == len(set(of_a_block)) == QUICK.windows / QUICK.blocks == 6 * 6
-    first, again = (list(blocks.plan(of_a_block, 3, seed=7)) for _ in range(2))
+def test_a_round_holds_every_variant_once_and_a_seed_repeats_the_order() -> None:
+    first, again = (list(blocks.plan(NAMES, SERIES, 3, seed=7)) for _ in range(2))
     assert first == again
-    for block in range(3):
-        ran = [place.cell for place in first if place.block == block]
-        assert sorted(ran, key=repr) == sorted(of_a_block, key=repr)
-    orders = [[place.cell for place in first if place.block == block] for block in range(3)]
-    assert orders[0] != orders[1] != orders[2]
+    rounds = [
+        [place.cell.variant for place in own]
+        for _, own in groupby(first, lambda p: (p.block, p.cell.workload, p.cell.rate, p.round))
+    ]
+    assert [sorted({*one} - {"reference"}) for one in rounds] == [sorted(NAMES)] * 3 * 6
+    assert [len(one) - len(NAMES) for one in rounds] == [1, 0, 1, 0, 0, 1] * 3
+    assert len(set(map(tuple, rounds))) > 6
 
 
 def test_a_schedule_is_shared_by_the_variants_of_a_block_alone() -> None:
-    places = blocks.plan(blocks.cells(QUICK, SWEEPS), 2, seed=7)
+    places = blocks.plan(NAMES, SERIES, 2, seed=7)
     seeds: dict[tuple, set[int]] = {}
     for place in places:
         key = place.block, place.cell.workload, place.cell.rate
         seeds.setdefault(key, set()).add(blocks.schedule_seed(place, 7))
     assert all(len(drawn) == 1 for drawn in seeds.values())
-    assert len(set.union(*seeds.values())) == len(seeds) == 2 * 6
+    assert len(set.union(*seeds.values())) == len(seeds) == 2 * 3
 
 
 def test_the_default_run_ends_within_five_minutes():
@@ -147,14 +149,12 @@ def test_auto_is_the_first_real_proxy_or_else_the_relay():
     ],
 )
 def test_a_sweep_has_the_users_rate(rates, peak, expected):
-    profile = replace(QUICK, rates=rates, sweep=(0.1, 1, 5))
+    profile = replace(QUICK, rates=rates, sweep=(0.1, 1, 5), single_rate=False)
     work = replace(workloads.workload("request-128-x64"), rate_share=0.1)
     assert calibration.sweep(profile, work, peak) == expected
 
 
-def test_a_slow_handler_gets_no_more_than_it_can_answer_in_time():
-    work = replace(workloads.workload("request-128-x64"), window_is_fixed=False)
-    assert calibration.fitted(work, Checked("trio", 0.1, 0.1)).window == 4
-    assert calibration.fitted(work, Checked("asyncio", 0.1, 1e-5)).window == 64
-    assert calibration.in_flight_max(work, 20_000, peak=1_000, latency_s=0.001) == 580
-    assert calibration.in_flight_max(work, 20_000, peak=640, latency_s=0.1) > 20_000 * 0.1
+def test_only_the_default_run_has_a_single_rate():
+    assert calibration.sweep(QUICK, workloads.workload("request-128"), 1e6) == [180_000]
+    for given in ({"rate": 1_000}, {"workload": "request-128"}, {"profile": "standard"}):
+        assert len(profile_of(Settings(**given)).steps) == 3

@@ -193,7 +193,7 @@ def test_a_benchmark_record_opens_whole_and_reports(tmp_path):
     assert runs.run.windows == lines
     assert list(runs["count"]) == [line["count"] for line in lines]
     closed = runs.summary().scenes[-1]
-    assert closed.of("tls").throughput.median == pytest.approx(395_204, rel=0.01)
+    assert closed.of("tls").throughput.median == pytest.approx(388_422, rel=0.001)
     done = ztransport("bench", "report", record)
     assert done.returncode == 0, done.stderr
     assert "TLS at nginx" in done.stdout

@@ -20,6 +20,7 @@ EXPERIMENTS: dict[str, Experiment] = {
     "slowed": waiting.slowed,
     "burned": burning.burned,
     "planted": planted.planted,
+    "gated": planted.gated,
     "starved": refusing.starved,
     "mismatched": refusing.mismatched,
     "killed": refusing.killed,

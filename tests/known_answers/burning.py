@@ -14,12 +14,12 @@ from statistics import median
 from tests.known_answers import burner
 from tests.known_answers.findings import Finding, Told, cpu_us, measured
 from ztransport_bench.analysis import statistics, validity
-from ztransport_bench.analysis.bootstrap import TOO_FEW
+from ztransport_bench.analysis.intervals import TOO_FEW
 from ztransport_bench.analysis.record import Record, Run, timestamp
 from ztransport_bench.host.processes import InvalidMeasurement
 from ztransport_bench.plan import variants, workloads
 from ztransport_bench.run import runner
-from ztransport_bench.run.blocks import OPEN, Cell, Place, plan, schedule_seed
+from ztransport_bench.run.blocks import Place, Series, plan, schedule_seed
 from ztransport_bench.run.driver import Asked
 from ztransport_bench.run.session import Session
 
@@ -42,7 +42,7 @@ COMPARED = [PLAIN, *(variants.VARIANTS[name] for name in variants.TWINS), BURNED
 def burned(tell: Told) -> list[Finding]:
     """Measure plain, its twins and a broker that burns 5 % more, and judge many short runs of it.
 
-    A repeat is 12 blocks as a quick run has them: four starts of all processes, drawn from those
+    A repeat is 12 blocks: four starts of all processes, drawn from those
     measured, with three blocks each.
     """
     os.environ[burner.VARIABLE] = "0"
@@ -98,10 +98,9 @@ def _calibrate(session: Session, tell: Told) -> float:
 
 def _windows(session: Session, rate: float, tell: Told) -> Iterator[Record]:
     begin = time.monotonic()
-    of_a_block = [Cell(variant.name, WORK.name, OPEN, rate) for variant in COMPARED]
     by_name = {variant.name: variant for variant in COMPARED}
     blocks = GENERATIONS * BLOCKS_PER_GENERATION
-    for place in plan(of_a_block, blocks, SEED):
+    for place in plan(list(by_name), [Series(WORK.name, rate)], blocks, SEED):
         generation = place.block // BLOCKS_PER_GENERATION
         if generation != session.generation:
             session.restart(generation)

@@ -1,59 +1,83 @@
-"""Costs planted inside the user's handler: short runs must find them, and invent none."""
+"""Costs planted inside the user's handler: runs must find them, invent none, and gate on them."""
 
 from __future__ import annotations
 
 import os
-import time
 from dataclasses import replace
 from statistics import median
 
 from tests.known_answers.findings import Finding, Told
 from ztransport_bench.analysis import statistics
-from ztransport_bench.analysis.record import open_run
+from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.host.processes import scratch_folder
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.plan.variants import PLAIN, TWINS
+from ztransport_bench.report import compare
 from ztransport_bench.run import runner
 from ztransport_bench.run.stack import VARIANT_VARIABLE
 
-SHARES, RUNS, FOUND_MIN, INVENTED_MAX = (0.0, 0.1, 0.5), 5, 4, 1
-WORK_NS = 50_000
-PLANTED = TWINS[1]
-VARIABLE = "PLANTED_SHARE"
-MORE = float(os.environ[VARIABLE]) if os.environ.get(VARIANT_VARIABLE) == PLANTED else 0.0
+SMALL, LARGE = 0.03, 0.15
+RUNS, FOUND_MIN, INVENTED_MAX = 5, 4, 1
+BLOCKS, STEPS = 8, 2_000
+VARIABLE = "PLANTED"
+"""Holds VARIANT=SHARE."""
+PLANTED, _, SHARE = os.environ.get(VARIABLE, "=0").partition("=")
+WORK = range(round(STEPS * (1 + float(SHARE) * (os.environ.get(VARIANT_VARIABLE) == PLANTED))))
 
 
 def handle(message):
-    """Compute for 50 µs, and in the second control for a share more."""
-    end = time.perf_counter_ns() + WORK_NS * (1 + MORE)
-    while time.perf_counter_ns() < end:
-        pass
+    """Compute for some 50 µs. It counts steps, so its speed drifts with the machine's."""
+    for step in WORK:
+        step * step
     return message.payload
 
 
+def _run(variants: tuple[str, ...], planted: str, share: float) -> Run:
+    """The closed loop of a run that has two thirds of the default blocks."""
+    os.environ[VARIABLE] = f"{planted}={share}"
+    profile = profile_of(Settings(handler=f"{__name__}:handle", variant=variants, blocks=BLOCKS))
+    with scratch_folder("planted") as folder:
+        closed = replace(profile, throughput_only=("custom",))
+        runner.run(closed, folder / "run", lambda _: None, seed=None, command="planted")
+        return open_run(folder / "run")
+
+
 def planted(tell: Told) -> list[Finding]:
-    """Make five runs of eight short blocks for each share, and count their verdicts."""
-    settings = Settings(
-        handler=f"{__name__}:handle", variant=(PLAIN, *TWINS), blocks=8, seconds=0.3
+    """Plant 3 % in the second control in five runs, and nothing in ten."""
+    found: dict[float, list[statistics.Comparison]] = {SMALL: [], 0.0: []}
+    for number, share in enumerate([SMALL, 0.0, 0.0] * RUNS):
+        tell(f"planted: run {number + 1}/{3 * RUNS}")
+        (scene,) = statistics.summarise(_run((PLAIN, *TWINS), TWINS[1], share)).scenes
+        found[share].append(scene.between(TWINS[1], PLAIN, statistics.THROUGHPUT))
+    return [_finding(share, own) for share, own in found.items()]
+
+
+def _finding(share: float, found: list[statistics.Comparison]) -> Finding:
+    claimed = sum(one.is_resolved for one in found)
+    cost = median(1 / one.ratio.median - 1 for one in found)
+    return Finding(
+        f"{share:.0%} planted inside the handler: a difference is claimed",
+        f"{claimed} of {len(found)}, median {cost:+.1%}",
+        f"at least {FOUND_MIN}" if share else f"at most {INVENTED_MAX}",
+        claimed >= FOUND_MIN if share else claimed <= INVENTED_MAX,
+        {"ratios": [[one.ratio.low, one.ratio.median, one.ratio.high] for one in found]},
     )
-    profile = replace(profile_of(settings), throughput_only=("custom",), warm_up_s=0.03)
+
+
+def gated(tell: Told) -> list[Finding]:
+    """Compare a run with another of the same code, and with one whose handler costs 15 % more."""
+    runs = []
+    for share in (0.0, 0.0, LARGE):
+        tell(f"gated: run {len(runs) + 1}/3")
+        runs.append(_run((PLAIN,), PLAIN, share))
     findings = []
-    for share in SHARES:
-        os.environ[VARIABLE], found = str(share), []
-        for number in range(RUNS):
-            tell(f"{share:.0%} planted: run {number + 1}/{RUNS}")
-            with scratch_folder("planted") as folder:
-                runner.run(profile, folder / "run", lambda _: None, seed=None, command="planted")
-                (scene,) = statistics.summarise(open_run(folder / "run")).scenes
-            found.append(scene.between(PLANTED, PLAIN, statistics.THROUGHPUT))
-        claimed = sum(one.is_resolved for one in found)
-        cost = median(1 / one.ratio.median - 1 for one in found)
-        findings.append(
-            Finding(
-                f"{share:.0%} planted inside the handler: a difference is claimed",
-                f"{claimed} of {RUNS}, median {cost:+.1%}",
-                f"at least {FOUND_MIN}" if share else f"at most {INVENTED_MAX}",
-                claimed >= FOUND_MIN if share else claimed <= INVENTED_MAX,
-            )
+    for run, share in zip(runs[1:], (0.0, LARGE), strict=True):
+        found = compare.of(runs[0], run)
+        (change,) = found.changes
+        fails = bool(found.regressions or found.faults)
+        shown = (
+            f"{change.ratio.median - 1:+.1%}, before the reference {change.b / change.a - 1:+.1%}"
         )
+        what, wanted = f"bench compare with {share:.0%} planted", "fails" if share else "passes"
+        findings.append(Finding(what, shown, wanted, fails == bool(share)))
     return findings

@@ -25,11 +25,11 @@ SHARES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "p999": 0.999}
 class Runs(Mapping[str, Column]):
     """Columns by name, all of one length, with the run they come from.
 
-    `block`, `order`, `generation`, `variant`, `workload`, `load`, `valid`, `counts` (whether the
-    summary uses the window), `rate_asked`, `count`, `sent`, `seconds`, `throughput` (messages/s),
-    `cores`, `cpu_us` and `cpu_us_<role>` (per message), `response_p50_us` … `send_delay_p999_us`,
-    `steal_share`, `generator_busy_share`. A number that is not known, as a percentile of too few
-    samples, is NaN.
+    `block`, `round`, `order`, `generation`, `variant`, `workload`, `load`, `valid`, `counts`
+    (whether the summary uses the window), `rate_asked`, `in_flight`, `count`, `sent`, `rejected`,
+    `bytes`, `seconds`, `throughput` (messages/s), `cores`, `cpu_us` and `cpu_us_<role>` (per
+    message), `response_p50_us` … `send_delay_p999_us`, `steal_share`, `generator_busy_share`. A
+    number that is not known, as a percentile of too few samples, is NaN.
     """
 
     def __init__(self, run: Run, summary: Summary, columns: Mapping[str, Column]) -> None:
@@ -72,15 +72,17 @@ def load(path: Path | str) -> Runs:
     run = open_run(Path(path))
     summary = st.summarise(run)
     scenes = {(scene.workload, scene.load, scene.rate): scene for scene in summary.scenes}
-    rows = [_row(one, scenes[st.scene_key(one)]) for one in run.windows]
+    rows = [_row(one, scenes[st.scene_key(one)]) for one in st.measured(run)]
     names = rows[0] if rows else dict.fromkeys(NAMES)
     return Runs(run, summary, {name: _column([row[name] for row in rows]) for name in names})
 
 
 def _row(window: Record, scene: Scene) -> dict[str, object]:
     row: dict[str, object] = {name: window[name] for name in NAMES}
+    row["round"] = window.get("round", 0)
     row["counts"] = scene.counts(window)
     row |= {name: _number(window[name]) for name in NUMBERS}
+    row |= {name: _number(window.get(name)) for name in ("in_flight", "rejected", "bytes")}
     row["throughput"] = window["count"] / window["seconds"] if window["seconds"] else np.nan
     row["cores"] = st.cores(window)
     row["cpu_us"] = _number(st.value(window, st.CPU))

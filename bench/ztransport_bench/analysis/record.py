@@ -13,11 +13,13 @@ import functools
 import json
 import os
 import shlex
+import stat
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from importlib import resources
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 from ztransport_bench.host import environment
 from ztransport_bench.host.processes import BenchError
@@ -49,6 +51,10 @@ BROKEN = "windows.broken"
 """Where lines go that cannot be read when a run goes on: nothing is dropped."""
 FAULT_CHARACTERS_MAX = 160
 NO_OBJECT = "no JSON object"
+FILE_BYTES_MAX, OBJECT_BYTES_MAX = 512 << 20, 8 << 20
+"""Of the windows together, and of one window or a manifest. A default run has some MiB."""
+BROKEN_LINES_MAX = 10_000
+NUMBER_MAX = 1e18
 
 Record = dict[str, Any]
 
@@ -103,7 +109,7 @@ class RunDirectory:
         """Go on with a partial record: what cannot be read is put aside. Raises BenchError."""
         found = open_run(path)
         run = cls(path, found.manifest, found.windows)
-        lines = _lines(path)
+        lines = list(_lines(path))
         lost = [lines[number - 1] for number in found.lost]
         whole = [line for number, line in enumerate(lines, 1) if number not in found.lost]
         try:
@@ -158,9 +164,11 @@ def open_run(path: Path, *, windows: bool = True) -> Run:
     `cut`. Raises BenchError, in one line with the remedy, where nothing can be read, and for a
     newer schema.
     """
-    manifest, lines = _manifest(path), _lines(path) if windows else []
-    kept, faults = list[Record](), dict[int, str]()
-    for number, line in enumerate(lines, 1):
+    manifest, kept, faults = _manifest(path), list[Record](), dict[int, str]()
+    number, line = 0, b""
+    for number, line in enumerate(_lines(path) if windows else (), 1):
+        if number - len(kept) > BROKEN_LINES_MAX:
+            raise _damaged(path / WINDOWS, f"more than {BROKEN_LINES_MAX:,} lines are no windows")
         if not line.strip():
             continue
         window = _parsed(line)
@@ -173,7 +181,7 @@ def open_run(path: Path, *, windows: bool = True) -> Run:
             kept.append(window)
     if not faults:
         return Run(path, manifest, kept)
-    is_cut = faults == {len(lines): NO_OBJECT} and not lines[-1].endswith(b"\n")
+    is_cut = faults == {number: NO_OBJECT} and not line.endswith(b"\n")
     told = _told(path / WINDOWS, faults, len(kept), is_cut)
     return Run(path, {**manifest, "complete": False}, kept, told, tuple(faults))
 
@@ -241,7 +249,8 @@ def read(path: Path) -> Record:
 def _manifest(path: Path) -> Record:
     place = path / MANIFEST
     try:
-        manifest = _parsed(place.read_bytes())
+        with _opened(place, OBJECT_BYTES_MAX) as file:
+            manifest = _parsed(file.read(OBJECT_BYTES_MAX))
     except OSError as error:
         raise BenchError(
             f"{place}: {error.strerror}; name a directory that bench run has written"
@@ -257,9 +266,29 @@ def _manifest(path: Path) -> Record:
     return manifest
 
 
-def _lines(path: Path) -> list[bytes]:
+def _opened(place: Path, bytes_max: int) -> BinaryIO:
+    """Open a file that is not too large to read. Raises BenchError, OSError."""
+    facts = place.stat()
+    if not stat.S_ISREG(facts.st_mode):
+        raise _damaged(place, "it is not a regular file")
+    if facts.st_size > bytes_max:
+        raise _damaged(place, f"it is larger than {bytes_max >> 20} MiB")
+    return place.open("rb")
+
+
+def _damaged(place: Path, cause: str) -> BenchError:
+    return BenchError(f"{place}: {cause}, so it is no record; restore it, or measure again")
+
+
+def _lines(path: Path) -> Iterator[bytes]:
     try:
-        return (path / WINDOWS).read_bytes().splitlines(keepends=True)
+        with _opened(path / WINDOWS, FILE_BYTES_MAX) as file:
+            while line := file.readline(OBJECT_BYTES_MAX):
+                if len(line) == OBJECT_BYTES_MAX:
+                    raise _damaged(
+                        path / WINDOWS, f"a line has {OBJECT_BYTES_MAX >> 20} MiB or more"
+                    )
+                yield line
     except OSError as error:
         raise BenchError(
             f"{path / WINDOWS}: {error.strerror}; without it there is nothing to report: run again"
@@ -278,14 +307,23 @@ def _told(place: Path, faults: dict[int, str], kept: int, is_cut: bool) -> str:
 
 def _parsed(text: bytes) -> Record | None:
     try:
-        found = json.loads(text, parse_constant=_no_number)
+        found = json.loads(text, parse_constant=_float, parse_float=_float, parse_int=_int)
     except (ValueError, RecursionError):
         return None
     return found if isinstance(found, dict) else None
 
 
-def _no_number(name: str) -> None:
-    raise ValueError(f"{name} is no number of JSON")
+def _float(text: str) -> float:
+    """A number that no arithmetic of a report overflows on. Raises ValueError."""
+    if not (size := abs(float(text))) <= NUMBER_MAX or 0 < size < 1 / NUMBER_MAX:
+        raise ValueError(f"{text} is out of range")
+    return float(text)
+
+
+def _int(text: str) -> int:
+    if abs(number := int(text)) >> 64:
+        raise ValueError(f"{text} is out of range")
+    return number
 
 
 def _refuse_newer(place: str, found: Record) -> None:

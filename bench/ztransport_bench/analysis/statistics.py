@@ -1,10 +1,10 @@
-"""From windows to what may be said: costs by role, ratios with intervals, and the noise floor.
+"""From windows to what may be said: costs by role, and ratios with intervals.
 
-Every variant is compared with `plain` within each block, and the costs come apart by comparing
+Every variant is compared with `plain` within each round, and the costs come apart by comparing
 variants with one another: `proxy-plain` to `plain` is the hop, `tls` to `plain` the encryption in
 the process, `proxy-tls` to `proxy-plain` the encryption at the proxy, and `proxy-tls` and
-`proxy-mesh` to `tls` the headline. The first twin of `plain` says what the machine does to equals;
-the second, which took no part in that, shows whether it was said honestly.
+`proxy-mesh` to `tls` the headline. The first control shows what the machine does to equal variants.
+The second takes no part in any verdict, so it shows whether verdicts can be trusted.
 
 A scene is made of its valid windows. Where those are too few because the machine was busy, it is
 made of all windows without errors and is called rough.
@@ -12,17 +12,18 @@ made of all windows without errors and is called rough.
 
 from __future__ import annotations
 
-import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass
-from statistics import median
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from ztransport_bench.analysis import bootstrap, histograms, validity
-from ztransport_bench.analysis.bootstrap import Estimate
+from ztransport_bench.analysis import histograms, intervals, metrics, validity
+from ztransport_bench.analysis.histograms import Histogram
+from ztransport_bench.analysis.intervals import Estimate, Percentile
+from ztransport_bench.analysis.metrics import CPU, P50, P99, SERVER_CPU, THROUGHPUT, cores, value
 from ztransport_bench.analysis.record import Record, Run
-from ztransport_bench.host.placement import ON_CLIENT
+from ztransport_bench.host.placement import ROLES
+from ztransport_bench.plan.variants import REFERENCE
 
 __all__ = [
     "CPU",
@@ -41,6 +42,7 @@ __all__ = [
     "PROXY_PLAIN",
     "PROXY_TLS",
     "ROLES",
+    "SERVER_CPU",
     "THROUGHPUT",
     "TLS",
     "TOTAL",
@@ -51,8 +53,8 @@ __all__ = [
     "Costs",
     "Scene",
     "Summary",
-    "by_block",
     "cores",
+    "measured",
     "scene_key",
     "summarise",
     "value",
@@ -61,20 +63,14 @@ __all__ = [
 PLAIN, TWIN_1, TWIN_2, TLS, MTLS = "plain", "plain-twin-1", "plain-twin-2", "tls", "mtls"
 PROXY_PLAIN, PROXY_TLS, PROXY_MESH = "proxy-plain:", "proxy-tls:", "proxy-mesh:"
 PROXY_MTLS = "proxy-mtls:"
-ROLES = ("generator", "client_proxy", "server_proxy", "gateway", "broker")
 
-CPU, THROUGHPUT, P50, P99 = "cpu", "throughput", "p50", "p99"
-METRICS = {"open": (CPU, P50, P99), "closed": (CPU, THROUGHPUT)}
+METRICS = {"open": (CPU, SERVER_CPU, P50, P99), "closed": (CPU, THROUGHPUT)}
 
 TOTAL, FLOOR, TWIN = "total", "noise floor", "second twin"
 HOP, CRYPTO, PROXIED, HEADLINE = "hop", "crypto", "proxied crypto", "headline"
 
-LAG_SHARE_MAX = 0.1
-"""A window that needs this much more time than it was given to finish its work is overloaded."""
 BLOCK_SHARE_MIN = 0.5
 """Of the blocks of a row; of twelve these are the six that an interval of 95 % needs."""
-
-Values = dict[int, float]
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,11 +83,12 @@ class Comparison:
     base: str
     ratio: Estimate
     verdict: str
+    finding: str = intervals.INCONCLUSIVE
 
     @property
     def is_resolved(self) -> bool:
         """Whether a difference may be claimed."""
-        return self.verdict == bootstrap.RESOLVED
+        return self.verdict == intervals.RESOLVED
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +100,9 @@ class Costs:
     reason, of which a window may have several. Of the `blocks` it was measured in, `blocks_counted`
     have what its ratio needs: a window of it that counts and one of plain, where that was measured.
     A `rough` row also uses the windows that the machine disturbed. `cores` are kept busy by all
-    roles together, `server_cores` by the roles beside the server.
+    roles together, `server_cores` by those on the server's side. `limited_by` is the bottleneck of
+    a closed loop. Of the messages `offered` in all its windows, some were `rejected`, some
+    `failed`, and some were `unfinished` when the generator gave up on them.
     """
 
     variant: str
@@ -124,6 +123,17 @@ class Costs:
     server_is_saturated: bool = False
     generator_is_saturated: bool = False
     is_overloaded: bool = False
+    limited_by: str | None = None
+    in_flight: int | None = None
+    bytes_per_second: float | None = None
+    server_cpu_us: Estimate | None = None
+    p50_us: Estimate | None = None
+    p99_us: Estimate | None = None
+    send_delay_us: dict[float, float | None] = field(default_factory=dict)
+    offered: int = 0
+    rejected: int = 0
+    failed: int = 0
+    unfinished: int = 0
 
     @property
     def is_thin(self) -> bool:
@@ -135,7 +145,7 @@ class Costs:
 class Scene:
     """One workload under one load: `open` at a rate in messages per second, or `closed`.
 
-    `floors` has the noise floor as a ratio by metric, None where the twins are too few.
+    `floors` has the far end of the control's interval by metric, None where it has no verdict.
     """
 
     workload: str
@@ -156,15 +166,12 @@ class Scene:
         return validity.counts(window, rough=self.rough)
 
     def windows(self, run: Run, variant: str | None = None) -> list[Record]:
-        """Its windows in a run, or those of one variant that it uses."""
-        own = [
-            one for one in run.windows if scene_key(one) == (self.workload, self.load, self.rate)
-        ]
-        return [
-            one
-            for one in own
-            if variant is None or (one["variant"] == variant and self.counts(one))
-        ]
+        """Its windows in a run, or those that it uses of one variant or of the reference."""
+        key = self.workload, self.load, self.rate
+        if variant is None:
+            return [one for one in measured(run) if scene_key(one) == key]
+        own = (one for one in run.windows if one["variant"] == variant and scene_key(one) == key)
+        return list(filter(self.counts, own))
 
     def of(self, variant: str) -> Costs | None:
         """The costs of a variant, if it was measured."""
@@ -200,16 +207,21 @@ class Summary:
 def summarise(run: Run) -> Summary:
     """Everything a report says. Raises BenchError when a histogram of the record is broken."""
     groups: dict[tuple[str, str, float | None], list[Record]] = {}
-    for one in run.windows:
+    for one in (windows := measured(run)):
         groups.setdefault(scene_key(one), []).append(one)
     workloads = run.manifest["scenario"]["workloads"]
     known = sorted(
         groups, key=lambda key: (_place(workloads, key[0]), key[1] != "open", key[2] or 0)
     )
     scenes = [_scene(run, groups[key]) for key in known]
-    invalid = sum(not validity.counts(one, rough=False) for one in run.windows)
-    disturbed = sum(map(validity.is_disturbed, run.windows))
-    return Summary(run.manifest, scenes, len(run.windows), invalid, run.cut, disturbed)
+    invalid = sum(not validity.counts(one, rough=False) for one in windows)
+    disturbed = sum(map(validity.is_disturbed, windows))
+    return Summary(run.manifest, scenes, len(windows), invalid, run.cut, disturbed)
+
+
+def measured(run: Run) -> list[Record]:
+    """The windows of the variants, without those of the reference."""
+    return [one for one in run.windows if one["variant"] != REFERENCE.name]
 
 
 def scene_key(window: Record) -> tuple[str, str, float | None]:
@@ -217,80 +229,59 @@ def scene_key(window: Record) -> tuple[str, str, float | None]:
     return window["workload"], window["load"], window["rate_asked"]
 
 
-def cores(window: Record, roles: Sequence[str] = ROLES) -> float:
-    """The cores that some roles kept busy during a window."""
-    used_us: float = sum(window["cpu_us"].get(role) or 0.0 for role in roles) * window["count"]
-    return used_us / 1e6 / float(window["seconds"] or math.inf)
-
-
-def value(window: Record, metric: str) -> float | None:
-    """A metric of one window; None where it cannot say, as a p99 of too few samples."""
-    if metric == CPU:
-        return sum(cost for cost in window["cpu_us"].values() if cost) or None
-    if metric == THROUGHPUT:
-        return window["count"] / window["seconds"] or None
-    share = {P50: 0.5, P99: 0.99}[metric]
-    return histograms.percentile_us(histograms.decoded(window, "response"), share) or None
-
-
 def _scene(run: Run, windows: Sequence[Record]) -> Scene:
     """A scene of its valid windows, or a rough one if a row with too few blocks gains by that."""
-    sound = _made(run, windows, rough=False)
-    if not any(map(_lacks_blocks, sound.costs)):
-        return sound
-    rough = _made(run, windows, rough=True)
-    pairs = zip(sound.costs, rough.costs, strict=True)
-    gains = any(
-        _lacks_blocks(own) and own.blocks_counted < more.blocks_counted for own, more in pairs
-    )
-    return rough if gains else sound
-
-
-def _lacks_blocks(costs: Costs) -> bool:
-    return costs.is_thin or costs.blocks_counted < bootstrap.BLOCKS_MIN <= costs.blocks
-
-
-def _made(run: Run, windows: Sequence[Record], *, rough: bool) -> Scene:
-    """A scene of the windows that are used, rough or not."""
-    variants = run.manifest["scenario"]["variants"]
+    variants, first = run.manifest["scenario"]["variants"], windows[0]
     ran = sorted({one["variant"] for one in windows}, key=lambda name: _place(variants, name))
     by_variant = {name: [one for one in windows if one["variant"] == name] for name in ran}
-    used = {
-        name: [one for one in own if validity.counts(one, rough=rough)]
+    sound, rough = (_counted(by_variant, rough=one) for one in (False, True))
+    is_rough = any(
+        _lacks_blocks(sound[name], _blocks(own)) and sound[name] < rough[name]
+        for name, own in by_variant.items()
+    )
+    generations = sorted({one["generation"] for one in windows})
+    rows = {
+        name: _Row(own, generations, run.manifest, rough=is_rough)
         for name, own in by_variant.items()
     }
-    workload, load, seed = windows[0]["workload"], windows[0]["load"], run.manifest["seed"]
     comparisons, floors = list[Comparison](), dict[str, float | None]()
-    for metric in METRICS[load]:
-        values = {name: by_block(own, metric) for name, own in used.items()}
-        twin = bootstrap.ratio(values.get(TWIN_1, {}), values.get(PLAIN, {}), seed)
-        floors[metric] = bootstrap.noise_floor(twin)
-        comparisons += _comparisons(metric, values, floors[metric], seed)
-    plain = used.get(PLAIN)
-    costs = [
-        _costs(own, used[name], plain, rough, run.manifest) for name, own in by_variant.items()
-    ]
-    title = run.manifest["scenario"].get("titles", {}).get(workload, workload)
-    return Scene(workload, title, load, windows[0]["rate_asked"], costs, floors, comparisons)
+    for metric in METRICS[first["load"]]:
+        has_control = TWIN_1 in rows and PLAIN in rows
+        control = rows[TWIN_1].over(rows[PLAIN], metric) if has_control else None
+        floors[metric] = intervals.noise_floor(control)
+        comparisons += _comparisons(metric, rows, control)
+    counted = rough if is_rough else sound
+    costs = [row.costs(rows.get(PLAIN, row), counted[name]) for name, row in rows.items()]
+    title = run.manifest["scenario"].get("titles", {}).get(first["workload"], first["workload"])
+    load, rate = first["load"], first["rate_asked"]
+    return Scene(first["workload"], title, load, rate, costs, floors, comparisons)
 
 
-def by_block(windows: Sequence[Record], metric: str) -> Values:
-    """A metric by block; a block's repeats count as their mean."""
-    found: dict[int, list[float]] = {}
-    for one in windows:
-        if (known := value(one, metric)) is not None:
-            found.setdefault(one["block"], []).append(known)
-    return {block: sum(known) / len(known) for block, known in found.items()}
+def _counted(by_variant: Mapping[str, Sequence[Record]], *, rough: bool) -> dict[str, int]:
+    """By variant, the blocks with a round that is usable, and is so for plaintext too."""
+    rounds = {
+        name: {metrics.round_of(one) for one in own if validity.counts(one, rough=rough)}
+        for name, own in by_variant.items()
+    }
+    paired = {name: own & rounds.get(PLAIN, own) for name, own in rounds.items()}
+    return {name: len({one.block for one in own}) for name, own in paired.items()}
+
+
+def _blocks(windows: Sequence[Record]) -> int:
+    return len({one["block"] for one in windows})
+
+
+def _lacks_blocks(counted: int, blocks: int) -> bool:
+    return counted < BLOCK_SHARE_MIN * blocks or counted < intervals.BLOCKS_MIN <= blocks
 
 
 def _comparisons(
-    metric: str, values: dict[str, Values], floor: float | None, seed: int
+    metric: str, rows: Mapping[str, _Row], control: Estimate | None
 ) -> Iterator[Comparison]:
-    for kind, over, base in _pairs(list(values)):
-        estimate = bootstrap.ratio(values[over], values[base], seed)
-        if estimate is not None:
-            said = bootstrap.verdict(estimate, floor)
-            yield Comparison(kind, metric, over, base, estimate, said)
+    for kind, over, base in _pairs(list(rows)):
+        if (found := rows[over].over(rows[base], metric)) is not None:
+            said = intervals.verdict(found, control), intervals.finding(found, control)
+            yield Comparison(kind, metric, over, base, found, *said)
 
 
 def _pairs(variants: Sequence[str]) -> Iterator[tuple[str, str, str]]:
@@ -309,85 +300,85 @@ def _pairs(variants: Sequence[str]) -> Iterator[tuple[str, str, str]]:
     return (pair for pair in pairs if pair[1] in variants and pair[2] in variants)
 
 
-def _costs(
-    windows: Sequence[Record],
-    used: Sequence[Record],
-    plain: Sequence[Record] | None,
-    rough: bool,
-    manifest: Record,
-) -> Costs:
-    """The costs of a variant from those of its windows that are used, and of plain's."""
-    seed = manifest["seed"]
-    invalid = [one for one in windows if not validity.counts(one, rough=False)]
-    reasons = Counter(
-        kind
-        for one in invalid
-        for kind in dict.fromkeys(reason.partition(":")[0] for reason in one["reasons"])
-    )
-    own = by_block(used, CPU)
-    return Costs(
-        variant=windows[0]["variant"],
-        rough=rough,
-        blocks=len({one["block"] for one in windows}),
-        blocks_counted=len(own if plain is None else own.keys() & by_block(plain, CPU).keys()),
-        valid=len(windows) - len(invalid),
-        invalid_windows=len(invalid),
-        invalid=dict(reasons),
-        completed=sum(one["count"] for one in used),
-        cpu_us=bootstrap.level(own, seed),
-        role_cpu_us=_role_costs(used, seed),
-        throughput=bootstrap.level(by_block(used, THROUGHPUT), seed),
-        response_us=_percentiles(used, "response"),
-        service_us=_percentiles(used, "service"),
-        **(_utilisation(used, manifest) if used else {}),
-    )
+class _Row:
+    """The windows of one variant in a scene."""
+
+    def __init__(
+        self,
+        windows: Sequence[Record],
+        generations: Sequence[int],
+        manifest: Record,
+        *,
+        rough: bool,
+    ) -> None:
+        self._windows, self._manifest, self._rough = windows, manifest, rough
+        self._used = used = [one for one in windows if validity.counts(one, rough=rough)]
+        names = (CPU, SERVER_CPU, THROUGHPUT, *ROLES)
+        self._values = {name: metrics.by_round(used, name) for name in names}
+        by_generation = [
+            _merged([one for one in used if one["generation"] == number], "response")
+            for number in generations
+        ]
+        self._response = histograms.merged(by_generation)
+        shares = list(metrics.SHARES.values()) if windows[0]["load"] == "open" else []
+        found = intervals.percentiles(by_generation, shares, _blocks(used), manifest["seed"])
+        self._latencies: dict[str, Percentile] = {
+            name: found[share] for name, share in metrics.SHARES.items() if share in found
+        }
+
+    def over(self, base: _Row, metric: str) -> Estimate | None:
+        """Its ratio to another variant; None if either lacks the metric."""
+        if metric not in metrics.SHARES:
+            return intervals.ratio(self._values[metric], base._values[metric])
+        own, other = self._latencies.get(metric), base._latencies.get(metric)
+        return own.over(other).estimate() if own and other else None
+
+    def _level(self, metric: str, baseline: _Row) -> Estimate | None:
+        """A geometric mean. Where either lacks some rounds, it still agrees with their ratio."""
+        own, base = (intervals.level(one._values[metric]) for one in (self, baseline))
+        if own is None or base is None or (ratio := self.over(baseline, metric)) is None:
+            return own
+        return own.scaled(base.median * ratio.median / own.median)
+
+    def costs(self, baseline: _Row, blocks_counted: int) -> Costs:
+        """Its figures. `baseline` is plaintext, if that was measured."""
+        windows, used = self._windows, self._used
+        invalid = [one for one in windows if not validity.counts(one, rough=False)]
+        kinds = ({reason.partition(":")[0]: 1 for reason in one["reasons"]} for one in invalid)
+        levels = {name: self._level(name, baseline) for name in self._values}
+        completed, rate = sum(one["count"] for one in used), levels[THROUGHPUT]
+        size = sum(one.get("bytes", 0) for one in used) / max(1, completed)
+        is_closed = windows[0]["load"] == "closed"  # then a message is sent when it is due
+        latencies = {f"{name}_us": one.estimate() for name, one in self._latencies.items()}
+        more: dict[str, Any] = {**latencies, **metrics.outcomes(windows)}
+        return Costs(
+            variant=windows[0]["variant"],
+            rough=self._rough,
+            blocks=_blocks(windows),
+            blocks_counted=blocks_counted,
+            valid=len(windows) - len(invalid),
+            invalid_windows=len(invalid),
+            invalid=dict(sum(map(Counter, kinds), Counter[str]())),
+            completed=completed,
+            cpu_us=levels[CPU],
+            server_cpu_us=levels[SERVER_CPU],
+            role_cpu_us={role: one.median for role in ROLES if (one := levels[role])},
+            throughput=rate,
+            bytes_per_second=rate.median * size if rate and "bytes" in used[0] else None,
+            in_flight=windows[0].get("in_flight"),
+            response_us=_percentiles(self._response),
+            service_us=_percentiles(self._response if is_closed else _merged(used, "service")),
+            send_delay_us=_percentiles(None if is_closed else _merged(used, "send_delay")),
+            **more,
+            **(metrics.utilisation(used, self._manifest) if used else {}),
+        )
 
 
-def _utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
-    """How busy the cores were in the median window, and whether the offered rate was carried."""
-    beside_server = [role for role in ROLES if role not in ON_CLIENT]
-    total = median(map(cores, used))
-    server = median(one.get("server_busy_share") or cores(one, beside_server) for one in used)
-    client = median(one.get("client_busy_share") or cores(one, ON_CLIENT) for one in used)
-    shared = set(manifest["scenario"].get("placement", {}).values())
-    if len(shared) == 1 and not manifest.get("hosts"):
-        server = total
-    # A closed loop fills a core by design: there it matters which one is the bottleneck.
-    is_open = used[0]["load"] == "open"
-    return {
-        "cores": total,
-        "server_cores": median(cores(one, beside_server) for one in used),
-        "server_is_saturated": server >= validity.SATURATED_SHARE,
-        "generator_is_saturated": client >= validity.SATURATED_SHARE
-        and (is_open or client > server),
-        "is_overloaded": is_open and 2 * sum(_lags(one, manifest) for one in used) >= len(used),
-    }
+def _merged(windows: Sequence[Record], kind: str) -> Histogram | None:
+    return histograms.merged(histograms.decoded(one, kind) for one in windows)
 
 
-def _lags(window: Record, manifest: Record) -> bool:
-    """Whether an open-loop window gave up on messages, or ended long after its last one was due."""
-    if validity.OVERLOAD_ERRORS & window.get("errors", {}).keys():
-        return True
-    asked = window.get("seconds_asked") or manifest["scenario"].get("open_s")
-    asked = asked or window.get("sent", 0) / window["rate_asked"] or math.inf
-    if window["seconds"] <= (1 + LAG_SHARE_MAX) * asked:
-        return False
-    times = histograms.decoded(window, "service")
-    fastest_s = times.value_at(0) / 1e9 if times else 0.0
-    return bool(window["seconds"] - fastest_s > (1 + LAG_SHARE_MAX) * asked)
-
-
-def _role_costs(windows: Sequence[Record], seed: int) -> dict[str, float]:
-    found = {}
-    for role in ROLES:
-        own = {i: one["cpu_us"][role] for i, one in enumerate(windows) if one["cpu_us"].get(role)}
-        if (middle := bootstrap.level(own, seed)) is not None:
-            found[role] = middle.median
-    return found
-
-
-def _percentiles(windows: Sequence[Record], kind: str) -> dict[float, float | None]:
-    whole = histograms.merged(histograms.decoded(one, kind) for one in windows)
+def _percentiles(whole: Histogram | None) -> dict[float, float | None]:
     return {share: histograms.percentile_us(whole, share) for share in histograms.PERCENTILES}
 
 

@@ -21,7 +21,8 @@ FOREIGN_SHARE_MAX = 0.10
 OVERLOAD = "overload"
 """A reason in older records, which called an overloaded window invalid."""
 OF_THE_MACHINE = {"generator-bound", "load", "steal"}
-OVERLOAD_ERRORS = {"Unsent", "Unanswered", "DeadlineExceeded", "Overloaded"}
+UNFINISHED = {"Unsent", "Unanswered", "DeadlineExceeded"}
+OVERLOAD_ERRORS = {*UNFINISHED, "Overloaded"}
 """What becomes of messages that are offered faster than they can be carried."""
 
 

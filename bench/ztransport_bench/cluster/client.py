@@ -109,7 +109,9 @@ def open_hosts(settings: Settings, first_port: int, window_s: float) -> Iterator
             ends.callback(remote.end)
             agents[name] = cast("Agent", remote)
         single = {role: agents[roles[role][0]] for role in ROLES[1:]}
-        yield Hosts(tuple(agents[name] for name in roles["generator"]), **single, is_local=False)
+        found = Hosts(tuple(agents[name] for name in roles["generator"]), **single, is_local=False)
+        found.share_machines()
+        yield found
 
 
 def placed(places: Sequence[str], workers: Sequence[str]) -> dict[str, list[str]]:

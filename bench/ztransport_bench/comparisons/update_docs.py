@@ -14,13 +14,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from ztransport_bench import report
 from ztransport_bench.analysis import record as records
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import open_run
 from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.comparisons.contenders import tables
-from ztransport_bench.report import answer, conditions, words
+from ztransport_bench.report import answer, conditions
 
 __all__ = ["costs", "main", "named_record", "ratios", "section", "speeds", "summary_of"]
 
@@ -35,29 +34,16 @@ def summary_of(record: Path) -> Summary:
 
 def section(record: Path, summary: Summary) -> str:
     """The section of docs/benchmarks/results.md, marks included."""
-    sweep, manifest = answer.main_sweep(summary), summary.manifest
-    headers = ["p50, p99, cores at", *(f"{scene.rate:,.0f}/s" for scene in sweep.rates)]
-    rows = [
-        [words.way(one), *(_at_rate(scene.of(one)) for scene in sweep.rates)]
-        for one in sweep.variants
-    ]
-    tools = (f"{one['version']} with {one['tls_library']}" for one in manifest["programs"].values())
+    programs = summary.manifest["programs"].values()
+    tools = (f"{one['version']} with {one['tls_library']}" for one in programs)
+    found = answer.of(summary)
     lines = [
-        *("```text", str(answer.of(summary)), "```", ""),
-        *(report.table(headers, rows), ""),
-        "; ".join(f"`{mark}` {meaning}" for mark, meaning in words.MARKS.items()) + ".",
-        "",
+        *("```text", str(found), "```", ""),
+        *(" ".join(found.sentences), ""),
         f"{_origin(summary)} The proxy is {', '.join(tools)}.",
         f"`ztransport bench report {record} --verbose` prints every table.",
     ]
     return _marked("headline", record, lines)
-
-
-def _at_rate(one: statistics.Costs | None) -> str:
-    if one is None:
-        return report.NONE
-    p50, p99 = (words.duration(one.response_us[share]) for share in (0.5, 0.99))
-    return f"{p50}, {p99}, {one.cores:.2f} {words.marks(one)}".strip()
 
 
 def costs(record: Path, summary: Summary) -> str:

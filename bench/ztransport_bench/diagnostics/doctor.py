@@ -93,7 +93,9 @@ def _load() -> Iterator[Finding]:
             "stop them, or wait until they have ended",
         )
     else:
-        yield Finding(GOOD, "load", f"other programs take {spent.foreign_share:.0%} of the cores")
+        yield Finding(
+            GOOD, "load", f"other programs take {max(0, spent.foreign_share):.0%} of the cores"
+        )
     if spent.steal_share > STEAL_SHARE_MAX:
         yield Finding(
             SPOILS,

@@ -5,19 +5,33 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from ztransport_bench.host import environment
 from ztransport_bench.host.placement import ON_CLIENT, ROLES
 
-__all__ = ["Reading", "Spent", "Ticks", "combined", "read", "spent", "ticks", "unmeasured"]
+__all__ = [
+    "Reading",
+    "Spent",
+    "Ticks",
+    "combined",
+    "pooled",
+    "read",
+    "spent",
+    "ticks",
+    "unmeasured",
+]
 
 STAT = Path("/proc/stat")
 TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 IDLE, IOWAIT, STEAL = 3, 4, 7  # columns of a cpu line, proc_stat(5)
 TICK_ERRORS = 3
 """Standard errors of counted ticks that are allowed for."""
+
+POOLED_TICKS = 100
+"""Ticks, of all cores together, over which the load of other programs is judged."""
+TWO_SIDES = {role: int(role not in ON_CLIENT) for role in ROLES}
 
 COUNTED = 8  # guest time is part of user time already
 
@@ -38,6 +52,8 @@ class Reading:
     at_ns: int
     cpu_ns: dict[str, int]
     ticks: Ticks
+    cores: Mapping[str, int] = field(default_factory=TWO_SIDES.copy)
+    """The core of each role."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,14 +65,17 @@ class Spent:
     steal_share: float
     foreign_share: float
     foreign_error: float = 0.0
-    """What the share may be off by: many kernels count a whole tick for whoever runs at its end."""
+    """The share's error: many kernels charge a whole tick to whoever runs at its end."""
     parts: tuple[Spent, ...] = ()
     """What each host spent, if this is their sum."""
+    ticks: int = POOLED_TICKS
+    cores: Mapping[str, int] = field(default_factory=TWO_SIDES.copy)
 
     @property
     def generator_busy_share(self) -> float:
         """The part of the time that the busiest generator was on a CPU."""
-        return self._busy(["generator"])
+        hosts = self.parts or [self]
+        return max(host.cpu_s["generator"] or 0.0 for host in hosts) / self.seconds
 
     @property
     def client_busy_share(self) -> float:
@@ -69,8 +88,14 @@ class Spent:
         return self._busy([role for role in ROLES if role not in ON_CLIENT])
 
     def _busy(self, roles: Collection[str]) -> float:
-        used = (sum(host.cpu_s[role] or 0.0 for role in roles) for host in self.parts or [self])
-        return max(used) / self.seconds
+        hosts = self.parts or [self]
+        return max(host._on_core_of(role) for host in hosts for role in roles) / self.seconds
+
+    def _on_core_of(self, role: str) -> float:
+        if self.cpu_s[role] is None:
+            return 0.0
+        core = self.cores[role]
+        return sum(used or 0.0 for one, used in self.cpu_s.items() if self.cores[one] == core)
 
     def cpu_us_per(self, count: int) -> dict[str, float | None]:
         """CPU microseconds of each role for each of `count` messages, or for all if none."""
@@ -98,11 +123,36 @@ def spent(begin: Reading, end: Reading) -> Spent:
     foreign = (busy_s - sum(cpu.values())) / (passed * TICK_S)
     return Spent(
         seconds=seconds,
-        cpu_s={role: cpu.get(role) for role in ROLES},
+        cpu_s={**dict.fromkeys(ROLES), **cpu},
         steal_share=(end.ticks.stolen - begin.ticks.stolen) / passed,
-        foreign_share=round(max(0.0, foreign), 4),
-        foreign_error=TICK_ERRORS * 0.5 / passed**0.5,
+        foreign_share=foreign,
+        foreign_error=_foreign_error(passed),
+        ticks=passed,
+        cores=begin.cores,
     )
+
+
+def _foreign_error(ticks: int) -> float:
+    return float(TICK_ERRORS * 0.5 / ticks**0.5)
+
+
+def pooled(recent: Sequence[Spent]) -> Spent:
+    """The last of a host's windows, with the load of other programs over the windows up to it.
+
+    A short window has too few ticks to tell by itself. Its own shares stand only where they are
+    worse even after their error is subtracted.
+    """
+    last, used = recent[-1], list[Spent]()
+    for one in reversed(recent):
+        if sum(window.ticks for window in used) < POOLED_TICKS:
+            used.append(one)
+    ticks = sum(one.ticks for one in used)
+    steal = sum(one.steal_share * one.ticks for one in used) / max(ticks, POOLED_TICKS)
+    foreign = sum(one.foreign_share * one.ticks for one in used) / ticks
+    own = last.foreign_share, last.foreign_error
+    share, error = max(own, (foreign, _foreign_error(ticks)), key=lambda one: one[0] - one[1])
+    steal = max(steal, last.steal_share - 1 / last.ticks)
+    return replace(last, steal_share=steal, foreign_share=share, foreign_error=error)
 
 
 def combined(hosts: Sequence[Spent], seconds: float) -> Spent:
@@ -113,7 +163,7 @@ def combined(hosts: Sequence[Spent], seconds: float) -> Spent:
         seconds=max(1e-9, seconds),
         cpu_s={role: sum(own) if own else None for role, own in used.items()},
         steal_share=max(one.steal_share for one in hosts),
-        foreign_share=worst.foreign_share,
+        foreign_share=round(max(0.0, worst.foreign_share), 4),
         foreign_error=worst.foreign_error,
         parts=tuple(hosts),
     )

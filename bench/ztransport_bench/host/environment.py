@@ -13,6 +13,7 @@ import subprocess
 import sys
 import time
 from contextlib import suppress
+from functools import cache
 from importlib import metadata, resources
 from pathlib import Path
 
@@ -104,6 +105,7 @@ def collect() -> Environment:
         "load_average": load_average(),
         "machine": machine.described(),
         "sha256": {name: _digest(name) for name in DATA},
+        "library_sha256": _library_digest(),
         "commit": _git("rev-parse", "HEAD"),
         "commit_is_dirty": bool(_git("status", "--porcelain")),
     }
@@ -183,6 +185,16 @@ def _digest(name: str) -> str:
     """Which workloads and profiles these were: a name alone may mean another load next year."""
     data = resources.files("ztransport_bench").joinpath(name).read_bytes()
     return hashlib.sha256(data).hexdigest()
+
+
+@cache
+def _library_digest() -> str:
+    """Which build of ztransport this is: a version or a commit does not show local changes."""
+    digest = hashlib.sha256()
+    for file in sorted(Path(zt.__file__).parent.rglob("*")):
+        if file.suffix in (".py", ".so"):
+            digest.update(file.read_bytes())
+    return digest.hexdigest()
 
 
 def _version(package: str) -> str | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import platform
 import re
@@ -12,7 +13,7 @@ import psutil
 
 from ztransport_bench.host import interface
 
-__all__ = ["SYSCTLS", "cpu_quota", "described", "is_emulated", "read"]
+__all__ = ["SYSCTLS", "cpu_quota", "described", "identity", "is_emulated", "read"]
 
 CPU = Path("/sys/devices/system/cpu")
 CGROUPS = Path("/sys/fs/cgroup")
@@ -83,6 +84,12 @@ def described() -> Facts:
         "ktls": "tls" in (read(ULP) or "").split(),
         "interface": _interface(LOOPBACK),
     }
+
+
+def identity() -> str | None:
+    """What all processes of one running kernel have in common, in any container or namespace."""
+    boot = read(Path("/proc/sys/kernel/random/boot_id"))
+    return boot and hashlib.sha256(boot.encode()).hexdigest()[:16]
 
 
 def read(path: Path) -> str | None:

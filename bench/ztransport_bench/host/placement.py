@@ -1,4 +1,4 @@
-"""Two hosts on two cores: which role runs where, alike for every variant."""
+"""Which role runs on which core, alike for every variant."""
 
 from __future__ import annotations
 
@@ -6,10 +6,13 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
+from ztransport_bench.host import machine
+
 __all__ = [
     "ON_CLIENT",
     "ROLES",
     "Placement",
+    "assigned",
     "parsed_list",
     "placement",
     "siblings_of",
@@ -22,25 +25,41 @@ ON_CLIENT = ("generator", "client_proxy")
 SIBLINGS = "/sys/devices/system/cpu/cpu{core}/topology/thread_siblings_list"
 
 Placement = dict[str, int]
+Siblings = Callable[[int], set[int]]
 
 
-def placement() -> Placement:
-    """A core for each role: the client's roles share one, all others the other.
+def placement(generators: int = 1, own: int = 0) -> Placement:
+    """A core for each role on this machine, as the `own`th of its load generators sees it."""
+    usable = sorted(os.sched_getaffinity(0))
+    return assigned(usable, siblings_of, machine.cpu_quota(), generators)[own]
 
-    Of the cores this process may use, the first and the first that is no hardware thread of it.
-    With one core, everything shares it.
+
+def assigned(
+    usable: list[int], siblings: Siblings, quota: float | None = None, generators: int = 1
+) -> list[Placement]:
+    """The placement for each load generator of a machine.
+
+    The first generator and the server get a core each. Spare cores go to further generators, then
+    to the server's proxy, then to the clients' proxies; a role without one shares its side's core.
+    A hardware thread of a used core is not spare, nor is a core that the CPU quota does not cover.
     """
-    client, server = two_cores(sorted(os.sched_getaffinity(0)), siblings_of)
-    return {role: client if role in ON_CLIENT else server for role in ROLES}
+    client, server = two_cores(usable, siblings)
+    cores = [client, server]
+    for core in usable:
+        if not siblings(core) & set(cores):
+            cores.append(core)
+    spare = iter(cores[2 : None if quota is None else int(quota)])
+    clients = [client, *(next(spare, client) for _ in range(generators - 1))]
+    shared = {"server_proxy": next(spare, server), "gateway": server, "broker": server}
+    return [{"generator": core, "client_proxy": next(spare, core), **shared} for core in clients]
 
 
-def spare_core() -> int:
-    """A core that no role uses, or else the client's."""
-    roles = placement()
+def spare_core(roles: Placement) -> int:
+    """A core that no role uses, or else the load generator's."""
     return max(os.sched_getaffinity(0) - set(roles.values()), default=roles["generator"])
 
 
-def two_cores(usable: list[int], siblings: Callable[[int], set[int]]) -> tuple[int, int]:
+def two_cores(usable: list[int], siblings: Siblings) -> tuple[int, int]:
     """The client's core and the server's, of at least one usable core."""
     first = usable[0]
     apart = [core for core in usable[1:] if core not in siblings(first)]

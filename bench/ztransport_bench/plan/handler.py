@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import importlib
 import pickle
+import re
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -18,6 +19,7 @@ from ztransport_bench.host.processes import BenchError
 __all__ = ["LOOPS", "Handler", "named", "of_function"]
 
 LOOPS = ("trio", "asyncio", "uvloop")
+RELATIVE_IMPORT = re.compile(rb"^\s*from\s+\.", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +27,9 @@ class Handler:
     """A function by its name, MODULE:FUNCTION, or pickled.
 
     `paths` are searched for modules. `source` is the module if it is one file, for hosts that lack
-    it. `loop` is the event loop; None until one was found that can run it.
+    it. `loop` is the event loop; None until one was found that can run it. `option` is what has
+    named it. Once it has run, `code` is a hash of all the user's code that it can reach, `busy_s`
+    the time for which a call excludes other calls, and `blocked_s` the part of that without CPU.
     """
 
     name: str
@@ -33,6 +37,10 @@ class Handler:
     source: bytes | None = field(default=None, repr=False)
     pickled: bytes | None = field(default=None, repr=False)
     loop: str | None = None
+    code: str = ""
+    busy_s: float = 0.0
+    blocked_s: float = 0.0
+    option: str = "--handler"
 
     @property
     def module(self) -> str:
@@ -42,14 +50,20 @@ class Handler:
     @property
     def digest(self) -> str:
         """A hash of its code, as far as that is known."""
-        return hashlib.sha256(self.source or self.pickled or b"").hexdigest()
+        parts = self.source or b"", self.pickled or b"", self.code.encode()
+        return hashlib.sha256(b"".join(parts)).hexdigest()
+
+    @property
+    def title(self) -> str:
+        """How an error names it."""
+        return f"{self.option} {self.name}"
 
     def load(self) -> Callable[..., Any]:
         """Import it. Raises BenchError if there is no such function, and what its module raises."""
         sys.path[:0] = self.paths
         found = pickle.loads(self.pickled) if self.pickled else self._imported()
         if not callable(found) or isinstance(found, type):
-            raise BenchError(f"--handler {self.name} is not a function: name one")
+            raise BenchError(f"{self.title} is not a function: name one")
         function: Callable[..., Any] = found
         return function
 
@@ -58,32 +72,45 @@ class Handler:
             module = importlib.import_module(self.module)
         except ModuleNotFoundError as error:
             raise BenchError(
-                f"--handler {self.name}: there is no module {error.name}: run in its directory, "
+                f"{self.title}: there is no module {error.name}: run in its directory, "
                 "or install it"
             ) from None
         function = self.name.partition(":")[2]
         try:
             return reduce(getattr, function.split("."), module)
         except AttributeError:
-            text = f"--handler {self.name}: {self.module} has no {function}: check the name"
+            text = f"{self.title}: {self.module} has no {function}: check the name"
             raise BenchError(text) from None
 
 
-def named(text: str, directory: Path, loop: str | None) -> Handler:
+def named(text: str, directory: Path, loop: str | None, option: str = "--handler") -> Handler:
     """The handler MODULE:FUNCTION or FILE.py:FUNCTION, as seen from a directory."""
     module, _, function = text.strip().rpartition(":")
     if not module or not function or (module[0] == "." and not module.endswith(".py")):
-        raise BenchError(f"--handler {text}: write MODULE:FUNCTION, such as my_module:handle")
+        raise BenchError(f"{option} {text}: write MODULE:FUNCTION, such as my_module:handle")
     if module.endswith(".py"):
         file = directory / Path(module).expanduser()
         if not file.is_file():
-            raise BenchError(f"--handler {text}: there is no file {file}: check the path")
-        directory, module = file.parent, file.stem
+            raise BenchError(f"{option} {text}: there is no file {file}: check the path")
+        directory, module = _importable(file.resolve(), directory.resolve())
     paths = (str(directory.resolve()),)
-    return Handler(f"{module}:{function}", paths, _source(directory / f"{module}.py"), loop=loop)
+    source = _source(directory / f"{module}.py")
+    return Handler(f"{module}:{function}", paths, source, loop=loop, option=option)
 
 
-def of_function(function: Callable[..., Any], loop: str | None) -> Handler:
+def _importable(file: Path, directory: Path) -> tuple[Path, str]:
+    """Where a file is imported from, and by which name. Relative imports need its package."""
+    if not RELATIVE_IMPORT.search(_source(file) or b""):
+        return file.parent, file.stem
+    root = next(one for one in file.parents if not (one / "__init__.py").exists())
+    if root == file.parent:  # a namespace package
+        root = directory if directory in root.parents else root.parent
+    return root, ".".join(file.relative_to(root).with_suffix("").parts)
+
+
+def of_function(
+    function: Callable[..., Any], loop: str | None, option: str = "--handler"
+) -> Handler:
     """A function of this program, of a notebook or of a test. Raises BenchError."""
     import cloudpickle
 
@@ -98,14 +125,14 @@ def of_function(function: Callable[..., Any], loop: str | None) -> Handler:
     try:
         pickled = cloudpickle.dumps(function)
     except (pickle.PicklingError, TypeError) as error:
-        text = f'handler {name} cannot be sent to the server ({error}): give "MODULE:FUNCTION"'
+        text = f'{option} {name} cannot be pickled ({error}): give "MODULE:FUNCTION"'
         raise BenchError(text) from None
     finally:
         if is_hidden:
             cloudpickle.unregister_pickle_by_value(module)
     paths = tuple(str(Path(one).resolve()) for one in sys.path)
     source = _source(Path(file)) if file and Path(file).name == f"{where}.py" else None
-    return Handler(name, paths, source, pickled, loop)
+    return Handler(name, paths, source, pickled, loop, option=option)
 
 
 def _source(file: Path) -> bytes | None:

@@ -27,9 +27,9 @@ def changed(
 ) -> Profile:
     """A profile with other variants, workloads, blocks, or seconds of a cell.
 
-    `without` names proxies or variants to leave out. The seconds are divided between an open-loop
-    and a closed-loop window as the profile does. Workloads that are named get their sweep. Raises
-    BenchError for an unknown name or a number out of bounds.
+    `without` names proxies or variants to leave out. The seconds are divided between open and
+    closed loop as the profile does, alike for all workloads. Workloads that are named get their
+    sweep. Raises BenchError for an unknown name or a number out of bounds.
     """
     _within("--blocks", blocks, 1, BLOCKS_MAX)
     _within("--seconds", seconds, SECONDS_MIN, SECONDS_MAX)
@@ -42,6 +42,8 @@ def changed(
         without=tuple(without),
         workloads=_each_once(works or profile.workloads),
         throughput_only=() if works else profile.throughput_only,
+        single_rate=profile.single_rate and not works,
+        closed_factors=profile.closed_factors if seconds is None else (1.0, 1.0),
         blocks=blocks or profile.blocks,
         open_s=profile.open_s * longer,
         closed_s=profile.closed_s * longer,

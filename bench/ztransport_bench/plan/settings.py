@@ -9,22 +9,21 @@ from __future__ import annotations
 import dataclasses
 import difflib
 import math
-import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import ztransport as zt
 from ztransport._formats import files as formats
-from ztransport.cli._values import BYTES, SECONDS
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.host.tls_settings import CIPHERS
 from ztransport_bench.plan import handler as handlers
-from ztransport_bench.plan import options, workloads
+from ztransport_bench.plan import options, payloads, quantities, workloads
+from ztransport_bench.plan.payloads import SIZE_MAX, Bodies
 from ztransport_bench.plan.workloads import Profile, Workload
 
-__all__ = ["CUSTOM", "PATTERNS", "Settings", "profile_of", "read"]
+__all__ = ["CUSTOM", "PATTERNS", "Settings", "budget", "profile_of", "read"]
 
 CUSTOM = "custom"
 PATTERNS = {
@@ -33,12 +32,11 @@ PATTERNS = {
     "gateway": "request/reply through a gateway",
     "connect": "new connection and one request",
 }
-SIZE, SIZE_MAX, TIMESTAMP_BYTES = 128, zt.Limits().message_bytes_max, 16
+SIZE, TIMESTAMP_BYTES = 128, 16
 CONNECTIONS_MAX, IN_FLIGHT_MAX = 9_000, 65_536
 RATE_MAX, RTT_S_MAX = 1e7, 1.0
-IN_FLIGHT = {"request": 64, "gateway": 64, "publish": 1_024, "connect": 16}
-"""Messages that a closed loop keeps in flight by default, while they fit `IN_FLIGHT_BYTES`."""
-IN_FLIGHT_BYTES = 4 << 20
+IN_FLIGHT = {"request": 64, "gateway": 64, "publish": 256, "connect": 16}
+"""Messages in flight at which the search for capacity starts, unless they are large or slow."""
 PATHS = ("payload", "csv", "directory", "tls_ca_file", "tls_cert", "tls_key")
 
 Number = str | float
@@ -50,7 +48,9 @@ class Settings:
     """The options of `ztransport bench run`, as they were given; None is "not given"."""
 
     size: Number | None = None
-    payload: Path | str | bytes | None = None
+    payload: Path | str | bytes | Callable[[int], Any] | None = None
+    metadata: Names | Mapping[str, object] = field(default=(), repr=False)
+    p99: Number | None = None
     rate: Number | Sequence[Number] = ()
     connections: Number | None = None
     in_flight: Number | None = None
@@ -89,7 +89,7 @@ class Settings:
             hint = f"did you mean {close[0]}?" if close else "see ztransport bench run --help"
             raise BenchError(f"there is no setting {name}: {hint}")
         for name, value in values.items():
-            if isinstance(value, dict | bool):
+            if isinstance(value, dict | bool) and name != "metadata":
                 raise BenchError(f"{name} = {value}: give text or a number")
         if "handler" in values:
             values["base"] = Path()
@@ -99,10 +99,7 @@ class Settings:
         """A setting that is a whole number. Raises BenchError."""
         if (value := getattr(self, name)) is None:
             return None
-        if not re.fullmatch(r"\d{1,20}", str(value).strip()) or not low <= int(value) <= high:
-            flag = name.replace("_", "-")
-            raise BenchError(f"--{flag} {value}: give a number from {low:,} to {high:,}")
-        return int(value)
+        return quantities.count(f"--{name.replace('_', '-')}", value, low, high)
 
     def names(self, name: str) -> list[str]:
         """A setting that has any number of values, in a list or separated by commas."""
@@ -132,16 +129,21 @@ def profile_of(settings: Settings) -> Profile:
         without=settings.names("without"),
         works=settings.names("workload"),
         blocks=settings.count("blocks", 1, options.BLOCKS_MAX),
-        seconds=None if settings.seconds is None else _seconds("--seconds", settings.seconds),
+        seconds=None
+        if settings.seconds is None
+        else quantities.seconds("--seconds", settings.seconds),
     )
     if custom := _workload(settings):
-        profile = dataclasses.replace(profile, workloads=(CUSTOM,), custom=custom)
+        profile = dataclasses.replace(
+            profile, workloads=(CUSTOM,), custom=custom, single_rate=False
+        )
     rates = sorted({_rate(one, profile.open_s) for one in _listed(settings.rate)})
     return dataclasses.replace(
         profile,
         rates=tuple(rates),
         cipher_suite=CIPHERS[_choice("--cipher", settings.cipher, [*CIPHERS])],
         rtt_s=_rtt(settings.rtt),
+        p99_s=budget(settings.p99),
         label=None if settings.label is None else str(settings.label),
     )
 
@@ -150,6 +152,7 @@ def _workload(settings: Settings) -> Workload | None:
     """The user's workload, if any setting describes one. A rate alone applies to a preset too."""
     own = ("size", "payload", "connections", "in_flight", "pattern", "handler", "loop")
     given = [name for name in own if getattr(settings, name) is not None]
+    given += ["metadata"] if settings.metadata else []
     if settings.names("workload"):
         if given:
             flag = given[0].replace("_", "-")
@@ -158,25 +161,30 @@ def _workload(settings: Settings) -> Workload | None:
     if not given and not _listed(settings.rate):
         return None
     pattern = _choice("--pattern", settings.pattern or "request", [*PATTERNS])
-    payload = _payload(settings.payload)
+    payload = payloads.payload(settings.payload)
     size = _size(settings.size, payload, pattern)
     connections = settings.count("connections", 1, CONNECTIONS_MAX) or 1
     in_flight = settings.count("in_flight", connections, IN_FLIGHT_MAX)
-    default = min(IN_FLIGHT[pattern], max(2, IN_FLIGHT_BYTES // max(1, size)))
     if pattern == "connect" and settings.connections is not None:
-        default = connections
+        in_flight = in_flight or connections
     publishes = pattern == "publish"
     return Workload(
         name=CUSTOM,
-        title=f"{PATTERNS[pattern]}, {_shown_size(size)}",
+        title=f"{PATTERNS[pattern]}, {_shown_payload(size, payload)}",
         pattern="publish" if publishes else "connect" if pattern == "connect" else "request",
         via="gateway" if pattern == "gateway" else "broker",
         payload_bytes=size,
-        payload=payload,
+        payload=None if isinstance(payload, Bodies) else payload,
+        bodies=payload if isinstance(payload, Bodies) else None,
+        metadata=payloads.metadata(
+            settings.metadata
+            if isinstance(settings.metadata, Mapping)
+            else _listed(settings.metadata)
+        ),
         connections=1 if publishes else connections,
         publishers=connections if publishes else 1,
         subscribers=int(publishes),
-        window=math.ceil((in_flight or default) / connections),
+        window=math.ceil((in_flight or IN_FLIGHT[pattern]) / connections),
         # With TLS at two proxies a new connection costs ten times what it does in plaintext.
         rate_share=0.04 if pattern == "connect" else 0.3,
         window_is_fixed=in_flight is not None,
@@ -199,30 +207,29 @@ def _handler(settings: Settings, *, publishes: bool) -> handlers.Handler | None:
     return handlers.named(str(settings.handler), settings.base, loop)
 
 
-def _payload(given: Path | str | bytes | None) -> bytes | None:
-    if given is None or isinstance(given, bytes):
-        return given
-    try:
-        return formats.read_bytes(given, "--payload takes a file with one message", SIZE_MAX)
-    except zt.ConfigurationError as error:
-        raise BenchError(str(error)) from None
+def _size(given: Number | None, payload: bytes | Bodies | None, pattern: str) -> int:
+    """The size of a message; of a folder's files their mean."""
+    wanted = None if given is None else quantities.size("--size", given)
+    stamp = TIMESTAMP_BYTES if pattern == "publish" else 0  # before a payload, or in random bytes
+    if payload is None:
+        sizes, low, high = [SIZE if wanted is None else wanted], stamp, SIZE_MAX
+    else:
+        files = payload.files if isinstance(payload, Bodies) else [payload]
+        sizes, low, high = list(map(len, files)), 0, SIZE_MAX - stamp
+        if wanted is not None and sizes != [wanted]:
+            has = f"{sizes[0]:,} bytes" if len(sizes) == 1 else "sizes of its own"
+            raise BenchError(f"--size {given}: the payload has {has}; leave one out")
+    if not all(low <= size <= high for size in sizes):
+        raise BenchError(f"--size {given or max(sizes)}: a message has {low} to {high:,} bytes")
+    return sum(sizes) // max(1, len(sizes))
 
 
-def _size(given: Number | None, payload: bytes | None, pattern: str) -> int:
-    size: int = SIZE if payload is None else len(payload)
-    if given is not None:
-        try:
-            size = BYTES.parse(str(given))
-        except ValueError as error:
-            raise BenchError(f"--size {error}") from None
-    if payload is not None and size != len(payload):
-        raise BenchError(f"--size {given}: the payload has {len(payload):,} bytes; leave one out")
-    low, high = 0, SIZE_MAX
-    if pattern == "publish":  # a message carries its timestamps, before a payload or inside it
-        low, high = (TIMESTAMP_BYTES, high) if payload is None else (0, high - TIMESTAMP_BYTES)
-    if not low <= size <= high:
-        raise BenchError(f"--size {given or size}: a message has {low} to {high:,} bytes")
-    return size
+def _shown_payload(size: int, payload: bytes | Bodies | None) -> str:
+    if not isinstance(payload, Bodies):
+        return _shown_size(size)
+    if payload.function is not None:
+        return f"bodies of {payload.function.name}"
+    return f"{len(payload.files):,} files of {_shown_size(size)} on average"
 
 
 def _shown_size(size: int) -> str:
@@ -232,14 +239,7 @@ def _shown_size(size: int) -> str:
 
 
 def _rate(given: Number, window_s: float) -> float:
-    text = str(given).strip().removesuffix("/s").strip()
-    scale = {"k": 1e3, "K": 1e3, "M": 1e6}.get(text[-1:], 1)
-    try:
-        rate = float(text if scale == 1 else text[:-1]) * scale
-    except ValueError:
-        rate = math.nan
-    if not 0 < rate <= RATE_MAX:
-        raise BenchError(f"--rate {given}: give messages per second, above 0 and at most 10M")
+    rate = quantities.rate("--rate", given, RATE_MAX)
     if rate * window_s < workloads.SENDS_MIN:
         raise BenchError(
             f"--rate {given}: a window of {window_s:.2g} s would have fewer than "
@@ -249,17 +249,22 @@ def _rate(given: Number, window_s: float) -> float:
 
 
 def _rtt(given: Number | None) -> float:
-    seconds = 0.0 if given is None else _seconds("--rtt", given)
+    seconds = 0.0 if given is None else quantities.seconds("--rtt", given)
     if seconds > RTT_S_MAX:
         raise BenchError(f"--rtt {given}: give at most 1s, with a unit, such as 20ms")
     return seconds
 
 
-def _seconds(flag: str, given: Number) -> float:
-    try:
-        return float(SECONDS.parse(str(given)))
-    except ValueError as error:
-        raise BenchError(f"{flag} {error}") from None
+def budget(given: Number | None) -> float | None:
+    """The seconds of --p99. Raises BenchError."""
+    if given is None:
+        return None
+    seconds = quantities.seconds("--p99", given)
+    if seconds >= 1 and str(given).strip()[-1].isdigit():
+        raise BenchError(f"--p99 {given} can mean {given}ms or {given}s: write the unit")
+    if not seconds:
+        raise BenchError(f"--p99 {given}: give a time above zero, such as 5ms")
+    return seconds
 
 
 def _choice(flag: str, given: object, choices: Sequence[str]) -> str:

@@ -17,7 +17,18 @@ from dataclasses import dataclass
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.proxies import KINDS, Tool
 
-__all__ = ["AUTO", "MTLS", "PLAIN", "TLS", "TWINS", "VARIANTS", "Variant", "chosen", "resolved"]
+__all__ = [
+    "AUTO",
+    "MTLS",
+    "PLAIN",
+    "REFERENCE",
+    "TLS",
+    "TWINS",
+    "VARIANTS",
+    "Variant",
+    "chosen",
+    "resolved",
+]
 
 PLAIN, TLS, MTLS = "plain", "tls", "mtls"
 TWINS = ("plain-twin-1", "plain-twin-2")
@@ -73,6 +84,8 @@ def _variants() -> list[Variant]:
 
 
 VARIANTS = {variant.name: variant for variant in _variants()}
+REFERENCE = Variant("reference", PLAIN)
+"""A plaintext echo without the user's code. Every run measures it, to tell the machine's speed."""
 
 
 def chosen(names: Sequence[str]) -> list[Variant]:

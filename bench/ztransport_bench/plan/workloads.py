@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import tomllib
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from functools import cache
 from importlib import resources
 from typing import Any, Literal, TypeVar
@@ -13,6 +14,7 @@ from ztransport_bench.host.processes import BenchError
 from ztransport_bench.host.tls_settings import CIPHER_SUITE
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.handler import Handler
+from ztransport_bench.plan.payloads import Bodies, Metadata
 
 __all__ = ["Entry", "Profile", "Workload", "load_profiles", "load_workloads", "profile", "workload"]
 
@@ -21,6 +23,10 @@ Table = Mapping[str, Any]
 T = TypeVar("T")
 SENDS_MIN = 5
 """Messages that an open-loop window must expect, so that it is hardly ever empty."""
+START_S = 0.4
+"""What starting and stopping one variant's processes takes, for planning."""
+CLOSED_OVERHEAD, OPEN_OVERHEAD = 1.35, 1.15
+"""Time taken over time measured, with warm-ups and the reference, for planning."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,16 +44,28 @@ class Workload:
     rate_share: float = 0.3
     via: Entry = "broker"
     window_is_fixed: bool = True
-    """Whether `window` stays when the handler is too slow to answer that many in time."""
+    """If not, `window` is where the search for capacity starts."""
     payload: bytes | None = field(default=None, repr=False)
     """What is sent instead of random bytes."""
+    bodies: Bodies | None = None
+    """A body for each message instead; `payload_bytes` is their mean size."""
+    metadata: Metadata = field(default=(), repr=False)
     handler: Handler | None = None
     """What the broker runs for each message, instead of an echo."""
 
     @property
     def in_flight(self) -> int:
         """Messages that a closed loop keeps in flight, on all connections."""
-        return self.window * max(self.connections, self.publishers)
+        return self.window * self.senders
+
+    @property
+    def senders(self) -> int:
+        """Connections that send."""
+        return max(self.connections, self.publishers)
+
+    def with_in_flight(self, count: int) -> Workload:
+        """The same with so many messages in flight, rounded up to equal shares."""
+        return replace(self, window=math.ceil(count / self.senders))
 
     @property
     def deliveries(self) -> int:
@@ -69,42 +87,45 @@ class Profile:
     spare_s: float = 60.0
     variants: tuple[str, ...] = tuple(variants.VARIANTS)
     sweep: tuple[float, ...] = (1.0,)
+    single_rate: bool = False
+    closed_factors: tuple[float, float] = (1.0, 1.0)
     throughput_only: tuple[str, ...] = ()
     without: tuple[str, ...] = ()
     """Variants and proxies to leave out."""
     custom: Workload | None = None
     """The user's workload, which `workloads` names."""
+    is_checked: bool = False
+    """Whether its handler and payload function have run once."""
     rates: tuple[float, ...] = ()
     """Offered rates that the user chose, in messages per second."""
     cipher_suite: str = CIPHER_SUITE
     rtt_s: float = 0.0
     """The emulated round-trip time."""
     label: str | None = None
+    p99_s: float | None = None
+    """The latency budget of the recommendation."""
 
     def work(self, name: str) -> Workload:
         """One of its workloads."""
         return self.custom if self.custom and self.custom.name == name else workload(name)
 
     @property
-    def _open_cells(self) -> int:
-        steps = len(self.rates) if len(self.rates) > 1 else len(self.sweep)
-        return steps * sum(name not in self.throughput_only for name in self.workloads)
+    def steps(self) -> tuple[float, ...]:
+        """The offered rates, as multiples of a workload's `rate_share` of its capacity."""
+        return (self.sweep[len(self.sweep) // 2],) if self.single_rate else self.sweep
 
-    @property
-    def windows(self) -> int:
-        """Windows of a whole run."""
-        return len(self.variants) * (self._open_cells + len(self.workloads)) * self.blocks
-
-    @property
-    def window_s(self) -> float:
-        """Length of a window with its warm-up, on average."""
-        opened, closed = self._open_cells, len(self.workloads)
-        return (opened * self.open_s + closed * self.closed_s) / (opened + closed) + self.warm_up_s
+    def closed_s_of(self, name: str) -> float:
+        """The time for which a block measures one variant of a workload in closed loop."""
+        return self.closed_s * self.closed_factors[name != self.workloads[0]]
 
     @property
     def seconds_expected(self) -> float:
-        """Measuring time of a whole run, without calibration and starts."""
-        return self.windows * self.window_s
+        """The time of a whole run with a fast handler, without calibration."""
+        rates = len(self.rates) if len(self.rates) > 1 else len(self.steps)
+        opened = rates * sum(name not in self.throughput_only for name in self.workloads)
+        closed_s = sum(map(self.closed_s_of, self.workloads))
+        block_s = opened * self.open_s * OPEN_OVERHEAD + closed_s * CLOSED_OVERHEAD
+        return len(self.variants) * self.blocks * (block_s + START_S / self.blocks_per_generation)
 
     @property
     def seconds_max(self) -> float:

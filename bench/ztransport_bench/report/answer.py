@@ -3,102 +3,87 @@
 from __future__ import annotations
 
 import html
-import textwrap
-from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 
-from ztransport.cli._terminal import printable
-from ztransport_bench.analysis import bootstrap
+from ztransport_bench.analysis import intervals
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.bootstrap import Estimate
-from ztransport_bench.analysis.statistics import Comparison, Costs, Scene, Summary
-from ztransport_bench.report import conditions, words
-from ztransport_bench.report.words import UNKNOWN, WIDTH, Grid
+from ztransport_bench.analysis.statistics import Summary
+from ztransport_bench.plan.variants import TWINS
+from ztransport_bench.report import budget, conditions, grids, words
+from ztransport_bench.report.claims import sentences
+from ztransport_bench.report.sweep import Sweep, main_sweep, sweep_of
+from ztransport_bench.report.words import Grid
 
 __all__ = ["Answer", "Sweep", "main_sweep", "of", "sentences", "sweep_of"]
 
-MAIN_WORKLOAD = "request-128-x64"
 LINES_MAX = 29
 """The command adds one, with the path of the page."""
-NOTES_MAX = 4
-UNCOMPARED = "This run does not compare encryption with plaintext."
-PHRASES = {
-    st.THROUGHPUT: ("throughput", "carries {} more messages/s", "carries {} fewer messages/s"),
-    st.CPU: ("CPU", "uses {} more CPU", "uses {} less CPU"),
-    st.P50: ("p50", "has {} higher p50", "has {} lower p50"),
-}
-
-
-@dataclass(frozen=True, slots=True)
-class Sweep:
-    """The scenes of one workload: closed loop, open loop by ascending rate, and the stated one."""
-
-    title: str
-    closed: Scene | None
-    rates: list[Scene]
-    stated: Scene | None
-
-    @property
-    def variants(self) -> list[str]:
-        """All that were measured."""
-        scenes = filter(None, (self.closed, *self.rates))
-        return list(dict.fromkeys(costs.variant for scene in scenes for costs in scene.costs))
-
-    def throughput(self, variant: str) -> float | None:
-        """Messages a second in closed loop."""
-        costs = self.closed and self.closed.of(variant)
-        return costs.throughput.median if costs and costs.throughput else None
-
-    def best(self, prefix: str) -> str | None:
-        """The variant with a prefix that has the most throughput, or else the least CPU.
-
-        The built-in relay is no proxy that one could deploy, so it comes last.
-        """
-
-        def merit(variant: str) -> tuple[bool, float, float]:
-            costs = self.stated and self.stated.of(variant)
-            is_real = not variant.endswith(":relay")
-            return is_real, self.throughput(variant) or 0, -(costs.cores or 0) if costs else 0
-
-        return max(
-            (one for one in self.variants if one.startswith(prefix)), key=merit, default=None
-        )
+NOTES_MAX, RECOMMENDATION_LINES_MAX, ROWS_MIN = 4, 5, 6
+MORE = "More variants or workloads: see --verbose."
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A table of the main workload, the throughput of the others, and what they mean."""
+    """The main workload in closed loop and at a rate, the other workloads, and what to choose."""
 
     title: str
-    caption: str
     table: Grid
-    legend: str
+    at_rate: Grid
     others: Grid
     sentences: list[str]
+    brief_sentences: list[str]
+    """Without the figures at the rate, which have a table."""
+    caption: str
+    """What qualifies the latencies."""
     conditions: str
     notes: list[str]
+    recommendation: str
+
+    @property
+    def legend(self) -> str:
+        """What the marks in the tables mean."""
+        return _legend(self.table, self.at_rate, self.others)
 
     def table_text(self) -> str:
-        """The main table with its title."""
-        return "\n".join(self._table(len(self.table.rows), _legend(self.table)))
+        """The tables of the main workload, with its title."""
+        return "\n".join(self._tables([self.table, self.at_rate]))
 
     def __str__(self) -> str:
         """At most `LINES_MAX` lines of `WIDTH` columns; what does not fit is left to --verbose."""
-        notes = self.notes[:NOTES_MAX]
-        end = ["", *_wrapped(" ".join(self.sentences)), *_wrapped(self.conditions)]
-        end += [line for note in notes for line in _wrapped(note, lines_max=1 + (len(notes) < 3))]
-        others = ["", *words.aligned(self.others)] if self.others.rows else []
-        left, rows = LINES_MAX - len(end), len(self.table.rows)
-        frame = len(self._table(rows, self.legend)) - rows
-        if frame + rows + len(others) > left:
-            others = others if frame + min(rows, 7) + 1 + len(others) <= left else []
-            rows = min(rows, left - frame - len(others) - 1)
-            others = [f"({len(self.table.rows) - rows} more variants: see --verbose)", *others]
-        return "\n".join([*self._table(rows, self.legend), *others, *end])
+        layouts = list(self._layouts())
+        return "\n".join(next((one for one in layouts if len(one) <= LINES_MAX), layouts[-1]))
 
-    def _table(self, rows: int, legend: str) -> list[str]:
-        shown = words.aligned(Grid(self.table.headers, self.table.rows[:rows]))
-        return [words.shortened(self.title), self.caption, *shown, *_wrapped(legend)]
+    def _layouts(self) -> Iterator[list[str]]:
+        """The screen, shorter each time."""
+        main, brief = [self.table, self.at_rate], self.brief_sentences
+        short = [Grid(one.headers, one.rows[:ROWS_MIN]) for one in main]
+        for tables in ([*main, self.others], [*short, self.others], main, short, short[:1]):
+            left_out = sum(len(one.rows) for one in (*main, self.others)) > sum(
+                len(one.rows) for one in tables
+            )
+            for said in (self.sentences, brief, brief[:2], brief[1:2] or brief):
+                lines = [*self._tables(tables), *self._end(said, [MORE] * left_out)]
+                yield lines
+                yield [line for line in lines if line]
+
+    def _tables(self, tables: Sequence[Grid]) -> list[str]:
+        lines = [words.shortened(self.title)]
+        for table in (one for one in tables if one.rows):
+            lines += [*words.aligned(words.narrowed(table, grids.OPTIONAL)), ""]
+        return [*lines[: max(1, len(lines) - 1)], *words.wrapped(_legend(*tables))]
+
+    def _end(self, said: Sequence[str], more: Sequence[str]) -> list[str]:
+        notes = self.notes[:NOTES_MAX]
+        return [
+            *words.wrapped(self.caption),
+            "",
+            *words.wrapped(" ".join(said)),
+            *words.wrapped(" ".join([self.conditions, *more])),
+            *(line for one in notes for line in words.wrapped(one, 1 + (len(notes) < 3))),
+            "",
+            *words.wrapped(self.recommendation, RECOMMENDATION_LINES_MAX),
+        ]
 
     def _repr_html_(self) -> str:
         return f"<pre>{html.escape(str(self))}</pre>"
@@ -107,168 +92,45 @@ class Answer:
 def of(summary: Summary) -> Answer:
     """The answer of a run, finished or not."""
     sweep, label = main_sweep(summary), summary.manifest.get("label")
-    table = Grid(
-        ["variant", "messages/s", "vs plaintext", "p50", "p99", "cores", "server"],
-        [
-            _row(sweep, variant)
-            for variant in sorted(sweep.variants, key=lambda one: _rank(sweep, one))
-        ],
-    )
-    others = _others(summary, sweep)
-    rate = sweep.stated and f"latency and cores at {sweep.stated.rate:,.0f} messages/s"
+    # The leading variants come first, because a long table is cut off.
+    variants = list(dict.fromkeys([*sweep.leading, *sweep.variants]))
+    title = f"{sweep.title}: capacity" if sweep.is_capacity else sweep.title
+    uncontrolled = [one for one in variants if one not in TWINS or sweep.closed is None]
     return Answer(
-        title=f"{label}: {sweep.title}" if label else sweep.title,
-        caption=f"Throughput in closed loop (95 % interval); {rate or 'no offered rate'}.",
-        table=table,
-        legend=_legend(table, others),
-        others=others,
+        title=f"{label}: {title}" if label else title,
+        table=grids.throughput(sweep.closed, variants),
+        at_rate=grids.at_rate(sweep.stated, uncontrolled or variants),
+        others=grids.others(summary, sweep),
         sentences=sentences(sweep),
+        brief_sentences=sentences(sweep, () if sweep.closed else (st.CPU,)),
+        caption=" ".join(_caption(sweep)),
         conditions=conditions.line(summary),
         notes=conditions.notes(summary),
+        recommendation=budget.recommendation(summary),
     )
 
 
-def main_sweep(summary: Summary) -> Sweep:
-    """The workload that the answer is about: small requests, or else the first."""
-    names = [scene.workload for scene in summary.scenes]
-    return sweep_of(summary, MAIN_WORKLOAD if MAIN_WORKLOAD in names else next(iter(names), ""))
+def _caption(sweep: Sweep) -> Iterator[str]:
+    first = sweep.stated.costs[0] if sweep.stated else None
+    if first and (delay := first.send_delay_us.get(0.5)) and (p50 := first.response_us[0.5]):
+        yield f"The load generator's own delay is {words.percent(delay / p50)} of the first p50."
+    rows = [one for scene in (sweep.closed, sweep.stated) if scene for one in scene.costs]
+    if rows and not any(one.rejected or one.failed or one.unfinished for one in rows):
+        yield "None rejected, failed or unfinished."
 
 
-def sweep_of(summary: Summary, workload: str) -> Sweep:
-    """A workload's scenes. The stated rate is the user's, or the highest that saturates nothing."""
-    scenes = [scene for scene in summary.scenes if scene.workload == workload]
-    rates = [scene for scene in scenes if scene.load == "open"]
-    asked = summary.manifest["scenario"].get("rates_asked", ())
-    wanted = [scene for scene in rates if scene.rate in asked] or rates
-    calm = [scene for scene in wanted if not any(map(words.marks, scene.costs))]
-    return Sweep(
-        title=scenes[0].title if scenes else "Nothing is measured yet",
-        closed=next((scene for scene in scenes if scene.load == "closed"), None),
-        rates=rates,
-        stated=calm[-1] if calm else next(iter(wanted), None),
-    )
-
-
-def _rank(sweep: Sweep, variant: str) -> bool:
-    """Whether a variant goes to the end of the table, which is cut off if it is too long."""
-    leading = (st.PLAIN, st.TWIN_1, st.TLS, st.MTLS, *_proxies(sweep))
-    return variant not in leading
-
-
-def _proxies(sweep: Sweep) -> tuple[str | None, str | None]:
-    """The best single proxy and the best pair."""
-    return sweep.best(st.PROXY_TLS), sweep.best(st.PROXY_MTLS) or sweep.best(st.PROXY_MESH)
-
-
-def _row(sweep: Sweep, variant: str) -> list[str]:
-    change = sweep.closed.between(variant, st.PLAIN, st.THROUGHPUT) if sweep.closed else None
-    return [
-        words.way(variant),
-        _throughput(sweep, variant),
-        "" if variant == st.PLAIN else words.change(change),
-        *_at_rate(sweep.stated.of(variant) if sweep.stated else None),
-    ]
-
-
-def _throughput(sweep: Sweep, variant: str) -> str:
-    costs = sweep.closed.of(variant) if sweep.closed else None
-    return words.count(sweep.throughput(variant)) + _bottleneck(costs)
-
-
-def _bottleneck(costs: Costs | None) -> str:
-    return "^" if costs and costs.generator_is_saturated else ""
-
-
-def _at_rate(costs: Costs | None) -> list[str]:
-    if costs is None or costs.cores is None:
-        return [UNKNOWN] * 4
-    latencies = (words.duration(costs.response_us[share]) for share in (0.5, 0.99))
-    return [*latencies, f"{costs.cores:.2f}", f"{costs.server_cores:.2f}{words.marks(costs)}"]
-
-
-def _legend(*grids: Grid) -> str:
-    cells = " ".join(cell for grid in grids for row in grid.rows for cell in row[1:])
-    unsure = f"unsure: under {bootstrap.BLOCKS_MIN} blocks, or a noisy control"
-    meanings = {**words.MARKS, "?": unsure, "tie": "= within the noise"}
-    return "  ".join(f"{mark} {meaning}" for mark, meaning in meanings.items() if mark in cells)
-
-
-def _others(summary: Summary, main: Sweep) -> Grid:
-    """The other workloads: plaintext's throughput, and the change with each way to encrypt."""
-    closed = [one for one in summary.scenes if one.load == "closed" and one is not main.closed]
-    single, pair = _proxies(main)
-    short = {st.TLS: "TLS", st.MTLS: "mutual TLS", single: "proxy", pair: "proxy pair"}
-    shown = [variant for variant in short if variant in main.variants and variant]
-    rows = []
-    for scene in closed:
-        changes = (
-            words.change(scene.between(one, st.PLAIN, st.THROUGHPUT), with_bounds=False)
-            + _bottleneck(scene.of(one))
-            for one in shown
-        )
-        rows.append(
-            [scene.title, _throughput(sweep_of(summary, scene.workload), st.PLAIN), *changes]
-        )
-    return Grid(
-        ["messages/s of other workloads", "plaintext", *(short[one] for one in shown)], rows
-    )
-
-
-def sentences(sweep: Sweep) -> list[str]:
-    """How TLS in the process compares with plaintext, the best proxy and the best proxy pair."""
-    single, pair = _proxies(sweep)
-    beside_pair = st.MTLS if pair and pair.startswith(st.PROXY_MTLS) else st.TLS
-    first = sweep.best(st.TLS) or sweep.best(st.MTLS) or single or pair or st.TLS
-    wanted = [
-        ("plaintext", first, st.PLAIN, (st.CPU, st.P50)),
-        (f"the best proxy ({words.proxy(single or '')})", st.TLS, single, (st.CPU, st.P50)),
-        (f"a proxy pair ({words.proxy(pair or '')})", beside_pair, pair, ()),
-    ]
-    found = [
-        f"Against {name}, {words.way(own)} {said}."
-        for name, own, other, metrics in wanted
-        if other and (said := "; ".join(_findings(sweep, own, other, metrics)))
-    ]
-    return found or [UNCOMPARED]
-
-
-def _findings(sweep: Sweep, own: str, other: str, metrics: tuple[str, ...]) -> Iterator[str]:
-    if sweep.closed and (one := _between(sweep.closed, own, other, st.THROUGHPUT)):
-        yield _phrase(one)
-    if (scene := sweep.stated) is None:
-        return
-    # A full core costs one core divided by the rate, whatever a message costs.
-    is_full = any(costs and costs.server_is_saturated for costs in map(scene.of, (own, other)))
-    usable = (metric for metric in metrics if not (is_full and metric == st.CPU))
-    phrases = [_phrase(one) for metric in usable if (one := _between(scene, own, other, metric))]
-    if is_full and metrics and not phrases:
-        phrases = ["cannot be compared in CPU, as the server's core is saturated"]
-    if phrases:
-        yield f"at {scene.rate:,.0f}/s {'it ' if sweep.closed else ''}{' and '.join(phrases)}"
-
-
-def _between(scene: Scene, own: str, other: str, metric: str) -> Comparison | None:
-    """One variant over another, whichever way round the scene has compared them."""
-    if (found := scene.between(other, own, metric)) is None:
-        return scene.between(own, other, metric)
-    ratio = found.ratio
-    inverse = Estimate(1 / ratio.median, 1 / ratio.high, 1 / ratio.low, ratio.blocks)
-    return replace(found, over=own, base=other, ratio=inverse)
-
-
-def _phrase(one: Comparison) -> str:
-    name, more, less = PHRASES[one.metric]
-    size = words.signed(one.ratio.median)[1:]
-    if words.is_tie(one) or size == "0 %":
-        return f"ties in {name} {words.bounds(one.ratio)}"
-    said = (more if one.ratio.median > 1 else less).format(size)
-    return f"{said} {words.bounds(one.ratio) if one.is_resolved else '(unsure)'}"
-
-
-def _wrapped(text: str, lines_max: int | None = None) -> list[str]:
-    """Lines that fit, with each percent sign beside its number."""
-    glued = printable(text).replace(" %", "\0%")
-    lines = textwrap.wrap(
-        glued, WIDTH, max_lines=lines_max, placeholder=" ...", break_on_hyphens=False
-    )
-    return [line.replace("\0", " ") for line in lines]
+def _legend(*tables: Grid) -> str:
+    cells = [cell for table in tables for row in table.rows for cell in row[1:]]
+    meanings = {
+        "tie": f"within ±{100 * intervals.TIE_SHARE:.0f} %",
+        "?": intervals.INCONCLUSIVE,
+        **words.MARKS,
+    }
+    parts = [f"{mark} = {text}" for mark, text in meanings.items() if mark in "".join(cells)]
+    others = (cell for table in tables[2:] for row in table.rows for cell in row[1:])
+    endings = "".join(cell.rpartition(" ")[2] for cell in others)
+    if limits := [
+        f"{letter} = {name}" for name, letter in words.LIMITS.items() if letter in endings
+    ]:
+        parts.append(f"limited by {', '.join(limits)}")
+    return "; ".join(parts)

@@ -1,99 +1,198 @@
-"""Which way to encrypt meets a latency budget at a rate, between the rates that were measured."""
+"""The recommendation: which variants carry a rate within a latency budget, and which is cheapest.
+
+Nothing is decided by an estimate alone. A variant meets the budget if the whole interval of its p99
+does, and is cheapest only if the interval of its server cores overlaps no other.
+"""
 
 from __future__ import annotations
 
+import math
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 import numpy as np
 
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.statistics import Scene, Summary
-from ztransport_bench.plan.variants import VARIANTS
-from ztransport_bench.report import answer, words
+from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+from ztransport_bench.plan.variants import TWINS, VARIANTS
+from ztransport_bench.report import words
+from ztransport_bench.report.sweep import Sweep, main_sweep
 from ztransport_bench.report.words import Grid
 
-__all__ = ["Point", "advice", "at_rate"]
+__all__ = ["Point", "advice", "at_rate", "recommendation"]
+
+MEETS, UNSURE, MISSES = "within", "inconclusive", "over"
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """A variant at a rate. The bounds of `cores` include the noise of the control."""
+    """A variant at a rate. What is unknown is NaN; `fault` says why it does not carry the rate."""
 
     variant: str
+    marks: str
+    fault: str | None
     p50_us: float
     p99_us: float
+    p99_low_us: float
+    p99_high_us: float
     cores: float
-    cores_low: float
-    cores_high: float
-    marks: str
+    server_cores: float
+    server_low: float
+    server_high: float
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether any hop is TLS."""
+        return self.variant in VARIANTS and VARIANTS[self.variant].is_encrypted
+
+    def judged(self, budget_s: float | None) -> str:
+        """Whether it carries the rate within a budget for p99."""
+        if self.fault is not None:
+            return MISSES
+        if budget_s is None or self.p99_high_us <= 1e6 * budget_s:
+            return MEETS
+        return MISSES if self.p99_low_us > 1e6 * budget_s else UNSURE
 
 
 def at_rate(summary: Summary, rate: float) -> list[Point]:
     """Every variant, interpolated linearly. Outside the measured rates there is none."""
-    scenes = answer.main_sweep(summary).rates
-    below = [one for one in scenes if (one.rate or 0) <= rate][-1:]
-    above = [one for one in scenes if (one.rate or 0) >= rate][:1]
+    sweep = main_sweep(summary)
+    below = [one for one in sweep.rates if (one.rate or 0) <= rate][-1:]
+    above = [one for one in sweep.rates if (one.rate or 0) >= rate][:1]
     if not below or not above:
         return []
-    ends = below + above
-    points = []
-    for variant in (costs.variant for costs in below[0].costs):
-        low, high = (_measured(scene, variant) for scene in ends)
+    points, ends = [], below + above
+    for variant in (one for one in sweep.variants if one not in TWINS):
+        low, high = (scene.of(variant) for scene in ends)
         if low and high:
+            columns = zip(_figures(ends[0], low), _figures(ends[1], high), strict=True)
             rates = [one.rate or 0 for one in ends]
-            p50, p99, cores, least, most = (
-                float(np.interp(rate, rates, two)) for two in zip(low[0], high[0], strict=True)
-            )
-            points.append(Point(variant, p50, p99, cores, least, most, high[1]))
+            figures = (float(np.interp(rate, rates, two)) for two in columns)
+            points.append(Point(variant, words.marks(high), _fault(sweep, high, rate), *figures))
     return points
 
 
-def _measured(scene: Scene, variant: str) -> tuple[list[float], str] | None:
-    costs = scene.of(variant)
-    if costs is None or costs.cpu_us is None or costs.cores is None:
-        return None
-    p50, p99, cpu, floor = (
-        costs.response_us[0.5],
-        costs.response_us[0.99],
-        costs.cpu_us,
-        scene.floors[st.CPU] or 1,
+def _figures(scene: Scene, costs: Costs) -> list[float]:
+    """The numbers of a `Point`."""
+    p99, server = costs.p99_us, costs.server_cores
+    # The machine's drift is in every variant's own interval, but not in that of its ratio.
+    paired = scene.between(costs.variant, st.PLAIN, st.SERVER_CPU)
+    cpu = paired.ratio if paired else costs.server_cpu_us
+    figures = [
+        *(costs.response_us[0.5], costs.response_us[0.99]),
+        *((p99.low, p99.high) if p99 and p99.has_verdict else (None, None)),
+        *(costs.cores, server),
+        *(
+            (server * cpu.low / cpu.median, server * cpu.high / cpu.median)
+            if server and cpu and cpu.has_verdict
+            else (None, None)
+        ),
+    ]
+    return [math.nan if one is None else one for one in figures]
+
+
+def _fault(sweep: Sweep, costs: Costs, rate: float) -> str | None:
+    if costs.failed or costs.cores is None:
+        return "messages failed"
+    # A rate just above capacity builds its backlog too slowly to show in one window.
+    capacity = sweep.throughput(costs.variant) if sweep.is_capacity else None
+    if costs.is_overloaded or costs.unfinished or (capacity and rate > capacity):
+        return "overloaded"
+    return None
+
+
+def recommendation(summary: Summary, rate: float | None = None, p99_s: float | None = None) -> str:
+    """What to choose; by default for the run's stated rate and its --p99."""
+    sweep = main_sweep(summary)
+    p99_s = p99_s or summary.manifest.get("p99_budget_s")
+    rate = rate or (sweep.stated.rate if sweep.stated else None)
+    if rate is None or not (points := at_rate(summary, rate)):
+        return "Recommendation: none, as no rate was offered. Measure with --rate."
+    within = f" with p99 within {words.duration(1e6 * p99_s)}" if p99_s else ""
+    cheapest = _cheapest([one for one in points if one.is_encrypted and one.judged(p99_s) == MEETS])
+    others = [one for one in points if one not in cheapest]
+    choice = _choice(cheapest, points, p99_s) if cheapest else _no_choice(sweep, points, rate)
+    parts = [
+        f"Recommendation for {rate:,.0f} messages/s{within}: {choice}",
+        *_others(others, p99_s),
+    ]
+    return " ".join([*parts, *_rejections(sweep)])
+
+
+def _cheapest(points: Sequence[Point]) -> list[Point]:
+    """The variant with the fewest server cores, and all that may have as few."""
+    best = min(points, key=lambda one: one.server_cores, default=None)
+    return [one for one in points if best and not one.server_low > best.server_high]
+
+
+def _choice(cheapest: Sequence[Point], points: Sequence[Point], p99_s: float | None) -> str:
+    first, *others = cheapest
+    named = [f"{words.way(first.variant)} ({first.server_cores:.2f} server cores)"]
+    named += [f"{words.way(one.variant)} ({one.server_cores:.2f})" for one in others]
+    if others:
+        return f"{' or '.join(named)}; no encrypted variant is measurably cheaper."
+    rivals = sum(one.is_encrypted and one.judged(p99_s) == MEETS for one in points) > 1
+    return f"{named[0]}, the {'cheapest' if rivals else 'only'} encrypted variant that meets it."
+
+
+def _no_choice(sweep: Sweep, points: Sequence[Point], rate: float) -> str:
+    if not (encrypted := [one for one in points if one.is_encrypted]):
+        return "no encrypted variant was measured."
+    best = max(encrypted, key=lambda one: sweep.throughput(one.variant) or 0)
+    capacity = sweep.throughput(best.variant)
+    if not capacity or capacity >= rate or not all(one.fault for one in encrypted):
+        return "no encrypted variant is shown to meet it."
+    return (
+        f"no encrypted variant carries it. One server with {words.way(best.variant)} reached "
+        f"{words.count(capacity)}/s, so plan for {math.ceil(rate / capacity):,} or more."
     )
-    if p50 is None or p99 is None:
-        return None
-    spread = min(cpu.low / cpu.median, 1 / floor), max(cpu.high / cpu.median, floor)
-    return [p50, p99, costs.cores, *(costs.cores * one for one in spread)], words.marks(costs)
+
+
+def _others(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
+    openings = {
+        MEETS: "Server cores of others that meet it:",
+        UNSURE: "Inconclusive for",
+        MISSES: "Not met by",
+    }
+    for judgement, opening in openings.items():
+        own = [one for one in points if one.judged(p99_s) == judgement]
+        if named := [f"{words.way(one.variant)} ({_why(one, judgement)})" for one in own]:
+            yield f"{opening} {'; '.join(named)}."
+
+
+def _why(point: Point, judgement: str) -> str:
+    if judgement == MEETS:
+        return f"{point.server_cores:.2f}"
+    if point.fault or math.isnan(point.p99_high_us):
+        return point.fault or "too few samples for p99"
+    if judgement == MISSES:
+        return f"p99 {words.duration(point.p99_us)}"
+    return f"p99 up to {words.duration(point.p99_high_us)}"
+
+
+def _rejections(sweep: Sweep) -> Iterator[str]:
+    rows = sweep.stated.costs if sweep.stated else []
+    if share := max((one.rejected / max(1, one.offered) for one in rows), default=0):
+        yield f"Up to {words.percent(share)} of the replies were rejections."
 
 
 def advice(summary: Summary, rate: float, p99_ms: float) -> str:
-    """A table at a rate, and the cheapest encrypted variant within the budget, or the tied ones."""
+    """A table at a rate, and the recommendation for it."""
     if not (points := at_rate(summary, rate)):
-        rates = ", ".join(words.count(one.rate) for one in answer.main_sweep(summary).rates)
+        rates = ", ".join(words.count(one.rate) for one in main_sweep(summary).rates)
         return (
             f"There is no p99 at {rate:,.0f} messages/s; the measured rates are {rates or 'none'}. "
             f"Measure again with --rate {rate:.0f}."
         )
-    within = [one for one in points if one.p99_us <= 1e3 * p99_ms and "!" not in one.marks]
     rows = [
         [
             words.way(one.variant),
-            *map(words.duration, (one.p50_us, one.p99_us)),
-            f"{one.cores:.2f}{one.marks}",
-            "within" if one in within else "over",
+            *map(words.duration, (one.p50_us, one.p99_us, one.p99_high_us)),
+            f"{one.server_cores:.2f}{one.marks}",
+            one.fault or one.judged(p99_ms / 1e3),
         ]
         for one in points
     ]
-    headers = [f"at {rate:,.0f} messages/s", "p50", "p99", "cores", f"p99 budget of {p99_ms:g} ms"]
-    encrypted = [
-        one for one in within if one.variant in VARIANTS and VARIANTS[one.variant].is_encrypted
-    ]
-    return "\n".join([*words.aligned(Grid(headers, rows)), "", _choice(encrypted)])
-
-
-def _choice(points: list[Point]) -> str:
-    if not points:
-        return "No encrypted variant meets the budget."
-    best = min(points, key=lambda one: one.cores)
-    tied = [words.way(one.variant) for one in points if one.cores_low <= best.cores_high]
-    if len(tied) > 1:
-        return f"These meet the budget and tie in CPU: {'; '.join(tied)}."
-    return f"Cheapest within the budget: {tied[0]}."
+    headers = [f"at {rate:,.0f} messages/s", "p50", "p99", "up to", "server cores", "budget"]
+    chosen = words.wrapped(recommendation(summary, rate, p99_ms / 1e3))
+    return "\n".join([*words.aligned(Grid(headers, rows)), "", *chosen])

@@ -10,9 +10,10 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLocator, NullLocator
 
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.statistics import Costs
+from ztransport_bench.analysis.intervals import Estimate
+from ztransport_bench.analysis.statistics import Costs, Scene
 from ztransport_bench.report import figures, words
-from ztransport_bench.report.answer import Sweep
+from ztransport_bench.report.sweep import Sweep
 
 __all__ = ["cores", "latency", "svg", "throughput"]
 
@@ -32,24 +33,44 @@ STYLE = {
 
 def throughput(sweep: Sweep, most: float | None = None) -> Figure:
     """Messages a second in closed loop, with their intervals, on an axis up to `most`."""
-    costs = sweep.closed.costs if sweep.closed else []
-    known = [(one.variant, one.throughput) for one in costs if one.throughput][::-1]
+    figure = _bars(sweep.closed, lambda one: one.throughput, words.count, "messages/s")
+    figure.axes[0].set_xlim(0, most and most * 1.05)
+    figure.axes[0].xaxis.set_major_formatter(EngFormatter(sep=""))
+    return figure
+
+
+def _bars(
+    scene: Scene | None,
+    value: Callable[[Costs], Estimate | None],
+    show: Callable[[float], str],
+    label: str,
+) -> Figure:
+    """A bar with its interval for each variant."""
+    costs = scene.costs if scene else []
+    known = [(one.variant, found) for one in costs if (found := value(one))][::-1]
     with mpl.rc_context(STYLE):
         figure = Figure((WIDTH_INCHES, 0.7 + ROW_INCHES * len(known)), layout="constrained")
         panel = figure.subplots()
-        for place, (variant, rate) in enumerate(known):
-            panel.barh(place, rate.median, 0.36, color=_colour(variant))
-            panel.plot([rate.low, rate.high], [place, place], color=INK, linewidth=1.5)
-            text = f"{words.way(variant)}: {words.count(rate.median)}"
+        for place, (variant, found) in enumerate(known):
+            panel.barh(place, found.median, 0.36, color=_colour(variant))
+            panel.plot([found.low, found.high], [place, place], color=INK, linewidth=1.5)
+            text = f"{words.way(variant)}: {show(found.median)}"
             panel.annotate(text, (0, place + 0.26), (3, 0), textcoords="offset points")
-        panel.set(xlabel="messages/s", yticks=[], ylim=(-0.4, len(known) - 0.2 if known else 1))
-        panel.set_xlim(0, most and most * 1.05)
-        panel.xaxis.set_major_formatter(EngFormatter(sep=""))
+        panel.set(xlabel=label, yticks=[], ylim=(-0.4, len(known) - 0.2 if known else 1))
+        panel.set_xlim(0, None)
     return figure
 
 
 def latency(sweep: Sweep, share: float = 0.99) -> Figure:
-    """A percentile of the response time against the offered rate."""
+    """A percentile of the response time against the offered rate; at a single rate as bars."""
+    if len(sweep.rates) == 1 and share in (0.5, 0.99):
+        label = f"p{100 * share:g} latency in µs at {sweep.rates[0].rate:,.0f} messages/s"
+        return _bars(
+            sweep.rates[0],
+            lambda one: one.p50_us if share == 0.5 else one.p99_us,
+            words.duration,
+            label,
+        )
     with mpl.rc_context(STYLE):
         figure, panel = _against_rate(sweep, lambda costs: costs.response_us[share])
         if panel.lines:
@@ -64,11 +85,19 @@ def latency(sweep: Sweep, share: float = 0.99) -> Figure:
 
 
 def cores(sweep: Sweep) -> Figure:
-    """The cores that all processes use, against the offered rate."""
+    """The cores that all processes use, against the offered rate; at a single rate as bars."""
+    if len(sweep.rates) == 1:
+        label = f"cores at {sweep.rates[0].rate:,.0f} messages/s"
+        return _bars(sweep.rates[0], _cores, "{:.2f}".format, label)
     with mpl.rc_context(STYLE):
         figure, panel = _against_rate(sweep, lambda costs: costs.cores)
         panel.set(ylabel="cores", ylim=(0, None))
     return figure
+
+
+def _cores(costs: Costs) -> Estimate | None:
+    cpu = costs.cpu_us
+    return cpu.scaled(costs.cores / cpu.median) if cpu and costs.cores else None
 
 
 def svg(figure: Figure, name: str, described: str) -> str:

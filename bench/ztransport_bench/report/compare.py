@@ -1,6 +1,8 @@
 """Two runs side by side, and whether the second is worse than a threshold allows.
 
-Separate runs share no blocks, so a drift of the machine between them shows as a change.
+Separate runs share no rounds, and a machine's speed drifts by more than a usual threshold. So each
+run also measures a reference, a plaintext echo without the user's code, and the change of that is
+divided out. That needs the same reference in both: the same load on the same build of ztransport.
 """
 
 from __future__ import annotations
@@ -9,25 +11,27 @@ import html
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from statistics import median
+from statistics import fmean, geometric_mean
 
-from ztransport_bench.analysis import bootstrap
+from ztransport_bench.analysis import coverage, intervals, metrics
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.bootstrap import Estimate
+from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Run
-from ztransport_bench.analysis.statistics import Scene, Summary
+from ztransport_bench.analysis.statistics import Costs, Scene, Summary
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.report import conditions, words
+from ztransport_bench.plan.variants import REFERENCE
+from ztransport_bench.report import conditions, sweep, words
 from ztransport_bench.report.words import Grid
 
 __all__ = ["Change", "RunComparison", "of"]
 
 METRICS = (st.THROUGHPUT, st.P50, st.P99, st.CPU)
+SAME_BUILD = ("library_sha256", "python")
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One metric of one variant in both runs, and B over A."""
+    """One metric of one variant in both runs, and B over A without the machine's drift."""
 
     title: str
     variant: str
@@ -38,33 +42,37 @@ class Change:
 
     @property
     def is_tie(self) -> bool:
-        """Whether the interval includes no change."""
-        return self.ratio.low <= 1 <= self.ratio.high
+        """Whether the whole interval is near no change."""
+        return intervals.finding(self.ratio) == intervals.TIE
 
     def is_worse_than(self, threshold: float) -> bool:
-        """Whether it is no tie, and worse by more than a share."""
+        """Whether the interval excludes no change, and B is worse by more than a share."""
         worse = 1 - self.ratio.median if self.metric == st.THROUGHPUT else self.ratio.median - 1
-        return not self.is_tie and worse > threshold
+        return self.ratio.excludes_one and worse > threshold
 
 
 @dataclass(frozen=True, slots=True)
 class RunComparison:
-    """What two runs have in common, and the changes beyond the threshold."""
+    """What two runs have in common, the changes beyond the threshold, and what B cannot show."""
 
     summaries: tuple[Summary, Summary]
     names: tuple[str, str]
     changes: list[Change]
     regressions: list[Change]
     threshold: float
+    faults: list[str]
+    """Variants of A that are missing or broken in B. Any of them fails the comparison."""
+    method: str
 
     @property
     def headings(self) -> list[str]:
-        """Each run's name and conditions."""
-        return [
+        """Each run's name and conditions, and how they are compared."""
+        lines = [
             line
             for letter, name, one in zip("AB", self.names, self.summaries, strict=True)
             for line in (f"{letter}: {name}", conditions.line(one), *conditions.notes(one))
         ]
+        return [*lines, self.method]
 
     @property
     def tables(self) -> list[tuple[str, Grid]]:
@@ -79,27 +87,65 @@ class RunComparison:
     def verdict(self) -> str:
         """Whether B passes."""
         count, limit = len(self.regressions), f"the threshold of {100 * self.threshold:g} %"
-        return f"{count or 'No'} regression{'s' * (count > 1)} beyond {limit}."
+        found = f"{count or 'No'} regression{'s' * (count > 1)} beyond {limit}"
+        return f"{found}, but B fails: {'; '.join(self.faults)}." if self.faults else f"{found}."
 
     def _row(self, one: Change) -> list[str]:
         show = words.count if one.metric == st.THROUGHPUT else words.duration
-        change = "tie" if one.is_tie else words.signed(one.ratio.median)
+        is_worse = one in self.regressions
         return [
             words.way(one.variant),
             {st.THROUGHPUT: "messages/s", st.CPU: "CPU/message"}.get(one.metric, one.metric),
             *map(show, (one.a, one.b)),
-            f"{change} {words.bounds(one.ratio)}",
-            "REGRESSION" if one in self.regressions else "",
+            words.found(
+                one.ratio, intervals.DIFFERENCE if is_worse else intervals.finding(one.ratio)
+            ),
+            "REGRESSION" * is_worse,
         ]
 
     def __str__(self) -> str:
-        lines = list(map(words.shortened, self.headings))
+        lines = [line for one in self.headings for line in words.wrapped(one, 2)]
         for title, grid in self.tables:
             lines += ["", words.shortened(title), *words.aligned(grid)]
-        return "\n".join([*lines, "", self.verdict])
+        return "\n".join([*lines, "", *words.wrapped(self.verdict)])
 
     def _repr_html_(self) -> str:
         return f"<pre>{html.escape(str(self))}</pre>"
+
+
+@dataclass(frozen=True, slots=True)
+class _Side:
+    """One run's part in comparing a scene."""
+
+    run: Run
+    scene: Scene
+    closed: Scene | None
+
+    @property
+    def reference(self) -> dict[intervals.Round, float]:
+        """The reference's throughput in the closed-loop rounds of the workload."""
+        windows = self.closed.windows(self.run, REFERENCE.name) if self.closed else []
+        return metrics.by_round(windows, st.THROUGHPUT)
+
+    def cpu_share(self, variant: str) -> float:
+        """How much of a variant's time is computing, and so changes with the machine's speed."""
+        costs = self.closed and self.closed.of(variant)
+        return min(1.0, costs.cores) if costs and costs.cores is not None else 1.0
+
+    def adjusted(self, variant: str, metric: str, exponent: float) -> Estimate | None:
+        """A mean, with each generation's values multiplied by a power of its reference."""
+        speeds: dict[int, list[float]] = {}
+        for place, rate in self.reference.items():
+            speeds.setdefault(place.generation, []).append(rate)
+        factors = {number: geometric_mean(own) ** exponent for number, own in speeds.items()}
+        values = metrics.by_round(self.scene.windows(self.run, variant), metric)
+        return intervals.level(
+            {
+                at: one * factors[at.generation]
+                for at, one in values.items()
+                if at.generation in factors
+            }
+        )
 
 
 def of(a: Run, b: Run, threshold: str | float = 10, metrics: Sequence[str] = ()) -> RunComparison:
@@ -108,17 +154,24 @@ def of(a: Run, b: Run, threshold: str | float = 10, metrics: Sequence[str] = ())
     for name in set(metrics) - set(METRICS):
         raise BenchError(f"--metric {name}: choose among {', '.join(METRICS)}")
     summaries = st.summarise(a), st.summarise(b)
-    changes = [one for pair in _scenes(*summaries) for one in _changes((a, b), pair)]
+    pairs, obstacle = list(_pairs((a, b), summaries)), _without_reference(a, b)
+    changes = [one for pair in pairs for one in _changes(pair, has_reference=obstacle is None)]
     present = {one.metric for one in changes}
     judged = set(metrics) or {st.THROUGHPUT if st.THROUGHPUT in present else st.CPU}
-    if missing := sorted(judged - present):
-        what = missing[0] if changes else "workload and variant"
+    faults = [
+        *_unmeasured(*summaries),
+        *(one for pair in pairs for one in _faults(pair, judged, share)),
+    ]
+    is_other_run = not changes and not {*_variants(a)} & {*_variants(b)}
+    if (missing := sorted(judged - present)) and (is_other_run or not faults):
         raise BenchError(
-            f"{a.path} and {b.path} have no {what} in common: measure both with the same "
-            "workload, variants and --rate"
+            f"{a.path} and {b.path} have no {missing[0] if changes else 'workload and variant'} in "
+            "common: measure both with the same workload, variants and --rate"
         )
     worse = [one for one in changes if one.metric in judged and one.is_worse_than(share)]
-    return RunComparison(summaries, (_name(a), _name(b)), changes, worse, share)
+    method = obstacle or _drift(pairs)
+    names, faults = (_name(a), _name(b)), list(dict.fromkeys(faults))
+    return RunComparison(summaries, names, changes, worse, share, faults, method)
 
 
 def _share(threshold: str | float) -> float:
@@ -136,20 +189,104 @@ def _name(run: Run) -> str:
     return ", ".join(filter(None, (run.manifest.get("label"), str(run.path), commit)))
 
 
-def _scenes(a: Summary, b: Summary) -> Iterator[tuple[Scene, Scene]]:
+def _variants(run: Run) -> list[str]:
+    return list(run.manifest["scenario"]["variants"])
+
+
+def _pairs(runs: tuple[Run, Run], summaries: tuple[Summary, Summary]) -> Iterator[list[_Side]]:
     """Closed loops of the same workload, then open loops that also have the same rate."""
-    theirs = {(one.workload, one.rate): one for one in b.scenes}
-    for scene in sorted(a.scenes, key=lambda one: one.load != "closed"):
+    theirs = {(one.workload, one.rate): one for one in summaries[1].scenes}
+    for scene in sorted(summaries[0].scenes, key=lambda one: one.load != "closed"):
         if other := theirs.get((scene.workload, scene.rate)):
-            yield scene, other
+            yield [
+                _Side(run, own, sweep.sweep_of(summary, own.workload).closed)
+                for run, summary, own in zip(runs, summaries, (scene, other), strict=True)
+            ]
 
 
-def _changes(runs: tuple[Run, Run], scenes: tuple[Scene, Scene]) -> Iterator[Change]:
-    title = " / ".join(dict.fromkeys(map(words.title, scenes)))
-    for variant in (costs.variant for costs in scenes[0].costs):
-        windows = scenes[0].windows(runs[0], variant), scenes[1].windows(runs[1], variant)
-        for metric in METRICS[:1] if scenes[0].load == "closed" else METRICS[1:]:
-            a, b = (list(st.by_block(one, metric).values()) for one in windows)
-            if a and b:
-                ratio = bootstrap.unpaired_ratio(b, a, runs[0].manifest["seed"])
-                yield Change(title, variant, metric, median(a), median(b), ratio)
+def _without_reference(a: Run, b: Run) -> str | None:
+    """Why the machine's drift cannot be told from a change; None if it can."""
+    loads = [one.manifest["scenario"].get("reference") for one in (a, b)]
+    builds = [[*map(one.manifest["environment"].get, SAME_BUILD)] for one in (a, b)]
+    if not all(loads) or loads[0] != loads[1]:
+        cause = "The runs have no reference in common"
+    elif builds[0] != builds[1]:
+        cause = "The reference ran on different builds of ztransport or Python"
+    else:
+        return None
+    return f"{cause}, so B vs A includes the drift of the machine."
+
+
+def _speed(sides: Sequence[_Side]) -> Estimate | None:
+    """The reference in B over that in A."""
+    a, b = (intervals.level(side.reference) for side in sides)
+    return intervals.quotient(b, a) if a and b else None
+
+
+def _drift(pairs: Sequence[Sequence[_Side]]) -> str:
+    if not (speeds := [one.median for one in map(_speed, pairs) if one]):
+        return "The reference has no valid windows, so B vs A includes the drift of the machine."
+    change = words.signed(geometric_mean(speeds))
+    return f"The reference changed by {change}. That is the machine's drift; B vs A is without it."
+
+
+def _figure(costs: Costs, metric: str) -> Estimate | None:
+    found = {st.THROUGHPUT: costs.throughput, st.CPU: costs.cpu_us, st.P50: costs.p50_us}
+    return found.get(metric, costs.p99_us)
+
+
+def _metrics(scene: Scene) -> Sequence[str]:
+    return METRICS[:1] if scene.load == "closed" else METRICS[1:]
+
+
+def _changes(sides: Sequence[_Side], *, has_reference: bool) -> Iterator[Change]:
+    title = " / ".join(dict.fromkeys(words.title(side.scene) for side in sides))
+    for before in sides[0].scene.costs:
+        after = sides[1].scene.of(before.variant)
+        for metric in _metrics(sides[0].scene):
+            if after and (a := _figure(before, metric)) and (b := _figure(after, metric)):
+                ratio = intervals.quotient(b, a)
+                if has_reference:
+                    ratio = _without_drift(sides, before.variant, metric, ratio)
+                yield Change(title, before.variant, metric, a.median, b.median, ratio)
+
+
+def _without_drift(sides: Sequence[_Side], variant: str, metric: str, raw: Estimate) -> Estimate:
+    """A change on a machine of constant speed. Time spent waiting does not follow the speed."""
+    share = 1.0 if metric == st.CPU else fmean(side.cpu_share(variant) for side in sides)
+    if metric in metrics.SHARES:
+        speed = _speed(sides)
+        return intervals.quotient(raw, speed.raised(-share)) if speed else raw
+    exponent = -share if metric == st.THROUGHPUT else share
+    a, b = (side.adjusted(variant, metric, exponent) for side in sides)
+    return intervals.quotient(b, a) if a and b else raw
+
+
+def _unmeasured(a: Summary, b: Summary) -> Iterator[str]:
+    """Workloads of A that B was to measure too, and has no window of."""
+    lacking = set(b.manifest["scenario"]["workloads"]) - {one.workload for one in b.scenes}
+    yield from (f"{one.workload} is missing" for one in a.scenes if one.workload in lacking)
+
+
+def _faults(sides: Sequence[_Side], judged: set[str], threshold: float) -> Iterator[str]:
+    scene = sides[0].scene
+    for before in filter(coverage.answers, scene.costs):
+        after = sides[1].scene.of(before.variant)
+        if fault := _fault(before, after, judged & {*_metrics(scene)}, threshold):
+            yield f"{words.way(before.variant)} {fault}"
+
+
+def _fault(before: Costs, after: Costs | None, judged: set[str], threshold: float) -> str | None:
+    """Why B's figures of a variant that worked in A cannot stand for it."""
+    if after is None:
+        return "is missing"
+    if not coverage.answers(after):
+        return f"is broken ({coverage.counted(after)})"
+    if after.blocks < min(intervals.BLOCKS_MIN, before.blocks):
+        return f"has too few blocks ({after.blocks})"
+    # A handler that rejects everything is fast.
+    was, now = (one.rejected / max(1, one.offered) for one in (before, after))
+    if now > was + max(threshold, intervals.TIE_SHARE):
+        return f"rejects {words.percent(now)} of the messages, up from {words.percent(was)}"
+    lost = sorted(one for one in judged if _figure(before, one) and not _figure(after, one))
+    return f"has no {lost[0]}" if lost else None

@@ -6,7 +6,7 @@ import re
 import shlex
 from collections.abc import Iterator
 
-from ztransport_bench.analysis import bootstrap
+from ztransport_bench.analysis import intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.analysis.statistics import Summary
@@ -76,7 +76,9 @@ def _machines(manifest: Record) -> list[Record]:
 def _network(manifest: Record) -> Iterator[str]:
     emulated_s = manifest["scenario"].get("emulated_rtt_s")
     if hosts := manifest.get("hosts"):
-        yield f"{len(hosts)} host{'s' * (len(hosts) > 1)}"
+        count = len({host.get("machine_id") or name for name, host in hosts.items()})
+        workers = f"{len(hosts)} workers on " if len(hosts) > count else ""
+        yield f"{workers}{count} hosts" if count > 1 else f"{workers or 'on '}one machine"
         yield f"round trip {words.duration(manifest.get('round_trip_us'))}"
     else:
         yield "on loopback"
@@ -87,7 +89,12 @@ def _network(manifest: Record) -> Iterator[str]:
         "cpu_count"
     )
     if cores and not hosts:
-        yield "1 core for both sides" if cores == 1 else f"{'2 of ' * (cores > 2)}{cores} cores"
+        used = len(set(manifest["scenario"].get("placement", {}).values())) or 2
+        yield (
+            "1 core for both sides"
+            if cores == 1
+            else f"{f'{used} of ' * (cores > used)}{cores} cores"
+        )
 
 
 def _quota(machine: Record) -> float | None:
@@ -138,9 +145,11 @@ def _of_blocks(summary: Summary) -> Iterator[str]:
         yield f"The run is not finished: {blocks} of {asked} blocks."
     elif blocks < asked:
         yield f"Time was up after {blocks} of {asked} blocks."
-    if failed := {costs.variant for costs in rows if costs.is_thin and not costs.rough}:
-        yield f"Most windows failed for {', '.join(sorted(failed))}: see --verbose."
+    elif blocks < intervals.BLOCKS_MIN:
+        yield f"Intervals and verdicts need --blocks {intervals.BLOCKS_MIN} or more."
+    if failed := {words.way(costs.variant) for costs in rows if costs.is_thin and not costs.rough}:
+        yield f"Most windows failed for {'; '.join(sorted(failed))}: see --verbose."
     controls = (one for scene in summary.scenes for one in scene.find(st.TWIN, st.CPU))
-    if odd := [one for one in controls if one.verdict == bootstrap.RESOLVED]:
+    if odd := [one for one in controls if one.is_resolved]:
         size = words.percent(odd[0].ratio.median - 1)
         yield f"The second control differs by {size}: distrust differences of that size."

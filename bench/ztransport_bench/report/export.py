@@ -18,6 +18,9 @@ COLUMNS = (
     *("throughput_ratio", "throughput_ratio_low", "throughput_ratio_high", "verdict"),
     *("p50_us", "p99_us", "cores", "server_cores", "cpu_us_per_message"),
     *("overloaded", "server_saturated", "generator_saturated", "rough", "blocks"),
+    *("finding", "limited_by", "in_flight", "bytes_per_second", "server_process_us_per_message"),
+    *("p99_low_us", "p99_high_us", "send_delay_p50_us"),
+    *("offered", "rejected", "failed", "unfinished"),
 )
 FORMULA_STARTS = ("=", "+", "-", "@")
 
@@ -52,6 +55,12 @@ def _values(scene: Scene, costs: Costs) -> Iterator[object]:
     yield costs.cpu_us and costs.cpu_us.median
     yield from (costs.is_overloaded, costs.server_is_saturated, costs.generator_is_saturated)
     yield from (costs.rough, costs.blocks_counted)
+    yield from (one and one.finding, costs.limited_by, costs.in_flight, costs.bytes_per_second)
+    yield costs.role_cpu_us.get("broker")
+    p99 = costs.p99_us
+    yield from (p99.low, p99.high) if p99 and p99.generations > 1 else (None, None)
+    yield costs.send_delay_us.get(0.5)
+    yield from (costs.offered, costs.rejected, costs.failed, costs.unfinished)
 
 
 def _cell(value: object) -> object:

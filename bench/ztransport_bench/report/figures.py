@@ -22,7 +22,8 @@ from ztransport_bench.analysis import histograms
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record, Run
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
-from ztransport_bench.report import ROLE_TITLES, verdict
+from ztransport_bench.report import verdict
+from ztransport_bench.report.grids import ROLE_TITLES
 
 __all__ = ["blocks", "cost_by_role", "cost_parts", "latencies", "ratios", "svg"]
 
@@ -243,7 +244,7 @@ def _stack(
 
 
 def _parts(scene: Scene) -> Iterator[tuple[str, dict[str, float]]]:
-    """CPU of each way to encrypt as differences of medians; what noise makes negative is 0."""
+    """CPU of each way to encrypt as differences of means; what noise makes negative is 0."""
     cost = {one.variant: one.cpu_us.median for one in scene.costs if one.cpu_us is not None}
     plain = cost.get(st.PLAIN)
     if plain is None:

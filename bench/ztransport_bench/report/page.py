@@ -51,6 +51,7 @@ def render(run: Run, summary: Summary) -> str:
         answer=found,
         notes=[*filter(None, [run.cut]), *found.notes],
         charts=list(_charts(answer.main_sweep(summary))),
+        has_rings=len(answer.main_sweep(summary).rates) > 1,
         sections=list(map(_section, summary.scenes)),
         manifest=summary.manifest,
         reproduce=conditions.command(summary.manifest),
@@ -94,9 +95,10 @@ def _write(path: Path, text: str, remedy: str) -> Path:
 def _charts(sweep: answer.Sweep) -> Iterator[Chart]:
     drawn = {"Throughput in closed loop": charts.throughput(sweep)} if sweep.closed else {}
     if sweep.rates:
-        drawn["p99 latency against offered rate"] = charts.latency(sweep, 0.99)
-        drawn["p50 latency against offered rate"] = charts.latency(sweep, 0.5)
-        drawn["Cores used against offered rate"] = charts.cores(sweep)
+        axis = " against offered rate" * (len(sweep.rates) > 1)
+        drawn[f"p99 latency{axis}"] = charts.latency(sweep, 0.99)
+        drawn[f"p50 latency{axis}"] = charts.latency(sweep, 0.5)
+        drawn[f"Cores used{axis}"] = charts.cores(sweep)
     for number, (caption, figure) in enumerate(drawn.items()):
         yield Chart(charts.svg(figure, f"chart{number}", caption), caption)
 

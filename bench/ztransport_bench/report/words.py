@@ -3,26 +3,33 @@
 from __future__ import annotations
 
 import math
+import textwrap
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from ztransport.cli._terminal import printable
-from ztransport_bench.analysis import bootstrap, coverage
+from ztransport_bench.analysis import coverage, intervals, metrics
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.bootstrap import Estimate
+from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Comparison, Costs, Scene
 
 __all__ = [
+    "LIMITS",
     "MARKS",
     "WIDTH",
     "Grid",
     "aligned",
     "bounds",
+    "brief_change",
     "change",
     "count",
     "duration",
-    "is_tie",
+    "durations",
+    "estimate",
+    "found",
     "marked",
     "marks",
+    "narrowed",
     "noise",
     "percent",
     "proxy",
@@ -30,11 +37,12 @@ __all__ = [
     "signed",
     "title",
     "way",
+    "wrapped",
 ]
 
 WIDTH = 100
 UNKNOWN = "-"
-TIE_SHARE = 0.05
+LIMITS = {metrics.SERVER: "s", metrics.PROXY: "p", metrics.GENERATOR: "g", metrics.IN_FLIGHT: "f"}
 PROXY_TITLES = {"haproxy": "HAProxy", "envoy": "Envoy", "relay": "the built-in relay"}
 MARKS = {"!": "overloaded", "*": "server's core saturated", "^": "load generator saturated"}
 
@@ -55,6 +63,25 @@ def aligned(grid: Grid) -> list[str]:
         "  ".join([shortened(name, first).ljust(first), *map(str.rjust, cells, others)]).rstrip()
         for name, *cells in lines
     ]
+
+
+def narrowed(grid: Grid, optional: Sequence[str]) -> Grid:
+    """A table without as many of some columns as it takes to fit."""
+    columns = list(zip(grid.headers, *grid.rows, strict=True))
+    for name in optional:
+        if sum(2 + max(map(len, column)) for column in columns) - 2 > WIDTH:
+            columns = [column for column in columns if column[0] != name]
+    headers, *rows = map(list, zip(*columns, strict=True))
+    return Grid(headers, rows)
+
+
+def wrapped(text: str, lines_max: int | None = None) -> list[str]:
+    """Lines that fit, with each percent sign beside its number."""
+    glued = printable(text).replace(" %", "\0%")
+    lines = textwrap.wrap(
+        glued, WIDTH, max_lines=lines_max, placeholder=" ...", break_on_hyphens=False
+    )
+    return [line.replace("\0", " ") for line in lines]
 
 
 def shortened(text: str, width: int = WIDTH) -> str:
@@ -104,7 +131,7 @@ def marks(costs: Costs) -> str:
 
 
 def noise(scene: Scene, metric: str) -> str:
-    """The noise floor of a metric: "± 1.4 %"."""
+    """How far the control may be from plaintext in a metric: "± 1.4 %"."""
     floor = scene.floors.get(metric)
     return "unknown" if floor is None else f"± {percent(floor - 1)}"
 
@@ -123,23 +150,37 @@ def signed(ratio: float) -> str:
 def bounds(ratio: Estimate) -> str:
     """A ratio's interval as changes, rounded outwards: "(-2 to +3 %)"."""
     low, high = (round(100 * (end - 1), 6) for end in (ratio.low, ratio.high))
-    return f"({math.floor(low):+,} to {math.ceil(high):+,} %)"
+    return f"({math.floor(low):+,} to {math.copysign(math.ceil(high), high):+,.0f} %)"
 
 
-def is_tie(one: Comparison) -> bool:
-    """Whether no difference shows. A large one that a noisy control hides is unsure, not a tie."""
-    is_near = one.ratio.low <= 1 + TIE_SHARE and one.ratio.high >= 1 - TIE_SHARE
-    return one.verdict == bootstrap.NOT_RESOLVED and is_near
+def found(ratio: Estimate, finding: str) -> str:
+    """A ratio for a table, with its interval and what may be said of it."""
+    if finding == intervals.TIE:
+        return f"tie {bounds(ratio)}"
+    if finding == intervals.DIFFERENCE:
+        return f"{signed(ratio.median)} {bounds(ratio)}"
+    return f"{signed(ratio.median)} {finding} {bounds(ratio) if ratio.has_verdict else ''}".strip()
 
 
-def change(one: Comparison | None, *, with_bounds: bool = True) -> str:
-    """A comparison for a table: a change, a tie, or a change that has no verdict yet."""
+def change(one: Comparison | None) -> str:
+    """A comparison for a table."""
+    return UNKNOWN if one is None else found(one.ratio, one.finding)
+
+
+def brief_change(one: Comparison) -> str:
+    """A comparison in few columns, with the longer side of its interval: "-51 % ±4"."""
+    ratio, is_tie = one.ratio, one.finding == intervals.TIE
+    middle = 1 if is_tie else ratio.median
+    reach = math.ceil(round(100 * max(ratio.high - middle, middle - ratio.low), 6))
+    text = ("tie" if is_tie else signed(middle)) + (f" ±{reach:,}" if ratio.has_verdict else "")
+    return f"{text}?" if one.finding == intervals.INCONCLUSIVE else text
+
+
+def estimate(one: Estimate | None, digits: int = 2) -> str:
+    """A figure with its interval."""
     if one is None:
         return UNKNOWN
-    if not one.is_resolved and not is_tie(one):
-        return f"{signed(one.ratio.median)}?"
-    said = signed(one.ratio.median) if one.is_resolved else "tie"
-    return f"{said} {bounds(one.ratio)}" if with_bounds else said
+    return f"{one.median:.{digits}f} ({one.low:.{digits}f} to {one.high:.{digits}f})"
 
 
 def count(value: float | None) -> str:
@@ -149,7 +190,23 @@ def count(value: float | None) -> str:
 
 def duration(us: float | None) -> str:
     """Microseconds in the unit that fits."""
-    if us is None:
+    if us is None or math.isnan(us):
         return UNKNOWN
-    value, unit = (us, "µs") if us < 1e3 else (us / 1e3, "ms") if us < 1e6 else (us / 1e6, "s")
-    return f"{value:.{1 if value < 10 else 0}f} {unit}"
+    scale, unit = _unit(us)
+    return f"{_rounded(us / scale)} {unit}"
+
+
+def durations(us: Estimate | None) -> str:
+    """Microseconds with their interval in the same unit: "1.3 ms (0.9 to 1.9)"."""
+    if us is None or not us.has_verdict:
+        return duration(us.median if us else None)
+    low, high = (_rounded(end / _unit(us.median)[0]) for end in (us.low, us.high))
+    return f"{duration(us.median)} ({low} to {high})"
+
+
+def _unit(us: float) -> tuple[float, str]:
+    return (1, "µs") if us < 1e3 else (1e3, "ms") if us < 1e6 else (1e6, "s")
+
+
+def _rounded(value: float) -> str:
+    return f"{value:,.{1 if value < 10 else 0}f}"

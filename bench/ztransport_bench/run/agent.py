@@ -6,52 +6,36 @@ every argument and result here can be pickled, and every clock is read where it 
 
 from __future__ import annotations
 
-import os
-import pickle
-import sys
 from collections.abc import Mapping
-from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from contextlib import ExitStack, closing
+from dataclasses import replace
 from functools import cached_property
+from pathlib import Path
 from typing import Any
 
 from ztransport_bench import proxies
-from ztransport_bench.host import cpu, environment, tls_settings
+from ztransport_bench.host import cpu, environment, machine, tls_settings
 from ztransport_bench.host.placement import placement, spare_core
-from ztransport_bench.host.processes import (
-    LOOPBACK,
-    BenchError,
-    HandlerError,
-    Role,
-    needing_room,
-    scratch_folder,
-)
-from ztransport_bench.plan.settings import TIMESTAMP_BYTES
+from ztransport_bench.host.processes import LOOPBACK, needing_room, scratch_folder
+from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.plan.variants import Variant
 from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.proxies import KINDS, Ports, Tool, relay
-from ztransport_bench.run import server
-from ztransport_bench.run.driver import CLUSTER, Asked, Generator, Result
+from ztransport_bench.run import preflight
+from ztransport_bench.run.bodies import SAMPLES, Supply
+from ztransport_bench.run.driver import Asked, Generator, Result
 from ztransport_bench.run.stack import NETWORK, Endpoint, Site, Stack
 from ztransport_bench.run.tap import capture
 
-__all__ = ["Agent", "Checked"]
+__all__ = ["Agent"]
 
-CHECK_S_MAX = 45.0
+KEPT_CONNECTIONS_MAX = 8_192
+"""Of all variants together. The keepalives of more would disturb the variant that is measured."""
 CAPTURE_S = 0.05
 # A second connection could resume the session of the first.
 CAPTURED = Workload(
     name="capture", title="", pattern="request", payload_bytes=65_536, connections=2
 )
-
-
-@dataclass(frozen=True, slots=True)
-class Checked:
-    """A handler's event loop, the time of a call, and how much of it excludes other calls."""
-
-    loop: str
-    seconds: float
-    busy_s: float
 
 
 class Agent:
@@ -65,7 +49,10 @@ class Agent:
         self.stacks: dict[str, Stack] = {}
         self._generator: Generator | None = None
         self._ends = ExitStack()
-        self._job: server.Job | None = None
+        self._placement = placement()
+        self._work: Workload | None = None
+        self._job: Path | None = None
+        self._supply: Supply | None = None
 
     @cached_property
     def _proxies(self) -> tuple[dict[str, Tool], dict[str, str]]:
@@ -77,28 +64,37 @@ class Agent:
 
     def describe(self) -> dict[str, Any]:
         """What a figure of this host depends on."""
-        return {"environment": environment.collect(), "placement": placement()}
+        return {
+            "environment": environment.collect(),
+            "placement": self._placement,
+            "machine_id": machine.identity(),
+        }
+
+    def share_machine(self, generators: int, own: int) -> None:
+        """Take the cores of the `own`th of the load generators that run on this machine."""
+        self._placement = placement(generators, own)
+
+    check_bodies = staticmethod(preflight.checked_bodies)
+    check_handler = staticmethod(preflight.checked_handler)
 
     def open(self, pems: dict[str, bytes], cipher_suite: str, work: Workload | None) -> None:
         """Write the run's certificates, and the payload and handler of the user's workload."""
-        self._folder = self._ends.enter_context(scratch_folder("bench"))
+        self._folder, self._work = self._ends.enter_context(scratch_folder("bench")), work
         with needing_room(self._folder):
             self.files = tls_settings.write(self._folder, pems, cipher_suite)
             if work is not None and work.payload is not None:
                 (self._folder / "payload").write_bytes(work.payload)
-            self._job = self._job_of(work) if work else None
+            if work is not None and work.handler is not None:
+                self._job = preflight.write_job(work, self._folder, [])
         self.reset()
 
-    def _job_of(self, work: Workload) -> server.Job | None:
-        if (handler := work.handler) is None:
-            return None
-        if handler.source is not None:  # for a host that lacks the module
-            (shipped := self._folder / "handler").mkdir()
-            (shipped / f"{handler.module}.py").write_bytes(handler.source)
-            handler = replace(handler, paths=(*handler.paths, str(shipped)))
-        if work.payload is None:
-            return server.Job(handler, os.urandom(work.payload_bytes), work.pattern == "publish", 0)
-        return server.Job(handler, work.payload, work.pattern == "publish", TIMESTAMP_BYTES)
+    def open_bodies(self, bodies: Bodies, generators: int, own: int) -> None:
+        """Supply the bodies of the `own`th of a run's load generators."""
+        with needing_room(self._folder):
+            if bodies.function is not None:
+                bodies = Bodies(function=preflight.shipped(bodies.function, self._folder))
+            supply = Supply(bodies, self._folder, SAMPLES + own, generators)
+        self._supply = self._ends.enter_context(closing(supply))
 
     def close(self) -> None:
         """End all processes and remove the files."""
@@ -108,12 +104,8 @@ class Agent:
     def reset(self) -> None:
         """End all processes."""
         self._stop_all()
-        job = None if self._job is None else self._folder / "job"
-        if job is not None:
-            with needing_room(self._folder):
-                job.write_bytes(pickle.dumps(self._job))
-        cores = {**placement(), NETWORK: spare_core()}
-        self._site = Site(self.files, self._folder, cores, Ports(self._first_port), job)
+        cores = {**self._placement, NETWORK: spare_core(self._placement)}
+        self._site = Site(self.files, self._folder, cores, Ports(self._first_port), self._job)
 
     def _stop_all(self) -> None:
         with ExitStack() as ends:
@@ -123,27 +115,10 @@ class Agent:
                 ends.callback(self._generator.close)
             self.stacks, self._generator = {}, None
 
-    def check_handler(self) -> Checked:
-        """Call the handler a few times, and choose its event loop. Raises HandlerError too."""
-        assert self._job is not None  # the session has seen that there is a handler
-        command = [sys.executable, "-m", server.__name__, str(self._site.job), "--check"]
-        title = f"--handler {self._job.handler.name}"
-        program = Role(title, [*command, "--cluster", CLUSTER], self._folder / "check.log")
-        try:
-            said = program.answer(CHECK_S_MAX)
-        finally:
-            program.close()
-            self.raise_handler_failure()
-        if "error" in said:
-            raise BenchError(said["error"])
-        self._job = replace(self._job, handler=replace(self._job.handler, loop=said["loop"]))
-        return Checked(**said)
-
     def raise_handler_failure(self) -> None:
         """Raise HandlerError if the handler has raised in any server of this host."""
-        if self._job and self._site.job and (file := server.failure_file(self._site.job)).exists():
-            trace = file.read_text(encoding="utf-8").rstrip()
-            raise HandlerError(f"--handler {self._job.handler.name} failed: {trace}")
+        if self._job and self._work and self._work.handler:
+            preflight.raise_failure(self._work.handler, self._job)
 
     def _stack(self, variant: Variant) -> Stack:
         return self.stacks.setdefault(variant.name, Stack(variant))
@@ -205,10 +180,16 @@ class Agent:
 
     def prepare(self, asked: Asked) -> None:
         """See `Generator.prepare`."""
-        stack = self._stack(asked.variant)
+        kept_max = min(KEPT_CONNECTIONS_MAX, environment.descriptors()[1] // 2)
+        if asked.work.senders * len(self.stacks) > kept_max:
+            asked = replace(asked, keeps_connections=False)
+        self._asked, stack = asked, self._stack(asked.variant)
         line = asked.line(stack.entries[asked.work.via], self.files, stack.host)
         if asked.work.payload is not None:
             line["payload_file"] = str(self._folder / "payload")
+        if asked.work.bodies is not None and self._supply is not None:
+            with needing_room(self._folder):
+                line |= self._supply.prepare(asked)
         self.generator.prepare(line)
 
     def wait_ready(self) -> None:
@@ -219,16 +200,26 @@ class Agent:
         """See `Generator.go`."""
         self.generator.go()
 
+    def wait_end(self) -> None:
+        """See `Generator.wait_end`."""
+        self.generator.wait_end()
+
     def result(self) -> Result:
         """See `Generator.result`."""
-        return self.generator.result()
+        result = self.generator.result()
+        if self._asked.work.bodies is not None and self._supply is not None:
+            self._supply.note(self._asked, result)
+        return result
 
     def read(self, variant: Variant, entry: str) -> cpu.Reading | None:
         """The clocks of this host's part in a window; None if it has no part."""
         pids = self._stack(variant).pids_of(entry)
         if self._generator is not None:
             pids["generator"] = [self._generator.role.pid]
-        return cpu.read(pids, {self._site.placement[role] for role in pids}) if pids else None
+        if not pids:
+            return None
+        cores = self._site.placement
+        return replace(cpu.read(pids, {cores[role] for role in pids}), cores=cores)
 
     def capture(self, variant: Variant) -> dict[str, object]:
         """Send through a variant's encrypted hop, and return what was on its wire."""
@@ -242,5 +233,6 @@ class Agent:
             )
             self.wait_ready()
             self.go()
-            self.result()
+            self.wait_end()
+            self.generator.result()
             return tap.found()

@@ -1,23 +1,26 @@
-"""Blocks: every cell once, in an order drawn from the seed, again and again.
+"""The order of a run's windows: blocks, made of rounds, drawn from the seed.
 
-The machine's speed drifts, so only what ran in one block is compared; the block is the unit.
+A round has one window of each variant, in random order. The machine's speed drifts, so only the
+windows of one round are compared with each other.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from ztransport_bench.plan.workloads import Profile
+from ztransport_bench.plan.variants import REFERENCE
 
-__all__ = ["CLOSED", "OPEN", "Cell", "Place", "cells", "plan", "schedule_seed"]
+__all__ = ["CLOSED", "OPEN", "Cell", "Place", "Series", "plan", "schedule_seed"]
 
 Load = Literal["open", "closed"]
 OPEN: Load = "open"
 CLOSED: Load = "closed"
 SEED_BITS = 52  # what any reader of JSON keeps exactly, with a generator's number added
+REFERENCE_EVERY = 2
+"""Every so many closed-loop rounds also have a window of the reference."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,29 +34,49 @@ class Cell:
 
 
 @dataclass(frozen=True, slots=True)
+class Series:
+    """The rounds that a block gives to a workload at one rate, or in closed loop without one."""
+
+    workload: str
+    rate: float | None
+    rounds: int = 1
+
+
+@dataclass(frozen=True, slots=True)
 class Place:
-    """A cell and where it stands in the run."""
+    """A cell and where it stands in the run: `order` counts in the block, `round` in its series."""
 
     block: int
     order: int
     cell: Cell
+    round: int = 0
+
+    def is_in_round_of(self, other: Place) -> bool:
+        """Whether two places of a block belong to the same round."""
+        own, theirs = ((one.cell.workload, one.cell.rate, one.round) for one in (self, other))
+        return own == theirs
 
 
-def cells(profile: Profile, sweeps: Mapping[str, Sequence[float]]) -> list[Cell]:
-    """All cells of a block, given the offered rates of each workload."""
-    return [
-        Cell(variant, workload, CLOSED if rate is None else OPEN, rate)
-        for variant in profile.variants
-        for workload in profile.workloads
-        for rate in (*sweeps.get(workload, ()), None)
-    ]
-
-
-def plan(of_a_block: Sequence[Cell], blocks: int, seed: int) -> Iterator[Place]:
+def plan(
+    variants: Sequence[str], series: Sequence[Series], blocks: int, seed: int
+) -> Iterator[Place]:
     """Every place of a run in order. A block's order depends on the seed and its number alone."""
     for block in range(blocks):
-        order = random.Random(f"{seed}/{block}").sample(of_a_block, len(of_a_block))
-        yield from (Place(block, number, cell) for number, cell in enumerate(order))
+        drawing = random.Random(f"{seed}/{block}")
+        cells = (found for one in series for found in _rounds(variants, one, drawing))
+        for order, (number, cell) in enumerate(cells):
+            yield Place(block, order, cell, number)
+
+
+def _rounds(
+    variants: Sequence[str], series: Series, drawing: random.Random
+) -> Iterator[tuple[int, Cell]]:
+    load = CLOSED if series.rate is None else OPEN
+    for number in range(series.rounds):
+        has_reference = load == CLOSED and number % REFERENCE_EVERY == 0
+        names = [*variants, *[REFERENCE.name] * has_reference]
+        for name in drawing.sample(names, len(names)):
+            yield number, Cell(name, series.workload, load, series.rate)
 
 
 def schedule_seed(place: Place, seed: int) -> int:

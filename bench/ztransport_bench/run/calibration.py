@@ -1,44 +1,185 @@
-"""From what plaintext can carry to the offered rates of a sweep. Pure arithmetic."""
+"""What a run finds out once about each workload: window length, concurrency and offered rates."""
 
 from __future__ import annotations
 
 import math
-from dataclasses import replace
+import time
+from dataclasses import dataclass, replace
+from statistics import geometric_mean
 
+from ztransport_bench.host import environment
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.plan import variants
+from ztransport_bench.plan.settings import CUSTOM
 from ztransport_bench.plan.workloads import SENDS_MIN, Profile, Workload
-from ztransport_bench.run.agent import Checked
-from ztransport_bench.run.driver import IN_FLIGHT_MAX
+from ztransport_bench.run import capacity
+from ztransport_bench.run.capacity import BACKLOG_S, Capacity
+from ztransport_bench.run.driver import IN_FLIGHT_MAX, KEPT_WARM_UP_SHARE, Asked
+from ztransport_bench.run.session import Session
 
-__all__ = ["fitted", "in_flight_max", "sweep", "window_s"]
+__all__ = [
+    "Calibration",
+    "Calibrator",
+    "closed_windows",
+    "in_flight_max",
+    "open_window_s",
+    "start_of_search",
+    "sweep",
+    "title",
+]
 
-BACKLOG_S = 0.5
-"""Work that may wait at the server. More would only end in timeouts."""
-QUEUE_BYTES_MAX = 32 << 20
-"""Half of what a broker's queue holds."""
+WINDOW_S = 0.05
+"""A closed-loop window. The machine's speed changes within a second, so shorter ones pair better;
+much shorter ones spend too much of their time starting and draining."""
+ROUNDS_MAX = 40
+LATENCIES, LATENCIES_MIN, GROWN_S_MAX = 20, 5, 4.0
+"""A window lasts so many latencies, because the server idles for one of them. One that would then
+take longer than `GROWN_S_MAX` is cut, down to the smaller number."""
+SEARCH_S, SEARCH_ROUNDS_MAX = 0.15, 3
+"""The time for one variant at one level of the search, and its windows at most."""
+PEAK_S = 1.0
+START_BYTES, START_S = 256 << 10, 0.01
+"""The search starts with no more data, and no more work for the handler, than this."""
+IN_FLIGHT_BYTES_MAX = 32 << 20
+"""What a connection holds, and half of what a broker's queue does."""
+DIALS_MAX = 4_096
 LATENCY_FACTOR = 4
 SENDS_MAX = 16e6
 """Of one window of the generator."""
 
 
-def fitted(work: Workload, checked: Checked | None) -> Workload:
-    """The user's workload as it is run, with a title that says so."""
-    if checked is not None and not work.window_is_fixed:
-        fits = BACKLOG_S / max(checked.busy_s, 1e-6) / (work.in_flight / work.window)
-        work = replace(work, window=min(work.window, 2 ** int(math.log2(max(1, fits)))))
-    connections = max(work.connections, work.publishers)
-    parts = [work.title, f"{work.in_flight} in flight"]
-    if connections > 1 and work.pattern != "connect":
-        parts[-1] += f" on {connections} connections"
-    if work.handler is not None and checked is not None:
-        parts.append(f"{work.handler.name} under {checked.loop}")
-    return replace(work, title=", ".join(parts))
+@dataclass(frozen=True, slots=True)
+class Calibration:
+    """What is known of a workload before its first block. The record keeps it for resuming."""
+
+    latency_s: float
+    """Of a single message, in the slowest variant that was probed."""
+    in_flight: dict[str, int]
+    """By variant, in closed loop."""
+    is_plateau: bool
+    """Whether a search has found that more in flight gains nothing."""
+    blocked_s: float
+    """For how long a call of the handler blocks the server without using CPU."""
+    overhead_s: float = 0.004
+    """What the runner needs around each window: most if it controls the hosts through Dask."""
+
+
+class Calibrator:
+    """Measures a workload on running processes. Its methods raise BenchError."""
+
+    def __init__(self, session: Session, profile: Profile, work: Workload) -> None:
+        self._session, self._profile, self._work = session, profile, work
+        self._names = [one.name for one in session.variants]
+        self._failure = "it does not answer"
+        self._overhead_s = math.inf
+
+    def calibrate(self) -> Calibration:
+        """Probe the latency, and search the concurrency unless the workload fixes it."""
+        work, first = self._work, self._names[0]
+        single = replace(work, connections=1, publishers=1, window=1)
+        ends = dict.fromkeys((first, self._names[-1]))  # the last variant has the longest path
+        probed = [self._rate(name, single, WINDOW_S / 2) for name in ends]
+        if not (probed[0] and self._rate(first, single, WINDOW_S / 2)):  # this one need not dial
+            raise self._cannot_carry()
+        latency_s = 1 / min(filter(None, probed))
+        found = Capacity({first: work.in_flight}, is_plateau=False)
+        if not work.window_is_fixed:
+            found = self._search(latency_s)
+        # A control must do exactly what plaintext does.
+        in_flight = {
+            name: found.in_flight.get(name, found.in_flight[first]) for name in self._names
+        }
+        blocked_s = work.handler.blocked_s if work.handler else 0.0
+        return Calibration(latency_s, in_flight, found.is_plateau, blocked_s, self._overhead_s)
+
+    def peak(self, found: Calibration) -> float:
+        """The messages a second that the first variant carries in closed loop."""
+        seconds = closed_windows(self._profile, self._work.name, found)[0]
+        work = self._work.with_in_flight(found.in_flight[self._names[0]])
+        windows = range(math.ceil(min(PEAK_S, self._profile.closed_s_of(work.name)) / seconds))
+        if not (
+            rates := [one for _ in windows if (one := self._rate(self._names[0], work, seconds))]
+        ):
+            raise self._cannot_carry()
+        return float(f"{geometric_mean(rates):.4g}")
+
+    def _search(self, latency_s: float) -> Capacity:
+        work, (first, *others) = self._work, self._names
+        seconds = max(
+            min(WINDOW_S, self._profile.closed_s), LATENCIES_MIN * latency_s, self._overhead_s
+        )
+        rounds = min(SEARCH_ROUNDS_MAX, max(1, round(SEARCH_S / seconds)))
+        return capacity.search(
+            [first, *(name for name in others if name not in variants.TWINS)],
+            range(start_of_search(work), _most_in_flight(work) + 1),
+            latency_s,
+            rounds,
+            lambda name, count: self._rate(name, work.with_in_flight(count), seconds),
+        )
+
+    def _rate(self, name: str, work: Workload, seconds: float) -> float | None:
+        warm_up_s, begun = min(seconds, self._profile.warm_up_s), time.monotonic()
+        outcome = self._session.measure(
+            Asked(variants.VARIANTS[name], work, None, seconds, warm_up_s, keeps_connections=True)
+        )
+        if outcome.measured is None or outcome.measured.said["errors"]:
+            said = outcome.measured and outcome.measured.said["errors"]
+            self._failure = str(next(iter(outcome.mishaps), said))
+            return None
+        result = outcome.measured.said
+        measuring_s = result["seconds"] + KEPT_WARM_UP_SHARE * seconds
+        self._overhead_s = min(self._overhead_s, max(0.0, time.monotonic() - begun - measuring_s))
+        return float(result["completed"] / result["seconds"] / work.deliveries)
+
+    def _cannot_carry(self) -> BenchError:
+        name, what = self._names[0], self._work.title
+        return BenchError(f"{name} cannot carry {what}: {self._failure}; choose less load")
+
+
+def start_of_search(work: Workload) -> int:
+    """Messages in flight at first: fewer if they are large or the handler is slow."""
+    busy_s = work.handler.busy_s if work.handler else 0.0
+    fit = min(START_BYTES / max(1, work.payload_bytes), START_S / max(busy_s, 1e-9))
+    return work.with_in_flight(min(work.in_flight, 2 ** int(math.log2(max(1, fit))))).in_flight
+
+
+def _most_in_flight(work: Workload) -> int:
+    if work.pattern == "connect":  # a proxy needs two descriptors for each, and some are closing
+        return min(DIALS_MAX, environment.descriptors()[1] // 4)
+    return min(IN_FLIGHT_MAX, IN_FLIGHT_BYTES_MAX // max(1, work.payload_bytes))
+
+
+def title(work: Workload, found: Calibration) -> str:
+    """A workload as it is run, in words."""
+    if work.name != CUSTOM and work.window_is_fixed:
+        return work.title
+    counts = set(found.in_flight.values())
+    parts = [work.title, f"{'up to ' * (len(counts) > 1)}{max(counts):,} in flight"]
+    if work.senders > 1 and work.pattern != "connect":
+        parts[-1] += f" on {work.senders:,} connections"
+    if work.handler is not None:
+        parts.append(f"{work.handler.name} under {work.handler.loop}")
+    return ", ".join(parts)
+
+
+def closed_windows(profile: Profile, name: str, found: Calibration) -> tuple[float, int]:
+    """The length of a workload's closed-loop windows, and how many a variant gets in a block."""
+    total_s, latency_s = profile.closed_s_of(name), found.latency_s
+    grown_s = min(LATENCIES * latency_s, max(GROWN_S_MAX, LATENCIES_MIN * latency_s))
+    seconds = max(min(max(WINDOW_S, 2 * found.overhead_s), total_s), total_s / ROUNDS_MAX, grown_s)
+    return seconds, max(1, round(total_s / seconds))
+
+
+def open_window_s(profile: Profile, rate: float, latency_s: float) -> float:
+    """The length of an open-loop window."""
+    return min(max(profile.open_s, LATENCIES_MIN * latency_s), SENDS_MAX / rate)
 
 
 def sweep(profile: Profile, work: Workload, peak: float) -> list[float]:
     """The offered rates, ascending. One --rate replaces the nearest; several replace all."""
     if len(profile.rates) > 1:
         return list(profile.rates)
-    rates = {float(f"{step * work.rate_share * peak:.2g}") for step in profile.sweep}
+    rates = {float(f"{step * work.rate_share * peak:.2g}") for step in profile.steps}
     for own in profile.rates:
         rates.remove(min(rates, key=lambda rate: abs(math.log(rate / own))))
         rates.add(own)
@@ -46,13 +187,11 @@ def sweep(profile: Profile, work: Workload, peak: float) -> list[float]:
 
 
 def in_flight_max(work: Workload, rate: float, peak: float, latency_s: float) -> int:
-    """What an open loop may have in flight. A send beyond it waits, and its latency counts."""
+    """What an open loop may have in flight: only a variant that is far behind reaches this.
+
+    A send beyond it waits and its latency counts, as it would in the server's queue.
+    """
     most = min(IN_FLIGHT_MAX, peak * BACKLOG_S + LATENCY_FACTOR * rate * latency_s)
-    if work.pattern == "publish":
-        most = min(most, QUEUE_BYTES_MAX / max(1, work.payload_bytes))
+    if work.pattern != "request":
+        most = min(most, _most_in_flight(work))
     return max(work.in_flight, round(most))
-
-
-def window_s(profile: Profile, rate: float | None) -> float:
-    """The length of a window."""
-    return profile.closed_s if rate is None else min(profile.open_s, SENDS_MAX / rate)

@@ -18,10 +18,21 @@ from ztransport_bench.plan.variants import Variant
 from ztransport_bench.plan.workloads import Workload
 from ztransport_bench.run import server
 
-__all__ = ["CLUSTER", "IN_FLIGHT_MAX", "Asked", "Generator", "Measured", "Refused", "merged"]
+__all__ = [
+    "CLUSTER",
+    "IN_FLIGHT_MAX",
+    "KEPT_WARM_UP_SHARE",
+    "Asked",
+    "Generator",
+    "Measured",
+    "Refused",
+    "merged",
+]
 
 WAIT_S_MAX = 30.0
 IN_FLIGHT_MAX = 65_536
+KEPT_WARM_UP_SHARE = 0.1
+"""Of a window's length: the warm-up on connections that are open already."""
 CLUSTER, SUBJECT, TOPIC = "bench", "echo", "bench"
 
 Result = Mapping[str, Any]
@@ -42,6 +53,8 @@ class Asked:
     warm_up_s: float
     seed: int = 0
     in_flight_max: int = IN_FLIGHT_MAX
+    keeps_connections: bool = False
+    """Whether it shares its connections with the like windows before and after it."""
 
     def shared(self, generators: int) -> list[Asked]:
         """The same load in equal parts, each with arrivals and a topic of its own."""
@@ -59,13 +72,15 @@ class Asked:
     def line(self, port: int, files: Files, host: str = LOOPBACK) -> dict[str, Any]:
         """The window as the generator is asked for it.
 
-        Published messages go to a topic of the window's own, by its seed: what a failed window
-        left in a queue is not delivered to the next.
+        Published messages go to a topic that is named after the seed: what a failed window left
+        in a queue is not delivered in the next block.
         """
         load: dict[str, Any] = {"mode": "closed"}
         if self.rate is not None:
             load = {"mode": "open", "rate": self.rate, "arrivals": "poisson", "seed": self.seed}
         subject = server.SUBJECT if self.work.handler else SUBJECT
+        subject = f"{TOPIC}-{self.seed}" if self.work.pattern == "publish" else subject
+        kept = f"{host} {port} {self.work.name} {self.work.senders} {subject}"
         return {
             "address": address(host, port),
             "server_name": None if host == LOOPBACK else SERVER_NAME,
@@ -77,7 +92,8 @@ class Asked:
             "cipher_suites": [files.cipher_suite],
             "cluster": CLUSTER,
             "pattern": self.work.pattern,
-            "subject": f"{TOPIC}-{self.seed}" if self.work.pattern == "publish" else subject,
+            "subject": subject,
+            "metadata": self.work.metadata,
             "payload_bytes": self.work.payload_bytes,
             "any_reply": self.work.handler is not None,
             "connections": self.work.connections,
@@ -87,6 +103,8 @@ class Asked:
             "load": load,
             "in_flight_max": self.in_flight_max,
             "warm_up_s": self.warm_up_s,
+            "keep": kept if self.keeps_connections else None,
+            "kept_warm_up_s": self.seconds * KEPT_WARM_UP_SHARE,
             "seconds": self.seconds,
         }
 
@@ -104,7 +122,7 @@ def merged(results: Sequence[Result]) -> Result:
     """The result of several generators that ran at the same time."""
     if len(results) == 1:
         return results[0]
-    counts = ("sent", "completed", "in_flight_capped", "in_flight_mean")
+    counts = ("sent", "completed", "rejected", "bytes", "in_flight_capped", "in_flight_mean")
     return {
         **results[0],
         **{name: sum(one[name] for one in results) for name in counts},
@@ -122,9 +140,9 @@ def merged(results: Sequence[Result]) -> Result:
 class Generator:
     """The load generator, a process of its own.
 
-    A window is `prepare`, `wait_ready`, `go` and `result`. The generator is idle before `go` and
-    after its result, so CPU clocks can be read there however long a host takes to answer. Waiting
-    raises Refused, or BenchError when the generator is of no more use.
+    A window is `prepare`, `wait_ready`, `go`, `wait_end` and `result`. The generator is idle after
+    each wait, so CPU clocks can be read there however long a host takes to answer. Waiting raises
+    Refused, or BenchError when the generator is of no more use.
     """
 
     def __init__(self, folder: Path, core: int | None) -> None:
@@ -145,9 +163,12 @@ class Generator:
         """Open the window."""
         self.role.say("")
 
-    def result(self) -> Result:
+    def wait_end(self) -> None:
         """Wait until everything that was sent has ended."""
         self._expect("end")
+
+    def result(self) -> Result:
+        """Fetch the figures of the window that has ended."""
         self.role.say("")
         return self._expect("result")
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan.variants import Variant
+from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.proxies import Tool
 from ztransport_bench.run.agent import Agent
 
@@ -41,6 +42,23 @@ class Hosts:
         """What an agent runs."""
         own = ["generator"] if agent in self.generators else []
         return own + [one for one in ("proxy", "gateway", "broker") if getattr(self, one) is agent]
+
+    def share_machines(self) -> None:
+        """Give agents that run on the same machine a common plan for its cores."""
+        machines = {agent: agent.describe()["machine_id"] or agent.name for agent in self.all}
+        for agent, machine in machines.items():
+            local = [one for one in self.generators if machines[one] == machine]
+            agent.share_machine(max(1, len(local)), local.index(agent) if agent in local else 0)
+
+    def checked(self, profile: Profile) -> Profile:
+        """A profile whose user's code has run once, see `preflight`. Raises BenchError."""
+        work = profile.custom
+        if work is None or profile.is_checked:
+            return profile
+        work, samples = self.generators[0].check_bodies(work)
+        if work.handler is not None:
+            work = self.broker.check_handler(work, samples)
+        return replace(profile, custom=work, is_checked=True)
 
     def tools(self) -> dict[str, Tool]:
         """The proxies that can serve on either side."""

@@ -9,6 +9,7 @@ import secrets
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from ztransport_bench.analysis.record import (
@@ -25,6 +26,7 @@ from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.workloads import Profile, Workload
 from ztransport_bench.run.hosts import Hosts
+from ztransport_bench.run.schedule import REFERENCE_WORK
 
 __all__ = [
     "RESULTS",
@@ -44,14 +46,13 @@ SETTINGS = {
     "workloads": "workloads (--workload)",
     "blocks_asked": "blocks (--blocks)",
     "seconds": "seconds of a cell (--seconds)",
-    "custom": "workload settings (--size, --handler, ...)",
     "rates_asked": "rates (--rate)",
     "placement": "cores (see taskset)",
 }
 """How a user knows the parts of a scenario; the others come with the profile."""
-MEASURED = ("peaks", "rates", "sweeps", "titles")
+MEASURED = ("peaks", "rates", "sweeps", "titles", "calibration")
 """The parts of a scenario that a run finds out."""
-SAME = ("commit", "cpu_model", "kernel", "packages", "built_with")
+SAME = ("commit", "cpu_model", "kernel", "packages", "built_with", "library_sha256")
 
 
 def planned(profile: Profile, hosts: Hosts, seed: int | None, command: str) -> Record:
@@ -66,6 +67,7 @@ def planned(profile: Profile, hosts: Hosts, seed: int | None, command: str) -> R
         "kind": KIND,
         "profile": profile.name,
         "label": profile.label,
+        "p99_budget_s": profile.p99_s,
         "command": command,
         "seed": seed,
         "begun_at": timestamp(),
@@ -107,7 +109,9 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
         "spare_s": profile.spare_s,
         "arrivals": "poisson",
         "rate_shares": {name: profile.work(name).rate_share for name in profile.workloads},
-        "sweep": list(profile.sweep),
+        "sweep": list(profile.steps),
+        "closed_factors": list(profile.closed_factors),
+        "reference": _described(REFERENCE_WORK),
         "throughput_only": list(profile.throughput_only),
         "rates_asked": list(profile.rates),
         "emulated_rtt_s": profile.rtt_s,
@@ -117,14 +121,21 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
 
 
 def _described(work: Workload) -> Record:
-    """The user's workload, with hashes in place of their data and code."""
+    """A workload, with hashes in place of the user's data and code."""
     names = ("pattern", "via", "payload_bytes", "connections", "publishers", "window")
     handler = work.handler
+    if work.bodies is not None:  # a function's sizes may be random
+        work = replace(work, payload_bytes=0 if work.bodies.function else work.payload_bytes)
     return {
         **{name: getattr(work, name) for name in names},
         "payload_sha256": None
         if work.payload is None
         else hashlib.sha256(work.payload).hexdigest(),
+        "window_is_fixed": work.window_is_fixed,
+        "bodies_sha256": work.bodies and work.bodies.digest,
+        "metadata_sha256": {
+            key: hashlib.sha256(value.encode()).hexdigest() for key, value in work.metadata
+        },
         "handler": handler
         and {"name": handler.name, "sha256": handler.digest, "loop": handler.loop},
     }
@@ -137,7 +148,9 @@ def opened(directory: Path, new: Record) -> RunDirectory:
         return RunDirectory.create(directory, {**new, "seed": seed})
     if fault := differs(open_run(directory).manifest, new):
         raise BenchError(f"{directory}: {fault}, or name another directory with --directory")
-    return RunDirectory.resume(directory)
+    record = RunDirectory.resume(directory)
+    record.update(p99_budget_s=new["p99_budget_s"])
+    return record
 
 
 def directory_for(new: Record, results: Path = RESULTS) -> Path:
@@ -167,6 +180,8 @@ def differs(old: Record, new: Record) -> str | None:
     for name in [*SETTINGS, *new["scenario"]]:
         was, asked = old["scenario"].get(name), new["scenario"].get(name)
         if was != asked and name not in MEASURED:
+            if name == "custom":
+                return f"begun with another workload, or with other code: {as_before}"
             what = SETTINGS.get(name, name)
             return f"begun with other {what}, {_listed(was)} and not {_listed(asked)}: {as_before}"
     if any(old.get(name) != new.get(name) for name in ("label", "negotiated")):

@@ -1,7 +1,7 @@
 """The server that runs the user's handler: a process of its own, under Trio or asyncio.
 
 It prints its address as a line of JSON and serves until it is killed. With `--check` it calls the
-handler a few times instead, and prints which event loop can run it and how long a call takes. The
+handler a few times instead, and prints which event loop can run it and how long a call blocks. The
 first failure of the handler is written beside the job's file, with its traceback.
 """
 
@@ -10,15 +10,13 @@ from __future__ import annotations
 import argparse
 import asyncio
 import inspect
-import json
+import itertools
 import logging
 import math
-import os
 import pickle
-import sys
 import time
-import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -31,16 +29,26 @@ from ztransport import serving
 from ztransport.broker import Broker, open_broker
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.plan.handler import Handler
+from ztransport_bench.plan.settings import TIMESTAMP_BYTES
+from ztransport_bench.run import user_code
 
-__all__ = ["SUBJECT", "Job", "failure_file"]
+__all__ = ["LIMITS", "SUBJECT", "Job", "failure_file"]
 
 SUBJECT = "work"
 CHECK_CALLS, TIMEOUT_S = 3, 5.0
-OWN_FRAMES = (
-    str(Path(__file__).parents[1]),
-    "<frozen importlib",
-    str(Path(inspect.__file__).with_name("importlib")),
-)
+BLOCKED_S_MIN = 2e-4
+"""A shorter wait cannot be told from the noise of so few calls."""
+REJECTIONS = (zt.Rejected, zt.Overloaded)
+"""Errors that a handler raises on purpose. They are replies."""
+LIMITS: dict[str, Any] = {
+    "request_window_count": 65_536,
+    "handshakes_max": 8_192,
+    "handshakes_per_source_max": 8_192,
+}
+"""Of every server of the benchmark. One load generator stands for many clients, and the limits
+for one client would make it queue."""
+REJECTED = 0x80
+"""The bit in the last byte of a published message's timestamps that reports a rejection."""
 
 Function = Callable[..., Any]
 T = TypeVar("T")
@@ -48,10 +56,11 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A handler and one message for it. `skip` bytes of a published message are timestamps."""
+    """A handler and messages for its check. A published one starts with `skip` other bytes."""
 
     handler: Handler
-    sample: bytes
+    samples: tuple[bytes, ...]
+    metadata: dict[str, bytes]
     publishes: bool
     skip: int
 
@@ -79,13 +88,9 @@ class Failures(logging.Handler):
             self.keep(record.exc_info[1])
 
     def keep(self, error: BaseException) -> None:
-        """Write an exception in one line, and its traceback without our own frames."""
-        if not self.file.exists():
-            shown = traceback.TracebackException.from_exception(error)
-            shown.stack[:] = [one for one in shown.stack if not one.filename.startswith(OWN_FRAMES)]
-            cause = f"{type(error).__name__}: {error}".splitlines()[0]
-            trace = "".join(shown.format()) if shown.stack or isinstance(error, SyntaxError) else ""
-            self.file.write_text(f"{cause}\n{trace}", "utf-8", "backslashreplace")
+        """Write the first exception that is a failure."""
+        if not isinstance(error, REJECTIONS) and not self.file.exists():
+            self.file.write_text(user_code.described(error), "utf-8", "backslashreplace")
 
     def watched(self, function: Function) -> Function:
         """A function that does the same, and whose exceptions are kept."""
@@ -130,7 +135,8 @@ def _run(loop: str | None, main: Callable[[], Awaitable[T]]) -> T:
 async def _serve(job: Job, handle: Function, options: argparse.Namespace, say: Function) -> None:
     tls = serving.tls_of(options)
     opening: Function = open_broker if job.publishes else zt.open_node
-    async with opening(options.listen, cluster=options.cluster, node_id="server", tls=tls) as made:
+    names = {"cluster": options.cluster, "node_id": "server"}
+    async with opening(options.listen, **names, tls=tls, limits=zt.Limits(**LIMITS)) as made:
         node = made.node if job.publishes else made
         node.handle("echo", lambda message: message.payload)
         if job.publishes:
@@ -146,9 +152,14 @@ async def _publish(broker: Broker, handle: Function, skip: int, stream: zt.Strea
     queued, metadata, peer = 0, stream.metadata, stream.peer
     with broker.topics.using(stream.payload, metadata) as partition:
         async for batch in stream.batches(hold=True):
-            for payload in batch:
-                if inspect.isawaitable(result := handle(Published(payload[skip:], metadata, peer))):
-                    await result
+            for index, payload in enumerate(batch):
+                try:
+                    result = handle(Published(payload[skip:], metadata, peer))
+                    if inspect.isawaitable(result):
+                        await result
+                except REJECTIONS:  # only the timestamps go on, so that the generator counts it
+                    *stamps, last = payload[:TIMESTAMP_BYTES]
+                    batch[index] = bytes([*stamps, last | REJECTED])
             taken = partition.append(batch)
             queued += taken
             stream.acknowledge(queued)
@@ -156,8 +167,8 @@ async def _publish(broker: Broker, handle: Function, skip: int, stream: zt.Strea
                 raise zt.Overloaded("the queue is full")
 
 
-async def _timed(job: Job, handle: Function) -> dict[str, float]:
-    """The least time that a call takes, and for how much of it no other call can run."""
+async def _timed(job: Job, handle: Function, samples: Iterator[bytes]) -> dict[str, float]:
+    """For how long a call keeps other calls from running, and how much of that is without CPU."""
 
     async def discarding(message: zt.Message) -> None:
         if inspect.isawaitable(result := handle(message)):
@@ -170,28 +181,30 @@ async def _timed(job: Job, handle: Function) -> dict[str, float]:
     ):
         server.handle(SUBJECT, discarding if job.publishes else handle)
         peer = await client.connect(server.address)
-        for _ in range(CHECK_CALLS):
+        for sample in itertools.islice(samples, CHECK_CALLS):
             begin, used = time.perf_counter(), time.thread_time()
-            await peer.request(SUBJECT, job.sample, timeout=TIMEOUT_S)
+            with suppress(*REJECTIONS):
+                await peer.request(SUBJECT, sample, metadata=job.metadata, timeout=TIMEOUT_S)
             seconds = min(seconds, time.perf_counter() - begin)
             cpu_s = min(cpu_s, time.thread_time() - used)
-    is_concurrent = _is_async(handle) and not job.publishes
-    return {"seconds": seconds, "busy_s": cpu_s if is_concurrent else seconds}
+    busy_s = cpu_s if _is_async(handle) and not job.publishes else seconds
+    blocked_s = busy_s - cpu_s
+    return {"busy_s": busy_s, "blocked_s": blocked_s if blocked_s >= BLOCKED_S_MIN else 0.0}
 
 
 def _check(job: Job, handle: Function, failures: Failures) -> dict[str, object]:
     """Find a loop that can run the handler. An awaitable belongs to one and fails in the other."""
     loops = ["asyncio", "trio"] if _is_async(handle) else ["trio", "asyncio"]
-    errors = []
+    errors, samples = [], itertools.cycle(job.samples)
     for loop in [job.handler.loop] if job.handler.loop else loops:
         try:
-            timed = _run(loop, partial(_timed, job, handle))
+            timed = _run(loop, partial(_timed, job, handle, samples))
         except zt.Error as error:
             errors.append(error)
         else:
             failures.file.unlink(missing_ok=True)
-            return {"loop": loop, **timed}
-    return {"error": f"--handler {job.handler.name} does not answer: {errors[0]}"}
+            return {"loop": loop, "code": user_code.digest(), **timed}
+    return {"error": f"{job.handler.title} does not answer: {errors[0]}"}
 
 
 def main() -> None:
@@ -200,13 +213,7 @@ def main() -> None:
     parser.add_argument("job", type=Path)
     parser.add_argument("--check", action="store_true")
     options = parser.parse_args()
-    # What the handler prints must not reach the runner, which reads JSON here.
-    answers = os.dup(sys.stdout.fileno())
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-
-    def say(answer: object) -> None:
-        os.write(answers, json.dumps(answer).encode() + b"\n")
-
+    say = user_code.answering()
     job: Job = pickle.loads(options.job.read_bytes())
     failures = Failures(failure_file(options.job))
     try:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections import defaultdict, deque
 from collections.abc import Collection
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Self
 
 from ztransport_bench.analysis import histograms, validity
 from ztransport_bench.host import cpu, tls_settings
 from ztransport_bench.host.placement import placement
 from ztransport_bench.host.processes import BenchError, HandlerError, InvalidMeasurement
-from ztransport_bench.plan.variants import Variant
+from ztransport_bench.plan.payloads import Bodies
+from ztransport_bench.plan.variants import REFERENCE, Variant
 from ztransport_bench.plan.workloads import Entry, Workload
 from ztransport_bench.run.agent import Agent
 from ztransport_bench.run.driver import Asked, Measured, merged
@@ -45,7 +48,10 @@ class Session:
         work: Workload | None = None,
         cipher_suite: str | None = None,
         rtt_s: float = 0.0,
+        with_reference: bool = False,
     ) -> None:
+        self._references = [REFERENCE] * with_reference
+        self._recent = defaultdict[str, deque[cpu.Spent]](partial(deque, maxlen=cpu.POOLED_TICKS))
         self.variants, self._entries = list(variants), sorted(entries)
         self.hosts = hosts or Hosts.local()
         self._work, self._rtt_s = work, rtt_s
@@ -62,6 +68,9 @@ class Session:
             for agent in self.hosts.all:
                 ends.callback(_close, agent)
                 agent.open(self.pems, self._suite, self._work)
+            if self._work is not None and self._work.bodies is not None:
+                for own, agent in enumerate(self.hosts.generators):
+                    agent.open_bodies(self._work.bodies, len(self.hosts.generators), own)
             self._ends = ends.pop_all()
         return self
 
@@ -107,6 +116,8 @@ class Session:
         for agent in self.hosts.all:
             agent.reset()
         self._start_generators()
+        for variant in self._references:
+            self._start(variant)
 
     def _start_generators(self) -> None:
         for agent in self.hosts.generators:
@@ -114,16 +125,18 @@ class Session:
 
     def _start(self, variant: Variant) -> None:
         """Start a variant's processes, from the broker towards the generators."""
-        hosts = self.hosts
+        hosts, is_reference = self.hosts, variant == REFERENCE
+        rtt_s = 0.0 if is_reference else self._rtt_s
         clients = hosts.generators if variant.proxy is None else (hosts.proxy,)
         entries: dict[str, Endpoint] = {
-            entry: self._start_entry(variant, entry, clients) for entry in self._entries
+            entry: self._start_entry(variant, entry, clients)
+            for entry in (["broker"] if is_reference else self._entries)
         }
         if variant.proxy is not None:
             public = hosts.generators != (hosts.proxy,)
             entries = hosts.proxy.start_proxy(variant, "server_proxy", entries, public=public)
         for agent in hosts.generators:
-            own = agent.start_delay(variant, entries, self._rtt_s) if self._rtt_s else entries
+            own = agent.start_delay(variant, entries, rtt_s) if rtt_s else entries
             if variant.encrypts_between_proxies:
                 own = agent.start_proxy(variant, "client_proxy", own, public=False)
             agent.aim(variant, own)
@@ -179,7 +192,7 @@ class Session:
         measured, mishaps = None, list[str]()
         try:
             measured = self._measured(asked)
-        except HostLost:
+        except (HostLost, HandlerError):
             raise
         except BenchError as error:
             mishaps.append(str(error))
@@ -192,6 +205,8 @@ class Session:
 
     def _measured(self, asked: Asked) -> Measured:
         generators = self.hosts.generators
+        if asked.work.bodies is not None:  # the agents have them, and a folder's can be large
+            asked = replace(asked, work=replace(asked.work, bodies=Bodies()))
         for agent, part in zip(generators, asked.shared(len(generators)), strict=True):
             agent.prepare(part)
         for agent in generators:
@@ -199,14 +214,17 @@ class Session:
         before = self._read(asked)
         for agent in generators:
             agent.go()
-        results = [agent.result() for agent in generators]
-        parts = list(map(cpu.spent, before, self._read(asked)))
-        said = merged(results)
+        for agent in generators:
+            agent.wait_end()
+        for host, reading in self._read(asked).items():
+            self._recent[host].append(cpu.spent(before[host], reading))
+        said = merged([agent.result() for agent in generators])
+        parts = [cpu.pooled(self._recent[host]) for host in before]
         return Measured(said, cpu.combined(parts, said["seconds"]), self.negotiated)
 
-    def _read(self, asked: Asked) -> list[cpu.Reading]:
-        readings = (agent.read(asked.variant, asked.work.via) for agent in self.hosts.all)
-        return [one for one in readings if one is not None]
+    def _read(self, asked: Asked) -> dict[str, cpu.Reading]:
+        readings = {one.name: one.read(asked.variant, asked.work.via) for one in self.hosts.all}
+        return {host: one for host, one in readings.items() if one is not None}
 
 
 def _close(agent: Agent) -> None:

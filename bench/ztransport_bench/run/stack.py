@@ -21,7 +21,7 @@ from ztransport_bench.host.processes import (
     tree_of,
 )
 from ztransport_bench.host.tls_settings import Files
-from ztransport_bench.plan.variants import MTLS, PLAIN, Variant
+from ztransport_bench.plan.variants import MTLS, PLAIN, REFERENCE, Variant
 from ztransport_bench.proxies import Kind, Leg, Ports, Proxy, Tool
 from ztransport_bench.run import server
 from ztransport_bench.run.driver import CLUSTER
@@ -114,9 +114,12 @@ class Stack:
         return Endpoint(host, port_of(said["address"]))
 
     def _module(self, site: Site, broker: Endpoint | None) -> list[str]:
+        limits = [f"--{name.replace('_', '-')}={one}" for name, one in server.LIMITS.items()]
         if broker is not None:
-            return ["ztransport.gateway", "--broker", address(*broker)]
-        return [self.variant.broker] if site.job is None else [server.__name__, str(site.job)]
+            return ["ztransport.gateway", "--broker", address(*broker), *limits]
+        if site.job is not None and self.variant != REFERENCE:
+            return [server.__name__, str(site.job)]
+        return [self.variant.broker, *(limits if self.variant.broker == REFERENCE.broker else ())]
 
     def start_proxy(
         self,

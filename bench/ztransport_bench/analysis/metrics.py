@@ -1,0 +1,165 @@
+"""The figures of single windows, and what the windows of a variant say about its load."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+from statistics import fmean, median
+from typing import Any
+
+from ztransport_bench.analysis import histograms, validity
+from ztransport_bench.analysis.intervals import Round
+from ztransport_bench.analysis.record import Record
+from ztransport_bench.host.placement import ON_CLIENT, ROLES
+
+__all__ = [
+    "CPU",
+    "GENERATOR",
+    "IN_FLIGHT",
+    "P50",
+    "P99",
+    "PROXY",
+    "SERVER",
+    "SERVER_CPU",
+    "SHARES",
+    "THROUGHPUT",
+    "by_round",
+    "cores",
+    "outcomes",
+    "round_of",
+    "utilisation",
+    "value",
+]
+
+CPU, SERVER_CPU, THROUGHPUT, P50, P99 = "cpu", "server_cpu", "throughput", "p50", "p99"
+SHARES = {P50: 0.5, P99: 0.99}
+SERVER, PROXY, GENERATOR, IN_FLIGHT = "server", "proxy", "load generator", "in flight"
+"""What can limit a closed loop."""
+ON_SERVER = tuple(role for role in ROLES if role not in ON_CLIENT)
+SUMMED = {CPU: ROLES, SERVER_CPU: ON_SERVER, **{role: (role,) for role in ROLES}}
+PARTS = {"generator": GENERATOR, "client_proxy": PROXY, "server_proxy": PROXY}
+LAG_SHARE_MAX = 0.1
+"""A window that needs this much more time than it was given to finish its work is overloaded."""
+LIMITING_SHARE, PLATEAU_SHARE = 0.85, 0.6
+"""A core that is so busy limits a closed loop; less is enough if more in flight gained nothing."""
+PART_SHARE_MIN, SHARED_CORE_MAX = 0.25, 1.05
+
+
+def value(window: Record, metric: str) -> float | None:
+    """A metric of one window, or a role's CPU per message; None where the window cannot say."""
+    if metric in SUMMED:
+        return sum(window["cpu_us"].get(role) or 0.0 for role in SUMMED[metric]) or None
+    if metric == THROUGHPUT:
+        return window["count"] / _duration(window) or None
+    return histograms.percentile_us(histograms.decoded(window, "response"), SHARES[metric]) or None
+
+
+def round_of(window: Record) -> Round:
+    """Where a window stands. In older records a block is a single round."""
+    return Round(window["generation"], window["block"], window.get("round", 0))
+
+
+def by_round(windows: Sequence[Record], metric: str) -> dict[Round, float]:
+    """A metric by round; repeats of a window count as their mean."""
+    found: dict[Round, list[float]] = {}
+    for one in windows:
+        if (known := value(one, metric)) is not None:
+            found.setdefault(round_of(one), []).append(known)
+    return {place: fmean(known) for place, known in found.items()}
+
+
+def cores(window: Record, roles: Sequence[str] = ROLES) -> float:
+    """The cores that some roles kept busy during a window."""
+    used_us: float = sum(window["cpu_us"].get(role) or 0.0 for role in roles) * window["count"]
+    return used_us / 1e6 / _duration(window)
+
+
+def _duration(window: Record) -> float:
+    """The time under load. An open loop's wait for its last reply is not part of it."""
+    seconds, asked = float(window["seconds"] or math.inf), window.get("seconds_asked")
+    if window["load"] == "closed" or asked is None:
+        return seconds
+    return max(float(asked), seconds - _fastest_s(window)) if seconds > 1.01 * asked else seconds
+
+
+def _fastest_s(window: Record) -> float:
+    times = histograms.decoded(window, "service")
+    return times.value_at(0) / 1e9 if times else 0.0
+
+
+def outcomes(windows: Sequence[Record]) -> dict[str, int]:
+    """What became of the messages of all windows, also of those that are not used."""
+    errors = sum((Counter(one.get("errors", {})) for one in windows), Counter[str]())
+    unfinished = sum(errors[name] for name in validity.UNFINISHED)
+    refused = errors["Overloaded"]  # by a queue or a limit, and so without a reply's latency
+    return {
+        "offered": sum(one["count"] for one in windows) + errors.total(),
+        "rejected": sum(one.get("rejected", 0) for one in windows) + refused,
+        "failed": errors.total() - unfinished - refused,
+        "unfinished": unfinished,
+    }
+
+
+def utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
+    """How busy the cores were, what limited a closed loop, and whether an open one kept up."""
+    total = fmean(map(cores, used))
+    server = median(one.get("server_busy_share") or cores(one, ON_SERVER) for one in used)
+    client = median(one.get("client_busy_share") or cores(one, ON_CLIENT) for one in used)
+    if len(set(manifest["scenario"].get("placement", {}).values())) == 1 and not manifest.get(
+        "hosts"
+    ):
+        server = total
+    is_open = used[0]["load"] == "open"
+    limit = None if is_open else _limit(used, server, client, manifest)
+    return {
+        "cores": total,
+        "server_cores": fmean(cores(one, ON_SERVER) for one in used),
+        "server_is_saturated": server >= validity.SATURATED_SHARE,
+        # A closed loop fills a core by design: there it matters which one is the bottleneck.
+        "generator_is_saturated": client >= validity.SATURATED_SHARE
+        and (is_open or GENERATOR in str(limit)),
+        "is_overloaded": is_open and 2 * sum(_lags(one, manifest) for one in used) >= len(used),
+        "limited_by": limit,
+    }
+
+
+def _limit(used: Sequence[Record], server: float, client: float, manifest: Record) -> str:
+    """The parts that fill the busiest core, joined by "+", or else the number in flight."""
+    scenario = manifest["scenario"]
+    found = scenario.get("calibration", {}).get(used[0]["workload"], {})
+    blocked = found.get("blocked_s", 0) * fmean(value(one, THROUGHPUT) or 0 for one in used)
+    if blocked and server + blocked >= LIMITING_SHARE:
+        return SERVER
+    # With a single message in flight, busy polling makes both cores look saturated.
+    if used[0].get("in_flight") == 1:
+        return SERVER if server > 2 * client else IN_FLIGHT
+    taken = fmean((one.get("steal_share") or 0) + (one.get("foreign_share") or 0) for one in used)
+    full = (PLATEAU_SHARE if found.get("is_plateau") else LIMITING_SHARE) * (1 - taken)
+    if max(server, client) < full:
+        # A handler can reach its own limit without CPU, such as that of a connection pool.
+        has_handler = (scenario.get("custom") or {}).get("handler")
+        return SERVER if found.get("is_plateau") and has_handler else IN_FLIGHT
+    side = ON_SERVER if server > client else ON_CLIENT
+    return "+".join(_parts(used, ROLES if server == client else side))  # equal: a single core
+
+
+def _parts(used: Sequence[Record], roles: Sequence[str]) -> list[str]:
+    """Of some roles, those that have a real share of the busiest core."""
+    work = dict.fromkeys((SERVER, GENERATOR, PROXY), 0.0)
+    for role in roles:
+        work[PARTS.get(role, SERVER)] += fmean(cores(one, (role,)) for one in used)
+    if sum(work.values()) > SHARED_CORE_MAX:  # they have cores of their own
+        return [max(work, key=work.__getitem__)]
+    return [part for part, own in work.items() if own >= PART_SHARE_MIN * sum(work.values())]
+
+
+def _lags(window: Record, manifest: Record) -> bool:
+    """Whether an open-loop window gave up on messages, or ended long after its last one was due."""
+    if validity.OVERLOAD_ERRORS & window.get("errors", {}).keys():
+        return True
+    asked = window.get("seconds_asked") or manifest["scenario"].get("open_s")
+    allowed = (1 + LAG_SHARE_MAX) * (
+        asked or window.get("sent", 0) / window["rate_asked"] or math.inf
+    )
+    return bool(window["seconds"] > allowed and window["seconds"] - _fastest_s(window) > allowed)

@@ -1,0 +1,128 @@
+"""What the user's messages carry: one payload, a body for each message, and metadata."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import ztransport as zt
+from ztransport._formats import files as formats
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.plan import handler as handlers
+from ztransport_bench.plan.handler import Handler
+
+__all__ = [
+    "BYTES_MAX",
+    "SIZE_MAX",
+    "Bodies",
+    "Metadata",
+    "metadata",
+    "packed",
+    "payload",
+    "unpacked",
+]
+
+SIZE_MAX = zt.Limits().message_bytes_max
+BYTES_MAX = 256 << 20
+"""Of all bodies of a window: the load generator holds them in memory."""
+FUNCTION = re.compile(r".+:[^\W\d][\w.]*")
+KEY_BYTES_MAX, PAIR_OVERHEAD_BYTES = 255, 3
+
+Metadata = tuple[tuple[str, str], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Bodies:
+    """The files of a folder, sent in a cycle, or a function from a message's number to its body."""
+
+    files: tuple[bytes, ...] = field(default=(), repr=False)
+    function: Handler | None = None
+
+    @property
+    def digest(self) -> str:
+        """A hash of the files, or of the function's code."""
+        if self.function is not None:
+            return self.function.digest
+        return hashlib.sha256(packed(self.files)).hexdigest()
+
+
+def packed(bodies: Iterable[bytes]) -> bytes:
+    """Bodies as the load generator reads them: each follows its length."""
+    return b"".join(len(body).to_bytes(4, "little") + body for body in bodies)
+
+
+def unpacked(content: bytes) -> list[bytes]:
+    """The reverse of `packed`."""
+    bodies, end = [], 0
+    while (start := end + 4) <= len(content):
+        end = start + int.from_bytes(content[end:start], "little")
+        bodies.append(content[start:end])
+    return bodies
+
+
+def payload(given: Path | str | bytes | Callable[[int], Any] | None) -> bytes | Bodies | None:
+    """What --payload names: a file, a folder or a function. Raises BenchError."""
+    if given is None or isinstance(given, bytes):
+        return given
+    if callable(given):
+        return Bodies(function=handlers.of_function(given, None, "--payload"))
+    path = Path(str(given)).expanduser()
+    try:
+        if path.is_dir():
+            return Bodies(files=_folder(path))
+        if FUNCTION.fullmatch(path.name) and not path.exists():
+            return Bodies(function=handlers.named(path.name, path.parent, None, "--payload"))
+    except OSError as error:
+        raise BenchError(f"--payload {given}: {error.strerror}; check the path") from None
+    return _read(path)
+
+
+def _read(path: Path) -> bytes:
+    remedy = "--payload takes a file with one message, a folder of such files, or MODULE:FUNCTION"
+    try:
+        return formats.read_bytes(path, remedy, SIZE_MAX)
+    except zt.ConfigurationError as error:
+        raise BenchError(str(error)) from None
+
+
+def _folder(path: Path) -> tuple[bytes, ...]:
+    """The files of a folder and its subfolders by name, without hidden ones."""
+    visible = (one for one in path.rglob("*") if "/." not in f"/{one.relative_to(path)}")
+    files = sorted(one for one in visible if not one.is_dir())
+    if not files:
+        raise BenchError(f"--payload {path}: the folder is empty; put one message in each file")
+    if sum(one.stat().st_size for one in files) > BYTES_MAX:
+        raise BenchError(f"--payload {path}: the files exceed {BYTES_MAX >> 20} MiB; keep fewer")
+    return tuple(map(_read, files))
+
+
+def metadata(given: Mapping[str, object] | Iterable[object]) -> Metadata:
+    """Pairs from a mapping or from KEY=VALUE words. No error shows a value: it may be a token."""
+    if isinstance(given, Mapping):
+        pairs = [(str(key), _value(key, value)) for key, value in given.items()]
+    else:
+        words = [str(word).partition("=") for word in given]
+        if not all(equals for _, equals, _ in words):
+            raise BenchError("--metadata: write KEY=VALUE, such as tenant=eu")
+        pairs = [(key.strip(), value) for key, _, value in words]
+    try:
+        sizes = [(len(key.encode()), len(value.encode())) for key, value in pairs]
+    except UnicodeError:
+        raise BenchError("--metadata: keys and values must be valid UTF-8") from None
+    if not all(0 < key <= KEY_BYTES_MAX for key, _ in sizes) or len(dict(pairs)) < len(pairs):
+        raise BenchError(f"--metadata: give each key once, with 1 to {KEY_BYTES_MAX} bytes")
+    if sum(PAIR_OVERHEAD_BYTES + sum(one) for one in sizes) > zt.Limits().metadata_bytes_max:
+        raise BenchError(f"--metadata: give at most {zt.Limits().metadata_bytes_max:,} bytes")
+    return tuple(pairs)
+
+
+def _value(key: str, value: object) -> str:
+    if isinstance(value, bytes):
+        return value.decode(errors="surrogateescape")
+    if isinstance(value, bool) or not isinstance(value, str | int | float):
+        raise BenchError(f"--metadata {key}: give text or a number")
+    return str(value)

@@ -1,0 +1,87 @@
+"""How TLS in the process compares with plaintext and with proxies, in sentences."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from ztransport_bench.analysis import intervals
+from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.statistics import Comparison, Scene
+from ztransport_bench.report import words
+from ztransport_bench.report.sweep import Sweep
+
+__all__ = ["sentences"]
+
+UNCOMPARED = "This run does not compare encryption with plaintext."
+PHRASES = {
+    st.THROUGHPUT: ("throughput", "carries {} more messages/s", "carries {} fewer messages/s"),
+    st.CPU: ("CPU", "uses {} more CPU", "uses {} less CPU"),
+    st.P50: ("p50", "has {} higher p50", "has {} lower p50"),
+}
+
+
+def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.CPU, st.P50)) -> list[str]:
+    """One each for plaintext, a proxy and a proxy pair, with some metrics at the stated rate."""
+    single, pair = sweep.proxies
+    beside_pair = st.MTLS if pair and pair.startswith(st.PROXY_MTLS) else st.TLS
+    first = sweep.best(st.TLS) or sweep.best(st.MTLS) or single or pair or st.TLS
+    # The first claim about a proxy says where it ran.
+    shared = ", which shares one core with the server" * sweep.proxy_shares_core
+    wanted = [
+        ("plaintext", first, st.PLAIN, at_rate),
+        (_proxy(sweep, single or "") + shared, st.TLS, single, at_rate),
+        (f"a pair of {words.proxy(pair or '')}{'' if single else shared}", beside_pair, pair, ()),
+    ]
+    found = [
+        f"Against {name}, {words.way(own)} {said}."
+        for name, own, other, metrics in wanted
+        if other and (said := "; ".join(_findings(sweep, own, other, metrics)))
+    ]
+    return found or [UNCOMPARED]
+
+
+def _proxy(sweep: Sweep, variant: str) -> str:
+    """A proxy is the best only of several real ones, and only if the intervals say so."""
+    real = [one for one in sweep.variants if one.startswith(st.PROXY_TLS) and "relay" not in one]
+    changes = {
+        one: found.ratio
+        for one in real
+        if sweep.closed and (found := sweep.closed.between(one, st.TLS, st.THROUGHPUT))
+    }
+    own = changes.pop(variant, None)
+    if own and own.has_verdict and changes and all(one.high < own.low for one in changes.values()):
+        return f"the best proxy ({words.proxy(variant)})"
+    return words.proxy(variant)
+
+
+def _findings(sweep: Sweep, own: str, other: str, metrics: Sequence[str]) -> Iterator[str]:
+    if sweep.closed and (one := _between(sweep.closed, own, other, st.THROUGHPUT)):
+        yield _phrase(one)
+    if (scene := sweep.stated) is None:
+        return
+    # A full core costs one core divided by the rate, whatever a message costs.
+    is_full = any(costs and costs.server_is_saturated for costs in map(scene.of, (own, other)))
+    usable = (metric for metric in metrics if not (is_full and metric == st.CPU))
+    phrases = [_phrase(one) for metric in usable if (one := _between(scene, own, other, metric))]
+    if is_full and metrics and not phrases:
+        phrases = ["cannot be compared in CPU, as the server's core is saturated"]
+    if phrases:
+        yield f"at {scene.rate:,.0f}/s {'it ' if sweep.closed else ''}{' and '.join(phrases)}"
+
+
+def _between(scene: Scene, own: str, other: str, metric: str) -> Comparison | None:
+    """One variant over another, whichever way round the scene has compared them."""
+    if (found := scene.between(other, own, metric)) is None:
+        return scene.between(own, other, metric)
+    return replace(found, over=own, base=other, ratio=found.ratio.raised(-1))
+
+
+def _phrase(one: Comparison) -> str:
+    name, more, less = PHRASES[one.metric]
+    change, bounds = words.signed(one.ratio.median), words.bounds(one.ratio)
+    if not one.ratio.has_verdict:
+        return f"is inconclusive in {name} ({change})"
+    if one.finding == intervals.DIFFERENCE:
+        return f"{(more if one.ratio.median > 1 else less).format(change[1:])} {bounds}"
+    return f"{'ties' if one.finding == intervals.TIE else 'is inconclusive'} in {name} {bounds}"

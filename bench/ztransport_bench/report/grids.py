@@ -1,0 +1,164 @@
+"""The tables of a result. Terminal, page and documentation all choose among these columns."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from ztransport_bench.analysis import metrics
+from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+from ztransport_bench.report import words
+from ztransport_bench.report.sweep import Sweep
+from ztransport_bench.report.words import UNKNOWN, Grid
+
+__all__ = ["OPTIONAL", "ROLE_TITLES", "at_rate", "costs", "others", "parts", "throughput"]
+
+ROLE_TITLES = {role: role.replace("_", " ") for role in st.ROLES}
+PART_TITLES = {
+    st.CRYPTO: "encryption",
+    st.HOP: "proxy hop",
+    st.PROXIED: "encryption at a proxy",
+    st.HEADLINE: "proxy instead of process",
+}
+METRIC_TITLES = {st.THROUGHPUT: "messages/s", st.CPU: "CPU", st.SERVER_CPU: "server CPU"}
+OUTCOMES = ("rejected", "failed", "unfinished")
+OPTIONAL = ("cores", "MB/s", "server cores", "server µs", "p50")
+"""Columns that a terminal leaves out, in this order, while a table is too wide."""
+
+Column = tuple[str, Callable[[Costs], str]]
+
+
+def throughput(scene: Scene | None, variants: Sequence[str]) -> Grid:
+    """What some variants carry in closed loop, what limits them, and the server process's CPU."""
+    if scene is None:
+        return Grid([], [])
+    server: Column = "server µs", lambda one: _figure(one.role_cpu_us.get("broker"))
+    return _grid("variant", scene, variants, [*_closed(scene), server, *_outcomes(scene)])
+
+
+def at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
+    """Achieved rate, latency and cores of some variants in open loop."""
+    if scene is None:
+        return Grid([], [])
+    columns = [*_open(), *_cores(), *_outcomes(scene)]
+    return _grid(f"at {scene.rate or 0:,.0f} messages/s", scene, variants, columns)
+
+
+def costs(scene: Scene) -> Grid:
+    """Everything about each variant of a scene."""
+    columns = _closed(scene) if scene.load == "closed" else [*_open(), *_tails(), _bytes()]
+    columns += [("CPU µs/message", lambda one: words.estimate(one.cpu_us)), _change(scene, st.CPU)]
+    present = {role for one in scene.costs for role in one.role_cpu_us}
+    columns += [_role(role) for role in st.ROLES if role in present]
+    columns += [*_cores(), *map(_outcome, OUTCOMES)]
+    columns.append(("blocks", lambda one: f"{one.blocks_counted}/{one.blocks}"))
+    return _grid("variant", scene, [one.variant for one in scene.costs], columns)
+
+
+def parts(scene: Scene) -> Grid:
+    """Where the cost comes from: the encryption, the proxy's hop, and both together."""
+    names = st.METRICS[scene.load]
+    rows = [
+        [
+            f"{title}: {words.way(one.over)} vs {words.way(one.base)}",
+            *(words.change(scene.between(one.over, one.base, metric)) for metric in names),
+        ]
+        for kind, title in PART_TITLES.items()
+        for one in scene.find(kind, st.CPU)
+    ]
+    return Grid(["part", *(METRIC_TITLES.get(one, one) for one in names)], rows)
+
+
+def others(summary: Summary, main: Sweep) -> Grid:
+    """The other workloads: plaintext's throughput, and the change with each way to encrypt."""
+    single, pair = main.proxies
+    short = {st.TLS: "TLS", st.MTLS: "mutual TLS", single: "proxy", pair: "proxy pair"}
+    shown = [st.PLAIN, *(one for one in short if one and one in main.variants)]
+    rows = [
+        [scene.title, *(_brief(scene, variant) for variant in shown)]
+        for scene in summary.scenes
+        if scene.load == "closed" and scene is not main.closed
+    ]
+    titles = (short.get(one, "plaintext") for one in shown)
+    return Grid(["messages/s of other workloads", *titles], rows)
+
+
+def _brief(scene: Scene, variant: str) -> str:
+    if (own := scene.of(variant)) is None or own.limited_by is None:
+        return UNKNOWN
+    change = scene.between(variant, st.PLAIN, st.THROUGHPUT)
+    figure = words.brief_change(change) if change else _rate(own)
+    return f"{figure} {''.join(words.LIMITS[part] for part in own.limited_by.split('+'))}"
+
+
+def _grid(title: str, scene: Scene, variants: Sequence[str], columns: Sequence[Column]) -> Grid:
+    rows = [
+        [words.way(one.variant), *(show(one) for _, show in columns)]
+        for one in filter(None, map(scene.of, variants))
+    ]
+    return Grid([title, *(name for name, _ in columns)], rows)
+
+
+def _closed(scene: Scene) -> list[Column]:
+    def limit(one: Costs) -> str:
+        return (one.limited_by or UNKNOWN).replace(metrics.GENERATOR, "generator")
+
+    return [("messages/s", _rate), _change(scene, st.THROUGHPUT), ("limited by", limit), _bytes()]
+
+
+def _open() -> list[Column]:
+    return [
+        ("achieved/s", lambda one: _rate(one) + "!" * one.is_overloaded),
+        ("p50", lambda one: words.duration(one.response_us[0.5])),
+        ("p99 (95 % interval)", lambda one: words.durations(one.p99_us)),
+    ]
+
+
+def _tails() -> list[Column]:
+    return [
+        ("p99.9", lambda one: words.duration(one.response_us[0.999])),
+        ("generator's delay, p50", lambda one: words.duration(one.send_delay_us.get(0.5))),
+    ]
+
+
+def _cores() -> list[Column]:
+    return [
+        ("cores", lambda one: _figure(one.cores) + "^" * one.generator_is_saturated),
+        ("server cores", lambda one: _figure(one.server_cores) + "*" * one.server_is_saturated),
+    ]
+
+
+def _outcomes(scene: Scene) -> list[Column]:
+    return [_outcome(name) for name in OUTCOMES if any(getattr(one, name) for one in scene.costs)]
+
+
+def _outcome(name: str) -> Column:
+    def show(one: Costs) -> str:
+        count = getattr(one, name)
+        return f"{count:,} ({words.percent(count / max(count, one.offered))})" if count else "0"
+
+    return name, show
+
+
+def _change(scene: Scene, metric: str) -> Column:
+    def show(one: Costs) -> str:
+        found = scene.between(one.variant, st.PLAIN, metric)
+        return "" if one.variant == st.PLAIN else words.change(found)
+
+    return "vs plaintext (95 %)" if metric == st.THROUGHPUT else "CPU vs plaintext", show
+
+
+def _bytes() -> Column:
+    return "MB/s", lambda one: words.count(one.bytes_per_second and one.bytes_per_second / 1e6)
+
+
+def _role(role: str) -> Column:
+    return ROLE_TITLES[role], lambda one: _figure(one.role_cpu_us.get(role))
+
+
+def _rate(one: Costs) -> str:
+    return words.count(one.throughput.median if one.throughput else None)
+
+
+def _figure(value: float | None) -> str:
+    return UNKNOWN if value is None else f"{value:,.{2 if value < 100 else 0}f}"

@@ -1,0 +1,102 @@
+"""The scenes of one workload, and which of them a result is about."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ztransport_bench.analysis import statistics as st
+from ztransport_bench.analysis.record import Record
+from ztransport_bench.analysis.statistics import Costs, Scene, Summary
+
+__all__ = ["Sweep", "main_sweep", "sweep_of"]
+
+MAIN_WORKLOADS = ("request-128", "request-128-x64")
+
+
+@dataclass(frozen=True, slots=True)
+class Sweep:
+    """The scenes of one workload: closed loop, open loop by ascending rate, and the stated one."""
+
+    title: str
+    closed: Scene | None
+    rates: list[Scene]
+    stated: Scene | None
+    is_capacity: bool = False
+    """Whether more messages in flight gained no throughput."""
+    proxy_shares_core: bool = True
+    """Whether the server's proxy ran on the server's core."""
+
+    @property
+    def variants(self) -> list[str]:
+        """All that were measured."""
+        scenes = filter(None, (self.closed, *self.rates))
+        return list(dict.fromkeys(costs.variant for scene in scenes for costs in scene.costs))
+
+    @property
+    def proxies(self) -> tuple[str | None, str | None]:
+        """The best single proxy and the best pair."""
+        return self.best(st.PROXY_TLS), self.best(st.PROXY_MTLS) or self.best(st.PROXY_MESH)
+
+    @property
+    def leading(self) -> list[str]:
+        """The variants that a short table shows."""
+        wanted = (st.PLAIN, st.TWIN_1, st.TLS, st.MTLS, *self.proxies)
+        return [one for one in self.variants if one in wanted]
+
+    def in_closed_loop(self, variant: str) -> Costs | None:
+        """A variant's costs in closed loop."""
+        return self.closed.of(variant) if self.closed else None
+
+    def throughput(self, variant: str) -> float | None:
+        """Messages a second in closed loop."""
+        costs = self.in_closed_loop(variant)
+        return costs.throughput.median if costs and costs.throughput else None
+
+    def best(self, prefix: str) -> str | None:
+        """The variant with a prefix that has the most throughput, or else the least CPU.
+
+        The built-in relay is no proxy that one could deploy, so it comes last.
+        """
+
+        def merit(variant: str) -> tuple[bool, float, float]:
+            costs = self.stated and self.stated.of(variant)
+            is_real = not variant.endswith(":relay")
+            return is_real, self.throughput(variant) or 0, -(costs.cores or 0) if costs else 0
+
+        return max(
+            (one for one in self.variants if one.startswith(prefix)), key=merit, default=None
+        )
+
+
+def main_sweep(summary: Summary) -> Sweep:
+    """The workload that the answer is about: small requests, or else the first."""
+    names = [scene.workload for scene in summary.scenes]
+    return sweep_of(summary, next((one for one in (*MAIN_WORKLOADS, *names) if one in names), ""))
+
+
+def sweep_of(summary: Summary, workload: str) -> Sweep:
+    """A workload's scenes. The stated rate is the user's, or the highest that all carry."""
+    scenario = summary.manifest["scenario"]
+    scenes = [scene for scene in summary.scenes if scene.workload == workload]
+    rates = [scene for scene in scenes if scene.load == "open"]
+    wanted = [scene for scene in rates if scene.rate in scenario.get("rates_asked", ())] or rates
+    carried = [scene for scene in wanted if not any(one.is_overloaded for one in scene.costs)]
+    return Sweep(
+        title=scenes[0].title if scenes else "Nothing is measured yet",
+        closed=next((scene for scene in scenes if scene.load == "closed"), None),
+        rates=rates,
+        stated=carried[-1] if carried else next(iter(wanted), None),
+        is_capacity=scenario.get("calibration", {}).get(workload, {}).get("is_plateau", False),
+        proxy_shares_core=_proxy_shares_core(summary.manifest),
+    )
+
+
+def _proxy_shares_core(manifest: Record) -> bool:
+    cores = manifest["scenario"].get("placement", {})
+    machines = {
+        role: host.get("machine_id") or name
+        for name, host in manifest.get("hosts", {}).items()
+        for role in host["roles"]
+    }
+    is_same_machine = machines.get("proxy") == machines.get("broker")
+    return is_same_machine and cores.get("server_proxy") == cores.get("broker")

@@ -1,0 +1,92 @@
+"""Runs the user's code once before anything is recorded: mistakes show at once, with its hash."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import sys
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+
+from ztransport_bench.host.processes import (
+    BenchError,
+    HandlerError,
+    Role,
+    needing_room,
+    scratch_folder,
+)
+from ztransport_bench.plan.handler import Handler
+from ztransport_bench.plan.payloads import Bodies
+from ztransport_bench.plan.settings import TIMESTAMP_BYTES
+from ztransport_bench.plan.workloads import Workload
+from ztransport_bench.run import server
+from ztransport_bench.run.bodies import Supply
+from ztransport_bench.run.driver import CLUSTER
+
+__all__ = ["checked_bodies", "checked_handler", "raise_failure", "shipped", "write_job"]
+
+CHECK_S_MAX = 45.0
+
+
+def shipped(handler: Handler, folder: Path) -> Handler:
+    """A function whose module, if it is one file, is also found on a host that lacks it."""
+    if handler.source is None:
+        return handler
+    (place := folder / handler.option.lstrip("-")).mkdir()
+    (place / f"{handler.module}.py").write_bytes(handler.source)
+    return replace(handler, paths=(*handler.paths, str(place)))
+
+
+def write_job(work: Workload, folder: Path, samples: list[bytes]) -> Path:
+    """Write what a server needs to run the workload's handler. Raises OSError."""
+    assert work.handler is not None  # the caller has looked
+    is_random = work.payload is None and work.bodies is None
+    job = server.Job(
+        shipped(work.handler, folder),
+        tuple(samples),
+        {key: value.encode() for key, value in work.metadata},
+        publishes=work.pattern == "publish",
+        skip=0 if is_random else TIMESTAMP_BYTES,
+    )
+    (file := folder / "job").write_bytes(pickle.dumps(job))
+    return file
+
+
+def raise_failure(handler: Handler, job: Path) -> None:
+    """Raise HandlerError if the handler has raised in any server of a job."""
+    if (file := server.failure_file(job)).exists():
+        raise HandlerError(f"{handler.title} failed: {file.read_text(encoding='utf-8').rstrip()}")
+
+
+def checked_bodies(work: Workload) -> tuple[Workload, list[bytes]]:
+    """The workload with the size and hash of its payload function, and some of its messages."""
+    if work.bodies is None:
+        return work, [os.urandom(work.payload_bytes) if work.payload is None else work.payload]
+    function = work.bodies.function
+    with scratch_folder("bodies") as folder, needing_room(folder):
+        own = work.bodies if function is None else Bodies(function=shipped(function, folder))
+        with closing(Supply(own, folder)) as supply:
+            samples, code = supply.samples()
+    if function is not None:
+        size = sum(map(len, samples)) // len(samples)
+        work = replace(
+            work, payload_bytes=size, bodies=Bodies(function=replace(function, code=code))
+        )
+    return work, samples
+
+
+def checked_handler(work: Workload, samples: list[bytes]) -> Workload:
+    """The workload with its handler's event loop, hash and timing. Raises BenchError."""
+    assert work.handler is not None  # the caller has looked
+    with scratch_folder("check") as folder, needing_room(folder):
+        job = write_job(work, folder, samples)
+        command = [sys.executable, "-m", server.__name__, str(job), "--check", "--cluster", CLUSTER]
+        try:
+            with closing(Role(work.handler.title, command, folder / "check.log")) as program:
+                found = program.answer(CHECK_S_MAX)
+        finally:
+            raise_failure(work.handler, job)
+    if "error" in found:
+        raise BenchError(found["error"])
+    return replace(work, handler=replace(work.handler, **found))

@@ -1,0 +1,83 @@
+"""From a run's calibration to its places: what each asks of the generator, and for how long."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from ztransport_bench.plan import variants
+from ztransport_bench.plan.workloads import Profile, Workload
+from ztransport_bench.run import blocks, calibration
+from ztransport_bench.run.blocks import Cell, Place, Series
+from ztransport_bench.run.calibration import Calibration
+from ztransport_bench.run.driver import KEPT_WARM_UP_SHARE, Asked
+
+__all__ = ["REFERENCE_WORK", "Schedule"]
+
+REFERENCE_WORK = Workload(
+    name="reference", title="", pattern="request", payload_bytes=128, window=1_024
+)
+"""Runs are compared through this load. After a change, stored runs lose their reference."""
+REFERENCE_S_MAX = 0.25
+
+
+class Schedule:
+    """The windows of a calibrated run. Pure: it neither measures nor reads a clock."""
+
+    def __init__(
+        self,
+        profile: Profile,
+        calibrations: Mapping[str, Calibration],
+        sweeps: Mapping[str, Sequence[float]],
+        seed: int,
+    ) -> None:
+        self._profile, self._calibrations = profile, calibrations
+        self._sweeps, self._seed = sweeps, seed
+
+    def places(self) -> Iterator[Place]:
+        """Every place. A workload's closed loop comes first, and shows what its open loop needs."""
+        profile = self._profile
+        series = [
+            Series(name, rate, self._closed(name)[1] if rate is None else 1)
+            for name in profile.workloads
+            for rate in (None, *self._sweeps.get(name, ()))
+        ]
+        return blocks.plan(profile.variants, series, profile.blocks, self._seed)
+
+    def is_only_window(self, cell: Cell) -> bool:
+        """Whether a block has just one window of a cell, and no figure if that is lost."""
+        return cell.rate is not None or self._closed(cell.workload)[1] == 1
+
+    def expected_s(self, cell: Cell) -> float:
+        """The time that a window takes, with its warm-up and the wait for its last reply."""
+        found = self._calibrations[cell.workload]
+        return self._seconds(cell) * (1 + KEPT_WARM_UP_SHARE) + found.latency_s + found.overhead_s
+
+    def asked(self, place: Place, peak: float) -> Asked:
+        """The window of a place. `peak` is what its variant carries in closed loop."""
+        cell, seconds = place.cell, self._seconds(place.cell)
+        warm_up_s = max(self._profile.warm_up_s, seconds * KEPT_WARM_UP_SHARE)
+        if cell.variant == variants.REFERENCE.name:
+            variant = variants.REFERENCE
+            return Asked(variant, REFERENCE_WORK, None, seconds, warm_up_s, keeps_connections=True)
+        work, found = self._profile.work(cell.workload), self._calibrations[cell.workload]
+        work = work.with_in_flight(found.in_flight.get(cell.variant, work.in_flight))
+        return Asked(
+            variants.VARIANTS[cell.variant],
+            work,
+            cell.rate,
+            seconds,
+            warm_up_s,
+            blocks.schedule_seed(place, self._seed),
+            calibration.in_flight_max(work, cell.rate or 0, peak, found.latency_s),
+            keeps_connections=True,
+        )
+
+    def _closed(self, name: str) -> tuple[float, int]:
+        return calibration.closed_windows(self._profile, name, self._calibrations[name])
+
+    def _seconds(self, cell: Cell) -> float:
+        if cell.rate is not None:
+            latency_s = self._calibrations[cell.workload].latency_s
+            return calibration.open_window_s(self._profile, cell.rate, latency_s)
+        seconds = self._closed(cell.workload)[0]
+        return min(seconds, REFERENCE_S_MAX) if cell.variant == variants.REFERENCE.name else seconds

@@ -1,0 +1,87 @@
+"""The user's code in a process of its own: its output, its failures, and a hash of it."""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import json
+import os
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+__all__ = ["answering", "described", "digest"]
+
+OWN_FRAMES = (
+    str(Path(__file__).parents[1]),
+    "<frozen importlib",
+    str(Path(inspect.__file__).with_name("importlib")),
+)
+OWN_PACKAGES = {"__main__", "ztransport", "ztransport_bench", *sys.stdlib_module_names}
+INSTALLED = {"site-packages", "dist-packages"}
+
+
+def answering() -> Callable[[object], None]:
+    """A function that prints JSON for the runner. What the user's code prints is discarded."""
+    answers = os.fdopen(os.dup(sys.stdout.fileno()), "w")
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+    def answer(value: object) -> None:
+        answers.write(f"{json.dumps(value)}\n")
+        answers.flush()
+
+    return answer
+
+
+def described(error: BaseException) -> str:
+    """An exception in one line, and then its traceback without our own frames."""
+    shown = traceback.TracebackException.from_exception(error)
+    shown.stack[:] = [one for one in shown.stack if not one.filename.startswith(OWN_FRAMES)]
+    cause = f"{type(error).__name__}: {error}".splitlines()[0]
+    trace = "".join(shown.format()) if shown.stack or isinstance(error, SyntaxError) else ""
+    return f"{cause}\n{trace}"
+
+
+def digest() -> str:
+    """A hash of the code that this process has imported, apart from Python's and ours.
+
+    An installed module counts by its size and time. For any other module, all source files in the
+    folder that it was imported from count, because a function may import them only later.
+    """
+    facts, roots = set[str](), set[Path]()
+    for name, module in list(sys.modules.items()):
+        file = getattr(module, "__dict__", {}).get("__file__")
+        if name.partition(".")[0] in OWN_PACKAGES or not isinstance(file, str):
+            continue
+        path = Path(file)
+        if INSTALLED & {*path.parts} or path.suffix != ".py":
+            facts.add(f"{name} {_stamp(path)}")
+        elif path.parent != Path(os.__file__).parent:
+            roots.update(path.parents[name.count(".") + (path.stem == "__init__") :][:1])
+    for root in roots:
+        facts.update(f"{one.relative_to(root)} {_content(one)}" for one in _sources(root))
+    return hashlib.sha256(ascii(sorted(facts)).encode()).hexdigest()
+
+
+def _sources(folder: Path) -> Iterator[Path]:
+    """The source files of a folder, and of the subfolders that have any and could be imported."""
+    files = list(folder.glob("*.py"))
+    yield from files
+    for one in folder.glob("*/"):
+        is_package = one.name.isidentifier() and not one.is_symlink() and any(one.glob("*.py"))
+        yield from _sources(one) if is_package else ()
+
+
+def _stamp(path: Path) -> object:
+    try:
+        return path.stat().st_size, path.stat().st_mtime_ns
+    except OSError:  # it lies in an archive
+        return None
+
+
+def _content(path: Path) -> object:
+    try:
+        return hashlib.sha256(path.read_bytes()).hexdigest()
+    except OSError:  # a broken link, such as an editor's lock file
+        return None

@@ -1,0 +1,90 @@
+"""The search for capacity and the lengths of windows, on servers with known curves."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from ztransport_bench.plan import workloads
+from ztransport_bench.plan.handler import Handler
+from ztransport_bench.run import calibration, capacity
+from ztransport_bench.run.calibration import Calibration
+
+QUICK, WORK = workloads.profile("quick"), workloads.workload("request-128")
+
+
+def server(peak, latency_s):
+    return lambda count: count / (latency_s + count / peak)
+
+
+def search(servers, start=64, most=65_536, latency_s=0.2, rounds=3, noise=lambda: 1):
+    def measure(name, count):
+        return (rate := servers[name](count)) and rate * noise()
+
+    return capacity.search(list(servers), range(start, most + 1), latency_s, rounds, measure)
+
+
+@pytest.mark.parametrize("latency_s", [1e-5, 1e-4, 1e-3])
+@pytest.mark.parametrize("seed", range(5))
+def test_doubling_what_the_search_finds_gains_less_than_a_tenth(latency_s, seed):
+    source = random.Random(seed)
+    servers = {"plain": server(1e6, latency_s), "proxy": server(4e5, 4 * latency_s)}
+    found = search(servers, latency_s=4 * latency_s, noise=lambda: source.lognormvariate(0, 0.07))
+    assert len(set(found.in_flight.values())) == 1
+    for name, count in found.in_flight.items():
+        assert servers[name](2 * count) < 1.1 * servers[name](count)
+
+
+def test_a_search_that_reaches_its_limit_claims_no_plateau():
+    found = search({"plain": server(1e6, 0.1)}, most=4_096)
+    assert (found.in_flight, found.is_plateau) == ({"plain": 4_096}, False)
+
+
+def test_noise_does_not_pile_up_messages_before_a_busy_handler():
+    found = search({"plain": lambda count: 1e4 * count**0.05}, latency_s=2e-4)
+    assert (found.in_flight, found.is_plateau) == ({"plain": 64}, True)
+
+
+def test_a_step_that_loses_throughput_is_taken_back():
+    assert search({"plain": lambda count: 1e6 / count**0.2}).in_flight == {"plain": 64}
+
+
+def test_a_variant_that_fails_or_builds_a_backlog_stays_behind():
+    servers = {
+        "plain": server(15_000, 0.2),
+        "slow": lambda count: min(count / 0.2, 300),
+        "fragile": lambda count: count / 0.2 if count <= 64 else None,
+    }
+    found = search(servers, start=16, most=4_096, rounds=1)
+    assert found.in_flight == {"plain": 4_096, "slow": 256, "fragile": 64}
+
+
+@pytest.mark.parametrize(
+    ("size", "busy_s", "start"), [(128, 0, 64), (65_536, 0, 4), (4 << 20, 0, 1), (128, 0.002, 4)]
+)
+def test_the_search_starts_lower_for_large_messages_and_slow_handlers(size, busy_s, start):
+    work = replace(WORK, payload_bytes=size, handler=Handler("m:f", (), busy_s=busy_s))
+    assert calibration.start_of_search(work) == start
+
+
+@pytest.mark.parametrize(
+    ("latency_s", "seconds", "rounds"), [(1e-4, 0.05, 18), (0.02, 0.4, 2), (0.4, 4, 1), (1, 5, 1)]
+)
+def test_closed_loop_windows_grow_with_the_latency(latency_s, seconds, rounds):
+    found = calibration.closed_windows(QUICK, WORK.name, Calibration(latency_s, {}, False, 0))
+    assert found == (pytest.approx(seconds), rounds)
+
+
+def test_closed_loop_windows_grow_if_the_hosts_are_slow_to_control():
+    found = Calibration(1e-4, {}, False, 0, overhead_s=0.15)
+    assert calibration.closed_windows(QUICK, WORK.name, found) == (0.3, 3)
+
+
+def test_open_loop_windows_stay_long():
+    assert calibration.open_window_s(QUICK, 1_000, 1e-4) == 0.5
+    assert calibration.open_window_s(QUICK, 1_000, 0.4) == 2
+
+
+@pytest.mark.parametrize("name", ["request-128", "connect-128"])
+def test_an_open_loop_may_have_in_flight_what_its_rate_and_latency_need(name):
+    assert calibration.in_flight_max(workloads.workload(name), 1_000, 80, latency_s=0.2) > 3 * 200

@@ -1,0 +1,120 @@
+"""`bench compare` fails for what got worse or broke, and not for the drift of the machine."""
+
+import random
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.support.bench_runs import SWEPT, WORKLOADS, manifest, swept, window, write_run
+from ztransport_bench.analysis.record import Run, open_run
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.report import compare
+
+
+@pytest.fixture(scope="module")
+def record(tmp_path_factory):
+    return swept(tmp_path_factory.mktemp("runs") / "run")
+
+
+def bench(*words, **options):
+    command = [Path(sys.executable).with_name("ztransport"), "bench", *words]
+    return subprocess.run(command, capture_output=True, check=False, **options)
+
+
+def test_a_comparison_fails_beyond_its_threshold(record, tmp_path):
+    arm = {"cpu_model": "Arm Neoverse V1", "architecture": "aarch64"}
+    slower = swept(tmp_path / "run", SWEPT | {"tls": 6.0}, environment=arm)
+    a, b = open_run(record), open_run(slower)
+    assert [(one.variant, one.metric) for one in compare.of(a, b).regressions] == [
+        ("tls", "throughput")
+    ]
+    assert not compare.of(a, b, "20%").regressions
+    assert not compare.of(b, a, 0).regressions
+    assert {one.metric for one in compare.of(a, b, 10, ["p50"]).regressions} == {"p50"}
+    done = bench("compare", record, slower, "--html", tmp_path / "both.html", text=True)
+    assert done.returncode == 1
+    for shown in (done.stdout, (tmp_path / "both.html").read_text()):
+        assert "Arm Neoverse V1 (aarch64)" in shown
+        assert "1 regression beyond the threshold of 10 %." in shown
+
+
+def test_runs_with_nothing_in_common_do_not_pass(record, tmp_path):
+    other = open_run(write_run(tmp_path / "run", blocks=1, workloads=WORKLOADS[:1]))
+    with pytest.raises(BenchError, match="no workload and variant in common"):
+        compare.of(open_run(record), other)
+    with pytest.raises(BenchError, match="--threshold nan: give a percentage"):
+        compare.of(other, other, "nan")
+
+
+def run_of(speed=1.0, cost=1.0, *, computes=True, build="a", seed=0):
+    """A run on a machine of some speed, of a handler that computes or waits for `cost`."""
+    source, windows = random.Random(seed), []
+    for block in range(12):
+        pace = speed * source.lognormvariate(0, 0.1)
+        own = (pace if computes else 1) / cost
+        for name, factor, cores in (("reference", pace, 1), ("tls", own, 1 if computes else 0.01)):
+            count = round(50_000 * factor * source.lognormvariate(0, 0.02))
+            costs = {"broker": 1e6 * cores / count}
+            one = window(name, block, load="closed", count=count, costs=costs)
+            windows.append(one | {"generation": block})
+    made = manifest(["tls"], WORKLOADS[:1]) | {"complete": True}
+    made["scenario"]["reference"], made["environment"]["library_sha256"] = {"window": 1}, build
+    return Run(Path("made"), made, windows)
+
+
+@pytest.mark.parametrize("computes", [True, False])
+@pytest.mark.parametrize("speed", [0.7, 1.0, 1.4])
+@pytest.mark.parametrize(("cost", "regressions"), [(1.0, 0), (1.15, 1)])
+def test_only_the_handlers_cost_is_a_regression(computes, speed, cost, regressions):
+    found = compare.of(run_of(computes=computes), run_of(speed, cost, computes=computes, seed=1))
+    assert (len(found.regressions), found.faults) == (regressions, [])
+
+
+def test_a_slower_build_of_the_library_is_not_taken_for_drift():
+    found = compare.of(run_of(), run_of(0.7, build="b", seed=1))
+    assert found.regressions
+    assert "different builds" in found.method
+
+
+def test_a_record_without_a_reference_is_compared_directly():
+    older = run_of()
+    del older.manifest["scenario"]["reference"]
+    assert compare.of(older, run_of(0.7, seed=1)).regressions
+
+
+BROKEN = {"count": 0, "valid": False, "reasons": ["errors: ConnectionLost 1"]}
+
+
+@pytest.mark.parametrize(
+    ("change", "fault"),
+    [
+        (lambda _: None, "is missing"),
+        (lambda one: one | BROKEN, "is broken (0 of 6 blocks count)"),
+        (lambda one: None if one["block"] else one, "has too few blocks (1)"),
+        (lambda one: one | {"rejected": one["count"]}, "rejects 100 % of the messages"),
+    ],
+)
+def test_a_variant_that_is_missing_or_broken_fails(record, change, fault):
+    before = open_run(record)
+    windows = (change(one) if one["variant"] == "tls" else one for one in before.windows)
+    (found,) = compare.of(before, replace(before, windows=list(filter(None, windows)))).faults
+    assert found.startswith(f"TLS in the process {fault}")
+
+
+def test_a_run_without_windows_fails(record):
+    before = open_run(record)
+    assert compare.of(before, replace(before, windows=[])).faults == [f"{WORKLOADS[1]} is missing"]
+
+
+def test_a_missing_variant_ends_the_command_with_3(record, tmp_path):
+    done = bench("compare", record, swept(tmp_path / "run", {"plain": 4.0}), text=True)
+    assert (done.returncode, "B fails" in done.stdout) == (3, True)
+
+
+def test_p99_compares_although_no_single_window_has_enough_samples(record):
+    found = compare.of(open_run(record), open_run(record), metrics=["p99"])
+    assert "p99" in {one.metric for one in found.changes}
+    assert (found.regressions, found.faults) == ([], [])

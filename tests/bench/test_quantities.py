@@ -1,0 +1,55 @@
+"""Sizes, rates and times are understood as people type them, and refused where that is unclear."""
+
+import pytest
+
+from ztransport_bench.host.processes import BenchError
+from ztransport_bench.plan.settings import Settings, profile_of
+
+READ = {
+    "size": lambda profile: profile.custom.payload_bytes,
+    "rate": lambda profile: profile.rates[0],
+    "connections": lambda profile: profile.custom.connections,
+    "rtt": lambda profile: profile.rtt_s,
+    "p99": lambda profile: profile.p99_s,
+}
+
+
+@pytest.mark.parametrize(
+    ("name", "forms", "value"),
+    [
+        ("size", ["4k", "4K", "4 KiB", "4Ki", "4096", "4,096", "4_096 bytes", 4096], 4_096),
+        ("size", ["1.5M", "1.5MiB", "1.572.864"], 1_572_864),
+        ("size", ["4kB"], 4_000),
+        ("rate", ["20,000", "20k", "20 000", "20'000/s", "2e4", "20k rps", "0.02M"], 20_000),
+        ("rate", ["20.5", "20.5000", 20.5], 20.5),
+        ("rate", [123.456], 123.456),
+        ("connections", ["1k", "1,000", " 1000 "], 1_000),
+        ("rtt", ["500us", "500 \N{MICRO SIGN}s", "0.5ms", ".0005", 0.0005], 0.0005),
+        ("p99", ["5ms", "5,000us", "0.005"], 0.005),
+    ],
+)
+def test_every_spelling_gives_the_same_value(name, forms, value):
+    for form in forms:
+        assert READ[name](profile_of(Settings(**{name: form}))) == value, form
+
+
+@pytest.mark.parametrize(
+    ("name", "form", "readings"),
+    [
+        ("rate", "20.000", "20 or 20000"),
+        ("rate", "12.500/s", "12.5 or 12500"),
+        ("size", "4.096", "4.096 or 4096"),
+        ("connections", "1.000", "1 or 1000"),
+        ("p99", "5", "5ms or 5s"),
+    ],
+)
+def test_an_ambiguous_number_is_refused_with_both_readings(name, form, readings):
+    with pytest.raises(BenchError, match=f"^--{name} {form} can mean {readings}: write"):
+        profile_of(Settings(**{name: form}))
+
+
+@pytest.mark.parametrize("name", READ)
+@pytest.mark.parametrize("form", ["", "-1", "500,1000", "1,5", "1e999", "9" * 5_000, "nan", "4x"])
+def test_what_is_no_quantity_is_refused(name, form):
+    with pytest.raises(BenchError, match=f"^--{name} "):
+        profile_of(Settings(**{name: form}))
