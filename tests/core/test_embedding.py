@@ -99,6 +99,16 @@ def test_a_port_in_use_is_an_os_error_with_its_errno(face):
     face.run(main)
 
 
+async def test_all_that_cannot_be_bound_is_one_kind_of_error():
+    kinds = set()
+    async with open_node(TrioFace()) as node:
+        for address in (node.address, "empty..label:0", "unix:/no/such/folder/socket"):
+            with pytest.raises(OSError) as raised:
+                await node.listen(address)
+            kinds.add(type(raised.value))
+    assert len(kinds) == 1
+
+
 @every_face
 def test_a_node_that_stops_listening_keeps_its_connections_and_frees_its_port(face):
     async def main():

@@ -7,7 +7,7 @@ import re
 import socket
 from typing import TYPE_CHECKING, Any
 
-from ztransport._errors import ConfigurationError
+from ztransport._errors import ConfigurationError, ListenFailed
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -30,7 +30,7 @@ async def answer(seed: Seed, look_up: Callable[[], Awaitable[list[Any]]]) -> Non
 async def places(address: str, look_up: Callable[[str, int], Awaitable[list[Any]]]) -> list[str]:
     """Return the addresses without a name that stand for one a program gave, never none.
 
-    Raises `ConfigurationError` if its name is not known.
+    Raises `ListenFailed` if its name is not known: a node has one error for all it cannot bind.
     """
     host, _, port = address.rpartition(":")
     if not host or address.startswith("unix:") or not port.isdecimal() or _is_ip(host):
@@ -39,7 +39,9 @@ async def places(address: str, look_up: Callable[[str, int], Awaitable[list[Any]
         found = [entry[4] for entry in await look_up(host, int(port))]
     except Exception as error:
         text = f"the name in {address} is not known: {error}; correct it, or give an IP address"
-        raise ConfigurationError(text) from None
+        failure = ListenFailed(text)
+        failure.errno = getattr(error, "errno", None)
+        raise failure from None
     return [_written(*place) for place in found]
 
 
