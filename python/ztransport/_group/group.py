@@ -183,7 +183,6 @@ class Group:
         fails. After ``timeout`` seconds it raises `DeadlineExceeded` and has sent nothing.
         """
         call = self._call(subject, key, timeout)
-        self._pool.budget.calls += 1
         while True:
             replica = await call.next_replica()
             try:
@@ -286,7 +285,6 @@ class Group:
 
         async def opened() -> Stream:
             call = self._call(subject, key, timeout)
-            self._pool.budget.calls += 1
             while True:
                 replica = self._with_fewest_streams(call, await call.next_replica())
                 try:

@@ -64,7 +64,8 @@ class Addresses:
     is_known = True
 
     def __init__(self, addresses: list[str]) -> None:
-        self.name = ",".join(addresses)
+        first, *others = addresses
+        self.name = f"{first}+{len(others)}" if others else first
         self._targets = {each: Target(resolver.with_zone_index(each)) for each in addresses}
 
     def start(self, pool: Pool) -> None:
