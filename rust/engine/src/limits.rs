@@ -44,6 +44,11 @@ pub const HANDSHAKE_SHARE_NANOS_MAX: u64 = 250_000_000;
 pub const HANDSHAKE_STALL_NANOS: u64 = 1_000_000_000;
 /// Handshakes are making progress for this long after one has finished.
 pub const HANDSHAKE_PROGRESS_NANOS: u64 = 100_000_000;
+/// Without progress, a silent peer gets this much time for each handshake that the limit allows. A
+/// backlog of silent sockets is thus cleared at 5,000 a second, whatever the limit is.
+pub const SILENT_NANOS_PER_HANDSHAKE: u64 = 200_000;
+/// Redials begun after one poll, unless handshakes were left waiting: then it is one.
+pub const REDIALS_PER_POLL: usize = 16;
 /// Sockets that are checked for unread input in one search for a stalled handshake.
 pub const HANDSHAKE_PEEKS_MAX: usize = 8;
 /// Pause of a listener whose handshakes are at their limit.

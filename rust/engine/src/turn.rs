@@ -17,8 +17,8 @@ use crate::connections::{
 use crate::error::{Failure, FailureKind};
 use crate::keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
 use crate::limits::{
-    ACCEPTS_PER_TURN, READ_AHEAD_NANOS, READY_MAX, TURN_BYTES_MAX, TURN_MESSAGES_MAX,
-    TURN_NANOS_MAX, TURN_TASKS_MAX,
+    ACCEPTS_PER_TURN, READ_AHEAD_NANOS, READY_MAX, REDIALS_PER_POLL, TURN_BYTES_MAX,
+    TURN_MESSAGES_MAX, TURN_NANOS_MAX, TURN_TASKS_MAX,
 };
 use crate::members::{GOSSIP_SUBJECT, Members};
 use crate::os::{Idle, IdleStrategy, Os, Owner, Reactor, Ready, Source};
@@ -47,6 +47,8 @@ pub(crate) struct Turn<O: Os> {
     ready: VecDeque<Ready>,
     found: Vec<Ready>,
     handshakes: HandshakeBudget,
+    /// Redials that may still begin before the next poll.
+    redials_left: usize,
     stalls: Stalls,
     /// The connection whose messages the host has been given, to be confirmed when it comes back.
     delivering: Option<ConnectionKey>,
@@ -77,6 +79,7 @@ impl<O: Os> Turn<O> {
             ready: VecDeque::new(),
             found: Vec::new(),
             handshakes: HandshakeBudget::default(),
+            redials_left: 0,
             delivering: None,
             alone: (None, Time::ZERO),
             polled: false,
@@ -150,7 +153,7 @@ impl<O: Os> Turn<O> {
         self.members.beat();
         (self.stalls).probe(&mut self.connections.reactor, &self.nodes);
         self.connections.reactor.end_turn();
-        if !self.nodes.notices.is_empty() {
+        if !self.nodes.notices.is_empty() || !self.peers.redials_due.is_empty() {
             self.connections.reactor.wake();
         }
     }
@@ -209,6 +212,9 @@ impl<O: Os> Turn<O> {
             self.take(connection, verdict, batch);
             return Ok(true);
         }
+        if self.ready.is_empty() && self.redial() {
+            return Ok(true);
+        }
         if self.ready.is_empty() && !self.polled {
             self.polled = true;
             if self.read_ahead(batch) {
@@ -217,13 +223,29 @@ impl<O: Os> Turn<O> {
             self.wait_ready()?;
         }
         let Some(ready) = self.ready.pop_front() else {
-            return Ok(false);
+            return Ok(self.redial());
         };
         match self.priority(ready) {
             Priority::Established => self.serve(ready, batch),
             _ => self.serve_handshake(ready, batch),
         }
         Ok(true)
+    }
+
+    /// Begins a redial that is due. Redials come after the ready sockets: thousands of them would
+    /// otherwise keep the connections that they have begun from ever being served.
+    #[inline]
+    fn redial(&mut self) -> bool {
+        if self.peers.redials_due.is_empty() || self.redials_left == 0 {
+            return false;
+        }
+        self.redials_left = match self.handshakes.has_deferred() {
+            true => 0,
+            false => self.redials_left - 1,
+        };
+        let has_begun = (self.peers).redial_next(&mut self.connections, &mut self.nodes);
+        self.settle();
+        has_begun
     }
 
     fn priority(&self, ready: Ready) -> Priority {
@@ -309,6 +331,7 @@ impl<O: Os> Turn<O> {
             self.handshakes.renew(now, is_busy);
             found.sort_by_cached_key(|ready| self.priority(*ready));
         }
+        self.redials_left = REDIALS_PER_POLL;
         self.ready.extend(&found);
         self.found = found;
         let alone = match self.found[..] {

@@ -35,6 +35,11 @@ impl HandshakeBudget {
         };
     }
 
+    /// Whether anything that was ready has been left for the next poll.
+    pub(crate) fn has_deferred(&self) -> bool {
+        self.has_deferred
+    }
+
     /// Whether earned time is left.
     pub(crate) fn has_time(&self) -> bool {
         self.nanos_left > 0

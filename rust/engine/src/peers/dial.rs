@@ -406,13 +406,30 @@ impl Peers {
         let Ok(peer) = self.get(key) else { return };
         match peer.dial.as_ref().map(|dial| &dial.attempt) {
             Some(Attempt::BackingOff(until)) if *until <= now => {
-                self.begin(connections, nodes, key);
+                self.redials_due.push_back(key);
             }
             Some(Attempt::Racing(race)) if race.next_at <= now && !race.candidates.is_empty() => {
                 self.try_next(connections, nodes, key, Failure::closed());
             }
             _ => {}
         }
+    }
+
+    /// Dials the peer whose backoff ended first. Returns whether there was one.
+    pub(crate) fn redial_next<O: Os>(
+        &mut self,
+        connections: &mut Connections<O>,
+        nodes: &mut Nodes<O>,
+    ) -> bool {
+        let now = connections.reactor.now();
+        let is_due = |dial: &mut Dial| matches!(dial.attempt, Attempt::BackingOff(at) if at <= now);
+        while let Some(key) = self.redials_due.pop_front() {
+            if self.dial_mut(key).is_some_and(is_due) {
+                self.begin(connections, nodes, key);
+                return true;
+            }
+        }
+        false
     }
 
     pub(super) fn drop_attempt<O: Os>(&mut self, connections: &mut Connections<O>, key: PeerKey) {

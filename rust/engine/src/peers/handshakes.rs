@@ -13,6 +13,7 @@ use crate::connections::{Connection, Connections};
 use crate::keys::ConnectionKey;
 use crate::limits::{
     ConnectionLimits, HANDSHAKE_PEEKS_MAX, HANDSHAKE_PROGRESS_NANOS, HANDSHAKE_STALL_NANOS,
+    SILENT_NANOS_PER_HANDSHAKE,
 };
 use crate::os::Os;
 
@@ -103,16 +104,20 @@ impl Pending {
         self.progress_at = finished_at.or(self.progress_at);
     }
 
-    /// While none finishes, a peer that has not completed its first message gets no time at all, so
-    /// a backlog of silent sockets is cleared as fast as it can be accepted.
+    /// While none finishes, a peer that has not completed its first message gets less time, so that
+    /// silent sockets cannot hold up the backlog.
     fn oldest_stalled<O: Os>(&self, connections: &Connections<O>) -> Option<ConnectionKey> {
         let now = connections.reactor.now();
         let is_recent = |at| now.saturating_since(at) < HANDSHAKE_PROGRESS_NANOS;
         let is_progressing = self.progress_at.is_some_and(is_recent);
+        let silent_nanos = match is_progressing {
+            true => HANDSHAKE_STALL_NANOS,
+            false => self.connections.len() as u64 * SILENT_NANOS_PER_HANDSHAKE,
+        };
         let is_late = |link: &&Connection<O>| {
-            let is_answered = link.bytes_sent > 0 || link.has_output();
-            now.saturating_since(link.waiting_since) >= HANDSHAKE_STALL_NANOS
-                || !(is_answered || is_progressing)
+            let waited = now.saturating_since(link.waiting_since);
+            let is_silent = link.bytes_sent == 0 && !link.has_output();
+            waited >= HANDSHAKE_STALL_NANOS || (is_silent && waited >= silent_nanos)
         };
         let links = self.connections.iter();
         let links = links.filter_map(|(_, key)| connections.get(*key));

@@ -76,6 +76,8 @@ pub(crate) struct Peers {
     peers: Slab<Peer>,
     /// Pooled peers by node and address.
     pool: HashMap<(u32, String), PeerKey>,
+    /// Peers whose backoff is over, in that order. Some may have been dialled or closed since.
+    pub(crate) redials_due: VecDeque<PeerKey>,
     /// Peers that are gone, for the turn to tell.
     pub(crate) gone: VecDeque<Gone>,
 }
