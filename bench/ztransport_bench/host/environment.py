@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import inspect
 import os
 import platform
 import re
@@ -113,7 +112,7 @@ def collect() -> Environment:
 
 def idle_strategies() -> dict[str, str]:
     """What the engine of each role does while nothing is ready; a relay blocks, as proxies do."""
-    served = inspect.signature(zt.open_node).parameters["idle"].default
+    served = "adaptive"  # of the first node of a loop that names none
     return {"generator": generator.about()["idle"], "gateway": served, "broker": served}
 
 
