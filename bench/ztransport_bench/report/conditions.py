@@ -54,7 +54,10 @@ def command(manifest: Record) -> str:
     given = str(manifest["command"])
     if not given.startswith("ztransport "):
         return given
-    kept, rest = [], iter(shlex.split(given))
+    try:
+        kept, rest = list[str](), iter(shlex.split(given))
+    except ValueError:  # the record was edited
+        return given
     for word in rest:
         if not re.match(r"--(directory|seed)(=|$)", word):
             kept.append(word)
