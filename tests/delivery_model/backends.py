@@ -131,13 +131,13 @@ class _Loop:
 
     def handler(self, function):
         async def handler(message):
-            await self.library.sleep(BRIEFLY)
+            await self.async_library.sleep(BRIEFLY)
             return function(message)
 
         return handler
 
     async def _stay(self, value, hand_out):
-        left, errors = self.library.Event(), []
+        left, errors = self.async_library.Event(), []
 
         def leave(error):
             errors.append(error)
@@ -150,7 +150,7 @@ class _Loop:
 
 
 class Trio(_Loop):
-    library = trio
+    async_library = trio
 
     def _run(self, started):
         async def main():
@@ -174,7 +174,7 @@ class Trio(_Loop):
 
 
 class Asyncio(_Loop):
-    library = asyncio
+    async_library = asyncio
     _new_loop = staticmethod(asyncio.new_event_loop)
 
     def _run(self, started):

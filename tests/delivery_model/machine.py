@@ -20,6 +20,7 @@ from hypothesis.stateful import (
 import ztransport as zt
 from tests.delivery_model.backends import BACKENDS, HANG_SECONDS, Trio
 from tests.delivery_model.flows import Stream, Topic
+from tests.delivery_model.handlers import Handled
 from ztransport.gateway import open_gateway
 
 LIMITS = {
@@ -74,6 +75,8 @@ class Delivery(RuleBasedStateMachine):
         address = self._open_gateway(server) if gateway else server.address
         self.clients = [self._open_node(None, f"client-{number}") for number in range(clients)]
         self.peers = [call(client.connect, address) for client in self.clients]
+        self.handled = Handled(self.backend, server, self.peers)
+        self.stack.callback(self.handled.release)
         for subject in ("a", "b"):
             subscription = call(server.subscribe, subject, buffer_bytes_max=0)
             self.topics.append(Topic(self.backend, subscription, self.peers))
@@ -125,9 +128,11 @@ class Delivery(RuleBasedStateMachine):
             topic.take(topic.outstanding, in_batches=True)
             for flow in topic.flows:
                 flow.wait_for_sender()
+        self.handled.hold(count=40)
         for client in self.clients:
             is_drained = self.backend.call(client.drain, HANG_SECONDS, within=None)
             assert is_drained, "a node with nothing left to do did not drain"
+        self.handled.shut_down()
 
     @rule(peer=indexes, count=st.sampled_from([1, 20, 200]), size=sizes)
     def request(self, peer, count, size):
@@ -157,6 +162,10 @@ class Delivery(RuleBasedStateMachine):
     def publish(self, topic, senders, count, size):
         for flow in self.topics[topic].flows[:senders]:
             flow.send(min(count, BURST_BYTES_MAX // size), size)
+
+    @rule(senders=st.sampled_from([1, 12]), count=counts, size=st.sampled_from([10, 1_000]))
+    def publish_to_a_handler(self, senders, count, size):
+        self.handled.send(senders, count, size)
 
     @rule(topic=sides, sender=indexes, count=counts, size=sizes)
     def publish_and_cancel(self, topic, sender, count, size):
