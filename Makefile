@@ -99,6 +99,7 @@ test: develop ## run the tests that need only Python and Rust
 	$(CARGO_TEST) --no-run
 	$(CARGO_TEST) --quiet
 	$(PYTEST) --dist=worksteal -m "not tools" --ignore=tests/bench --ignore=tests/interop $(PYTEST_ARGS)
+	ZTRANSPORT_SAFE_MODE=1 $(PYTEST) --dist=worksteal -m "not tools" tests/core $(PYTEST_ARGS)
 
 test-all: test test-tools ## also test the benchmark, and against Java, Go and Node peers
 

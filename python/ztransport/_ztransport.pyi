@@ -120,8 +120,9 @@ class Host:
         *,
         current_task: Callable[[], Any],
         effective_deadline: Callable[[], float],
-        checkpoint: Callable[[], Awaitable[None]],
+        pause: Callable[[Engine], Awaitable[None]],
         trap: Callable[..., object],
+        is_safe_mode: bool,
         reschedule: Callable[..., None],
         aborted: Any,
         clock: Callable[[], float],
@@ -135,6 +136,7 @@ class Host:
         *,
         create_future: Callable[[], Awaitable[Any]],
         wake_flusher: Callable[[], None],
+        pause: Callable[[Engine], Awaitable[None]],
         clock: Callable[[], float],
         spawn: Callable[[Worker, Context | None], None],
         resolve: Callable[[Seed, str, int], None],
@@ -162,9 +164,16 @@ class Engine:
     def wait_for(self, method: Callable[..., Any], *arguments: Any) -> Any:
         """Like `call`; if the method returns a `Waiter`, wait for its outcome."""
     def read(
-        self, take: Callable[[], Any], readable: Callable[[], Waiter], seconds: float | None
+        self,
+        take: Callable[[], Any],
+        readable: Callable[[], Awaitable[object]],
+        seconds: float | None,
     ) -> Any:
         """Like `call`, until ``take`` returns something; `None` after ``seconds``."""
+    def pause_if_due(self) -> Awaitable[None] | None:
+        """Return what a task must await if its time slice is over."""
+    def renew_slice(self) -> None:
+        """Begin the time slice of a task that has paused."""
     def park_flusher(self) -> Waiter:
         """Park the task that flushes until there is something to flush."""
     def may_spin(self) -> bool:
@@ -279,6 +288,8 @@ class Waiter:
     """
 
     def __await__(self) -> Generator[Any, Any]: ...
+    def check(self) -> None:
+        """Raise the outcome if it is an error."""
     def send(self, outcome: Any) -> Any:
         """Raise what Trio ends a cancelled sleep with."""
     def throw(self, kind: Any, value: Any = None, _traceback: Any = None) -> Any:
@@ -497,7 +508,7 @@ class Link:
     def _name(self, error: Error, subject: str, timeout: float | None) -> None: ...
     def _name_all(
         self, answers: list[bytes | Error], subject: str, timeout: float | None
-    ) -> None: ...
+    ) -> bool: ...
     def _send(
         self,
         subject: str,
@@ -672,7 +683,7 @@ class StreamCore:
         """
     def _next(self) -> bytes | None: ...
     def _batch(self, hold: bool = False) -> list[bytes] | None: ...
-    def _readable(self) -> Waiter: ...
+    def _readable(self) -> Awaitable[object]: ...
     def _ticket(self) -> Ticket: ...
     def _opening_ticket(self) -> Ticket: ...
     def _forward(self, sink: StreamCore) -> bool | None: ...
@@ -705,7 +716,7 @@ class Inbox:
     def _next(self) -> Message | None: ...
     def _messages(self) -> list[Message] | None: ...
     def _payloads(self) -> list[bytes] | None: ...
-    def _readable(self) -> Waiter: ...
+    def _readable(self) -> Awaitable[object]: ...
 
 @disjoint_base
 class NodeCore:

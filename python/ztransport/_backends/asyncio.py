@@ -70,6 +70,20 @@ async def wait_bounded(waiter: Waiter, seconds: float, *, shield: bool) -> bool:
     return is_over
 
 
+async def _pause(engine: Engine) -> None:
+    await asyncio.sleep(0)
+    engine.renew_slice()
+
+
+async def raise_if_cancelled() -> None:
+    """Do nothing: asyncio cancels a task also when its wait has just ended."""
+
+
+def deferring_cancellation() -> contextlib.AbstractContextManager[None]:
+    """Defer nothing: asyncio raises a cancellation only once, so it must not be dropped."""
+    return contextlib.nullcontext()
+
+
 async def look_up(host: str, port: int) -> list[Any]:
     """Return the addresses of a name."""
     return await _getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -212,6 +226,7 @@ class Loop:
         host = Host.asyncio(
             create_future=self._loop.create_future,
             wake_flusher=self._flush_soon,
+            pause=_pause,
             clock=self._loop.time,
             spawn=self._spawn,
             resolve=self._resolve_soon,

@@ -102,6 +102,12 @@ class Driver(Protocol):
         With ``shield`` it waits on when this task is cancelled.
         """
 
+    async def raise_if_cancelled(self) -> None:
+        """Raise a cancellation that is due, so that it takes precedence over an error of ours."""
+
+    def deferring_cancellation(self) -> AbstractContextManager[None]:
+        """Let a cancellation end only the block, if the loop will raise it again later."""
+
     async def look_up(self, host: str, port: int, /) -> list[Any]:
         """Return the addresses of a name as `socket.getaddrinfo` does, without blocking."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import math
 import types
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
@@ -38,6 +38,7 @@ from ztransport.config import SPINS
 if TYPE_CHECKING:
     import socket
     from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator
+    from contextlib import AbstractContextManager
     from contextvars import Context
 
     from ztransport._ztransport import Seed, Worker
@@ -53,8 +54,9 @@ sleep = trio.sleep
 
 
 def is_real_time() -> bool:
-    """Whether Trio runs on its own clock, whose class has no public name."""
-    return type(current_clock()).__name__ == "SystemClock"
+    """Whether Trio runs on its default clock: the one of its own that a test cannot move."""
+    kind = type(current_clock())
+    return kind.__module__.partition(".")[0] == "trio" and not hasattr(kind, "jump")
 
 
 async def run_copies(task: Callable[[], Awaitable[None]], count: int) -> None:
@@ -69,6 +71,22 @@ async def wait_bounded(waiter: Waiter, seconds: float, *, shield: bool) -> bool:
     with trio.CancelScope(deadline=trio.current_time() + seconds, shield=shield) as scope:
         await waiter
     return not scope.cancelled_caught
+
+
+async def _pause(engine: Engine) -> None:
+    await checkpoint()
+    engine.renew_slice()
+
+
+async def raise_if_cancelled() -> None:
+    """Raise `trio.Cancelled` if a scope around this task is cancelled or past its deadline."""
+    if trio.current_effective_deadline() <= trio.current_time():
+        await checkpoint()
+
+
+def deferring_cancellation() -> AbstractContextManager[None]:
+    """Let a cancellation end only this block. Trio raises it again at the next checkpoint."""
+    return suppress(trio.Cancelled)
 
 
 async def look_up(host: str, port: int) -> list[Any]:
@@ -210,8 +228,9 @@ class Loop:
         host = Host.trio(
             current_task=current_task,
             effective_deadline=trio.current_effective_deadline,
-            checkpoint=checkpoint,
-            trap=_trap(),
+            pause=_pause,
+            trap=_sleep_publicly if self._is_safe_mode else _trap(),
+            is_safe_mode=self._is_safe_mode,
             reschedule=reschedule,
             aborted=Abort.SUCCEEDED,
             clock=trio.current_time,
@@ -306,6 +325,7 @@ class Loop:
         except BaseException as error:
             self._break(error)
 
+    @enable_ki_protection
     async def _guard(self, serve: Callable[..., Awaitable[None]], *arguments: Any) -> None:
         """What escapes a task of ours ends the blocks of all nodes and is raised there."""
         try:
@@ -407,6 +427,7 @@ async def _within(scope: trio.CancelScope, task: Callable[[], Awaitable[None]]) 
         await task()
 
 
+@disable_ki_protection
 async def _handle(worker: Worker, job: Job | None, watch: Watch) -> Job | None:
     """Run jobs until the task should end, or return the first that needs another context."""
     while job is not None:
@@ -444,6 +465,16 @@ def _run_in(context: Context, steps: Coroutine[Any, Any, Result]) -> Generator[A
     except StopIteration as end:
         result: Result = end.value
         return result
+
+
+def _sleep_publicly(waiter: Waiter) -> Generator[Any, Any, None]:
+    """Await a waiter through Trio's public functions alone."""
+
+    async def sleep() -> None:
+        await wait_task_rescheduled(waiter)
+        waiter.check()
+
+    return sleep().__await__()
 
 
 def _trap() -> Callable[[Callable[[Any], Abort]], object]:

@@ -19,6 +19,7 @@ from ztransport._checks import check_flag
 from ztransport._core import health, shutdown
 from ztransport._core.owner import AwaitableBlock
 from ztransport._core.peer import Peer
+from ztransport._core.sending import pause_if_due
 from ztransport._core.stream import Stream, Subscription
 from ztransport._core.tls_reload import Rotating, begin
 from ztransport._errors import (
@@ -445,6 +446,7 @@ class Node(Rotating):
     async def _connect(
         self, address: str, pooled: bool, protocol: Protocol, server_name: str | None, pool: str
     ) -> Peer:
+        await pause_if_due(self.engine)
         peer = self._dial(_names.with_zone_index(address), pooled, protocol, server_name, pool)
         try:
             if (waiter := peer._opening()) is not None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
 
 from ztransport import security
-from ztransport._core.sending import in_turn
+from ztransport._backends import base as _loop
+from ztransport._core.sending import before_failing, in_turn, pause_if_due
 from ztransport._core.stream import Stream
 from ztransport._errors import Error
 from ztransport._ztransport import Link
@@ -48,7 +50,9 @@ class Peer(Link):
         """Close the connection gracefully, unless the pooled peer has other users."""
         self._users = getattr(self, "_users", 1) - 1
         if self._users <= 0:
-            await self.aclose()
+            # A cancellation must not replace the exception of the block.
+            with nullcontext() if error is None else _loop.running().deferring_cancellation():
+                await self.aclose()
 
     async def request(
         self,
@@ -84,6 +88,7 @@ class Peer(Link):
             reply: bytes = waiter.unwrap()
         except Error as error:
             self._name(error, subject, timeout)
+            await before_failing(self._engine)
             raise
         return reply
 
@@ -106,8 +111,10 @@ class Peer(Link):
                 answers = answers.unwrap()
         except Error as error:
             self._name(error, subject, timeout)
+            await before_failing(self._engine)
             raise
-        self._name_all(answers, subject, timeout)
+        if self._name_all(answers, subject, timeout) or not answers:
+            await before_failing(self._engine)
         return answers
 
     async def send(
@@ -123,8 +130,8 @@ class Peer(Link):
         Returns when the message is queued, not when it has arrived. After ``timeout`` seconds it
         raises `DeadlineExceeded`. If it times out or is cancelled, it has sent nothing.
 
-        Under Trio, a task that sends continuously yields, and notices cancellation, every 0.1 ms.
-        Under asyncio it yields only when it has to wait.
+        A task that sends continuously yields, and notices cancellation, every 0.1 ms under Trio and
+        every millisecond under asyncio.
         """
         if timeout is not None:
             check_seconds("timeout", timeout)
@@ -154,6 +161,7 @@ class Peer(Link):
 
         Returns immediately if no send is blocked. Cancelling has no side effects.
         """
+        await pause_if_due(self._engine)
         await in_turn(self._ticket(subject))
 
     def open_stream(

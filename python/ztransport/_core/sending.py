@@ -10,7 +10,23 @@ from ztransport._ztransport import Waiter
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ztransport._ztransport import Ticket
+    from ztransport._ztransport import Engine, Ticket
+
+
+async def pause_if_due(engine: Engine) -> None:
+    """Yield if this task has run for long, so that a loop whose calls never wait cannot hog."""
+    if (pause := engine.pause_if_due()) is not None:
+        await pause
+
+
+async def before_failing(engine: Engine) -> None:
+    """Prepare to report a failed call: the caller's own cancellation goes first.
+
+    A cancel scope's deadline travels with a request. If the process is paused, the timeout that
+    results can arrive before Trio has looked at the scope.
+    """
+    await _loop.running().raise_if_cancelled()
+    await pause_if_due(engine)
 
 
 async def in_turn(

@@ -8,20 +8,20 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from ztransport._core import parts as _parts
-from ztransport._core.sending import in_turn
+from ztransport._core.sending import in_turn, pause_if_due
 from ztransport._errors import ConfigurationError
 from ztransport._ztransport import Inbox, StreamCore
 from ztransport.config import check_seconds
 
 if TYPE_CHECKING:
     from collections import deque
-    from collections.abc import Callable, Generator, Iterable, Iterator
+    from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator
     from types import TracebackType
     from typing import Self, TypeAlias
 
     from typing_extensions import Buffer
 
-    from ztransport._ztransport import Bell, Message, Waiter
+    from ztransport._ztransport import Bell, Message
 
     Payload: TypeAlias = Buffer
 
@@ -59,6 +59,7 @@ class Stream(StreamCore):
 
     async def __aenter__(self) -> Self:
         """Open the stream at the peer, waiting for a connection if there is none."""
+        await pause_if_due(self.peer._engine)
         if not self._open():
             await in_turn(self._opening_ticket(), self._open, getattr(self, "_open_timeout", None))
         return self
@@ -171,6 +172,7 @@ class Stream(StreamCore):
 
     async def wait_room(self) -> None:
         """Wait until there is credit again after a send that would have blocked."""
+        await pause_if_due(self.peer._engine)
         await in_turn(self._ticket())
 
     def finish(self) -> Done:
@@ -186,6 +188,7 @@ class Stream(StreamCore):
 
         Cancelling has no effect on the stream.
         """
+        await pause_if_due(self.peer._engine)
         while (waiter := self._acknowledged(count)) is not None:
             await waiter
 
@@ -255,7 +258,7 @@ class Batches(Generic[Item]):
     """An asynchronous iterator over lists of received messages."""
 
     def __init__(
-        self, take: Callable[[], list[Item] | None], readable: Callable[[], Waiter]
+        self, take: Callable[[], list[Item] | None], readable: Callable[[], Awaitable[object]]
     ) -> None:
         self._take = take
         self._readable = readable

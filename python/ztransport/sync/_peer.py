@@ -18,7 +18,7 @@ from ztransport.config import REQUEST_TIMEOUT_SECONDS, check_seconds
 from ztransport.sync._loop import acquire, expired, own_timeout, time_left
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
     from datetime import datetime
     from types import TracebackType
     from typing import Self
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     Pairs = Iterable[tuple[str, bytes]]
     from ztransport._core.stream import Payload
-    from ztransport._ztransport import Engine, Waiter
+    from ztransport._ztransport import Engine
     from ztransport.security import Identity, TLSSession
     from ztransport.statistics import PeerStatistics
     from ztransport.sync._loop import BackgroundLoop
@@ -141,7 +141,7 @@ class Reading(Generic[Item]):
         self,
         engine: Engine,
         take: Callable[[], Item | None],
-        readable: Callable[[], Waiter],
+        readable: Callable[[], Awaitable[object]],
         through_loop: Iterator[Item],
         turn: threading.Lock | None = None,
     ) -> None:

@@ -58,6 +58,7 @@ impl Engine {
 
     /// Writes what calls outside of a turn have queued.
     fn flush(slf: &Bound<'_, Self>) -> PyResult<()> {
+        slf.get().slice.renew();
         let is_in_turn = slf.get().with(slf.py(), |core| {
             if core.batch.is_some() {
                 core.flush();
@@ -73,6 +74,7 @@ impl Engine {
     /// The same if anything was queued, for a loop that asks in each of its passes.
     #[pyo3(name = "flush_due")]
     fn flush_if_due(&self, py: Python<'_>) -> PyResult<()> {
+        self.slice.renew();
         match self.is_usable() {
             true => self.flush_due(py),
             false => Ok(()),
@@ -108,6 +110,20 @@ impl Engine {
         seconds: Option<f64>,
     ) -> PyResult<Py<PyAny>> {
         visit(slf, |visit| visit.read(take, readable, seconds))
+    }
+
+    /// What a task must await if its time slice is over, else none.
+    fn pause_if_due(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
+        // The caller reports that it is in the wrong thread or process.
+        let is_due = slf.get().may_send(slf.py(), 0, true).is_ok_and(|may| !may);
+        is_due.then(|| Engine::pause(slf)).transpose()
+    }
+
+    /// Begins the time slice of a task that has paused.
+    fn renew_slice(&self, py: Python<'_>) -> PyResult<()> {
+        self.slice.renew();
+        self.slice.pass_to(self.host().task_id(py)?);
+        Ok(())
     }
 
     /// Parks the task that flushes until there is something to flush.

@@ -40,7 +40,7 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let begun = engine.get().with(py, |core| {
         let batch = core.batch.take()?;
         core.turn_began = core.waiters.latest();
-        core.send_budget.end();
+        engine.get().slice.renew();
         pool::begin_turn(core);
         engine.get().end_forgotten(core);
         let senders = core.senders.release_backlog();

@@ -13,7 +13,7 @@ use ztransport_proto::flow_control::{Credit, SubscriptionLedger};
 use crate::errors;
 use crate::handlers::message::{Envelope, Message};
 use crate::peer::handle::Link;
-use crate::runtime::core::{Engine, Waiter};
+use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
 use crate::runtime::node::NodeCore;
 
@@ -84,13 +84,17 @@ impl Inbox {
         self.state.lock().ledger.bytes()
     }
 
-    /// The next message; none if there is none yet.
+    /// The next message; none if there is none yet, or if the task must yield first.
     fn _next(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         self.engine.get().check_caller(py)?;
         self.check_messages(py)?;
         let taken = self.state.with(|state| {
-            let Some(item) = state.items.pop_front() else {
+            if state.items.is_empty() {
                 return state.nothing();
+            }
+            let may_go_on = self.engine.get().may_receive();
+            let Some(item) = may_go_on.then(|| state.items.pop_front()).flatten() else {
+                return Ok(None);
             };
             let bytes = item.bind(py).cast::<Message>()?.get().credit_bytes(py);
             Ok(Some((item, state.ledger.take(bytes))))
@@ -116,14 +120,17 @@ impl Inbox {
     }
 
     /// What to wait for until there is something to take.
-    fn _readable(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
+    fn _readable(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let engine = self.engine.bind(py);
+        if self.unread() > 0 {
+            return Engine::pause(engine);
+        }
         let (reader, text) = (
             self.state.lock().reader,
             "a subscription has one reader at a time",
         );
         engine.get().check_one_reader(py, reader, text)?;
-        Engine::park(engine, |_, token| self.state.lock().reader = Some(token))
+        Engine::park(engine, |_, token| self.state.lock().reader = Some(token)).map(Py::into_any)
     }
 
     /// Ends the subscription; unread messages are dropped and counted as `unroutable`.

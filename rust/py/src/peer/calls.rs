@@ -18,15 +18,16 @@ impl Link {
         subject: &str,
         payload: &Bound<'_, PyAny>,
         block: &[u8],
+        is_first: bool,
         is_last: bool,
     ) -> PyResult<bool> {
         let (py, engine) = (payload.py(), self.engine.get());
         let mut held = None;
         let body = convert::deferred_body(payload, &mut held)?;
+        if !engine.may_send(py, body.size(), is_first)? {
+            return Ok(false);
+        }
         let sent = engine.with(py, |core| {
-            if engine.host().has_turns() && !core.send_budget.goes_on(body.size()) {
-                return Ok(false);
-            }
             self.send_now(core, subject, body, block, is_last)
         })?;
         sent.map_err(|refusal| self.refused_call(py, &refusal, "send", subject))

@@ -89,7 +89,7 @@ impl Link {
     ) -> PyResult<bool> {
         convert::check_subject(py, subject)?;
         let block = convert::metadata_block(metadata)?;
-        self.try_send(subject, payload, &block, true)
+        self.try_send(subject, payload, &block, true, true)
     }
 
     /// Sends messages until it has no credit or must yield to other tasks; returns how many were sent.
@@ -105,7 +105,13 @@ impl Link {
         let block = convert::metadata_block(metadata)?;
         let mut sent = start;
         while let Ok(payload) = payloads.get_item(sent)
-            && self.try_send(subject, &payload, &block, sent + 1 == payloads.len())?
+            && self.try_send(
+                subject,
+                &payload,
+                &block,
+                sent == 0,
+                sent + 1 == payloads.len(),
+            )?
         {
             sent += 1;
         }
@@ -119,7 +125,8 @@ impl Link {
             .engine
             .get()
             .with(py, |core| core.peer(own.peer()).is_none())?;
-        if is_gone {
+        // A task whose time slice is over yields first, and learns that from its next attempt.
+        if is_gone && !own.engine.get().slice.is_over() {
             return Err(own.named(py, own.gone_error(py), "send", subject));
         }
         let flow = Flow::Subject(own.peer(), subject.into());
@@ -280,19 +287,21 @@ impl Link {
         name(error, told, ("request", subject, shown, timeout))
     }
 
-    /// Does the same for the errors among the answers of a batch.
+    /// Does the same for the errors among the answers of a batch, and returns whether it has any.
     fn _name_all(
         &self,
         answers: &Bound<'_, PyList>,
         subject: &str,
         timeout: &Bound<'_, PyAny>,
-    ) -> PyResult<()> {
+    ) -> PyResult<bool> {
+        let mut has_errors = false;
         for answer in answers {
             if answer.is_instance_of::<PyBaseException>() {
                 self._name(&answer, subject, timeout)?;
+                has_errors = true;
             }
         }
-        Ok(())
+        Ok(has_errors)
     }
 
     fn __repr__(&self) -> String {

@@ -26,12 +26,13 @@ impl Ticket {
     fn wait(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         let (link, number) = (self.link.get(), self.number.get().copied());
         let engine = link.engine.bind(py);
+        let is_over = engine.get().slice.is_over();
         let is_next = engine.get().with(py, |core| {
-            let only_yields = number.is_none() && core.send_budget.is_over();
+            let only_yields = number.is_none() && is_over;
             only_yields || core.senders.take_turn(&self.flow, number)
         })?;
         if is_next {
-            return engine.get().pause(py);
+            return is_over.then(|| Engine::pause(engine)).transpose();
         }
         let waiter = Engine::park(engine, |core, token| {
             let (subject, flow) = (Arc::clone(&self.subject), self.flow.clone());

@@ -13,7 +13,8 @@ use crate::errors;
 use crate::runtime::guarded::Guarded;
 use crate::runtime::guests::{Guests, Sleeper};
 
-/// How much later than the scope around it a call ends by itself: the scope is to report its deadline.
+/// How much later than its cancel scope a call times out, here and at the peer. Whatever the rounding
+/// of the clocks, the scope has expired by then, and the caller's checkpoint raises `Cancelled`.
 const SCOPE_SLACK_SECONDS: f64 = 0.01;
 
 /// The calls that make one loop different from the other.
@@ -23,10 +24,10 @@ enum Kind {
         effective_deadline: Py<PyAny>,
         /// The cancel status last seen to be without a deadline.
         unbounded: Guarded<Option<Py<PyAny>>>,
-        /// Lets other tasks run, and is where a cancellation is noticed.
-        checkpoint: Py<PyAny>,
-        /// Makes of an abort function what a task yields to sleep.
+        /// Makes of an abort function what a task yields to sleep. In safe mode, it makes of a
+        /// waiter the iterator of an `await` that uses only public functions.
         trap: Py<PyAny>,
+        is_safe_mode: bool,
         reschedule: Py<PyAny>,
         /// `Abort.SUCCEEDED`.
         aborted: Py<PyAny>,
@@ -42,6 +43,8 @@ enum Kind {
 pub(crate) struct Host {
     kind: Kind,
     clock: Py<PyAny>,
+    /// Lets other tasks run, and is where a cancellation is noticed: `await pause(engine)`.
+    pub(crate) pause: Py<PyAny>,
     /// Starts a worker task: `spawn(worker, context)`.
     pub(crate) spawn: Py<PyAny>,
     /// Looks a name up: `resolve(engine, seed, host, port)`.
@@ -59,7 +62,7 @@ pub(crate) struct Host {
 #[pymethods]
 impl Host {
     #[staticmethod]
-    #[pyo3(signature = (*, current_task, effective_deadline, checkpoint, trap, reschedule, aborted, clock, spawn, resolve, log, soon))]
+    #[pyo3(signature = (*, current_task, effective_deadline, pause, trap, is_safe_mode, reschedule, aborted, clock, spawn, resolve, log, soon))]
     #[expect(
         clippy::too_many_arguments,
         reason = "named in Python: one for each hook"
@@ -67,8 +70,9 @@ impl Host {
     fn trio(
         current_task: Py<PyAny>,
         effective_deadline: Py<PyAny>,
-        checkpoint: Py<PyAny>,
+        pause: Py<PyAny>,
         trap: Py<PyAny>,
+        is_safe_mode: bool,
         reschedule: Py<PyAny>,
         aborted: Py<PyAny>,
         clock: Py<PyAny>,
@@ -82,14 +86,15 @@ impl Host {
             current_task,
             effective_deadline,
             unbounded,
-            checkpoint,
             trap,
+            is_safe_mode,
             reschedule,
             aborted,
         };
         Host {
             kind,
             clock,
+            pause,
             spawn,
             resolve,
             log,
@@ -100,10 +105,15 @@ impl Host {
     }
 
     #[staticmethod]
-    #[pyo3(signature = (*, create_future, wake_flusher, clock, spawn, resolve, log, soon))]
+    #[pyo3(signature = (*, create_future, wake_flusher, pause, clock, spawn, resolve, log, soon))]
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "named in Python: one for each hook"
+    )]
     fn asyncio(
         create_future: Py<PyAny>,
         wake_flusher: Py<PyAny>,
+        pause: Py<PyAny>,
         clock: Py<PyAny>,
         spawn: Py<PyAny>,
         resolve: Py<PyAny>,
@@ -116,6 +126,7 @@ impl Host {
                 wake_flusher,
             },
             clock,
+            pause,
             spawn,
             resolve,
             log,
@@ -176,17 +187,25 @@ impl Host {
         matches!(self.kind, Kind::Asyncio { .. })
     }
 
-    /// Whether a task that sends for long lets others run.
-    #[inline]
-    pub(crate) fn has_turns(&self) -> bool {
-        matches!(self.kind, Kind::Trio { .. })
+    /// A number that no other living task has.
+    pub(crate) fn task_id(&self, py: Python<'_>) -> PyResult<usize> {
+        let task = match &self.kind {
+            Kind::Trio { current_task, .. } => current_task.bind(py).call0()?,
+            Kind::Asyncio { .. } => py.import("asyncio")?.call_method0("current_task")?,
+        };
+        Ok(task.as_ptr() as usize)
     }
 
-    /// What a task awaits that lets others run, as Trio's tasks promise; none under asyncio.
-    pub(crate) fn checkpoint(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+    /// What awaits a waiter through Trio's public functions; none unless that is required.
+    #[inline]
+    pub(crate) fn public_sleep(&self) -> Option<&Py<PyAny>> {
         match &self.kind {
-            Kind::Trio { checkpoint, .. } => checkpoint.call0(py).map(Some),
-            Kind::Asyncio { .. } => Ok(None),
+            Kind::Trio {
+                trap,
+                is_safe_mode: true,
+                ..
+            } => Some(trap),
+            _ => None,
         }
     }
 
@@ -210,12 +229,14 @@ impl Host {
         let Kind::Trio {
             effective_deadline,
             unbounded,
+            is_safe_mode,
             ..
         } = &self.kind
         else {
             return Ok(own);
         };
-        let status = task.getattr(intern!(task.py(), "_cancel_status")).ok();
+        let status = (!is_safe_mode).then(|| task.getattr(intern!(task.py(), "_cancel_status")));
+        let status = status.and_then(Result::ok);
         if let Some(status) = &status
             && unbounded
                 .lock()
@@ -279,6 +300,11 @@ impl Host {
     pub(crate) fn resume(&self, sleeper: &Bound<'_, PyAny>) -> PyResult<()> {
         let py = sleeper.py();
         match &self.kind {
+            Kind::Trio {
+                reschedule,
+                is_safe_mode: true,
+                ..
+            } => reschedule.bind(py).call1((sleeper,)).map(drop),
             // The waiter has the outcome: nothing is sent, which is what costs least.
             Kind::Trio { reschedule, .. } => {
                 (reschedule.bind(py).call1((sleeper, py.None()))).map(drop)

@@ -26,9 +26,9 @@ use crate::runtime::guarded::Guarded;
 use crate::runtime::guests::Sleeper;
 use crate::runtime::long_waits::Waits;
 use crate::runtime::pacer::Pacer;
-use crate::runtime::send_budget::SendBudget;
 use crate::runtime::senders::{Flow, Senders};
 use crate::runtime::shutdown::{self, Busy};
+use crate::runtime::time_slice::{SLICE_NANOS, TRIO_SEND_SLICE_NANOS, TimeSlice};
 use crate::runtime::waiters::{Entry, Waiters};
 
 /// Forks of this process so far, as counted in the children.
@@ -56,8 +56,6 @@ pub(crate) struct Core {
     pub(crate) read_at: (Time, Instant),
     /// The flusher's token while it is parked.
     pub(crate) flusher: Option<u64>,
-    /// What one task sends without a wait.
-    pub(crate) send_budget: SendBudget,
     pub(crate) senders: Senders,
     pub(crate) waits: Waits,
     /// Separate, so that an acknowledgement does not delay the message that follows it.
@@ -88,6 +86,7 @@ pub(crate) struct Engine {
     forgotten: Guarded<Vec<Forgotten>>,
     /// Grows whenever a handler or a subscription comes or goes.
     pub(crate) generation: AtomicU64,
+    pub(crate) slice: TimeSlice,
 }
 
 impl Engine {
@@ -106,7 +105,6 @@ impl Engine {
             turn_began: 0,
             read_at,
             flusher: None,
-            send_budget: SendBudget::new(),
             senders: Senders::default(),
             waits: Waits::default(),
             send_pacer: Pacer::default(),
@@ -121,6 +119,7 @@ impl Engine {
             descriptor,
             forgotten: Guarded::default(),
             generation: AtomicU64::new(0),
+            slice: TimeSlice::default(),
         }
     }
 
@@ -310,19 +309,33 @@ impl Engine {
         }
     }
 
-    /// What a task that has sent for long awaits, so that others run; none if it may go on.
-    pub(crate) fn pause(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        let is_over = self.with(py, |core| {
-            let is_over = core.send_budget.is_over();
-            if is_over {
-                core.send_budget.end();
-            }
-            is_over
-        })?;
-        match is_over {
-            true => self.host().checkpoint(py),
-            false => Ok(None),
+    /// Counts a message to send, or a call that need not wait; `false`: the task must
+    /// [`pause`](Engine::pause) first. Guests have no time slices: the loop runs between their calls.
+    #[inline]
+    pub(crate) fn may_send(&self, py: Python<'_>, bytes: usize, is_first: bool) -> PyResult<bool> {
+        self.check_caller(py)?;
+        if !self.host().has_futures() {
+            return Ok(self.slice.admits(bytes, TRIO_SEND_SLICE_NANOS));
         }
+        // Programs rely on the order in which asyncio runs its tasks, as in `gather(*sends)`. So a
+        // task pauses only before the first message of a call, and after a whole slice of its own.
+        if !is_first || self.host().as_guest().is_some() || self.slice.admits(bytes, SLICE_NANOS) {
+            return Ok(true);
+        }
+        Ok(self.slice.pass_to(self.host().task_id(py)?))
+    }
+
+    /// The same for a message to receive.
+    #[inline]
+    pub(crate) fn may_receive(&self) -> bool {
+        self.host().as_guest().is_some() || self.slice.admits(0, SLICE_NANOS)
+    }
+
+    /// What a task awaits so that others run. It has a new time slice afterwards.
+    pub(crate) fn pause(slf: &Bound<'_, Engine>) -> PyResult<Py<PyAny>> {
+        // The tasks that run next must not find the slice used up.
+        slf.get().slice.renew();
+        slf.get().host().pause.call1(slf.py(), (slf,))
     }
 
     /// Withdraws whatever a token stands for; its task is gone.
@@ -410,7 +423,6 @@ impl Core {
     pub(crate) fn flush(&mut self) {
         self.is_flush_due = false;
         self.engine.flush();
-        self.send_budget.end();
     }
 
     /// A message was queued. The last one of a call is written at once if it follows a pause.
@@ -483,16 +495,24 @@ pub(crate) struct Waiter {
 
 #[pymethods]
 impl Waiter {
-    fn __await__(slf: Py<Self>) -> Py<Self> {
-        slf
+    fn __await__(slf: Bound<'_, Self>) -> PyResult<Bound<'_, PyAny>> {
+        match slf.get().engine.get().host().public_sleep() {
+            Some(sleep) => sleep.bind(slf.py()).call1((&slf,)),
+            None => Ok(slf.into_any()),
+        }
+    }
+
+    /// Raises the outcome if it is an error.
+    fn check(&self) -> PyResult<Option<Py<PyAny>>> {
+        let failed = self.outcome.lock().take_if(|outcome| outcome.is_err());
+        failed.transpose()
     }
 
     /// A step of the task: the first gives the loop what it sleeps on, the next ends the `await`.
     fn __next__(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let own = slf.get();
         if own.began.swap(true, Ordering::Relaxed) {
-            let failed = own.outcome.lock().take_if(|outcome| outcome.is_err());
-            return failed.transpose();
+            return own.check();
         }
         own.engine
             .get()

@@ -9,9 +9,9 @@ pub(crate) mod loop_lock;
 pub(crate) mod node;
 pub(crate) mod notifier;
 pub(crate) mod pacer;
-pub(crate) mod send_budget;
 pub(crate) mod senders;
 pub(crate) mod shutdown;
+pub(crate) mod time_slice;
 pub(crate) mod waiters;
 
 use ztransport_engine::ConnectionKey;

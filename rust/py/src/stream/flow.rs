@@ -18,13 +18,8 @@ use crate::stream::table;
 
 impl StreamCore {
     /// Whether the sender need not let others run before it sends this.
-    pub(crate) fn goes_on(&self, payload: &Bound<'_, PyAny>) -> PyResult<bool> {
-        let engine = self.engine();
-        if !engine.host().has_turns() {
-            return Ok(true);
-        }
-        let bytes = payload.len().unwrap_or_default();
-        engine.with(payload.py(), |core| core.send_budget.goes_on(bytes))
+    pub(crate) fn goes_on(&self, payload: &Bound<'_, PyAny>, is_first: bool) -> PyResult<bool> {
+        (self.engine()).may_send(payload.py(), payload.len().unwrap_or_default(), is_first)
     }
 
     /// Sends a message unless it would have to wait. It `is_last` of those in one call.

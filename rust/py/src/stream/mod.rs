@@ -208,14 +208,14 @@ impl StreamCore {
 
     /// Sends a message unless it has no credit or must yield to other tasks.
     fn _send(&self, payload: &Bound<'_, PyAny>) -> PyResult<bool> {
-        Ok(self.goes_on(payload)? && self.send(payload, true)?)
+        Ok(self.goes_on(payload, true)? && self.send(payload, true)?)
     }
 
     /// Sends messages until it has no credit or must yield to other tasks; returns how many were sent.
     fn _send_many(&self, payloads: &Bound<'_, PyList>, start: usize) -> PyResult<usize> {
         let mut sent = start;
         while let Ok(payload) = payloads.get_item(sent)
-            && self.goes_on(&payload)?
+            && self.goes_on(&payload, sent == 0)?
             && self.send(&payload, sent + 1 == payloads.len())?
         {
             sent += 1;
@@ -239,9 +239,15 @@ impl StreamCore {
         self.finish_sending(py)
     }
 
-    /// The next message; none if there is none yet.
+    /// The next message; none if there is none yet, or if the task must yield first.
     fn _next(&self, py: Python<'_>) -> PyResult<Option<Py<PyBytes>>> {
-        self.read(py, |state| state.take(py, false))
+        let taken = self.read(py, |state| {
+            match state.chunks.is_empty() || self.engine().may_receive() {
+                true => state.take(py, false).map(Some),
+                false => Some(None),
+            }
+        });
+        taken.map(Option::flatten)
     }
 
     /// All messages that wait; none if there are none yet. Those to `hold` are not acknowledged
@@ -297,18 +303,25 @@ impl StreamCore {
     }
 
     /// What to wait for until there is something to take.
-    fn _readable(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
+    fn _readable(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        if !self.state.lock().chunks.is_empty() {
+            return Engine::pause(self.link().engine.bind(py));
+        }
         let text = "a stream has one reader at a time, because asking for a message acknowledges \
             the one before: read in one task and hand the messages out";
         let reader = self.state.lock().reader;
         self.engine().check_one_reader(py, reader, text)?;
         self.report_demand(py)?;
         self.park(py, |state, token| state.reader = Some(token))
+            .map(Py::into_any)
     }
 
     /// A place among the tasks that wait to send on this stream.
     fn _ticket(&self, py: Python<'_>) -> PyResult<Ticket> {
-        self.check_open(py)?;
+        // A task whose time slice is over yields first, and learns of an end from its next attempt.
+        if !self.engine().slice.is_over() {
+            self.check_open(py)?;
+        }
         let flow = Flow::Stream(self.key(py)?);
         Ok(Ticket::new(self.peer(py), self.name(py).to_str()?, flow))
     }

@@ -1,0 +1,63 @@
+"""``ZTRANSPORT_SAFE_MODE``. `make test` also runs all of this folder with it."""
+
+import sys
+
+import pytest
+import trio
+from trio._core import _run
+
+import ztransport as zt
+from tests.support.backends import TrioFace, every_face, open_node, pair
+from ztransport._backends import reuse, trio_poller
+from ztransport._backends import trio as on_trio
+
+
+def test_safe_mode_uses_only_the_public_functions_of_trio(monkeypatch):
+    def refuse(*_, **__):
+        raise AssertionError("this relies on Trio's internals")
+
+    def reschedule(task):
+        trio.lowlevel.reschedule(task)
+
+    def look_up(task, name):
+        # The extension has no frame, so its caller's stands for it.
+        if name.startswith("_") and sys._getframe(1).f_globals["__name__"].startswith("ztransport"):
+            private.append(name)
+        return object.__getattribute__(task, name)
+
+    private = []
+    monkeypatch.setenv("ZTRANSPORT_SAFE_MODE", "1")
+    monkeypatch.setattr(trio_poller, "drive", refuse)
+    monkeypatch.setattr(on_trio, "_trap", refuse)
+    monkeypatch.setattr(on_trio, "reschedule", reschedule)
+    monkeypatch.setattr(reuse.TrioWatch, "begin", refuse)
+    monkeypatch.setattr(_run.Task, "__getattribute__", look_up, raising=False)
+
+    async def echo(message):
+        return message.payload
+
+    async def main():
+        async with pair(TrioFace()) as (server, peer):
+            server.handle("echo", echo)
+            server.handle("hang", lambda _: TrioFace.sleep_forever())
+            assert await peer.request("echo", b"1") == b"1"
+            with pytest.raises(zt.DeadlineExceeded):
+                await peer.request("hang", b"", timeout=0.01)
+            with trio.move_on_after(0.01) as scope:
+                await peer.request("hang", b"")
+            assert scope.cancelled_caught
+
+    TrioFace().run(main)
+    assert private == []
+
+
+@every_face
+def test_a_value_that_is_not_a_switch_is_refused(face, monkeypatch):
+    monkeypatch.setenv("ZTRANSPORT_SAFE_MODE", "maybe")
+
+    async def main():
+        with pytest.raises(zt.ConfigurationError, match="set it to 1 or 0"):
+            async with open_node(face):
+                pass
+
+    face.run(main)

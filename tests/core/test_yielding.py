@@ -1,0 +1,186 @@
+"""A loop over the API lets other tasks and timeouts run, and keeps Trio's cancellation intact."""
+
+import asyncio
+import time
+from contextlib import suppress
+
+import pytest
+import trio
+
+import ztransport as zt
+from tests.support.backends import AsyncioFace, TrioFace, UvloopFace, every_face, open_node, pair
+
+BACKLOG = [b"%d" % number for number in range(200)]
+
+WORK_SECONDS = 0.012
+"""Longer than a time slice, and than a tick of the coarse clock."""
+
+
+async def subscription(server, peer):
+    events = server.subscribe("events")
+    await peer.send_many("events", BACKLOG)
+    await peer.request("ping", b"")
+    return lambda: anext(events)
+
+
+async def stream(server, peer):
+    server.handle_stream("feed", lambda stream: stream.send_many(BACKLOG))
+    feed = await peer.open_stream("feed").__aenter__()
+    while not feed.is_peer_finished:
+        await peer.request("ping", b"")
+    return lambda: anext(feed)
+
+
+async def send(_, peer):
+    return lambda: peer.send("ping", b"")
+
+
+async def send_many(_, peer):
+    return lambda: peer.send_many("ping", BACKLOG[:3])
+
+
+async def stream_send(server, peer):
+    server.handle_stream("sink", lambda stream: stream.wait_draining())
+    sink = await peer.open_stream("sink").__aenter__()
+    return lambda: sink.send(b"")
+
+
+async def open_stream(server, peer):
+    server.handle_stream("sink", lambda _: None)
+
+    async def step():
+        async with peer.open_stream("sink"):
+            pass
+
+    return step
+
+
+async def wait_room(_, peer):
+    return lambda: peer.wait_room("ping")
+
+
+async def connect(server, _):
+    await server.connect(server.address)
+    return lambda: server.connect(server.address)
+
+
+def failing(call):
+    async def prepare(_, peer):
+        await peer.aclose()
+
+        async def step():
+            with suppress(zt.Error):
+                await call(peer)
+
+        return step
+
+    return prepare
+
+
+LOOPS = {
+    **{one.__name__: one for one in (subscription, stream, send, send_many, stream_send)},
+    **{one.__name__: one for one in (open_stream, wait_room, connect)},
+    "failing request": failing(lambda peer: peer.request("ping", b"")),
+    "failing requests": failing(lambda peer: peer.request_many("ping", [b""])),
+    "failing send": failing(lambda peer: peer.send("ping", b"")),
+}
+
+
+@every_face
+@pytest.mark.parametrize("prepare", LOOPS.values(), ids=LOOPS)
+def test_a_loop_that_never_has_to_wait_can_be_cancelled(face, prepare):
+    async def main():
+        began, steps = face.Event(), 0
+
+        async def loop():
+            nonlocal steps
+            began.set()
+            while steps < len(BACKLOG):
+                await step()
+                steps += 1
+                time.sleep(WORK_SECONDS)  # noqa: ASYNC251
+
+        async with pair(face, drain_timeout=0) as (server, peer):
+            server.handle("ping", lambda _: None)
+            step = await prepare(server, peer)
+            async with face.tasks() as tasks:
+                cancel = tasks.start(loop)
+                await began.wait()
+                cancel()
+        assert steps <= 4
+
+    face.run(main)
+
+
+@every_face
+@pytest.mark.parametrize("prepare", [subscription, stream])
+def test_a_reader_that_is_cancelled_as_it_yields_loses_nothing(face, prepare):
+    async def main():
+        read = []
+
+        async def loop():
+            began.set()
+            while len(read) < 10:
+                item = await step()
+                read.append(getattr(item, "payload", item))
+                time.sleep(WORK_SECONDS)  # noqa: ASYNC251
+
+        async with pair(face, drain_timeout=0) as (server, peer):
+            server.handle("ping", lambda _: None)
+            step = await prepare(server, peer)
+            while len(read) < 10:
+                began = face.Event()
+                async with face.tasks() as tasks:
+                    cancel = tasks.start(loop)
+                    await began.wait()
+                    cancel()
+        assert read == BACKLOG[:10]
+
+    face.run(main)
+
+
+@pytest.mark.parametrize("face", [AsyncioFace(), UvloopFace()], ids=["std", "uv"])
+def test_asyncio_tasks_that_each_send_once_keep_their_order(face):
+    async def main():
+        async def send(number):
+            time.sleep(0.0005)  # noqa: ASYNC251
+            await peer.send_many("events", BACKLOG[number : number + 2])
+
+        async with pair(face) as (server, peer), server.subscribe("events") as events:
+            await asyncio.gather(*map(send, range(0, len(BACKLOG), 2)))
+            assert [(await anext(events)).payload for _ in BACKLOG] == BACKLOG
+
+    face.run(main)
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_an_expired_scope_wins_over_the_timeout_that_it_has_caused(is_batch):
+    """The process stalls inside a turn, after Trio has last looked at its deadlines."""
+
+    async def main():
+        async with pair(TrioFace()) as (server, peer):
+            server.handle("stall", lambda _: time.sleep(0.1) or TrioFace.sleep_forever())
+            for _ in range(3):
+                with trio.move_on_after(0.03) as scope:
+                    await (
+                        peer.request_many("stall", [b""])
+                        if is_batch
+                        else peer.request("stall", b"")
+                    )
+                assert scope.cancelled_caught
+
+    TrioFace().run(main)
+
+
+async def test_a_cancelled_scope_does_not_swallow_the_exception_of_a_block():
+    async with open_node(TrioFace()) as server:
+        server.handle_stream("sink", lambda stream: stream.wait_draining())
+        with pytest.raises(ZeroDivisionError), trio.CancelScope() as scope:  # noqa: PT012
+            async with (
+                open_node(TrioFace()) as node,
+                await node.connect(server.address) as peer,
+                node.subscribe("events"),
+                peer.open_stream("sink"),
+            ):
+                scope.cancel()
+                raise ZeroDivisionError
