@@ -19,6 +19,7 @@ import ztransport as zt
 from tests.abuse import wire, zeebe_wire
 from tests.support import h2
 from tests.support.backends import CLUSTER, AsyncioFace, Face, every_face, open_node, pair
+from ztransport._backends.safe_mode import is_safe_mode
 
 # Regression: A client that asked for much and read nothing made a server hold all of its answers.
 
@@ -38,7 +39,8 @@ INITIAL_WINDOW_SIZE = 4
 TURNS = 50
 # Of each 32 the last may begin when its share of the limit is almost unread; 32 more may have begun
 # just before. The rest is in the buffers of the system.
-BEGUN_MAX = 170
+# Without task reuse, the 32 requests of one more turn are read before the first are answered.
+BEGUN_MAX = 170 + 32 * is_safe_mode()
 
 
 def _zt() -> bytes:

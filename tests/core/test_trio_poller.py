@@ -10,6 +10,7 @@ from trio._core import _io_epoll, _run
 
 import ztransport as zt
 from tests.support.backends import TrioFace, pair
+from ztransport._backends.safe_mode import is_safe_mode
 
 FACE = TrioFace()
 
@@ -56,6 +57,7 @@ async def exercise(*, hooked):
     assert not is_hooked()
 
 
+@pytest.mark.skipif(is_safe_mode(), reason="safe mode does not hook into Trio")
 def test_the_installed_trio_is_hooked_while_a_node_is_open():
     FACE.run(lambda: exercise(hooked=True))
 

@@ -153,20 +153,23 @@ def test_asyncio_tasks_that_each_send_once_keep_their_order(face):
     face.run(main)
 
 
-@pytest.mark.parametrize("is_batch", [False, True])
-def test_an_expired_scope_wins_over_the_timeout_that_it_has_caused(is_batch):
+@pytest.mark.parametrize("kind", ["request", "batch", "group"])
+def test_an_expired_scope_wins_over_the_timeout_that_it_has_caused(kind):
     """The process stalls inside a turn, after Trio has last looked at its deadlines."""
 
     async def main():
-        async with pair(TrioFace()) as (server, peer):
+        async with (
+            pair(TrioFace()) as (server, peer),
+            open_node(TrioFace(), None) as client,
+            zt.open_group(client, [server.address]) as group,
+        ):
+            server.handle("ping", lambda _: None)
             server.handle("stall", lambda _: time.sleep(0.1) or TrioFace.sleep_forever())
+            await group.request("ping", b"")
+            call = {"request": peer.request, "batch": peer.request_many, "group": group.request}
             for _ in range(3):
                 with trio.move_on_after(0.03) as scope:
-                    await (
-                        peer.request_many("stall", [b""])
-                        if is_batch
-                        else peer.request("stall", b"")
-                    )
+                    await call[kind]("stall", [b""] if kind == "batch" else b"")
                 assert scope.cancelled_caught
 
     TrioFace().run(main)

@@ -6,6 +6,7 @@ import functools
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from ztransport._backends import base as _loop
 from ztransport._buffers import snapshot
 from ztransport._core.node import Node
 from ztransport._core.opening import Opening
@@ -127,6 +128,8 @@ class Group:
                 call = call or Call(pool, subject, key, now, timeout, idempotent)
                 call.has_run |= self._hedger.has_backup(waiter)
                 call.report(replica, peer, error)
+                # A cancel scope's deadline travels with the attempt, and must not cause a retry.
+                await _loop.running().raise_if_cancelled()
                 if not call.retries(replica, error):
                     raise
             except Superseded as superseded:

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use pyo3::prelude::*;
 use pyo3::types::PyString;
@@ -34,7 +34,7 @@ impl Handler {
         begun_in: Bound<'_, PyAny>,
     ) -> PyResult<Arc<Handler>> {
         let py = awaitable.py();
-        let function = Py::new(py, Awaited(awaitable.unbind()))?.into_any();
+        let function = Py::new(py, Awaited(awaitable.unbind(), AtomicBool::new(false)))?.into_any();
         Ok(Arc::new(Handler {
             function,
             is_async: true,
@@ -44,14 +44,33 @@ impl Handler {
     }
 }
 
-/// Stands for an async handler that was called already.
+/// Stands for an async handler that was called already, and notes whether a task has taken it.
 #[pyclass(frozen)]
-struct Awaited(Py<PyAny>);
+struct Awaited(Py<PyAny>, AtomicBool);
 
 #[pymethods]
 impl Awaited {
     fn __call__(&self, py: Python<'_>, _message: &Bound<'_, PyAny>) -> Py<PyAny> {
+        self.1.store(true, Ordering::Relaxed);
         self.0.clone_ref(py)
+    }
+}
+
+impl Drop for Awaited {
+    /// A call that is cancelled before it has a task is not a coroutine that the program forgot.
+    fn drop(&mut self) {
+        if *self.1.get_mut() {
+            return;
+        }
+        Python::attach(|py| {
+            let raised = PyErr::take(py);
+            if self.0.getattr(py, "cr_frame").is_ok() {
+                self.0.call_method0(py, "close").ok();
+            }
+            if let Some(raised) = raised {
+                raised.restore(py);
+            }
+        });
     }
 }
 
