@@ -17,7 +17,7 @@ from ztransport._backends import resolver as _names
 from ztransport._buffers import is_buffer
 from ztransport._checks import check_flag
 from ztransport._core import health, shutdown
-from ztransport._core.owner import AwaitableBlock
+from ztransport._core.owner import Openable
 from ztransport._core.peer import Peer
 from ztransport._core.sending import pause_if_due
 from ztransport._core.stream import Stream, Subscription
@@ -651,7 +651,7 @@ def open_node(
     protocols: Sequence[ServedProtocol] = ("zt/1",),
     zeebe_compression: ZeebeCompression = "none",
     reuse_port: bool = False,
-) -> AwaitableBlock[Node]:
+) -> Openable[Node]:
     """Open a node in the running loop, for the duration of an ``async with`` block.
 
     Under asyncio, ``node = await open_node(…)`` keeps it open until `Node.aclose` instead.
@@ -715,4 +715,4 @@ def open_node(
     }
     check_seconds("drain_timeout", drain_timeout)
     block = _opened(address, tls, idle, drain_timeout, bool(reuse_port), settings)
-    return AwaitableBlock(block, Node._adopt)
+    return Openable(block, Node._adopt)

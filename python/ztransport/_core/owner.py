@@ -56,7 +56,7 @@ class Owner(Generic[Held]):
             self._task.result()
 
 
-class AwaitableBlock(Generic[Held]):
+class Openable(Generic[Held]):
     """An ``async with`` block that, under asyncio, can be awaited instead."""
 
     def __init__(
