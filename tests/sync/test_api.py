@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import queue
 import signal
 import subprocess
 import sys
@@ -415,3 +416,22 @@ def test_handler_threads_alone_warns_that_streams_are_not_limited(settings, warn
         node.handle_stream("a", list)
         node.handle_stream_prefix("b", list)
     assert caplog.text.count("set stream_threads too") == warnings
+
+
+@pytest.mark.parametrize(("error", "is_closed"), [(KeyError(), False), (None, True)])
+def test_a_handler_can_tell_a_closed_stream_from_a_reset_one(error, is_closed):
+    seen = queue.SimpleQueue()
+
+    def handler(stream):
+        stream.send(b"open")
+        with pytest.raises(ztransport.Error):
+            next(stream)
+        seen.put(stream.is_closed_by_peer)
+
+    with zt.open_node("127.0.0.1:0", cluster="tests", node_id="n", tls=None) as node:
+        node.handle_stream("a", handler)
+        with node.connect(node.address).open_stream("a") as stream:
+            next(stream)
+            if error:
+                stream.reset(error)
+        assert seen.get(timeout=20) == is_closed

@@ -137,7 +137,7 @@ async def receive(
         await reader.finish()
     except BaseException as error:
         if isinstance(error, LimitExceeded | ProtocolError):
-            stream._refuse(error)
+            stream.reset(error)
         stream._abort()
         raise
     return parts

@@ -103,6 +103,7 @@ class Peer(Link):
         """Send concurrent requests and return the replies in order, each `bytes` or an `Error`.
 
         This is the fastest way to send many requests. Cancelling cancels all that are outstanding.
+        A batch may have any size: it counts as one request against `Limits.pending_calls_max`.
         """
         try:
             answers = self._request_many(subject, payloads, timeout, metadata)

@@ -362,6 +362,15 @@ class Stream(Block[awaited.Stream]):
         return self._inner.is_closed
 
     @property
+    def is_closed_by_peer(self) -> bool:
+        """Whether the peer has finished its side or closed the stream, as opposed to being lost."""
+        return self._inner.is_closed_by_peer
+
+    def reset(self, error: Exception) -> None:
+        """Abort the stream. The peer gets ``error``, as if a handler had raised it."""
+        self._loop.call(self._inner.reset, error)
+
+    @property
     def is_draining(self) -> bool:
         """Whether this node has begun its graceful shutdown."""
         return self._loop.call(lambda: self._inner.is_draining)

@@ -360,14 +360,9 @@ impl StreamCore {
     }
 
     /// Resets the stream with an error, which the peer's next use raises.
-    fn _refuse(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
-        self.reset(error.py(), &errors::to_fault(error, false))
-    }
-
-    /// Resets the stream with an error, which the peer's next use raises.
     #[pyo3(name = "reset")]
     fn reset_with(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
-        self._refuse(error)
+        self.reset(error.py(), &errors::to_fault(error, false))
     }
 
     /// Whether the peer has finished or closed the stream, as opposed to having been lost.
