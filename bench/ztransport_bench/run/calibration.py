@@ -42,7 +42,8 @@ START_BYTES, START_S = 256 << 10, 0.01
 """The search starts with no more data, and no more work for the handler, than this."""
 IN_FLIGHT_BYTES_MAX = 32 << 20
 """What a connection holds, and half of what a broker's queue does."""
-DIALS_MAX = 4_096
+DIALS_MAX, CLOSED_DIALS_MAX = 4_096, 1_024
+"""New connections at a time. A closed loop dials all at once, which a listen queue must hold."""
 LATENCY_FACTOR = 4
 SENDS_MAX = 16e6
 """Of one window of the generator."""
@@ -111,7 +112,7 @@ class Calibrator:
         rounds = min(SEARCH_ROUNDS_MAX, max(1, round(SEARCH_S / seconds)))
         return capacity.search(
             [first, *(name for name in others if name not in variants.TWINS)],
-            range(start_of_search(work), _most_in_flight(work) + 1),
+            range(start_of_search(work), _most_in_flight(work, CLOSED_DIALS_MAX) + 1),
             latency_s,
             rounds,
             lambda name, count: self._rate(name, work.with_in_flight(count), seconds),
@@ -143,9 +144,9 @@ def start_of_search(work: Workload) -> int:
     return work.with_in_flight(min(work.in_flight, 2 ** int(math.log2(max(1, fit))))).in_flight
 
 
-def _most_in_flight(work: Workload) -> int:
+def _most_in_flight(work: Workload, dials_max: int) -> int:
     if work.pattern == "connect":  # a proxy needs two descriptors for each, and some are closing
-        return min(DIALS_MAX, environment.descriptors()[1] // 4)
+        return min(dials_max, environment.descriptors()[1] // 4)
     return min(IN_FLIGHT_MAX, IN_FLIGHT_BYTES_MAX // max(1, work.payload_bytes))
 
 
@@ -193,5 +194,5 @@ def in_flight_max(work: Workload, rate: float, peak: float, latency_s: float) ->
     """
     most = min(IN_FLIGHT_MAX, peak * BACKLOG_S + LATENCY_FACTOR * rate * latency_s)
     if work.pattern != "request":
-        most = min(most, _most_in_flight(work))
+        most = min(most, _most_in_flight(work, DIALS_MAX))
     return max(work.in_flight, round(most))
