@@ -75,12 +75,13 @@ class Answer:
 
     def _end(self, said: Sequence[str], more: Sequence[str]) -> list[str]:
         notes = self.notes[:NOTES_MAX]
+        width = words.WIDTH * (1 + (len(notes) < 3))
+        remarks = [self.conditions, *more, *(words.shortened(one, width) for one in notes)]
         return [
             *words.wrapped(self.caption),
             "",
             *words.wrapped(" ".join(said)),
-            *words.wrapped(" ".join([self.conditions, *more])),
-            *(line for one in notes for line in words.wrapped(one, 1 + (len(notes) < 3))),
+            *words.wrapped(" ".join(remarks)),
             "",
             *words.wrapped(self.recommendation, RECOMMENDATION_LINES_MAX),
         ]

@@ -58,6 +58,7 @@ def _bars(
             panel.annotate(text, (0, place + 0.26), (3, 0), textcoords="offset points")
         panel.set(xlabel=label, yticks=[], ylim=(-0.4, len(known) - 0.2 if known else 1))
         panel.set_xlim(0, None)
+        panel.locator_params(axis="x", nbins=5)
     return figure
 
 

@@ -130,7 +130,7 @@ def _of_proxies(manifest: Record) -> Iterator[str]:
     for name, reason in manifest.get("skipped", {}).items():
         reasons.setdefault(reason, []).append(name)
     for reason, names in reasons.items():
-        yield f"Skipped {names[0] if len(names) == 1 else words.proxy(names[0])}: {reason}"
+        yield f"Skipped {names[0] if len(names) == 1 else words.proxy(names[0])}: {reason}."
     programs = manifest["programs"]
     if list(programs) == ["relay"]:
         yield "The proxy is the built-in relay, a lower bound: install nginx, HAProxy or Envoy."
