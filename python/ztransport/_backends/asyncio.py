@@ -346,6 +346,8 @@ class Loop:
     async def _work(self, worker: Worker) -> None:
         """One task of the pool. A cancelled request cancels it, and another takes its place."""
         task = _current_task()
+        # From here on `finally` does its work, without a callback in the loop's next pass.
+        task.remove_done_callback(self._forget)
         try:
             job = worker.start(task.cancel)
             watch = NO_REUSE if self._is_safe_mode else tried(AsyncioWatch(task))
@@ -369,6 +371,7 @@ class Loop:
                     following = worker.woken() if watch.is_untouched() else None
                 job = following
         finally:
+            self._tasks.pop(task, None)
             worker.end()
             # A cancelled task holds its exception, which holds this frame and so the message.
             del task
