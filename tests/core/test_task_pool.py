@@ -102,7 +102,7 @@ def test_each_request_of_a_burst_has_its_own_context(face, suspends):
 
 
 @pytest.mark.skipif(is_safe_mode(), reason="no task is reused")
-async def test_trio_changes_the_context_without_a_pass_of_its_loop():
+async def test_trio_changes_the_context_without_a_pass_of_its_loop(spawned):
     passes = set()
 
     async def note(message):
@@ -113,7 +113,11 @@ async def test_trio_changes_the_context_without_a_pass_of_its_loop():
     async with pair(TrioFace()) as (server, peer):
         server.handle("note", note)
         assert await peer.request_many("note", BURST) == BURST
-    assert len(passes) < len(BURST) / 10
+        assert len(passes) < len(BURST) / 10
+        before = len(spawned)
+        for _ in range(20):
+            await peer.request_many("note", BURST[:3])
+    assert len(spawned) - before < 5
 
 
 @pytest.mark.parametrize("payload", [b"fail", b"thread", b"timeout", b"foreign"])

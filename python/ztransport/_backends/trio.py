@@ -454,14 +454,15 @@ def _run_in(context: Context, steps: Coroutine[Any, Any, Result]) -> Generator[A
     """Give this task another context at once: Trio would enter it only after a pass of its loop."""
     current_task().context = context
     try:
-        trap = context.run(steps.send, None)
+        # Not a variable: a trap refers to this task, and one that is kept would prevent its reuse.
+        traps = [context.run(steps.send, None)]
         while True:
             try:
-                outcome = yield trap
+                outcome = yield traps.pop()
             except BaseException as error:
-                trap = steps.throw(error)
+                traps.append(steps.throw(error))
             else:
-                trap = steps.send(outcome)
+                traps.append(steps.send(outcome))
     except StopIteration as end:
         result: Result = end.value
         return result
