@@ -68,7 +68,7 @@ def test_the_search_starts_lower_for_large_messages_and_slow_handlers(size, busy
 
 
 @pytest.mark.parametrize(
-    ("latency_s", "seconds", "rounds"), [(1e-4, 0.05, 18), (0.02, 0.4, 2), (0.4, 4, 1), (1, 5, 1)]
+    ("latency_s", "seconds", "rounds"), [(1e-4, 0.03, 30), (0.02, 0.4, 2), (0.4, 4, 1), (1, 5, 1)]
 )
 def test_closed_loop_windows_grow_with_the_latency(latency_s, seconds, rounds):
     found = calibration.closed_windows(QUICK, WORK.name, Calibration(latency_s, {}, False, 0))

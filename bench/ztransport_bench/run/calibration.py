@@ -28,14 +28,14 @@ __all__ = [
     "title",
 ]
 
-WINDOW_S = 0.05
-"""A closed-loop window. The machine's speed changes within a second, so shorter ones pair better;
-much shorter ones spend too much of their time starting and draining."""
+WINDOW_S = 0.03
+"""A closed-loop window. A shared machine's speed jumps several times a second, so short ones pair
+better; much shorter ones spend too much of their time starting and draining."""
 ROUNDS_MAX = 40
 LATENCIES, LATENCIES_MIN, GROWN_S_MAX = 20, 5, 4.0
 """A window lasts so many latencies, because the server idles for one of them. One that would then
 take longer than `GROWN_S_MAX` is cut, down to the smaller number."""
-SEARCH_S, SEARCH_ROUNDS_MAX = 0.15, 3
+SEARCH_S, SEARCH_ROUNDS_MAX = 0.15, 4
 """The time for one variant at one level of the search, and its windows at most."""
 PEAK_S = 1.0
 START_BYTES, START_S = 256 << 10, 0.01
