@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 import threading
 from importlib import metadata
 from pathlib import Path
@@ -50,8 +51,15 @@ def version() -> str:
 
 def begin(run: str, name: str, host: str, first_port: int) -> None:
     """Make the agent of a run."""
+    logging.getLogger("distributed.worker").addFilter(_is_not_of_a_run)
     _leases[run] = lease = _Lease(run, Agent(name, host, first_port))
     lease.watcher.start()
+
+
+def _is_not_of_a_run(record: logging.LogRecord) -> bool:
+    """Dask logs every call. A run makes thousands, which block a worker whose log is not read."""
+    is_call = str(record.msg).startswith("Run out-of-band function")
+    return not (is_call and record.args in ((call.__name__,), (renew.__name__,)))
 
 
 def renew(run: str) -> None:
