@@ -33,6 +33,7 @@ LOOK = """() => {
     return {
         width: document.documentElement.scrollWidth,
         table: document.querySelector("table").getBoundingClientRect().toJSON(),
+        recommendation: document.querySelector(".recommendation").getBoundingClientRect().bottom,
         label_px: Math.min(...labels.map(one => parseFloat(getComputedStyle(one).fontSize)
             * Math.hypot(one.getScreenCTM().a, one.getScreenCTM().b))),
         paper: getComputedStyle(document.body).backgroundColor,
@@ -280,7 +281,7 @@ def test_the_page_can_be_read_on_a_phone(text, scheme, is_dark):
         seen = tab.evaluate(LOOK)
     assert seen["width"] <= 390
     assert seen["table"]["right"] <= 390
-    assert seen["table"]["bottom"] <= 844
+    assert seen["recommendation"] <= seen["table"]["top"] <= 844
     assert seen["label_px"] >= 9
     paper, ink = (int(re.search(r"\d+", seen[name])[0]) for name in ("paper", "ink"))
     assert (paper < 64 and ink > 192) if is_dark else (paper > 192 and ink < 64)

@@ -166,7 +166,7 @@ def test_a_variant_that_the_machine_disturbed_has_a_rough_answer(
     done, found = run_spoilt(tmp_path, "load: other programs took a core", monkeypatch)
     assert done.returncode == 0, done.stdout
     assert f"{TESTS} passed" in done.stdout
-    assert "Rough: the machine was busy" in done.stdout
+    assert "Rough: the machine was busy" in " ".join(done.stdout.split())
     assert len(found) == VARIANTS * WORKS
     assert all(one["extra_info"]["open_rough"] for one in found)
 

@@ -134,8 +134,9 @@ def _limit(used: Sequence[Record], server: float, client: float, manifest: Recor
     # With a single message in flight, busy polling makes both cores look saturated.
     if used[0].get("in_flight") == 1:
         return SERVER if server > 2 * client else IN_FLIGHT
+    # A process that competes for a core is saturated with its fair share of it.
     taken = fmean((one.get("steal_share") or 0) + (one.get("foreign_share") or 0) for one in used)
-    full = (PLATEAU_SHARE if found.get("is_plateau") else LIMITING_SHARE) * (1 - taken)
+    full = (PLATEAU_SHARE if found.get("is_plateau") else LIMITING_SHARE) * max(0.5, 1 - taken)
     if max(server, client) < full:
         # A handler can reach its own limit without CPU, such as that of a connection pool.
         has_handler = (scenario.get("custom") or {}).get("handler")
