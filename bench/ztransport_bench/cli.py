@@ -1,7 +1,7 @@
-"""`ztransport bench`: commands parse, call, print, and choose an exit code.
+"""The `ztransport bench` commands, which only parse, call, print and choose an exit code.
 
-1 is a regression, 2 a mistake, 3 a measurement that is not valid or not finished. The last two are
-reported in one line with the remedy.
+Exit code 1 is a regression, 2 a usage or environment error, and 3 an invalid or unfinished
+measurement. The last two are reported in one line with the remedy.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from typing import Annotated, Any
 
 import typer
 
+from ztransport.cli._help import GroupedCommand
 from ztransport_bench import proxies
 from ztransport_bench.analysis import coverage, record, statistics
 from ztransport_bench.diagnostics import doctor, wiretap
@@ -42,7 +43,7 @@ PROGRAMS = {
     "sim": ("sim", "Simulate the membership protocol in large clusters."),
     "update-docs": ("update_docs", "Write a record's figures into the documentation."),
 }
-"""Commands with options of their own, and their modules."""
+"""The commands that are programs under `comparisons`, with their own parsers: module and help."""
 
 app = typer.Typer(
     add_completion=False,
@@ -53,15 +54,29 @@ app = typer.Typer(
 )
 
 
-def _option(metavar: str, text: str) -> Any:
-    return typer.Option(metavar=metavar, help=text, show_default=False)
+# The headings of `bench run --help`.
+WORKLOAD, LOAD, COMPARISON = "Workload", "Load", "What to compare"
+MEASUREMENT, CLUSTER, FILES = "Measurement", "Several machines", "Files and output"
+
+
+def _option(metavar: str, text: str, heading: str | None = None, *, hidden: bool = False) -> Any:
+    return typer.Option(
+        metavar=metavar, help=text, show_default=False, rich_help_panel=heading, hidden=hidden
+    )
+
+
+def _rare(metavar: str, text: str, heading: str) -> Any:
+    """Declare an option that only `--help-all` describes."""
+    return _option(metavar, text, heading, hidden=True)
 
 
 Text = str | None
 Texts = list[str] | None
-Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="Print every table.")]
-P99 = Annotated[Text, _option("TIME", "The latency budget of the recommendation, such as 5ms.")]
-Csv = Annotated[Path | None, _option("FILE", "Also write the figures as CSV.")]
+Verbose = Annotated[
+    bool, typer.Option("--verbose", "-v", help="Print every table.", rich_help_panel=FILES)
+]
+P99 = Annotated[Text, _option("TIME", "Latency budget for the recommendation, such as 5ms.", LOAD)]
+Csv = Annotated[Path | None, _option("FILE", "Also write the figures as CSV.", FILES)]
 
 
 @app.callback()
@@ -70,46 +85,31 @@ def _bench() -> None:
 
 
 # ruff: disable[ARG001] The options reach `Settings` through the context.
-@app.command("run")
+@app.command("run", cls=GroupedCommand)
 def run_command(
     context: typer.Context,
     *,
-    size: Annotated[Text, _option("BYTES", "Message size, such as 4KiB (default: 128).")] = None,
+    size: Annotated[
+        Text, _option("BYTES", "Message size, such as 4KiB (default: 128).", WORKLOAD)
+    ] = None,
     payload: Annotated[
         Text,
         _option(
             "SOURCE",
-            "Instead of random bytes: a file, a folder with a file for each message, "
-            "or MODULE:FUNCTION that makes the body for a message's number.",
-        ),
-    ] = None,
-    metadata: Annotated[Texts, _option("KEY=VALUE", "Sent with each request; repeatable.")] = None,
-    rate: Annotated[
-        Texts,
-        _option(
-            "RATE",
-            "Offered messages/s, such as 20000 or 20k; "
-            "repeat it for your own sweep (default: shares of plaintext's capacity).",
-        ),
-    ] = None,
-    p99: P99 = None,
-    connections: Annotated[Text, _option("COUNT", "Client connections (default: 1).")] = None,
-    in_flight: Annotated[
-        Text,
-        _option(
-            "COUNT",
-            "Messages in flight on all connections when measuring throughput "
-            "(default: raised until throughput stops growing).",
+            "A file, a folder of files, or MODULE:FUNCTION that returns the nth body (default: "
+            "random).",
+            WORKLOAD,
         ),
     ] = None,
     pattern: Annotated[
-        Text, _option("NAME", "request (default), publish, gateway, connect or grpc.")
+        Text, _option("NAME", "request (default), publish, gateway, connect or grpc.", WORKLOAD)
     ] = None,
     handler: Annotated[
         Text,
         _option(
             "MODULE:FUNCTION",
             "Sync or async function that the server runs for each message (default: echo).",
+            WORKLOAD,
         ),
     ] = None,
     servicer: Annotated[
@@ -117,95 +117,153 @@ def run_command(
         _option(
             "MODULE:FUNCTION",
             "Sync or async function that adds your servicers to the gRPC server it is given.",
+            WORKLOAD,
         ),
     ] = None,
     method: Annotated[
         Text,
         _option(
             "NAME",
-            "The unary call of a servicer or target, as package.Service/Method; "
-            "for a ZT/1 target the subject (default: echo).",
+            "Unary package.Service/Method of a servicer or target, "
+            "or ZT/1 subject (default: echo).",
+            WORKLOAD,
         ),
+    ] = None,
+    metadata: Annotated[
+        Texts, _rare("KEY=VALUE", "Sent with each request; repeatable.", WORKLOAD)
     ] = None,
     descriptor_set: Annotated[
         Text,
-        _option(
+        _rare(
             "FILE",
             "Output of protoc --include_imports --descriptor_set_out; --payload is then JSON.",
+            WORKLOAD,
         ),
     ] = None,
     server: Annotated[
-        Text, _option("NAME", "What serves gRPC: ztransport (default), or grpcio for grpc.aio.")
+        Text,
+        _rare("NAME", "The gRPC server: ztransport (default), or grpcio for grpc.aio.", WORKLOAD),
+    ] = None,
+    loop: Annotated[
+        Text,
+        _rare(
+            "NAME",
+            "Event loop of the handler or servicer: trio, asyncio or uvloop (default: detected).",
+            WORKLOAD,
+        ),
+    ] = None,
+    workload: Annotated[
+        Texts, _rare("NAME", "A preset shown by bench list; repeatable.", WORKLOAD)
+    ] = None,
+    rate: Annotated[
+        Texts,
+        _option(
+            "RATE",
+            "Offered messages/s, such as 20k; repeat it for a sweep (default: fractions of "
+            "plaintext's capacity).",
+            LOAD,
+        ),
+    ] = None,
+    connections: Annotated[Text, _option("COUNT", "Client connections (default: 1).", LOAD)] = None,
+    p99: P99 = None,
+    in_flight: Annotated[
+        Text,
+        _rare(
+            "COUNT",
+            "Messages in flight on all connections when measuring throughput (default: raised "
+            "until throughput stops growing).",
+            LOAD,
+        ),
     ] = None,
     target: Annotated[
         Texts,
         _option(
             "NAME=URL",
-            "Measure an endpoint that already runs; repeatable, the first is the baseline. "
-            "URL: grpc://, grpcs://, zt:// or zts://HOST:PORT, then ?OPTION=VALUE&... with "
-            "ca, cert, key, token_file (files), server_name, cluster (ZT/1), metadata.KEY, "
-            "metadata_file.KEY. Needs --rate or --capacity.",
+            "A running endpoint; repeatable, the first is the baseline. URL: grpc://, grpcs://, "
+            "zt:// or zts://HOST:PORT, then ?OPTION=VALUE&... with ca, cert, key, token_file "
+            "(files), server_name, cluster (ZT/1), metadata.KEY, metadata_file.KEY. Needs --rate "
+            "or --capacity.",
+            COMPARISON,
         ),
     ] = None,
     capacity: Annotated[
         bool | None,
         typer.Option(
             "--capacity/--no-capacity",
-            help="Also saturate the targets, to find their capacity (default: no).",
+            help="Also saturate the targets (default: no).",
             show_default=False,
+            rich_help_panel=COMPARISON,
         ),
     ] = None,
-    loop: Annotated[
-        Text,
-        _option(
-            "NAME",
-            "Event loop of the handler or servicer: trio, asyncio or uvloop (default: detected).",
-        ),
+    variant: Annotated[
+        Texts, _rare("NAME", "Measure only this variant; repeatable.", COMPARISON)
     ] = None,
-    config: Annotated[Path | None, _option("FILE", "TOML file with these options.")] = None,
-    profile: Annotated[Text, _option("NAME", "quick (default) or standard.")] = None,
-    workload: Annotated[Texts, _option("NAME", "A preset of bench list; repeatable.")] = None,
-    variant: Annotated[Texts, _option("NAME", "Only this variant; repeatable.")] = None,
-    without: Annotated[Texts, _option("NAME", "Not this variant or proxy; repeatable.")] = None,
+    without: Annotated[
+        Texts, _rare("NAME", "Omit this variant or proxy; repeatable.", COMPARISON)
+    ] = None,
+    cipher: Annotated[Text, _rare("NAME", "aes-gcm (default) or chacha20.", COMPARISON)] = None,
+    rtt: Annotated[
+        Text, _rare("TIME", "Emulate this round-trip time, such as 20ms.", COMPARISON)
+    ] = None,
+    profile: Annotated[Text, _rare("NAME", "quick (default) or standard.", MEASUREMENT)] = None,
     blocks: Annotated[
-        Text, _option("COUNT", "Repetitions with new processes; a verdict needs 6 (default: 12).")
+        Text,
+        _rare(
+            "COUNT", "Repetitions with new processes; a verdict needs 6 (default: 12).", MEASUREMENT
+        ),
     ] = None,
     seconds: Annotated[
         Text,
-        _option(
+        _rare(
             "SECONDS",
-            "For one variant in a block: an open-loop window plus all closed-loop ones "
-            "(default: 1.4 for the first workload, less for the others).",
+            "Time per variant and block: one open-loop window plus all closed-loop ones (default: "
+            "1.4 for the first workload, less for the others).",
+            MEASUREMENT,
         ),
     ] = None,
-    cipher: Annotated[Text, _option("NAME", "aes-gcm (default) or chacha20.")] = None,
-    rtt: Annotated[Text, _option("TIME", "Emulate this round-trip time, such as 20ms.")] = None,
-    label: Annotated[Text, _option("TEXT", "A name for this run in reports.")] = None,
-    seed: Annotated[Text, _option("NUMBER", "Order of the windows (default: random).")] = None,
-    port: Annotated[Text, _option("PORT", "First port to listen on (default: free ones).")] = None,
-    directory: Annotated[
-        Text, _option("DIR", "Of the record; an unfinished one is resumed (default: in results/).")
+    seed: Annotated[
+        Text, _rare("NUMBER", "Seed for the order of the windows (default: random).", MEASUREMENT)
     ] = None,
-    csv: Csv = None,
-    scheduler: Annotated[Text, _option("URL", "Run on the workers of this Dask scheduler.")] = None,
-    hosts: Annotated[Texts, _option("A,B", "Start a Dask cluster on these hosts over SSH.")] = None,
+    port: Annotated[
+        Text, _rare("PORT", "First port to listen on (default: free ones).", MEASUREMENT)
+    ] = None,
+    scheduler: Annotated[
+        Text, _rare("URL", "Run on the workers of this Dask scheduler.", CLUSTER)
+    ] = None,
+    hosts: Annotated[
+        Texts, _rare("A,B", "Start a Dask cluster on these hosts over SSH.", CLUSTER)
+    ] = None,
     place: Annotated[
         Texts,
-        _option(
+        _rare(
             "ROLE=WORKER",
-            "Where generator, proxy, gateway or broker runs; repeatable "
-            "(default: the first worker serves, the others generate load).",
+            "Where generator, proxy, gateway or broker runs; repeatable (default: the first "
+            "worker serves, the others generate load).",
+            CLUSTER,
         ),
     ] = None,
     remote_python: Annotated[
-        Text, _option("PATH", "Python on the hosts (default: as here).")
+        Text, _rare("PATH", "Python on the hosts (default: the same path as here).", CLUSTER)
     ] = None,
-    tls_ca_file: Annotated[Text, _option("FILE", "The Dask cluster's CA.")] = None,
-    tls_cert: Annotated[Text, _option("FILE", "Client certificate for the scheduler.")] = None,
-    tls_key: Annotated[Text, _option("FILE", "Its private key.")] = None,
+    tls_ca_file: Annotated[Text, _rare("FILE", "The Dask cluster's CA.", CLUSTER)] = None,
+    tls_cert: Annotated[
+        Text, _rare("FILE", "Client certificate for the scheduler.", CLUSTER)
+    ] = None,
+    tls_key: Annotated[Text, _rare("FILE", "Private key of that certificate.", CLUSTER)] = None,
+    config: Annotated[Path | None, _option("FILE", "TOML file with these options.", FILES)] = None,
+    directory: Annotated[
+        Text,
+        _rare(
+            "DIR",
+            "Folder of the record; an unfinished one is resumed (default: a new one in results/).",
+            FILES,
+        ),
+    ] = None,
+    label: Annotated[Text, _rare("TEXT", "A name for this run in reports.", FILES)] = None,
+    csv: Csv = None,
     verbose: Verbose = False,
 ) -> None:
-    """Measure your workload, or the presets. The same command resumes an interrupted run."""
+    """Measure your workload or the presets. Repeat it to resume a stopped run."""
     given = {name: one for name, one in context.params.items() if name not in ("config", "verbose")}
     settings = (Settings() if config is None else read(config)).changed(
         {name: one for name, one in given.items() if one not in ((), [])}
@@ -217,7 +275,7 @@ def run_command(
 
 
 def _command(arguments: Sequence[str]) -> str:
-    """The command for the record, without the values of its metadata: they may be tokens."""
+    """Format the command line for the record, hiding metadata values, which may be tokens."""
     words = ["ztransport"]
     for word in arguments:
         if words[-1] == "--metadata" or word.startswith("--metadata="):
@@ -236,7 +294,7 @@ def _run(job: Job, *, verbose: bool) -> None:
             done = job.run(progress, lambda begun: progress.show(_provisional(begun)))
         report_command(done.path, csv=job.csv, verbose=verbose)
     except (KeyboardInterrupt, HostLost) as error:
-        with suppress(processes.BenchError):  # it is unfinished, or has not begun
+        with suppress(processes.BenchError):  # the run is unfinished, or has not begun
             if job.directory is not None and record.open_run(job.directory).windows:
                 report_command(job.directory, csv=job.csv, verbose=verbose)
         cause = str(error) or "interrupted"
@@ -250,7 +308,7 @@ def _provisional(begun: record.RunDirectory) -> str:
 
 @app.command("report")
 def report_command(
-    directory: Annotated[Path, typer.Argument(help="What bench run has written.")],
+    directory: Annotated[Path, typer.Argument(help="The folder that bench run wrote.")],
     as_json: Annotated[bool, typer.Option("--json", help="Print the numbers as JSON.")] = False,
     csv: Csv = None,
     verbose: Verbose = False,
@@ -287,7 +345,7 @@ def compare_command(
         Texts,
         _option(
             "NAME",
-            "What the threshold applies to: throughput (default), p50, p99 or cpu; repeatable.",
+            "The metric to check: throughput (default), p50, p99 or cpu; repeatable.",
         ),
     ] = None,
     html: Annotated[Path | None, _option("FILE", "Also write the comparison as a page.")] = None,
@@ -316,13 +374,13 @@ def list_command() -> None:
 
 @app.command("env")
 def env_command() -> None:
-    """Print what a figure of this machine depends on, as JSON."""
+    """Print the machine, versions and proxies that results depend on, as JSON."""
     typer.echo(json.dumps(listing.surroundings(), indent=1))
 
 
 @app.command("doctor")
 def doctor_command() -> None:
-    """Say what on this machine will disturb a measurement, and the remedy."""
+    """Check this machine for anything that would disturb a measurement."""
     findings = doctor.examine()
     typer.echo(doctor.text(findings))
     if any(finding.level == doctor.SPOILS for finding in findings):
@@ -342,9 +400,9 @@ def wiretap_command() -> None:
 
 
 def _add_program(name: str, module: str, text: str) -> None:
-    passed_on = {"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []}
+    pass_through = {"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []}
 
-    @app.command(name, help=text, context_settings=passed_on)
+    @app.command(name, help=text, context_settings=pass_through)
     def _program(context: typer.Context) -> None:
         program = f"ztransport_bench.comparisons.{module}"
         os.execv(sys.executable, [sys.executable, "-m", program, *context.args])

@@ -110,11 +110,11 @@ def test_released_extras_exist(name):
 def test_released_commands_keep_their_flags(command):
     words = command.split()[2:]
     separators = ["--", "--"] if words == ["bench", "contenders"] else []
-    text = subprocess.check_output(
-        [Path(sys.executable).with_name("ztransport"), *words, *separators, "--help"],
-        env={**os.environ, "TYPER_USE_RICH": "0", "COLUMNS": "200"},
-        text=True,
-    )
+    program = [Path(sys.executable).with_name("ztransport"), *words, *separators]
+    variables = {**os.environ, "TYPER_USE_RICH": "0", "COLUMNS": "200"}
+    text = subprocess.check_output([*program, "--help"], env=variables, text=True)
+    if "--help-all" in text:
+        text = subprocess.check_output([*program, "--help-all"], env=variables, text=True)
     offered = set(re.findall(r"[\w-]+", text))
     for name, facts in RELEASED:
         if name.startswith(f"{command} -"):
