@@ -1,7 +1,7 @@
-"""What encryption costs, as tests: `pytest --benchmark`.
+"""The benchmark as tests, which `pytest --benchmark` runs.
 
-They check that the measurement is valid, never how fast a machine is. A row passes where the
-command line ends with exit code 0: the answer of a busy machine is rough, and no fault of the code.
+They check that the measurement is valid, never how fast the machine is. They pass whenever
+`ztransport bench run` would exit with 0: a busy machine makes the result rough, but fails no test.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ def test_cost(ztransport_cost: Cost) -> None:
 
 
 def test_the_record_is_complete(ztransport_measurement: Measurement) -> None:
-    """What is on disk is whole."""
+    """The run finished, and every line of its record can be read."""
     found = record.open_run(ztransport_measurement.run.path)
     assert found.manifest["complete"]
     assert found.cut is None
 
 
-def test_the_page_has_the_answer(ztransport_measurement: Measurement) -> None:
-    """The page has the sentences that the terminal shows."""
+def test_the_html_page_contains_the_summary_sentences(ztransport_measurement: Measurement) -> None:
+    """The HTML page contains the summary sentences that the terminal shows."""
     assert ztransport_measurement.fault is None
-    said = verdict.sentence(ztransport_measurement.summary)
-    assert said in html.unescape(ztransport_measurement.page.read_text(encoding="utf-8"))
+    sentence = verdict.sentence(ztransport_measurement.summary)
+    assert sentence in html.unescape(ztransport_measurement.page.read_text(encoding="utf-8"))

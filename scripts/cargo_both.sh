@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Stands in for Cargo while maturin builds the library, and builds the load generator with it.
+# A Cargo wrapper for maturin, which builds the load generator together with the library.
 #
 # Each ends with a link-time optimisation that keeps one core busy for about a minute, and only a
 # single Cargo command can overlap the two. That command runs here because it needs the variables

@@ -1,4 +1,4 @@
-"""How long a newcomer waits: install into a fresh environment, and run the README's example.
+"""Time a new user's first steps: a fresh install, and the README's example.
 
 `python -m scripts.first_answer WHAT`, where WHAT is anything that pip installs: a wheel, or
 `git+file://$PWD` for a fresh clone of this checkout. `--import` measures other imports.
@@ -26,7 +26,7 @@ TRIES = 3
 
 
 def run(*command: str | Path, variables: dict[str, str] | None = None, place: Path = ROOT) -> str:
-    """What a program prints on standard output; what it says on standard error is shown."""
+    """Run a program and return its standard output. Its standard error is not captured."""
     done = subprocess.run(
         [str(part) for part in command],
         cwd=place,
@@ -39,8 +39,9 @@ def run(*command: str | Path, variables: dict[str, str] | None = None, place: Pa
 
 
 def check_answer(command: Sequence[str | Path], place: Path) -> None:
-    """Run the README's server and client. Raises SystemExit if the answer is another."""
-    # An address of its own: another program may have the example's port.
+    """Run the README's server and client. Raises SystemExit if the client's output is wrong."""
+    # Use a loopback address derived from our pid, since the example's port may be taken on
+    # 127.0.0.1.
     address = f"127.1.{os.getpid() // 250 % 250 + 1}.{os.getpid() % 250 + 1}"
     readme = (ROOT / "README.md").read_text(encoding="utf-8").replace("127.0.0.1", address)
     shutil.rmtree(place, ignore_errors=True)
@@ -52,17 +53,17 @@ def check_answer(command: Sequence[str | Path], place: Path) -> None:
     try:
         assert server.stdout is not None
         server.stdout.readline()
-        # The first handshake in an emulator may take longer than a node waits for one.
+        # Retry, because the first handshake in an emulator can exceed the handshake timeout.
         for _ in range(TRIES):
-            asked = subprocess.run(
+            client = subprocess.run(
                 [*command, "client.py"], cwd=place, capture_output=True, text=True
             )
-            if asked.stdout == ANSWER:
+            if client.stdout == ANSWER:
                 return
     finally:
         server.kill()
         server.wait()
-    raise SystemExit(f"the README's client says {asked.stdout!r}: {asked.stderr}")
+    raise SystemExit(f"the README's client says {client.stdout!r}: {client.stderr}")
 
 
 def megabytes(folder: Path) -> float:
@@ -71,37 +72,37 @@ def megabytes(folder: Path) -> float:
 
 
 def import_milliseconds(python: Path, names: str) -> float:
-    """The least processor time of an import in a fresh interpreter."""
+    """Return the minimum CPU time of an import, over several fresh interpreters."""
     clock = "time.process_time()"
     program = f"import time; t = {clock}; import {names}; print({clock} - t)"
     return min(float(run(python, "-c", program)) * 1e3 for _ in range(IMPORT_RUNS))
 
 
 def main() -> None:
-    """Install, ask, and print what it took."""
+    """Install, run the example, and print the times and sizes."""
     parser = argparse.ArgumentParser(prog="python -m scripts.first_answer", description=__doc__)
     parser.add_argument("what")
     parser.add_argument("--import", nargs="+", default=IMPORTS, dest="imports", metavar="NAMES")
     parser.add_argument("--no-example", action="store_true", help="only install and import")
-    asked = parser.parse_args()
+    options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         place = Path(folder, "venv")
         python = place / "bin" / "python"
         began = time.monotonic()
         run(sys.executable, "-m", "venv", place)
         before = megabytes(place)
-        subprocess.run([python, "-m", "pip", "install", "--verbose", asked.what], check=True)
+        subprocess.run([python, "-m", "pip", "install", "--verbose", options.what], check=True)
         spent = os.times()
         busy = spent.children_user + spent.children_system
         print(f"installed after {time.monotonic() - began:.1f} s, {busy:.0f} s of processor time")
-        if not asked.no_example:
+        if not options.no_example:
             check_answer([python], Path(folder, "example"))
             print(f"first answer after {time.monotonic() - began:.1f} s")
         (library,) = place.glob("lib/python*/site-packages/ztransport")
         print(
             f"installed: {megabytes(place) - before:.1f} MB, ztransport {megabytes(library):.1f} MB"
         )
-        for names in asked.imports:
+        for names in options.imports:
             print(f"import {names}: {import_milliseconds(python, names):.0f} ms")
 
 

@@ -1,10 +1,10 @@
-"""Build what calls a node over gRPC in tests: the guide's clients, those of Zeebe, and h2spec.
+"""Build the third-party programs that the gRPC and edge tests run.
 
-And what an edge's tests need: upstreams, identity providers, an LDAP directory, and Go's own
-packages for signed logs, which check its audit log.
+These are the guide's clients, Zeebe's clients, h2spec, upstream servers, identity providers, an
+LDAP directory, and a verifier of the audit log that uses Go's signed-log packages.
 
-Each gets a folder below the one given. Where its toolchain is not installed, the file "missing" in
-it says so, and the tests that need it are skipped. A toolchain that fails is an error.
+Each gets a subfolder of the folder given. If its toolchain is not installed, a file "missing" there
+gives the reason, and its tests are skipped. A toolchain that fails is an error.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ ZBCTL = "github.com/camunda/zeebe/clients/go/v8/cmd/zbctl@v8.3.0"
 
 
 def run(folder: Path, *command: str | Path) -> None:
-    """Run one step; what it says is in the folder's log."""
+    """Run one build command, appending its output to the folder's build.log."""
     path = f"{folder}:{os.environ['PATH']}"
     with (folder / "build.log").open("a") as log:
         subprocess.run(
@@ -57,7 +57,7 @@ def run(folder: Path, *command: str | Path) -> None:
 
 
 def shown(name: str) -> str:
-    """A file that the guide shows."""
+    """Return the contents of the named code block in the gRPC guide."""
     block = re.compile(rf"^```\w+ {re.escape(name)}\n(.*?)^```$", re.MULTILINE | re.DOTALL)
     found = block.search(PAGE.read_text(encoding="utf-8"))
     assert found is not None, f"{PAGE.name} does not show {name}"
@@ -92,13 +92,13 @@ def java(folder: Path) -> None:
 
 
 def maven(folder: Path, *settings: str) -> None:
-    """Compile what is there. The file "jars" says what it runs with."""
+    """Compile a Maven project, and write its class path to the file "jars"."""
     goals = ("compile", "dependency:build-classpath", "-Dmdep.outputFile=jars")
     run(folder, "mvn", "-q", "-B", *goals, *settings)
 
 
 def camunda_java(folder: Path) -> None:
-    """Build the session of Zeebe's client in Java for the one that Camunda made of it."""
+    """Build the Java test session against Camunda's client, the successor of Zeebe's."""
     session = folder / "Session.java"
     text = session.read_text().replace("io.camunda.zeebe.client", "io.camunda.client")
     session.write_text(text.replace("ZeebeClient", "CamundaClient"))
@@ -112,19 +112,19 @@ def javascript(folder: Path) -> None:
 
 
 def npm(folder: Path) -> None:
-    """Install what a program in JavaScript imports."""
+    """Install a JavaScript program's dependencies, without running their scripts."""
     run(folder, "npm", "install", "--no-package-lock", "--ignore-scripts")
 
 
 def python(folder: Path) -> None:
-    """Install what a program in Python imports, in an environment of its own."""
+    """Install a Python program's requirements into a virtual environment of its own."""
     run(folder, sys.executable, "-m", "venv", ".venv")
     pip = (".venv/bin/python", "-m", "pip", "--disable-pip-version-check")
     run(folder, *pip, "install", "-r", "requirements.txt")
 
 
 def zbctl(folder: Path) -> None:
-    """Build Zeebe's program for the command line."""
+    """Build zbctl, Zeebe's command-line client."""
     run(folder, "go", "install", ZBCTL)
 
 
@@ -134,12 +134,12 @@ def h2spec(folder: Path) -> None:
 
 
 def grpcurl(folder: Path) -> None:
-    """Build the gRPC client for the command line."""
+    """Build grpcurl, a command-line gRPC client."""
     run(folder, "go", "install", GRPCURL)
 
 
 def sumdb(folder: Path) -> None:
-    """Build what checks an audit log."""
+    """Build the Go program that verifies an audit log."""
     run(folder, "go", "mod", "init", MODULE)
     run(folder, "go", "get", GO_MOD)
     run(folder, "go", "build", "-o", "sumdb", ".")
@@ -187,8 +187,8 @@ def keycloak(folder: Path) -> None:
 
 
 def debian(packages: tuple[str, ...], folder: Path) -> None:
-    """Unpack Debian's packages, which needs no rights."""
-    # With package lists of its own: the machine's may be absent or outdated.
+    """Download and unpack Debian packages, without needing root."""
+    # Use private package lists, since the machine's may be absent or outdated.
     lists = folder / "lists"
     (lists / "partial").mkdir(parents=True)
     apt = ("apt-get", "-o", f"Dir::State::Lists={lists}", "-o", f"Dir::Cache={lists}")
@@ -220,14 +220,14 @@ BUILDERS: dict[str, tuple[str, Callable[[Path], None], tuple[Path, ...]]] = {
     "grpc-java": ("mvn", maven, (EDGE / "java_upstream",)),
     "grpc-go-interop": ("go", grpc_go_interop, (EDGE / "grpc_go",)),
 }
-"""For each the tool that it needs, what builds it, and its sources; folders are copied."""
+"""By program: the tool that it needs, its build function, and its sources. Folders are copied."""
 
 FOR_TABLE = ("zeebe-java", "camunda-java", "camunda-node", "zbctl", "keycloak", "h2load")
-"""Those that only `make edge` runs: they take minutes to build."""
+"""The programs that only `make edge` needs. They take minutes, so only `--all` builds them."""
 
 
 def build(out: Path, name: str) -> None:
-    """Build one of them unless it is there and as new as its sources."""
+    """Build one program of `BUILDERS`, unless its build is newer than its sources."""
     tool, builder, sources = BUILDERS[name]
     folder, built = out / name, out / name / ".built"
     files = [Path(__file__), *sources, *(file for source in sources for file in source.rglob("*"))]

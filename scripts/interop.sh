@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Builds the Java peers of tests/interop into the directory given. Without a JDK or Maven the file
-# "missing" in it says so, and the tests that need the peers are skipped. Any other failure is fatal.
-# The file "licences.md" in it lists what the peers run, with its licence.
+# Builds the Java peers of tests/interop into the directory given. Without a JDK or Maven it writes
+# the reason to the file "missing" there, and the peers' tests are skipped. Any other failure is fatal.
+# The file "licences.md" lists the peers' dependencies with their licences.
 set -u
 
 mkdir -p "$1"
@@ -43,7 +43,7 @@ command -v mvn >/dev/null 2>&1 || give_up "no mvn, which fetches the jars of the
 newer=$(find "$source" -newer "$out/.jars" \( -name pom.xml -o -name '*.py' \) 2>/dev/null)
 if [ ! -f "$out/.jars" ] || [ -n "$newer" ]; then
     rm -rf "$out"/{jars,sources,classes,licences.md,.jars,.classes}
-    # licences.py takes what may be used out of this folder. The rest is never kept.
+    # licences.py copies the files with an open-source licence out of this folder; the rest is deleted.
     trap 'rm -rf "$out/maven"' EXIT
     timeout "$fetch_seconds_max" mvn --quiet --batch-mode --file "$source/pom.xml" \
         "-Dmaven.repo.local=$out/maven/repository" dependency:copy-dependencies \

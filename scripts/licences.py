@@ -41,7 +41,7 @@ def linked() -> Iterator[dict[str, Any]]:
 
 
 def texts(package: dict[str, Any]) -> list[str]:
-    """A crate's licence files, those of the code that it vendors too, but no copy of Apache-2.0."""
+    """Read a crate's licence files, including vendored code's, but not copies of Apache-2.0."""
     folder = Path(package["manifest_path"]).parent
     files = [path for path in folder.rglob("*") if LICENCE_FILE.match(path.name) and path.is_file()]
     if not files and "Apache-2.0" not in package["license"]:
@@ -51,7 +51,7 @@ def texts(package: dict[str, Any]) -> list[str]:
 
 
 def notices() -> str:
-    """Each distinct text once, under the crates that have it."""
+    """Build the file's text: each distinct licence once, under the crates that use it."""
     crates: dict[str, set[str]] = {}
     for package in linked():
         for text in texts(package):

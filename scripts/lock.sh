@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Writes requirements/dev.txt: every package of every extra with its hashes and without any address,
-# for Python 3.11 and newer on every platform; and the same for the other files there.
-# uv is fetched into a folder of its own.
+# Writes requirements/dev.txt: every package of every extra, with hashes and without index URLs,
+# for Python 3.11 and newer on every platform. The other lock files there are written likewise.
+# uv is installed into a temporary folder.
 set -euo pipefail
 
 python=$1

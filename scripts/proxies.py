@@ -1,7 +1,7 @@
-"""Unpack nginx and HAProxy under target/proxies where the system lacks them. It needs no root.
+"""Unpack nginx and HAProxy under target/proxies if the system lacks them. It needs no root.
 
-The builds are Debian's, by apt, or else conda-forge's nginx, by micromamba. If neither can be had,
-that is no error: the benchmark then uses its built-in relay, and says so.
+The builds are Debian's, by apt, or else conda-forge's nginx, by micromamba. If neither is
+available, that is no error: the benchmark then uses its built-in relay, and notes that.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ LAUNCHER = '#!/bin/sh\nLD_LIBRARY_PATH={libraries} exec {program} "$@"\n'
 
 
 def missing() -> list[str]:
-    """The proxies of which this machine has no usable build but a repack."""
+    """List the proxies that this machine lacks, or has only as a third-party PyPI build."""
     tools, _ = proxies.found()
     return [name for name in DEBIAN if name not in tools or tools[name].is_repack]
 
@@ -67,7 +67,7 @@ def from_conda_forge(names: list[str]) -> None:
 
 
 def link(name: str, program: Path) -> None:
-    """Write the script that starts a program with the libraries unpacked beside it."""
+    """Write a launcher script that runs a program with the unpacked shared libraries."""
     libraries = ":".join(map(str, [UNPACKED / "usr/lib", *UNPACKED.glob("**/lib/*-linux-gnu*")]))
     script = UNPACKED / "bin" / name
     script.write_text(

@@ -1,8 +1,8 @@
-"""`make wheels`: build a wheel for each CPython and processor, check them, and run them.
+"""`make wheels`: build a wheel for each CPython and architecture, check them, and run them.
 
 Each wheel is checked with auditwheel, and the README's example runs from it in a fresh environment.
-The interpreters come from conda-forge by micromamba, for the other processor with an emulator
-(qemu); where one cannot be had, the wheel is named as not run.
+The interpreters come from conda-forge, and run under QEMU for the other architecture. A wheel
+without an available interpreter is reported as not run.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ GIL_IS_OFF = "import sys, ztransport.cli, ztransport.sync; assert not sys._is_gi
 
 
 class NotRun(Exception):
-    """There is no interpreter for a wheel; the text says why."""
+    """No interpreter is available for a wheel; the message gives the reason."""
 
 
 def build(processor: str, pythons: Sequence[str]) -> None:
@@ -44,10 +44,10 @@ def build(processor: str, pythons: Sequence[str]) -> None:
 
 
 def checked(wheel: Path) -> str:
-    """The size of a wheel that keeps to its limits. Raises SystemExit for another."""
-    told = run(TOOLS / "auditwheel", "show", wheel)
-    if f'"{GLIBC}_' not in re.sub(r"\s+", " ", told):
-        raise SystemExit(f"{wheel.name} is no {GLIBC} wheel:\n{told}")
+    """Check a wheel's platform tag, licences and size, and return the size. Exits on failure."""
+    report = run(TOOLS / "auditwheel", "show", wheel)
+    if f'"{GLIBC}_' not in re.sub(r"\s+", " ", report):
+        raise SystemExit(f"{wheel.name} is no {GLIBC} wheel:\n{report}")
     with zipfile.ZipFile(wheel) as archive:
         if not any(name.endswith("/THIRD-PARTY-LICENSES.txt") for name in archive.namelist()):
             raise SystemExit(f"{wheel.name} lacks the licences of its dependencies")
@@ -58,7 +58,7 @@ def checked(wheel: Path) -> str:
 
 
 def environment(name: str, system: str, *packages: str) -> Path:
-    """A fresh environment with packages of conda-forge. Raises NotRun if they cannot be had."""
+    """Create a fresh conda-forge environment. Raises NotRun if the packages are unavailable."""
     place = WORK / name
     shutil.rmtree(place, ignore_errors=True)
     command = ["create", "--yes", "--quiet", "--channel", "conda-forge", "--platform", system]
@@ -72,7 +72,7 @@ def environment(name: str, system: str, *packages: str) -> Path:
 
 
 def emulator(processor: str) -> list[str | Path]:
-    """What runs programs of a processor here: nothing for this machine's own."""
+    """Return the command prefix that emulates an architecture; empty for this machine's own."""
     here = platform.machine()
     if processor == here:
         return []
@@ -89,7 +89,7 @@ def interpreter(python: str, processor: str) -> Path:
 
 
 def examined(wheel: Path) -> str:
-    """Run the README's example from a wheel and say how it went."""
+    """Run the README's example from a wheel, and describe the outcome."""
     tag = re.search(r"-cp3\d+-cp3(\d+t?)-.*_(x86_64|aarch64)\.whl$", wheel.name)
     assert tag is not None
     python, processor = f"3.{tag[1]}", tag[2]
@@ -101,7 +101,7 @@ def examined(wheel: Path) -> str:
         native = interpreter(python, platform.machine()) if emulated and is_free_threaded else place
     except NotRun as reason:
         return f"not run: {reason}"
-    # By uv, which runs here: pip itself would take minutes in an emulator.
+    # Install with a native uv, because pip would take minutes in an emulator.
     packages = place / "lib" / f"python{python}" / "site-packages"
     system: list[str | Path] = ["--python-platform", f"{processor}-manylinux_2_28"]
     if is_free_threaded:
@@ -117,16 +117,16 @@ def examined(wheel: Path) -> str:
 
 
 def main() -> None:
-    """Parse, and print a line for each wheel."""
+    """Build the wheels unless `--built` is given, check them, and print a line for each."""
     parser = argparse.ArgumentParser(prog="make wheels", description=__doc__)
     parser.add_argument("--python", nargs="+", choices=PYTHONS, default=PYTHONS)
     parser.add_argument("--processor", nargs="+", choices=PLATFORMS, default=tuple(PLATFORMS))
     parser.add_argument("--built", action="store_true", help="check the wheels that are there")
-    asked = parser.parse_args()
-    if not asked.built:
+    options = parser.parse_args()
+    if not options.built:
         shutil.rmtree(OUT, ignore_errors=True)
-        for processor in asked.processor:
-            build(processor, asked.python)
+        for processor in options.processor:
+            build(processor, options.python)
     for wheel in sorted(OUT.glob("ztransport-*.whl")):
         print(f"{wheel.name}: {checked(wheel)}, {examined(wheel)}", flush=True)
     for wheel in sorted(OUT.glob("ztransport_bench-*.whl")):

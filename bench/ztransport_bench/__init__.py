@@ -1,6 +1,15 @@
 """The benchmark of ztransport: what plaintext, TLS in the process and TLS at a proxy cost.
 
-`measure` runs it, `load` reads a record, and `answer` says what either found.
+`measure` runs it, `load` reads a stored run, and `answer` summarises either. The package uses these
+terms:
+
+- variant: one path from the load generator to the server, such as plaintext or TLS at nginx.
+- window: one timed measurement of one variant under one load.
+- round: one window of each variant, in random order. Ratios are paired within a round.
+- block: one repetition of the whole experiment, with all its rounds.
+- generation: one start of all processes, and the independent sample of confidence intervals.
+- scene: the results of one workload under one load, for all variants.
+- record: a run's directory, with its manifest and one line of JSON per window.
 """
 
 from __future__ import annotations
@@ -17,10 +26,10 @@ if TYPE_CHECKING:
 
 __all__ = ["answer", "latest", "load", "measure"]
 
-# First, or the path finder would load second copies of the modules of a moved package.
+# The finder goes first, or the path finder would load second copies of a moved package's modules.
 sys.meta_path.insert(0, Aliases())
 
-# The functions import on use: the measured processes import this package and need none of it.
+# The functions import lazily, because every measured process imports this package too.
 
 
 def measure(config: Path | str | None = None, /, **settings: Any) -> Runs:
@@ -48,7 +57,7 @@ def measure(config: Path | str | None = None, /, **settings: Any) -> Runs:
 
 
 def _shown(name: str, value: object) -> str:
-    """A setting for the record, which keeps no payload and no metadata."""
+    """Format a setting for the record's command line, hiding payloads, metadata and targets."""
     if isinstance(value, bytes) or name in ("metadata", "target"):
         return "..."
     return getattr(value, "__qualname__", None) or repr(value)
@@ -62,7 +71,7 @@ def load(path: Path | str) -> Runs:
 
 
 def latest(*folders: Path | str) -> Path:
-    """The newest record in the first of some folders that has one; by default in `results`."""
+    """Return the newest record in the first of `folders` that has one (default: `results`)."""
     from ztransport_bench.analysis.record import WINDOWS
     from ztransport_bench.host.processes import BenchError
 
@@ -73,7 +82,7 @@ def latest(*folders: Path | str) -> Path:
 
 
 def answer(runs: Runs) -> Answer:
-    """What a run found, as the terminal and the page show it. Print it, or let Jupyter show it."""
+    """Summarise a run as the terminal and the page do. Print it, or display it in Jupyter."""
     from ztransport_bench.report.answer import of
 
     return of(runs.summary())

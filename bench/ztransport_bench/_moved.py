@@ -1,4 +1,4 @@
-"""Released import paths of modules that live in a subpackage. Each loads on first use."""
+"""Keeps released import paths working for modules that moved into subpackages."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ MOVED = {
     "workloads": "plan.workloads",
     "zeebe": "comparisons.zeebe",
 }
-"""The modules inside a moved package have moved with it."""
+"""Old to new module names. An entry for a package also covers the modules inside it."""
 
 
 def _target(name: str) -> str | None:
@@ -70,7 +70,7 @@ class Aliases(Loader):
     """An import finder that gives the same module object under its released name."""
 
     def find_spec(self, name: str, *_: object) -> ModuleSpec | None:
-        """Claim the released names."""
+        """Return a spec if `name` is the old path of a moved module, otherwise None."""
         if (target := _target(name)) is None or (real := importlib.util.find_spec(target)) is None:
             return None
         is_package = real.submodule_search_locations is not None
@@ -81,7 +81,7 @@ class Aliases(Loader):
         sys.modules[module.__name__] = importlib.import_module(str(_target(module.__name__)))
 
     def get_code(self, name: str) -> CodeType:
-        """The code that `python -m` runs for a released name."""
+        """Return the moved module's code, so that `python -m OLD_NAME` works."""
         real: Any = importlib.util.find_spec(str(_target(name)))
         code: CodeType = real.loader.get_code(real.name)
         return code

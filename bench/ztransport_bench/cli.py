@@ -400,7 +400,11 @@ def wiretap_command() -> None:
 
 
 def _add_program(name: str, module: str, text: str) -> None:
-    pass_through = {"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []}
+    pass_through = {
+        "allow_extra_args": True,
+        "ignore_unknown_options": True,
+        "help_option_names": [],
+    }
 
     @app.command(name, help=text, context_settings=pass_through)
     def _program(context: typer.Context) -> None:

@@ -1,4 +1,4 @@
-"""One benchmark from its settings to its record: what the command, Python and pytest all run."""
+"""Runs one benchmark from settings to record, for the command, `measure` and pytest alike."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ PORT_MAX = 65_000
 
 
 class Job:
-    """Checked settings. `directory` is the record's, as soon as that is known."""
+    """A benchmark with validated settings. `directory` is its record's path, once known."""
 
     def __init__(self, settings: Settings, command: str, results: Path = manifest.RESULTS) -> None:
-        """Raises BenchError for a setting that cannot work."""
+        """Validate the settings. Raises BenchError for one that cannot work."""
         self.settings, self._command, self._results = settings, command, results
         self.profile = profile_of(settings)
         self.directory = None if settings.directory is None else Path(str(settings.directory))

@@ -1,9 +1,10 @@
 """`pytest --benchmark[=PROFILE or FILE.toml]`: the benchmark as tests, one for each variant.
 
 A test is marked `ztransport_benchmark`, optionally with settings of its own, and takes the fixture
-`ztransport_cost`. Without the flag it is skipped. With it, what the selected tests need is measured
-once. The figures go to `user_properties`, which JUnit XML keeps, and to pytest-benchmark if that is
-installed: its rounds are the windows, and its OPS are messages a second in closed loop.
+`ztransport_cost`. Without the flag it is skipped. With it, the variants of the selected tests are
+measured in one run. The figures go to `user_properties`, which JUnit XML keeps, and to
+pytest-benchmark if that is installed: its rounds are the windows, and its OPS are messages per
+second in closed loop.
 """
 
 from __future__ import annotations
@@ -29,18 +30,18 @@ __all__ = ["Cell", "Cost", "Measurement"]
 FLAG, DESTINATION = "--benchmark", "ztransport_profile"
 PATHS = "benchmark_testpaths"
 DEFAULT_PROFILE = "quick"
-PYTEST_BENCHMARK = ("benchmark", "pytest_benchmark.plugin")  # found by itself, or named with -p
+PYTEST_BENCHMARK = ("benchmark", "pytest_benchmark.plugin")  # its names when autoloaded and with -p
 MARKER = "ztransport_benchmark"
 SKIPPED = "measures for minutes: give --benchmark or --benchmark=PROFILE"
 WITH_LATENCY = "request-128-x64"
-"""Released tests read the latency of this workload, which the command no longer measures."""
+"""Released tests read this workload's latency, so pytest still measures it in open loop."""
 BASELINES = ("plain", "plain-twin-1")
-# What of the environment names the machine and stays the same from run to run.
+# The environment keys that identify the machine and do not change between runs.
 MACHINE_FACTS = ("architecture", "cpu_model", "cpu_count", "cpu_flags", "kernel", "governor")
 
 
 class Cell(NamedTuple):
-    """What one test looks at."""
+    """The workload and variant that one test is parametrised with."""
 
     workload: str
     variant: str
@@ -48,7 +49,7 @@ class Cell(NamedTuple):
 
 @dataclass(frozen=True)
 class Measurement:
-    """A run, its statistics and its page; `fault` says why there is no page."""
+    """A run, its statistics and its HTML page. `fault` is the error if no page was written."""
 
     run: Run
     summary: Summary
@@ -58,7 +59,7 @@ class Measurement:
 
 @dataclass(frozen=True)
 class Cost:
-    """One variant of one workload, by load: "closed", and "open" at the stated rate."""
+    """A variant's results for one workload. `costs` has the keys "closed" and "open" (loop)."""
 
     cell: Cell
     costs: dict[str, Costs]
@@ -71,26 +72,26 @@ class Cost:
 
     @property
     def p50_us(self) -> float | None:
-        """The median latency at the stated rate."""
+        """The median open-loop latency at the reported rate."""
         return self.figures.get("open_response_p50_us")
 
     @property
     def p99_us(self) -> float | None:
-        """The 99th percentile at the stated rate; None with fewer than 1,000 messages."""
+        """The open-loop p99 latency at the reported rate; None with fewer than 1,000 messages."""
         return self.figures.get("open_response_p99_us")
 
     @property
     def cores(self) -> float | None:
-        """The cores that all processes use at the stated rate; None for a target."""
+        """The cores that all processes use at the reported rate; None for an external target."""
         return self.figures.get("open_cores")
 
 
 class NotMeasured(Exception):
-    """No block is left that counts: pytest-benchmark leaves a test out whose target raises."""
+    """A variant has no usable window. Raising this makes pytest-benchmark omit the test."""
 
 
 class Replay:
-    """A clock that shows pytest-benchmark what the windows measured instead of the time."""
+    """A fake timer that replays the measured seconds per message to pytest-benchmark."""
 
     __name__ = "seconds_per_message"
 
@@ -99,11 +100,11 @@ class Replay:
         self._now, self._next = 0.0, 0
 
     def __call__(self) -> float:
-        """The reading of the clock."""
+        """Return the fake clock's current time."""
         return self._now
 
     def advance(self) -> None:
-        """Let one window pass. Raises NotMeasured when there is none."""
+        """Advance the clock by the next window's value. Raises NotMeasured if none is left."""
         if self._next == len(self.seconds):
             raise NotMeasured
         self._now += self.seconds[self._next]
@@ -111,12 +112,12 @@ class Replay:
 
 
 MEASUREMENTS = pytest.StashKey[dict[str, Measurement | str]]()
-"""By the settings of a marker: its measurement, or why there is none."""
+"""The measurement, or its error message, for each distinct set of marker settings."""
 REPLAY = pytest.StashKey[Replay]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register the one flag, and where it looks for tests."""
+    """Register `--benchmark` and the ini option `benchmark_testpaths`."""
     parser.getgroup("ztransport", "what encryption costs").addoption(
         FLAG,
         nargs="?",
@@ -168,23 +169,23 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.hookimpl(tryfirst=True)  # pytest-benchmark looks for its own tests in the same hook
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Skip the suite without the flag; with it, tell pytest-benchmark which tests are its."""
+    """Skip the marked tests without the flag; with it, register them with pytest-benchmark."""
     if config.getoption(DESTINATION) is None:
         _skip(items, SKIPPED)
     elif any(map(config.pluginmanager.has_plugin, PYTEST_BENCHMARK)):
         for item in _marked(items):
-            _hand_over(item)
+            _register_with_pytest_benchmark(item)
 
 
 @pytest.fixture(scope="session")
 def ztransport_measurement(request: pytest.FixtureRequest) -> Measurement:
-    """The run of the flag's settings: it is measured when the first test asks for it."""
+    """The run with the flag's settings, measured when the first test requests it."""
     return _measurement(request.session, {})
 
 
 @pytest.fixture
 def ztransport_cost(request: pytest.FixtureRequest, ztransport_cell: Cell) -> Cost:
-    """What was measured of the test's variant and workload."""
+    """The results for the test's variant and workload."""
     measured = _measurement(request.session, _settings(request.node))
     if reason := _skip_reason(measured.run, ztransport_cell):
         pytest.skip(reason)
@@ -201,7 +202,7 @@ def ztransport_cost(request: pytest.FixtureRequest, ztransport_cell: Cell) -> Co
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Print the answer of each run, and where its page is."""
+    """Print each run's summary and the path of its HTML page."""
     for found in _measured(terminalreporter.config):
         from ztransport_bench.report import answer
 
@@ -214,7 +215,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 def pytest_benchmark_update_machine_info(
     config: pytest.Config, machine_info: dict[str, Any]
 ) -> None:
-    """Name the machine by what stays the same, before and after measuring."""
+    """Add stable machine facts to pytest-benchmark's info, and drop the varying CPU frequency."""
     if config.getoption(DESTINATION) is not None:
         from ztransport_bench.host import environment
 
@@ -226,7 +227,7 @@ def pytest_benchmark_update_machine_info(
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_benchmark_update_json(config: pytest.Config, output_json: dict[str, Any]) -> None:
-    """Say in pytest-benchmark's file where the whole record is."""
+    """Add the paths of the full record and its page to pytest-benchmark's JSON."""
     for found in _measured(config)[:1]:
         output_json["ztransport"] = {"record": str(found.run.path), "page": str(found.page)}
 
@@ -250,7 +251,7 @@ def _settings(node: pytest.Item) -> dict[str, Any]:
 
 
 def _job(config: pytest.Config, own: dict[str, Any]) -> Job:
-    """The flag's settings with a marker's on top, and the presets that -k names."""
+    """Build a job from the flag's settings, overridden by a marker's, plus presets named by -k."""
     from ztransport_bench.host.processes import BenchError
     from ztransport_bench.job import Job
     from ztransport_bench.plan import settings, workloads
@@ -296,8 +297,8 @@ def _marked(items: list[pytest.Item]) -> Iterator[pytest.Item]:
     return (item for item in items if item.get_closest_marker(MARKER))
 
 
-def _hand_over(item: pytest.Item) -> None:
-    """Make a test one of pytest-benchmark's: it looks for its fixture among a test's names."""
+def _register_with_pytest_benchmark(item: pytest.Item) -> None:
+    """Make pytest-benchmark treat a test as its own, by adding its fixture and our timer."""
     if (cell := _cell_of(item)) is None or not isinstance(item, pytest.Function):
         return
     replay = item.stash[REPLAY] = Replay()
@@ -312,7 +313,7 @@ def _measurement(session: pytest.Session, own: dict[str, Any]) -> Measurement:
     known, key = session.config.stash[MEASUREMENTS], repr(own)
     if key not in known:
         try:
-            known[key] = _measure(_selected(session, own), _teller(session.config))
+            known[key] = _measure(_selected(session, own), _progress_callback(session.config))
         except BenchError as error:
             known[key] = str(error)
     if isinstance(found := known[key], str):
@@ -321,7 +322,7 @@ def _measurement(session: pytest.Session, own: dict[str, Any]) -> Measurement:
 
 
 def _selected(session: pytest.Session, own: dict[str, Any]) -> Job:
-    """A job with only what the selected tests need, and plaintext to compare it with."""
+    """Build a job for only the selected tests' variants and workloads, plus their baselines."""
     job = _job(session.config, own)
     if cells := [
         cell for one in session.items if (cell := _cell_of(one)) and _settings(one) == own
@@ -336,32 +337,32 @@ def _selected(session: pytest.Session, own: dict[str, Any]) -> Job:
     return job
 
 
-def _measure(job: Job, tell: Callable[[str], None]) -> Measurement:
+def _measure(job: Job, progress: Callable[[str], None]) -> Measurement:
     from ztransport_bench.analysis import record, statistics
     from ztransport_bench.host.processes import BenchError
     from ztransport_bench.report import export, page
 
-    run = record.open_run(job.run(tell).path)
+    run = record.open_run(job.run(progress).path)
     summary = statistics.summarise(run)
     if job.csv is not None:
         export.write_csv(job.csv, summary)
     try:
         return Measurement(run, summary, page.build(run, summary))
-    except BenchError as error:  # the figures are there all the same
+    except BenchError as error:  # the statistics are still usable without the page
         return Measurement(run, summary, run.path / page.PAGE, str(error))
 
 
-def _teller(config: pytest.Config) -> Callable[[str], None]:
-    """Progress goes to the terminal, past the capture of what a test prints."""
+def _progress_callback(config: pytest.Config) -> Callable[[str], None]:
+    """Return a progress callback that writes to the terminal, bypassing output capture."""
     reporter = config.pluginmanager.getplugin("terminalreporter")
     capture = config.pluginmanager.getplugin("capturemanager")
 
-    def tell(line: str) -> None:
+    def progress(line: str) -> None:
         if reporter is not None and reporter.isatty():
             with capture.global_and_fixture_disabled():
                 reporter.rewrite(line, erase=True)
 
-    return tell
+    return progress
 
 
 def _cost(measured: Measurement, cell: Cell) -> tuple[Cost, list[float]]:
@@ -379,7 +380,7 @@ def _cost(measured: Measurement, cell: Cell) -> tuple[Cost, list[float]]:
 
 
 def _figures(scene: Scene, costs: Costs) -> dict[str, Any]:
-    """Flat figures of one load, ready for JSON; ratios are to the baseline."""
+    """Flatten a variant's results under one load for JSON. Ratios are to the baseline."""
     figures: dict[str, Any] = {"valid": costs.valid, "invalid": costs.invalid_windows}
     figures |= {"blocks": costs.blocks, "blocks_counted": costs.blocks_counted}
     figures["rough"] = costs.rough

@@ -1,8 +1,8 @@
-"""Medians with bootstrap intervals, for measurements whose rounds are independent.
+"""Medians with bootstrap confidence intervals, for measurements with independent rounds.
 
-The comparisons with other systems use these; a run's windows need `intervals`. Only ratios within
-one round are formed, and whole rounds are resampled (Efron and Tibshirani, An Introduction to the
-Bootstrap, chapter 13: percentile intervals). None is dropped for its value.
+The comparisons with other systems use these; the correlated windows of `bench run` need
+`intervals`. Ratios are paired within a round, and whole rounds are resampled (Efron and Tibshirani,
+An Introduction to the Bootstrap, chapter 13: percentile intervals). No outlier is dropped.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ LOW_PERCENT, HIGH_PERCENT = 2.5, 97.5
 
 
 def ratio(over: Mapping[int, float], base: Mapping[int, float], seed: int) -> Estimate | None:
-    """The median of over/base within each block that has both; None where no block has.
+    """Estimate the median of the paired ratios over/base; None if no block has both.
 
-    Values by block, all above zero. The same seed and number of blocks resample alike, so an
-    interval does not depend on what else is asked.
+    The mappings hold positive values by block number. The resamples depend only on the seed and the
+    number of blocks, so an interval does not depend on which others are computed.
     """
     blocks = sorted(over.keys() & base.keys())
     if not blocks:
@@ -52,7 +52,7 @@ def ratio(over: Mapping[int, float], base: Mapping[int, float], seed: int) -> Es
 
 
 def level(values: Mapping[int, float], seed: int) -> Estimate | None:
-    """The median of values by block; None where there is none."""
+    """Estimate the median of per-block values, with its interval; None if there are none."""
     if not values:
         return None
     return _median(np.array([values[block] for block in sorted(values)]), seed)

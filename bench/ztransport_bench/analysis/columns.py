@@ -1,4 +1,4 @@
-"""Runs as tidy columns: one row for each window, one numpy array for each thing known of it."""
+"""A run as a column-oriented table: one row per window, one numpy array per field."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SHARES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "p999": 0.999}
 
 
 class Runs(Mapping[str, Column]):
-    """Columns by name, all of one length, with the run they come from.
+    """A run's windows as numpy columns of equal length, by column name.
 
     `block`, `round`, `order`, `generation`, `variant`, `workload`, `load`, `valid`, `counts`
     (whether the summary uses the window), `rate_asked`, `in_flight`, `count`, `sent`, `rejected`,
@@ -33,7 +33,7 @@ class Runs(Mapping[str, Column]):
     """
 
     def __init__(self, run: Run, summary: Summary, columns: Mapping[str, Column]) -> None:
-        """Use `load`."""
+        """Wrap finished columns. Callers use `load` instead."""
         self.run = run
         self._summary = summary
         self._columns = dict(columns)
@@ -56,7 +56,7 @@ class Runs(Mapping[str, Column]):
         return len(self._columns["block"])
 
     def where(self, **equal: object) -> Runs:
-        """The rows whose columns equal what is named: `where(variant="tls", counts=True)`."""
+        """Select the rows with the given column values: `where(variant="tls", counts=True)`."""
         kept = np.ones(self.rows, dtype=bool)
         for name, wanted in equal.items():
             kept &= self[name] == wanted

@@ -1,8 +1,8 @@
-"""Whether a run is a valid measurement, decided here alone for exit codes, notes, tables and tests.
+"""Decides whether a run has enough valid blocks, for exit codes, notes, tables and tests.
 
-The block is the unit, as it is of every ratio: a window that was invalid and repeated in its
-block costs nothing, and one that has no window of plain beside it is worth nothing. Half of a row's
-blocks must count. On a busy machine a single one is an answer, which is then called rough.
+Blocks are counted, not windows: an invalid window that was repeated in its block loses nothing, and
+a window without a plaintext window to pair with adds nothing. At least half of a variant's blocks
+must be usable. On a busy machine one block suffices, and the result is labelled rough.
 """
 
 from __future__ import annotations
@@ -15,36 +15,36 @@ ROUGH = "rough: the machine was busy"
 
 
 def answers(costs: Costs) -> bool:
-    """Whether a row says what its variant costs, be it roughly."""
+    """Whether a variant has enough usable blocks for a result, even if only a rough one."""
     return not costs.is_thin or (costs.rough and costs.blocks_counted > 0)
 
 
 def counted(costs: Costs) -> str:
-    """How many blocks of a row count, in words."""
+    """Describe a variant's usable blocks: "5 of 12 blocks count"."""
     return f"{costs.blocks_counted} of {costs.blocks} blocks count"
 
 
 def doubts(summary: Summary) -> list[str]:
-    """The rows with too few blocks, in a line for each scene that has any."""
+    """List the variants with too few valid blocks, in one line per workload and load."""
     found = []
     for scene in summary.scenes:
-        if thin := [costs for costs in scene.costs if costs.is_thin]:
-            shown = ", ".join(f"{one.variant} ({counted(one)})" for one in thin)
+        if lacking := [costs for costs in scene.costs if costs.is_thin]:
+            shown = ", ".join(f"{one.variant} ({counted(one)})" for one in lacking)
             found.append(f"{_name(scene)}: too few valid blocks: {shown}.")
     return found
 
 
 def fault(summary: Summary) -> str | None:
-    """Why a run is no valid measurement and what to do, in one line; None when it is one."""
+    """Explain in one line, with the remedy, why a run is invalid; None if it is valid."""
     if summary.cut is not None:
         return summary.cut
     if not summary.manifest["complete"]:
         command = summary.manifest["command"]
         return f"the run is not finished: `{command}` resumes it"
-    silent = [(scene, one) for scene in summary.scenes for one in scene.costs if not answers(one)]
-    if not silent:
+    lacking = [(scene, one) for scene in summary.scenes for one in scene.costs if not answers(one)]
+    if not lacking:
         return None
-    (scene, first), others = silent[0], len(silent) - 1
+    (scene, first), others = lacking[0], len(lacking) - 1
     more = f" and {others} more rows have as few" if others else ""
     return (
         f"{first.variant}, {_name(scene)}: only {counted(first)}{more}; see the reasons with "

@@ -1,4 +1,4 @@
-"""Latency histograms of windows: read from a record, merged, and asked no more than they know."""
+"""Latency histograms in HdrHistogram's format: encoding, merging and percentiles."""
 
 from __future__ import annotations
 
@@ -36,10 +36,13 @@ VALUE_NS_MAX = 3_600_000_000_000
 ENCODED_BYTES_MAX = 1 << 20
 COOKIE, COOKIE_COMPRESSED = 0x1C849313, 0x1C849314
 HEADER = struct.Struct(">IIIIQQd")
-"""Cookie, payload bytes, offset, digits, least and greatest value, ratio."""
+"""The V2 header: cookie, payload bytes, index offset, digits, minimum, maximum, conversion ratio.
+"""
 DIGITS = 3
 HALF_BITS = 10
-"""With three digits each value below 2^11 has a count of its own, and each power of two 2^10."""
+"""With three significant digits, each value below 2^11 has its own slot, and each further power of
+two is divided into 2^10 slots.
+"""
 SLOTS = ((VALUE_NS_MAX.bit_length() - HALF_BITS) << HALF_BITS) + (1 << HALF_BITS)
 VARINT_BYTES_MAX = 8
 
@@ -47,10 +50,10 @@ Numbers = npt.NDArray[np.int64]
 
 
 class Histogram:
-    """Counts of values in nanoseconds, 0 to an hour, with three significant digits.
+    """Counts of values from 0 ns to an hour, with three significant digits.
 
-    An HdrHistogram: a value counts as the greatest that its first three digits stand for, so a
-    quantile is at most 0.1 % above the exact one.
+    As in any HdrHistogram, a value is reported as the upper bound of its slot, so a quantile is at
+    most 0.1 % above the exact one.
     """
 
     def __init__(self, counts: Numbers) -> None:
@@ -58,7 +61,7 @@ class Histogram:
 
     @classmethod
     def of(cls, values: Iterable[int]) -> Histogram:
-        """Count values. Raises ValueError for one that is not 0 to an hour."""
+        """Build a histogram. Raises ValueError for a value outside 0 ns to an hour."""
         given = np.fromiter(values, np.int64)
         if given.size and not 0 <= given.min() <= given.max() <= VALUE_NS_MAX:
             raise ValueError("a value is not 0 ns to an hour")
@@ -71,7 +74,7 @@ class Histogram:
         steps = _varints(_payload(data))
         if steps.size and steps.min() < -SLOTS:
             raise ValueError("no histogram: a value is more than an hour")
-        widths = np.where(steps < 0, -steps, 1)  # a number below 0 leaves out so many slots
+        widths = np.where(steps < 0, -steps, 1)  # a negative number is a run of empty slots
         slots = np.cumsum(widths) - widths
         counted = steps > 0
         if slots[counted].size and slots[counted].max() >= SLOTS:
@@ -93,7 +96,7 @@ class Histogram:
 
     @property
     def count(self) -> int:
-        """Values counted."""
+        """The number of recorded values."""
         return int(self._counts.sum())
 
     def merge(self, other: Histogram) -> Histogram:
@@ -101,9 +104,9 @@ class Histogram:
         return Histogram(self._counts + other._counts)
 
     def value_at(self, quantile: float) -> int:
-        """Return the value in nanoseconds that a share of `quantile` does not exceed.
+        """Return a quantile in nanoseconds, or 0 if the histogram is empty.
 
-        0 if nothing is counted; raises ValueError for a quantile that is not 0 to 1.
+        Raises ValueError if `quantile` is outside 0 to 1.
         """
         return self.curve([quantile])[0]
 
@@ -115,7 +118,7 @@ class Histogram:
         if not below[-1]:
             return [0] * len(quantiles)
         ranks = np.maximum(np.ceil(np.asarray(quantiles) * below[-1]), 1)
-        return [int(one) for one in _greatest(np.searchsorted(below, ranks))]
+        return [int(one) for one in _upper_bounds(np.searchsorted(below, ranks))]
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Histogram) and np.array_equal(self._counts, other._counts)
@@ -126,15 +129,15 @@ class Histogram:
         return f"<Histogram of {self.count} values, in ns>"
 
 
-def _greatest(slots: Numbers) -> Numbers:
-    """The greatest value that each slot counts."""
+def _upper_bounds(slots: Numbers) -> Numbers:
+    """Return the largest value that falls into each slot."""
     powers = np.maximum((slots >> HALF_BITS) - 1, 0)
-    greatest: Numbers = ((slots - (powers << HALF_BITS) + 1) << powers) - 1
-    return greatest
+    bounds: Numbers = ((slots - (powers << HALF_BITS) + 1) << powers) - 1
+    return bounds
 
 
 def _payload(data: bytes) -> bytes:
-    """The counts as they are encoded, without their header."""
+    """Decompress an encoded histogram, check its header, and return the encoded counts."""
     if len(data) >= 8 and int.from_bytes(data[:4]) == COOKIE_COMPRESSED:
         unpacking = zlib.decompressobj()
         try:
@@ -146,10 +149,10 @@ def _payload(data: bytes) -> bytes:
         data = plain
     if len(data) < HEADER.size:
         raise ValueError("no histogram: it is cut off")
-    cookie, length, offset, digits, least, _, _ = HEADER.unpack_from(data)
+    cookie, length, offset, digits, minimum, _, _ = HEADER.unpack_from(data)
     if (cookie, length) != (COOKIE, len(data) - HEADER.size):
         raise ValueError("no histogram: its header is not that of its bytes")
-    if (offset, digits, least) != (0, DIGITS, 1):
+    if (offset, digits, minimum) != (0, DIGITS, 1):
         raise ValueError("the histogram does not count nanoseconds with three digits")
     return data[HEADER.size :]
 
@@ -163,7 +166,7 @@ def _varint(number: int) -> bytes:
 
 
 def _varints(data: bytes) -> Numbers:
-    """Numbers of seven bits a byte, the lowest first, their sign in the lowest bit of all."""
+    """Decode a sequence of ZigZag LEB128 integers."""
     codes = np.frombuffer(data, np.uint8).astype(np.int64)
     ends = np.flatnonzero(codes < 0x80) + 1
     starts = np.concatenate([[0], ends[:-1]])
@@ -178,9 +181,9 @@ def _varints(data: bytes) -> Numbers:
 
 
 def decoded(window: Mapping[str, Any], kind: str) -> Histogram | None:
-    """A window's histogram of one kind (values in ns); None where it has none or an empty one.
+    """Decode a window's histogram of one of `KINDS`; None if it is missing or empty.
 
-    Raises BenchError when the record holds something that is no histogram.
+    Raises BenchError if the stored text is not a histogram.
     """
     text = (window["histograms"] or {}).get(kind)
     if not text:
@@ -196,12 +199,12 @@ def decoded(window: Mapping[str, Any], kind: str) -> Histogram | None:
 
 
 def encoded(found: Histogram | None) -> str | None:
-    """A histogram as a record has it."""
+    """Encode a histogram as base64, the form in which records store it."""
     return base64.b64encode(found.encode()).decode() if found else None
 
 
 def merged(found: Iterable[Histogram | None]) -> Histogram | None:
-    """One histogram of all that are there; None when none is."""
+    """Merge histograms, skipping None; return None if there is none."""
     known = (one for one in found if one is not None)
     first = next(known, None)
     return first and functools.reduce(Histogram.merge, known, first)
@@ -210,34 +213,35 @@ def merged(found: Iterable[Histogram | None]) -> Histogram | None:
 def resampled(
     parts: Sequence[Histogram | None], weights: Numbers, shares: Sequence[float]
 ) -> list[npt.NDArray[np.float64]]:
-    """For each share, its quantile in ns of every weighted sum of some histograms.
+    """Compute quantiles in ns of many weighted sums of histograms, for the bootstrap.
 
-    `weights` has a row for each sum and a column for each part. An empty sum gives NaN.
+    `weights` has a row per resample and a column per histogram in `parts`. The result has an array
+    per quantile in `shares`, with NaN for an empty resample.
     """
     present = {number: one._counts for number, one in enumerate(parts) if one is not None}
     slots = np.flatnonzero(sum(present.values()))
     below = np.array([np.cumsum(counts[slots]) for counts in present.values()], np.float64)
-    # Not the matrix product: the threads of a BLAS would go on spinning during the next window.
+    # A matrix product would start BLAS threads, which would still spin during the next window.
     sums = np.einsum("rp,ps->rs", weights[:, list(present)].astype(np.float64), below)
-    values, totals = np.maximum(_greatest(slots), 1), sums[:, -1]
+    values, totals = np.maximum(_upper_bounds(slots), 1), sums[:, -1]
     ranks = [(sums >= np.ceil(share * totals)[:, None]).argmax(axis=1) for share in shares]
     return [np.where(totals > 0, values[one], np.nan) for one in ranks]
 
 
 def samples_min(share: float) -> float:
-    """Samples below which a percentile is not shown: ten must lie beyond it."""
+    """The sample size that a quantile needs, so that ten samples lie beyond it."""
     return SAMPLES_BEYOND_MIN / (1 - share)
 
 
 def percentile_us(found: Histogram | None, share: float) -> float | None:
-    """The value in µs below which a share of the samples lies; None where too few lie beyond."""
+    """Return the quantile `share` in µs; None if fewer than ten samples lie beyond it."""
     if found is None or found.count < round(samples_min(share)):
         return None
     return found.value_at(share) / 1e3
 
 
 def curve_us(found: Histogram) -> tuple[Sequence[float], Sequence[float]]:
-    """Points (1/(1-p), value in µs), evenly spaced in the logarithm, as far as samples reach."""
+    """Return a percentile plot: log-spaced x = 1/(1-p), and µs, while samples suffice."""
     step = 10 ** (1 / CURVE_POINTS_PER_DECADE)
     odds = [step]
     while odds[-1] * step * SAMPLES_BEYOND_MIN <= found.count:

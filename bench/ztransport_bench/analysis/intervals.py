@@ -1,9 +1,9 @@
-"""Geometric means and percentiles with 95 % intervals, and what may be said of a ratio.
+"""Geometric means and percentiles with 95 % confidence intervals, and tests of ratios.
 
-Windows of one generation of processes share their memory layout and their connections, so they are
-not independent, however many there are. The generation is therefore the unit of every interval:
-Student's t with a cluster-robust standard error for means, and for percentiles a standard error
-from resampling whole generations. No window is dropped for its value.
+A generation is one start of all processes. Its windows share memory layout and connections, so they
+are not independent, however many there are. The generation is therefore the sampling unit: means
+use Student's t with a cluster-robust standard error, and percentiles a standard error from
+resampling whole generations. No outlier is dropped.
 """
 
 from __future__ import annotations
@@ -43,15 +43,17 @@ __all__ = [
 ]
 
 BLOCKS_MIN = 6
-"""With fewer, the spread itself is too uncertain for a verdict."""
+"""The fewest blocks for a verdict: with fewer, the variance estimate is too uncertain."""
 TIE_SHARE = 0.05
-"""Two variants tie if the whole interval of their difference lies within this."""
+"""The equivalence margin: two variants tie if their ratio's whole interval is this close to 1."""
 DIFFERENCE_MIN = 1.01
 RESAMPLES = 400
 LOG_WIDTH_MAX = math.log(1e3)
 DIFFERENCE, TIE, INCONCLUSIVE = "difference", "tie", "inconclusive"
 RESOLVED, NOT_RESOLVED, TOO_FEW = "resolved", "not resolved", "too few blocks"
-"""The values of `verdict` in JSON and CSV. `finding` also tells a tie from no conclusion."""
+"""The values of `verdict` in JSON and CSV. `finding` splits "not resolved" into tie and
+inconclusive.
+"""
 T_975 = (12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228)
 """The 97.5 % quantile of Student's t, for 1 to 10 degrees of freedom."""
 
@@ -59,7 +61,7 @@ Floats = npt.NDArray[np.float64]
 
 
 class Round(NamedTuple):
-    """Where a window stands. Windows are paired only within a round."""
+    """Identifies a round, which has one window per variant. Only these windows are paired."""
 
     generation: int
     block: int
@@ -71,10 +73,10 @@ Values = Mapping[Round, float]
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
-    """A figure and its 95 % interval; with a single generation, the range of its values.
+    """A point estimate and its 95 % interval; with a single generation, its values' range.
 
-    `median` is the figure. In a run's summary it is a geometric mean, which estimates the median of
-    values whose noise is multiplicative, or a percentile of all messages.
+    `median` is the point estimate. In a run's summary it is a percentile of all messages, or a
+    geometric mean, which estimates the median of values with multiplicative noise.
     """
 
     median: float
@@ -94,34 +96,36 @@ class Estimate:
         return not self.low <= 1 <= self.high
 
     def scaled(self, factor: float) -> Estimate:
-        """The same times a constant."""
+        """Multiply the estimate and its bounds by a positive constant."""
         low, high = self.low * factor, self.high * factor
         return replace(self, median=self.median * factor, low=low, high=high)
 
     def raised(self, exponent: float) -> Estimate:
-        """The same to a power."""
+        """Raise the estimate and its bounds to a power."""
         low, high = sorted((self.low**exponent, self.high**exponent))
         return replace(self, median=self.median**exponent, low=low, high=high)
 
 
 def level(values: Values) -> Estimate | None:
-    """The geometric mean of values above zero; None where there is none."""
+    """Estimate the geometric mean of positive values, with its interval; None if empty."""
     if not values:
         return None
-    logs = {place: math.log(value) for place, value in sorted(values.items())}
+    logs = {round_key: math.log(value) for round_key, value in sorted(values.items())}
     mean, residuals = math.fsum(logs.values()) / len(logs), defaultdict[int, float](float)
-    for place, log in logs.items():
-        residuals[place.generation] += log - mean
-    blocks, count = len({place.block for place in logs}), len(residuals)
+    for round_key, log in logs.items():
+        residuals[round_key.generation] += log - mean
+    blocks, count = len({round_key.block for round_key in logs}), len(residuals)
     if count == 1:
         return Estimate(math.exp(mean), min(values.values()), max(values.values()), blocks, count)
     error = math.hypot(*residuals.values()) / len(logs) * math.sqrt(count / (count - 1))
-    return _around(math.exp(mean), error, blocks, count)
+    return _with_interval(math.exp(mean), error, blocks, count)
 
 
 def ratio(over: Values, base: Values) -> Estimate | None:
-    """The geometric mean of over/base in the rounds that have both; None where none has."""
-    return level({place: over[place] / base[place] for place in over.keys() & base.keys()})
+    """Estimate the geometric mean of the paired ratios over/base; None if no round has both."""
+    return level(
+        {round_key: over[round_key] / base[round_key] for round_key in over.keys() & base.keys()}
+    )
 
 
 def quotient(over: Estimate, base: Estimate) -> Estimate:
@@ -130,15 +134,15 @@ def quotient(over: Estimate, base: Estimate) -> Estimate:
     count = min(over.generations, base.generations)
     if count < 2:
         return Estimate(value, over.low / base.high, over.high / base.low, blocks, count)
-    variances = [(_error(one) ** 2, one.generations - 1) for one in (over, base)]
+    variances = [(_standard_error(one) ** 2, one.generations - 1) for one in (over, base)]
     total = sum(variance for variance, _ in variances)
     freedom = total**2 / (sum(variance**2 / own for variance, own in variances) or math.inf)
-    return _around(value, math.sqrt(total), blocks, max(count, 1 + math.floor(freedom)))
+    return _with_interval(value, math.sqrt(total), blocks, max(count, 1 + math.floor(freedom)))
 
 
 @dataclass(frozen=True, slots=True)
 class Percentile:
-    """A percentile of all messages in µs, and its logarithm in each resample of the generations."""
+    """A latency percentile in µs, and its logarithm in each bootstrap resample."""
 
     value: float
     logs: Floats
@@ -146,23 +150,26 @@ class Percentile:
     generations: int
 
     def over(self, base: Percentile) -> Percentile:
-        """The ratio to that of another variant, whose generations were resampled alike."""
+        """Divide by another variant's percentile, which must use the same resamples."""
         counts = min(self.blocks, base.blocks), min(self.generations, base.generations)
         return Percentile(self.value / base.value, self.logs - base.logs, *counts)
 
     def estimate(self) -> Estimate:
-        """The value with its interval."""
+        """Return the value with a 95 % interval from the bootstrap standard error."""
         count, known = self.generations, self.logs[np.isfinite(self.logs)]
         if count < 2 or not known.size:
             return Estimate(self.value, self.value, self.value, self.blocks, 1)
         error = float(known.std()) * math.sqrt(count / (count - 1))
-        return _around(self.value, error, self.blocks, count)
+        return _with_interval(self.value, error, self.blocks, count)
 
 
 def percentiles(
     by_generation: Sequence[Histogram | None], shares: Sequence[float], blocks: int, seed: int
 ) -> dict[float, Percentile]:
-    """The percentiles that have enough samples. The same seed and length resample alike."""
+    """Bootstrap those quantiles in `shares` that have enough samples.
+
+    The resamples depend only on the seed and the number of generations, so variants can be paired.
+    """
     whole, count = histograms.merged(by_generation), len(by_generation)
     values = {share: us for share in shares if (us := histograms.percentile_us(whole, share))}
     if not values:
@@ -179,49 +186,50 @@ def percentiles(
 
 
 def noise_floor(control: Estimate | None) -> float | None:
-    """The far end of a control's interval, as a ratio of at least 1."""
+    """The bound of the A/A control's interval that is farther from 1, as a ratio of at least 1."""
     if control is None or not control.has_verdict:
         return None
     return max(control.high, 1 / control.low, 1.0)
 
 
 def finding(estimate: Estimate, control: Estimate | None = None) -> str:
-    """Whether a ratio is a difference, a tie or inconclusive.
+    """Classify a ratio as a difference, a tie or inconclusive.
 
-    A difference must exclude 1 from its interval, and exceed both 1 % and what the control shows.
+    A difference has an interval that excludes 1, and exceeds both 1 % and the effect that the A/A
+    control shows.
     """
     if not estimate.has_verdict:
         return INCONCLUSIVE
-    least = max(DIFFERENCE_MIN, _size(control) if control else 1)
-    if estimate.excludes_one and _size(estimate) > least:
+    threshold = max(DIFFERENCE_MIN, _effect_size(control) if control else 1)
+    if estimate.excludes_one and _effect_size(estimate) > threshold:
         return DIFFERENCE
     is_near = estimate.low >= 1 - TIE_SHARE and estimate.high <= 1 + TIE_SHARE
     return TIE if is_near else INCONCLUSIVE
 
 
 def verdict(estimate: Estimate, control: Estimate | None = None) -> str:
-    """Whether a ratio is a difference, in the words of JSON and CSV."""
+    """Classify a ratio as JSON and CSV do: resolved, not resolved or too few blocks."""
     if not estimate.has_verdict:
         return TOO_FEW
     return RESOLVED if finding(estimate, control) == DIFFERENCE else NOT_RESOLVED
 
 
-def _size(one: Estimate) -> float:
+def _effect_size(one: Estimate) -> float:
     return max(one.median, 1 / one.median)
 
 
 def _t(freedom: int) -> float:
-    """Beyond the table, the first terms of the Cornish-Fisher expansion are within 0.02 %."""
+    """The 97.5 % quantile of Student's t; beyond the table, by Cornish-Fisher within 0.02 %."""
     if freedom <= len(T_975):
         return T_975[freedom - 1]
     return 1.96 + 2.3723 / freedom + 2.8225 / freedom**2 + 2.556 / freedom**3
 
 
-def _around(value: float, error: float, blocks: int, generations: int) -> Estimate:
-    """An interval from the standard error of the logarithm."""
+def _with_interval(value: float, error: float, blocks: int, generations: int) -> Estimate:
+    """Build a 95 % interval around `value` from the standard error of its logarithm."""
     width = math.exp(min(LOG_WIDTH_MAX, _t(generations - 1) * error))
     return Estimate(value, value / width, value * width, blocks, generations)
 
 
-def _error(one: Estimate) -> float:
+def _standard_error(one: Estimate) -> float:
     return math.log(one.high / one.median) / _t(one.generations - 1)

@@ -1,4 +1,4 @@
-"""The figures of single windows, and what the windows of a variant say about its load."""
+"""Metrics of single windows, and a variant's utilisation, bottleneck and overload."""
 
 from __future__ import annotations
 
@@ -35,19 +35,21 @@ __all__ = [
 CPU, SERVER_CPU, THROUGHPUT, P50, P99 = "cpu", "server_cpu", "throughput", "p50", "p99"
 SHARES = {P50: 0.5, P99: 0.99}
 SERVER, PROXY, GENERATOR, IN_FLIGHT = "server", "proxy", "load generator", "in flight"
-"""What can limit a closed loop."""
+"""The possible bottlenecks of a closed loop."""
 ON_SERVER = tuple(role for role in ROLES if role not in ON_CLIENT)
 SUMMED = {CPU: ROLES, SERVER_CPU: ON_SERVER, **{role: (role,) for role in ROLES}}
 PARTS = {"generator": GENERATOR, "client_proxy": PROXY, "server_proxy": PROXY}
 LAG_SHARE_MAX = 0.1
-"""A window that needs this much more time than it was given to finish its work is overloaded."""
+"""An open-loop window is overloaded if it overruns its planned length by this fraction."""
 LIMITING_SHARE, PLATEAU_SHARE = 0.85, 0.6
-"""A core that is so busy limits a closed loop; less is enough if more in flight gained nothing."""
+"""The utilisation at which a core is a closed loop's bottleneck. The lower one applies if raising
+the concurrency gained no throughput.
+"""
 PART_SHARE_MIN, SHARED_CORE_MAX = 0.25, 1.05
 
 
 def value(window: Record, metric: str) -> float | None:
-    """A metric of one window, or a role's CPU per message; None where the window cannot say."""
+    """Return a window's metric, or a role's CPU µs per message; None if it is unknown."""
     if metric in SUMMED:
         return sum(window["cpu_us"].get(role) or 0.0 for role in SUMMED[metric]) or None
     if metric == THROUGHPUT:
@@ -56,31 +58,35 @@ def value(window: Record, metric: str) -> float | None:
 
 
 def round_of(window: Record) -> Round:
-    """Where a window stands. In older records a block is a single round."""
+    """Return the round that a window belongs to. Older records have one round per block."""
     return Round(window["generation"], window["block"], window.get("round", 0))
 
 
 def by_round(windows: Sequence[Record], metric: str) -> dict[Round, float]:
-    """A metric by round; repeats of a window count as their mean."""
+    """Return a metric's value per round, averaging a window with its repeats."""
     found: dict[Round, list[float]] = {}
     for one in windows:
         if (known := value(one, metric)) is not None:
             found.setdefault(round_of(one), []).append(known)
-    return {place: fmean(known) for place, known in found.items()}
+    return {round_key: fmean(known) for round_key, known in found.items()}
 
 
 def cores(window: Record, roles: Sequence[str] = ROLES) -> float:
-    """The cores that some roles kept busy during a window."""
+    """The average number of cores that the given roles kept busy during a window."""
     used_us: float = sum(window["cpu_us"].get(role) or 0.0 for role in roles) * window["count"]
     return used_us / 1e6 / _duration(window)
 
 
 def _duration(window: Record) -> float:
     """The time under load. An open loop's wait for its last reply is not part of it."""
-    seconds, asked = float(window["seconds"] or math.inf), window.get("seconds_asked")
-    if window["load"] == "closed" or asked is None:
+    seconds, planned_s = float(window["seconds"] or math.inf), window.get("seconds_asked")
+    if window["load"] == "closed" or planned_s is None:
         return seconds
-    return max(float(asked), seconds - _fastest_s(window)) if seconds > 1.01 * asked else seconds
+    return (
+        max(float(planned_s), seconds - _fastest_s(window))
+        if seconds > 1.01 * planned_s
+        else seconds
+    )
 
 
 def _fastest_s(window: Record) -> float:
@@ -89,10 +95,10 @@ def _fastest_s(window: Record) -> float:
 
 
 def outcomes(windows: Sequence[Record]) -> dict[str, Any]:
-    """What became of the messages of all windows, also of those that are not used."""
+    """Count offered, rejected, failed and unfinished messages, in invalid windows too."""
     errors = sum((Counter(one.get("errors", {})) for one in windows), Counter[str]())
     unfinished = sum(errors[name] for name in validity.UNFINISHED)
-    refused = errors["Overloaded"]  # by a queue or a limit, and so without a reply's latency
+    refused = errors["Overloaded"]  # shed by a queue or limit, so it has no latency sample
     statuses = sum((Counter(one.get("statuses", {})) for one in windows), Counter[str]())
     return {
         "statuses": dict(statuses.most_common()),
@@ -104,9 +110,9 @@ def outcomes(windows: Sequence[Record]) -> dict[str, Any]:
 
 
 def utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
-    """How busy the cores were, what limited a closed loop, and whether an open one kept up."""
+    """Return the `Costs` fields for CPU use, saturation, bottleneck and overload."""
     if manifest["scenario"].get("targets"):
-        return _of_target(used, manifest)
+        return _target_utilisation(used, manifest)
     total = fmean(map(cores, used))
     server = median(one.get("server_busy_share") or cores(one, ON_SERVER) for one in used)
     client = median(one.get("client_busy_share") or cores(one, ON_CLIENT) for one in used)
@@ -115,36 +121,40 @@ def utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
     ):
         server = total
     is_open = used[0]["load"] == "open"
-    limit = None if is_open else _limit(used, server, client, manifest)
+    limit = None if is_open else _bottleneck(used, server, client, manifest)
     return {
         "cores": total,
         "server_cores": fmean(cores(one, ON_SERVER) for one in used),
         "server_is_saturated": server >= validity.SATURATED_SHARE,
-        # A closed loop fills a core by design: there it matters which one is the bottleneck.
+        # A closed loop saturates some core by design, so flag the generator only if it is the
+        # bottleneck.
         "generator_is_saturated": client >= validity.SATURATED_SHARE
         and (is_open or GENERATOR in str(limit)),
-        "is_overloaded": is_open and _mostly_lags(used, manifest),
+        "is_overloaded": is_open and _is_mostly_overloaded(used, manifest),
         "limited_by": limit,
     }
 
 
-def _of_target(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
-    """Only the generator's core is known. If more in flight gained nothing, the target limits."""
+def _target_utilisation(used: Sequence[Record], manifest: Record) -> dict[str, Any]:
+    """`utilisation` for an external target, where only the generator's CPU use is known."""
     client = median(one.get("client_busy_share") or 0.0 for one in used)
     is_full = client >= validity.SATURATED_SHARE and used[0].get("in_flight") != 1
     if used[0]["load"] == "open":
-        return {"generator_is_saturated": is_full, "is_overloaded": _mostly_lags(used, manifest)}
+        return {
+            "generator_is_saturated": is_full,
+            "is_overloaded": _is_mostly_overloaded(used, manifest),
+        }
     found = manifest["scenario"].get("calibration", {}).get(used[0]["workload"], {})
     limit = GENERATOR if is_full else SERVER if found.get("is_plateau") else IN_FLIGHT
     return {"generator_is_saturated": is_full, "limited_by": limit}
 
 
-def _mostly_lags(used: Sequence[Record], manifest: Record) -> bool:
-    return 2 * sum(_lags(one, manifest) for one in used) >= len(used)
+def _is_mostly_overloaded(used: Sequence[Record], manifest: Record) -> bool:
+    return 2 * sum(_is_overloaded(one, manifest) for one in used) >= len(used)
 
 
-def _limit(used: Sequence[Record], server: float, client: float, manifest: Record) -> str:
-    """The parts that fill the busiest core, joined by "+", or else the number in flight."""
+def _bottleneck(used: Sequence[Record], server: float, client: float, manifest: Record) -> str:
+    """Name a closed loop's bottleneck: the saturated components joined by "+", or `IN_FLIGHT`."""
     scenario = manifest["scenario"]
     found = scenario.get("calibration", {}).get(used[0]["workload"], {})
     blocked = found.get("blocked_s", 0) * fmean(value(one, THROUGHPUT) or 0 for one in used)
@@ -153,7 +163,7 @@ def _limit(used: Sequence[Record], server: float, client: float, manifest: Recor
     # With a single message in flight, busy polling makes both cores look saturated.
     if used[0].get("in_flight") == 1:
         return SERVER if server > 2 * client else IN_FLIGHT
-    # A process that competes for a core is saturated with its fair share of it.
+    # Steal time and other programs lower the utilisation that a saturated process can reach.
     taken = fmean((one.get("steal_share") or 0) + (one.get("foreign_share") or 0) for one in used)
     full = (PLATEAU_SHARE if found.get("is_plateau") else LIMITING_SHARE) * max(0.5, 1 - taken)
     if max(server, client) < full:
@@ -161,25 +171,27 @@ def _limit(used: Sequence[Record], server: float, client: float, manifest: Recor
         has_handler = (scenario.get("custom") or {}).get("handler")
         return SERVER if found.get("is_plateau") and has_handler else IN_FLIGHT
     side = ON_SERVER if server > client else ON_CLIENT
-    return "+".join(_parts(used, ROLES if server == client else side))  # equal: a single core
+    return "+".join(
+        _busy_components(used, ROLES if server == client else side)
+    )  # equal: a single core
 
 
-def _parts(used: Sequence[Record], roles: Sequence[str]) -> list[str]:
-    """Of some roles, those that have a real share of the busiest core."""
+def _busy_components(used: Sequence[Record], roles: Sequence[str]) -> list[str]:
+    """Name the components among `roles` that use a substantial share of the busiest core."""
     work = dict.fromkeys((SERVER, GENERATOR, PROXY), 0.0)
     for role in roles:
         work[PARTS.get(role, SERVER)] += fmean(cores(one, (role,)) for one in used)
-    if sum(work.values()) > SHARED_CORE_MAX:  # they have cores of their own
+    if sum(work.values()) > SHARED_CORE_MAX:  # they run on separate cores
         return [max(work, key=work.__getitem__)]
     return [part for part, own in work.items() if own >= PART_SHARE_MIN * sum(work.values())]
 
 
-def _lags(window: Record, manifest: Record) -> bool:
+def _is_overloaded(window: Record, manifest: Record) -> bool:
     """Whether an open-loop window gave up on messages, or ended long after its last one was due."""
     if validity.OVERLOAD_ERRORS & window.get("errors", {}).keys():
         return True
-    asked = window.get("seconds_asked") or manifest["scenario"].get("open_s")
+    planned_s = window.get("seconds_asked") or manifest["scenario"].get("open_s")
     allowed = (1 + LAG_SHARE_MAX) * (
-        asked or window.get("sent", 0) / window["rate_asked"] or math.inf
+        planned_s or window.get("sent", 0) / window["rate_asked"] or math.inf
     )
     return bool(window["seconds"] > allowed and window["seconds"] - _fastest_s(window) > allowed)

@@ -1,9 +1,9 @@
-"""Records of runs: what was measured, where, and by which command.
+"""Reads and writes records: what was measured, on which machine, and by which command.
 
-The suite's record is a run directory: `manifest.json` says what was run, `windows.jsonl` has one
-line for each window, written as soon as it is measured, so that a run that is interrupted, killed
-or out of disk leaves what it had. Both have a JSON Schema in `schemas`, which every line is checked
-against on its way in and out. The measurements kept as one JSON file use `create`, `write`, `read`.
+The record of `bench run` is a directory. `manifest.json` describes the run, and `windows.jsonl`
+gets one line per window as soon as that is measured, so an interrupt, a kill or a full disk loses
+nothing earlier. Both are validated against the JSON Schemas in `schemas` when written and when
+read. The comparisons store single JSON files instead, with `create`, `write` and `read`.
 """
 
 from __future__ import annotations
@@ -46,13 +46,13 @@ SCHEMA_VERSION = 1
 KIND = "ztransport bench"
 MANIFEST, WINDOWS = "manifest.json", "windows.jsonl"
 KEPT = Path("bench/records")
-"""Where a checkout has the records that its documents quote."""
+"""The folder of the committed records that the documentation quotes."""
 BROKEN = "windows.broken"
-"""Where lines go that cannot be read when a run goes on: nothing is dropped."""
+"""The file to which a resumed run moves unreadable lines, so that nothing is discarded."""
 FAULT_CHARACTERS_MAX = 160
 NO_OBJECT = "no JSON object"
 FILE_BYTES_MAX, OBJECT_BYTES_MAX = 512 << 20, 8 << 20
-"""Of the windows together, and of one window or a manifest. A default run has some MiB."""
+"""Size limits for the windows file, and for one window or manifest. A default run has some MiB."""
 BROKEN_LINES_MAX = 10_000
 NUMBER_MAX = 1e18
 
@@ -61,10 +61,10 @@ Record = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """A run as it was recorded.
+    """A run as read from its directory.
 
-    Where a part cannot be read, `cut` says in one line what and how to mend it, `lost` has the
-    numbers of those lines, and the run is not complete any more.
+    If some lines are unreadable, `cut` describes the damage and its remedy, `lost` has their line
+    numbers, and the manifest marks the run as incomplete.
     """
 
     path: Path
@@ -75,24 +75,24 @@ class Run:
 
 
 class RunDirectory:
-    """A run directory that is being written. Whatever fails, the lines before stay readable."""
+    """A run directory open for writing. A failed write leaves the earlier lines readable."""
 
     def __init__(self, path: Path, manifest: Record, windows: list[Record]) -> None:
-        """Use `create` or `resume`."""
+        """Wrap an existing directory. Callers use `create` or `resume` instead."""
         self.path = path
         self.manifest = manifest
         self.windows = windows
 
     @classmethod
     def create(cls, path: Path, manifest: Record) -> RunDirectory:
-        """Begin a record in a new directory.
+        """Start a record in a new directory.
 
-        Raises BenchError when one is there already or the disk refuses, ValueError when the
-        manifest is not what the schema says.
+        Raises BenchError if it already holds a record or cannot be written, and ValueError if the
+        manifest violates its schema.
         """
-        _refuse_fault("manifest", manifest)
+        _require_valid("manifest", manifest)
         run = cls(path, manifest, [])
-        _refuse_record(path)
+        _require_unused(path)
         try:
             path.mkdir(parents=True, exist_ok=True)
             (path / WINDOWS).write_bytes(b"")
@@ -101,12 +101,12 @@ class RunDirectory:
             if not (path / MANIFEST).exists():
                 with contextlib.suppress(OSError):
                     (path / WINDOWS).unlink()
-            raise run._full(error) if isinstance(error, OSError) else error from None
+            raise run._write_error(error) if isinstance(error, OSError) else error from None
         return run
 
     @classmethod
     def resume(cls, path: Path) -> RunDirectory:
-        """Go on with a partial record: what cannot be read is put aside. Raises BenchError."""
+        """Reopen a partial record, moving unreadable lines to `BROKEN`. Raises BenchError."""
         found = open_run(path)
         run = cls(path, found.manifest, found.windows)
         lines = list(_lines(path))
@@ -114,43 +114,43 @@ class RunDirectory:
         whole = [line for number, line in enumerate(lines, 1) if number not in found.lost]
         try:
             if lost:
-                _append_whole(path / BROKEN, b"".join(_ended(line) for line in lost))
-                _write_whole(path / WINDOWS, b"".join(_ended(line) for line in whole))
+                _append_or_roll_back(path / BROKEN, b"".join(_with_newline(line) for line in lost))
+                _write_atomically(path / WINDOWS, b"".join(_with_newline(line) for line in whole))
             elif whole:
-                _append_whole(path / WINDOWS, b"" if whole[-1].endswith(b"\n") else b"\n")
+                _append_or_roll_back(path / WINDOWS, b"" if whole[-1].endswith(b"\n") else b"\n")
         except OSError as error:
-            raise run._full(error) from None
+            raise run._write_error(error) from None
         return run
 
     def append(self, window: Record) -> None:
-        """Write one window through to the disk.
+        """Append one window to the file, unbuffered.
 
-        Raises BenchError when it cannot be written, and takes half a line back; ValueError when
-        the window is not what the schema says.
+        Raises BenchError if the write fails, after removing any partial line, and ValueError if the
+        window violates its schema.
         """
-        _refuse_fault("window", window)
+        _require_valid("window", window)
         line = json.dumps(window, allow_nan=False).encode() + b"\n"
         try:
-            _append_whole(self.path / WINDOWS, line)
+            _append_or_roll_back(self.path / WINDOWS, line)
         except OSError as error:
-            raise self._full(error) from None
+            raise self._write_error(error) from None
         self.windows.append(window)
 
     def update(self, **facts: object) -> None:
-        """Put facts into the manifest and write it in one step. Raises BenchError, ValueError."""
+        """Set keys of the manifest and rewrite it atomically. Raises BenchError, ValueError."""
         changed = {**self.manifest, **facts}
-        _refuse_fault("manifest", changed)
+        _require_valid("manifest", changed)
         try:
             write_whole(self.path / MANIFEST, json.dumps(changed, indent=1) + "\n")
         except OSError as error:
-            raise self._full(error) from None
+            raise self._write_error(error) from None
         self.manifest = changed
 
     def finish(self, **facts: object) -> None:
-        """Say that the run is complete, with the last facts about it. Raises BenchError."""
+        """Mark the run as complete, and set further keys of the manifest. Raises BenchError."""
         self.update(**{"complete": True, "finished_at": timestamp(), **facts})
 
-    def _full(self, error: OSError) -> BenchError:
+    def _write_error(self, error: OSError) -> BenchError:
         return BenchError(
             f"{self.path}: {error.strerror}; {len(self.windows)} windows are kept and readable: "
             "free space or fix permissions, and run the same command again to resume"
@@ -158,11 +158,10 @@ class RunDirectory:
 
 
 def open_run(path: Path, *, windows: bool = True) -> Run:
-    """Read a run directory, or its manifest alone.
+    """Read a run directory, or only its manifest.
 
-    Lines that cannot be read, as the last one of a run that was killed, are left out and told in
-    `cut`. Raises BenchError, in one line with the remedy, where nothing can be read, and for a
-    newer schema.
+    Unreadable lines, such as the last one of a killed run, are skipped and reported in `Run.cut`.
+    Raises BenchError if nothing can be read or the schema version is newer.
     """
     manifest, kept, faults = _manifest(path), list[Record](), dict[int, str]()
     number, line = 0, b""
@@ -173,8 +172,8 @@ def open_run(path: Path, *, windows: bool = True) -> Run:
             continue
         window = _parsed(line)
         if window is not None:
-            _refuse_newer(f"{path / WINDOWS} line {number}", window)
-        fault = NO_OBJECT if window is None else _fault("window", window)
+            _require_known_version(f"{path / WINDOWS} line {number}", window)
+        fault = NO_OBJECT if window is None else _schema_violation("window", window)
         if window is None or fault:
             faults[number] = fault or NO_OBJECT
         else:
@@ -182,16 +181,16 @@ def open_run(path: Path, *, windows: bool = True) -> Run:
     if not faults:
         return Run(path, manifest, kept)
     is_cut = faults == {number: NO_OBJECT} and not line.endswith(b"\n")
-    told = _told(path / WINDOWS, faults, len(kept), is_cut)
-    return Run(path, {**manifest, "complete": False}, kept, told, tuple(faults))
+    message = _damage_message(path / WINDOWS, faults, len(kept), is_cut)
+    return Run(path, {**manifest, "complete": False}, kept, message, tuple(faults))
 
 
 def write_whole(path: Path, text: str) -> None:
-    """Write a file in one step: the old one stays until the new one is whole. Raises OSError."""
-    _write_whole(path, text.encode(errors="replace"))
+    """Replace a file atomically, through a temporary file and a rename. Raises OSError."""
+    _write_atomically(path, text.encode(errors="replace"))
 
 
-def _write_whole(path: Path, content: bytes) -> None:
+def _write_atomically(path: Path, content: bytes) -> None:
     new = path.with_name(f".{path.name}.new")
     try:
         new.write_bytes(content)
@@ -202,12 +201,12 @@ def _write_whole(path: Path, content: bytes) -> None:
 
 
 def timestamp() -> str:
-    """The present second in UTC, as ISO 8601 with Z."""
+    """The current time in UTC, as ISO 8601 to the second."""
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
 
 
 def create(kind: str, command: list[str], seed: int, body: dict[str, object]) -> Record:
-    """Put the results of a measurement kept as one file under the facts every record has."""
+    """Build a single-file record: `body` plus the command, seed, time and environment."""
     return {
         "schema_version": SCHEMA_VERSION,
         "kind": kind,
@@ -220,18 +219,18 @@ def create(kind: str, command: list[str], seed: int, body: dict[str, object]) ->
 
 
 def write(path: Path, record: Record) -> None:
-    """Write a record as readable JSON; folders are made. Raises OSError."""
+    """Write a record as indented JSON, creating its folder if needed. Raises OSError."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(json.dumps(record, indent=1) + "\n", encoding="utf-8")
 
 
 def kept_today(kind: str) -> Path:
-    """Return where a record of today is kept."""
+    """Return the path under `KEPT` for a record of this kind with today's date."""
     return KEPT / time.strftime(f"{kind}-%Y-%m-%d.json", time.gmtime())
 
 
 def newest(kind: str) -> Path:
-    """Return the newest kept record of a kind; exit with what to do where there is none."""
+    """Return the newest record of a kind under `KEPT`; exit with advice if there is none."""
     kept = sorted(KEPT.glob(f"{kind}-*.json"))
     if not kept:
         raise SystemExit(f"there is no {kind}-*.json in {KEPT}: run with --run first")
@@ -247,37 +246,37 @@ def read(path: Path) -> Record:
 
 
 def _manifest(path: Path) -> Record:
-    place = path / MANIFEST
+    source = path / MANIFEST
     try:
-        with _opened(place, OBJECT_BYTES_MAX) as file:
+        with _opened(source, OBJECT_BYTES_MAX) as file:
             manifest = _parsed(file.read(OBJECT_BYTES_MAX))
     except OSError as error:
         raise BenchError(
-            f"{place}: {error.strerror}; name a directory that bench run has written"
+            f"{source}: {error.strerror}; name a directory that bench run has written"
         ) from None
     if manifest is not None:
-        _refuse_newer(str(place), manifest)
-    fault = NO_OBJECT if manifest is None else _fault("manifest", manifest)
+        _require_known_version(str(source), manifest)
+    fault = NO_OBJECT if manifest is None else _schema_violation("manifest", manifest)
     if manifest is None or fault:
         raise BenchError(
-            f"{place}: {fault}: it was cut off or changed; restore it, or name another directory "
+            f"{source}: {fault}: it was cut off or changed; restore it, or name another directory "
             f"and measure again ({path / WINDOWS} keeps what was measured)"
         )
     return manifest
 
 
-def _opened(place: Path, bytes_max: int) -> BinaryIO:
+def _opened(source: Path, bytes_max: int) -> BinaryIO:
     """Open a file that is not too large to read. Raises BenchError, OSError."""
-    facts = place.stat()
+    facts = source.stat()
     if not stat.S_ISREG(facts.st_mode):
-        raise _damaged(place, "it is not a regular file")
+        raise _damaged(source, "it is not a regular file")
     if facts.st_size > bytes_max:
-        raise _damaged(place, f"it is larger than {bytes_max >> 20} MiB")
-    return place.open("rb")
+        raise _damaged(source, f"it is larger than {bytes_max >> 20} MiB")
+    return source.open("rb")
 
 
-def _damaged(place: Path, cause: str) -> BenchError:
-    return BenchError(f"{place}: {cause}, so it is no record; restore it, or measure again")
+def _damaged(source: Path, cause: str) -> BenchError:
+    return BenchError(f"{source}: {cause}, so it is no record; restore it, or measure again")
 
 
 def _lines(path: Path) -> Iterator[bytes]:
@@ -295,12 +294,12 @@ def _lines(path: Path) -> Iterator[bytes]:
         ) from None
 
 
-def _told(place: Path, faults: dict[int, str], kept: int, is_cut: bool) -> str:
+def _damage_message(source: Path, faults: dict[int, str], kept: int, is_cut: bool) -> str:
     number, fault = next(iter(faults.items()))
     what = "is cut off" if is_cut else f"is broken ({fault})"
     more = f" and {len(faults) - 1} more are" if len(faults) > 1 else ""
     return (
-        f"{place} line {number} {what}{more}; {kept} windows of the others are read: "
+        f"{source} line {number} {what}{more}; {kept} windows of the others are read: "
         "run the command of its manifest again to measure what is missing"
     )
 
@@ -314,7 +313,7 @@ def _parsed(text: bytes) -> Record | None:
 
 
 def _float(text: str) -> float:
-    """A number that no arithmetic of a report overflows on. Raises ValueError."""
+    """Parse a JSON number. Raises ValueError if it could overflow a report's arithmetic."""
     if not (size := abs(float(text))) <= NUMBER_MAX or 0 < size < 1 / NUMBER_MAX:
         raise ValueError(f"{text} is out of range")
     return float(text)
@@ -326,7 +325,7 @@ def _int(text: str) -> int:
     return number
 
 
-def _refuse_newer(place: str, found: Record) -> None:
+def _require_known_version(place: str, found: Record) -> None:
     version = found.get("schema_version")
     if isinstance(version, int) and version > SCHEMA_VERSION:
         raise BenchError(
@@ -334,8 +333,8 @@ def _refuse_newer(place: str, found: Record) -> None:
         )
 
 
-def _refuse_record(path: Path) -> None:
-    """Nothing that was measured is overwritten, be it without its manifest."""
+def _require_unused(path: Path) -> None:
+    """Raise BenchError if `path` already holds measurements, even without their manifest."""
     if (path / MANIFEST).exists():
         raise BenchError(f"{path} holds a record: name another directory")
     with contextlib.suppress(OSError):
@@ -346,13 +345,13 @@ def _refuse_record(path: Path) -> None:
             )
 
 
-def _refuse_fault(schema: str, found: Record) -> None:
-    if fault := _fault(schema, found):
+def _require_valid(schema: str, found: Record) -> None:
+    if fault := _schema_violation(schema, found):
         raise ValueError(f"a {schema} to write breaks its schema: {fault}")
 
 
-def _fault(schema: str, found: Record) -> str | None:
-    """The first thing that breaks a schema, in one short line."""
+def _schema_violation(schema: str, found: Record) -> str | None:
+    """Describe the first schema violation in one short line; None if there is none."""
     error = next(_validator(schema).iter_errors(found), None)
     if error is None:
         return None
@@ -362,7 +361,7 @@ def _fault(schema: str, found: Record) -> str | None:
 
 @functools.cache
 def _validator(schema: str) -> Any:
-    import jsonschema  # only the suite's records need it, and it takes long to import
+    import jsonschema  # slow to import, and only run directories need it
 
     text = (
         resources.files("ztransport_bench.analysis")
@@ -372,12 +371,12 @@ def _validator(schema: str) -> Any:
     return jsonschema.Draft202012Validator(json.loads(text))
 
 
-def _ended(line: bytes) -> bytes:
+def _with_newline(line: bytes) -> bytes:
     return line if line.endswith(b"\n") else line + b"\n"
 
 
-def _append_whole(path: Path, line: bytes) -> None:
-    """Append all or nothing."""
+def _append_or_roll_back(path: Path, line: bytes) -> None:
+    """Append to a file, and truncate it to its old size if the write fails."""
     with path.open("ab", buffering=0) as file:
         size = os.fstat(file.fileno()).st_size
         try:

@@ -1,14 +1,14 @@
-"""From windows to what may be said: costs by role, and ratios with intervals.
+"""Summarises a run's windows: costs by role, and ratios with confidence intervals.
 
-Every variant is compared with `plain` within each round, and the costs come apart by comparing
-variants with one another: `proxy-plain` to `plain` is the hop, `tls` to `plain` the encryption in
-the process, `proxy-tls` to `proxy-plain` the encryption at the proxy, and `proxy-tls` and
-`proxy-mesh` to `tls` the headline. The first control shows what the machine does to equal variants.
-The second takes no part in any verdict, so it shows whether verdicts can be trusted. Targets are
-compared with the first of them instead of `plain`.
+Every variant is compared with `plain` within each round. Further pairs separate the costs:
+`proxy-plain` to `plain` is the extra hop, `tls` to `plain` the encryption in the process,
+`proxy-tls` to `proxy-plain` the encryption at the proxy, and `proxy-tls` or `proxy-mesh` to `tls`
+the headline. The first A/A control (`plain-twin-1`) measures the noise between equal variants. The
+second is used in no verdict, so it tests them for false positives. External targets are compared
+with the first target instead of `plain`.
 
-A scene is made of its valid windows. Where those are too few because the machine was busy, it is
-made of all windows without errors and is called rough.
+Statistics use the valid windows. If a busy machine leaves too few, they use all windows without
+errors, and are labelled rough.
 """
 
 from __future__ import annotations
@@ -71,12 +71,13 @@ TOTAL, FLOOR, TWIN = "total", "noise floor", "second twin"
 HOP, CRYPTO, PROXIED, HEADLINE = "hop", "crypto", "proxied crypto", "headline"
 
 BLOCK_SHARE_MIN = 0.5
-"""Of the blocks of a row; of twelve these are the six that an interval of 95 % needs."""
+"""The fraction of a variant's blocks that must be usable: of twelve, the six that a verdict needs.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """One variant over another: the ratio of a metric and whether it is more than noise."""
+    """The ratio of one metric between two variants, and whether it exceeds the noise."""
 
     kind: str
     metric: str
@@ -88,23 +89,25 @@ class Comparison:
 
     @property
     def is_resolved(self) -> bool:
-        """Whether a difference may be claimed."""
+        """Whether the ratio is a statistically significant difference."""
         return self.verdict == intervals.RESOLVED
 
 
 @dataclass(frozen=True, slots=True)
 class Costs:
-    """What one variant did in one scene; percentiles in µs of response and service time.
+    """The results of one variant for one workload under one load.
 
-    CPU in µs per message, summed in `cpu_us` and by role in `role_cpu_us`; throughput in messages
-    per second; a percentile too few samples reach is None. `invalid` counts windows by kind of
-    reason, of which a window may have several. Of the `blocks` it was measured in, `blocks_counted`
-    have what its ratio needs: a window of it that counts and one of plain, where that was measured.
-    A `rough` row also uses the windows that the machine disturbed. `cores` are kept busy by all
-    roles together, `server_cores` by those on the server's side. `limited_by` is the bottleneck of
-    a closed loop. Of the messages `offered` in all its windows, some were `rejected`, some
-    `failed`, and some were `unfinished` when the generator gave up on them. `statuses` counts those
-    that ended with a gRPC status other than OK, by its name.
+    CPU time is in µs per message: summed in `cpu_us`, and by role in `role_cpu_us`. Throughput is
+    in messages per second. Latency percentiles are in µs, or None with too few samples.
+
+    `invalid` counts windows by kind of reason; a window may have several. Of the measured `blocks`,
+    `blocks_counted` have a usable window of both this variant and the baseline, if that was
+    measured. `rough` results also use the windows that other load on the machine disturbed.
+
+    `cores` is the CPU use of all roles, `server_cores` that of the server's side, and `limited_by`
+    the bottleneck of a closed loop. Of the messages `offered` in all windows, some were `rejected`,
+    some `failed`, and some were `unfinished` when the generator gave up on them. `statuses` counts
+    the gRPC statuses other than OK by name.
     """
 
     variant: str
@@ -140,15 +143,16 @@ class Costs:
 
     @property
     def is_thin(self) -> bool:
-        """Whether too few blocks have what the row's ratio needs."""
+        """Whether fewer than half of the blocks are usable for the ratio to the baseline."""
         return self.blocks_counted < BLOCK_SHARE_MIN * self.blocks
 
 
 @dataclass(frozen=True, slots=True)
 class Scene:
-    """One workload under one load: `open` at a rate in messages per second, or `closed`.
+    """The results of all variants for one workload, in closed loop or at one open-loop rate.
 
-    `floors` has the far end of the control's interval by metric, None where it has no verdict.
+    `rate` is in messages per second. `floors` has the noise floor by metric, from the A/A control's
+    interval; it is None if the control has too few blocks.
     """
 
     workload: str
@@ -163,7 +167,7 @@ class Scene:
 
     @property
     def has_targets(self) -> bool:
-        """Whether its variants are endpoints of the user, whose CPU time is unknown."""
+        """Whether the variants are external endpoints, whose CPU time is unknown."""
         return self.baseline != PLAIN
 
     @property
@@ -172,11 +176,11 @@ class Scene:
         return any(costs.rough for costs in self.costs)
 
     def counts(self, window: Record) -> bool:
-        """Whether the scene uses one of its windows."""
+        """Whether the statistics of this scene use the given window."""
         return validity.counts(window, rough=self.rough)
 
     def windows(self, run: Run, variant: str | None = None) -> list[Record]:
-        """Its windows in a run, or those that it uses of one variant or of the reference."""
+        """Return all this scene's windows, or the usable ones of one variant or the reference."""
         key = self.workload, self.load, self.rate
         if variant is None:
             return [one for one in measured(run) if scene_key(one) == key]
@@ -188,7 +192,7 @@ class Scene:
         return next((one for one in self.costs if one.variant == variant), None)
 
     def between(self, over: str, base: str, metric: str) -> Comparison | None:
-        """How one variant compares with another in one metric, if both were measured."""
+        """Return the ratio over/base of one metric; None unless both variants were measured."""
         wanted = (over, base, metric)
         every = (one for one in self.comparisons if (one.over, one.base, one.metric) == wanted)
         return next(every, None)
@@ -200,7 +204,7 @@ class Scene:
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """All a report says about a run."""
+    """The statistics of a whole run, from which every report is made."""
 
     manifest: Record
     scenes: list[Scene]
@@ -210,18 +214,18 @@ class Summary:
     disturbed: int = 0
 
     def as_json(self) -> dict[str, Any]:
-        """The numbers, ready for JSON."""
+        """Return the summary as dictionaries and lists, ready for JSON."""
         return asdict(self)
 
 
 def summarise(run: Run) -> Summary:
-    """Everything a report says. Raises BenchError when a histogram of the record is broken."""
+    """Compute a run's statistics. Raises BenchError if a stored histogram is corrupt."""
     groups: dict[tuple[str, str, float | None], list[Record]] = {}
     for one in (windows := measured(run)):
         groups.setdefault(scene_key(one), []).append(one)
     workloads = run.manifest["scenario"]["workloads"]
     known = sorted(
-        groups, key=lambda key: (_place(workloads, key[0]), key[1] != "open", key[2] or 0)
+        groups, key=lambda key: (_sort_key(workloads, key[0]), key[1] != "open", key[2] or 0)
     )
     scenes = [_scene(run, groups[key]) for key in known]
     invalid = sum(not validity.counts(one, rough=False) for one in windows)
@@ -230,24 +234,24 @@ def summarise(run: Run) -> Summary:
 
 
 def measured(run: Run) -> list[Record]:
-    """The windows of the variants, without those of the reference."""
+    """Return a run's windows without those of the reference echo, which only tracks drift."""
     return [one for one in run.windows if one["variant"] != REFERENCE.name]
 
 
 def scene_key(window: Record) -> tuple[str, str, float | None]:
-    """What the windows of a scene have in common."""
+    """Return the workload, load and offered rate by which windows are grouped into scenes."""
     return window["workload"], window["load"], window["rate_asked"]
 
 
 def _scene(run: Run, windows: Sequence[Record]) -> Scene:
-    """A scene of its valid windows, or a rough one if a row with too few blocks gains by that."""
+    """Summarise one scene, using disturbed windows too if a variant lacks blocks without them."""
     variants, first = run.manifest["scenario"]["variants"], windows[0]
-    ran = sorted({one["variant"] for one in windows}, key=lambda name: _place(variants, name))
+    ran = sorted({one["variant"] for one in windows}, key=lambda name: _sort_key(variants, name))
     by_variant = {name: [one for one in windows if one["variant"] == name] for name in ran}
     baseline = variants[0] if run.manifest["scenario"].get("targets") else PLAIN
-    sound, rough = (_counted(by_variant, baseline, rough=one) for one in (False, True))
+    valid_blocks, rough = (_usable_blocks(by_variant, baseline, rough=one) for one in (False, True))
     is_rough = any(
-        _lacks_blocks(sound[name], _blocks(own)) and sound[name] < rough[name]
+        _lacks_blocks(valid_blocks[name], _blocks(own)) and valid_blocks[name] < rough[name]
         for name, own in by_variant.items()
     )
     generations = sorted({one["generation"] for one in windows})
@@ -261,17 +265,17 @@ def _scene(run: Run, windows: Sequence[Record]) -> Scene:
         control = rows[TWIN_1].over(rows[PLAIN], metric) if has_control else None
         floors[metric] = intervals.noise_floor(control)
         comparisons += _comparisons(metric, rows, baseline, control)
-    counted = rough if is_rough else sound
+    counted = rough if is_rough else valid_blocks
     costs = [row.costs(rows.get(baseline, row), counted[name]) for name, row in rows.items()]
     title = run.manifest["scenario"].get("titles", {}).get(first["workload"], first["workload"])
     load, rate = first["load"], first["rate_asked"]
     return Scene(first["workload"], title, load, rate, costs, floors, comparisons, baseline)
 
 
-def _counted(
+def _usable_blocks(
     by_variant: Mapping[str, Sequence[Record]], baseline: str, *, rough: bool
 ) -> dict[str, int]:
-    """By variant, the blocks with a round that is usable, and is so for the baseline too."""
+    """Count per variant the blocks with a round in which it and the baseline are both usable."""
     rounds = {
         name: {metrics.round_of(one) for one in own if validity.counts(one, rough=rough)}
         for name, own in by_variant.items()
@@ -293,12 +297,12 @@ def _comparisons(
 ) -> Iterator[Comparison]:
     for kind, over, base in _pairs(list(rows), baseline):
         if (found := rows[over].over(rows[base], metric)) is not None:
-            said = intervals.verdict(found, control), intervals.finding(found, control)
-            yield Comparison(kind, metric, over, base, found, *said)
+            labels = intervals.verdict(found, control), intervals.finding(found, control)
+            yield Comparison(kind, metric, over, base, found, *labels)
 
 
 def _pairs(variants: Sequence[str], baseline: str) -> Iterator[tuple[str, str, str]]:
-    """(kind, over, base) of everything that is compared, as far as both were measured."""
+    """Yield (kind, numerator, denominator) for each pair of measured variants to compare."""
     own = {TWIN_1: FLOOR, TWIN_2: TWIN}
     pairs = [(own.get(name, TOTAL), name, baseline) for name in variants if name != baseline]
     pairs += [(CRYPTO, name, PLAIN) for name in (TLS, MTLS)]
@@ -342,28 +346,31 @@ class _Row:
         }
 
     def over(self, base: _Row, metric: str) -> Estimate | None:
-        """Its ratio to another variant; None if either lacks the metric."""
+        """Return this variant's ratio to another; None if either lacks the metric."""
         if metric not in metrics.SHARES:
             return intervals.ratio(self._values[metric], base._values[metric])
         own, other = self._latencies.get(metric), base._latencies.get(metric)
         return own.over(other).estimate() if own and other else None
 
     def _level(self, metric: str, baseline: _Row) -> Estimate | None:
-        """A geometric mean. Where either lacks some rounds, it still agrees with their ratio."""
+        """Estimate a metric as the baseline's geometric mean times the paired ratio.
+
+        Two printed figures then divide to their printed ratio, even if some rounds are missing.
+        """
         own, base = (intervals.level(one._values[metric]) for one in (self, baseline))
         if own is None or base is None or (ratio := self.over(baseline, metric)) is None:
             return own
         return own.scaled(base.median * ratio.median / own.median)
 
     def costs(self, baseline: _Row, blocks_counted: int) -> Costs:
-        """Its figures. `baseline` is plaintext, if that was measured."""
+        """Compute this variant's results. `baseline` is plaintext's row, if that was measured."""
         windows, used = self._windows, self._used
         invalid = [one for one in windows if not validity.counts(one, rough=False)]
         kinds = ({reason.partition(":")[0]: 1 for reason in one["reasons"]} for one in invalid)
         levels = {name: self._level(name, baseline) for name in self._values}
         completed, rate = sum(one["count"] for one in used), levels[THROUGHPUT]
         size = sum(one.get("bytes", 0) for one in used) / max(1, completed)
-        is_closed = windows[0]["load"] == "closed"  # then a message is sent when it is due
+        is_closed = windows[0]["load"] == "closed"  # a closed loop has no send delay
         latencies = {f"{name}_us": one.estimate() for name, one in self._latencies.items()}
         more: dict[str, Any] = {**latencies, **metrics.outcomes(windows)}
         return Costs(
@@ -397,5 +404,5 @@ def _percentiles(whole: Histogram | None) -> dict[float, float | None]:
     return {share: histograms.percentile_us(whole, share) for share in histograms.PERCENTILES}
 
 
-def _place(order: Sequence[str], name: str) -> tuple[int, str]:
+def _sort_key(order: Sequence[str], name: str) -> tuple[int, str]:
     return (order.index(name) if name in order else len(order), name)

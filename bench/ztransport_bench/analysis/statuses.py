@@ -1,7 +1,7 @@
-"""Which gRPC statuses are a service's reply, and which say that the call did not get one.
+"""Divides gRPC statuses into a service's own replies and failures to get a reply.
 
-A reply counts in throughput and latency, as a rejection. A failure does not: a proxy that answers
-UNAVAILABLE is fast. The load generator divides them alike (rust/load/src/names.rs).
+A non-OK reply counts in throughput and latency, as a rejection. A failure does not, or a proxy that
+returns UNAVAILABLE would look fast. rust/load/src/names.rs makes the same division.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Whether a window is valid. An invalid one is kept with its reasons; nothing is dropped.
+"""Decides whether a window is valid. An invalid one is still recorded, with its reasons.
 
-A window has failed when something went wrong in it, and is only disturbed when the machine was busy
-with other work. Overload and a saturated core are neither: they are results, and the report marks
-them. Where few windows are valid, the disturbed ones are used too: see `counts`.
+A window has failed if it had errors, and is only disturbed if the machine was busy with other work.
+Overload and a saturated core are neither: they are results, and the report marks them. If few
+windows are valid, the disturbed ones are used too: see `counts`.
 """
 
 from __future__ import annotations
@@ -24,27 +24,27 @@ OVERLOAD = "overload"
 OF_THE_MACHINE = {"generator-bound", "load", "steal"}
 UNFINISHED = {"Unsent", "Unanswered", "DeadlineExceeded"}
 OVERLOAD_ERRORS = {*UNFINISHED, "Overloaded"}
-"""What becomes of messages that are offered faster than they can be carried."""
+"""The errors of messages that are offered faster than the server can handle them."""
 
 
 def faults(
     rate: float | None,
-    said: Mapping[str, Any],
+    result: Mapping[str, Any],
     spent: Spent,
     send_delay_p99_ns: int,
     expected: Mapping[str, Any] | None,
 ) -> list[str]:
-    """Why a window is not valid, the worst first; empty when it is.
+    """List the reasons why a window is invalid, the worst first; empty if it is valid.
 
-    `said` is the generator's result, `rate` the offered rate or None in closed loop, and `expected`
-    what TLS had to negotiate.
+    `result` is the generator's, `rate` is the offered rate or None in closed loop, and `expected`
+    holds the TLS parameters that had to be negotiated.
     """
-    found = [_errors(said["errors"], is_open=rate is not None)]
-    if said["negotiated"] != expected:
-        found.append(f"cipher mismatch: {shown(said['negotiated'])} instead of {shown(expected)}")
-    if not said["completed"]:
+    found = [_errors(result["errors"], is_open=rate is not None)]
+    if result["negotiated"] != expected:
+        found.append(f"cipher mismatch: {shown(result['negotiated'])} instead of {shown(expected)}")
+    if not result["completed"]:
         found.append("nothing was completed")
-    # A generator that is late although its core has time to spare was held up by the machine.
+    # If the generator sends late although its core is not saturated, the machine has stalled it.
     if send_delay_p99_ns > SEND_DELAY_MS_MAX * 1e6 and spent.client_busy_share < SATURATED_SHARE:
         late = f"{send_delay_p99_ns / 1e6:.1f} ms > {SEND_DELAY_MS_MAX:.0f} ms"
         found.append(f"generator-bound: send delay p99 {late}" if rate else "")
@@ -63,7 +63,7 @@ def faults(
 
 
 def is_of_the_machine(reasons: Sequence[str]) -> bool:
-    """Whether nothing failed in a window, so that a repeat could be valid."""
+    """Whether all reasons are disturbances by other load, so that a repeat could be valid."""
     return _kinds(reasons) <= OF_THE_MACHINE
 
 
@@ -73,14 +73,14 @@ def is_disturbed(window: Mapping[str, Any]) -> bool:
 
 
 def counts(window: Mapping[str, Any], *, rough: bool) -> bool:
-    """Whether a recorded window is used: a valid one always, a disturbed one in a rough result."""
+    """Whether statistics use a window: always if valid, and if disturbed only when `rough`."""
     if not window["seconds"] or not window["count"]:
         return False
     return _kinds(window["reasons"]) <= (OF_THE_MACHINE if rough else set())
 
 
 def shown(negotiated: Mapping[str, Any] | None) -> str:
-    """What was negotiated, in words."""
+    """Format negotiated TLS parameters, or "plaintext" for None."""
     return "plaintext" if negotiated is None else " ".join(map(str, negotiated.values()))
 
 
@@ -89,7 +89,7 @@ def _kinds(reasons: Sequence[str]) -> set[str]:
 
 
 def _errors(errors: Mapping[str, int], *, is_open: bool) -> str:
-    """A gRPC status is a result: it is counted, and the window stands."""
+    """Describe the errors that invalidate a window: not gRPC statuses or open-loop overload."""
     failed = sorted(errors.keys() - statuses.FAILURES - (OVERLOAD_ERRORS if is_open else set()))
     return f"errors: {', '.join(f'{name} {errors[name]}' for name in failed)}" if failed else ""
 

@@ -1,4 +1,4 @@
-"""The client's side of a run across machines: which worker gets which role, and calls to it."""
+"""The Dask client of a multi-host run: assigns roles to workers and calls their agents."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ __all__ = ["open_hosts", "placed"]
 ROLES = ("generator", "proxy", "gateway", "broker")
 CONNECT_S_MAX = 10.0
 CALL_S_MAX = 60.0
-"""Of a call to a worker, beside the length of a window."""
+"""The timeout of a call to a worker, in addition to the length of a window."""
 
 
 class Remote:
-    """Stands for the `Agent` on a worker, and keeps its lease alive."""
+    """An RPC proxy for the `Agent` on a Dask worker. It also renews that agent's lease."""
 
     def __init__(self, client: Any, name: str, address: str, call_s_max: float) -> None:
         self.name, self._client, self._address = name, client, address
@@ -57,13 +57,13 @@ class Remote:
             raise HostLost(f"worker {self.name} is lost ({type(error).__name__})") from None
 
     def begin(self, first_port: int) -> None:
-        """See that the worker has this very version, and make its agent. Raises BenchError."""
+        """Check that the worker has the same version, and create its agent. Raises BenchError."""
         try:
             theirs = self._on_worker(metadata.version, "ztransport-bench")
             theirs = self._on_worker(worker.version)
         except HostLost:
             raise
-        except Exception:  # whatever a missing module makes of the call
+        except Exception:  # a missing module can surface as any exception
             theirs = "no such package, or an older one"
         if theirs != (ours := worker.version()):
             raise BenchError(
@@ -80,7 +80,7 @@ class Remote:
                 self._on_worker(worker.renew, self._run)
 
     def end(self) -> None:
-        """End the lease, and with it all processes."""
+        """End the lease, which terminates all of the agent's processes."""
         with suppress(HostLost):
             self._on_worker(worker.end, self._run)
         self._is_over.set()
@@ -89,16 +89,16 @@ class Remote:
 @contextmanager
 def open_hosts(settings: Settings, first_port: int, window_s: float) -> Iterator[Hosts]:
     """Connect to a cluster, or start one over SSH, and place the roles. Raises BenchError."""
-    with ExitStack() as ends:
+    with ExitStack() as cleanup:
         if hosts := settings.names("hosts"):
             from ztransport_bench.cluster import ssh
 
-            address, security, order = ends.enter_context(
+            address, security, order = cleanup.enter_context(
                 ssh.cluster(hosts, settings.remote_python)
             )
         else:
             address, security, order = str(settings.scheduler), _security(settings), []
-        client = ends.enter_context(_connect(address, security))
+        client = cleanup.enter_context(_connect(address, security))
         workers = client.scheduler_info(n_workers=-1)["workers"]
         addresses = {str(facts["name"]): at for at, facts in workers.items()}
         roles = placed(
@@ -108,7 +108,7 @@ def open_hosts(settings: Settings, first_port: int, window_s: float) -> Iterator
         for name in dict.fromkeys(name for names in roles.values() for name in names):
             remote = Remote(client, name, addresses[name], CALL_S_MAX + window_s)
             remote.begin(first_port)
-            ends.callback(remote.end)
+            cleanup.callback(remote.end)
             agents[name] = cast("Agent", remote)
         single = {role: agents[roles[role][0]] for role in ROLES[1:]}
         found = Hosts(tuple(agents[name] for name in roles["generator"]), **single, is_local=False)
@@ -119,10 +119,10 @@ def open_hosts(settings: Settings, first_port: int, window_s: float) -> Iterator
 def placed(
     places: Sequence[str], workers: Sequence[str], *, serves: bool = True
 ) -> dict[str, list[str]]:
-    """The workers by role, from words like ROLE=WORKER; a bare name adds to the role before it.
+    """Assign workers to roles, from ROLE=WORKER words; a bare name joins the previous role.
 
-    By default the first free worker serves and the others generate load; all do if nothing
-    `serves`, as for targets. Raises BenchError.
+    By default the first free worker serves and the others generate load. Without `serves`, as for
+    external targets, all generate load. Raises BenchError.
     """
     if not workers:
         raise BenchError("the cluster has no workers: start one with dask worker on each host")
@@ -165,7 +165,7 @@ def _security(settings: Settings) -> Any:
 
 def _connect(address: str, security: Any) -> Any:
     try:
-        with warnings.catch_warnings():  # about numpy and the like; ours is checked by name
+        with warnings.catch_warnings():  # ignore mismatches of numpy etc.; `begin` checks ours
             warnings.simplefilter("ignore", VersionMismatchWarning)
             return Client(address, security=security, timeout=CONNECT_S_MAX, set_as_default=False)
     except (OSError, ValueError, RuntimeError, TypeError) as error:

@@ -1,4 +1,4 @@
-"""A temporary Dask cluster over SSH: TLS with credentials of its own, and no dashboard."""
+"""Starts a temporary Dask cluster over SSH, with throwaway TLS credentials and no dashboard."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ START_S_MAX = 60.0
 CONFIG = {
     "distributed.scheduler.http.routes": [],
     "distributed.worker.http.routes": [],
-    # An idle worker shares its cores with what is measured.
+    # Reduce a worker's background activity, because it shares cores with the measured processes.
     "distributed.worker.profile.enabled": False,
     "distributed.admin.tick.interval": "1s",
     "distributed.admin.system-monitor.interval": "5s",
@@ -40,7 +40,7 @@ OPTIONS = {
 
 
 class _WithCredentials:
-    """Puts the credentials on the host first: Dask would pass them on a command line."""
+    """Copies the TLS credentials to the host first; Dask would put them on a command line."""
 
     address: str
     connect_options: dict[str, Any]
@@ -77,10 +77,10 @@ class _WithCredentials:
                 raise BenchError(
                     f"{last}; install the wheels and Dask there, or give --remote-python"
                 )
-        said = json.loads(line)
+        reply = json.loads(line)
         names = ("tls_ca_file", "tls_scheduler_cert", "tls_worker_cert")
-        security = {**dict.fromkeys(names, said["file"]), "require_encryption": True}
-        self.kwargs = {**self.kwargs, "security": security, "host": said["host"]}
+        security = {**dict.fromkeys(names, reply["file"]), "require_encryption": True}
+        self.kwargs = {**self.kwargs, "security": security, "host": reply["host"]}
 
     async def close(self) -> None:
         if self._holder is not None:
@@ -105,7 +105,10 @@ def cluster(hosts: Sequence[str], python: str | None) -> Iterator[tuple[str, Any
     security, faults = Security.temporary(), list[str]()
     pem = security.tls_worker_key + security.tls_worker_cert
     common = {"pem": pem, "faults": faults, "remote_python": _command(python)}
-    scheduler = {"cls": _Scheduler, "options": {**common, **_reach(hosts[0]), "kwargs": OPTIONS}}
+    scheduler = {
+        "cls": _Scheduler,
+        "options": {**common, **_connect_options(hosts[0]), "kwargs": OPTIONS},
+    }
     workers: dict[str, Any] = {}
     for host in hosts:
         name = host.rpartition("@")[2]
@@ -114,9 +117,9 @@ def cluster(hosts: Sequence[str], python: str | None) -> Iterator[tuple[str, Any
             "worker_class": "distributed.Worker",
             "kwargs": {**OPTIONS, "name": name, "nthreads": 1},
         }
-        workers[name] = {"cls": _Worker, "options": {**common, **_reach(host), **own}}
+        workers[name] = {"cls": _Worker, "options": {**common, **_connect_options(host), **own}}
     for noisy in ("distributed.deploy", "tornado.application", "asyncio"):
-        logging.getLogger(noisy).setLevel(logging.CRITICAL)  # `faults` has it in one line
+        logging.getLogger(noisy).setLevel(logging.CRITICAL)  # `faults` reports errors in one line
     try:
         with dask.config.set(CONFIG):
             running = SpecCluster(workers, scheduler, security=security)
@@ -136,7 +139,7 @@ def _command(python: str | None) -> str:
     return f"~/{shlex.quote(path[2:])}" if path.startswith("~/") else shlex.quote(path)
 
 
-def _reach(host: str) -> dict[str, Any]:
+def _connect_options(host: str) -> dict[str, Any]:
     user, _, name = host.rpartition("@")
     options = {"connect_timeout": 15, **({"username": user} if user else {})}
     return {"address": name, "connect_options": options}

@@ -1,7 +1,7 @@
-"""What runs on a host of `--hosts` and must end with its SSH session, however the client ends.
+"""Ties the processes on a `--hosts` machine to their SSH session, however the client ends.
 
-As a program it holds the cluster's credentials in a private file. As a preload it ends the Dask
-scheduler or worker. Both wait for the end of their standard input.
+Run as a program, it keeps the cluster's credentials in a private temporary file. Loaded as a Dask
+preload, it ends the scheduler or worker. Both wait for EOF on standard input.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ def _wait_for_end_of_session() -> None:
 
 
 def dask_setup(_server: object) -> None:
-    """Exit when the session ends. A worker's processes are then ended by its reaper."""
+    """Exit when the SSH session ends. The reaper then kills a worker's child processes."""
 
     def exit_at_end() -> None:
         _wait_for_end_of_session()
@@ -32,7 +32,8 @@ def dask_setup(_server: object) -> None:
 
 def main() -> None:
     """Read the PEM, and print its file and the address at which this host was reached."""
-    import distributed  # noqa: F401  # a host without Dask fails here, with its name
+    # The import fails with a clear message on a host without Dask.
+    import distributed  # noqa: F401
 
     with tempfile.NamedTemporaryFile("w", prefix="ztransport-dask-", suffix=".pem") as file:
         file.write(json.loads(sys.stdin.readline()))

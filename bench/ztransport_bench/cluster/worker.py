@@ -1,4 +1,4 @@
-"""A Dask worker's side of a run: an agent that lives as long as its lease is renewed."""
+"""The Dask worker's side of a run: an agent that exists while the client renews its lease."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LEASE_S = 6.0
 
 
 class _Lease:
-    """Ends an agent's processes when the client has not been heard of for `LEASE_S`."""
+    """Terminates an agent's processes if the client does not renew within `LEASE_S`."""
 
     def __init__(self, run: str, agent: Agent) -> None:
         self.agent, self.renewed, self.is_over = agent, threading.Event(), False
@@ -31,7 +31,7 @@ class _Lease:
             self.renewed.clear()
         self.is_over = True
         del _leases[run]
-        # The reaper also ends what a call in another thread is starting right now.
+        # The reaper also kills a process that a call in another thread is starting right now.
         if not _leases:
             processes.reap()
         self.agent.close()
@@ -50,14 +50,14 @@ def version() -> str:
 
 
 def begin(run: str, name: str, host: str, first_port: int) -> None:
-    """Make the agent of a run."""
+    """Create this worker's agent for a run, and start its lease."""
     logging.getLogger("distributed.worker").addFilter(_is_not_of_a_run)
     _leases[run] = lease = _Lease(run, Agent(name, host, first_port))
     lease.watcher.start()
 
 
 def _is_not_of_a_run(record: logging.LogRecord) -> bool:
-    """Dask logs every call. A run makes thousands, which block a worker whose log is not read."""
+    """Filter out Dask's log line per call: thousands block a worker whose log is not read."""
     is_call = str(record.msg).startswith("Run out-of-band function")
     return not (is_call and record.args in ((call.__name__,), (renew.__name__,)))
 

@@ -1,8 +1,8 @@
-"""`ztransport bench grpc`: what a gRPC call costs, beside grpc.aio and bare h2.
+"""`ztransport bench grpc`: the CPU cost of a gRPC call, compared with grpc.aio and bare h2.
 
-The floor is a server in Rust on the crate `h2` alone; the first run builds it, which takes minutes.
-The load is h2load's, of nghttp2: empty unary calls over TLS, 64 in flight on 4 connections. All
-servers answer on one core in turn. The figure is processor time of the server's process for a call.
+The lower bound is a Rust server on the `h2` crate alone; the first run builds it, which takes
+minutes. nghttp2's h2load sends empty unary calls over TLS, 64 in flight on 4 connections. The
+servers take turns on one core. The result is the server process's CPU time per call.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ ISSUER = "https://issuer.invalid"
 
 
 def tell(address: str | None) -> None:
-    """Tell the run where this server listens."""
+    """Print this server's address for the parent process."""
     sys.stdout.write(f"{address}\n")
     sys.stdout.flush()
 
@@ -55,11 +55,11 @@ def _tls(folder: Path) -> zt.TLSConfig:
     )
 
 
-def _plain(message: zt.Message) -> bytes:
+def _sync_echo(message: zt.Message) -> bytes:
     return bytes(message.payload)
 
 
-async def _task(message: zt.Message) -> bytes:
+async def _async_echo(message: zt.Message) -> bytes:
     return bytes(message.payload)
 
 
@@ -84,14 +84,14 @@ async def _gateway(folder: Path) -> None:
 
 
 class _Keys(http.server.SimpleHTTPRequestHandler):
-    """Serves the keys of the tokens, and says nothing."""
+    """Serves the JWKS that verifies the tokens, without logging."""
 
     def log_message(self, *_: object) -> None:
-        """Write no line for each request."""
+        """Suppress the access log."""
 
 
 async def _edge(folder: Path) -> None:
-    """An edge that checks the token of each call, looks up its rule and writes its line."""
+    """Run an edge that verifies each call's token, checks its rule and audits it."""
     from ztransport.edge import Access, Rule, open_edge
     from ztransport.edge.audit import AuditLog
     from ztransport.edge.authentication import Authentication
@@ -119,7 +119,7 @@ async def _edge(folder: Path) -> None:
 
 
 def _write_token(folder: Path) -> str:
-    """Make keys for the edge, and return a token that one of them has signed."""
+    """Write the edge's JWKS and audit key, and return a token that the JWKS verifies."""
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
     from joserfc import jwt
     from joserfc.jwk import ECKey
@@ -158,10 +158,10 @@ def _trio(main: Callable[..., Coroutine[Any, Any, None]], *arguments: Any) -> Ca
 def serve(name: str, folder: Path) -> None:
     """Run one server until it is killed."""
     servers: dict[str, Callable[[], None]] = {
-        "broker": _trio(_node, folder, _plain),
+        "broker": _trio(_node, folder, _sync_echo),
         "grpc.aio": lambda: asyncio.run(_grpc_aio(folder)),
-        "ztransport, plain handler": _trio(_node, folder, _plain),
-        "ztransport, async handler": _trio(_node, folder, _task),
+        "ztransport, plain handler": _trio(_node, folder, _sync_echo),
+        "ztransport, async handler": _trio(_node, folder, _async_echo),
         "ztransport, passed on to another node": _trio(_gateway, folder),
         EDGE: _trio(_edge, folder),
     }
@@ -195,14 +195,14 @@ class Server(Role):
             name,
             "--folder",
         ]
-        # Cargo becomes the program that it runs.
+        # `cargo run` replaces itself with the server, so the pid is the server's.
         command = cargo("run", "--") if name == BARE else own
         super().__init__(name, [*command, str(folder)], folder / "errors", core=core)
         self.address = self.line()
 
 
 def check(server: Server, folder: Path) -> None:
-    """See that the server answers: h2load looks only at HTTP's status."""
+    """Check that a real call succeeds, because h2load sees only the HTTP status."""
     credentials = grpc.ssl_channel_credentials((folder / "ca.pem").read_bytes())
     with grpc.secure_channel(server.address, credentials) as channel:
         call: Any = channel.unary_unary(f"/{METHOD}")
@@ -237,7 +237,7 @@ def measure(harness: h2load.Harness) -> None:
 
 
 def main() -> None:
-    """Measure, or be one of the servers."""
+    """Run the comparison, or with `--serve` one of its servers."""
     parser = h2load.parser("ztransport bench grpc", __doc__)
     parser.add_argument("--serve", help=argparse.SUPPRESS)
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)

@@ -1,4 +1,4 @@
-"""One servicer on ztransport and on other servers.
+"""Compares one async servicer on ztransport and on other gRPC servers.
 
 It measures the server's CPU time per call under h2load, the round trips of a lone upload, and the
 throughput of a CPU-bound servicer in one and two processes. All of it is plaintext, under asyncio.
@@ -56,7 +56,7 @@ async def _work(request: BytesValue, _: Any) -> BytesValue:
 
 
 async def serve(module: str, port: int) -> None:
-    """Run one server until it is killed, registered as generated code does it."""
+    """Run one server until it is killed, registering methods as generated code does."""
     server = importlib.import_module(module).server()
     coding: Any = BytesValue.FromString, BytesValue.SerializeToString
     methods: dict[str, Any] = {"Echo": _echo, "Drop": _drop, "Work": _work}
@@ -83,7 +83,7 @@ class Server(Role):
 
 
 def load(port: int, pids: list[int], method: str, shape: tuple[int, int, int]) -> h2load.Load:
-    """Describe the calls of a method whose responses are its request."""
+    """Describe h2load's calls to an echoing method; `shape` is a value of `LOADS`."""
     size, connections, in_flight = shape
     message = BytesValue(value=bytes(size)).SerializeToString()
     url = f"http://127.0.0.1:{port}/{SERVICE}/{method}"
@@ -158,7 +158,7 @@ def _measure(harness: h2load.Harness) -> None:
 
 
 def main() -> None:
-    """Measure, or be one of the servers."""
+    """Run the comparison, or with `--serve` one of its servers."""
     parser = h2load.parser("python -m ztransport_bench.comparisons.grpc_servicers", __doc__)
     parser.add_argument("--serve", help=argparse.SUPPRESS)
     parser.add_argument("--port", type=int, default=0, help=argparse.SUPPRESS)

@@ -1,4 +1,4 @@
-"""One synchronous servicer with ten threads, on ztransport and on other servers.
+"""Compares one synchronous servicer with ten threads on ztransport and other gRPC servers.
 
 It measures the server's CPU time for each call or streamed message under h2load, in plaintext.
 pygrpc-native takes part if it is installed.
@@ -54,7 +54,7 @@ def _stream(request: BytesValue, _: Any) -> Iterator[BytesValue]:
 
 
 def serve(name: str) -> None:
-    """Run one server until it is killed, registered as generated code does it."""
+    """Run one server until it is killed, registering methods as generated code does."""
     server = pkgutil.resolve_name(name)(ThreadPoolExecutor(THREADS))
     coding: Any = BytesValue.FromString, BytesValue.SerializeToString
     handlers: dict[str, Any] = {
@@ -90,7 +90,7 @@ def compare(harness: h2load.Harness) -> None:
 
 
 def main() -> None:
-    """Measure, or be one of the servers."""
+    """Run the comparison, or with `--serve` one of its servers."""
     parser = h2load.parser("python -m ztransport_bench.comparisons.grpc_sync_servicers", __doc__)
     parser.add_argument("--serve", help=argparse.SUPPRESS)
     given = parser.parse_args()

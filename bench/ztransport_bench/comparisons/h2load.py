@@ -31,13 +31,15 @@ SECONDS = 0.5
 WARM_UP_MS = 50
 PREFIX_BYTES = 5
 LATENCIES_MIN = 20
-"""In a window. Calls count when they end, so each of its two edges can be wrong by one latency."""
+"""A window lasts at least this many call latencies. Calls count when they end, so the count can be
+off by one latency at each edge of the window.
+"""
 WINDOW_S_MAX = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """One row of the table. Its ratio is to the first server of the same work."""
+    """One row of the table. Its ratio is to the first server with the same workload."""
 
     work: str
     server: str
@@ -48,25 +50,25 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """The calls of a cell, and the processes whose CPU time they cost."""
+    """The calls that h2load sends for one cell, and the processes whose CPU time is measured."""
 
     url: str
     pids: Sequence[int]
     request: bytes = b""
     response_bytes: int = 0
     responses: int = 1
-    """Messages in each call's response. Figures are for one of them."""
+    """Messages in each call's response. Results are per message."""
     connections: int = 4
     in_flight: int = 16
-    """On each connection."""
+    """Concurrent calls on each connection."""
     authorization: str | None = field(default=None, repr=False)
     cores: Sequence[int] = ()
-    """Where h2load runs; by default on the client's core."""
+    """The cores that h2load runs on; by default the client's core."""
 
 
 @dataclass(slots=True)
 class Harness:
-    """Measures cells, and keeps their samples."""
+    """Runs h2load against servers, and collects the samples of each cell."""
 
     folder: Path
     seconds: float = SECONDS
@@ -76,7 +78,7 @@ class Harness:
     samples: dict[Cell, list[Sample]] = field(default_factory=dict)
 
     def compare(self, loads: Mapping[Cell, Load]) -> None:
-        """Measure cells. The windows of one work alternate. Raises BenchError if a call fails."""
+        """Measure cells, interleaving those of one workload. Raises BenchError if a call fails."""
         works: dict[str, list[Cell]] = {}
         for cell in loads:
             works.setdefault(cell.work, []).append(cell)
@@ -101,7 +103,7 @@ class Harness:
         self.samples |= found
 
     def _shortest_window(self, cell: Cell, load: Load) -> float:
-        """Find a length in seconds that holds enough latencies of a cell's calls."""
+        """Find the window length in seconds that spans `LATENCIES_MIN` of a cell's latencies."""
         needed = LATENCIES_MIN * load.connections * load.in_flight * load.responses
         seconds = LONG_WINDOW_S
         while not (count := self._window(cell, load, seconds).count) and seconds < WINDOW_S_MAX:
@@ -141,7 +143,7 @@ class Harness:
         ]
 
     def record(self, command: list[str]) -> record.Record:
-        """All samples so far, with the facts of the machine."""
+        """Return a record of all samples so far, with a description of the machine."""
         settings = {"seconds": self.seconds, "rounds": self.rounds, "window_s": LONG_WINDOW_S}
         body = {**settings, "cells": rounds.stored(self.samples)}
         return record.create(KIND, command, self.seed, dict(body))
@@ -151,8 +153,8 @@ def _responses(cell: Cell, load: Load, printed: str) -> int:
     calls = re.search(r"(\d+) succeeded, 0 failed, 0 errored", printed)
     data = re.search(r"\((\d+)\) data", printed)
     count = int(calls[1]) * load.responses if calls else 0
-    # A gRPC error is a success for HTTP, but has no message. The calls that are in flight when the
-    # window begins may have had theirs already.
+    # h2load counts a gRPC error as a success, so check that the response bytes arrived too. Calls
+    # in flight at the start of the window may have received theirs before it.
     begun = load.connections * load.in_flight * load.responses
     if not (calls and data) or int(data[1]) < (count - begun) * (
         PREFIX_BYTES + load.response_bytes
@@ -162,7 +164,7 @@ def _responses(cell: Cell, load: Load, printed: str) -> int:
 
 
 def table(found: record.Record) -> str:
-    """The table of a record. Raises ValueError if another program has made it."""
+    """Format a record as a table. Raises ValueError if it is not of a gRPC comparison."""
     if found.get("kind") != KIND:
         raise ValueError(f"this is a record of {found.get('kind')!r}, not of a gRPC comparison")
     bases: dict[str, list[Sample]] = {}
@@ -189,7 +191,7 @@ def parser(program: str, description: str | None) -> argparse.ArgumentParser:
 
 
 def main(program: str, given: argparse.Namespace, measure: Callable[[Harness], None]) -> None:
-    """Measure or read, record, and print the table; exit with the reason if that fails."""
+    """Measure or load a record, and print its table; exit with the reason on failure."""
     try:
         found = record.read(given.show) if given.show else _measured(program, given, measure)
         if given.record:

@@ -1,4 +1,4 @@
-"""Windows: how closed-loop calls are run, timed and accounted, alike for everything measured."""
+"""Runs and times the closed-loop measurement windows that all comparisons share."""
 
 from __future__ import annotations
 
@@ -23,22 +23,24 @@ __all__ = [
 ]
 
 WINDOW_S = 0.03
-"""A shared machine's speed jumps several times a second, so only close neighbours compare well."""
+"""The default window length. A shared machine's speed jumps several times a second, so only windows
+that are close in time compare well.
+"""
 WARM_UP_SHARE = 0.1
-"""Of a window, for caches that the windows of others have emptied."""
+"""The warm-up as a fraction of the window. It refills caches that other contenders have evicted."""
 WARM_UP_S = 0.2
-"""Before a window that stands alone."""
+"""The warm-up before a single long window that is not interleaved with others."""
 CALLS_FOR_P99_MIN = 100
 
 
 @dataclass(slots=True)
 class Phase:
-    """A stretch of calls until `end_ns`; callers append what each call took in ns."""
+    """A period of load that lasts until `end_ns`. Callers append each call's latency in ns."""
 
     end_ns: int
     latencies_ns: list[int] = field(default_factory=list)
     sent: int = 0
-    """One-way messages, which have no latency."""
+    """The number of one-way messages sent. They have no latency samples."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +54,7 @@ class Reading:
 
 @dataclass(slots=True)
 class Window:
-    """What lies between two readings; CPU in seconds, percentiles in µs where there are calls."""
+    """The measurements between two clock readings: CPU in seconds, latency percentiles in µs."""
 
     count: int
     seconds: float
@@ -63,18 +65,18 @@ class Window:
 
 
 def phase(seconds: float) -> Phase:
-    """A phase that begins now."""
+    """Start a phase that ends after `seconds`."""
     return Phase(time.perf_counter_ns() + int(seconds * 1e9))
 
 
 def reading(pids: Sequence[int]) -> Reading:
-    """Read all clocks."""
+    """Read the wall clock, and the CPU clocks of this process and of `pids`."""
     others = tuple(environment.cpu_ns(pid) for pid in pids)
     return Reading(time.perf_counter_ns(), time.process_time_ns(), others)
 
 
 async def repeat(call: Callable[[], Awaitable[object]], stretch: Phase) -> None:
-    """Call again and again until the phase ends: the closed loop of one caller."""
+    """Run one caller's closed loop: call repeatedly until the phase ends, timing each call."""
     clock, record, end = time.perf_counter_ns, stretch.latencies_ns.append, stretch.end_ns
     begin = clock()
     while begin < end:
@@ -85,7 +87,7 @@ async def repeat(call: Callable[[], Awaitable[object]], stretch: Phase) -> None:
 
 
 def window(begin: Reading, end: Reading, count: int, latencies_ns: Sequence[int] = ()) -> Window:
-    """The window between two readings; p99 only where a hundredth of the calls is a call."""
+    """Compute the window between two readings. It has a p99 only with at least 100 calls."""
     found = Window(
         count=count,
         seconds=(end.at_ns - begin.at_ns) / 1e9,

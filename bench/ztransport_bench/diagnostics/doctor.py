@@ -1,4 +1,4 @@
-"""What on this machine will spoil a measurement, and what can be done about it. It only reads."""
+"""Finds conditions on this machine that would invalidate a measurement. It changes nothing."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SPOILS: Level = "spoils"
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing looked at: how bad it is, what is so, and the remedy if it is not good."""
+    """The result of one check: its severity, what was found, and the remedy for a problem."""
 
     level: Level
     subject: str
@@ -41,12 +41,12 @@ class Finding:
 
 
 def examine() -> list[Finding]:
-    """Look at everything; takes a second, in which the machine should do what it will do then."""
+    """Run all checks. They sample the load for a second, so run them under typical conditions."""
     return [finding for check in CHECKS for finding in check()]
 
 
 def text(findings: list[Finding]) -> str:
-    """One line a finding, the worst first."""
+    """Format the findings, one per line, the most severe first."""
     order: list[Level] = [SPOILS, WARNING, GOOD]
     ranked = sorted(findings, key=lambda finding: order.index(finding.level))
     width = max(len(finding.level) for finding in findings)
@@ -80,7 +80,7 @@ def _cores() -> Iterator[Finding]:
 
 
 def _load() -> Iterator[Finding]:
-    """What the machine does while nothing is measured, and what its host takes from it."""
+    """Check the CPU time that other programs use, and that the hypervisor steals."""
     cores = set(placement().values())
     begin = cpu.read({"generator": [os.getpid()]}, cores)
     time.sleep(LOOK_S)
@@ -129,16 +129,16 @@ def _speed() -> Iterator[Finding]:
 
 def _heat() -> Iterator[Finding]:
     zones = Path("/sys/class/thermal").glob("thermal_zone*/temp")
-    told = [int(value) / 1000 for value in map(machine.read, zones) if value]
-    if told and max(told) > TEMPERATURE_C_MAX:
+    temperatures = [int(value) / 1000 for value in map(machine.read, zones) if value]
+    if temperatures and max(temperatures) > TEMPERATURE_C_MAX:
         yield Finding(
             SPOILS,
             "temperature",
-            f"{max(told):.0f} °C: the processor slows down to cool",
+            f"{max(temperatures):.0f} °C: the processor slows down to cool",
             "let it cool, and cool it better",
         )
-    elif told:
-        yield Finding(GOOD, "temperature", f"{max(told):.0f} °C")
+    elif temperatures:
+        yield Finding(GOOD, "temperature", f"{max(temperatures):.0f} °C")
 
 
 def _memory() -> Iterator[Finding]:

@@ -1,8 +1,8 @@
-"""Proof of what the wire carries: every hop of every variant is tapped while a marker is sent.
+"""Verifies which hops are encrypted, by recording each while a marker is sent through it.
 
-A tap is a relay on loopback that keeps what it relays. Where a hop is plaintext the marker must
-stand in it, in both directions; where it is TLS the marker must not, and the hop must begin with a
-TLS handshake record (RFC 8446 section 5.1).
+A tap is a recording relay on loopback. On a plaintext hop the marker must appear in both
+directions. On a TLS hop it must not, and the bytes must begin with a TLS handshake record (RFC 8446
+section 5.1).
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ BEGIN_BYTES = 4
 
 @dataclass(slots=True)
 class Tap:
-    """One hop and what was heard on it in each direction."""
+    """The bytes recorded on one hop: `towards` the server, and `back` to the client."""
 
     variant: str
     hop: str
@@ -50,14 +50,14 @@ class Tap:
         return marker in self.towards or marker in self.back
 
     def is_as_expected(self, marker: bytes) -> bool:
-        """Plaintext hops show the marker both ways, TLS hops nowhere."""
+        """Whether a plaintext hop shows the marker both ways, or a TLS hop hides it."""
         if self.expected == variants.PLAIN:
             return marker in self.towards and marker in self.back
         return self.towards.startswith(HANDSHAKE_RECORD) and not self.is_clear(marker)
 
 
 def possible(tools: Collection[str]) -> list[Variant]:
-    """ZT/1's variants that need no other proxies than these; a twin shows nothing new."""
+    """List the ZT/1 variants that these proxies allow, without the duplicate A/A controls."""
     every = [
         one
         for one in variants.VARIANTS.values()
@@ -74,7 +74,7 @@ def prove(chosen: Sequence[Variant]) -> tuple[list[Tap], bytes]:
 
 
 def table(taps: list[Tap], marker: bytes) -> str:
-    """What was heard, hop by hop from the client on."""
+    """Format the taps as a table, with one row per variant and hop."""
     order = list(variants.VARIANTS)
     ordered = sorted(taps, key=lambda tap: (order.index(tap.variant), tap.hop))
     return report.table(HEADERS, [_row(tap, marker) for tap in ordered])
@@ -97,7 +97,10 @@ async def _prove(chosen: Sequence[Variant], files: Files, marker: bytes) -> list
     async with trio.open_nursery() as nursery:
         for variant in chosen:
             start = partial(_start_tap, nursery, taps, variant)
-            async with _echo(variant, files) as port, _way(variant, files, port, start) as entry:
+            async with (
+                _echo(variant, files) as port,
+                _tapped_path(variant, files, port, start) as entry,
+            ):
                 await _send(variant, files, entry, marker)
         nursery.cancel_scope.cancel()
     return taps
@@ -105,7 +108,7 @@ async def _prove(chosen: Sequence[Variant], files: Files, marker: bytes) -> list
 
 @asynccontextmanager
 async def _echo(variant: Variant, files: Files) -> AsyncIterator[int]:
-    """A broker that answers with what it is asked; yields its port."""
+    """Run an echo server, and yield its port."""
     tls = tls_settings.tls_config(variant.listened, files, listening=True)
     async with zt.open_node(LOOPBACK, cluster=CLUSTER, node_id="broker", tls=tls) as node:
         node.handle(SUBJECT, lambda message: message.payload)
@@ -113,10 +116,10 @@ async def _echo(variant: Variant, files: Files) -> AsyncIterator[int]:
 
 
 @asynccontextmanager
-async def _way(
+async def _tapped_path(
     variant: Variant, files: Files, port: int, start: Callable[[str, str, int], Awaitable[int]]
 ) -> AsyncIterator[int]:
-    """Build the way of one variant with a tap in each hop; yields the port to dial."""
+    """Start a variant's proxies with a tap on each hop, and yield the port to dial."""
     if variant.proxy is None:
         yield await start("client – broker", variant.dialled, port)
         return

@@ -1,4 +1,4 @@
-"""What the machine spent in a window: CPU by role, and what was taken from the cores meanwhile."""
+"""CPU accounting for a window: time by role, steal time, and the load of other programs."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ STAT = Path("/proc/stat")
 TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 IDLE, IOWAIT, STEAL = 3, 4, 7  # columns of a cpu line, proc_stat(5)
 TICK_ERRORS = 3
-"""Standard errors of counted ticks that are allowed for."""
+"""The tolerance for tick-based CPU shares, in standard errors."""
 
 POOLED_TICKS = 100
-"""Ticks, of all cores together, over which the load of other programs is judged."""
+"""The load of other programs is averaged over at least this many ticks, summed over the cores."""
 TWO_SIDES = {role: int(role not in ON_CLIENT) for role in ROLES}
 
-COUNTED = 8  # guest time is part of user time already
+COUNTED = 8  # the later columns, for virtual CPUs, are already included in user time
 
 
 @dataclass(frozen=True, slots=True)
 class Ticks:
-    """Clock ticks of some cores since the machine started: all, stolen, and spent by programs."""
+    """Clock ticks of some cores since boot: in total, stolen by the hypervisor, and busy."""
 
     all: int
     stolen: int
@@ -47,7 +47,7 @@ class Ticks:
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """All clocks at one moment; CPU time in ns by role."""
+    """A snapshot of the wall clock, each role's CPU time in ns, and the cores' ticks."""
 
     at_ns: int
     cpu_ns: dict[str, int]
@@ -58,16 +58,18 @@ class Reading:
 
 @dataclass(frozen=True, slots=True)
 class Spent:
-    """What lies between two readings: CPU seconds by role, shares from 0 to 1."""
+    """CPU use between two readings: seconds by role, and steal and other load as fractions."""
 
     seconds: float
     cpu_s: dict[str, float | None]
     steal_share: float
     foreign_share: float
     foreign_error: float = 0.0
-    """The share's error: many kernels charge a whole tick to whoever runs at its end."""
+    """The error of `foreign_share`: many kernels charge a whole tick to the task that runs at its
+    end.
+    """
     parts: tuple[Spent, ...] = ()
-    """What each host spent, if this is their sum."""
+    """The CPU use of each host, if this is the sum of several."""
     ticks: int = POOLED_TICKS
     cores: Mapping[str, int] = field(default_factory=TWO_SIDES.copy)
 
@@ -98,7 +100,7 @@ class Spent:
         return sum(used or 0.0 for one, used in self.cpu_s.items() if self.cores[one] == core)
 
     def cpu_us_per(self, count: int) -> dict[str, float | None]:
-        """CPU microseconds of each role for each of `count` messages, or for all if none."""
+        """Return each role's CPU µs per message, or its total if `count` is 0."""
         return {
             role: None if used is None else round(used * 1e6 / max(1, count), 4)
             for role, used in self.cpu_s.items()
@@ -112,9 +114,9 @@ def read(pids: Mapping[str, Collection[int]], cores: Collection[int]) -> Reading
 
 
 def spent(begin: Reading, end: Reading) -> Spent:
-    """What lies between two readings of the same processes; a role that is not there is None.
+    """Compute the CPU use between two readings of the same processes.
 
-    A process that has ended in between counts nothing.
+    An absent role is None, and a process that exited in between counts as 0.
     """
     cpu = {role: max(0, end.cpu_ns[role] - before) / 1e9 for role, before in begin.cpu_ns.items()}
     seconds = max(1e-9, (end.at_ns - begin.at_ns) / 1e9)
@@ -137,10 +139,10 @@ def _foreign_error(ticks: int) -> float:
 
 
 def pooled(recent: Sequence[Spent]) -> Spent:
-    """The last of a host's windows, with the load of other programs over the windows up to it.
+    """Return the latest window, with steal and other load averaged over the recent ones.
 
-    A short window has too few ticks to tell by itself. Its own shares stand only where they are
-    worse even after their error is subtracted.
+    A short window has too few ticks for a reliable estimate. Its own shares are kept only if they
+    are worse than the average even after their error is subtracted.
     """
     last, used = recent[-1], list[Spent]()
     for one in reversed(recent):
@@ -156,7 +158,7 @@ def pooled(recent: Sequence[Spent]) -> Spent:
 
 
 def combined(hosts: Sequence[Spent], seconds: float) -> Spent:
-    """What several hosts spent in a window of so many seconds; the most disturbed one counts."""
+    """Sum the hosts' CPU use in a window. Steal and other load are those of the worst host."""
     used = {role: [own for one in hosts if (own := one.cpu_s[role]) is not None] for role in ROLES}
     worst = max(hosts, key=lambda one: one.foreign_share - one.foreign_error)
     return Spent(
@@ -170,7 +172,7 @@ def combined(hosts: Sequence[Spent], seconds: float) -> Spent:
 
 
 def unmeasured() -> dict[str, object]:
-    """What stands in the record of a window that came to nothing."""
+    """Return the record fields of a window that produced no measurement."""
     return {
         "count": 0,
         "sent": 0,

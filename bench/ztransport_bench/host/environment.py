@@ -1,4 +1,4 @@
-"""What a figure depends on: the machine, the versions, the commit. Unknown values are None."""
+"""Describes the environment of a run: machine, versions and commit. Unknown values are None."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ DATA = ("profiles.toml", "workloads.toml")
 GOVERNOR = Path("/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor")
 CPU_CLOCK_OF_PROCESS = 2  # CPUCLOCK_SCHED of the kernel's posix-timers.h
 CHECKOUT = Path(__file__).parents[3]
-"""Where the source lies, if this is a checkout and not an installed package."""
+"""The repository's root, if this package runs from a checkout."""
 
 
 def collect() -> Environment:
@@ -111,19 +111,19 @@ def collect() -> Environment:
 
 
 def idle_strategies() -> dict[str, str]:
-    """What the engine of each role does while nothing is ready; a relay blocks, as proxies do."""
-    served = "adaptive"  # of the first node of a loop that names none
+    """Return each role's idle strategy. Relays and proxies are not listed: they always block."""
+    served = "adaptive"  # the default of `open_node`
     return {"generator": generator.about()["idle"], "gateway": served, "broker": served}
 
 
 def tls_library() -> str:
-    """The TLS library in ztransport's own processes, as a proxy's is told."""
+    """Name ztransport's TLS library and version, in the form used for proxies."""
     built = built_with()
     return f"rustls {built['rustls']} (aws-lc-rs {built['aws-lc-rs']})"
 
 
 def load_average() -> list[float]:
-    """Programs that ran or waited to, averaged over 1, 5 and 15 minutes."""
+    """The system's load average over 1, 5 and 15 minutes."""
     return [round(value, 2) for value in os.getloadavg()]
 
 
@@ -140,7 +140,7 @@ def cpu_ns(pid: int) -> int:
 
 
 def descriptors() -> tuple[int, int]:
-    """How many descriptors a process may have: by itself, and at most."""
+    """Return the soft and the hard limit on a process's file descriptors."""
     return resource.getrlimit(resource.RLIMIT_NOFILE)
 
 
@@ -153,7 +153,7 @@ def resident_bytes(pid: int) -> int:
 
 
 def pin(pid: int, core: int) -> None:
-    """Bind all threads of a process to one core; a core this machine lacks is taken modulo."""
+    """Pin all threads of a process to one core. The number wraps around the CPU count."""
     cores = {core % (os.cpu_count() or 1)}
     for thread in psutil.Process(pid).threads():
         with suppress(ProcessLookupError):  # it has ended since it was listed
@@ -181,14 +181,14 @@ def _system() -> str | None:
 
 
 def _digest(name: str) -> str:
-    """Which workloads and profiles these were: a name alone may mean another load next year."""
+    """Hash a data file of the package, since a workload's definition can change under its name."""
     data = resources.files("ztransport_bench").joinpath(name).read_bytes()
     return hashlib.sha256(data).hexdigest()
 
 
 @cache
 def _library_digest() -> str:
-    """Which build of ztransport this is: a version or a commit does not show local changes."""
+    """Hash ztransport's installed files, since a version or commit misses local changes."""
     digest = hashlib.sha256()
     for file in sorted(Path(zt.__file__).parent.rglob("*")):
         if file.suffix in (".py", ".so"):
@@ -204,7 +204,7 @@ def _version(package: str) -> str | None:
 
 
 def _git(*arguments: str) -> str | None:
-    """Ask the repository of this source; the one around an installed package is somebody else's."""
+    """Run git in this checkout. Returns None if installed, even inside another repository."""
     if not ((CHECKOUT / ".git").exists() and (CHECKOUT / "rust/py/Cargo.toml").is_file()):
         return None
     command = ["git", "-C", str(CHECKOUT), *arguments]

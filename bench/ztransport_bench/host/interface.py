@@ -1,6 +1,6 @@
-"""How a network interface treats what it carries: its queueing discipline and its offloads.
+"""Reads a network interface's queueing discipline and offload settings.
 
-Both are asked of the kernel itself: the programs that show them are not on every machine.
+They come from the kernel directly, because `ip` and `ethtool` are not installed everywhere.
 """
 
 from __future__ import annotations
@@ -27,38 +27,40 @@ OFFLOADS = {
 
 RTM_GETLINK, NLM_F_REQUEST, IFLA_QDISC = 18, 1, 6
 NETLINK_HEADER, LINK_HEADER, ATTRIBUTE_HEADER = "=IHHII", "=BxHiII", "=HH"
-ANSWER_BYTES_MAX = 65_536
+REPLY_BYTES_MAX = 65_536
 
 
 def offloads(interface: str) -> dict[str, bool] | None:
-    """Which work the interface takes from the processor; None where the kernel does not tell."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
+    """Return which offloads an interface has enabled; None if the kernel does not report it."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as query_socket:
         try:
-            return {name: _is_on(asking, interface, code) for name, code in OFFLOADS.items()}
+            return {name: _is_on(query_socket, interface, code) for name, code in OFFLOADS.items()}
         except OSError:
             return None
 
 
 def queueing(interface: str) -> str | None:
-    """The queueing discipline, as "noqueue" or "fq_codel"; None where the kernel does not tell."""
+    """Return an interface's queueing discipline, such as "fq_codel"; None if unavailable."""
     try:
         index = socket.if_nametoindex(interface)
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as asking:
-            asking.send(_link_request(index))
-            answer = asking.recv(ANSWER_BYTES_MAX)
+        with socket.socket(
+            socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE
+        ) as query_socket:
+            query_socket.send(_link_request(index))
+            reply = query_socket.recv(REPLY_BYTES_MAX)
     except OSError:
         return None
     begin = struct.calcsize(NETLINK_HEADER) + struct.calcsize(LINK_HEADER)
-    found = dict(_attributes(answer[begin:])).get(IFLA_QDISC)
+    found = dict(_attributes(reply[begin:])).get(IFLA_QDISC)
     return found.rstrip(b"\0").decode() if found else None
 
 
-def _is_on(asking: socket.socket, interface: str, command: int) -> bool:
-    """Ask as ethtool(8) does: a struct ifreq that points to a struct ethtool_value."""
+def _is_on(query_socket: socket.socket, interface: str, command: int) -> bool:
+    """Query one offload as ethtool(8) does, with an ifreq that points to an ethtool_value."""
     value = array.array("I", [command, 0])
     address, _ = value.buffer_info()
     request = struct.pack(f"{NAME_BYTES}sP", interface.encode(), address)
-    fcntl.ioctl(asking, SIOCETHTOOL, request.ljust(REQUEST_BYTES, b"\0"))
+    fcntl.ioctl(query_socket, SIOCETHTOOL, request.ljust(REQUEST_BYTES, b"\0"))
     return value[1] != 0
 
 
@@ -69,7 +71,7 @@ def _link_request(index: int) -> bytes:
 
 
 def _attributes(rest: bytes) -> Iterator[tuple[int, bytes]]:
-    """Type and value of each attribute of a netlink(7) answer; they begin at multiples of four."""
+    """Yield the type and value of each attribute of a netlink(7) reply, at 4-byte alignment."""
     header = struct.calcsize(ATTRIBUTE_HEADER)
     while len(rest) >= header:
         length, kind = struct.unpack_from(ATTRIBUTE_HEADER, rest)

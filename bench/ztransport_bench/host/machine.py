@@ -1,4 +1,4 @@
-"""Facts of the machine that a figure depends on, from /proc and /sys; unknown ones are None."""
+"""Reads the machine's properties that affect results from /proc and /sys; None if unknown."""
 
 from __future__ import annotations
 
@@ -47,7 +47,8 @@ OPTIONS = (
     "haltpoll.guest_halt_poll_ns",
     "transparent_hugepage",
 )
-"""Options of the kernel's command line that change how fast it runs; the others concern nobody."""
+"""The kernel command-line options that affect speed. Others are not recorded: they may be private.
+"""
 
 Facts = dict[str, object]
 
@@ -87,13 +88,13 @@ def described() -> Facts:
 
 
 def identity() -> str | None:
-    """What all processes of one running kernel have in common, in any container or namespace."""
+    """Identify the running kernel by a hash of its boot id, which all its containers share."""
     boot = read(Path("/proc/sys/kernel/random/boot_id"))
     return boot and hashlib.sha256(boot.encode()).hexdigest()[:16]
 
 
 def read(path: Path) -> str | None:
-    """The text of a file of the kernel; None where it has none."""
+    """Read a file of /proc or /sys; None if it is missing or unreadable."""
     try:
         return path.read_text().strip()
     except OSError:
@@ -121,7 +122,7 @@ def _cgroups() -> Iterator[Path]:
 
 
 def is_emulated() -> bool:
-    """Whether QEMU emulates the processor: the kernel's is another, or it has no implementer."""
+    """Whether QEMU emulates the CPU: the kernel's architecture differs, or the implementer is 0."""
     kernel = read(Path("/proc/sys/kernel/arch")) or platform.machine()
     if (read(CPU / "modalias") or "").startswith("cpu:type:x86"):
         kernel = "x86_64"
@@ -130,7 +131,7 @@ def is_emulated() -> bool:
 
 
 def _interface(name: str) -> Facts:
-    """The interface that every hop of a run crosses."""
+    """Describe a network interface: MTU, queueing discipline and offloads."""
     return {
         "name": name,
         "mtu": read(Path("/sys/class/net") / name / "mtu"),
@@ -140,7 +141,7 @@ def _interface(name: str) -> Facts:
 
 
 def _idle_states() -> list[str]:
-    """How deep the processor may sleep, which decides how long it takes to wake."""
+    """List the CPU's idle states, whose depth determines its wake-up latency."""
     found = sorted((CPU / "cpu0/cpuidle").glob("state*/name"))
     return [name for path in found if (name := read(path))]
 
@@ -172,11 +173,11 @@ def _turbo() -> str | None:
 
 def _mitigations() -> dict[str, str]:
     known = sorted((CPU / "vulnerabilities").glob("*"))
-    told = {path.name: read(path) or "unknown" for path in known}
-    return {name: text for name, text in told.items() if text != "Not affected"}
+    states = {path.name: read(path) or "unknown" for path in known}
+    return {name: text for name, text in states.items() if text != "Not affected"}
 
 
 def _chosen(path: Path) -> str | None:
-    """The word in brackets of a kernel's choice."""
+    """Return the selected word of a sysfs setting such as "always [madvise] never"."""
     found = re.search(r"\[(\w+)\]", read(path) or "")
     return found[1] if found else None

@@ -1,4 +1,4 @@
-"""Which role runs on which core, alike for every variant."""
+"""Assigns the benchmark's processes to cores, in the same way for every variant."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ Siblings = Callable[[int], set[int]]
 
 
 def placement(generators: int = 1, own: int = 0) -> Placement:
-    """A core for each role on this machine, as the `own`th of its load generators sees it."""
+    """Return each role's core on this machine, for load generator number `own` of `generators`."""
     usable = sorted(os.sched_getaffinity(0))
     return assigned(usable, siblings_of, machine.cpu_quota(), generators)[own]
 
@@ -67,7 +67,7 @@ def two_cores(usable: list[int], siblings: Siblings) -> tuple[int, int]:
 
 
 def siblings_of(core: int) -> set[int]:
-    """The hardware threads of a core's physical core; itself where that is not told."""
+    """Return the hardware threads that share a physical core with `core`; itself if unknown."""
     try:
         text = Path(SIBLINGS.format(core=core)).read_text()
     except OSError:

@@ -1,7 +1,7 @@
-"""Processes of a run: started, pinned, spoken to in JSON lines, ended; and how a run shows itself.
+"""Starts, pins and terminates a run's child processes, and exchanges JSON lines with them.
 
-Each stands in a process group of its own: a Ctrl-C reaches only the run, which then ends them in
-order, and a killed run is cleaned up after by the reaper.
+Each has its own process group. So Ctrl-C reaches only the parent, which then shuts them down
+gracefully. If the parent is killed, the reaper process cleans up.
 """
 
 from __future__ import annotations
@@ -51,17 +51,17 @@ ANSWER_S_MAX = 60.0
 END_S_MAX = 5.0
 LAST_LINES_MAX = 3
 READ_BYTES_MAX = 65_536
-FLAGS = 6  # behind the name, proc_pid_stat(5)
+FLAGS = 6  # index of the flags after the command name, see proc_pid_stat(5)
 PF_EXITING = 0x4  # linux/sched.h
-NO_ROOM = {errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EFBIG}
+DISK_ERRORS = {errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EFBIG}
 
 
 class BenchError(Exception):
-    """A run cannot go on; the text says what happened and how to mend it, in one line."""
+    """An error that ends a run. Its message gives the cause and the remedy in one line."""
 
 
 class InvalidMeasurement(BenchError):
-    """What was measured, or would be, is not valid; the text says why, in one line."""
+    """A measurement is invalid or incomplete, or would be. The command then exits with 3."""
 
 
 class HandlerError(BenchError):
@@ -69,9 +69,9 @@ class HandlerError(BenchError):
 
 
 class Progress:
-    """Shows what a run tells: in place on a terminal, else one line whenever a block begins.
+    """Shows a run's progress: in place on a terminal, otherwise one line per block or stage.
 
-    It draws nothing by itself, so that it takes no time from what is measured.
+    It has no refresh thread, so it takes no CPU time during a measurement.
     """
 
     def __init__(self, stream: TextIO | None = None) -> None:
@@ -101,14 +101,14 @@ class Progress:
         self._stage = stage
 
     def show(self, text: str) -> None:
-        """Print text that stays."""
+        """Print text permanently, above the progress line."""
         self._console.print(text, soft_wrap=True, emoji=False)
 
 
 class Program:
-    """One running program and its children; what it prints on standard error goes to a file.
+    """A child process and its descendants, with standard error redirected to a file.
 
-    With a `core` it and all it starts are bound to that core from their first instruction.
+    With a `core`, they are all pinned to it from their first instruction.
     """
 
     def __init__(
@@ -135,7 +135,7 @@ class Program:
                 start_new_session=True,
                 env={**os.environ, **variables},
             )
-        _tell_reaper(f"+group {self.pid}")
+        _notify_reaper(f"+group {self.pid}")
 
     @property
     def pid(self) -> int:
@@ -149,7 +149,7 @@ class Program:
 
     @property
     def ended(self) -> str | None:
-        """How it ended, None while it runs."""
+        """Describe how the process exited; None while it runs."""
         status = self._process.poll()
         if status is None:
             if not _is_ending(self.pid):
@@ -162,26 +162,26 @@ class Program:
     def last_words(self) -> str:
         """The last lines it printed on standard error, in one line."""
         lines = [line.strip() for line in self._errors.read_text(errors="replace").splitlines()]
-        said = [line for line in lines if line][-LAST_LINES_MAX:]
-        return " / ".join(said) or "no error was printed"
+        last_lines = [line for line in lines if line][-LAST_LINES_MAX:]
+        return " / ".join(last_lines) or "no error was printed"
 
     def wait(self, seconds_max: float) -> int | None:
-        """Wait for its end; the exit code, or None when it goes on."""
+        """Wait for the process and return its exit code; None if it still runs at the timeout."""
         try:
             return self._process.wait(seconds_max)
         except subprocess.TimeoutExpired:
             return None
 
     def close(self) -> None:
-        """End the whole group and wait for it."""
+        """Terminate the process group, with SIGKILL if SIGTERM is ignored, and wait for it."""
         self._signal(signal.SIGTERM)
         try:
             self._process.communicate(timeout=END_S_MAX)
         except subprocess.TimeoutExpired:
             self._signal(signal.SIGKILL)
             self._process.communicate()
-        self._signal(signal.SIGKILL)  # a child may have stayed behind its parent
-        _tell_reaper(f"-group {self.pid}")
+        self._signal(signal.SIGKILL)  # a child may have outlived its parent
+        _notify_reaper(f"-group {self.pid}")
 
     def _signal(self, number: signal.Signals) -> None:
         try:
@@ -191,7 +191,7 @@ class Program:
 
 
 class Role(Program):
-    """A program that answers with JSON lines and ends with its standard input."""
+    """A child process that is controlled through lines on its standard input and output."""
 
     def __init__(
         self,
@@ -203,34 +203,34 @@ class Role(Program):
         variables: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
         super().__init__(title, command, errors, core=core, pipes=True, variables=variables)
-        self._heard = b""
+        self._buffer = b""
 
     def fileno(self) -> int:
-        """What is readable when it has printed something, or has ended."""
-        return _given(self._process.stdout).fileno()
+        """Return the descriptor of the process's standard output, for use with a selector."""
+        return _pipe(self._process.stdout).fileno()
 
     def heard(self) -> list[str] | None:
         """Read once, and return the lines that are complete; None when it has ended."""
         data = os.read(self.fileno(), READ_BYTES_MAX)
         if not data:
             return None
-        *lines, self._heard = (self._heard + data).split(b"\n")
+        *lines, self._buffer = (self._buffer + data).split(b"\n")
         return [line.decode() for line in lines]
 
     def answer(self, seconds_max: float = ANSWER_S_MAX) -> Any:
-        """What the next line it prints says. Raises BenchError as `line` does."""
+        """Read the next line and parse it as JSON. Raises BenchError as `line` does."""
         return json.loads(self.line(seconds_max))
 
     def line(self, seconds_max: float = ANSWER_S_MAX) -> str:
-        """The next line it prints. Raises BenchError when it ends or says nothing in time."""
+        """Read the next line of output. Raises BenchError on EOF or timeout."""
         end = time.monotonic() + seconds_max
-        while b"\n" not in self._heard:
-            self._hear(max(0.0, end - time.monotonic()), seconds_max)
-        line, _, self._heard = self._heard.partition(b"\n")
+        while b"\n" not in self._buffer:
+            self._read_more(max(0.0, end - time.monotonic()), seconds_max)
+        line, _, self._buffer = self._buffer.partition(b"\n")
         return line.decode()
 
-    def _hear(self, wait_s: float, seconds_max: float) -> None:
-        """Read once. What lies in a buffer poll(2) cannot see, so this has its own."""
+    def _read_more(self, wait_s: float, seconds_max: float) -> None:
+        """Read once into our own buffer: poll(2) would miss data held in a file object's."""
         poller = select.poll()
         poller.register(self, select.POLLIN)
         readable = poller.poll(wait_s * 1e3)
@@ -238,55 +238,57 @@ class Role(Program):
         if not data:
             what = "ended" if readable else f"said nothing for {seconds_max:.0f} s"
             raise BenchError(f"{self.title} {what}: {self.last_words()}")
-        self._heard += data
+        self._buffer += data
 
     def tell(self, message: object) -> None:
-        """Send one JSON line; whether it was heard shows in the answer."""
+        """Send a message as one line of JSON."""
         self.say(json.dumps(message))
 
     def say(self, line: str) -> None:
-        """Send one line; whether it was heard shows in the answer."""
-        stdin = _given(self._process.stdin)
+        """Send one line. A closed pipe is ignored here, and reported by the next read."""
+        stdin = _pipe(self._process.stdin)
         try:
             stdin.write(line + "\n")
             stdin.flush()
         except BrokenPipeError:
-            pass  # it has ended: the answer says why
+            pass  # the process has exited; the next read reports why
 
     def ask(self, message: object) -> Any:
-        """Send one JSON line and return the answer. Raises BenchError as `answer` does."""
+        """Send one JSON line and return the parsed reply. Raises BenchError as `line` does."""
         self.tell(message)
         return self.answer()
 
 
 @contextmanager
 def scratch_folder(title: str) -> Iterator[Path]:
-    """A folder that is gone afterwards, even when this process is killed.
+    """Yield a temporary folder that is removed afterwards, even if this process is killed.
 
-    Raises BenchError when it cannot be made.
+    Raises BenchError if it cannot be created.
     """
     try:
         made = tempfile.TemporaryDirectory(prefix=f"ztransport-{title}-")
     except OSError as error:
-        raise BenchError(_roomless(error, "no folder for certificates and sockets")) from None
+        raise BenchError(
+            _disk_error_message(error, "no folder for certificates and sockets")
+        ) from None
     with made as folder:
-        _tell_reaper(f"+folder {folder}")
+        _notify_reaper(f"+folder {folder}")
         yield Path(folder)
-    _tell_reaper(f"-folder {folder}")
+    _notify_reaper(f"-folder {folder}")
 
 
 @contextmanager
 def needing_room(folder: Path) -> Iterator[None]:
-    """Tell of a full disk by its place. Raises BenchError; other errors pass."""
+    """Convert errors of a full or read-only disk to a BenchError that names the folder."""
     try:
         yield
     except OSError as error:
-        if error.errno not in NO_ROOM:
+        if error.errno not in DISK_ERRORS:
             raise
-        raise BenchError(_roomless(error, str(folder))) from None
+        raise BenchError(_disk_error_message(error, str(folder))) from None
 
 
-def _roomless(error: OSError, place: str) -> str:
+def _disk_error_message(error: OSError, place: str) -> str:
     return (
         f"{error.filename or place}: {error.strerror}; free space or fix permissions there, or "
         "name another folder with TMPDIR"
@@ -314,7 +316,7 @@ def tree_of(pid: int) -> list[int]:
 
 
 def _is_ending(pid: int) -> bool:
-    """Whether a process has begun to end: its connections may be gone before it is."""
+    """Whether a process is exiting. Its sockets may close before its status is available."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
@@ -326,20 +328,20 @@ _reapers: list[subprocess.Popen[str]] = []
 _reaper_lock = threading.Lock()
 
 
-def _tell_reaper(line: str) -> None:
+def _notify_reaper(line: str) -> None:
     with _reaper_lock:
         if not _reapers and line.startswith("+"):
             command = [sys.executable, "-I", "-S", str(Path(__file__).with_name("reaper.py"))]
             options: dict[str, Any] = {"text": True, "start_new_session": True}
             _reapers.append(subprocess.Popen(command, stdin=subprocess.PIPE, **options))
         for reaper in _reapers:
-            _given(reaper.stdin).write(line + "\n")
-            _given(reaper.stdin).flush()
+            _pipe(reaper.stdin).write(line + "\n")
+            _pipe(reaper.stdin).flush()
 
 
 @atexit.register
 def reap() -> None:
-    """Kill whatever this process has started and not ended, and end the reaper."""
+    """Kill all remaining child processes, by ending the reaper."""
     with _reaper_lock:
         while _reapers:
             _reapers.pop().communicate()
@@ -347,7 +349,7 @@ def reap() -> None:
 
 @contextmanager
 def _on_core(core: int | None) -> Iterator[None]:
-    """What is started inside is bound to the core: a child inherits this thread's affinity."""
+    """Pin this thread to a core temporarily, so that children started meanwhile inherit it."""
     before = os.sched_getaffinity(0)
     if core is not None:
         os.sched_setaffinity(0, {core})
@@ -364,6 +366,6 @@ def _raise_descriptor_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
-def _given(stream: IO[str] | None) -> IO[str]:
-    assert stream is not None  # a pipe was asked for
+def _pipe(stream: IO[str] | None) -> IO[str]:
+    assert stream is not None  # `Role` always opens pipes
     return stream

@@ -1,8 +1,8 @@
-"""A process that outlives a killed run and ends what the run had started.
+"""A process that outlives a killed run, to kill its children and remove its folders.
 
-It reads from standard input which process groups and folders exist: "+group 17", "-group 17",
-"+folder PATH", "-folder PATH". When the input ends, for whatever reason, the groups are killed and
-the folders removed. It imports nothing of this package, so that it starts in an instant.
+It reads registrations from standard input: "+group 17", "-group 17", "+folder PATH", "-folder
+PATH". At EOF, whatever the cause, it kills the remaining process groups and removes the remaining
+folders. It imports nothing from this package, so that it starts quickly.
 """
 
 import os
@@ -12,7 +12,7 @@ import sys
 
 
 def main() -> None:
-    """Keep book until the input ends, then clean up."""
+    """Track the registered process groups and folders until EOF, then clean them up."""
     kept: dict[str, set[str]] = {"group": set(), "folder": set()}
     for line in sys.stdin:
         verb, value = line.rstrip("\n").split(" ", 1)

@@ -1,4 +1,4 @@
-"""What every encrypted variant has in common: version, suite, group, application protocol, leaf."""
+"""The TLS version, suite, group, ALPN protocol and certificate shared by all variants."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ SIGNATURES = {
 
 @dataclass(frozen=True, slots=True)
 class Files:
-    """Certificates of one run, as PEM files; the same leaf stands in every role that shows one."""
+    """The paths of a run's PEM files. All servers, proxies and clients use the same leaf."""
 
     chain_path: str
     key_path: str
@@ -67,7 +67,7 @@ def new_pems() -> dict[str, bytes]:
 
 
 def write(directory: Path, pems: dict[str, bytes], cipher_suite: str = CIPHER_SUITE) -> Files:
-    """Write the result of `new_pems` for this user alone. Raises OSError."""
+    """Write the result of `new_pems` to files with mode 0600. Raises OSError."""
     paths = [directory / f"bench.{name}.pem" for name in pems]
     for path, pem in zip(paths, pems.values(), strict=True):
         path.touch(mode=0o600)
@@ -82,10 +82,10 @@ def issue(directory: Path) -> Files:
 
 
 def certificate(chain_pem: bytes) -> dict[str, object]:
-    """What a server shows in the handshake, and how it signs there.
+    """Describe the run's certificate chain and its handshake signature, for the record.
 
-    The run's CA has issued one leaf, so whoever is trusted has shown this one; and TLS 1.3
-    lets a key on a curve sign in one way only (RFC 8446 section 4.2.3).
+    No capture is needed: the run's CA has issued only this leaf, and TLS 1.3 allows one signature
+    scheme per curve (RFC 8446 section 4.2.3).
     """
     chain = x509.load_pem_x509_certificates(chain_pem)
     key = chain[0].public_key()
@@ -99,7 +99,7 @@ def certificate(chain_pem: bytes) -> dict[str, object]:
 
 
 def tls_config(secured: str, files: Files, *, listening: bool) -> zt.TLSConfig | None:
-    """What one side of a hop that is "plain", "tls" or "mtls" is configured with."""
+    """Return the TLS settings for one end of a "plain", "tls" or "mtls" hop."""
     if secured == "plain":
         return None
     has_own = listening or secured == "mtls"

@@ -1,1 +1,1 @@
-"""What a run measures: workloads, variants and the options that choose them."""
+"""Describes a run before it is measured: workloads, variants and the options that choose them."""

@@ -1,4 +1,4 @@
-"""The user's handler, in a form that can travel to the process that runs it."""
+"""Describes the user's handler function so that it can be sent to the process that runs it."""
 
 from __future__ import annotations
 
@@ -24,12 +24,15 @@ RELATIVE_IMPORT = re.compile(rb"^\s*from\s+\.", re.MULTILINE)
 
 @dataclass(frozen=True, slots=True)
 class Handler:
-    """A function by its name, MODULE:FUNCTION, or pickled.
+    """A function of the user, identified as MODULE:FUNCTION or pickled.
 
-    `paths` are searched for modules. `source` is the module if it is one file, for hosts that lack
-    it. `loop` is the event loop; None until one was found that can run it. `option` is what has
-    named it. Once it has run, `code` is a hash of all the user's code that it can reach, `busy_s`
-    the time for which a call excludes other calls, and `blocked_s` the part of that without CPU.
+    `paths` are searched for modules. `source` is the module's text if it is one file, for hosts
+    that lack it. `loop` is the event loop, or None until one is found that can run the function.
+    `option` is the flag that named it.
+
+    The preflight check fills in the rest: `code` is a hash of all the user's code that it can
+    reach, `busy_s` the time for which a call excludes other calls, and `blocked_s` the part of that
+    time without CPU use.
     """
 
     name: str
@@ -44,22 +47,22 @@ class Handler:
 
     @property
     def module(self) -> str:
-        """The name of its module."""
+        """The name of the function's module."""
         return self.name.partition(":")[0]
 
     @property
     def digest(self) -> str:
-        """A hash of its code, as far as that is known."""
+        """A hash of the function's code, to detect changes when a run is resumed."""
         parts = self.source or b"", self.pickled or b"", self.code.encode()
         return hashlib.sha256(b"".join(parts)).hexdigest()
 
     @property
     def title(self) -> str:
-        """How an error names it."""
+        """The option and function name, for error messages."""
         return f"{self.option} {self.name}"
 
     def load(self) -> Callable[..., Any]:
-        """Import it. Raises BenchError if there is no such function, and what its module raises."""
+        """Import the function. Raises BenchError if it is missing, and any error of its module."""
         sys.path[:0] = self.paths
         found = pickle.loads(self.pickled) if self.pickled else self._imported()
         if not callable(found) or isinstance(found, type):
@@ -84,7 +87,7 @@ class Handler:
 
 
 def named(text: str, directory: Path, loop: str | None, option: str = "--handler") -> Handler:
-    """The handler MODULE:FUNCTION or FILE.py:FUNCTION, as seen from a directory."""
+    """Resolve MODULE:FUNCTION or FILE.py:FUNCTION relative to a directory. Raises BenchError."""
     module, _, function = text.strip().rpartition(":")
     if not module or not function or (module[0] == "." and not module.endswith(".py")):
         raise BenchError(f"{option} {text}: write MODULE:FUNCTION, such as my_module:handle")
@@ -99,7 +102,7 @@ def named(text: str, directory: Path, loop: str | None, option: str = "--handler
 
 
 def _importable(file: Path, directory: Path) -> tuple[Path, str]:
-    """Where a file is imported from, and by which name. Relative imports need its package."""
+    """Return a file's import root and module name, within its package if it imports relatively."""
     if not RELATIVE_IMPORT.search(_source(file) or b""):
         return file.parent, file.stem
     root = next(one for one in file.parents if not (one / "__init__.py").exists())
@@ -111,7 +114,7 @@ def _importable(file: Path, directory: Path) -> tuple[Path, str]:
 def of_function(
     function: Callable[..., Any], loop: str | None, option: str = "--handler"
 ) -> Handler:
-    """A function of this program, of a notebook or of a test. Raises BenchError."""
+    """Pickle a function object, such as one from a notebook or a test. Raises BenchError."""
     import cloudpickle
 
     module = sys.modules.get(getattr(function, "__module__", ""))

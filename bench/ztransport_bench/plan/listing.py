@@ -1,4 +1,4 @@
-"""What there is to measure, and with what."""
+"""The output of `bench list` and `bench env`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ DIRECT = {
 
 
 def text() -> str:
-    """Profiles, variants and workloads as tables, and what is missing."""
+    """Format the profiles, variants and workloads as tables, and list the missing proxies."""
     _, missing = proxies.found()
     parts = [
         _table(["profile", "variants", "workloads", "blocks", "minutes"], _profiles()),
@@ -42,7 +42,7 @@ def text() -> str:
 
 
 def surroundings() -> Environment:
-    """The environment of a record, with the placement and the proxies of this machine."""
+    """Describe this machine as a record does, with its core placement and installed proxies."""
     tools, _ = proxies.found()
     programs = {name: tool.described() for name, tool in tools.items()}
     return {**environment.collect(), "placement": placement(), "programs": programs}

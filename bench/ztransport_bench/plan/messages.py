@@ -1,4 +1,4 @@
-"""A gRPC call as the user names it: its method, and requests that are written as JSON."""
+"""Parses gRPC method names, and encodes JSON payloads as protobuf requests."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CAUSE_CHARACTERS_MAX = 300
 
 
 def method(given: str) -> str:
-    """A method as package.Service/Method; a dot may stand for the slash. Raises BenchError."""
+    """Normalise a method to package.Service/Method, allowing a dot for the slash, or raise."""
     if (found := METHOD.fullmatch(given.strip())) is None:
         raise BenchError(f"--method {given}: write package.Service/Method")
     return "/".join(found.groups())
@@ -31,9 +31,9 @@ def method(given: str) -> str:
 def encoded(
     payload: bytes | Bodies | None, descriptor_set: Path, name: str, source: str
 ) -> bytes | Bodies:
-    """JSON as the request of a method; a function's bodies stay as they are. Raises BenchError.
+    """Encode JSON payloads as the request type of the method `name`. Raises BenchError.
 
-    `source` is how an error names the payload.
+    Bodies that a function generates are left unchanged. `source` names the payload in errors.
     """
     from google.protobuf import message_factory
 

@@ -1,4 +1,4 @@
-"""A profile with other variants, workloads, blocks or window lengths."""
+"""Applies command-line overrides to a profile: variants, workloads, blocks and window lengths."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ __all__ = ["BLOCKS_MAX", "SECONDS_MAX", "SECONDS_MIN", "SEED_MAX", "changed"]
 
 BLOCKS_MAX = 1_000
 SECONDS_MIN, SECONDS_MAX = 0.05, 600.0
-SEED_MAX = 2**53 - 1  # what any reader of JSON keeps exactly
+SEED_MAX = 2**53 - 1  # the largest integer that every JSON reader keeps exactly
 
 
 def changed(
@@ -25,14 +25,14 @@ def changed(
     blocks: int | None = None,
     seconds: float | None = None,
 ) -> Profile:
-    """A profile with other variants, workloads, blocks, or seconds of a cell.
+    """Return a copy of a profile with the given overrides.
 
-    `without` names proxies or variants to leave out. The seconds are divided between open and
-    closed loop as the profile does, alike for all workloads. Workloads that are named get their
-    sweep. Raises BenchError for an unknown name or a number out of bounds.
+    `without` names proxies or variants to leave out. `seconds` is divided between open and closed
+    loop in the profile's proportion, equally for all workloads. Workloads named in `works` get a
+    full sweep of rates. Raises BenchError for an unknown name or a number out of bounds.
     """
-    _within("--blocks", blocks, 1, BLOCKS_MAX)
-    _within("--seconds", seconds, SECONDS_MIN, SECONDS_MAX)
+    _check_range("--blocks", blocks, 1, BLOCKS_MAX)
+    _check_range("--seconds", seconds, SECONDS_MIN, SECONDS_MAX)
     names = tuple(dict.fromkeys(only or profile.variants))
     variants.resolved(names, {}, [one for one in without if one != "relay"])
     longer = 1.0 if seconds is None else seconds / (profile.open_s + profile.closed_s)
@@ -55,7 +55,7 @@ def _each_once(names: Sequence[str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(workloads.workload(name).name for name in names))
 
 
-def _within(flag: str, given: float | None, low: float, high: float) -> None:
-    """Refuse a number out of bounds, and one that is none: no comparison with it holds."""
+def _check_range(flag: str, given: float | None, low: float, high: float) -> None:
+    """Raise BenchError if a number is out of bounds or NaN."""
     if given is not None and not low <= given <= high:
         raise BenchError(f"{flag} {given}: give a number from {low:,} to {high:,}")

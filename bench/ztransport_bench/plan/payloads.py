@@ -1,4 +1,4 @@
-"""What the user's messages carry: one payload, a body for each message, and metadata."""
+"""Reads and validates the user's message contents: a payload, per-message bodies, metadata."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ __all__ = [
 
 SIZE_MAX = zt.Limits().message_bytes_max
 BYTES_MAX = 256 << 20
-"""Of all bodies of a window: the load generator holds them in memory."""
+"""The limit on all bodies of a window together, which the load generator holds in memory."""
 FUNCTION = re.compile(r".+:[^\W\d][\w.]*")
 KEY_BYTES_MAX, PAIR_OVERHEAD_BYTES = 255, 3
 HEADER = re.compile(r"(?!grpc-|(?:te|content-type|host|connection)$)[0-9a-z_.-]+")
@@ -39,7 +39,7 @@ Metadata = tuple[tuple[str, str], ...]
 
 @dataclass(frozen=True, slots=True)
 class Bodies:
-    """The files of a folder, sent in a cycle, or a function from a message's number to its body."""
+    """Per-message bodies: a folder's files sent in a cycle, or a function of the message number."""
 
     files: tuple[bytes, ...] = field(default=(), repr=False)
     function: Handler | None = None
@@ -53,12 +53,12 @@ class Bodies:
 
 
 def packed(bodies: Iterable[bytes]) -> bytes:
-    """Bodies as the load generator reads them: each follows its length."""
+    """Encode bodies for the load generator, each with a 4-byte little-endian length prefix."""
     return b"".join(len(body).to_bytes(4, "little") + body for body in bodies)
 
 
 def unpacked(content: bytes) -> list[bytes]:
-    """The reverse of `packed`."""
+    """Split the output of `packed` into its bodies."""
     bodies, end = [], 0
     while (start := end + 4) <= len(content):
         end = start + int.from_bytes(content[end:start], "little")
@@ -67,7 +67,7 @@ def unpacked(content: bytes) -> list[bytes]:
 
 
 def payload(given: Path | str | bytes | Callable[[int], Any] | None) -> bytes | Bodies | None:
-    """What --payload names: a file, a folder or a function. Raises BenchError."""
+    """Resolve the value of --payload: a file, a folder or a function. Raises BenchError."""
     if given is None or isinstance(given, bytes):
         return given
     if callable(given):
@@ -103,7 +103,7 @@ def _folder(path: Path) -> tuple[bytes, ...]:
 
 
 def metadata(given: Mapping[str, object] | Iterable[object]) -> Metadata:
-    """Pairs from a mapping or from KEY=VALUE words. No error shows a value: it may be a token."""
+    """Parse a mapping or KEY=VALUE words. Errors never show a value, which may be a token."""
     if isinstance(given, Mapping):
         pairs = [(str(key), _value(key, value)) for key, value in given.items()]
     else:
@@ -123,7 +123,7 @@ def metadata(given: Mapping[str, object] | Iterable[object]) -> Metadata:
 
 
 def as_headers(pairs: Metadata) -> Metadata:
-    """Metadata as gRPC can send it, with keys in lower case. Raises BenchError."""
+    """Validate metadata as gRPC headers, and put its keys in lower case. Raises BenchError."""
     headers = {key.lower(): value for key, value in pairs}
     for key, value in headers.items():
         if not HEADER.fullmatch(key):

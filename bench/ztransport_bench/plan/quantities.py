@@ -1,4 +1,4 @@
-"""Numbers, sizes, rates and times as people type them. Every mistake is a BenchError."""
+"""Parses counts, sizes, rates and durations with units. Invalid input raises BenchError."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ CHARACTERS_MAX = 40
 
 
 def count(flag: str, given: object, low: int, high: int) -> int:
-    """A whole number within bounds: 1000, 1,000 or 1k."""
+    """Parse an integer within bounds, such as 1000, 1,000 or 1k."""
     value = _amount(flag, given, _text(given), COUNTS)
     if value is None or value.denominator != 1 or not low <= value <= high:
         raise BenchError(f"{flag} {given}: give a number from {low:,} to {high:,}")
@@ -41,7 +41,7 @@ def count(flag: str, given: object, low: int, high: int) -> int:
 
 
 def size(flag: str, given: object) -> int:
-    """Bytes: 4096, 4k, 4KiB, or 4kB for 4,000."""
+    """Parse a size in bytes, such as 4096, 4k, 4KiB, or 4kB for 4,000."""
     value = _amount(flag, given, _text(given), SIZES)
     if value is None or value.denominator != 1:
         raise BenchError(f"{flag} is a whole number of bytes, not {given}: write 128, 4k or 1MiB")
@@ -49,7 +49,7 @@ def size(flag: str, given: object) -> int:
 
 
 def rate(flag: str, given: object, high: float) -> float:
-    """Messages per second, above zero: 20000, 20,000 or 20k/s."""
+    """Parse a positive rate in messages per second, such as 20000, 20,000 or 20k/s."""
     value = _amount(flag, given, PER_SECOND.sub("", _text(given)), COUNTS)
     if value is None or not 0 < value <= high:
         raise BenchError(
@@ -60,7 +60,7 @@ def rate(flag: str, given: object, high: float) -> float:
 
 
 def seconds(flag: str, given: object) -> float:
-    """A time: 2, 0.5s, 20ms or 500us."""
+    """Parse a duration into seconds, such as 2, 0.5s, 20ms or 500us."""
     if (value := _quantity(_text(given), TIMES)) is None:
         raise BenchError(f"{flag} is a number of seconds, not {given}: write 5s, 250ms or 500us")
     return float(value)
@@ -71,7 +71,7 @@ def _text(given: object) -> str:
 
 
 def _amount(flag: str, given: object, text: str, units: Mapping[str, int]) -> Fraction | None:
-    """A quantity in which a point before three digits could also separate thousands."""
+    """Parse a quantity, rejecting forms like 20.000 whose point could separate thousands."""
     if isinstance(given, str) and AMBIGUOUS.fullmatch(text):
         small, large = f"{float(text):g}", text.replace(".", "")
         exact = small if float(text).is_integer() else f"{text}0"

@@ -1,7 +1,7 @@
-"""What a user can choose for a run, from the command line, a TOML file, Python or pytest.
+"""The settings of a run, from the command line, a TOML file, Python or pytest.
 
-All four use the same names. `profile_of` checks them and makes the plan; every mistake is a
-BenchError of one line, before anything is started.
+All four sources use the same names. `profile_of` validates them and builds the plan, so a mistake
+raises a one-line BenchError before any process starts.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ Names = str | Sequence[str]
 
 @dataclass(frozen=True, kw_only=True)
 class Settings:
-    """The options of `ztransport bench run`, as they were given; None is "not given"."""
+    """The unparsed options of `ztransport bench run`. None means that one was not given."""
 
     size: Number | None = None
     payload: Path | str | bytes | Callable[[int], Any] | None = None
@@ -103,7 +103,7 @@ class Settings:
     """The directory in which the module of the handler or the servicer is looked for."""
 
     def changed(self, given: Mapping[str, Any]) -> Settings:
-        """These settings with others on top. Raises BenchError for an unknown name."""
+        """Return a copy with `given` overriding these. Raises BenchError for an unknown name."""
         known = [one.name for one in dataclasses.fields(self) if one.name != "base"]
         values = {key.replace("-", "_"): one for key, one in given.items() if one is not None}
         for name in values.keys() - known:
@@ -120,18 +120,18 @@ class Settings:
         return dataclasses.replace(self, **values)
 
     def given(self, *names: str) -> list[str]:
-        """The flags of those of some settings that were given."""
+        """Return the command-line flags of those of the named settings that are set."""
         own = (name for name in names if getattr(self, name) not in (None, (), [], {}))
         return [f"--{name.replace('_', '-')}" for name in own]
 
     def count(self, name: str, low: int, high: int) -> int | None:
-        """A setting that is a whole number. Raises BenchError."""
+        """Parse the named setting as an integer within bounds. Raises BenchError."""
         if (value := getattr(self, name)) is None:
             return None
         return quantities.count(f"--{name.replace('_', '-')}", value, low, high)
 
     def names(self, name: str) -> list[str]:
-        """A setting that has any number of values, in a list or separated by commas."""
+        """Return the values of the named setting, given as a list or separated by commas."""
         words = (word for one in _listed(getattr(self, name)) for word in str(one).split(","))
         return [word.strip() for word in words if word.strip()]
 
@@ -152,10 +152,11 @@ def read(path: Path) -> Settings:
 
 
 def profile_of(settings: Settings) -> Profile:
-    """The plan of a run. Raises BenchError."""
+    """Validate the settings and build the profile that a run measures. Raises BenchError."""
     profile, endpoints = workloads.profile(str(settings.profile)), _targets(settings)
     if endpoints and not settings.capacity and settings.in_flight is None:
-        # A target may be in production, so it gets no closed loop unless the user asks for one.
+        # A target may be in production, so it is saturated by a closed loop only on explicit
+        # request.
         open_s = profile.open_s + profile.closed_s_of(profile.workloads[0])
         profile = dataclasses.replace(profile, open_s=open_s, closed_s=0.0)
     profile = options.changed(
@@ -191,7 +192,7 @@ def profile_of(settings: Settings) -> Profile:
 
 
 def _targets(settings: Settings) -> tuple[Target, ...]:
-    """The user's targets, if the other settings suit them."""
+    """Parse --target, and raise BenchError if another setting conflicts with it."""
     if settings.capacity and settings.in_flight is not None:
         raise BenchError("--capacity searches the number that --in-flight fixes: give one of them")
     if not (found := targets.parsed(settings.target)):
@@ -208,7 +209,7 @@ def _targets(settings: Settings) -> tuple[Target, ...]:
 
 
 def _workload(settings: Settings, endpoints: Sequence[Target]) -> Workload | None:
-    """The user's workload, if any setting describes one. A rate alone applies to a preset too."""
+    """Build the user's own workload; None if the settings describe none or name a preset."""
     given = settings.given(*OF_A_WORKLOAD)
     if settings.names("workload"):
         if given:
@@ -262,7 +263,7 @@ def _pattern(settings: Settings, endpoints: Sequence[Target]) -> str:
 def _call(
     settings: Settings, pattern: str, endpoints: Sequence[Target]
 ) -> tuple[str | None, bytes | Bodies | None]:
-    """The method or subject, unless it is the echo, and the payload."""
+    """Return the method or subject to call (None for the built-in echo), and the payload."""
     payload = payloads.payload(settings.payload)
     callees = [one.title for one in endpoints if one.protocol == GRPC] or settings.given("servicer")
     if settings.method is None:
@@ -279,9 +280,9 @@ def _call(
             path = Path(str(settings.descriptor_set)).expanduser()
             payload = messages.encoded(payload, path, method, source)
         except BenchError as error:
-            whom = endpoints[0].title if endpoints else "--servicer"
-            raise BenchError(f"{whom}: {error}") from None
-    # Random bytes are no protobuf message, but no bytes are.
+            callee = endpoints[0].title if endpoints else "--servicer"
+            raise BenchError(f"{callee}: {error}") from None
+    # Random bytes are not a valid protobuf message, but an empty payload is.
     is_empty = pattern == GRPC and payload is None and settings.size is None
     return method, b"" if is_empty else payload
 
@@ -325,9 +326,9 @@ def _function(
 
 
 def _size(given: Number | None, payload: bytes | Bodies | None, pattern: str) -> int:
-    """The size of a message; of a folder's files their mean."""
+    """Return the message size in bytes; for a folder, the mean size of its files."""
     wanted = None if given is None else quantities.size("--size", given)
-    stamp = TIMESTAMP_BYTES if pattern == "publish" else 0  # before a payload, or in random bytes
+    stamp = TIMESTAMP_BYTES if pattern == "publish" else 0  # prepended, or overwriting random bytes
     if payload is None:
         sizes, low, high = [SIZE if wanted is None else wanted], stamp, SIZE_MAX
     else:
@@ -373,7 +374,7 @@ def _rtt(given: Number | None) -> float:
 
 
 def budget(given: Number | None) -> float | None:
-    """The seconds of --p99. Raises BenchError."""
+    """Parse --p99 into seconds. Raises BenchError."""
     if given is None:
         return None
     seconds = quantities.seconds("--p99", given)

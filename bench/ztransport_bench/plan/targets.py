@@ -1,4 +1,4 @@
-"""Endpoints that already run: where each is, and the credentials that it takes.
+"""Parses `--target`: the address and credentials of an endpoint that is already running.
 
 No error quotes a URL's query or a metadata value, because either may hold a secret.
 """
@@ -29,7 +29,7 @@ SCHEMES = {
     "zt": (ZT, False),
     "zts": (ZT, True),
 }
-"""The protocol of each, and whether it is over TLS."""
+"""By URL scheme: the protocol, and whether it uses TLS."""
 PORTS = {"http": 80, "https": 443, "grpcs": 443}
 PEMS = ("ca", "cert", "key")
 TABLES = ("metadata", "metadata_file")
@@ -38,13 +38,15 @@ NAME = re.compile(r"\w[\w.-]{0,39}")
 EXAMPLE = "such as direct=grpc://127.0.0.1:26500"
 
 Given = str | Iterable[str] | Mapping[str, Any]
-"""Words NAME=URL, or by name a URL or a table of `OPTIONS`."""
+"""Targets as the user gives them: NAME=URL words, or a mapping of names to URLs or to tables of
+`OPTIONS`.
+"""
 Table = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """One endpoint. `pems` has the content of its files `ca`, `cert` and `key`, by these names."""
+    """An external endpoint. `pems` holds the contents of its `ca`, `cert` and `key` files."""
 
     name: str
     protocol: str
@@ -60,13 +62,13 @@ class Target:
 
     @property
     def url(self) -> str:
-        """Its protocol and address, without options."""
+        """The target's scheme and address, without the query, which may hold secrets."""
         scheme = ("grpc" if self.protocol == GRPC else "zt") + "s" * self.is_encrypted
         return f"{scheme}://{address(self.host, self.port)}"
 
     @property
     def title(self) -> str:
-        """How an error names it."""
+        """The target's name and URL, for error messages."""
         return f"target {self.name} ({self.url})"
 
     @property
@@ -75,7 +77,7 @@ class Target:
         return "cert" in dict(self.pems)
 
     def sent(self, common: Metadata) -> Metadata:
-        """Its metadata on top of the run's. Files are read each time, so tokens can be renewed."""
+        """Merge `common` with this target's metadata, rereading files to pick up new tokens."""
         try:
             own = {key: _secret(path) for key, path in self.metadata_files}
             if self.token_file is not None:
@@ -88,7 +90,7 @@ class Target:
             raise BenchError(f"{self.title}: {error}") from None
 
     def described(self) -> dict[str, object]:
-        """For the record: no key, token or metadata value, and no hash of one."""
+        """Describe the target for the record, without keys, tokens, metadata values or hashes."""
         return {
             "name": self.name,
             "url": self.url,
@@ -111,7 +113,7 @@ def parsed(given: Given) -> tuple[Target, ...]:
 
 
 def anchored(given: Given, directory: Path) -> dict[str, Table]:
-    """The same targets, with their relative paths taken from a directory. Raises BenchError."""
+    """Resolve the relative file paths of targets against a directory. Raises BenchError."""
 
     def path(one: object) -> object:
         return directory / Path(one).expanduser() if isinstance(one, str) and one else one
@@ -157,7 +159,7 @@ def _tables(given: Given) -> dict[str, Table]:
 
 
 def _table(given: Mapping[str, Any]) -> Table:
-    """A target's options, with those of its URL's query among them."""
+    """Merge a target's table of options with those in its URL's query."""
     table: Table = {str(key).replace("-", "_"): value for key, value in given.items()}
     for name in TABLES:
         if not isinstance(table.setdefault(name, {}), Mapping):

@@ -1,16 +1,16 @@
-"""The paths that a message can take from the load generator to the server.
+"""The variants: paths that a message can take from the load generator to the server.
 
-`plain`, `tls` and `mtls` go straight to the server. The twins of `plain` are controls: the same
-again in processes of their own. With a proxy in front of a plaintext server, `proxy-plain` is the
-hop without encryption and `proxy-tls` terminates TLS at the proxy. `proxy-mesh` has a second proxy
-on the client's host and TLS between the two; `proxy-mtls` is such a pair with mutual TLS.
+`plain`, `tls` and `mtls` go straight to the server. The twins of `plain` are A/A controls: the same
+configuration in separate processes. With a proxy in front of a plaintext server, `proxy-plain` adds
+the hop without encryption and `proxy-tls` terminates TLS at the proxy. `proxy-mesh` has a second
+proxy on the client's host and TLS between the two; `proxy-mtls` is such a pair with mutual TLS.
 
 Every variant encrypts the same hop, the one between client and server. A gateway reaches its broker
 in plaintext in all of them.
 
-gRPC has the same variants, in processes of their own, as far as a single proxy that speaks HTTP/2
-can form them. It also has `edge`: our edge ends TLS, checks a token and a rule, and writes its
-audit log. A target of the user is a variant without any process.
+gRPC has the same variants, in separate processes, except those that need two proxies or a proxy
+without HTTP/2. It also has `edge`, where ztransport's edge terminates TLS, checks a token and a
+rule, and writes its audit log. An external target is a variant without any process.
 """
 
 from __future__ import annotations
@@ -43,51 +43,51 @@ PLAIN, TLS, MTLS, EDGE = "plain", "tls", "mtls", "edge"
 TWINS = ("plain-twin-1", "plain-twin-2")
 AUTO = "auto"
 TARGET = "target:"
-"""Precedes the name of a target that is also the name of one of our variants."""
+"""The prefix for a target whose name collides with that of a built-in variant."""
 PREFERRED = ("nginx", "haproxy", "envoy")
-"""The proxies that `auto` can stand for. They are also those that speak HTTP/2."""
+"""The proxies that `auto` can select, in order of preference. Only these support HTTP/2."""
 
 
 @dataclass(frozen=True, slots=True)
 class Variant:
-    """How the generator dials ("plain", "tls", "mtls"), and through which proxy in which shape."""
+    """A path to the server: the generator's security (`dialled`), and any proxy and topology."""
 
     name: str
     dialled: str
     shape: str | None = None
     proxy: str | None = None
     broker: str = "ztransport.broker"
-    """The module that is the broker: another one is measured as a variant of its own."""
+    """The module to run as the broker. The self-test substitutes one with a known extra cost."""
     protocol: str = ZT
     target: Target | None = None
 
     @property
     def key(self) -> str:
-        """What tells it from the variant of the same name for the other protocol."""
+        """A name that also distinguishes the gRPC variant from the ZT/1 one of the same name."""
         return self.name if self.protocol == ZT or self.target else f"{self.name} ({GRPC})"
 
     def speaking(self, protocol: str) -> Variant:
-        """The same path for another protocol."""
+        """Return a copy of this variant that uses another protocol."""
         return replace(self, protocol=protocol)
 
     @property
     def has_front(self) -> bool:
-        """Whether a proxy or the edge stands in front of the server."""
+        """Whether a proxy or the edge is in front of the server."""
         return self.shape is not None
 
     @property
     def listened(self) -> str:
-        """How the gateway or the broker is dialled in the end."""
+        """The security of the server's own listener, which is plaintext behind a proxy."""
         return PLAIN if self.has_front else self.dialled
 
     @property
     def require_alpn(self) -> bool:
-        """Whether what the generator dials answers ALPN."""
+        """Whether the generator can require ALPN from the proxy or server that it dials."""
         return self.proxy is None or KINDS[self.proxy].answers_alpn
 
     @property
     def encrypts_between_proxies(self) -> bool:
-        """Whether there is a proxy on either side."""
+        """Whether the variant has a proxy pair: one at the client and one at the server."""
         return self.shape in ("mesh", MTLS)
 
     @property
@@ -114,7 +114,7 @@ def _variants() -> list[Variant]:
 
 VARIANTS = {variant.name: variant for variant in _variants()}
 REFERENCE = Variant("reference", PLAIN)
-"""A plaintext echo without the user's code. Every run measures it, to tell the machine's speed."""
+"""A plaintext echo without the user's code. Runs measure it to track the machine's speed."""
 
 
 def of_target(target: Target) -> Variant:
@@ -126,7 +126,7 @@ def of_target(target: Target) -> Variant:
 
 
 def carries(name: str, protocol: str) -> bool:
-    """Whether the variant of a name, which may have `auto`, exists for a protocol."""
+    """Whether the named variant exists for a protocol. The proxy in the name may be `auto`."""
     if protocol == ZT:
         return name != EDGE
     shape, _, proxy = name.partition(":")
@@ -134,7 +134,7 @@ def carries(name: str, protocol: str) -> bool:
 
 
 def chosen(names: Sequence[str]) -> list[Variant]:
-    """The variants of these names, in their own order. Raises BenchError for an unknown name."""
+    """Look up variants by name, in the order of `VARIANTS`. Raises BenchError if unknown."""
     for name in names:
         if name not in VARIANTS:
             known = ", ".join(VARIANTS)
@@ -148,7 +148,7 @@ def resolved(
     without: Collection[str] = (),
     protocols: Collection[str] = (ZT, GRPC),
 ) -> list[Variant]:
-    """The variants of these names, with a proxy for `auto` and none that `without` names.
+    """Look up variants by name, choosing a proxy for `auto` and dropping those in `without`.
 
     Variants that exist for none of the `protocols` are left out. Raises BenchError.
     """
@@ -165,10 +165,10 @@ def resolved(
 def _automatic(
     tools: Mapping[str, Tool], without: Collection[str], protocols: Collection[str]
 ) -> list[str]:
-    """What `auto` stands for: the first of the system's proxies, and for gRPC alone each of them.
+    """Choose proxies for `auto`: the first system proxy, or all of them in a gRPC-only run.
 
-    ZT/1 falls back on the relay. That has no HTTP/2, so gRPC falls back on a third party's repack,
-    and then on a missing proxy, which the run reports with the remedy.
+    ZT/1 falls back to the built-in relay. That has no HTTP/2, so gRPC falls back to a third-party
+    build from PyPI, and then to a missing proxy, which the run reports with the remedy.
     """
     wanted = [name for name in PREFERRED if name not in without]
     present = [name for name in wanted if name in tools]

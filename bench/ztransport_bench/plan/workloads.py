@@ -1,4 +1,4 @@
-"""Workloads and profiles: data of the package, read and checked."""
+"""Workloads and profiles, and the loading of the presets in workloads.toml and profiles.toml."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ Entry = Literal["broker", "gateway"]
 Table = Mapping[str, Any]
 T = TypeVar("T")
 SENDS_MIN = 5
-"""Messages that an open-loop window must expect, so that it is hardly ever empty."""
+"""The minimum expected number of messages in an open-loop window, so that it is rarely empty."""
 START_S = 0.4
-"""What starting and stopping one variant's processes takes, for planning."""
+"""The estimated time to start and stop one variant's processes, for planning."""
 SPARSE_BLOCKS = 6
-"""The blocks that a verdict needs."""
+"""The number of blocks for a workload listed in `sparse`: the minimum for a verdict."""
 CLOSED_OVERHEAD, OPEN_OVERHEAD = 1.35, 1.15
-"""Time taken over time measured, with warm-ups and the reference, for planning."""
+"""Elapsed time per second measured, including warm-ups and the reference, for planning."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Workload:
-    """What the generator does in a window; the names are those of workloads.toml."""
+    """The traffic that the generator sends. workloads.toml explains the fields."""
 
     name: str
     title: str
@@ -49,22 +49,22 @@ class Workload:
     rate_share: float = 0.3
     via: Entry = "broker"
     window_is_fixed: bool = True
-    """If not, `window` is where the search for capacity starts."""
+    """Whether the concurrency `window` is fixed. If not, the search for capacity starts from it."""
     payload: bytes | None = field(default=None, repr=False)
-    """What is sent instead of random bytes."""
+    """A fixed payload to send instead of random bytes."""
     bodies: Bodies | None = None
-    """A body for each message instead; `payload_bytes` is their mean size."""
+    """A different body for each message; `payload_bytes` is then their mean size."""
     metadata: Metadata = field(default=(), repr=False)
     handler: Handler | None = None
-    """What the broker runs for each message, instead of an echo; for gRPC, what adds servicers."""
+    """The user's function that replaces the echo; for gRPC, the function that adds servicers."""
     method: str | None = None
     """The gRPC method or the ZT/1 subject of a servicer or a target."""
     server: str = "ztransport"
-    """What serves gRPC."""
+    """The gRPC server implementation: "ztransport" or "grpcio"."""
 
     @property
     def protocol(self) -> str:
-        """What the generator speaks to servers of the run."""
+        """The wire protocol towards the servers that the run starts."""
         return GRPC if self.pattern == "grpc" else ZT
 
     @property
@@ -74,22 +74,22 @@ class Workload:
 
     @property
     def senders(self) -> int:
-        """Connections that send."""
+        """The number of connections that send messages."""
         return max(self.connections, self.publishers)
 
     def with_in_flight(self, count: int) -> Workload:
-        """The same with so many messages in flight, rounded up to equal shares."""
+        """Return a copy with `count` in flight, rounded up to a multiple of the connections."""
         return replace(self, window=math.ceil(count / self.senders))
 
     @property
     def deliveries(self) -> int:
-        """Messages counted for each one sent."""
+        """The deliveries counted per message sent: one per subscriber, or else one."""
         return max(1, self.subscribers)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
-    """What a run measures; lengths in seconds, the names are those of profiles.toml."""
+    """The plan of a run, with durations in seconds. profiles.toml explains the fields."""
 
     name: str
     workloads: tuple[str, ...]
@@ -107,7 +107,7 @@ class Profile:
     sparse: tuple[str, ...] = ()
     """Workloads that get only `SPARSE_BLOCKS` of the blocks."""
     targets: tuple[Target, ...] = ()
-    """Endpoints that are measured in place of servers of the run. `variants` names them."""
+    """External endpoints to measure instead of starting servers. `variants` holds their names."""
     without: tuple[str, ...] = ()
     """Variants and proxies to leave out."""
     skipped: tuple[str, ...] = ()
@@ -115,7 +115,7 @@ class Profile:
     custom: Workload | None = None
     """The user's workload, which `workloads` names."""
     is_checked: bool = False
-    """Whether its handler and payload function have run once."""
+    """Whether the preflight check has already run the user's handler and payload function."""
     rates: tuple[float, ...] = ()
     """Offered rates that the user chose, in messages per second."""
     cipher_suite: str = CIPHER_SUITE
@@ -126,28 +126,28 @@ class Profile:
     """The latency budget of the recommendation."""
 
     def work(self, name: str) -> Workload:
-        """One of its workloads."""
+        """Look up a workload by name: the user's own, or a preset."""
         return self.custom if self.custom and self.custom.name == name else workload(name)
 
     @property
     def entries(self) -> set[Entry]:
-        """What its workloads dial."""
+        """The kinds of server that the workloads dial: broker, gateway or both."""
         return {self.work(name).via for name in self.workloads}
 
     @property
     def protocols(self) -> set[str]:
-        """Those of its workloads."""
+        """The wire protocols that the workloads use."""
         return {self.work(name).protocol for name in self.workloads}
 
     def resolved(self, tools: Mapping[str, Tool]) -> Profile:
-        """With the proxies that `auto` stands for, and with only what can be measured."""
+        """Return a copy with `auto` replaced by real proxies, and only measurable variants."""
         if self.targets:
             return self
         found = variants.resolved(self.variants, tools, self.without, self.protocols)
         return replace(self, variants=tuple(one.name for one in found)).skipping(())
 
     def skipping(self, keys: Collection[str]) -> Profile:
-        """Without some variants, and without the workloads that then have none."""
+        """Return a copy without these variants, and without workloads that then have none."""
         less = replace(self, skipped=(*self.skipped, *keys))
         names = {one.name for one in less.all_variants}
         return replace(
@@ -157,7 +157,7 @@ class Profile:
         )
 
     def variants_of(self, name: str) -> list[Variant]:
-        """The variants that one of its workloads is measured on, once it is `resolved`."""
+        """List the variants that a workload is measured on. The profile must be `resolved`."""
         if self.targets:
             return [
                 one for one in map(variants.of_target, self.targets) if one.name in self.variants
@@ -169,7 +169,7 @@ class Profile:
 
     @property
     def all_variants(self) -> list[Variant]:
-        """The variants of all its workloads, each once."""
+        """The variants of all workloads, without duplicates."""
         return list(dict.fromkeys(one for name in self.workloads for one in self.variants_of(name)))
 
     def blocks_of(self, name: str) -> range:
@@ -203,12 +203,12 @@ class Profile:
 
     @property
     def start_s(self) -> float:
-        """What a block spends on starting one variant, on average."""
+        """The average time per block spent on starting one variant's processes."""
         return 0.0 if self.targets else START_S / self.blocks_per_generation
 
     @property
     def seconds_max(self) -> float:
-        """After this time a run ends with the blocks it has."""
+        """The time limit, at which a run ends with the blocks measured so far."""
         return self.seconds_expected + self.spare_s
 
 
@@ -235,7 +235,7 @@ def profile(name: str) -> Profile:
 
 
 def parsed(kind: type[T], name: str, table: Table) -> T:
-    """Make one of `kind` of a table. Raises ValueError for a member unknown or missing."""
+    """Build a `kind` from a TOML table. Raises ValueError for an unknown or missing key."""
     known = {one.name for one in fields(kind)}  # type: ignore[arg-type]
     if unknown := set(table) - known:
         raise ValueError(f"{name}: there is no {', '.join(sorted(unknown))}")

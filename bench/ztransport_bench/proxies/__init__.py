@@ -1,8 +1,8 @@
-"""Real proxies in the path: found, configured for a fair comparison, started and ended.
+"""Finds, configures, starts and stops the real proxies that variants put in the path.
 
-Fair means TLS 1.3 with the suite, group and certificate every variant uses, no resumption, one
-worker, no delayed segments, no access log, and ZT/1 as application protocol where the program can
-say so, so that a dialler cannot tell it from a broker.
+For a fair comparison each uses TLS 1.3 with the suite, group and certificate of all variants, no
+session resumption, one worker, TCP_NODELAY and no access log. Each offers ZT/1 by ALPN if it can,
+so that to a client it looks like a broker.
 """
 
 from ztransport_bench.proxies.kinds import KINDS, found

@@ -1,6 +1,6 @@
 """Envoy with its TCP proxy filter, or its HTTP router for gRPC; one worker thread.
 
-It has no setting for the suite of TLS 1.3: what it negotiates is checked like everybody's.
+It has no setting for the TLS 1.3 cipher suite, but the negotiated one is verified on the wire.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ TLS_PARAMETERS = {
 
 
 def find() -> Tool:
-    """The system's envoy if it runs, else a repack. Raises BenchError without either."""
+    """Find the system's Envoy, or else a build from PyPI. Raises BenchError without either."""
     return first_usable("envoy", on_path("envoy"), _examine, REMEDY, scripted("envoy"))
 
 
@@ -53,7 +53,7 @@ def _examine(path: str) -> Tool | str:
 
 
 def configure(_: Tool, legs: Sequence[Leg], files: Files) -> dict[str, str]:
-    """The one configuration file."""
+    """Return Envoy's configuration, by file name."""
     resources = {
         "listeners": [_listener(leg, files) for leg in legs],
         "clusters": [_cluster(leg, files) for leg in legs],
@@ -81,7 +81,7 @@ def _listener(leg: Leg, files: Files) -> dict[str, Any]:
 
 
 def _http(leg: Leg) -> dict[str, Any]:
-    """Without request ids and statistics, as Envoy's advice on benchmarks has it."""
+    """Build the HTTP/2 filter, without request ids or statistics, as Envoy advises for speed."""
     route = {"match": {"prefix": "/"}, "route": {"cluster": f"leg{leg.port}", "timeout": "0s"}}
     router = {"@type": TYPE + "filters.http.router.v3.Router", "dynamic_stats": False}
     manager = {

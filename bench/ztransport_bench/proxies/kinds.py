@@ -16,7 +16,7 @@ KINDS: dict[str, Kind] = {kind.name: kind for kind in (NGINX, HAPROXY, ENVOY, ST
 
 
 def found() -> tuple[dict[str, Tool], dict[str, str]]:
-    """The proxies of this machine, and why and how to mend it for each that is missing."""
+    """Return the usable proxies by name, and the reason and remedy for each missing one."""
     tools, missing = dict[str, Tool](), dict[str, str]()
     for name, kind in KINDS.items():
         try:

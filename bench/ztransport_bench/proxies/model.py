@@ -1,4 +1,4 @@
-"""What a proxy is to a run: a program found on this machine, and legs it is to relay."""
+"""The types that describe a proxy and its routes, and helpers to find proxy programs."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ __all__ = [
     "scripted",
 ]
 
-SAY_S_MAX = 20.0
+VERSION_QUERY_S_MAX = 20.0
 PORT_TRIES_MAX = 100
 SYSTEM_FOLDERS = ("/usr/local/sbin", "/usr/sbin", "/sbin")
-"""Where distributions put servers; only root has them on PATH."""
+"""The folders in which distributions install servers. Only root has them on PATH."""
 UNPACKED = environment.CHECKOUT / "target" / "proxies"
-"""Where `make bench` unpacks the proxies that the system lacks."""
+"""The folder into which `make bench` unpacks the proxies that the system lacks."""
 CONNECTIONS_MAX = 10_100
 SPARE_DESCRIPTORS = 100
 STREAMS_MAX = 1_024
@@ -46,30 +46,30 @@ STREAMS_MAX = 1_024
 
 @dataclass(frozen=True, slots=True)
 class Tool:
-    """A program that can be a proxy, with what a reader must know to judge its figures."""
+    """An installed proxy program, with the version and build details that a record keeps."""
 
     path: str
     version: str
     build: str
     tls_library: str
     module: str | None = None
-    """A file that the program must load to relay, where that is not built in."""
+    """The path of a dynamic module that the program must load to proxy TCP, if any."""
     is_repack: bool = False
     """Whether it is a third party's build from PyPI."""
 
     def described(self) -> dict[str, str]:
-        """For the record, without its path."""
+        """Describe the program for the record, without its path."""
         version = f"{self.version} (PyPI repack)" if self.is_repack else self.version
         return {"version": version, "build": self.build, "tls_library": self.tls_library}
 
 
 @dataclass(frozen=True, slots=True)
 class Leg:
-    """One listening port and the port it forwards to.
+    """One route of a proxy: a listening port and the upstream that it forwards to.
 
-    `accepts_tls`: TLS ends here, with the run's certificate. `dials_tls`: TLS begins here.
-    `mutual`: the client's certificate is required, or presented. `is_grpc`: the proxy ends HTTP/2
-    and forwards each call, instead of relaying bytes.
+    `accepts_tls` terminates TLS with the run's certificate, and `dials_tls` uses TLS towards the
+    upstream. With `mutual`, a client certificate is required or presented. With `is_grpc`, the
+    proxy terminates HTTP/2 and forwards each call instead of relaying bytes.
     """
 
     port: int
@@ -83,26 +83,26 @@ class Leg:
 
     @property
     def alpn(self) -> str:
-        """The application protocol that it offers."""
+        """The ALPN protocol that the listener offers."""
         return "h2" if self.is_grpc else ALPN
 
     @property
     def listen(self) -> str:
-        """Where it listens, as HOST:PORT."""
+        """The listening address, as HOST:PORT."""
         return address(self.host, self.port)
 
     @property
     def upstream(self) -> str:
-        """Where it forwards to, as HOST:PORT."""
+        """The upstream's address, as HOST:PORT."""
         return address(self.upstream_host, self.upstream_port)
 
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One proxy program: how it is found, configured and started, and what it can be.
+    """A supported proxy: how to find, configure and start it, and its topologies (`shapes`).
 
-    `find` raises BenchError when no usable one is on this machine. `configure` gives the files of
-    its folder by name; `command` starts it there in the foreground.
+    `find` raises BenchError if the machine has no usable build. `configure` returns the contents of
+    its configuration files by name, and `command` starts it on their folder in the foreground.
     """
 
     name: str
@@ -115,7 +115,7 @@ class Kind:
 
 
 class Ports:
-    """Ports to listen on: in a row from `first`, or any free ones when that is 0."""
+    """Allocates listening ports: consecutive ones from `first`, or any free ones if that is 0."""
 
     def __init__(self, first: int = 0) -> None:
         self._next = first
@@ -123,9 +123,10 @@ class Ports:
         self._lock = threading.Lock()
 
     def take(self) -> int:
-        """The next port, never the same again. Raises BenchError when somebody listens there."""
+        """Return a port that was not returned before. Raises BenchError if it is in use."""
         for _ in range(PORT_TRIES_MAX):
-            # Whoever got a port may not listen there yet, and then the system gives it out again.
+            # The kernel may offer a port again if the process that we gave it to is not listening
+            # yet.
             with self._lock:
                 if (port := self._free()) not in self._taken:
                     self._taken.add(port)
@@ -146,7 +147,7 @@ class Ports:
 
 
 def on_path(*names: str) -> Iterator[str]:
-    """Programs of these names on PATH or in the usual places, but for Python packages' scripts.
+    """Yield programs of these names on PATH or in system folders, except Python's scripts.
 
     An activated environment has its scripts first on PATH, where they hide the system's programs.
     """
@@ -160,14 +161,14 @@ def on_path(*names: str) -> Iterator[str]:
 
 
 def scripted(name: str) -> Iterator[str]:
-    """The script of a package beside this interpreter; it becomes the program it starts."""
+    """Yield the launcher script of this name that a PyPI package installed, if there is one."""
     found = shutil.which(name, path=str(Path(sys.executable).parent))
     if found is not None:
         yield found
 
 
 def packaged(package: str, inside: str) -> Iterator[str]:
-    """A program that an installed package carries, by its path inside of it."""
+    """Yield the program at the path `inside` of an installed Python package, if it exists."""
     spec = importlib.util.find_spec(package)
     for folder in (spec.submodule_search_locations or []) if spec else []:
         path = Path(folder) / inside
@@ -182,7 +183,7 @@ def first_usable(
     remedy: str,
     repacks: Iterable[str] = (),
 ) -> Tool:
-    """The first program that `examine` makes a tool of; its reasons else, as BenchError."""
+    """Return the first path that `examine` accepts, or raise BenchError with its objections."""
     reasons = []
     for candidates in (paths, repacks):
         for path in candidates:
@@ -206,10 +207,10 @@ def quoted(path: str, special: str = "") -> str:
 
 
 def said_by(path: str, option: str) -> str:
-    """What a program prints about itself; empty when it does not run."""
+    """Run a program with one option, and return its output; empty if it does not run."""
     try:
         done = subprocess.run(
-            [path, option], capture_output=True, text=True, timeout=SAY_S_MAX, check=False
+            [path, option], capture_output=True, text=True, timeout=VERSION_QUERY_S_MAX, check=False
         )
     except (OSError, subprocess.TimeoutExpired):
         return ""

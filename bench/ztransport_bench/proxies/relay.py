@@ -1,7 +1,7 @@
-"""Our own minimal relay: always there, and what a hop costs at the least.
+"""The built-in Rust relay: always available, and a lower bound on the cost of a proxy hop.
 
-It ends TLS with the library ztransport itself uses, so that it also shows what a proxy would cost
-whose TLS were no better and no worse than ours.
+It terminates TLS with ztransport's own library, so it also shows the cost of a proxy whose TLS is
+exactly as fast as ours.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ __all__ = ["RELAY", "delaying"]
 
 
 def find() -> Tool:
-    """The relay, which the program of the load generator is too."""
+    """Describe the relay, which is a subcommand of the load generator's program."""
     version = f"relay/{metadata.version('ztransport')}"
     return Tool(generator.program(), version, "Rust, one thread, epoll", tls_library())
 
 
 def configure(_: Tool, legs: Sequence[Leg], files: Files, delay_s: float = 0) -> dict[str, str]:
-    """The one configuration file."""
+    """Return the relay's configuration, by file name."""
     settings = {"legs": [_leg(leg, files) for leg in legs], "delay_us": round(delay_s * 1e6)}
     return {"relay.json": json.dumps(settings)}
 
@@ -52,7 +52,7 @@ def _leg(leg: Leg, files: Files) -> dict[str, object]:
 
 
 def command(tool: Tool, folder: Path) -> list[str]:
-    """The relay in the foreground."""
+    """Return the command that runs the relay in the foreground."""
     return [tool.path, "relay", str(folder / "relay.json")]
 
 
@@ -60,5 +60,5 @@ RELAY = Kind("relay", find, configure, command, ("plain", "tls", "mtls"))
 
 
 def delaying(seconds: float) -> Kind:
-    """The relay as a network that adds so many seconds to each round trip."""
+    """Return a kind of relay that emulates a network by adding `seconds` to each round trip."""
     return replace(RELAY, configure=partial(configure, delay_s=seconds))

@@ -1,4 +1,4 @@
-"""A running proxy with a folder of its own."""
+"""Runs a proxy process in a temporary folder."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ POLL_S = 0.01
 
 
 class Proxy:
-    """A proxy that relays its legs while it is entered; leaving ends process and folder."""
+    """A context manager that starts a proxy, and on exit stops it and removes its folder."""
 
     def __init__(
         self,

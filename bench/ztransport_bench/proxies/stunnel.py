@@ -39,12 +39,14 @@ def find() -> Tool:
 
 
 def _examine(path: str) -> Tool | str:
-    said = said_by(path, "-version")
-    version = re.search(r"stunnel (5\.\d+)", said)
+    output = said_by(path, "-version")
+    version = re.search(r"stunnel (5\.\d+)", output)
     if version is None:
         return "does not run or is older than 5"
-    library = re.search(r"Running\s+with (.*)", said) or re.search(r"Compiled\S* with (.*)", said)
-    build = re.search(r"^Threading:.*$", said, re.MULTILINE)
+    library = re.search(r"Running\s+with (.*)", output) or re.search(
+        r"Compiled\S* with (.*)", output
+    )
+    build = re.search(r"^Threading:.*$", output, re.MULTILINE)
     return Tool(
         path,
         f"stunnel/{version[1]}",
@@ -54,7 +56,7 @@ def _examine(path: str) -> Tool | str:
 
 
 def configure(_: Tool, legs: Sequence[Leg], files: Files) -> dict[str, str]:
-    """The one configuration file; every leg ends TLS."""
+    """Return stunnel's configuration, by file name. Every route terminates TLS."""
     services = "".join(
         SERVICE.format(
             host=leg.host,
@@ -73,7 +75,7 @@ def configure(_: Tool, legs: Sequence[Leg], files: Files) -> dict[str, str]:
 
 
 def command(tool: Tool, folder: Path) -> list[str]:
-    """Stunnel in the foreground, as the file says."""
+    """Return the command that runs stunnel; its configuration keeps it in the foreground."""
     return [tool.path, str(folder / "stunnel.conf")]
 
 

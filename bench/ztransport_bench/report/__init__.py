@@ -32,16 +32,16 @@ __all__ = [
 ]
 
 NONE = "–"
-WIDTH_MAX = 10_000  # no cell is cut off
+WIDTH_MAX = 10_000  # wide enough that no cell is truncated
 
 
 def tables(summary: Summary) -> str:
-    """The result in words, and then every table."""
+    """Format the summary sentences followed by every table."""
     return f"{verdict.sentence(summary)}\n{details(summary)}"
 
 
 def details(summary: Summary) -> str:
-    """What qualifies the result, and two tables for each scene."""
+    """Format the `--verbose` report: the caveats, and two tables for each workload and load."""
     parts = [verdict.MEASURED_AS, *(f"Note: {line}" for line in verdict.caveats(summary))]
     if grpc := grpc_scene(summary):
         parts += ["", printable(words.marked(grpc.title, grpc)), grid_text(grids.grpc(grpc))]
@@ -56,7 +56,7 @@ def details(summary: Summary) -> str:
 
 
 def key_grids(summary: Summary) -> list[Grid]:
-    """The tables of the answer: the main workload in closed loop and at a rate, and the others."""
+    """Return the summary's tables: the main workload in closed and open loop, and the others."""
     found = answer.of(summary)
     return [grid for grid in (found.table, found.at_rate, found.others) if grid.rows]
 
@@ -67,12 +67,12 @@ def cost_grid(scene: Scene) -> Grid:
 
 
 def part_grid(scene: Scene) -> Grid:
-    """Where the cost comes from: the encryption, the proxy's hop, and both together."""
+    """Tabulate the cost's components: the encryption, the proxy's hop, and both together."""
     return grids.parts(scene)
 
 
 def reasons(scene: Scene) -> list[str]:
-    """Which windows were judged invalid and why, one line for each variant that has any."""
+    """Count invalid windows by reason, in one line for each variant that has any."""
     return [
         f"{words.way(one.variant)}: "
         + ", ".join(f"{text} ({n})" for text, n in one.invalid.items())
@@ -99,8 +99,8 @@ def table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     for row in rows:
         grid.add_row(*map(printable, row))
     text = StringIO()
-    # Where a notebook runs, too, the table is to be returned and not shown.
-    paper = Console(
+    # Without force_jupyter=False, Rich would display the table in a notebook instead of writing it.
+    console = Console(
         file=text,
         width=WIDTH_MAX,
         color_system=None,
@@ -108,7 +108,7 @@ def table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
         markup=False,
         emoji=False,
     )
-    paper.print(grid)
+    console.print(grid)
     first, ruler, *rest = text.getvalue().strip().splitlines()
     # Markdown aligns a column to the right where its rule ends with a colon.
     left, *right = ruler.strip("|").split("|")
@@ -117,7 +117,7 @@ def table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 def quantity(value: float | None, unit: str = "") -> str:
-    """A figure in three digits with the prefix that fits: 260400 becomes "260 k"."""
+    """Format a number with three digits and an SI prefix: 260400 becomes "260 k"."""
     if value is None:
         return NONE
     for size, prefix in ((1e9, " G"), (1e6, " M"), (1e3, " k")):

@@ -1,4 +1,4 @@
-"""The answer of a run on one screen. Terminal, page, notebook and README all show this."""
+"""A run's one-screen summary, as the terminal, the page, the notebook and the README show it."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from ztransport_bench.report.words import Grid
 __all__ = ["Answer", "Sweep", "main_sweep", "of", "sentences", "sweep_of"]
 
 LINES_MAX = 29
-"""The command adds one, with the path of the page."""
+"""The height of the summary. The command adds a line with the page's path, for 30 in all."""
 NOTES_MAX, RECOMMENDATION_LINES_MAX, ROWS_MIN = 4, 5, 6
 MORE = "More variants or workloads: see --verbose."
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The main workload in closed loop and at a rate, the other workloads, and what to choose."""
+    """A run's summary: tables of the main and the other workloads, and a recommendation."""
 
     title: str
     table: Grid
@@ -34,16 +34,18 @@ class Answer:
     others: Grid
     sentences: list[str]
     brief_sentences: list[str]
-    """Without the figures at the rate, which have a table."""
+    """The sentences without the open-loop figures, which `at_rate` already shows."""
     caption: str
-    """What qualifies the latencies."""
+    """Notes under the tables: the generator's share of the latency, and failed or rejected
+    messages.
+    """
     conditions: str
     notes: list[str]
     recommendation: str
 
     @property
     def legend(self) -> str:
-        """What the marks in the tables mean."""
+        """The explanation of the marks that appear in the tables."""
         return _legend(self.table, self.at_rate, self.others)
 
     def table_text(self) -> str:
@@ -51,16 +53,16 @@ class Answer:
         return "\n".join(self._tables([self.table, self.at_rate]))
 
     def __str__(self) -> str:
-        """At most `LINES_MAX` lines of `WIDTH` columns; what does not fit is left to --verbose."""
+        """Format within `LINES_MAX` lines of `WIDTH` columns, leaving the rest to --verbose."""
         layouts = list(self._layouts())
         return "\n".join(next((one for one in layouts if len(one) <= LINES_MAX), layouts[-1]))
 
     def _unabridged(self) -> str:
-        """All of it, for a log that need not fit a screen."""
+        """Format the whole summary, for a log that need not fit a screen."""
         return "\n".join(next(self._layouts()))
 
     def _layouts(self) -> Iterator[list[str]]:
-        """The screen, shorter each time."""
+        """Yield candidate layouts as lists of lines, from the most complete to the shortest."""
         main, brief = [self.table, self.at_rate], self.brief_sentences
         short = [Grid(one.headers, one.rows[:ROWS_MIN]) for one in main]
         grpc = Grid(self.others.headers, [one for one in self.others.rows if "gRPC" in one[0]])
@@ -71,8 +73,8 @@ class Answer:
             )
             shorter = [self.sentences, brief, brief[:2], brief[1:2] or brief]
             # The sentences repeat the main table, so the other workloads may displace them.
-            for said in (*shorter, *[[]] * (len(tables) > len(main))):
-                lines = [*self._tables(tables), *self._end(said, [MORE] * left_out)]
+            for claims in (*shorter, *[[]] * (len(tables) > len(main))):
+                lines = [*self._tables(tables), *self._end(claims, [MORE] * left_out)]
                 yield lines
                 yield [line for line in lines if line]
 
@@ -82,14 +84,14 @@ class Answer:
             lines += [*words.aligned(words.narrowed(table, grids.OPTIONAL)), ""]
         return [*lines[: max(1, len(lines) - 1)], *words.wrapped(_legend(*tables))]
 
-    def _end(self, said: Sequence[str], more: Sequence[str]) -> list[str]:
+    def _end(self, claims: Sequence[str], more: Sequence[str]) -> list[str]:
         notes = self.notes[:NOTES_MAX]
         width = words.WIDTH * (1 + (len(notes) < 3))
         remarks = [self.conditions, *more, *(words.shortened(one, width) for one in notes)]
         return [
             *words.wrapped(self.caption),
             "",
-            *words.wrapped(" ".join(said)),
+            *words.wrapped(" ".join(claims)),
             *words.wrapped(" ".join(remarks)),
             "",
             *words.wrapped(self.recommendation, RECOMMENDATION_LINES_MAX),
@@ -100,16 +102,16 @@ class Answer:
 
 
 def of(summary: Summary) -> Answer:
-    """The answer of a run, finished or not."""
+    """Build the summary of a run, which may be unfinished."""
     sweep, label = main_sweep(summary), summary.manifest.get("label")
-    # The leading variants come first, because a long table is cut off.
+    # The most important variants come first, because a long table is truncated.
     variants = list(dict.fromkeys([*sweep.leading, *sweep.variants]))
     title = f"{sweep.title}: capacity" if sweep.is_capacity else sweep.title
-    uncontrolled = [one for one in variants if one not in TWINS or sweep.closed is None]
+    without_controls = [one for one in variants if one not in TWINS or sweep.closed is None]
     return Answer(
         title=f"{label}: {title}" if label else title,
         table=grids.throughput(sweep.closed, variants),
-        at_rate=grids.at_rate(sweep.stated, uncontrolled or variants),
+        at_rate=grids.at_rate(sweep.stated, without_controls or variants),
         others=grids.others(summary, sweep),
         sentences=sentences(sweep),
         brief_sentences=sentences(sweep, () if sweep.closed else (st.CPU,)),

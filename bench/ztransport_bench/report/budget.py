@@ -1,7 +1,7 @@
-"""The recommendation: which variants carry a rate within a latency budget, and which is cheapest.
+"""The recommendation: which variants sustain a rate within a latency budget, most cheaply.
 
-Nothing is decided by an estimate alone. A variant meets the budget if the whole interval of its p99
-does, and is cheapest only if the interval of its server cores overlaps no other.
+Decisions use confidence intervals, never point estimates. A variant meets the budget if its p99's
+whole interval does, and is cheapest only if its server cores' interval overlaps no other.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MEETS, UNSURE, MISSES = "within", "inconclusive", "over"
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """A variant at a rate. What is unknown is NaN; `fault` says why it does not carry the rate."""
+    """A variant's figures at one rate, NaN if unknown. `fault` is why it cannot sustain that."""
 
     variant: str
     marks: str
@@ -46,7 +46,7 @@ class Point:
         return self.variant in VARIANTS and VARIANTS[self.variant].is_encrypted
 
     def judged(self, budget_s: float | None) -> str:
-        """Whether it carries the rate within a budget for p99."""
+        """Classify the p99 interval against a budget: within, over or inconclusive."""
         if self.fault is not None:
             return MISSES
         if budget_s is None or self.p99_high_us <= 1e6 * budget_s:
@@ -55,7 +55,7 @@ class Point:
 
 
 def at_rate(summary: Summary, rate: float) -> list[Point]:
-    """Every variant, interpolated linearly. Outside the measured rates there is none."""
+    """Interpolate each variant's figures at a rate; empty outside the measured rates."""
     sweep = main_sweep(summary)
     below = [one for one in sweep.rates if (one.rate or 0) <= rate][-1:]
     above = [one for one in sweep.rates if (one.rate or 0) >= rate][:1]
@@ -73,9 +73,9 @@ def at_rate(summary: Summary, rate: float) -> list[Point]:
 
 
 def _figures(scene: Scene, costs: Costs) -> list[float]:
-    """The numbers of a `Point`."""
+    """Return the numeric fields of a `Point`, in order, for one measured rate."""
     p99, server = costs.p99_us, costs.server_cores
-    # The machine's drift is in every variant's own interval, but not in that of its ratio.
+    # Use the paired ratio's interval, because a variant's own also includes the machine's drift.
     paired = scene.between(costs.variant, st.PLAIN, st.SERVER_CPU)
     cpu = paired.ratio if paired else costs.server_cpu_us
     figures = [
@@ -102,7 +102,7 @@ def _fault(sweep: Sweep, costs: Costs, rate: float) -> str | None:
 
 
 def recommendation(summary: Summary, rate: float | None = None, p99_s: float | None = None) -> str:
-    """What to choose; by default for the run's stated rate and its --p99."""
+    """Recommend a variant for a rate and p99 budget; by default those of the run."""
     sweep = main_sweep(summary)
     p99_s = p99_s or summary.manifest.get("p99_budget_s")
     rate = rate or (sweep.stated.rate if sweep.stated else None)
@@ -119,7 +119,7 @@ def recommendation(summary: Summary, rate: float | None = None, p99_s: float | N
 
 
 def _of_targets(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
-    """Which targets meet it. None is called cheapest, as their CPU time is unknown."""
+    """Name the targets that meet the budget. None is called cheapest: their CPU is unknown."""
     met = [one for one in points if one.judged(p99_s) == MEETS]
     named = [f"{words.way(one.variant)} (p50 {words.duration(one.p50_us)})" for one in met]
     yield f"met by {'; '.join(named)}." if met else "no target is shown to meet it."
@@ -127,7 +127,7 @@ def _of_targets(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
 
 
 def _cheapest(points: Sequence[Point]) -> list[Point]:
-    """The variant with the fewest server cores, and all that may have as few."""
+    """Return the variant with the fewest server cores, and those whose intervals overlap its."""
     best = min(points, key=lambda one: one.server_cores, default=None)
     return [one for one in points if best and not one.server_low > best.server_high]
 
@@ -161,18 +161,18 @@ def _others(points: Sequence[Point], p99_s: float | None) -> Iterator[str]:
         UNSURE: "Inconclusive for",
         MISSES: "Not met by",
     }
-    for judgement, opening in openings.items():
-        own = [one for one in points if one.judged(p99_s) == judgement]
-        if named := [f"{words.way(one.variant)} ({_why(one, judgement)})" for one in own]:
+    for status, opening in openings.items():
+        own = [one for one in points if one.judged(p99_s) == status]
+        if named := [f"{words.way(one.variant)} ({_why(one, status)})" for one in own]:
             yield f"{opening} {'; '.join(named)}."
 
 
-def _why(point: Point, judgement: str) -> str:
-    if judgement == MEETS:
+def _why(point: Point, status: str) -> str:
+    if status == MEETS:
         return f"{point.server_cores:.2f}"
     if point.fault or math.isnan(point.p99_high_us):
         return point.fault or "too few samples for p99"
-    if judgement == MISSES:
+    if status == MISSES:
         return f"p99 {words.duration(point.p99_us)}"
     return f"p99 up to {words.duration(point.p99_high_us)}"
 
@@ -184,7 +184,7 @@ def _rejections(sweep: Sweep) -> Iterator[str]:
 
 
 def advice(summary: Summary, rate: float, p99_ms: float) -> str:
-    """A table at a rate, and the recommendation for it."""
+    """Format all variants' figures at a rate as a table, followed by the recommendation."""
     if not (points := at_rate(summary, rate)):
         rates = ", ".join(words.count(one.rate) for one in main_sweep(summary).rates)
         return (

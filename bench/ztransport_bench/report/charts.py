@@ -1,4 +1,4 @@
-"""The charts that open the page. They fit a phone, and take their ink from the text around them."""
+"""The charts of the HTML page. They fit a phone, and inherit the surrounding text's colour."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ __all__ = ["cores", "cpu_per_call", "latency", "svg", "throughput"]
 
 WIDTH_INCHES, ROW_INCHES, PLOT_INCHES = 4.6, 0.42, 2.7
 INK, GRID = "#777777", "#88888840"
-"""A grey that reads on white and on black, for notebooks."""
+"""Greys that are legible on both light and dark backgrounds, as in notebooks."""
 STYLE = {
     **figures.STYLE,
     "font.size": 10,
@@ -33,7 +33,7 @@ STYLE = {
 
 
 def throughput(sweep: Sweep, most: float | None = None) -> Figure:
-    """Messages a second in closed loop, with their intervals, on an axis up to `most`."""
+    """Plot closed-loop throughput with intervals. `most` fixes the end of the axis."""
     figure = _bars(sweep.closed, lambda one: one.throughput, words.count, "messages/s")
     figure.axes[0].set_xlim(0, most and most * 1.05)
     figure.axes[0].xaxis.set_major_formatter(EngFormatter(sep=""))
@@ -64,7 +64,7 @@ def _bars(
 
 
 def cpu_per_call(scene: Scene) -> Figure:
-    """The CPU time of a call in the server and in what stands in front of it."""
+    """Plot the CPU time per call, split between the server and its proxy or edge."""
     label = "CPU µs per call on the server's side"
     figure = _bars(scene, lambda one: one.server_cpu_us, "{:.1f} µs".format, label)
     known = [one for one in scene.costs if one.server_cpu_us][::-1]
@@ -118,7 +118,7 @@ def _cores(costs: Costs) -> Estimate | None:
 
 
 def svg(figure: Figure, name: str, described: str) -> str:
-    """A chart for a page, in the colour of its text."""
+    """Render a chart as inline SVG whose labels take the page's text colour."""
     with mpl.rc_context(STYLE):
         return figures.svg(figure, name, described).replace(INK, "currentColor")
 

@@ -1,4 +1,4 @@
-"""How TLS in the process compares with plaintext and with proxies, in sentences."""
+"""Phrases the comparisons of in-process TLS with plaintext and with proxies as sentences."""
 
 from __future__ import annotations
 
@@ -24,39 +24,44 @@ PHRASES = {
 
 
 def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.CPU, st.P50)) -> list[str]:
-    """One each for plaintext, a proxy and a proxy pair, with some metrics at the stated rate."""
+    """Compare in-process TLS with plaintext, a proxy, a proxy pair and the edge, in words."""
     if sweep.has_targets:
         return _of_targets(sweep, (st.P50, st.P99) if at_rate else ())
     single, pair = sweep.proxies
-    beside_pair = st.MTLS if pair and pair.startswith(st.PROXY_MTLS) else st.TLS
+    pair_counterpart = st.MTLS if pair and pair.startswith(st.PROXY_MTLS) else st.TLS
     first = sweep.best(st.TLS) or sweep.best(st.MTLS) or single or pair or st.TLS
-    # The first claim about a proxy says where it ran.
+    # The first sentence about a proxy also states whether it shared the server's core.
     shared = ", which shares one core with the server" * sweep.proxy_shares_core
     wanted = [
         ("plaintext", first, st.PLAIN, at_rate),
         (_proxy(sweep, single or "") + shared, st.TLS, single, at_rate),
-        (f"a pair of {words.proxy(pair or '')}{'' if single else shared}", beside_pair, pair, ()),
+        (
+            f"a pair of {words.proxy(pair or '')}{'' if single else shared}",
+            pair_counterpart,
+            pair,
+            (),
+        ),
         ("the edge, which also checks and audits each call", st.TLS, EDGE, ()),
     ]
     found = [
-        f"Against {name}, {words.way(own)} {said}."
+        f"Against {name}, {words.way(own)} {text}."
         for name, own, other, metrics in wanted
-        if other and (said := "; ".join(_findings(sweep, own, other, metrics)))
+        if other and (text := "; ".join(_findings(sweep, own, other, metrics)))
     ]
     return found or [UNCOMPARED]
 
 
 def _of_targets(sweep: Sweep, at_rate: Sequence[str]) -> list[str]:
-    """One for each target but the first, which is the baseline."""
+    """Compare each target with the first one, the baseline, in one sentence each."""
     return [
-        f"Against {words.way(sweep.variants[0])}, {words.way(own)} {said}."
+        f"Against {words.way(sweep.variants[0])}, {words.way(own)} {text}."
         for own in sweep.variants[1:]
-        if (said := "; ".join(_findings(sweep, own, sweep.variants[0], at_rate)))
+        if (text := "; ".join(_findings(sweep, own, sweep.variants[0], at_rate)))
     ]
 
 
 def of_grpc(scene: Scene) -> str:
-    """What a call costs on the server's side if TLS ends in front of the server."""
+    """Compare the server-side CPU per gRPC call for TLS in the process and in front of it."""
     parts = [
         f"{words.way(one.over).removeprefix('TLS ')} {one.ratio.median:.1f} times as much "
         + (
@@ -75,7 +80,7 @@ def of_grpc(scene: Scene) -> str:
 
 
 def _proxy(sweep: Sweep, variant: str) -> str:
-    """A proxy is the best only of several real ones, and only if the intervals say so."""
+    """Name a proxy, as "the best" only if its interval lies above all other real proxies'."""
     real = [one for one in sweep.variants if one.startswith(st.PROXY_TLS) and "relay" not in one]
     changes = {
         one: found.ratio
@@ -93,7 +98,8 @@ def _findings(sweep: Sweep, own: str, other: str, metrics: Sequence[str]) -> Ite
         yield _phrase(one)
     if (scene := sweep.stated) is None:
         return
-    # A full core costs one core divided by the rate, whatever a message costs.
+    # On a saturated core, CPU per message is just one core divided by the rate, so it is not
+    # compared.
     is_full = any(costs and costs.server_is_saturated for costs in map(scene.of, (own, other)))
     usable = (metric for metric in metrics if not (is_full and metric == st.CPU))
     phrases = [_phrase(one) for metric in usable if (one := _between(scene, own, other, metric))]
@@ -104,7 +110,7 @@ def _findings(sweep: Sweep, own: str, other: str, metrics: Sequence[str]) -> Ite
 
 
 def _between(scene: Scene, own: str, other: str, metric: str) -> Comparison | None:
-    """One variant over another, whichever way round the scene has compared them."""
+    """Return the ratio own/other, inverting the stored comparison if it is other/own."""
     if (found := scene.between(other, own, metric)) is None:
         return scene.between(own, other, metric)
     return replace(found, over=own, base=other, ratio=found.ratio.raised(-1))

@@ -1,8 +1,8 @@
-"""Two runs side by side, and whether the second is worse than a threshold allows.
+"""Compares two runs, and detects regressions beyond a threshold.
 
-Separate runs share no rounds, and a machine's speed drifts by more than a usual threshold. So each
-run also measures a reference, a plaintext echo without the user's code, and the change of that is
-divided out. That needs the same reference in both: the same load on the same build of ztransport.
+Separate runs cannot be paired, and a machine's speed drifts by more than a usual threshold. So each
+run also measures a reference, a plaintext echo without the user's code, and the reference's change
+is divided out. That needs the same reference load and the same build of ztransport in both runs.
 """
 
 from __future__ import annotations
@@ -42,18 +42,18 @@ class Change:
 
     @property
     def is_tie(self) -> bool:
-        """Whether the whole interval is near no change."""
+        """Whether the ratio's whole interval lies within the equivalence margin around 1."""
         return intervals.finding(self.ratio) == intervals.TIE
 
     def is_worse_than(self, threshold: float) -> bool:
-        """Whether the interval excludes no change, and B is worse by more than a share."""
+        """Whether B is significantly worse than A, by more than the fraction `threshold`."""
         worse = 1 - self.ratio.median if self.metric == st.THROUGHPUT else self.ratio.median - 1
         return self.ratio.excludes_one and worse > threshold
 
 
 @dataclass(frozen=True, slots=True)
 class RunComparison:
-    """What two runs have in common, the changes beyond the threshold, and what B cannot show."""
+    """The comparison of runs A and B: all changes, the regressions, and B's broken variants."""
 
     summaries: tuple[Summary, Summary]
     names: tuple[str, str]
@@ -85,7 +85,7 @@ class RunComparison:
 
     @property
     def verdict(self) -> str:
-        """Whether B passes."""
+        """A sentence that states whether B passes, and why not."""
         count, limit = len(self.regressions), f"the threshold of {100 * self.threshold:g} %"
         found = f"{count or 'No'} regression{'s' * (count > 1)} beyond {limit}"
         return f"{found}, but B fails: {'; '.join(self.faults)}." if self.faults else f"{found}."
@@ -115,7 +115,7 @@ class RunComparison:
 
 @dataclass(frozen=True, slots=True)
 class _Side:
-    """One run's part in comparing a scene."""
+    """One run's data for the workload and load that are being compared."""
 
     run: Run
     scene: Scene
@@ -128,15 +128,15 @@ class _Side:
         return metrics.by_round(windows, st.THROUGHPUT)
 
     def cpu_share(self, variant: str) -> float:
-        """How much of a variant's time is computing, and so changes with the machine's speed."""
+        """The CPU-bound fraction of a variant's time, which follows the machine's speed."""
         costs = self.closed and self.closed.of(variant)
         return min(1.0, costs.cores) if costs and costs.cores is not None else 1.0
 
     def adjusted(self, variant: str, metric: str, exponent: float) -> Estimate | None:
-        """A mean, with each generation's values multiplied by a power of its reference."""
+        """Estimate a metric with each generation scaled by its reference throughput ** exponent."""
         speeds: dict[int, list[float]] = {}
-        for place, rate in self.reference.items():
-            speeds.setdefault(place.generation, []).append(rate)
+        for round_key, rate in self.reference.items():
+            speeds.setdefault(round_key.generation, []).append(rate)
         factors = {number: geometric_mean(own) ** exponent for number, own in speeds.items()}
         values = metrics.by_round(self.scene.windows(self.run, variant), metric)
         return intervals.level(
@@ -149,7 +149,7 @@ class _Side:
 
 
 def of(a: Run, b: Run, threshold: str | float = 10, metrics: Sequence[str] = ()) -> RunComparison:
-    """Compare two runs; `threshold` is in percent. Raises BenchError if nothing compares."""
+    """Compare two runs; `threshold` is in percent. Raises BenchError if they share nothing."""
     share = _share(threshold)
     for name in set(metrics) - set(METRICS):
         raise BenchError(f"--metric {name}: choose among {', '.join(METRICS)}")
@@ -158,18 +158,18 @@ def of(a: Run, b: Run, threshold: str | float = 10, metrics: Sequence[str] = ())
     changes = [one for pair in pairs for one in _changes(pair, has_reference=obstacle is None)]
     present = {one.metric for one in changes}
     without_closed = st.P50 if a.manifest["scenario"].get("targets") else st.CPU
-    judged = set(metrics) or {st.THROUGHPUT if st.THROUGHPUT in present else without_closed}
+    gated = set(metrics) or {st.THROUGHPUT if st.THROUGHPUT in present else without_closed}
     faults = [
         *_unmeasured(*summaries),
-        *(one for pair in pairs for one in _faults(pair, judged, share)),
+        *(one for pair in pairs for one in _faults(pair, gated, share)),
     ]
     is_other_run = not changes and not {*_variants(a)} & {*_variants(b)}
-    if (missing := sorted(judged - present)) and (is_other_run or not faults):
+    if (missing := sorted(gated - present)) and (is_other_run or not faults):
         raise BenchError(
             f"{a.path} and {b.path} have no {missing[0] if changes else 'workload and variant'} in "
             "common: measure both with the same workload, variants and --rate"
         )
-    worse = [one for one in changes if one.metric in judged and one.is_worse_than(share)]
+    worse = [one for one in changes if one.metric in gated and one.is_worse_than(share)]
     method = obstacle or _drift(pairs)
     names, faults = (_name(a), _name(b)), list(dict.fromkeys(faults))
     return RunComparison(summaries, names, changes, worse, share, faults, method)
@@ -195,7 +195,7 @@ def _variants(run: Run) -> list[str]:
 
 
 def _pairs(runs: tuple[Run, Run], summaries: tuple[Summary, Summary]) -> Iterator[list[_Side]]:
-    """Closed loops of the same workload, then open loops that also have the same rate."""
+    """Pair the two runs' scenes by workload and rate, closed loops first."""
     theirs = {(one.workload, one.rate): one for one in summaries[1].scenes}
     for scene in sorted(summaries[0].scenes, key=lambda one: one.load != "closed"):
         if other := theirs.get((scene.workload, scene.rate)):
@@ -206,7 +206,7 @@ def _pairs(runs: tuple[Run, Run], summaries: tuple[Summary, Summary]) -> Iterato
 
 
 def _without_reference(a: Run, b: Run) -> str | None:
-    """Why the machine's drift cannot be told from a change; None if it can."""
+    """Explain why the machine's drift cannot be corrected for; None if it can."""
     loads = [one.manifest["scenario"].get("reference") for one in (a, b)]
     builds = [[*map(one.manifest["environment"].get, SAME_BUILD)] for one in (a, b)]
     if not all(loads) or loads[0] != loads[1]:
@@ -219,7 +219,7 @@ def _without_reference(a: Run, b: Run) -> str | None:
 
 
 def _speed(sides: Sequence[_Side]) -> Estimate | None:
-    """The reference in B over that in A."""
+    """Estimate the machine's change in speed: the reference's throughput in B over that in A."""
     a, b = (intervals.level(side.reference) for side in sides)
     return intervals.quotient(b, a) if a and b else None
 
@@ -253,7 +253,7 @@ def _changes(sides: Sequence[_Side], *, has_reference: bool) -> Iterator[Change]
 
 
 def _without_drift(sides: Sequence[_Side], variant: str, metric: str, raw: Estimate) -> Estimate:
-    """A change on a machine of constant speed. Time spent waiting does not follow the speed."""
+    """Correct a ratio for the machine's drift, which affects only CPU-bound time."""
     share = 1.0 if metric == st.CPU else fmean(side.cpu_share(variant) for side in sides)
     if metric in metrics.SHARES:
         speed = _speed(sides)
@@ -264,30 +264,30 @@ def _without_drift(sides: Sequence[_Side], variant: str, metric: str, raw: Estim
 
 
 def _unmeasured(a: Summary, b: Summary) -> Iterator[str]:
-    """Workloads of A that B was to measure too, and has no window of."""
+    """Report the workloads of A that B planned too, but has no window of."""
     lacking = set(b.manifest["scenario"]["workloads"]) - {one.workload for one in b.scenes}
     yield from (f"{one.workload} is missing" for one in a.scenes if one.workload in lacking)
 
 
-def _faults(sides: Sequence[_Side], judged: set[str], threshold: float) -> Iterator[str]:
+def _faults(sides: Sequence[_Side], gated: set[str], threshold: float) -> Iterator[str]:
     scene = sides[0].scene
     for before in filter(coverage.answers, scene.costs):
         after = sides[1].scene.of(before.variant)
-        if fault := _fault(before, after, judged & {*_metrics(scene)}, threshold):
+        if fault := _fault(before, after, gated & {*_metrics(scene)}, threshold):
             yield f"{words.way(before.variant)} {fault}"
 
 
-def _fault(before: Costs, after: Costs | None, judged: set[str], threshold: float) -> str | None:
-    """Why B's figures of a variant that worked in A cannot stand for it."""
+def _fault(before: Costs, after: Costs | None, gated: set[str], threshold: float) -> str | None:
+    """Explain why a variant that worked in A has no trustworthy result in B; None if it has."""
     if after is None:
         return "is missing"
     if not coverage.answers(after):
         return f"is broken ({coverage.counted(after)})"
     if after.blocks < min(intervals.BLOCKS_MIN, before.blocks):
         return f"has too few blocks ({after.blocks})"
-    # A handler that rejects everything is fast.
+    # A handler that rejects everything would otherwise look like a speed-up.
     was, now = (one.rejected / max(1, one.offered) for one in (before, after))
     if now > was + max(threshold, intervals.TIE_SHARE):
         return f"rejects {words.percent(now)} of the messages, up from {words.percent(was)}"
-    lost = sorted(one for one in judged if _figure(before, one) and not _figure(after, one))
+    lost = sorted(one for one in gated if _figure(before, one) and not _figure(after, one))
     return f"has no {lost[0]}" if lost else None

@@ -1,4 +1,4 @@
-"""Under what conditions a run was measured, and what else its reader must know."""
+"""Describes the conditions of a run, and the caveats that apply to its results."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ FILLER = re.compile(r"\((?:R|TM)\)| CPU\b| @.*| \d+-Core.*| Processor\b")
 
 
 def line(summary: Summary) -> str:
-    """Network, cores, CPU quota, processor, cipher and other load."""
+    """Summarise the network, cores, CPU quota, processor, cipher and other load in one line."""
     manifest = summary.manifest
     machines = _machines(manifest)
     quotas = [quota for one in machines if (quota := _quota(one.get("machine", {})))]
@@ -50,7 +50,7 @@ def is_emulated(manifest: Record) -> bool:
 
 
 def command(manifest: Record) -> str:
-    """What reproduces a run: its command with the seed, and without its directory."""
+    """Return the command that reproduces a run: with its seed, and without its directory."""
     given = str(manifest["command"])
     if not given.startswith("ztransport "):
         return given
@@ -67,7 +67,7 @@ def command(manifest: Record) -> str:
 
 
 def notes(summary: Summary) -> list[str]:
-    """What qualifies a result, the most important first."""
+    """List the caveats about the machine, proxies and blocks, the most important first."""
     return [*_of_machines(summary.manifest), *_of_proxies(summary.manifest), *_of_blocks(summary)]
 
 
@@ -147,11 +147,11 @@ def _of_blocks(summary: Summary) -> Iterator[str]:
     sparse = summary.manifest["scenario"].get("sparse") or {}
     full = [scene for scene in summary.scenes if scene.workload not in sparse] or summary.scenes
     blocks = min((costs.blocks for scene in full for costs in scene.costs), default=0)
-    asked = summary.manifest["scenario"]["blocks_asked"]
+    planned = summary.manifest["scenario"]["blocks_asked"]
     if not summary.manifest["complete"]:
-        yield f"The run is not finished: {blocks} of {asked} blocks."
-    elif blocks < asked:
-        yield f"Time was up after {blocks} of {asked} blocks."
+        yield f"The run is not finished: {blocks} of {planned} blocks."
+    elif blocks < planned:
+        yield f"Time was up after {blocks} of {planned} blocks."
     elif blocks < intervals.BLOCKS_MIN:
         yield f"Intervals and verdicts need --blocks {intervals.BLOCKS_MIN} or more."
     if failed := {words.way(costs.variant) for costs in rows if costs.is_thin and not costs.rough}:

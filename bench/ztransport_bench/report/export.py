@@ -26,7 +26,7 @@ FORMULA_STARTS = ("=", "+", "-", "@")
 
 
 def writable(path: Path) -> Path:
-    """A path at which a file can be written. Raises BenchError."""
+    """Return `path` if a file can be written there, and raise BenchError otherwise."""
     if path.is_dir() or not os.access(path if path.exists() else path.parent, os.W_OK):
         raise BenchError(f"{path} cannot be written: name a file in a directory that exists")
     return path
@@ -65,7 +65,7 @@ def _values(scene: Scene, costs: Costs) -> Iterator[object]:
 
 
 def _cell(value: object) -> object:
-    """A value for a spreadsheet, which must not take text for a formula."""
+    """Round a number, or escape text that a spreadsheet would evaluate as a formula."""
     if isinstance(value, str) and (
         value.lstrip().startswith(FORMULA_STARTS) or value[:1] in ("\t", "\r")
     ):

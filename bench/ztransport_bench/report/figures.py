@@ -1,7 +1,6 @@
-"""Figures of a run, as matplotlib figures and as SVG that stands in a page by itself.
+"""Detailed matplotlib figures of a run, for notebooks and scripts.
 
-Colours are those of Okabe and Ito, which the colour-blind tell apart; nothing is said by colour
-alone.
+The page uses `charts` instead. These functions are released API, as `ztransport_bench.figures`.
 """
 
 from __future__ import annotations
@@ -106,7 +105,7 @@ def cost_by_role(scene: Scene) -> Figure:
 
 
 def cost_parts(scene: Scene) -> Figure:
-    """CPU in µs per message of every way to encrypt, taken apart: plaintext, hop, crypto."""
+    """Plot each encrypted variant's CPU µs per message, split into plaintext, hop and crypto."""
     parts = dict(_parts(scene))
     names = list(parts)[::-1]
     stacks = {part: [parts[name].get(part, 0.0) for name in names] for part in PART_COLOURS}
@@ -120,7 +119,7 @@ def cost_parts(scene: Scene) -> Figure:
 
 
 def latencies(run: Run, scene: Scene) -> Figure:
-    """Percentile curves of all windows that count: response time solid, service time dotted."""
+    """Plot latency percentiles of the usable windows: response time solid, service time dotted."""
     with mpl.rc_context(STYLE):
         figure = Figure((WIDTH_INCHES, CURVE_INCHES), layout="constrained")
         panel = figure.subplots()
@@ -160,10 +159,10 @@ def blocks(run: Run, scene: Scene) -> Figure:
 
 
 def svg(figure: Figure, name: str, described: str) -> str:
-    """A figure as an SVG element that can stand among others in one page.
+    """Render a figure as an SVG element that can be inlined with others in one page.
 
-    The same figure gives the same text. `name` must be unique in the page; `described` is read out
-    where the picture cannot be seen.
+    The output is deterministic. `name` prefixes the ids and must be unique in the page. `described`
+    is the label for screen readers.
     """
     text = io.StringIO()
     with mpl.rc_context({**STYLE, "svg.hashsalt": name}):
@@ -175,7 +174,7 @@ def svg(figure: Figure, name: str, described: str) -> str:
 
 
 def _legend(figure: Figure, panel: Axes) -> None:
-    """Beside the panel; none where nothing was drawn."""
+    """Put the legend to the right of the panel, unless nothing was drawn."""
     if panel.get_legend_handles_labels()[0]:
         figure.legend(loc="outside right upper", frameon=False, fontsize=8)
 
@@ -188,10 +187,10 @@ def _draw_ratios(panel: Axes, scene: Scene, names: Sequence[str]) -> None:
     for one in compared:
         place = names.index(one.over)
         middle, low, high = one.ratio.median, one.ratio.low, one.ratio.high
-        face = colour(one.over) if one.is_resolved else "white"
+        fill = colour(one.over) if one.is_resolved else "white"
         panel.plot([low, high], [place, place], color=INK, linewidth=1.2)
-        panel.plot(middle, place, "o", markerfacecolor=face, markeredgecolor=INK, markersize=5)
-        _beside(panel, f"{middle:.2f}", high, place)
+        panel.plot(middle, place, "o", markerfacecolor=fill, markeredgecolor=INK, markersize=5)
+        _annotate(panel, f"{middle:.2f}", high, place)
     panel.axvline(1, color=INK, linewidth=0.8)
     noise = verdict.noise(scene, st.CPU)
     panel.set(xscale="log", xlabel=f"CPU, times plaintext (grey: noise {noise})")
@@ -200,13 +199,13 @@ def _draw_ratios(panel: Axes, scene: Scene, names: Sequence[str]) -> None:
     _plain_log_ticks(panel, min(ends, default=1), max(ends, default=1))
 
 
-def _beside(panel: Axes, text: str, x: float, y: float) -> None:
-    """A figure right of a mark or of a bar's end."""
+def _annotate(panel: Axes, text: str, x: float, y: float) -> None:
+    """Write a label to the right of a point or of a bar's end."""
     panel.annotate(text, (x, y), (4, 0), textcoords="offset points", va="center", fontsize=8)
 
 
 def _plain_log_ticks(panel: Axes, lowest: float, highest: float) -> None:
-    """Ticks that people read on a logarithmic axis of ratios, and room for the figures."""
+    """Label a logarithmic axis of ratios with round numbers, and leave space for annotations."""
     ticks = [0.5, 0.7, 1.0, 1.2, 1.5, 2.0, 3.0, 5.0, 7.0, 10.0, 20.0, 50.0, 100.0]
     panel.xaxis.set_major_locator(FixedLocator(ticks))
     panel.xaxis.set_minor_locator(NullLocator())
@@ -236,7 +235,7 @@ def _stack(
         )
         left = [start + width for start, width in zip(left, widths, strict=True)]
     for place, end in enumerate(left):
-        _beside(panel, f"{end:.2f}", end, place)
+        _annotate(panel, f"{end:.2f}", end, place)
     panel.set(xlabel="CPU µs per message", xlim=(0, max(left, default=1) * 1.1))
     if names:
         below = -0.12 - 0.9 / max(4, len(names))
@@ -244,7 +243,7 @@ def _stack(
 
 
 def _parts(scene: Scene) -> Iterator[tuple[str, dict[str, float]]]:
-    """CPU of each way to encrypt as differences of means; what noise makes negative is 0."""
+    """Split each encrypted variant's CPU by differences of means, clamping negative parts to 0."""
     cost = {one.variant: one.cpu_us.median for one in scene.costs if one.cpu_us is not None}
     plain = cost.get(st.PLAIN)
     if plain is None:
@@ -286,7 +285,7 @@ def _draw_dots(
     panel: Axes, scene: Scene, variant: str, places: dict[int, int], ordered: Sequence[Record]
 ) -> None:
     own = [one for one in ordered if one["variant"] == variant]
-    for used, face, edge in ((True, colour(variant), "none"), (False, "none", "red")):
+    for used, fill, edge in ((True, colour(variant), "none"), (False, "none", "red")):
         shown = {
             places[id(one)]: cost
             for one in own
@@ -297,7 +296,7 @@ def _draw_dots(
                 list(shown),
                 list(shown.values()),
                 s=20,
-                c=face,
+                c=fill,
                 edgecolors=edge,
                 marker=marker(variant) or "D",
                 label=variant if used else f"{variant}, invalid",

@@ -24,14 +24,14 @@ PART_TITLES = {
 METRIC_TITLES = {st.THROUGHPUT: "messages/s", st.CPU: "CPU", st.SERVER_CPU: "server CPU"}
 OUTCOMES = ("rejected", "failed", "unfinished")
 OPTIONAL = ("cores", "MB/s", "server cores", "server µs", "p50")
-"""Columns that a terminal leaves out, in this order, while a table is too wide."""
+"""The columns that the terminal drops, in this order, until a table fits its width."""
 
 Column = tuple[str, Callable[[Costs], str]]
 NO_CPU: Column = "CPU", lambda _: "unknown"
 
 
 def throughput(scene: Scene | None, variants: Sequence[str]) -> Grid:
-    """What some variants carry in closed loop, what limits them, and the server process's CPU."""
+    """Tabulate the variants' closed-loop throughput, bottleneck and server CPU time."""
     if scene is None:
         return Grid([], [])
     server = NO_CPU if scene.has_targets else _role("broker", "server µs")
@@ -39,7 +39,7 @@ def throughput(scene: Scene | None, variants: Sequence[str]) -> Grid:
 
 
 def grpc(scene: Scene) -> Grid:
-    """Where gRPC's TLS should end: capacity, and the CPU time of a call on the server's side."""
+    """Tabulate each gRPC variant's capacity and its server-side CPU time per call."""
     cpu = [_role("broker", "server µs"), _role("server_proxy", "proxy µs")]
     both = "CPU of both vs plaintext", _change(scene, st.SERVER_CPU)[1]
     (_, rate), change, limit, _ = _closed(scene)
@@ -57,7 +57,7 @@ def at_rate(scene: Scene | None, variants: Sequence[str]) -> Grid:
 
 
 def costs(scene: Scene) -> Grid:
-    """Everything about each variant of a scene."""
+    """Tabulate every figure of each variant, for one workload and load."""
     columns = _closed(scene) if scene.load == "closed" else [*_open(), *_tails(), _bytes()]
     if scene.has_targets:
         columns += [*(_change(scene, one) for one in (st.P50, st.P99) if scene.rate), NO_CPU]
@@ -74,7 +74,7 @@ def costs(scene: Scene) -> Grid:
 
 
 def parts(scene: Scene) -> Grid:
-    """Where the cost comes from: the encryption, the proxy's hop, and both together."""
+    """Tabulate the cost's components: the encryption, the proxy's hop, and both together."""
     names = st.METRICS[scene.load]
     rows = [
         [
@@ -88,7 +88,7 @@ def parts(scene: Scene) -> Grid:
 
 
 def others(summary: Summary, main: Sweep) -> Grid:
-    """The other workloads: plaintext's throughput, and the change with each way to encrypt."""
+    """Tabulate the secondary workloads: plaintext's throughput, and each variant's change."""
     single, pair = main.proxies
     short = {st.TLS: "TLS", st.MTLS: "mutual TLS", single: "proxy", pair: "proxy pair"}
     shown = [st.PLAIN, *(one for one in short if one and one in main.variants)]
@@ -102,7 +102,7 @@ def others(summary: Summary, main: Sweep) -> Grid:
 
 
 def _cell(scene: Scene, variant: str, pair: str | None) -> str:
-    """A pair of proxies has no gRPC, so the edge takes its column."""
+    """Format one cell. gRPC has no proxy pair, so the edge's result takes that column."""
     if variant == pair and scene.of(EDGE):
         return f"edge {_brief(scene, EDGE)}"
     return _brief(scene, variant)

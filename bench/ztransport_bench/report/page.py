@@ -1,4 +1,4 @@
-"""Pages: one HTML file each, which needs no script and no network. The answer comes first."""
+"""Renders a run or a comparison as one self-contained HTML file, without scripts."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Chart(NamedTuple):
 
 
 class Section(NamedTuple):
-    """The tables of one scene."""
+    """The collapsible section of the page for one workload and load."""
 
     title: str
     grids: list[Grid]
@@ -124,7 +124,7 @@ def _section(scene: Scene) -> Section:
 
 
 def _facts(summary: Summary) -> Grid:
-    """Everything the manifest says about machine and programs; what is unknown says so."""
+    """Tabulate the manifest's details of machine and programs, marking unknown values."""
     manifest = summary.manifest
     rows = [
         ["seed", str(manifest["seed"])],
@@ -143,7 +143,7 @@ def _facts(summary: Summary) -> Grid:
 
 
 def _flat(facts: Record) -> Iterator[list[str]]:
-    """A row for each fact; what is known of the machine has one for each of its members."""
+    """Flatten nested dictionaries into rows of a name and a value."""
     for name, found in facts.items():
         if isinstance(found, dict):
             yield from _flat({f"{name}, {inner}": value for inner, value in found.items()})

@@ -1,4 +1,4 @@
-"""The scenes of one workload, and which of them a result is about."""
+"""Groups a workload's results across loads, and selects those that the summary reports."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ MAIN_WORKLOADS = ("request-128", "request-128-x64")
 
 @dataclass(frozen=True, slots=True)
 class Sweep:
-    """The scenes of one workload: closed loop, open loop by ascending rate, and the stated one."""
+    """One workload's results: in closed loop, at each open-loop rate, and at the reported rate."""
 
     title: str
     closed: Scene | None
     rates: list[Scene]
     stated: Scene | None
     is_capacity: bool = False
-    """Whether more messages in flight gained no throughput."""
+    """Whether raising the concurrency gained no throughput, so the closed loop shows capacity."""
     proxy_shares_core: bool = True
     """Whether the server's proxy ran on the server's core."""
     has_targets: bool = False
-    """Whether its variants are endpoints of the user, whose CPU time is unknown."""
+    """Whether the variants are external endpoints, whose CPU time is unknown."""
 
     @property
     def variants(self) -> list[str]:
-        """All that were measured."""
+        """The names of all variants that were measured under any load."""
         scenes = filter(None, (self.closed, *self.rates))
         return list(dict.fromkeys(costs.variant for scene in scenes for costs in scene.costs))
 
@@ -56,9 +56,9 @@ class Sweep:
         return costs.throughput.median if costs and costs.throughput else None
 
     def best(self, prefix: str) -> str | None:
-        """The variant with a prefix that has the most throughput, or else the least CPU.
+        """Return the variant with this prefix that has the most throughput, or else least CPU.
 
-        The built-in relay is no proxy that one could deploy, so it comes last.
+        The built-in relay is not a deployable proxy, so it ranks last.
         """
 
         def merit(variant: str) -> tuple[bool, float, float]:
@@ -71,13 +71,13 @@ class Sweep:
 
 
 def main_sweep(summary: Summary) -> Sweep:
-    """The workload that the answer is about: small requests, or else the first."""
+    """Return the workload that the summary leads with: small requests, or else the first."""
     names = [scene.workload for scene in summary.scenes]
     return sweep_of(summary, next((one for one in (*MAIN_WORKLOADS, *names) if one in names), ""))
 
 
 def sweep_of(summary: Summary, workload: str) -> Sweep:
-    """A workload's scenes. The stated rate is the user's, or the highest that all carry."""
+    """Collect a workload's results. The reported rate is the user's, or the highest sustained."""
     scenario = summary.manifest["scenario"]
     scenes = [scene for scene in summary.scenes if scene.workload == workload]
     rates = [scene for scene in scenes if scene.load == "open"]
@@ -95,7 +95,7 @@ def sweep_of(summary: Summary, workload: str) -> Sweep:
 
 
 def grpc_scene(summary: Summary) -> Scene | None:
-    """The closed loop of the run's first gRPC workload on its own servers, if it has one."""
+    """Return the closed-loop results of the first gRPC workload; None for external targets."""
     scenario = summary.manifest["scenario"]
     names = () if scenario.get("targets") else scenario.get("grpc") or ()
     return next(filter(None, (sweep_of(summary, name).closed for name in names)), None)

@@ -1,4 +1,8 @@
-"""A run's result in words, and which variants a CPU budget pays for."""
+"""A run's result as sentences, and the variants that fit a CPU budget.
+
+These functions are released API, as `ztransport_bench.verdict`. The reports themselves use `answer`
+and `budget`.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ MEASURED_AS = (
     "In open loop messages are sent at an offered rate. In closed loop each reply is followed by "
     "the next message. The CPU time of all processes on the path is added up."
 )
-FAVOURED = "nginx"  # of several proxies the key tables show this one, or the first
+FAVOURED = "nginx"  # `pairs` prefers this proxy if several were measured
 LOADS = ("open", "closed")
 COLUMNS = (
     ("CPU, open loop", "open", st.CPU),
@@ -55,7 +59,7 @@ class Column(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """One way to encrypt at a load: the cores it keeps busy in all roles together."""
+    """An encrypted variant, the cores that it needs at a rate, and whether they fit the budget."""
 
     variant: str
     cores: float
@@ -63,22 +67,22 @@ class Choice:
 
 
 def main_scene(summary: Summary, load: str = "open") -> Scene | None:
-    """The main workload at its stated rate or in closed loop, if it has plaintext and TLS."""
+    """Return the main workload's results under a load, if they include plaintext and TLS."""
     sweep = answer.main_sweep(summary)
     scene = sweep.stated if load == "open" else sweep.closed
     return scene if scene and scene.of(st.PLAIN) and scene.of(st.TLS) else None
 
 
 def sentence(summary: Summary) -> str:
-    """How TLS in the process compares with plaintext and with the best proxy."""
+    """Compare in-process TLS with plaintext and with the best proxy, in words."""
     return " ".join(answer.sentences(answer.main_sweep(summary)))
 
 
 def pairs(summary: Summary) -> list[tuple[str, str]]:
-    """Over and base of the ways that are compared in every workload.
+    """List the (variant, baseline) pairs to compare in every workload.
 
-    These are TLS in the process, at a proxy and between two; of several proxies the one that is
-    most widely used.
+    These are in-process TLS against plaintext, and TLS at a proxy and between two proxies against
+    in-process TLS. Of several proxies, nginx is preferred as the most widely used.
     """
     ran = dict.fromkeys(costs.variant for scene in summary.scenes for costs in scene.costs)
     found = [(st.TLS, st.PLAIN)]
@@ -90,14 +94,14 @@ def pairs(summary: Summary) -> list[tuple[str, str]]:
 
 
 def columns(summary: Summary) -> list[Column]:
-    """What was measured of the main workload."""
+    """List the metrics that were measured for the main workload."""
     scenes = {load: main_scene(summary, load) for load in LOADS}
     found = ((name, scenes[load], metric) for name, load, metric in COLUMNS)
     return [Column(name, scene, metric) for name, scene, metric in found if scene]
 
 
 def caveats(summary: Summary) -> list[str]:
-    """What qualifies the result: what is missing, invalid or emulated."""
+    """List all caveats of a run, including damage to its record and invalid windows."""
     found = [*filter(None, [summary.cut]), *conditions.notes(summary), *coverage.doubts(summary)]
     if summary.invalid:
         rough = any(scene.rough for scene in summary.scenes)
@@ -107,10 +111,10 @@ def caveats(summary: Summary) -> list[str]:
 
 
 def choices(scene: Scene, messages_per_second: float, cores_max: float) -> list[Choice]:
-    """Every way to encrypt of an open-loop scene, the cheapest first.
+    """List the encrypted variants with the cores they need at a rate, the cheapest first.
 
-    The upper end of the interval of CPU per message is taken, so that what fits, fits. CPU per
-    message depends on the rate: trust the answer near the rate the scene was measured at.
+    To be conservative, this uses the upper bound of CPU per message. That cost depends on the rate,
+    so the result is reliable only near the open-loop rate at which `scene` was measured.
     """
     found = []
     for costs in scene.costs:
@@ -121,7 +125,7 @@ def choices(scene: Scene, messages_per_second: float, cores_max: float) -> list[
 
 
 def cheapest(found: list[Choice]) -> Choice | None:
-    """The cheapest choice within the budget; None when nothing is."""
+    """Return the first of the sorted `choices` that fits the budget; None if none does."""
     return next((choice for choice in found if choice.fits), None)
 
 

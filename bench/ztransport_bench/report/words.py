@@ -1,4 +1,4 @@
-"""Variants, scenes and numbers as a reader wants them written."""
+"""Formats variant names, numbers, ratios and plain-text tables for reports."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ MARKS = {"!": "overloaded", "*": "server's core saturated", "^": "load generator
 
 
 class Grid(NamedTuple):
-    """A table before it is text or HTML."""
+    """A table's headers and cells, before it is rendered as text or HTML."""
 
     headers: list[str]
     rows: list[list[str]]
@@ -68,7 +68,7 @@ def aligned(grid: Grid) -> list[str]:
 
 
 def narrowed(grid: Grid, optional: Sequence[str]) -> Grid:
-    """A table without as many of some columns as it takes to fit."""
+    """Drop the `optional` columns, in order, until the table fits `WIDTH`."""
     columns = list(zip(grid.headers, *grid.rows, strict=True))
     for name in optional:
         if sum(2 + max(map(len, column)) for column in columns) - 2 > WIDTH:
@@ -78,7 +78,7 @@ def narrowed(grid: Grid, optional: Sequence[str]) -> Grid:
 
 
 def wrapped(text: str, lines_max: int | None = None) -> list[str]:
-    """Lines that fit, with each percent sign beside its number."""
+    """Wrap text to `WIDTH`, without separating a percent sign from its number."""
     glued = printable(text).replace(" %", "\0%")
     lines = textwrap.wrap(
         glued, WIDTH, max_lines=lines_max, placeholder=" ...", break_on_hyphens=False
@@ -87,12 +87,12 @@ def wrapped(text: str, lines_max: int | None = None) -> list[str]:
 
 
 def shortened(text: str, width: int = WIDTH) -> str:
-    """Text as one line that fits, and that cannot control a terminal."""
+    """Truncate text to `width`, and escape terminal control characters."""
     return printable(text if len(text) <= width else f"{text[: width - 3]}...")
 
 
 def way(variant: str) -> str:
-    """A variant in words."""
+    """Return a variant's display name, such as "TLS at nginx"."""
     name = proxy(variant)
     words = {
         st.PLAIN: "plaintext",
@@ -110,7 +110,7 @@ def way(variant: str) -> str:
 
 
 def proxy(variant: str) -> str:
-    """The proxy of a variant as its makers write it; empty where there is none."""
+    """Return the display name of a variant's proxy; empty if it has none."""
     name = variant.partition(":")[2]
     return PROXY_TITLES.get(name, name)
 
@@ -123,18 +123,18 @@ def title(scene: Scene) -> str:
 
 
 def marked(text: str, *scenes: Scene) -> str:
-    """The title of a table, a row or a section; it says so where one of its scenes is rough."""
+    """Append the "rough" label to a title if any of the scenes used disturbed windows."""
     return f"{text}, {coverage.ROUGH}" if any(scene.rough for scene in scenes) else text
 
 
 def marks(costs: Costs) -> str:
-    """The keys of `MARKS` that apply."""
+    """Return the symbols of `MARKS` for a variant's overload and saturation."""
     flags = costs.is_overloaded, costs.server_is_saturated, costs.generator_is_saturated
     return "".join(mark for mark, flag in zip(MARKS, flags, strict=True) if flag)
 
 
 def noise(scene: Scene, metric: str) -> str:
-    """How far the control may be from plaintext in a metric: "± 1.4 %"."""
+    """Format a metric's noise floor, from the A/A control: "± 1.4 %"."""
     floor = scene.floors.get(metric)
     return "unknown" if floor is None else f"± {percent(floor - 1)}"
 
@@ -165,7 +165,7 @@ def bounds(ratio: Estimate) -> str:
 
 
 def found(ratio: Estimate, finding: str) -> str:
-    """A ratio for a table, with its interval and what may be said of it."""
+    """Format a ratio with its interval, as a difference, a tie or inconclusive."""
     if finding == intervals.TIE:
         return f"tie {bounds(ratio)}"
     if finding == intervals.DIFFERENCE:
@@ -174,12 +174,12 @@ def found(ratio: Estimate, finding: str) -> str:
 
 
 def change(one: Comparison | None) -> str:
-    """A comparison for a table."""
+    """Format a comparison as a table cell, or a dash if it is missing."""
     return UNKNOWN if one is None else found(one.ratio, one.finding)
 
 
 def brief_change(one: Comparison) -> str:
-    """A comparison in few columns, with the longer side of its interval: "-51 % ±4"."""
+    """Format a comparison compactly, with the longer side of its interval: "-51 % ±4"."""
     ratio, is_tie = one.ratio, one.finding == intervals.TIE
     middle = 1 if is_tie else ratio.median
     reach = math.ceil(round(100 * max(ratio.high - middle, middle - ratio.low), 6))
@@ -200,7 +200,7 @@ def count(value: float | None) -> str:
 
 
 def duration(us: float | None) -> str:
-    """Microseconds in the unit that fits."""
+    """Format microseconds as µs, ms or s, whichever fits."""
     if us is None or math.isnan(us):
         return UNKNOWN
     scale, unit = _unit(us)

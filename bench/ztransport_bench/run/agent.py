@@ -1,7 +1,7 @@
-"""The processes of a run on one host.
+"""Manages the processes of a run on one host.
 
-A local run has one agent, in the runner's process. Across machines each Dask worker has one, so
-every argument and result here can be pickled, and every clock is read where it ticks.
+A local run has one agent, in the runner's process. In a multi-host run each Dask worker has one. So
+every argument and result must be picklable, and each clock is read on its own host.
 """
 
 from __future__ import annotations
@@ -31,25 +31,28 @@ from ztransport_bench.run.tap import capture
 __all__ = ["Agent"]
 
 KEPT_CONNECTIONS_MAX = 8_192
-"""Of all variants together. The keepalives of more would disturb the variant that is measured."""
+"""The limit on connections kept open between windows, over all variants. The keepalives of more
+would disturb the variant that is being measured.
+"""
 CAPTURE_S = 0.05
-# A second connection could resume the session of the first.
+# The capture uses two connections, to detect whether the second resumes the first's TLS session.
 CAPTURED = Workload(
     name="capture", title="", pattern="request", payload_bytes=65_536, connections=2
 )
 
 
 class Agent:
-    """Starts, measures and ends processes. Its methods raise BenchError.
+    """Starts, measures and stops the processes on one host. Its methods raise BenchError.
 
-    `host` is the address that other hosts dial. Only what they need listens there.
+    `host` is the address that other hosts dial. Processes listen on it only if another host must
+    reach them, and otherwise on loopback.
     """
 
     def __init__(self, name: str = "localhost", host: str = LOOPBACK, first_port: int = 0) -> None:
         self.name, self._host, self._first_port = name, host, first_port
         self.stacks: dict[str, Stack] = {}
         self._generator: Generator | None = None
-        self._ends = ExitStack()
+        self._cleanup = ExitStack()
         self._placement = placement()
         self._work: Workload | None = None
         self._job: Path | None = None
@@ -67,7 +70,7 @@ class Agent:
         return self._proxies
 
     def describe(self) -> dict[str, Any]:
-        """What a figure of this host depends on."""
+        """Describe this host for the record: environment, core placement and machine id."""
         return {
             "environment": environment.collect(),
             "placement": self._placement,
@@ -75,7 +78,7 @@ class Agent:
         }
 
     def share_machine(self, generators: int, own: int) -> None:
-        """Take the cores of the `own`th of the load generators that run on this machine."""
+        """Use the cores of generator number `own`, of `generators` that share this machine."""
         self._placement = placement(generators, own)
 
     check_bodies = staticmethod(preflight.checked_bodies)
@@ -83,7 +86,7 @@ class Agent:
 
     def open(self, pems: dict[str, bytes], cipher_suite: str, work: Workload | None) -> None:
         """Write the run's certificates, and the payload and handler of the user's workload."""
-        self._folder, self._work = self._ends.enter_context(scratch_folder("bench")), work
+        self._folder, self._work = self._cleanup.enter_context(scratch_folder("bench")), work
         with needing_room(self._folder):
             self.files = tls_settings.write(self._folder, pems, cipher_suite)
             if work is not None and work.payload is not None:
@@ -93,11 +96,11 @@ class Agent:
         self.reset()
 
     def open_edge(self, credentials: edge.Credentials) -> None:
-        """Keep what the generator shows to the edge, and what the edge checks it with."""
+        """Store the token that the generator sends to the edge, and the keys that verify it."""
         self._credentials = credentials
 
     def open_target(self, target: Target) -> None:
-        """Write a target's certificates and key for this user alone."""
+        """Write a target's certificates and key to files with mode 0600."""
         paths = self._pems.setdefault(target.name, {})
         with needing_room(self._folder):
             for name, pem in target.pems:
@@ -106,31 +109,31 @@ class Agent:
                 paths[name] = str(path)
 
     def open_bodies(self, bodies: Bodies, generators: int, own: int) -> None:
-        """Supply the bodies of the `own`th of a run's load generators."""
+        """Start supplying message bodies for generator number `own` of the run's `generators`."""
         with needing_room(self._folder):
             if bodies.function is not None:
                 bodies = Bodies(function=preflight.shipped(bodies.function, self._folder))
             supply = Supply(bodies, self._folder, SAMPLES + own, generators)
-        self._supply = self._ends.enter_context(closing(supply))
+        self._supply = self._cleanup.enter_context(closing(supply))
 
     def close(self) -> None:
         """End all processes and remove the files."""
-        with self._ends:
+        with self._cleanup:
             self._stop_all()
 
     def reset(self) -> None:
-        """End all processes."""
+        """Stop all processes, and prepare cores and ports for the next generation."""
         self._stop_all()
         cores = {**self._placement, NETWORK: spare_core(self._placement)}
         ports = Ports(self._first_port)
         self._site = Site(self.files, self._folder, cores, ports, self._job, self._work)
 
     def _stop_all(self) -> None:
-        with ExitStack() as ends:
+        with ExitStack() as cleanup:
             for stack in self.stacks.values():
-                ends.callback(stack.close)
+                cleanup.callback(stack.close)
             if self._generator is not None:
-                ends.callback(self._generator.close)
+                cleanup.callback(self._generator.close)
             self.stacks, self._generator = {}, None
 
     def raise_handler_failure(self) -> None:
@@ -142,7 +145,7 @@ class Agent:
         return self.stacks.setdefault(variant.key, Stack(variant))
 
     def boot_aside(self, variant: Variant) -> None:
-        """See `Stack.boots_aside`."""
+        """Make a variant's servers start on the generator's core, and move once they listen."""
         self._stack(variant).boots_aside = True
 
     def start_server(
@@ -156,7 +159,7 @@ class Agent:
     def start_proxy(
         self, variant: Variant, role: str, upstreams: Mapping[str, Endpoint], *, public: bool
     ) -> dict[str, Endpoint]:
-        """Start the variant's proxy in front of each entry."""
+        """Start the variant's proxy, with a route to each of the `upstreams`."""
         name, host = str(variant.proxy), self._host if public else LOOPBACK
         program = KINDS[name], self._proxies[0].get(name) or KINDS[name].find()
         with needing_room(self._folder):
@@ -164,7 +167,7 @@ class Agent:
 
     def start_edge(self, variant: Variant, upstream: Endpoint, *, public: bool) -> Endpoint:
         """Start the edge in front of a gRPC server."""
-        assert self._credentials is not None  # the session has opened it
+        assert self._credentials is not None  # the session has called `open_edge`
         host = self._host if public else LOOPBACK
         with needing_room(self._folder):
             return self._stack(variant).start_edge(self._site, host, upstream, self._credentials)
@@ -180,7 +183,7 @@ class Agent:
             )
 
     def aim(self, variant: Variant, entries: Mapping[str, Endpoint]) -> None:
-        """Say what this host's generator dials for a variant."""
+        """Set the addresses that this host's generator dials for a variant."""
         stack = self._stack(variant)
         for entry, (stack.host, port) in entries.items():
             stack.entries[entry] = port
@@ -191,7 +194,7 @@ class Agent:
             stack.close()
 
     def ended(self, variant: Variant) -> str | None:
-        """Which of a variant's processes has ended, if any."""
+        """Describe the exit of one of a variant's processes; None if all still run."""
         return self._stack(variant).ended
 
     def start_generator(self) -> None:
@@ -207,51 +210,51 @@ class Agent:
         assert self._generator is not None  # the session starts it first
         return self._generator
 
-    def prepare(self, asked: Asked) -> None:
-        """See `Generator.prepare`."""
+    def prepare(self, spec: Asked) -> None:
+        """Make the generator connect and warm up for a window."""
         kept_max = min(KEPT_CONNECTIONS_MAX, environment.descriptors()[1] // 2)
-        if asked.work.senders * len(self.stacks) > kept_max:
-            asked = replace(asked, keeps_connections=False)
-        self._asked, stack = asked, self._stack(asked.variant)
-        if (target := asked.variant.target) is not None:
-            line = asked.line_to(target, self._pems[target.name])
+        if spec.work.senders * len(self.stacks) > kept_max:
+            spec = replace(spec, keeps_connections=False)
+        self._spec, stack = spec, self._stack(spec.variant)
+        if (target := spec.variant.target) is not None:
+            line = spec.line_to(target, self._pems[target.name])
         else:
-            line = self._line(asked, stack.entries[asked.work.via], stack.host)
-        if asked.work.payload is not None:
+            line = self._line(spec, stack.entries[spec.work.via], stack.host)
+        if spec.work.payload is not None:
             line["payload_file"] = str(self._folder / "payload")
-        if asked.work.bodies is not None and self._supply is not None:
+        if spec.work.bodies is not None and self._supply is not None:
             with needing_room(self._folder):
-                line |= self._supply.prepare(asked)
+                line |= self._supply.prepare(spec)
         self.generator.prepare(line)
 
-    def _line(self, asked: Asked, port: int, host: str) -> dict[str, Any]:
-        line = asked.line(port, self.files, host)
-        if asked.variant.shape == EDGE and self._credentials is not None:
-            own = {**dict(asked.work.metadata), "authorization": self._credentials.authorization}
+    def _line(self, spec: Asked, port: int, host: str) -> dict[str, Any]:
+        line = spec.line(port, self.files, host)
+        if spec.variant.shape == EDGE and self._credentials is not None:
+            own = {**dict(spec.work.metadata), "authorization": self._credentials.authorization}
             line["metadata"] = list(own.items())
         return line
 
     def wait_ready(self) -> None:
-        """See `Generator.wait_ready`."""
+        """Wait until the generator has warmed up."""
         self.generator.wait_ready()
 
     def go(self) -> None:
-        """See `Generator.go`."""
+        """Start the measured part of the window."""
         self.generator.go()
 
     def wait_end(self) -> None:
-        """See `Generator.wait_end`."""
+        """Wait until all of the window's messages have completed."""
         self.generator.wait_end()
 
     def result(self) -> Result:
-        """See `Generator.result`."""
+        """Fetch the generator's result for the window that has ended."""
         result = self.generator.result()
-        if self._asked.work.bodies is not None and self._supply is not None:
-            self._supply.note(self._asked, result)
+        if self._spec.work.bodies is not None and self._supply is not None:
+            self._supply.note(self._spec, result)
         return result
 
     def read(self, variant: Variant, entry: str) -> cpu.Reading | None:
-        """The clocks of this host's part in a window; None if it has no part."""
+        """Read the CPU clocks of this host's processes for a variant; None if it has none."""
         pids = self._stack(variant).pids_of(entry)
         if self._generator is not None:
             pids["generator"] = [self._generator.role.pid]
@@ -261,14 +264,14 @@ class Agent:
         return replace(cpu.read(pids, {cores[role] for role in pids}), cores=cores)
 
     def capture(self, variant: Variant) -> dict[str, object]:
-        """Send through a variant's encrypted hop, and return what was on its wire."""
+        """Send traffic through a variant's encrypted hop, and return its TLS parameters."""
         stack = self._stack(variant)
         peer = stack.peer or Endpoint(stack.host, next(iter(stack.entries.values())))
         listened = stack.spare.upstream_port if stack.spare else 0
         with capture.tapped(peer.port, listened, peer.host) as tap:
             port = stack.spare.port if stack.spare else tap.port
-            asked = Asked(variant, CAPTURED, None, CAPTURE_S, 0.0)
-            self.generator.prepare(self._line(asked, port, LOOPBACK))
+            spec = Asked(variant, CAPTURED, None, CAPTURE_S, 0.0)
+            self.generator.prepare(self._line(spec, port, LOOPBACK))
             self.wait_ready()
             self.go()
             self.wait_end()

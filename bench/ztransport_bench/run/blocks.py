@@ -1,4 +1,4 @@
-"""The order of a run's windows: blocks, made of rounds, drawn from the seed.
+"""The seeded random order of a run's windows, in blocks that consist of rounds.
 
 A round has one window of each variant, in random order. The machine's speed drifts, so only the
 windows of one round are compared with each other.
@@ -18,14 +18,14 @@ __all__ = ["CLOSED", "OPEN", "Cell", "Place", "Series", "plan", "schedule_seed"]
 Load = Literal["open", "closed"]
 OPEN: Load = "open"
 CLOSED: Load = "closed"
-SEED_BITS = 52  # what any reader of JSON keeps exactly, with a generator's number added
+SEED_BITS = 52  # exact in every JSON reader, even with a generator's index added
 REFERENCE_EVERY = 2
-"""Every so many closed-loop rounds also have a window of the reference."""
+"""Every nth closed-loop round also has a window of the reference echo."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """What one window measures, by name."""
+    """The variant, workload and load that one window measures."""
 
     variant: str
     workload: str
@@ -35,20 +35,20 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """The rounds that a block gives to a workload at one rate, or in closed loop without one."""
+    """The rounds of a workload in each block: at one open-loop rate, or in closed loop if None."""
 
     workload: str
     rate: float | None
     rounds: int = 1
     variants: Container[str] | None = None
-    """Those that it has, the reference among them, if not all."""
+    """The variants to include, counting the reference as one; None for all."""
     blocks: Container[int] | None = None
-    """Those that have it, if not all."""
+    """The numbers of the blocks that include this series; None for all."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A cell and where it stands in the run: `order` counts in the block, `round` in its series."""
+    """A window's slot in the schedule: `order` counts within its block, `round` in its series."""
 
     block: int
     order: int
@@ -56,7 +56,7 @@ class Place:
     round: int = 0
 
     def is_in_round_of(self, other: Place) -> bool:
-        """Whether two places of a block belong to the same round."""
+        """Whether two slots of the same block belong to the same round."""
         own, theirs = ((one.cell.workload, one.cell.rate, one.round) for one in (self, other))
         return own == theirs
 
@@ -64,28 +64,28 @@ class Place:
 def plan(
     variants: Sequence[str], series: Sequence[Series], blocks: int, seed: int
 ) -> Iterator[Place]:
-    """Every place of a run in order. A block's order depends on the seed and its number alone."""
+    """Yield all slots in running order. A block's order depends only on the seed and its number."""
     for block in range(blocks):
-        drawing = random.Random(f"{seed}/{block}")
+        rng = random.Random(f"{seed}/{block}")
         own = (one for one in series if one.blocks is None or block in one.blocks)
-        cells = (found for one in own for found in _rounds(variants, one, drawing))
+        cells = (found for one in own for found in _rounds(variants, one, rng))
         for order, (number, cell) in enumerate(cells):
             yield Place(block, order, cell, number)
 
 
 def _rounds(
-    variants: Sequence[str], series: Series, drawing: random.Random
+    variants: Sequence[str], series: Series, rng: random.Random
 ) -> Iterator[tuple[int, Cell]]:
     load = CLOSED if series.rate is None else OPEN
     for number in range(series.rounds):
         has_reference = load == CLOSED and number % REFERENCE_EVERY == 0
         names = [*variants, *[REFERENCE.name] * has_reference]
         names = [one for one in names if series.variants is None or one in series.variants]
-        for name in drawing.sample(names, len(names)):
+        for name in rng.sample(names, len(names)):
             yield number, Cell(name, series.workload, load, series.rate)
 
 
 def schedule_seed(place: Place, seed: int) -> int:
-    """The seed of a window's arrivals: the same for all variants of a block, for none else."""
+    """Return the seed of a window's Poisson arrivals, shared by the variants of one block."""
     drawn = random.Random(f"{seed}/{place.block}/{place.cell.workload}/{place.cell.rate}")
     return drawn.getrandbits(SEED_BITS)

@@ -1,4 +1,4 @@
-"""A body for each message, in a file that the load generator reads before a window."""
+"""Supplies per-message bodies, in a file that the load generator reads before each window."""
 
 from __future__ import annotations
 
@@ -16,16 +16,19 @@ from ztransport_bench.run.driver import Asked, Result
 __all__ = ["SAMPLES", "Supply"]
 
 SAMPLES = 6
-"""Bodies for checking the handler before a run. They have the first numbers."""
+"""The number of bodies used for the handler's preflight check. They get the first message numbers.
+"""
 CLOSED_MARGIN, COUNT_MIN = 2.0, 64
-"""A closed loop gets so many times the bodies of its last window. It ends when they run out."""
+"""A closed-loop window gets this multiple of the bodies that the previous one used, plus a minimum.
+It ends early if they run out.
+"""
 POISSON_DEVIATIONS = 8
 
 
 class Supply:
-    """The bodies of one load generator. Its methods raise BenchError, and OSError.
+    """Supplies the bodies of one load generator. Its methods raise BenchError and OSError.
 
-    Of several generators each takes every `step`th number from `first`, so that none repeats.
+    With several generators, each uses every `step`th message number from `first`, so none repeats.
     """
 
     def __init__(self, bodies: Bodies, folder: Path, first: int = 0, step: int = 1) -> None:
@@ -47,36 +50,36 @@ class Supply:
         code = self._make(SAMPLES, with_hash=True)
         return payloads.unpacked(self._file.read_bytes()), code
 
-    def prepare(self, asked: Asked) -> dict[str, object]:
-        """Provide the bodies of a window; return what tells the generator of them."""
+    def prepare(self, spec: Asked) -> dict[str, object]:
+        """Write a window's bodies, and return the generator options that point to them."""
         if self._maker is None:
             return {"bodies_file": str(self._file), "bodies_repeat_from": self._next}
-        seconds = asked.seconds + asked.warm_up_s
-        if asked.rate is None:
-            count = CLOSED_MARGIN * self._rates.get(asked.variant.name, 0) * seconds
-            count += 4 * asked.work.in_flight
+        seconds = spec.seconds + spec.warm_up_s
+        if spec.rate is None:
+            count = CLOSED_MARGIN * self._rates.get(spec.variant.name, 0) * seconds
+            count += 4 * spec.work.in_flight
         else:
-            count = asked.rate * seconds + POISSON_DEVIATIONS * math.sqrt(asked.rate * seconds)
+            count = spec.rate * seconds + POISSON_DEVIATIONS * math.sqrt(spec.rate * seconds)
         self._make(COUNT_MIN + math.ceil(count))
         return {"bodies_file": str(self._file)}
 
-    def note(self, asked: Asked, result: Result) -> None:
-        """Take note of how many bodies a window has used."""
+    def note(self, spec: Asked, result: Result) -> None:
+        """Record a window's use of bodies, to continue the cycle or to size the next supply."""
         if self._maker is None:
             self._next += result["sent"]
-        elif asked.rate is None:
-            self._rates[asked.variant.name] = result["sent"] / result["seconds"]
+        elif spec.rate is None:
+            self._rates[spec.variant.name] = result["sent"] / result["seconds"]
 
     def _make(self, count: int, *, with_hash: bool = False) -> str:
-        assert self._maker is not None  # there is a function
+        assert self._maker is not None  # only called if there is a payload function
         numbers = [self._next, self._next + count * self._step, self._step]
-        answer = self._maker.ask({"numbers": numbers, "file": str(self._file), "hash": with_hash})
-        if "error" in answer:
-            raise HandlerError(answer["error"])
-        self._next += answer["count"] * self._step
-        return str(answer["code"])
+        reply = self._maker.ask({"numbers": numbers, "file": str(self._file), "hash": with_hash})
+        if "error" in reply:
+            raise HandlerError(reply["error"])
+        self._next += reply["count"] * self._step
+        return str(reply["code"])
 
     def close(self) -> None:
-        """End the process of the function."""
+        """Terminate the process that runs the payload function."""
         if self._maker is not None:
             self._maker.close()

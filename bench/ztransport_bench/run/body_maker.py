@@ -1,7 +1,7 @@
 """The process that calls the user's payload function, between windows.
 
-Its argument is the file of the pickled function. Each line of its input asks for the bodies of a
-range of numbers, which it writes to a file in the load generator's format.
+Its argument is the file of the pickled function. Each input line requests the bodies for a range of
+message numbers, which it writes to a file in the load generator's format.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ __all__ = ["main"]
 
 
 def _bodies(function: Callable[[int], Any], numbers: range) -> Iterator[bytes]:
-    """The bodies of some numbers, or of as many as the load generator can hold."""
+    """Yield the body for each message number, until the generator's memory limit is reached."""
     total, most = 0, payloads.SIZE_MAX - TIMESTAMP_BYTES
     for number in numbers:
         made = function(number)
@@ -37,19 +37,19 @@ def _bodies(function: Callable[[int], Any], numbers: range) -> Iterator[bytes]:
 
 
 def main() -> None:
-    """Answer requests until the input ends."""
-    answer = user_code.answering()
+    """Serve requests from standard input until EOF."""
+    reply = user_code.answering()
     maker: Handler = pickle.loads(Path(sys.argv[1]).read_bytes())
     try:
         function = maker.load()
-        for asked in map(json.loads, sys.stdin):
-            bodies = list(_bodies(function, range(*asked["numbers"])))
-            Path(asked["file"]).write_bytes(payloads.packed(bodies))
-            answer({"count": len(bodies), "code": asked["hash"] and user_code.digest()})
+        for request in map(json.loads, sys.stdin):
+            bodies = list(_bodies(function, range(*request["numbers"])))
+            Path(request["file"]).write_bytes(payloads.packed(bodies))
+            reply({"count": len(bodies), "code": request["hash"] and user_code.digest()})
     except BenchError as error:
-        answer({"error": str(error)})
+        reply({"error": str(error)})
     except (Exception, SystemExit) as error:
-        answer({"error": f"{maker.title} failed: {user_code.described(error).rstrip()}"})
+        reply({"error": f"{maker.title} failed: {user_code.described(error).rstrip()}"})
 
 
 if __name__ == "__main__":

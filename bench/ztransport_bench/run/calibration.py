@@ -1,4 +1,4 @@
-"""What a run finds out once about each workload: window length, concurrency and offered rates."""
+"""Calibrates each workload before a run: its window length, concurrency and offered rates."""
 
 from __future__ import annotations
 
@@ -31,47 +31,53 @@ __all__ = [
 ]
 
 WINDOW_S = 0.03
-"""A closed-loop window. A shared machine's speed jumps several times a second, so short ones pair
-better; much shorter ones spend too much of their time starting and draining."""
+"""The length of a closed-loop window. A shared machine's speed jumps several times a second, so
+short windows pair better; much shorter ones would spend too much time on ramp-up and draining.
+"""
 HANDLER_WINDOW_S = 0.015
 """With the user's handler few messages are in flight, so a window starts and drains quickly. A
 block then has twice the rounds, of closer neighbours."""
 ROUNDS_MAX = 60
 LATENCIES, LATENCIES_MIN, GROWN_S_MAX = 20, 5, 4.0
-"""A window lasts so many latencies, because the server idles for one of them. One that would then
-take longer than `GROWN_S_MAX` is cut, down to the smaller number."""
+"""A closed-loop window lasts at least `LATENCIES` message latencies, because the server idles for
+one of them. If that exceeds `GROWN_S_MAX` seconds it is shortened, but not below `LATENCIES_MIN`.
+"""
 SEARCH_S, SEARCH_ROUNDS_MAX = 0.15, 4
-"""The time for one variant at one level of the search, and its windows at most."""
+"""The capacity search's time per variant and concurrency level, and its maximum number of windows.
+"""
 PEAK_S = 1.0
 START_BYTES, START_S = 256 << 10, 0.01
-"""The search starts with no more data, and no more work for the handler, than this."""
+"""The capacity search starts with at most this many bytes, and seconds of handler work, in flight.
+"""
 IN_FLIGHT_BYTES_MAX = 32 << 20
-"""What a connection holds, and half of what a broker's queue does."""
+"""The limit on bytes in flight: one connection's buffer, and half of a broker's queue."""
 DIALS_MAX, CLOSED_DIALS_MAX = 4_096, 1_024
-"""New connections at a time. A closed loop dials all at once, which a listen queue must hold."""
+"""The limits on concurrent connection attempts, in open and in closed loop. A closed loop starts
+them all at once, so they must fit into the listen backlog.
+"""
 LATENCY_FACTOR = 4
 SENDS_MAX = 16e6
-"""Of one window of the generator."""
+"""The most messages that the generator can schedule in one open-loop window."""
 
 
 @dataclass(frozen=True, slots=True)
 class Calibration:
-    """What is known of a workload before its first block. The record keeps it for resuming."""
+    """A workload's calibration results. The record stores them, so that a run can resume."""
 
     latency_s: float
-    """Of a single message, in the slowest variant that was probed."""
+    """The latency of a single message, in the slowest variant that was probed."""
     in_flight: dict[str, int]
-    """By variant, in closed loop."""
+    """The closed-loop concurrency by variant."""
     is_plateau: bool
-    """Whether a search has found that more in flight gains nothing."""
+    """Whether the capacity search found that more concurrency gains no throughput."""
     blocked_s: float
-    """For how long a call of the handler blocks the server without using CPU."""
+    """The time for which a call of the handler blocks the server without using CPU."""
     overhead_s: float = 0.004
-    """What the runner needs around each window: most if it controls the hosts through Dask."""
+    """The runner's overhead per window, which is largest if it controls the hosts through Dask."""
 
 
 class Calibrator:
-    """Measures a workload on running processes. Its methods raise BenchError."""
+    """Calibrates a workload on running processes. Its methods raise BenchError."""
 
     def __init__(self, session: Session, profile: Profile, work: Workload) -> None:
         self._session, self._profile, self._work = session, profile, work
@@ -83,19 +89,21 @@ class Calibrator:
     def calibrate(self) -> Calibration:
         """Probe the latency, and search the concurrency unless the workload fixes it."""
         work, first = self._work, self._names[0]
-        if not self._profile.closed_s:  # targets that must get no closed loop
+        if not self._profile.closed_s:  # external targets that must not be saturated
             latency_s = self._session.target_latency_s
             return Calibration(latency_s, {}, is_plateau=False, blocked_s=0.0)
         single = replace(work, connections=1, publishers=1, window=1)
         ends = dict.fromkeys((first, self._names[-1]))  # the last variant has the longest path
         probed = [self._rate(name, single, WINDOW_S / 2) for name in ends]
-        if not (probed[0] and self._rate(first, single, WINDOW_S / 2)):  # this one need not dial
+        if not (
+            probed[0] and self._rate(first, single, WINDOW_S / 2)
+        ):  # this probe reuses the connection
             raise self._cannot_carry()
         latency_s = 1 / min(filter(None, probed))
         found = Capacity({first: work.in_flight}, is_plateau=False)
         if not work.window_is_fixed:
             found = self._search(latency_s)
-        # A control must do exactly what plaintext does.
+        # The A/A controls are not searched: they must get exactly plaintext's concurrency.
         in_flight = {
             name: found.in_flight.get(name, found.in_flight[first]) for name in self._names
         }
@@ -103,9 +111,9 @@ class Calibrator:
         return Calibration(latency_s, in_flight, found.is_plateau, blocked_s, self._overhead_s)
 
     def peak(self, found: Calibration) -> float:
-        """The messages a second that the first variant carries in closed loop.
+        """Measure the first variant's closed-loop throughput, on which offered rates are based.
 
-        For gRPC it is the last, because a proxy may carry a tenth of what plaintext does.
+        For gRPC it is the last variant's, because a proxy may reach a tenth of plaintext's.
         """
         name = self._names[-1 if self._work.protocol == GRPC else 0]
         seconds = closed_windows(self._profile, self._work.name, found)[0]
@@ -118,7 +126,8 @@ class Calibrator:
     def _search(self, latency_s: float) -> Capacity:
         work, (first, *others) = self._work, self._names
         together = [first, *(name for name in others if name not in variants.TWINS)]
-        # Behind a gRPC proxy capacity comes at far fewer in flight, and more would lower it.
+        # A gRPC proxy peaks at a far lower concurrency and degrades above it, so each is searched
+        # alone.
         alone = [one for one in together if work.protocol == GRPC and self._variants[one].has_front]
         groups = [[one for one in together if one not in alone], *([one] for one in alone)]
         found = [self._search_among(names, latency_s) for names in groups if names]
@@ -145,8 +154,8 @@ class Calibrator:
             Asked(self._variants[name], work, None, seconds, warm_up_s, keeps_connections=True)
         )
         if outcome.measured is None or outcome.measured.said["errors"].keys() - statuses.FAILURES:
-            said = outcome.measured and outcome.measured.said["errors"]
-            self._failure = str(next(iter(outcome.mishaps), said))
+            errors = outcome.measured and outcome.measured.said["errors"]
+            self._failure = str(next(iter(outcome.mishaps), errors))
             return None
         result = outcome.measured.said
         measuring_s = result["seconds"] + KEPT_WARM_UP_SHARE * seconds
@@ -159,7 +168,7 @@ class Calibrator:
 
 
 def start_of_search(work: Workload) -> int:
-    """Messages in flight at first: fewer if they are large or the handler is slow."""
+    """Return the search's initial concurrency: lower for large messages or a slow handler."""
     busy_s = work.handler.busy_s if work.handler else 0.0
     fit = min(START_BYTES / max(1, work.payload_bytes), START_S / max(busy_s, 1e-9))
     return work.with_in_flight(min(work.in_flight, 2 ** int(math.log2(max(1, fit))))).in_flight
@@ -172,7 +181,7 @@ def _most_in_flight(work: Workload, dials_max: int) -> int:
 
 
 def title(work: Workload, found: Calibration) -> str:
-    """A workload as it is run, in words."""
+    """Build a workload's title, including its calibrated concurrency and its handler."""
     if work.name != CUSTOM and work.window_is_fixed:
         return work.title
     parts = [work.title]
@@ -204,7 +213,7 @@ def open_window_s(profile: Profile, rate: float, latency_s: float) -> float:
 
 
 def sweep(profile: Profile, work: Workload, peak: float) -> list[float]:
-    """The offered rates, ascending. One --rate replaces the nearest; several replace all."""
+    """Return the offered rates, ascending. One --rate replaces the nearest; several replace all."""
     if len(profile.rates) > 1:
         return list(profile.rates)
     rates = {float(f"{step * work.rate_share * peak:.2g}") for step in profile.steps}
@@ -215,7 +224,7 @@ def sweep(profile: Profile, work: Workload, peak: float) -> list[float]:
 
 
 def in_flight_max(work: Workload, rate: float, peak: float, latency_s: float) -> int:
-    """What an open loop may have in flight: only a variant that is far behind reaches this.
+    """Return an open loop's limit on messages in flight, which only overload reaches.
 
     A send beyond it waits and its latency counts, as it would in the server's queue.
     """

@@ -11,20 +11,24 @@ from statistics import median
 __all__ = ["BACKLOG_S", "Capacity", "Measure", "search"]
 
 STEP = 4
-"""Each step multiplies by this, so that a real gain stands out from the noise of a few windows."""
+"""The factor by which each step raises the concurrency: large enough that a real gain stands out
+from the noise of a few windows.
+"""
 GROWTH_MIN, OWN_GROWTH_MIN, DECLINE = 1.1, 1.3, 0.95
-"""A step's gain that counts, for all variants together and for a single one; and a loss."""
+"""Throughput ratios of one step: a real gain for all variants together, a real gain for a single
+variant, and a real loss.
+"""
 QUEUEING = 20
 BACKLOG_S = 0.5
-"""Work that may wait at a server. More would only end in timeouts."""
+"""The longest queueing delay that the search may cause at a server. More would end in timeouts."""
 
 Measure = Callable[[str, int], float | None]
-"""Messages a second of a variant with so many in flight; None if the window failed."""
+"""Measures a variant's messages per second at a concurrency; returns None if the window failed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """Messages in flight by variant, and whether more of them gained nothing."""
+    """The search's result: the concurrency by variant, and whether throughput levelled off."""
 
     in_flight: dict[str, int]
     is_plateau: bool
@@ -35,10 +39,10 @@ def search(
 ) -> Capacity:
     """Raise the concurrency of all variants together, while that gains throughput.
 
-    They get the same concurrency, so that they do the same work. Only a variant that fails, or that
-    has stopped growing and would build up a backlog, stays behind. Each step is judged by `rounds`
-    pairs of windows, one at each level; with one round the lower level is not measured again.
-    `levels` has the bounds, and `latency_s` is that of a single message.
+    They get the same concurrency, so that they do the same work. A variant keeps a lower one only
+    if it fails, or has stopped growing and would build up a backlog. Each step is decided by
+    `rounds` pairs of windows, one at each level; with one round the lower level is not measured
+    again. `levels` has the bounds, and `latency_s` is the latency of a single message.
     """
     chosen, climbing, level = dict.fromkeys(variants, levels.start), list(variants), levels.start
     measure = cache(measure) if rounds == 1 else measure
@@ -46,16 +50,17 @@ def search(
         if not (pairs := _pairs(climbing, level, rounds, measure)):
             return Capacity(chosen, is_plateau=False)
         gains = {name: [high / low for low, high in own] for name, own in pairs.items()}
-        # A single slow window must neither end the search nor prolong it.
+        # Use the median, so that a single slow window neither ends the search nor prolongs it.
         together = median(chain.from_iterable(gains.values()))
         growing = [name for name, own in gains.items() if min(own) >= OWN_GROWTH_MIN]
         waits_s = {name: higher / own[-1][1] for name, own in pairs.items()}
-        # Where messages mostly wait in queues, a small gain is noise and would slow every window.
+        # If messages mostly wait in queues, a small gain is noise, and a longer queue slows every
+        # window.
         is_queueing = min(waits_s.values()) > QUEUEING * latency_s
-        keep, go_on = (GROWTH_MIN, OWN_GROWTH_MIN) if is_queueing else (DECLINE, GROWTH_MIN)
+        keep, proceed = (GROWTH_MIN, OWN_GROWTH_MIN) if is_queueing else (DECLINE, GROWTH_MIN)
         if growing or together >= keep:
             chosen |= dict.fromkeys(gains, higher)
-        if not growing and together < go_on:
+        if not growing and together < proceed:
             return Capacity(chosen, is_plateau=True)
         climbing = [name for name in pairs if name in growing or STEP * waits_s[name] <= BACKLOG_S]
         level = higher
@@ -65,7 +70,7 @@ def search(
 def _pairs(
     variants: Sequence[str], level: int, rounds: int, measure: Measure
 ) -> dict[str, list[tuple[float, float]]]:
-    """The rates at a level and at the next, of each variant none of whose windows failed."""
+    """Measure throughput at `level` and the next, dropping any variant whose window fails."""
     found: dict[str, list[tuple[float, float]]] = {name: [] for name in variants}
     for _ in range(rounds):
         for name in list(found):

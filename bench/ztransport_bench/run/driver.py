@@ -1,4 +1,4 @@
-"""The load generator's side of a window: what it is asked, and what it reports."""
+"""Controls the load generator: the specification of a window, the process, and its results."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ __all__ = [
 WAIT_S_MAX = 30.0
 IN_FLIGHT_MAX = 65_536
 KEPT_WARM_UP_SHARE = 0.1
-"""Of a window's length: the warm-up on connections that are open already."""
+"""The warm-up on connections that are already open, as a fraction of the window's length."""
 CLUSTER, SUBJECT, TOPIC = "bench", "echo", "bench"
 GRPC_ECHO = "ztransport.bench.Echo/Echo"
 
@@ -42,12 +42,12 @@ Result = Mapping[str, Any]
 
 
 class Refused(BenchError):
-    """The generator could not do a window, and can do the next."""
+    """The generator could not run a window, but remains usable for the next."""
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """One window: times in seconds, `rate` in messages sent a second, None for a closed loop."""
+    """The specification of one window. `rate` is in messages/s, or None for a closed loop."""
 
     variant: Variant
     work: Workload
@@ -57,16 +57,16 @@ class Asked:
     seed: int = 0
     in_flight_max: int = IN_FLIGHT_MAX
     keeps_connections: bool = False
-    """Whether it shares its connections with the like windows before and after it."""
+    """Whether the connections stay open for later windows of the same variant and workload."""
     calls_max: int | None = None
-    """After so many calls a closed loop ends."""
+    """If set, a closed loop ends after this many calls."""
 
     @property
     def subject(self) -> str:
-        """What is called.
+        """The subject, gRPC method or topic that the generator sends to.
 
-        Published messages go to a topic that is named after the seed: what a failed window left
-        in a queue is not delivered in the next block.
+        A topic is named after the seed, so that messages left in its queue by a failed window are
+        not delivered in the next block.
         """
         if self.work.pattern == "publish":
             return f"{TOPIC}-{self.seed}"
@@ -75,7 +75,7 @@ class Asked:
         return self.work.method or (server.SUBJECT if self.work.handler else SUBJECT)
 
     def shared(self, generators: int) -> list[Asked]:
-        """The same load in equal parts, each with arrivals and a topic of its own."""
+        """Split the load equally among generators, each with its own arrival seed and topic."""
         connections = math.ceil(self.work.connections / generators)
         publishers = math.ceil(self.work.publishers / generators)
         window = math.ceil(self.work.in_flight / generators / max(connections, publishers))
@@ -88,7 +88,7 @@ class Asked:
         return [replace(part, seed=self.seed + number) for number in range(generators)]
 
     def line(self, port: int, files: Files, host: str = LOOPBACK) -> dict[str, Any]:
-        """The window as the generator is asked for it, on servers of the run."""
+        """Build the generator's JSON request for this window, against a server of the run."""
         return {
             **self._load(f"{host} {port}"),
             "address": address(host, port),
@@ -102,7 +102,7 @@ class Asked:
         }
 
     def line_to(self, target: Target, pems: Mapping[str, str]) -> dict[str, Any]:
-        """The window on a target, whose PEM files have some paths. It chooses suite and group."""
+        """Build the generator's JSON request for a target, which chooses suite and group."""
         return {
             # Connections keep their metadata, so a renewed token needs new ones.
             **self._load(f"{target.name} {hash(self.work.metadata)}"),
@@ -149,7 +149,7 @@ class Asked:
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """What the generators reported of a window, what was spent, and what TLS had to negotiate."""
+    """A measured window: the generators' result (`said`), CPU use, and the required TLS values."""
 
     said: Result
     spent: Spent
@@ -157,7 +157,7 @@ class Measured:
 
 
 def merged(results: Sequence[Result]) -> Result:
-    """The result of several generators that ran at the same time."""
+    """Merge the results of several generators that ran at the same time."""
     if len(results) == 1:
         return results[0]
     counts = ("sent", "completed", "rejected", "bytes", "in_flight_capped", "in_flight_mean")
@@ -179,11 +179,11 @@ def merged(results: Sequence[Result]) -> Result:
 
 
 class Generator:
-    """The load generator, a process of its own.
+    """Controls the load generator's process.
 
-    A window is `prepare`, `wait_ready`, `go`, `wait_end` and `result`. The generator is idle after
-    each wait, so CPU clocks can be read there however long a host takes to answer. Waiting raises
-    Refused, or BenchError when the generator is of no more use.
+    A window takes the calls `prepare`, `wait_ready`, `go`, `wait_end` and `result`. The generator
+    is idle after each wait, so CPU clocks read then are exact even if a remote call is slow.
+    Waiting raises Refused, or BenchError if the generator is no longer usable.
     """
 
     def __init__(self, folder: Path, core: int | None) -> None:
@@ -192,7 +192,7 @@ class Generator:
         self._seconds_max = WAIT_S_MAX
 
     def prepare(self, line: Mapping[str, Any]) -> None:
-        """Let it connect and warm up."""
+        """Send a window's request, so that the generator connects and warms up."""
         self.role.tell({**line, "gated": True})
         self._seconds_max = WAIT_S_MAX + line["warm_up_s"] + line["seconds"]
 
@@ -201,11 +201,11 @@ class Generator:
         self._expect("begin")
 
     def go(self) -> None:
-        """Open the window."""
+        """Start the measured part of the window."""
         self.role.say("")
 
     def wait_end(self) -> None:
-        """Wait until everything that was sent has ended."""
+        """Wait until all of the window's messages have completed."""
         self._expect("end")
 
     def result(self) -> Result:
@@ -214,13 +214,13 @@ class Generator:
         return self._expect("result")
 
     def _expect(self, event: str) -> Result:
-        said: Result = self.role.answer(self._seconds_max)
-        if said["event"] == "refused":
-            raise Refused(str(said["error"]))
-        if said["event"] != event:
-            raise BenchError(f"the generator reported {said['event']} instead of {event}")
-        return said
+        message: Result = self.role.answer(self._seconds_max)
+        if message["event"] == "refused":
+            raise Refused(str(message["error"]))
+        if message["event"] != event:
+            raise BenchError(f"the generator reported {message['event']} instead of {event}")
+        return message
 
     def close(self) -> None:
-        """End it."""
+        """Terminate the generator's process."""
         self.role.close()

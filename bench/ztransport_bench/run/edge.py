@@ -12,7 +12,7 @@ __all__ = ["Credentials", "command", "issued", "write"]
 
 ISSUER, AUDIENCE, CALLER = "https://localhost", "bench", "generator"
 TOKEN_S = 30 * 24 * 3_600
-"""Longer than any run. The key is thrown away once the one token is signed."""
+"""The token's lifetime, longer than any run. The signing key is discarded after this one token."""
 RULES = f'[[allow]]\ncallers = "{CALLER}"\ncalls = "*/*"\n'
 
 
@@ -36,7 +36,7 @@ def issued() -> Credentials:
 
 
 def write(folder: Path, credentials: Credentials, upstream_authorization: str | None) -> None:
-    """Write the files of one edge. It sends the user's own authorization on. Raises OSError."""
+    """Write an edge's audit key, rules, JWKS and any upstream token. Raises OSError."""
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from ztransport.edge.signed_log import SigningKey
@@ -50,7 +50,7 @@ def write(folder: Path, credentials: Credentials, upstream_authorization: str | 
 
 
 def command(folder: Path, upstream: str) -> list[str]:
-    """An edge with the files of a folder, without its listener and TLS."""
+    """Return the command for an edge with the files in `folder`, without listener and TLS."""
     own = folder / "authorization"
     return [
         *(sys.executable, "-m", "ztransport.cli", "edge", "--end-with-stdin"),

@@ -1,8 +1,8 @@
-"""The gRPC server of a variant: a process of its own, on ztransport.grpc or grpc.aio.
+"""The gRPC server process of a variant, on ztransport.grpc or grpc.aio.
 
-It has an async servicer that echoes, and those that the user's function adds. It prints its address
-as a line of JSON and serves until it is killed. With `--check` it calls the user's method a few
-times instead, and prints for how long a call blocks.
+It has an async echo servicer, and those that the user's function adds. It prints its address as a
+line of JSON and serves until it is killed. With `--check` it calls the user's method a few times
+instead, and prints how long a call occupies the server.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 __all__ = ["main"]
 
 HANDSHAKES_MAX = 8_192
-"""One load generator stands for many clients."""
+"""The handshake limit is raised, because one load generator simulates many clients."""
 
 
 async def _echo(request: bytes, _: object) -> bytes:
@@ -38,7 +38,7 @@ async def _echo(request: bytes, _: object) -> bytes:
 
 
 async def _started(options: argparse.Namespace, register: Callable[..., Any]) -> tuple[Any, str]:
-    """A server that listens, and its address."""
+    """Start the server, and return it with its address."""
     server: Any
     if options.server == "grpcio":
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
@@ -60,7 +60,7 @@ async def _started(options: argparse.Namespace, register: Callable[..., Any]) ->
 
 def _credentials(options: argparse.Namespace) -> Any:
     is_mutual = options.client_auth == "required"
-    if options.server == "grpcio":  # it takes the one suite and group that the generator offers
+    if options.server == "grpcio":  # no suite or group to set: the generator offers only one
         pair = options.private_key.read_bytes(), options.certificate_chain.read_bytes()
         trust = options.trust.read_bytes() if is_mutual else None
         return grpc.ssl_server_credentials([pair], trust, is_mutual)
@@ -75,7 +75,7 @@ def _credentials(options: argparse.Namespace) -> Any:
 
 
 async def _checked(job: Job, address: str) -> dict[str, object]:
-    """The CPU time of the fastest of some calls, or why none got a reply."""
+    """Call the user's method a few times; return the least CPU time, or why all calls failed."""
     from ztransport_bench.analysis import statuses
     from ztransport_bench.run import refusals
     from ztransport_bench.run.server import CHECK_CALLS, TIMEOUT_S
@@ -99,25 +99,25 @@ async def _checked(job: Job, address: str) -> dict[str, object]:
     return {"code": user_code.digest(), "busy_s": cpu_s}
 
 
-async def _main(options: argparse.Namespace, job: Job | None, say: Callable[..., None]) -> None:
+async def _main(options: argparse.Namespace, job: Job | None, reply: Callable[..., None]) -> None:
     try:
         server, address = await _started(options, job.handler.load() if job else lambda _: None)
     except (Exception, SystemExit) as error:
         from ztransport_bench.host.processes import BenchError
 
-        who = job.handler.title if job else "it"
-        failure = f"{who} failed: {user_code.described(error).rstrip()}"
-        say({"error": str(error) if isinstance(error, BenchError) else failure})
+        name = job.handler.title if job else "it"
+        failure = f"{name} failed: {user_code.described(error).rstrip()}"
+        reply({"error": str(error) if isinstance(error, BenchError) else failure})
         return
     if job and options.check:
-        say(await _checked(job, address))
+        reply(await _checked(job, address))
     else:
-        say({"address": address})
+        reply({"address": address})
     await server.wait_for_termination()
 
 
 def main() -> None:
-    """Serve, or check."""
+    """Run the server, or with `--check` test the user's servicer."""
     parser = argparse.ArgumentParser("grpc_server", description=__doc__)
     parser.add_argument("--listen", default="127.0.0.1:0")
     for flag in ("--check", "--plaintext"):

@@ -1,4 +1,4 @@
-"""Which host runs which role."""
+"""Maps the roles of a run (generator, proxy, gateway, broker) to the agents of their hosts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["HostLost", "Hosts"]
 
 
 class HostLost(BenchError):
-    """A host does not answer any more, so the run cannot go on."""
+    """A host no longer responds, so the run cannot continue."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,17 +29,17 @@ class Hosts:
 
     @classmethod
     def local(cls, first_port: int = 0) -> Hosts:
-        """Everything on this machine."""
+        """Run all roles on this machine, with a single agent."""
         agent = Agent(first_port=first_port)
         return cls((agent,), agent, agent, agent, is_local=True)
 
     @property
     def all(self) -> list[Agent]:
-        """Each agent once."""
+        """All agents, without duplicates."""
         return list(dict.fromkeys((*self.generators, self.proxy, self.gateway, self.broker)))
 
     def roles(self, agent: Agent) -> list[str]:
-        """What an agent runs."""
+        """List the roles that an agent runs."""
         own = ["generator"] if agent in self.generators else []
         return own + [one for one in ("proxy", "gateway", "broker") if getattr(self, one) is agent]
 
@@ -51,7 +51,7 @@ class Hosts:
             agent.share_machine(max(1, len(local)), local.index(agent) if agent in local else 0)
 
     def checked(self, profile: Profile) -> Profile:
-        """A profile whose user's code has run once, see `preflight`. Raises BenchError."""
+        """Run the user's code once, and return the profile with the findings; see `preflight`."""
         work = profile.custom
         if work is None or profile.is_checked:
             return profile
@@ -61,13 +61,13 @@ class Hosts:
         return replace(profile, custom=work, is_checked=True)
 
     def tools(self) -> dict[str, Tool]:
-        """The proxies that can serve on either side."""
+        """Return the proxies that are installed on both the server's and all clients' hosts."""
         clients = [agent.proxies()[0] for agent in self.generators]
         found = self.proxy.proxies()[0]
         return {name: tool for name, tool in found.items() if all(name in one for one in clients)}
 
     def missing(self, variant: Variant) -> str | None:
-        """Why a variant's proxy cannot run; None if it can."""
+        """Explain why a variant's proxy cannot run; None if it can."""
         pair = self.generators if variant.encrypts_between_proxies else ()
         for agent in (self.proxy, *pair):
             if reason := agent.proxies()[1].get(str(variant.proxy)):

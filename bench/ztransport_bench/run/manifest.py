@@ -1,4 +1,4 @@
-"""What a run says of itself before it measures, and which unfinished run it can resume."""
+"""Builds a run's manifest, and decides which unfinished run it can resume."""
 
 from __future__ import annotations
 
@@ -50,14 +50,15 @@ SETTINGS = {
     "rates_asked": "rates (--rate)",
     "placement": "cores (see taskset)",
 }
-"""How a user knows the parts of a scenario; the others come with the profile."""
+"""The wording in errors for the scenario's keys that have a flag. Other keys come from the profile.
+"""
 MEASURED = ("peaks", "rates", "sweeps", "titles", "calibration")
-"""The parts of a scenario that a run finds out."""
+"""The keys of a scenario that calibration fills in. They may differ when a run is resumed."""
 SAME = ("commit", "cpu_model", "kernel", "packages", "built_with", "library_sha256")
 
 
 def planned(profile: Profile, hosts: Hosts, seed: int | None, command: str) -> Record:
-    """The manifest of a new run; its seed is None if any will do. Raises BenchError."""
+    """Build a new run's manifest. A `seed` of None accepts any seed. Raises BenchError."""
     profile = profile.resolved(hosts.tools())
     skipped = {one.key: reason for one in profile.all_variants if (reason := hosts.missing(one))}
     profile = profile.skipping(skipped)
@@ -98,7 +99,7 @@ def _hosts(hosts: Hosts, profile: Profile) -> Record:
 
 
 def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
-    """What is compared: two runs with the same scenario measure the same."""
+    """Describe the experiment. Two runs with equal scenarios measure the same thing."""
     own = profile.workloads
     return {
         "variants": names,
@@ -129,7 +130,7 @@ def _scenario(profile: Profile, names: list[str], placement: Record) -> Record:
 
 
 def _described(work: Workload) -> Record:
-    """A workload, with hashes in place of the user's data and code."""
+    """Describe a workload for the record, with hashes in place of the user's data and code."""
     names = ("pattern", "via", "payload_bytes", "connections", "publishers", "window")
     handler = work.handler
     if work.bodies is not None:  # a function's sizes may be random
@@ -152,7 +153,7 @@ def _described(work: Workload) -> Record:
 
 
 def opened(directory: Path, new: Record) -> RunDirectory:
-    """A new record, or the one in the directory if it is part of the same run."""
+    """Create a record, or resume the directory's if it matches `new`. Raises BenchError."""
     if not (directory / MANIFEST).exists():
         seed = secrets.randbits(DRAWN_SEED_BITS) if new["seed"] is None else new["seed"]
         return RunDirectory.create(directory, {**new, "seed": seed})
@@ -181,19 +182,19 @@ def can_resume(directory: Path, new: Record) -> bool:
 
 
 def differs(old: Record, new: Record) -> str | None:
-    """Why a run cannot resume an earlier one and how it could; None when it can."""
+    """Explain why `new` cannot resume the run `old`, with the remedy; None if it can."""
     if old["complete"]:
         return "this run is complete: look at it with ztransport bench report"
     as_before = f"resume it with `{old['command']}`"
     if new["seed"] not in (None, old["seed"]):
         return f"begun with seed {old['seed']}, not {new['seed']} (--seed): {as_before}"
     for name in [*SETTINGS, *new["scenario"]]:
-        was, asked = old["scenario"].get(name), new["scenario"].get(name)
-        if was != asked and name not in MEASURED:
+        was, now = old["scenario"].get(name), new["scenario"].get(name)
+        if was != now and name not in MEASURED:
             if name == "custom":
                 return f"begun with another workload, or with other code: {as_before}"
             what = SETTINGS.get(name, name)
-            return f"begun with other {what}, {_listed(was)} and not {_listed(asked)}: {as_before}"
+            return f"begun with other {what}, {_listed(was)} and not {_listed(now)}: {as_before}"
     if any(old.get(name) != new.get(name) for name in ("label", "negotiated")):
         return f"begun with another label or cipher: {as_before}"
     if _machines(old) != _machines(new):
@@ -221,9 +222,9 @@ def _listed(setting: object) -> str:
 
 @contextmanager
 def alone(directory: Path) -> Iterator[None]:
-    """Keep others from writing to a directory. Raises BenchError while another does.
+    """Lock a directory against other runs. Raises BenchError if another holds the lock.
 
-    It is made if it is missing, and removed again if nothing was put into it.
+    A missing directory is created, and removed again if it stays empty.
     """
     made = not directory.exists()
     try:
@@ -244,7 +245,7 @@ def alone(directory: Path) -> Iterator[None]:
 
 
 def interrupted(directory: Path | None, cause: str = "interrupted") -> str:
-    """What a run that ended early leaves, and how to resume it."""
+    """Describe what an interrupted run has kept, and how to resume it."""
     if directory is None or not (directory / MANIFEST).exists():
         return f"{cause} before anything was measured: run the same command again"
     try:

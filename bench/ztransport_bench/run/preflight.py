@@ -1,4 +1,4 @@
-"""Runs the user's code once before anything is recorded: mistakes show at once, with its hash."""
+"""Runs the user's code once before recording, to fail early and to hash and time it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ CHECK_S_MAX = 45.0
 
 
 def shipped(handler: Handler, folder: Path) -> Handler:
-    """A function whose module, if it is one file, is also found on a host that lacks it."""
+    """Copy a single-file module into `folder`, so that a host that lacks it can import it."""
     if handler.source is None:
         return handler
     (place := folder / handler.option.lstrip("-")).mkdir()
@@ -41,8 +41,8 @@ def shipped(handler: Handler, folder: Path) -> Handler:
 
 
 def write_job(work: Workload, folder: Path, samples: list[bytes]) -> Path:
-    """Write what a server needs to run the workload's handler. Raises OSError."""
-    assert work.handler is not None  # the caller has looked
+    """Write the job file from which a server loads the workload's handler. Raises OSError."""
+    assert work.handler is not None  # checked by the caller
     is_random = work.payload is None and work.bodies is None
     job = server.Job(
         shipped(work.handler, folder),
@@ -63,7 +63,7 @@ def raise_failure(handler: Handler, job: Path) -> None:
 
 
 def checked_bodies(work: Workload) -> tuple[Workload, list[bytes]]:
-    """The workload with the size and hash of its payload function, and some of its messages."""
+    """Return sample messages, and the workload with its payload function's size and hash."""
     if work.bodies is None:
         return work, [os.urandom(work.payload_bytes) if work.payload is None else work.payload]
     function = work.bodies.function
@@ -80,8 +80,8 @@ def checked_bodies(work: Workload) -> tuple[Workload, list[bytes]]:
 
 
 def checked_handler(work: Workload, samples: list[bytes]) -> Workload:
-    """The workload with its handler's event loop, hash and timing. Raises BenchError."""
-    assert work.handler is not None  # the caller has looked
+    """Run the handler, and add its event loop, hash and timing to the workload, or raise."""
+    assert work.handler is not None  # checked by the caller
     with scratch_folder("check") as folder, needing_room(folder):
         job = write_job(work, folder, samples)
         command = [sys.executable, "-m", server.__name__, str(job), "--check", "--cluster", CLUSTER]

@@ -1,4 +1,4 @@
-"""Why the first calls to a target or a servicer failed, in one line with the remedy."""
+"""Explains in one line, with the remedy, why the first calls to a target or servicer failed."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ CALL_REMEDIES = {
 ADDRESS = "check its URL, and that it runs"
 CONNECTION_REMEDIES = {"ConnectFailed": ADDRESS, "WrongCluster": "check its cluster"}
 COPY = re.compile(r"/\S*/target-[\w.-]+\.(ca|cert|key)\b")
-"""The path of a target's file on the load generator's host, which the user does not know."""
+"""Matches the temporary copy of a target's PEM file, whose path would mean nothing to the user."""
 
 
 def of_call(method: str, name: str, text: str) -> str:
-    """A call that ended with the status or the exception of a name."""
+    """Explain a failed call, given its gRPC status or exception name and its message."""
     cause = f"{name} ({_line(text)})" if text.strip() else name
     return f"{method} ended with {cause}: {CALL_REMEDIES.get(name, 'see the log of the server')}"
 
 
 def of_connection(refusal: str, *, is_encrypted: bool) -> str:
-    """What the load generator said when it could not connect. The library's remedy is replaced."""
+    """Explain a failed connection, replacing the library's remedy with one for `--target`."""
     cause = COPY.sub(r"its \1", refusal.rpartition("; ")[0] or refusal)
     # A server that wants a client certificate may just close the connection.
     otherwise = "check its scheme, ca, server_name, cert and key" if is_encrypted else ADDRESS
@@ -44,7 +44,7 @@ def of_connection(refusal: str, *, is_encrypted: bool) -> str:
 
 
 def without(secrets: Iterable[str], text: str) -> str:
-    """A peer's text without the metadata values that it may have echoed."""
+    """Redact from a server's error text any secret metadata values that it has echoed."""
     words = {word for one in secrets for word in (one, *one.split()[1:]) if word}
     for word in sorted(words, key=len, reverse=True):
         text = re.sub(rf"(?<!\w){re.escape(word)}(?!\w)", "...", text)

@@ -1,4 +1,4 @@
-"""A run: calibration, blocks, and a record that is readable at every moment."""
+"""Executes a run: calibrates, measures block by block, and records each window at once."""
 
 from __future__ import annotations
 
@@ -28,9 +28,11 @@ __all__ = ["faults", "run", "window"]
 
 REPEATS_MAX = 3
 REPEATS_SHARE_MAX = 0.5
-"""Of a run's spare time: the rest is for calibration and for slow windows."""
+"""The fraction of a run's spare time that repeats may use. The rest is for calibration and slow
+windows.
+"""
 PROVISIONAL_S = 18.0
-"""After this time the first table is shown, at the end of a round."""
+"""After this time a provisional table is shown, at the end of the current round."""
 
 Told = Callable[[str], None]
 Shown = Callable[[RunDirectory], None]
@@ -49,8 +51,8 @@ def run(
     """Measure a profile into a directory, or resume what an earlier run left there.
 
     Without a seed one is drawn, or the earlier run's is kept. `tell` gets a line of progress before
-    each step, and `provisional` the record once, as soon as it has a first answer. Raises
-    BenchError; what was measured until then is kept, as it is at a KeyboardInterrupt.
+    each step, and `provisional` gets the record once, as soon as it has a first result. Raises
+    BenchError; windows measured until then are kept, as they are on KeyboardInterrupt.
     """
     hosts = hosts or Hosts.local()
     profile = hosts.checked(profile)
@@ -80,7 +82,7 @@ def run(
 
 
 class _Run:
-    """One sitting of a run."""
+    """The measuring loop of a run, from its start or resumption until it ends."""
 
     def __init__(
         self,
@@ -90,7 +92,7 @@ class _Run:
         tell: Told,
         provisional: Shown | None = None,
     ) -> None:
-        self._session, self._record, self._profile, self._tell = session, record, profile, tell
+        self._session, self._record, self._profile, self._progress = session, record, profile, tell
         self._provisional = provisional
         self._peaks: dict[tuple[str, str], float] = {}
         """By workload and variant: the rate of the last closed-loop window."""
@@ -98,7 +100,7 @@ class _Run:
         self._generation = 1 + max((one["generation"] for one in record.windows), default=-1)
 
     def measure(self) -> None:
-        """Measure all that is not measured yet, or what there is time for: at least a block."""
+        """Measure the missing windows until time runs out, but at least one block."""
         self._started = time.monotonic()
         self._schedule, profile = self._prepare(), self._profile
         done = {(one["block"], one.get("round", 0), _cell(one)) for one in self._record.windows}
@@ -109,7 +111,8 @@ class _Run:
         self._start_s = profile.start_s * len(profile.variants)
         planned_s = [sum(map(self._expected_s, places)) for places in blocks]
         self._left_s = sum(planned_s)
-        # Long windows cost blocks, to end in time; never those that a verdict needs.
+        # If windows are long, drop blocks to end in time, but keep the `BLOCKS_MIN` that a verdict
+        # needs.
         needed = time.monotonic() + sum(planned_s[:BLOCKS_MIN])
         self._end = max(self._started + profile.seconds_expected, needed) + profile.spare_s
         for number, places in enumerate(blocks):
@@ -124,7 +127,7 @@ class _Run:
         return self._schedule.expected_s(place.cell) + (0 if place.order else self._start_s)
 
     def _measure_block(self, places: list[Place], *, is_last: bool) -> None:
-        """Measure each place, then repeat those that the machine disturbed while there is time."""
+        """Measure a block's windows, then repeat the disturbed ones while there is time."""
         disturbed = []
         for before, place in pairwise([places[0], *places]):
             if place.block and time.monotonic() > self._end:
@@ -152,7 +155,7 @@ class _Run:
     def _prepare(self) -> Schedule:
         """Start all variants and calibrate."""
         session = self._session
-        self._tell(f"starting {len(self._profile.variants)} variants")
+        self._progress(f"starting {len(self._profile.variants)} variants")
         session.begin(self._generation)
         self._profile = self._profile.skipping(session.skipped)
         tls = {"certificate": tls_settings.certificate(session.pems["chain"]), "hops": session.hops}
@@ -162,7 +165,7 @@ class _Run:
             round_trip_us=session.round_trip_us,
         )
         for name, reason in self._record.manifest["skipped"].items():
-            self._tell(f"skipping {name}: {reason}")
+            self._progress(f"skipping {name}: {reason}")
         for name in self._profile.workloads:
             if name not in self._scenario["calibration"]:
                 self._calibrate(name)
@@ -183,7 +186,7 @@ class _Run:
         """Record a window; return False if the machine disturbed it."""
         cell = place.cell
         left_s = round(max(0.0, min(self._left_s, self._end - time.monotonic())))
-        self._tell(
+        self._progress(
             f"block {place.block + 1}/{self._profile.blocks}, "
             f"{left_s // 60}:{left_s % 60:02d} left: {cell.variant}, {cell.workload}, "
             f"{cell.load} loop"
@@ -194,12 +197,12 @@ class _Run:
 
     def _calibrate(self, name: str) -> None:
         """Find a workload's concurrency and offered rates, and record them."""
-        self._tell(f"calibrating {name}")
+        self._progress(f"calibrating {name}")
         profile, work = self._profile, self._profile.work(name)
         calibrator = Calibrator(self._session, profile, work)
         found = calibrator.calibrate()
         facts: Record = {"calibration": asdict(found), "titles": calibration.title(work, found)}
-        if profile.targets:  # they get no rate but the user's
+        if profile.targets:  # external targets get only the rates that the user chose
             facts["sweeps"] = list(profile.rates)
         elif name not in profile.throughput_only:
             facts["peaks"] = calibrator.peak(found)
@@ -212,10 +215,10 @@ class _Run:
         cell, started_at = place.cell, timestamp()
         own = cell.workload, cell.variant
         peak = self._peaks.get(own) or self._scenario["peaks"].get(cell.workload, cell.rate or 0.0)
-        asked = self._schedule.asked(place, peak)
-        found = window(place, asked, started_at, self._session.measure(asked))
-        if cell.rate is None and found["count"] and asked.variant != variants.REFERENCE:
-            self._peaks[own] = found["count"] / found["seconds"] / asked.work.deliveries
+        spec = self._schedule.asked(place, peak)
+        found = window(place, spec, started_at, self._session.measure(spec))
+        if cell.rate is None and found["count"] and spec.variant != variants.REFERENCE:
+            self._peaks[own] = found["count"] / found["seconds"] / spec.work.deliveries
         return found
 
 
@@ -223,10 +226,10 @@ def _cell(window: Record) -> Cell:
     return Cell(window["variant"], window["workload"], window["load"], window["rate_asked"])
 
 
-def window(place: Place, asked: Asked, started_at: str, outcome: Outcome) -> Record:
-    """The record of one window, with its validity."""
+def window(place: Place, spec: Asked, started_at: str, outcome: Outcome) -> Record:
+    """Build the record of one window, including its validity."""
     cell, measured = place.cell, outcome.measured
-    reasons = [*outcome.mishaps, *(faults(asked, measured) if measured else [])]
+    reasons = [*outcome.mishaps, *(faults(spec, measured) if measured else [])]
     return {
         "schema_version": SCHEMA_VERSION,
         "block": place.block,
@@ -235,47 +238,47 @@ def window(place: Place, asked: Asked, started_at: str, outcome: Outcome) -> Rec
         "variant": cell.variant,
         "workload": cell.workload,
         "load": cell.load,
-        "rate_asked": asked.rate,
-        "seconds_asked": asked.seconds,
-        "in_flight": asked.work.in_flight if asked.rate is None else None,
+        "rate_asked": spec.rate,
+        "seconds_asked": spec.seconds,
+        "in_flight": spec.work.in_flight if spec.rate is None else None,
         "generation": outcome.generation,
         "started_at": started_at,
         "valid": not reasons,
         "reasons": reasons,
         **(_numbers(measured) if measured else unmeasured()),
-        # The generator's CPU time alone would pass for that of the whole path.
-        **({"cpu_us": unmeasured()["cpu_us"]} if asked.variant.target else {}),
+        # A target's CPU time is unknown, and the generator's alone would be mistaken for the total.
+        **({"cpu_us": unmeasured()["cpu_us"]} if spec.variant.target else {}),
     }
 
 
-def faults(asked: Asked, measured: Measured) -> list[str]:
-    """Why a window that was measured is not valid, see `validity`."""
+def faults(spec: Asked, measured: Measured) -> list[str]:
+    """List the reasons why a measured window is invalid; see `validity`."""
     delays = decoded(measured.said, "send_delay")
     p99_ns = delays.value_at(0.99) if delays else 0
-    expected = None if asked.variant.dialled == variants.PLAIN else measured.expected
+    expected = None if spec.variant.dialled == variants.PLAIN else measured.expected
     spent = measured.spent
-    if asked.variant.target is not None:  # on this machine, it is one of the "other programs"
+    if spec.variant.target is not None:  # a local target would count as foreign load
         expected, spent = measured.said["negotiated"], replace(spent, foreign_share=0.0)
-    return validity.faults(asked.rate, measured.said, spent, p99_ns, expected)
+    return validity.faults(spec.rate, measured.said, spent, p99_ns, expected)
 
 
 def _numbers(measured: Measured) -> Record:
-    said, spent = measured.said, measured.spent
+    result, spent = measured.said, measured.spent
     return {
-        "count": said["completed"],
-        "sent": said["sent"],
-        "rejected": said["rejected"],
-        "bytes": said["bytes"],
-        "seconds": said["seconds"],
-        "errors": said["errors"],
-        **({"statuses": said["statuses"]} if said.get("statuses") else {}),
-        "in_flight_capped": said["in_flight_capped"],
-        "cpu_us": spent.cpu_us_per(said["completed"]),
+        "count": result["completed"],
+        "sent": result["sent"],
+        "rejected": result["rejected"],
+        "bytes": result["bytes"],
+        "seconds": result["seconds"],
+        "errors": result["errors"],
+        **({"statuses": result["statuses"]} if result.get("statuses") else {}),
+        "in_flight_capped": result["in_flight_capped"],
+        "cpu_us": spent.cpu_us_per(result["completed"]),
         "steal_share": round(spent.steal_share, 4),
         "foreign_share": spent.foreign_share,
         "generator_busy_share": round(spent.generator_busy_share, 4),
         "client_busy_share": round(spent.client_busy_share, 4),
         "server_busy_share": round(spent.server_busy_share, 4),
-        "negotiated": said["negotiated"],
-        "histograms": said["histograms"],
+        "negotiated": result["negotiated"],
+        "histograms": result["histograms"],
     }

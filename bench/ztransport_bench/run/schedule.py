@@ -1,4 +1,4 @@
-"""From a run's calibration to its places: what each asks of the generator, and for how long."""
+"""Turns a run's calibration into its schedule: the order, length and load of each window."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ __all__ = ["REFERENCE_WORK", "Schedule"]
 REFERENCE_WORK = Workload(
     name="reference", title="", pattern="request", payload_bytes=128, window=1_024
 )
-"""Runs are compared through this load. After a change, stored runs lose their reference."""
+"""The load that tracks the machine's speed between runs. If it changes, `bench compare` can no
+longer correct for drift against stored runs.
+"""
 REFERENCE_S_MAX = 0.25
 
 
@@ -37,7 +39,7 @@ class Schedule:
         }
 
     def places(self) -> Iterator[Place]:
-        """Every place. A workload's closed loop comes first, and shows what its open loop needs."""
+        """Yield all slots. A workload's closed loop is first, as its open loop needs the peak."""
         profile = self._profile
         closed = [None] if profile.closed_s else []
         reference = [] if profile.targets else [variants.REFERENCE.name]
@@ -55,7 +57,7 @@ class Schedule:
         return blocks.plan(profile.variants, series, profile.blocks, self._seed)
 
     def is_only_window(self, cell: Cell) -> bool:
-        """Whether a block has just one window of a cell, and no figure if that is lost."""
+        """Whether a cell has a single window per block, so that losing it loses the block."""
         return cell.rate is not None or self._closed(cell.workload)[1] == 1
 
     def expected_s(self, cell: Cell) -> float:
@@ -64,7 +66,7 @@ class Schedule:
         return self._seconds(cell) * (1 + KEPT_WARM_UP_SHARE) + found.latency_s + found.overhead_s
 
     def asked(self, place: Place, peak: float) -> Asked:
-        """The window of a place. `peak` is what its variant carries in closed loop."""
+        """Specify a slot's window. `peak` is its variant's closed-loop throughput."""
         cell, seconds = place.cell, self._seconds(place.cell)
         warm_up_s = max(self._profile.warm_up_s, seconds * KEPT_WARM_UP_SHARE)
         if cell.variant == variants.REFERENCE.name:

@@ -1,8 +1,8 @@
-"""The server that runs the user's handler: a process of its own, under Trio or asyncio.
+"""The server process that runs the user's handler, under Trio or asyncio.
 
 It prints its address as a line of JSON and serves until it is killed. With `--check` it calls the
 handler a few times instead, and prints which event loop can run it and how long a call blocks. The
-first failure of the handler is written beside the job's file, with its traceback.
+handler's first failure is written to `failure_file`, with its traceback.
 """
 
 from __future__ import annotations
@@ -37,16 +37,17 @@ __all__ = ["LIMITS", "SUBJECT", "Job", "failure_file"]
 SUBJECT = "work"
 CHECK_CALLS, TIMEOUT_S = 3, 5.0
 BLOCKED_S_MIN = 2e-4
-"""A shorter wait cannot be told from the noise of so few calls."""
+"""A shorter blocking time is indistinguishable from noise in so few calls, and counts as 0."""
 REJECTIONS = (zt.Rejected, zt.Overloaded)
-"""Errors that a handler raises on purpose. They are replies."""
+"""Errors that a handler raises on purpose. They count as replies, not as failures."""
 LIMITS: dict[str, Any] = {
     "request_window_count": 65_536,
     "handshakes_max": 8_192,
     "handshakes_per_source_max": 8_192,
 }
-"""Of every server of the benchmark. One load generator stands for many clients, and the limits
-for one client would make it queue."""
+"""The raised limits of every benchmark server. One load generator simulates many clients, so the
+default limits for one client would make it queue.
+"""
 REJECTED = 0x80
 """The bit in the last byte of a published message's timestamps that reports a rejection."""
 
@@ -56,7 +57,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A handler and messages for its check. A published one starts with `skip` other bytes."""
+    """A handler with sample messages. Published payloads begin with `skip` timestamp bytes."""
 
     handler: Handler
     samples: tuple[bytes, ...]
@@ -68,7 +69,7 @@ class Job:
 
 @dataclass(frozen=True, slots=True)
 class Published:
-    """What a handler gets of a published message."""
+    """The message object that a handler receives in the publish pattern."""
 
     payload: bytes
     metadata: Any
@@ -77,24 +78,24 @@ class Published:
 
 
 class Failures(logging.Handler):
-    """Keeps the first exception of the handler, also one that only the node sees."""
+    """Saves the handler's first exception to a file, including one that only the node logs."""
 
     def __init__(self, file: Path) -> None:
         super().__init__(logging.ERROR)
         self.file = file
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Take what the node logs, such as a reply that is not bytes."""
+        """Save an exception that the node logs, such as for a reply that is not bytes."""
         if record.exc_info and record.exc_info[1]:
             self.keep(record.exc_info[1])
 
     def keep(self, error: BaseException) -> None:
-        """Write the first exception that is a failure."""
+        """Save an exception, unless it is a deliberate rejection or another was saved before."""
         if not isinstance(error, REJECTIONS) and not self.file.exists():
             self.file.write_text(user_code.described(error), "utf-8", "backslashreplace")
 
     def watched(self, function: Function) -> Function:
-        """A function that does the same, and whose exceptions are kept."""
+        """Wrap a sync or async function so that its exceptions are saved and re-raised."""
 
         def call(message: object) -> Any:
             try:
@@ -114,7 +115,7 @@ class Failures(logging.Handler):
 
 
 def failure_file(job_file: Path) -> Path:
-    """Where a server leaves the traceback of its handler."""
+    """Return the file in which a server saves its handler's traceback."""
     return job_file.with_suffix(".failure")
 
 
@@ -133,7 +134,7 @@ def _run(loop: str | None, main: Callable[[], Awaitable[T]]) -> T:
     return asyncio.run(coroutine()) if loop == "asyncio" else trio.run(coroutine)
 
 
-async def _serve(job: Job, handle: Function, options: argparse.Namespace, say: Function) -> None:
+async def _serve(job: Job, handle: Function, options: argparse.Namespace, reply: Function) -> None:
     tls = serving.tls_of(options)
     opening: Function = open_broker if job.publishes else zt.open_node
     names = {"cluster": options.cluster, "node_id": "server"}
@@ -144,12 +145,12 @@ async def _serve(job: Job, handle: Function, options: argparse.Namespace, say: F
             node.handle_stream("publish", partial(_publish, made, handle, job.skip))
         else:
             node.handle(SUBJECT, handle)
-        say({"address": node.address})
+        reply({"address": node.address})
         await (trio.Event() if job.handler.loop == "trio" else asyncio.Event()).wait()
 
 
 async def _publish(broker: Broker, handle: Function, skip: int, stream: zt.Stream) -> None:
-    """Queue what is published as the broker does, each message after the handler has seen it."""
+    """Queue published messages as the broker does, but pass each to the handler first."""
     queued, metadata, peer = 0, stream.metadata, stream.peer
     with broker.topics.using(stream.payload, metadata) as partition:
         async for batch in stream.batches(hold=True):
@@ -158,7 +159,9 @@ async def _publish(broker: Broker, handle: Function, skip: int, stream: zt.Strea
                     result = handle(Published(payload[skip:], metadata, peer))
                     if inspect.isawaitable(result):
                         await result
-                except REJECTIONS:  # only the timestamps go on, so that the generator counts it
+                except (
+                    REJECTIONS
+                ):  # deliver only the flagged timestamps, for the generator to count
                     *stamps, last = payload[:TIMESTAMP_BYTES]
                     batch[index] = bytes([*stamps, last | REJECTED])
             taken = partition.append(batch)
@@ -169,7 +172,7 @@ async def _publish(broker: Broker, handle: Function, skip: int, stream: zt.Strea
 
 
 async def _timed(job: Job, handle: Function, samples: Iterator[bytes]) -> dict[str, float]:
-    """For how long a call keeps other calls from running, and how much of that is without CPU."""
+    """Measure how long a call keeps other calls from running, and its part without CPU use."""
 
     async def discarding(message: zt.Message) -> None:
         if inspect.isawaitable(result := handle(message)):
@@ -194,7 +197,7 @@ async def _timed(job: Job, handle: Function, samples: Iterator[bytes]) -> dict[s
 
 
 def _check(job: Job, handle: Function, failures: Failures) -> dict[str, object]:
-    """Find a loop that can run the handler. An awaitable belongs to one and fails in the other."""
+    """Find an event loop that can run the handler: its awaitables may work in only one."""
     loops = ["asyncio", "trio"] if _is_async(handle) else ["trio", "asyncio"]
     errors, samples = [], itertools.cycle(job.samples)
     for loop in [job.handler.loop] if job.handler.loop else loops:
@@ -209,12 +212,12 @@ def _check(job: Job, handle: Function, failures: Failures) -> dict[str, object]:
 
 
 def main() -> None:
-    """Serve, or check."""
+    """Run the server, or with `--check` test the user's handler."""
     parser = serving.options("server", "Run the handler of a benchmark.")
     parser.add_argument("job", type=Path)
     parser.add_argument("--check", action="store_true")
     options = parser.parse_args()
-    say = user_code.answering()
+    reply = user_code.answering()
     job: Job = pickle.loads(options.job.read_bytes())
     failures = Failures(failure_file(options.job))
     try:
@@ -222,13 +225,13 @@ def main() -> None:
     except (Exception, SystemExit) as error:
         if not isinstance(error, BenchError):
             failures.keep(error)
-        say({"error": str(error)})
+        reply({"error": str(error)})
         return
     logging.getLogger("ztransport").addHandler(failures)
     if options.check:
-        say(_check(job, handle, failures))
+        reply(_check(job, handle, failures))
     else:
-        _run(job.handler.loop, partial(_serve, job, handle, options, say))
+        _run(job.handler.loop, partial(_serve, job, handle, options, reply))
 
 
 if __name__ == "__main__":

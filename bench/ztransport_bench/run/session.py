@@ -1,4 +1,4 @@
-"""The running part of a run: the processes of all variants, on whichever hosts they are."""
+"""Starts, verifies, measures and restarts the processes of all variants, on all hosts."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ __all__ = ["Outcome", "Session"]
 PROBE_S = 0.05
 PROBE_BYTES = 128
 TARGET_CALLS, TARGET_S = 3, 2.0
-"""A target is checked with so many calls, one after another, that start within this time."""
+"""A target's check makes up to this many sequential calls, which must start within this time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """A window as it went: measured or not, and what happened to the processes meanwhile."""
+    """A window's measurement, or None if it failed, and any process failures (`mishaps`)."""
 
     generation: int
     measured: Measured | None
@@ -43,7 +43,7 @@ class Outcome:
 
 
 class Session:
-    """All processes of a run; leaving ends them whatever happened."""
+    """A context manager that owns all processes of a run, and stops them on exit."""
 
     def __init__(
         self,
@@ -68,21 +68,21 @@ class Session:
         self.hops: dict[str, object] = {}
         self.round_trip_us: float | None = None
         self.target_latency_s = 0.0
-        """Of a single call to the slowest target."""
+        """The median latency of a single call to the slowest target."""
         self._running = set[str]()
         """The protocols whose variants this generation has started."""
 
     def __enter__(self) -> Self:
         self.pems = tls_settings.new_pems()
-        with ExitStack() as ends:
+        with ExitStack() as cleanup:
             for agent in self.hosts.all:
-                ends.callback(_close, agent)
+                cleanup.callback(_close, agent)
                 agent.open(self.pems, self._suite, self._work)
             self._share_credentials()
             if self._work is not None and self._work.bodies is not None:
                 for own, agent in enumerate(self.hosts.generators):
                     agent.open_bodies(self._work.bodies, len(self.hosts.generators), own)
-            self._ends = ends.pop_all()
+            self._cleanup = cleanup.pop_all()
         return self
 
     def _share_credentials(self) -> None:
@@ -95,11 +95,11 @@ class Session:
                 agent.open_target(target)
 
     def __exit__(self, *_: object) -> None:
-        self._ends.close()
+        self._cleanup.close()
 
     @property
     def negotiated(self) -> dict[str, str]:
-        """What every encrypted hop must negotiate."""
+        """The TLS parameters that every encrypted hop must negotiate."""
         return {**tls_settings.NEGOTIATED, "cipher_suite": self._suite}
 
     def stack(self, variant: Variant) -> Stack:
@@ -127,9 +127,9 @@ class Session:
                 self.skipped[variant.key] = str(error)
 
     def restart(self, generation: int) -> None:
-        """End all processes and start them again. Raises BenchError with what did not start.
+        """Stop all processes and start a new generation. Raises BenchError if one fails.
 
-        Those of a second protocol start with its first window, as not every block has one.
+        The processes of a second protocol start at its first window, as not every block has one.
         """
         self._reset(generation)
         self._running = set()
@@ -141,8 +141,9 @@ class Session:
         if protocol != GRPC or not self.hosts.is_local or (self._work and self._work.handler):
             self._start_each(own)
             return
-        # Imports are half of what the gRPC echo costs a run, so the idle generator's core does half
-        # of them. Which half is drawn, because a process keeps the memory of its first core.
+        # Python's imports take half of the run time of the gRPC workload, so half of the servers
+        # start on the idle generator's core. That half is chosen at random to avoid bias, because a
+        # process keeps the memory that it allocated on its first core.
         random.Random(self.generation).shuffle(own)
         for variant in own[::2]:
             self.hosts.broker.boot_aside(variant)
@@ -201,9 +202,9 @@ class Session:
             agent.stop(variant)
 
     def verify(self, variant: Variant) -> None:
-        """See that a variant answers, and that its wire carries the TLS that all must use.
+        """Check that a variant replies, and that its wire carries the required TLS parameters.
 
-        Raises BenchError when it does not answer, InvalidMeasurement when it negotiates otherwise.
+        Raises BenchError if it does not reply, and InvalidMeasurement if it negotiates others.
         """
         for entry in self._entries_of(variant):
             self._probe(variant, entry)
@@ -222,14 +223,14 @@ class Session:
             name="probe", title="", pattern="request", payload_bytes=PROBE_BYTES, via=entry
         )
         try:
-            said = self._measured(Asked(variant, work, None, PROBE_S, 0.0)).said
+            result = self._measured(Asked(variant, work, None, PROBE_S, 0.0)).said
         except HostLost:
             raise
         except BenchError as error:
             self._start_generators()
             raise BenchError(f"{variant.name} does not work: {error}") from None
-        if (times := histograms.decoded(said, "service")) is None:
-            raise BenchError(f"{variant.name} does not work: {said['errors']}")
+        if (times := histograms.decoded(result, "service")) is None:
+            raise BenchError(f"{variant.name} does not work: {result['errors']}")
         self.round_trip_us = self.round_trip_us or times.value_at(0.5) / 1e3
 
     def check_targets(self) -> None:
@@ -239,68 +240,68 @@ class Session:
                 continue
             self._start_generators()
             single = replace(self._work, connections=1, window=1)
-            asked = Asked(variant, single, None, TARGET_S, 0.0, calls_max=TARGET_CALLS)
+            spec = Asked(variant, single, None, TARGET_S, 0.0, calls_max=TARGET_CALLS)
             try:
-                said = self._measured(asked).said
+                result = self._measured(spec).said
             except Refused as error:
                 cause = refusals.of_connection(str(error), is_encrypted=variant.is_encrypted)
                 raise BenchError(f"{variant.target.title}: {cause}") from None
-            if (times := histograms.decoded(said, "service")) is None:
-                name, text = said["first_error"] or (next(iter(said["errors"])), "")
+            if (times := histograms.decoded(result, "service")) is None:
+                name, text = result["first_error"] or (next(iter(result["errors"])), "")
                 text = refusals.without(dict(variant.target.sent(single.metadata)).values(), text)
-                cause = refusals.of_call(asked.subject, name, text)
+                cause = refusals.of_call(spec.subject, name, text)
                 raise BenchError(f"{variant.target.title}: {cause}")
             self.round_trip_us = self.round_trip_us or times.value_at(0.5) / 1e3
             self.target_latency_s = max(self.target_latency_s, times.value_at(0.5) / 1e9)
 
-    def measure(self, asked: Asked) -> Outcome:
-        """Measure one window; a process that ends meanwhile is reported and restarted.
+    def measure(self, spec: Asked) -> Outcome:
+        """Measure one window; a process that cleanup meanwhile is reported and restarted.
 
         Raises HandlerError, HostLost, or BenchError when something cannot be restarted.
         """
-        if asked.variant.protocol not in self._running and asked.variant != REFERENCE:
-            self._start_all(asked.variant.protocol)
-        measured, mishaps = None, list[str]()
+        if spec.variant.protocol not in self._running and spec.variant != REFERENCE:
+            self._start_all(spec.variant.protocol)
+        measured, failures = None, list[str]()
         try:
-            measured = self._measured(asked)
+            measured = self._measured(spec)
         except (HostLost, HandlerError):
             raise
         except BenchError as error:
-            mishaps.append(str(error))
+            failures.append(str(error))
             self._start_generators()
         self.hosts.broker.raise_handler_failure()
-        if ended := [one for agent in self.hosts.all if (one := agent.ended(asked.variant))]:
-            self._stop(asked.variant)
-            self._start(asked.variant)
-        return Outcome(self.generation, measured, (*ended, *mishaps))
+        if ended := [one for agent in self.hosts.all if (one := agent.ended(spec.variant))]:
+            self._stop(spec.variant)
+            self._start(spec.variant)
+        return Outcome(self.generation, measured, (*ended, *failures))
 
-    def _measured(self, asked: Asked) -> Measured:
+    def _measured(self, spec: Asked) -> Measured:
         generators = self.hosts.generators
-        if asked.work.bodies is not None:  # the agents have them, and a folder's can be large
-            asked = replace(asked, work=replace(asked.work, bodies=Bodies()))
-        if (target := asked.variant.target) is not None:
-            metadata = target.sent(asked.work.metadata)
-            asked = replace(asked, work=replace(asked.work, metadata=metadata))
-        for agent, part in zip(generators, asked.shared(len(generators)), strict=True):
+        if spec.work.bodies is not None:  # the agents already have them, and they can be large
+            spec = replace(spec, work=replace(spec.work, bodies=Bodies()))
+        if (target := spec.variant.target) is not None:
+            metadata = target.sent(spec.work.metadata)
+            spec = replace(spec, work=replace(spec.work, metadata=metadata))
+        for agent, part in zip(generators, spec.shared(len(generators)), strict=True):
             agent.prepare(part)
         for agent in generators:
             agent.wait_ready()
-        before = self._read(asked)
+        before = self._read(spec)
         for agent in generators:
             agent.go()
         for agent in generators:
             agent.wait_end()
-        for host, reading in self._read(asked).items():
+        for host, reading in self._read(spec).items():
             self._recent[host].append(cpu.spent(before[host], reading))
-        said = merged([agent.result() for agent in generators])
+        result = merged([agent.result() for agent in generators])
         parts = [cpu.pooled(self._recent[host]) for host in before]
-        return Measured(said, cpu.combined(parts, said["seconds"]), self.negotiated)
+        return Measured(result, cpu.combined(parts, result["seconds"]), self.negotiated)
 
-    def _read(self, asked: Asked) -> dict[str, cpu.Reading]:
-        readings = {one.name: one.read(asked.variant, asked.work.via) for one in self.hosts.all}
+    def _read(self, spec: Asked) -> dict[str, cpu.Reading]:
+        readings = {one.name: one.read(spec.variant, spec.work.via) for one in self.hosts.all}
         return {host: one for host, one in readings.items() if one is not None}
 
 
 def _close(agent: Agent) -> None:
-    with suppress(HostLost):  # its processes have ended with it, or end with their lease
+    with suppress(HostLost):  # its processes died with it, or stop when their lease expires
         agent.close()

@@ -34,12 +34,12 @@ __all__ = ["BACKEND", "NETWORK", "Endpoint", "Site", "Stack", "grpc_command"]
 BACKEND = "backend"
 """The plaintext broker behind a gateway. Its CPU time is reported as the broker's."""
 NETWORK = "network"
-"""The relay that emulates a round trip. Its CPU time is left out."""
+"""The role of the relay that emulates a round-trip time. Its CPU time is not counted."""
 VARIANT_VARIABLE = "BENCH_VARIANT"
 
 
 class Endpoint(NamedTuple):
-    """Where something listens."""
+    """The host and port of a listener."""
 
     host: str
     port: int
@@ -47,7 +47,7 @@ class Endpoint(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """What all stacks on a host share. `job` is the file of the user's handler, if there is one."""
+    """The resources that all variants on a host share. `job` is the user's handler file, if any."""
 
     files: Files
     folder: Path
@@ -60,10 +60,10 @@ class Site:
 
 @dataclass(slots=True)
 class Stack:
-    """A variant's running processes by role, and on a generator's host the ports to dial by entry.
+    """A variant's processes on one host, by role, and the ports that the generator dials.
 
-    `spare` is a leg of the client's proxy that leads to a free port: a tap there can capture how
-    that proxy dials `peer`.
+    `spare` is an extra route of the client's proxy that leads to a free port. A tap on that port
+    forwards to `peer`, the server's proxy, and so captures the handshake between the two.
     """
 
     variant: Variant
@@ -74,15 +74,14 @@ class Stack:
     spare: Leg | None = None
     peer: Endpoint | None = None
     boots_aside: bool = False
-    """Whether its servers start on the generator's core, and move to their own once they listen."""
-    _ends: ExitStack = field(default_factory=ExitStack)
+    """Whether the servers start on the generator's core, and move to their own once they listen."""
+    _cleanup: ExitStack = field(default_factory=ExitStack)
 
     @property
     def ended(self) -> str | None:
-        """Which process has ended, or has begun since the start; None while all are the same.
+        """Describe a process that has exited or been replaced; None if all are unchanged.
 
-        A program may replace a process of its own that was killed, as nginx does. What either of
-        the two has spent is not known then.
+        A proxy may replace a killed worker, as nginx does. The window's CPU time is then unknown.
         """
         for role, program in self.programs.items():
             named = (
@@ -97,7 +96,7 @@ class Stack:
         return None
 
     def pids_of(self, entry: str) -> dict[str, list[int]]:
-        """The processes that work for an entry, by the role that they are reported as."""
+        """Return the pids that serve the broker or gateway `entry`, by their reported role."""
         idle = ("broker",) if entry == "gateway" else ("gateway", BACKEND)
         working = {role: pids for role, pids in self.pids.items() if role not in idle}
         return {"broker" if role == BACKEND else role: pids for role, pids in working.items()}
@@ -117,7 +116,7 @@ class Stack:
         self, site: Site, host: str, upstream: Endpoint, credentials: edge.Credentials
     ) -> Endpoint:
         """Start the edge in the place of a proxy. Raises BenchError, OSError."""
-        folder = self._ends.enter_context(scratch_folder("edge"))
+        folder = self._cleanup.enter_context(scratch_folder("edge"))
         metadata = dict(site.work.metadata if site.work else ())
         edge.write(folder, credentials, metadata.get("authorization"))
         command = edge.command(folder, address(*upstream)) + _security(TLS, site.files, dials=True)
@@ -130,15 +129,15 @@ class Stack:
         variables = {VARIANT_VARIABLE: self.variant.name}
         first_core = site.placement["generator"] if self.boots_aside else core
         program = Role(title, command, errors, core=first_core, variables=variables)
-        self._ends.callback(program.close)
-        said = program.answer()
-        for fault in (said.get("error"), *(one.get("away") for one in said.get("brokers", ()))):
+        self._cleanup.callback(program.close)
+        status = program.answer()
+        for fault in (status.get("error"), *(one.get("away") for one in status.get("brokers", ()))):
             if fault is not None:
                 raise BenchError(f"the {title} cannot serve: {fault}")
         if self.boots_aside:
             environment.pin(program.pid, core)
         self.programs[role], self.pids[role] = program, program.pids
-        return Endpoint(host, port_of(said["address"]))
+        return Endpoint(host, port_of(status["address"]))
 
     def _module(self, site: Site, broker: Endpoint | None) -> list[str]:
         limits = [f"--{name.replace('_', '-')}={one}" for name, one in server.LIMITS.items()]
@@ -156,7 +155,7 @@ class Stack:
         host: str,
         upstreams: Mapping[str, Endpoint],
     ) -> dict[str, Endpoint]:
-        """Start a proxy with a leg for each entry. Raises BenchError, OSError."""
+        """Start a proxy with a route to each of the `upstreams`. Raises BenchError, OSError."""
         legs = {entry: self._leg(site, role, host, to) for entry, to in upstreams.items()}
         every = list(legs.values())
         if role == "client_proxy":
@@ -164,7 +163,7 @@ class Stack:
             self.spare = self._leg(site, role, host, Endpoint(LOOPBACK, site.ports.take()))
             every.append(self.spare)
         core = site.placement.get(role, site.placement["generator"])
-        running = self._ends.enter_context(Proxy(*program, every, site.files, core)).program
+        running = self._cleanup.enter_context(Proxy(*program, every, site.files, core)).program
         self.programs[role], self.pids[role] = running, running.pids
         return {entry: Endpoint(host, leg.port) for entry, leg in legs.items()}
 
@@ -181,12 +180,12 @@ class Stack:
         )
 
     def close(self) -> None:
-        """End all its processes."""
-        self._ends.close()
+        """Stop all of the variant's processes on this host."""
+        self._cleanup.close()
 
 
 def grpc_command(server_name: str, job: Path | None) -> list[str]:
-    """A gRPC server with the servicers of a job. The runner itself does not import grpc."""
+    """Return the command for a gRPC server, by module name so that grpc is not imported here."""
     module = f"{__package__}.grpc_server"
     options = ["--server", server_name, "--echo", GRPC_ECHO, *(["--job", str(job)] if job else [])]
     return [sys.executable, "-m", module, *options]

@@ -1,4 +1,4 @@
-"""The user's code in a process of its own: its output, its failures, and a hash of it."""
+"""Helpers for a process that runs the user's code: replies, error reports and a code hash."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ INSTALLED = {"site-packages", "dist-packages"}
 
 
 def answering() -> Callable[[object], None]:
-    """A function that prints JSON for the runner. What the user's code prints is discarded."""
-    answers = os.fdopen(os.dup(sys.stdout.fileno()), "w")
+    """Return a function that sends JSON to the runner, and discard the user's standard output."""
+    replies = os.fdopen(os.dup(sys.stdout.fileno()), "w")
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
-    def answer(value: object) -> None:
-        answers.write(f"{json.dumps(value)}\n")
-        answers.flush()
+    def reply(value: object) -> None:
+        replies.write(f"{json.dumps(value)}\n")
+        replies.flush()
 
-    return answer
+    return reply
 
 
 def described(error: BaseException) -> str:
@@ -83,5 +83,5 @@ def _stamp(path: Path) -> object:
 def _content(path: Path) -> object:
     try:
         return hashlib.sha256(path.read_bytes()).hexdigest()
-    except OSError:  # a broken link, such as an editor's lock file
+    except OSError:  # a dangling symlink, such as an editor's lock file
         return None

@@ -1,1 +1,1 @@
-"""ztransport beside what Python users would pick instead, each behind one small protocol."""
+"""Compares ztransport with other Python transports, each behind one small interface."""

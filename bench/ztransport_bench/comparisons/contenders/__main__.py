@@ -65,7 +65,7 @@ def _names(known: Collection[str]) -> Callable[[str], list[str]]:
 
 
 def _installed(options: argparse.Namespace) -> dict[str, str]:
-    """The chosen contenders and their versions. Only those named must be installed."""
+    """Return the selected contenders' versions. Only those in `--only` must be installed."""
     found = {}
     for name in options.only or [*plan.OURS, *plan.PEERS, *plan.BASELINES]:
         if (version := plan.version_of(name, options.environment)) is not None:
@@ -117,7 +117,7 @@ def _measure(options: argparse.Namespace, given: list[str]) -> record.Record:
 
 
 def main(given: list[str]) -> int:
-    """Measure or read, print, record; 2 when a role fails or a path cannot be used."""
+    """Measure or load a record and print its tables; return 2 if a process or a path fails."""
     options, begin = _arguments(given), time.monotonic()
     try:
         found = record.read(options.show) if options.show else _measure(options, given)

@@ -1,4 +1,4 @@
-"""Length framing over asyncio's Protocol API, the fast one; the loop is the caller's choice."""
+"""A baseline of length-prefixed frames over asyncio's Protocol API, on any event loop."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Server(asyncio.Protocol):
 
     def _choose(self, data: bytes) -> None:
         modes = {
-            frames.CALLS_MODE: self._answer,
+            frames.CALLS_MODE: self._echo,
             frames.SINK_MODE: frames.Walker(self._tally).feed,
             frames.EACH_MODE: frames.Splitter(self._tally).feed,
             frames.MESSAGES_MODE: frames.Assembler(self._tally).feed,
@@ -51,14 +51,14 @@ class Server(asyncio.Protocol):
         if len(data) > 1:
             self._receive(data[1:])
 
-    def _answer(self, data: bytes) -> None:
+    def _echo(self, data: bytes) -> None:
         replies, self._rest = frames.echo(self._rest + data if self._rest else data, self._tally)
         if replies:
             self._transport.write(replies)
 
 
 class Calls(asyncio.Protocol):
-    """A dialled connection with a future for each call in flight."""
+    """A client connection with a future for each call in flight."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -77,9 +77,9 @@ class Calls(asyncio.Protocol):
         waiter = self._waiters[identity] = self._loop.create_future()
         self._out += (frames.HEADER.pack(len(payload), identity), payload)
         if len(self._waiters) == 1:
-            self._flush()  # nothing to wait for: a lone call leaves at once
+            self._flush()  # a lone call has nothing to be batched with
         elif len(self._out) == 2:
-            self._loop.call_soon(self._flush)  # what else this turn sends leaves with it
+            self._loop.call_soon(self._flush)  # batch the calls of this loop iteration
         reply: bytes = await waiter
         return reply
 
@@ -97,13 +97,13 @@ class Calls(asyncio.Protocol):
 
 
 class Sender(asyncio.Protocol):
-    """A dialled connection that only sends, held back by the transport's own buffer limit."""
+    """A client connection that only sends, with backpressure from the transport's buffer."""
 
     def __init__(self, mode: bytes) -> None:
         self._mode = mode
         self._out = bytearray()
-        self._room = asyncio.Event()
-        self._room.set()
+        self._writable = asyncio.Event()
+        self._writable.set()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
@@ -111,13 +111,13 @@ class Sender(asyncio.Protocol):
         self.transport.write(self._mode)
 
     def pause_writing(self) -> None:
-        self._room.clear()
+        self._writable.clear()
 
     def resume_writing(self) -> None:
-        self._room.set()
+        self._writable.set()
 
     async def send_gathered(self, payload: bytes) -> None:
-        """Send one message. It is written with the others of this pass of the loop."""
+        """Send one message, batched into one write with the others of this loop iteration."""
         out = self._out
         if not out:
             asyncio.get_running_loop().call_soon(self._flush)
@@ -125,21 +125,21 @@ class Sender(asyncio.Protocol):
         out += payload
         if len(out) >= GATHERED_BYTES_MAX:
             self._flush()
-            await self._room.wait()
+            await self._writable.wait()
 
     def _flush(self) -> None:
         if self._out:
             self.transport.write(bytes(self._out))
             self._out.clear()
 
-    async def send(self, blob: bytes, messages: int, stretch: Phase) -> None:
-        """Send a blob of messages again and again until the phase ends."""
-        write, room, end = self.transport.write, self._room, stretch.end_ns
+    async def send(self, blob: bytes, messages: int, phase: Phase) -> None:
+        """Write a prebuilt batch of `messages` frames repeatedly until the phase ends."""
+        write, writable, end = self.transport.write, self._writable, phase.end_ns
         while time.perf_counter_ns() < end:
             write(blob)
-            stretch.sent += messages
-            if not room.is_set():
-                await room.wait()
+            phase.sent += messages
+            if not writable.is_set():
+                await writable.wait()
 
 
 class ProtocolContender:

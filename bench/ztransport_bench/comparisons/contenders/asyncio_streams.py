@@ -1,4 +1,4 @@
-"""asyncio's own loop with length framing."""
+"""The length-prefixed framing baseline on asyncio's default event loop."""
 
 from ztransport_bench.comparisons.contenders.asyncio_protocol import ProtocolContender
 

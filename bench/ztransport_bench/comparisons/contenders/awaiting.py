@@ -1,4 +1,4 @@
-"""Windows for contenders that run on asyncio."""
+"""Measures request/reply calls for the contenders that run on asyncio."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from ztransport_bench.comparisons.windows import Phase, repeat
 
 
 async def measure_calls(config: Config, call: Callable[[bytes], Awaitable[object]]) -> Sample:
-    """Measure as many tasks as the work has callers."""
+    """Measure `call` in a closed loop, from as many tasks as the workload has callers."""
     return await measure_callers(config, [call] * EVERY_WORK[config.work].callers)
 
 
 async def measure_callers(
     config: Config, calls: Sequence[Callable[[bytes], Awaitable[object]]]
 ) -> Sample:
-    """Measure one task for each of the calls."""
+    """Measure a closed loop with one task for each function in `calls`."""
     payload = bytes(EVERY_WORK[config.work].payload_bytes)
 
-    async def run(stretch: Phase) -> None:
-        await asyncio.gather(*(repeat(partial(call, payload), stretch) for call in calls))
+    async def run(phase: Phase) -> None:
+        await asyncio.gather(*(repeat(partial(call, payload), phase) for call in calls))
 
     return await protocol.measure_calls(config, run)

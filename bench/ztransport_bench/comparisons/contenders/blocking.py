@@ -1,4 +1,4 @@
-"""Windows for contenders whose calls block."""
+"""Measures the contenders that have a blocking API."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from ztransport_bench.comparisons.windows import Phase
 
 
 def measure_calls(config: Config, call: Callable[[], object], calls_each: int = 1) -> Sample:
-    """Measure one call after another."""
+    """Measure a closed loop of sequential calls, each counting as `calls_each` messages."""
 
-    async def run(stretch: Phase) -> None:
-        clock, record, end = time.perf_counter_ns, stretch.latencies_ns.append, stretch.end_ns
+    async def run(phase: Phase) -> None:
+        clock, record, end = time.perf_counter_ns, phase.latencies_ns.append, phase.end_ns
         begin = clock()
         while begin < end:
             call()
@@ -30,19 +30,19 @@ def measure_calls(config: Config, call: Callable[[], object], calls_each: int = 
 def measure_pipelined(
     config: Config, ask: Callable[[], Any], answer: Callable[[Any], object]
 ) -> Sample:
-    """Measure calls of which one thread keeps several in flight. `answer` waits for the oldest."""
+    """Measure calls pipelined by one thread: `ask` sends one, `answer` awaits its reply."""
     callers = EVERY_WORK[config.work].callers
 
-    async def run(stretch: Phase) -> None:
-        clock, record, end = time.perf_counter_ns, stretch.latencies_ns.append, stretch.end_ns
-        asked = deque((clock(), ask()) for _ in range(callers))
-        while asked:
-            begin, call = asked.popleft()
+    async def run(phase: Phase) -> None:
+        clock, record, end = time.perf_counter_ns, phase.latencies_ns.append, phase.end_ns
+        pending = deque((clock(), ask()) for _ in range(callers))
+        while pending:
+            begin, call = pending.popleft()
             answer(call)
             done = clock()
             record(done - begin)
             if done < end:
-                asked.append((done, ask()))
+                pending.append((done, ask()))
 
     return finish(protocol.measure_calls(config, run))
 
@@ -50,15 +50,15 @@ def measure_pipelined(
 def measure_one_way(
     config: Config, send: Callable[[bytes], object], count: Callable[[], bytes]
 ) -> Sample:
-    """Measure a sender. `count` asks the server how many messages it has received."""
+    """Measure one-way sends. `count` fetches the number that the server has received."""
     work = EVERY_WORK[config.work]
     payload = bytes(work.payload_bytes)
 
-    async def run(stretch: Phase) -> None:
-        while time.perf_counter_ns() < stretch.end_ns:
+    async def run(phase: Phase) -> None:
+        while time.perf_counter_ns() < phase.end_ns:
             for _ in range(work.sends_per_look):
                 send(payload)
-            stretch.sent += work.sends_per_look
+            phase.sent += work.sends_per_look
 
     async def received() -> bytes:
         return count()

@@ -1,7 +1,7 @@
-"""The framing of the stream contenders: 4-byte length, 8-byte id, payload; big-endian.
+"""The framing of the raw-stream baselines: 4-byte length, 8-byte id, payload; big-endian.
 
-The first byte of a connection says what follows: calls, a sink that finds each message's bounds
-and builds no object, or a sink that builds each small or each large message.
+A connection's first byte selects the server's mode: echo calls, only count messages (`Walker`), or
+build a `bytes` object for each small (`Splitter`) or large (`Assembler`) message.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ BULK_BYTES_MIN = 65_536
 
 
 def frame(identity: int, payload: bytes) -> bytes:
-    """One frame."""
+    """Encode one frame."""
     return HEADER.pack(len(payload), identity) + payload
 
 
 def blob_messages(payload_bytes: int) -> int:
-    """How many messages a blob has."""
+    """The number of messages in a `blob` of this payload size."""
     return 1 if payload_bytes >= BULK_BYTES_MIN else MESSAGES_PER_BLOB
 
 
 def blob(payload_bytes: int) -> bytes:
-    """What a one-way sender writes at once: 64 small messages joined beforehand, or a large one."""
+    """Build the bytes of one write of a one-way sender: 64 small frames, or one large one."""
     return frame(0, bytes(payload_bytes)) * blob_messages(payload_bytes)
 
 
 def split(data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
-    """Whole frames as (id, payload), and the bytes of an unfinished one."""
+    """Parse the complete frames as (id, payload), and return them with the remaining bytes."""
     frames: list[tuple[int, bytes]] = []
     position, size, unpack = 0, len(data), HEADER.unpack_from
     while size - position >= HEADER_BYTES:
@@ -51,7 +51,7 @@ def split(data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
 
 @dataclass(slots=True)
 class Tally:
-    """Messages a server has swallowed, over all its connections."""
+    """Counts the one-way messages that a server has received on all its connections."""
 
     messages: int = 0
 
@@ -60,12 +60,12 @@ class Tally:
         self.messages += 1
 
     def reply(self, _request: object) -> bytes:
-        """The count as the reply to a request."""
+        """Return the count as an 8-byte reply, whatever the request is."""
         return self.messages.to_bytes(8)
 
 
 def echo(data: bytes, tally: Tally) -> tuple[bytes, bytes]:
-    """Answer each call with its payload, or with the tally; the replies joined, and the rest."""
+    """Reply to all complete calls, and return the unparsed rest too; `COUNT_ID` gets the count."""
     frames, rest = split(data)
     parts: list[bytes] = []
     for identity, payload in frames:
@@ -76,13 +76,13 @@ def echo(data: bytes, tally: Tally) -> tuple[bytes, bytes]:
 
 @dataclass(slots=True)
 class Walker:
-    """Finds the bounds of each small message of a stream and counts it, building no object."""
+    """Counts the small frames of a stream without creating an object for their payloads."""
 
     tally: Tally
     rest: bytes = b""
 
     def feed(self, chunk: bytes) -> None:
-        """Take what one read returned."""
+        """Consume the bytes of one socket read."""
         data = self.rest + chunk if self.rest else chunk
         position, size, count, unpack = 0, len(data), 0, HEADER.unpack_from
         while size - position >= HEADER_BYTES:
@@ -102,7 +102,7 @@ class Splitter:
     rest: bytes = b""
 
     def feed(self, chunk: bytes) -> None:
-        """Take what one read returned."""
+        """Consume the bytes of one socket read."""
         data = self.rest + chunk if self.rest else chunk
         position, size, unpack, take = 0, len(data), HEADER.unpack_from, self.tally.take
         while (begin := position + HEADER_BYTES) <= size:
@@ -125,7 +125,7 @@ class Assembler:
     message: bytes = b""
 
     def feed(self, chunk: bytes) -> None:
-        """Take what one read returned."""
+        """Consume the bytes of one socket read."""
         self.chunks.append(chunk)
         self.have += len(chunk)
         while self.have >= (self.want or HEADER_BYTES):

@@ -1,4 +1,4 @@
-"""nats-py on uvloop through a real nats-server, which has both cores and counts as server."""
+"""nats-py on uvloop through a real nats-server, which may use both cores and counts as server."""
 
 from __future__ import annotations
 
@@ -25,13 +25,15 @@ from ztransport_bench.comparisons.contenders.protocol import (
 
 UNCONFIRMED_BYTES_MAX = 8 << 20
 UNCONFIRMED_MESSAGES_MAX = 8_192
-"""Core NATS drops what a slow subscriber cannot take, so the sender waits after so much."""
+"""Core NATS drops messages for a slow subscriber, so the sender awaits a confirmation after this
+many messages or bytes.
+"""
 
 TIMEOUT_S = 30
 
 
 def serve(config: Config, ready: Callable[[int], None]) -> None:
-    """Run the server, and a client that replies, until the process group is ended."""
+    """Run nats-server and a client that replies, until the process group is terminated."""
     config = replace(config, port=free_port(config))
     command = ["nats-server", "--addr", config.host, "--port", str(config.port)]
     if config.chain_path is not None and config.key_path is not None:

@@ -25,7 +25,7 @@ BINARY = picows.WSMsgType.BINARY
 
 
 class Server(picows.WSListener):  # type: ignore[misc]
-    """One accepted connection. What its handler returns is the reply."""
+    """One accepted connection, which sends its handler's result as the reply."""
 
     def __init__(self, handler: Callable[[bytes], bytes | None]) -> None:
         self._handler = handler
@@ -36,12 +36,12 @@ class Server(picows.WSListener):  # type: ignore[misc]
 
 
 class Client(picows.WSListener):  # type: ignore[misc]
-    """One dialled connection."""
+    """One client connection, for calls or one-way messages."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._waiters: deque[asyncio.Future[bytes]] = deque()
-        self._room: asyncio.Future[None] | None = None
+        self._writable: asyncio.Future[None] | None = None
 
     def on_ws_connected(self, transport: Any) -> None:
         self.transport = transport
@@ -50,12 +50,12 @@ class Client(picows.WSListener):  # type: ignore[misc]
         self._waiters.popleft().set_result(frame.get_payload_as_bytes())
 
     def pause_writing(self) -> None:
-        self._room = self._loop.create_future()
+        self._writable = self._loop.create_future()
 
     def resume_writing(self) -> None:
-        if self._room is not None:
-            self._room.set_result(None)
-        self._room = None
+        if self._writable is not None:
+            self._writable.set_result(None)
+        self._writable = None
 
     async def call(self, payload: bytes) -> bytes:
         waiter = self._loop.create_future()
@@ -66,8 +66,8 @@ class Client(picows.WSListener):  # type: ignore[misc]
 
     async def send(self, payload: bytes) -> None:
         self.transport.send(BINARY, payload)
-        if self._room is not None:
-            await self._room
+        if self._writable is not None:
+            await self._writable
 
 
 def serve(config: Config, ready: Callable[[int], None]) -> None:

@@ -1,4 +1,4 @@
-"""Who is compared, and which cells a run has."""
+"""The list of contenders, and the cells (contender, workload, security, cores) of a run."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from ztransport_bench.comparisons.contenders.rounds import Scene
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A contender: its name in tables, what it can do, and the package and program it needs."""
+    """A contender: its title, the workloads it supports, and the package and program it needs."""
 
     title: str
     works: frozenset[str]
@@ -56,7 +56,7 @@ PEERS = {
     "grpc": Entry("grpc.aio", COMMON, "grpcio"),
 }
 BASELINES = {SSL: Entry("blocking `ssl`", frozenset({works.PARTS}))}
-"""What a single work is compared with."""
+"""Contenders that only serve as the baseline of a single workload."""
 REFERENCES = {
     "trio": Entry("Trio, own framing", FRAMED),
     "asyncio": Entry("asyncio, own framing", FRAMED | COMMON),
@@ -64,7 +64,7 @@ REFERENCES = {
     "zt-rust": Entry("ztransport, Rust to Rust", FRAMED),
     "trio-alone": Entry("Trio without a transport", frozenset({works.CALLS})),
 }
-"""Floors and ceilings, measured only on request."""
+"""Lower and upper bounds on a transport's speed, measured only if `--only` names them."""
 CONTENDERS = OURS | PEERS | BASELINES | REFERENCES
 
 DEFAULT_WORKS = (
@@ -88,24 +88,24 @@ COMPARED_WITH = {
     works.MANY_CONTEXT: works.MANY,
     works.MANY_WAITS: works.MANY,
 }
-"""Works whose ratios are to another work."""
+"""Workloads that are compared with another workload, so their windows must be interleaved."""
 
 
 def cells(contenders: Iterable[str], asked: Iterable[str], *, before: bool = False) -> list[Cell]:
-    """All cells of a round. With `before`, ztransport's are there for both checkouts."""
+    """List the cells of a round. With `before`, ztransport's appear once for each checkout."""
     found = [
         Cell(contender, work, security, placement)
         for work in dict.fromkeys(asked)
         for contender in dict.fromkeys(contenders)
         if work in CONTENDERS[contender].works
-        for security, placement in _ways(contender, work)
+        for security, placement in _configurations(contender, work)
     ]
     earlier = [replace(cell, is_before=True) for cell in found if cell.contender in OURS]
     return found + earlier if before else found
 
 
 def is_usual(cell: Cell) -> bool:
-    """Whether a cell's placement is measured unless others are asked for."""
+    """Whether a cell is measured by default, when `--placements` is not given."""
     return cell.placement in (CROSS, SLEEP) or cell.work == works.SPREAD
 
 
@@ -117,7 +117,7 @@ def scenes(chosen: Sequence[Cell]) -> list[Scene[Cell]]:
     return [Scene(group, works.ALL_WORKS[work].window_s) for (work, _), group in groups.items()]
 
 
-def _ways(contender: str, work: str) -> Iterator[tuple[str, str]]:
+def _configurations(contender: str, work: str) -> Iterator[tuple[str, str]]:
     yield TLS, CROSS
     if work != works.FANOUT:
         yield PLAIN, CROSS
@@ -148,5 +148,5 @@ def version_of(contender: str, others: Path | None) -> str | None:
         return version
     if (program := shutil.which(entry.program, path=variables.get("PATH"))) is None:
         return None
-    said = subprocess.run([program, "--version"], capture_output=True, text=True, check=False)
-    return f"{version} with {entry.program} {said.stdout.rpartition('v')[2].strip()}"
+    output = subprocess.run([program, "--version"], capture_output=True, text=True, check=False)
+    return f"{version} with {entry.program} {output.stdout.rpartition('v')[2].strip()}"

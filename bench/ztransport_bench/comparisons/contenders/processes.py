@@ -1,4 +1,4 @@
-"""Starts a server and a driver for each contender, and has them measure one window at a time."""
+"""Starts each contender's server and driver (client) process, and requests their windows."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ FIFO_PRIORITY = 10
 TLS, PLAIN = "tls", "plain"
 CROSS, SAME, SPIN, SLEEP = "cross", "same", "spin", "sleep"
 PLACEMENTS = {CROSS: None, SLEEP: "sleep", SPIN: "spin", SAME: "sleep"}
-"""ztransport's idle strategy in each; None is its default. Only `SAME` uses one core."""
+"""ztransport's idle strategy by placement; None is its default. Only `SAME` uses one core."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """One figure of a table: who does what, secured how, placed where."""
+    """One measured configuration: contender, workload, security and core placement."""
 
     contender: str
     work: str
@@ -38,7 +38,7 @@ class Cell:
     placement: str = CROSS
     protocol: str = "zt/1"
     is_before: bool = False
-    """Whether it runs the ztransport of the earlier checkout."""
+    """Whether the cell runs the ztransport of the `--before` checkout."""
 
     def __str__(self) -> str:
         return f"{self.contender} {self.work} {self.security} {self.placement}"
@@ -48,7 +48,7 @@ class Cell:
 def open_stage(
     *, realtime: bool = False, before: Path | None = None, others: Path | None = None
 ) -> Iterator[Stage]:
-    """A stage whose processes end with the block.
+    """Yield a `Stage`, and terminate its processes when the context ends.
 
     `before` is a built checkout, and `others` the environment of the other systems.
     """
@@ -60,7 +60,7 @@ def open_stage(
 
 
 class Stage:
-    """The processes of one run. Each is started when it is first needed, and anew in each round."""
+    """Owns the processes of one run. Each starts on first use, and again in each round."""
 
     def __init__(
         self,
@@ -89,9 +89,10 @@ class Stage:
     def opened(
         self, cells: Sequence[Cell], number: int
     ) -> Iterator[Callable[[Cell, float], Sample]]:
-        """Connect the cells of a scene in a round, and yield what measures a window of one."""
+        """Connect the given cells for one round; yield a function that measures one window."""
         if number != self._round:
-            # The layout of a process's memory changes its speed by some percent.
+            # A process's memory layout changes its speed by some percent, so each round samples a
+            # new one.
             self._round, self._servers, self._drivers = number, {}, {}
             self._roles.close()
         if all(EVERY_WORK[cell.work].window_s is None for cell in cells):
@@ -109,11 +110,11 @@ class Stage:
 
     def measure(self, cell: Cell, seconds: float) -> Sample:
         """Measure one cell in a single window, on connections of its own."""
-        # Growth of memory shows only in a server that has freed nothing yet.
+        # Memory growth is only visible in a fresh server, which has no freed memory to reuse.
         with closing(self._start("serve", cell, self._config(cell), self.server_core)) as server:
             driver = self._driver(cell, 0)
-            told = replace(self._introduce(cell, server, driver), seconds=seconds)
-            return Sample(**driver.ask(asdict(told)))
+            config = replace(self._driver_config(cell, server, driver), seconds=seconds)
+            return Sample(**driver.ask(asdict(config)))
 
     def _connect(self, cells: Sequence[Cell]) -> dict[Cell, Role]:
         """Give each cell a driver of its own. All processes start before the first is awaited."""
@@ -123,7 +124,7 @@ class Stage:
             pairs[cell] = self._server(cell), self._driver(cell, taken[kind])
             taken[kind] += 1
         for cell, (server, driver) in pairs.items():
-            driver.ask(asdict(replace(self._introduce(cell, server, driver), is_paced=True)))
+            driver.ask(asdict(replace(self._driver_config(cell, server, driver), is_paced=True)))
         return {cell: driver for cell, (_, driver) in pairs.items()}
 
     def _config(self, cell: Cell) -> Config:
@@ -131,13 +132,13 @@ class Stage:
         config = replace(config, idle=PLACEMENTS[cell.placement], protocol=cell.protocol)
         return replace(config, cores=sorted({self.client_core, self.server_core}))
 
-    def _introduce(self, cell: Cell, server: Role, driver: Role) -> Config:
-        """Wait until the server listens, and return what its driver has to know."""
+    def _driver_config(self, cell: Cell, server: Role, driver: Role) -> Config:
+        """Wait until the server listens, and return the configuration for its driver."""
         if server not in self._ports:
             self._ports[server] = port_of(server.answer()["address"])
         if self._realtime:
-            _prefer(server.pid)
-            _prefer(driver.pid)
+            _set_realtime(server.pid)
+            _set_realtime(driver.pid)
         port, pids = self._ports[server], tree_of(server.pid)
         return replace(self._config(cell), port=port, work=cell.work, server_pids=pids)
 
@@ -166,7 +167,7 @@ class Stage:
         return Role(title, command, errors, core=core, variables=variables)
 
     def _harness(self) -> Path:
-        """A folder that holds this package and nothing else."""
+        """Return a folder for PYTHONPATH that exposes this package and nothing else."""
         link = self.folder / "harness" / "ztransport_bench"
         if not link.exists():
             link.parent.mkdir()
@@ -175,7 +176,7 @@ class Stage:
 
 
 def variables_of(others: Path | None) -> dict[str, str]:
-    """What lets this interpreter find the packages and programs of another environment first."""
+    """Return a PYTHONPATH and PATH that put the virtual environment `others` first."""
     if others is None:
         return {}
     folder, version = others.resolve(), "python{}.{}".format(*sys.version_info)
@@ -186,8 +187,8 @@ def variables_of(others: Path | None) -> dict[str, str]:
     }
 
 
-def _prefer(pid: int) -> None:
-    """Keep other processes of the machine off a role's core while the role wants it."""
+def _set_realtime(pid: int) -> None:
+    """Give a process's threads real-time priority, so that others cannot preempt them."""
     try:
         for thread in psutil.Process(pid).threads():
             with suppress(ProcessLookupError):

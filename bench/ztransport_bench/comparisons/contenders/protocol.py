@@ -1,8 +1,8 @@
-"""What a contender is, the works it is given, and how a window is measured.
+"""The interface of a contender, its workloads, and the measuring loops that all share.
 
-A contender serves in one process and drives from another. Its server answers calls with their own
-payload and swallows one-way messages; how much it swallowed it tells on request, so that one-way
-works are counted where they arrive. Windows are measured here alike for all of them.
+A contender has a server process and a driver (client) process. The server echoes calls and counts
+one-way messages. It reports that count on request, so one-way throughput is counted at the
+receiver.
 """
 
 from __future__ import annotations
@@ -46,27 +46,27 @@ KEEPALIVE = "keepalive10000"
 SUBSCRIBERS = 500
 SETTLE_S_MAX = 5.0
 LONG_WINDOW_S = 0.1
-"""For works whose queues take milliseconds to fill and to empty."""
+"""The window length for workloads whose queues take milliseconds to fill and to drain."""
 
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """One kind of traffic: `callers` request/reply callers, or a one-way sender when 0."""
+    """A workload: `callers` concurrent request/reply callers, or a one-way sender if that is 0."""
 
     payload_bytes: int
     callers: int = 0
     subject: str = "echo"
     window_s: float | None = WINDOW_S
-    """`None` for a work that is measured alone, in one window and with a new server."""
+    """The window length; `None` measures the workload alone, in one window with a new server."""
 
     @property
     def is_bulk(self) -> bool:
-        """Whether its figure is a byte rate."""
+        """Whether the workload is reported in bytes per second rather than messages."""
         return (self.callers == 0 or self.subject == "parts") and self.payload_bytes >= 65_536
 
     @property
     def sends_per_look(self) -> int:
-        """How many messages a sender sends between two readings of the clock."""
+        """The number of messages to send between two reads of the clock."""
         return 1 if self.is_bulk else 64
 
 
@@ -94,7 +94,7 @@ ALL_WORKS = WORKS | {
     CONNECT_8: Work(128, callers=8, window_s=LONG_WINDOW_S),
     IDLE: Work(128, callers=64, window_s=None),
 }
-# Further works of the comparison with a real Zeebe (bench/zeebe).
+# Further workloads, used only by the comparison with a real Zeebe.
 CALLS_64K = "calls16x64k"
 CALLS_1M = "calls4x1m"
 PING_SLEEP = "ping-sleep"
@@ -109,7 +109,7 @@ EVERY_WORK = ALL_WORKS | {
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """What both roles are told. `trust_path` None means plaintext."""
+    """The settings of a server or driver process. `trust_path` None means plaintext."""
 
     host: str = "127.0.0.1"
     port: int = 0
@@ -117,16 +117,16 @@ class Config:
     key_path: str | None = None
     trust_path: str | None = None
     idle: str | None = None
-    """What ztransport's loops do while nothing is ready; those of others sleep."""
+    """ztransport's idle strategy. The other contenders always sleep when idle."""
     work: str = PING
     seconds: float = 1.0
     server_pids: list[int] = field(default_factory=list)
     cores: list[int] = field(default_factory=list)
-    """The cores of both roles."""
+    """The cores of the server and the driver together."""
     protocol: str = "zt/1"
-    """What ztransport speaks; others have one of their own."""
+    """The wire protocol of ztransport's nodes. The other contenders ignore it."""
     is_paced: bool = False
-    """Whether the run orders each window, instead of one that lasts `seconds`."""
+    """Whether the parent process requests each window; if not, there is one of `seconds`."""
 
     def server_context(self) -> ssl.SSLContext | None:
         """TLS 1.3 for a server on Python's ssl; None for plaintext."""
@@ -145,7 +145,7 @@ class Config:
 
 def _tls13(context: ssl.SSLContext) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # From Python 3.15 the suite can be chosen; before, what was negotiated is in the record.
+    # Python 3.15 can choose the TLS 1.3 suite. On older versions, it is only recorded.
     choose = getattr(context, "set_ciphersuites", None)
     if choose is not None:
         choose("TLS_AES_128_GCM_SHA256")
@@ -154,7 +154,7 @@ def _tls13(context: ssl.SSLContext) -> ssl.SSLContext:
 
 @dataclass(slots=True)
 class Sample:
-    """One window: messages, their bytes, seconds, CPU seconds of both roles, latencies in µs."""
+    """The result of a window: message count, bytes, duration, CPU seconds and latencies in µs."""
 
     count: int
     payload_bytes: int
@@ -168,7 +168,7 @@ class Sample:
 
 
 class Contender(Protocol):
-    """One transport as a Python user would use it: a module, or its `CONTENDER`."""
+    """A transport under test: a module with these functions, or its `CONTENDER` object."""
 
     def serve(self, config: Config, ready: Callable[[int], None]) -> None:
         """Serve until the process is ended; call `ready` with the port once it listens."""
@@ -178,7 +178,7 @@ class Contender(Protocol):
 
 
 def sample_of(config: Config, measured: windows.Window, calls_each: int = 1) -> Sample:
-    """A window as sample; each of its calls may stand for a batch of messages."""
+    """Convert a window to a `Sample`, counting each call as `calls_each` messages."""
     count = measured.count * calls_each
     return Sample(
         count=count,
@@ -192,12 +192,12 @@ def sample_of(config: Config, measured: windows.Window, calls_each: int = 1) -> 
 
 
 def tell(message: object) -> None:
-    """Send one line to the run."""
+    """Send one line of JSON to the parent process."""
     print(json.dumps(message), flush=True)
 
 
-def _orders() -> Iterator[float]:
-    """The length of each window that the run orders. Waiting blocks the driver's event loop."""
+def _requested_windows() -> Iterator[float]:
+    """Yield each window length that the parent requests. Waiting blocks the event loop."""
     tell("connected")
     while line := sys.stdin.readline():
         if (seconds := json.loads(line)) is None:
@@ -212,7 +212,7 @@ async def in_windows(
     if not config.is_paced:
         return await measure(config.seconds, WARM_UP_S)
     sample = Sample(0, 0, 0.0)
-    for seconds in _orders():
+    for seconds in _requested_windows():
         sample = await measure(seconds, seconds * WARM_UP_SHARE)
         tell(asdict(sample))
     return sample
@@ -235,18 +235,18 @@ async def measure_one_way(
     run: Callable[[Phase], Awaitable[None]],
     received: Callable[[], Awaitable[bytes]],
 ) -> Sample:
-    """Warm up and measure a sender. A window lasts until all its messages have arrived.
+    """Warm up and measure a one-way sender. A window lasts until its messages have arrived.
 
-    `run` counts them in `Phase.sent`. `received` asks the server on a connection of its own, so
-    that the question does not queue behind the stream.
+    `run` counts them in `Phase.sent`. `received` fetches the server's count over a separate
+    connection, so that this request does not queue behind the messages.
     """
 
     async def deliver(seconds: float) -> windows.Window:
         before = int.from_bytes(await received())
-        stretch, begin = windows.phase(seconds), windows.reading(config.server_pids)
-        await run(stretch)
+        phase, begin = windows.phase(seconds), windows.reading(config.server_pids)
+        await run(phase)
         count, given_up_at = 0, time.monotonic() + SETTLE_S_MAX
-        while count < stretch.sent and time.monotonic() < given_up_at:
+        while count < phase.sent and time.monotonic() < given_up_at:
             count = int.from_bytes(await received()) - before
         return windows.window(begin, windows.reading(config.server_pids), count)
 
@@ -267,22 +267,22 @@ async def measure_sends(
     work = EVERY_WORK[config.work]
     payload = bytes(work.payload_bytes)
 
-    async def run(stretch: Phase) -> None:
-        while time.perf_counter_ns() < stretch.end_ns:
+    async def run(phase: Phase) -> None:
+        while time.perf_counter_ns() < phase.end_ns:
             for _ in range(work.sends_per_look):
                 await (send(payload) if subject is None else send(subject, payload))
-            stretch.sent += work.sends_per_look
+            phase.sent += work.sends_per_look
 
     return await measure_one_way(config, run, received)
 
 
 def array(work: str) -> bytearray:
-    """A work's payload in memory that was written to: untouched pages would all be one page."""
+    """Allocate a payload and write to it: untouched pages would all map to the zero page."""
     return bytearray(b"x") * EVERY_WORK[work].payload_bytes
 
 
 def free_port(config: Config) -> int:
-    """A port for a server that cannot tell which one it has bound."""
+    """Find a free port, for a server that cannot report the one it binds."""
     with socket.create_server((config.host, 0)) as probe:
         port: int = probe.getsockname()[1]
         return port

@@ -40,13 +40,13 @@ def serve(config: Config, ready: Callable[[int], None]) -> None:
     for serving in (
         partial(_echo, bound("echo", zmq.REP)),
         partial(_pull, bound("each", zmq.PULL), tally),
-        partial(_answer, bound("count", zmq.REP), tally.reply),
+        partial(_reply_forever, bound("count", zmq.REP), tally.reply),
         partial(zmq.proxy, bound("publish", zmq.PULL), bound("subscribe", zmq.PUB)),
     ):
         threading.Thread(target=serving, daemon=True).start()
     directory = bound("directory", zmq.REP)
     ready(ports["directory"])
-    _answer(directory, lambda _: json.dumps([public.decode(), ports]).encode())
+    _reply_forever(directory, lambda _: json.dumps([public.decode(), ports]).encode())
 
 
 def _echo(socket: Any) -> None:
@@ -54,7 +54,7 @@ def _echo(socket: Any) -> None:
         socket.send(socket.recv())
 
 
-def _answer(socket: Any, handler: Callable[[bytes], bytes]) -> None:
+def _reply_forever(socket: Any, handler: Callable[[bytes], bytes]) -> None:
     while True:
         socket.send(handler(socket.recv()))
 
@@ -110,11 +110,13 @@ def _drive(config: Config, dial: Callable[[str, int], Any]) -> Sample:
     if work.callers:
         dealer = dial("echo", zmq.DEALER)
 
-        def ask() -> None:
+        def send_request() -> None:
             dealer.send(b"", zmq.SNDMORE)
             dealer.send(payload)
 
-        return blocking.measure_pipelined(config, ask, lambda _: (dealer.recv(), dealer.recv()))
+        return blocking.measure_pipelined(
+            config, send_request, lambda _: (dealer.recv(), dealer.recv())
+        )
     count = partial(_call, dial("count", zmq.REQ), b"")
     return blocking.measure_one_way(config, dial("each", zmq.PUSH).send, count)
 

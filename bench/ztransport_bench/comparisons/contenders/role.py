@@ -1,8 +1,8 @@
-"""One process of a run: `serve` prints its address and serves; `drive` measures what it is told.
+"""The entry point of a contender's process: `serve` runs its server, `drive` its client.
 
-The driver reads a JSON config, and connects. If that is paced, it then reads the length of each
-window and prints its sample, until it reads `null`. It prints the last sample, and reads the next
-config. Both roles end when their standard input does.
+The server prints its address. The driver reads a JSON `Config` and connects. If the config is
+paced, the driver then reads window lengths and prints a sample for each, until it reads `null`. It
+prints the last sample and reads the next config. Both exit at EOF on standard input.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ MODULES = {
 
 
 def load(key: str) -> Contender:
-    """The contender of one file."""
+    """Import the contender with this name."""
     module = importlib.import_module(f"ztransport_bench.comparisons.contenders.{MODULES[key]}")
     return cast("Contender", getattr(module, "CONTENDER", module))
 
@@ -59,7 +59,7 @@ def _drive(contender: Contender) -> None:
 
 
 def main(role: str, key: str, config: str) -> None:
-    """Play one role of one contender."""
+    """Run the server or the driver of the contender named `key`."""
     if role == "serve":
         _serve(load(key), Config(**json.loads(config)))
     else:

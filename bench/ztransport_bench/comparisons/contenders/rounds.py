@@ -1,7 +1,7 @@
-"""Rounds, in each of which every cell gets one sample. A round is a block of the statistics.
+"""Runs interleaved rounds, each of which yields one sample per cell (measured configuration).
 
-The sample is the sum of short windows, which alternate with those of the cells that it is compared
-with. So all of them meet the same changes of the machine's speed.
+A sample is the sum of short windows, which alternate with those of the cells that it is compared
+with. So changes in the machine's speed affect all of them alike.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from ztransport_bench.comparisons.contenders.protocol import Sample
 Key = TypeVar("Key", bound=Hashable)
 Figure = Callable[[Sample], float | None]
 Measure = Callable[[Key, float], Sample]
-"""Measures a cell for a window of so many seconds."""
+"""Measures one window of a cell, given its length in seconds."""
 
 SEED = 0
-"""Of the resampling, so that a record always gives the same intervals."""
+"""The bootstrap's seed. It is fixed, so that a record always gives the same intervals."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ def run_scenes(
     seed: int,
     tell: Callable[[str], None],
 ) -> dict[Key, list[Sample]]:
-    """The samples of each cell, each of about `seconds`, in the order of the rounds.
+    """Measure all scenes, and return for each cell one sample of about `seconds` per round.
 
     ``opened(cells, round)`` keeps the connections of a scene open for its windows.
     """
@@ -73,7 +73,7 @@ def _alternate(
 
 
 def total(windows: Sequence[Sample]) -> Sample:
-    """Windows as one sample: counts and times are added, and a percentile is their median."""
+    """Combine windows into one sample: sum counts and times, take the median of percentiles."""
 
     def known(name: str) -> list[float]:
         return [value for one in windows if (value := getattr(one, name)) is not None]
@@ -101,7 +101,7 @@ def run(
     measure: Callable[[Key], Sample],
     tell: Callable[[str], None],
 ) -> dict[Key, list[Sample]]:
-    """The samples of each cell, measured in one piece each, in the order of the rounds."""
+    """Measure each cell once per round, in shuffled order and without interleaving windows."""
     samples: dict[Key, list[Sample]] = {cell: [] for cell in cells}
     order = random.Random(seed)
     for number in range(1, rounds + 1):
@@ -112,7 +112,7 @@ def run(
 
 
 def stored(samples: dict[Any, list[Sample]]) -> list[dict[str, object]]:
-    """The cells as a record holds them."""
+    """Convert the samples by cell to the list that a JSON record stores."""
     return [
         {**asdict(cell), "samples": [asdict(sample) for sample in found]}
         for cell, found in samples.items()
@@ -120,7 +120,7 @@ def stored(samples: dict[Any, list[Sample]]) -> list[dict[str, object]]:
 
 
 def loaded(cells: Any, kind: Callable[..., Key]) -> dict[Key, list[Sample]]:
-    """The reverse of `stored`."""
+    """Rebuild the samples by cell from a JSON record; `kind` is the class of the cells."""
     return {
         kind(**{name: value for name, value in cell.items() if name != "samples"}): [
             Sample(**sample) for sample in cell["samples"]
@@ -158,7 +158,7 @@ def level(samples: Sequence[Sample], figure: Figure) -> bootstrap.Estimate | Non
 def ratio(
     over: Sequence[Sample], base: Sequence[Sample], figure: Figure
 ) -> bootstrap.Estimate | None:
-    """The median of a figure's ratios within each round."""
+    """Estimate the median of a figure's ratios over/base, paired by round."""
     return bootstrap.ratio(_by_round(over, figure), _by_round(base, figure), SEED)
 
 

@@ -1,4 +1,4 @@
-"""The standard library's blocking sockets and `ssl`, for arrays: no framing, one byte in reply."""
+"""The baseline for large arrays: blocking sockets and `ssl`, no framing, a one-byte reply."""
 
 from __future__ import annotations
 

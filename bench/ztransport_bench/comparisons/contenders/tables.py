@@ -41,7 +41,7 @@ COLUMNS = {
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """A cell of ztransport, and the cells whose best it is divided by."""
+    """A table row: one cell of ztransport, divided by the best of the `bases` cells."""
 
     title: str
     cell: Cell
@@ -99,7 +99,7 @@ def samples_of(record: Record) -> Samples:
 
 
 def speeds(samples: Samples) -> str:
-    """The rate of every contender in the works that all can do; the best is bold."""
+    """Tabulate each contender's rate in the workloads of `COLUMNS`, with the best in bold."""
     names = [name for name in CONTENDERS if any(Cell(name, work) in samples for work in COLUMNS)]
     columns = []
     for work in COLUMNS:
@@ -111,7 +111,7 @@ def speeds(samples: Samples) -> str:
 
 
 def ratios(samples: Samples) -> str:
-    """How ztransport compares, in the earlier checkout too if that was measured."""
+    """Tabulate ztransport's ratios to its baselines, for the `--before` checkout too."""
     has_before = any(cell.is_before for cell in samples)
     rows = []
     for one in _comparisons():
@@ -203,7 +203,7 @@ def cpu_micros(samples: list[Sample], name: str) -> str:
 
 
 def extra(samples: list[Sample]) -> str:
-    """The median of each figure that only some works have."""
+    """Format the medians of a workload's additional figures, such as memory per connection."""
 
     def median(name: str) -> str:
         return _median(samples, lambda one: one.extra[name], 1)

@@ -1,7 +1,7 @@
-"""Trio with no transport at all: what it costs to put a call's task to sleep and wake it again.
+"""Trio without a transport: the cost of suspending and waking one task per call.
 
-Not a transport but the ceiling of any that gives each call its own wait under Trio: tasks sleep as
-a call does, and one more task wakes all of them at once, as a turn of the engine does.
+This is the upper bound for any transport that gives each call its own wait under Trio. Tasks
+suspend as they do in a call, and another task wakes them all at once, as the engine does.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ from ztransport_bench.comparisons.windows import Phase, repeat
 
 
 class TrioAlone:
-    """Sleeping and waking, in one process."""
+    """A pseudo-contender that only suspends and wakes tasks, in the driver's process."""
 
     def serve(self, config: Config, ready: Callable[[int], None]) -> None:
-        """Stand in for a server: there is nothing to ask."""
+        """Idle in place of a server, since the driver sends nothing."""
         ready(config.port)
         threading.Event().wait()
 
@@ -44,12 +44,12 @@ class TrioAlone:
 
 
 async def _drive(config: Config) -> Sample:
-    async def run(stretch: Phase) -> None:
+    async def run(phase: Phase) -> None:
         asleep: list[Task] = []
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_wake, asleep, nursery)
             for _ in range(WORKS[CALLS].callers):
-                nursery.start_soon(repeat, lambda: _call(asleep), stretch)
+                nursery.start_soon(repeat, lambda: _call(asleep), phase)
 
     return await measure_calls(config, run)
 
@@ -61,7 +61,7 @@ async def _call(asleep: list[Task]) -> bytes:
 
 
 async def _wake(asleep: list[Task], nursery: trio.Nursery) -> None:
-    """Wake all that sleep, turn by turn, until no caller is left."""
+    """Wake all suspended tasks in each loop iteration, until no caller is left."""
     while len(nursery.child_tasks) > 1:
         await checkpoint()
         for task in asleep:

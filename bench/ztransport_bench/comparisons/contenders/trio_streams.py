@@ -23,7 +23,7 @@ Stream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
 
 
 class Waiter:
-    """An event and the reply it announces."""
+    """A pending call: its reply, and an event that is set when the reply arrives."""
 
     __slots__ = ("event", "payload")
 
@@ -33,7 +33,7 @@ class Waiter:
 
 
 class Calls:
-    """A dialled connection with an event for each call in flight."""
+    """A client connection with an event for each call in flight."""
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
@@ -53,7 +53,7 @@ class Calls:
         return waiter.payload
 
     async def _flush(self) -> None:
-        # The first caller sends; what others add while it waits leaves with its next write.
+        # The first caller does the writing. Frames queued meanwhile go out with its next write.
         self._sending = True
         try:
             while self._out:
@@ -106,7 +106,7 @@ async def _serve(config: Config, ready: Callable[[int], None]) -> None:
 async def _serve_stream(stream: Stream, tally: frames.Tally) -> None:
     mode = bytes(await stream.receive_some(1))
     if mode == frames.CALLS_MODE:
-        await _answer(stream, tally)
+        await _echo(stream, tally)
         return
     sink = frames.Assembler if mode == frames.MESSAGES_MODE else frames.Walker
     feed = sink(tally).feed
@@ -114,7 +114,7 @@ async def _serve_stream(stream: Stream, tally: frames.Tally) -> None:
         feed(bytes(data))
 
 
-async def _answer(stream: Stream, tally: frames.Tally) -> None:
+async def _echo(stream: Stream, tally: frames.Tally) -> None:
     rest = b""
     async for data in stream:
         replies, rest = frames.echo(rest + data if rest else bytes(data), tally)
@@ -155,11 +155,11 @@ async def _drive(config: Config) -> Sample:
     return sample
 
 
-async def _run_callers(calls: Calls, payload: bytes, callers: int, stretch: Phase) -> None:
+async def _run_callers(calls: Calls, payload: bytes, callers: int, phase: Phase) -> None:
     call = partial(calls.call, payload)
     async with trio.open_nursery() as nursery:
         for _ in range(callers):
-            nursery.start_soon(repeat, call, stretch)
+            nursery.start_soon(repeat, call, phase)
 
 
 async def _drive_one_way(config: Config, calls: Calls) -> Sample:
@@ -167,10 +167,10 @@ async def _drive_one_way(config: Config, calls: Calls) -> Sample:
     mode = frames.MESSAGES_MODE if work.is_bulk else frames.SINK_MODE
     stream, blob = await _connect(config, mode), frames.blob(work.payload_bytes)
 
-    async def send(stretch: Phase) -> None:
-        while time.perf_counter_ns() < stretch.end_ns:
+    async def send(phase: Phase) -> None:
+        while time.perf_counter_ns() < phase.end_ns:
             await stream.send_all(blob)
-            stretch.sent += frames.blob_messages(work.payload_bytes)
+            phase.sent += frames.blob_messages(work.payload_bytes)
 
     received = partial(calls.call, b"", frames.COUNT_ID)
     sample = await measure_one_way(config, send, received)

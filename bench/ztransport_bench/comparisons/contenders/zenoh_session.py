@@ -65,8 +65,8 @@ def drive(config: Config) -> Sample:
     with _open(config, config.port, is_server=False) as session:
         if work.callers:
             querier = _querier(session, "echo", express=work.callers == 1)
-            ask = partial(querier.get, payload=bytes(work.payload_bytes))
-            return blocking.measure_pipelined(config, ask, _reply)
+            send_request = partial(querier.get, payload=bytes(work.payload_bytes))
+            return blocking.measure_pipelined(config, send_request, _reply)
         block = zenoh.CongestionControl.BLOCK
         publisher = session.declare_publisher("each", congestion_control=block)
         with _open(config, config.port, is_server=False) as second:

@@ -1,4 +1,4 @@
-"""ztransport under asyncio's own loop."""
+"""The ztransport contender on asyncio's default event loop."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -9,7 +9,7 @@ from ztransport_bench.comparisons.contenders.zt_face import FaceContender, Job
 
 
 class AsyncioFace:
-    """An asyncio loop as host loop."""
+    """Runs the ztransport contender on asyncio, or on the loop that `loop_factory` creates."""
 
     sleep = staticmethod(asyncio.sleep)
 

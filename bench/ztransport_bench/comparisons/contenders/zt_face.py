@@ -1,6 +1,6 @@
-"""ztransport from Python: the same works for Trio, asyncio and uvloop.
+"""The async ztransport contender, shared by Trio, asyncio and uvloop.
 
-All that a loop adds is how to run it, and several tasks in it.
+Each event loop only supplies a `Face`: an adapter to start it and to run concurrent tasks.
 """
 
 from __future__ import annotations
@@ -55,32 +55,32 @@ Job = Callable[[], Awaitable[None]]
 
 
 class Face(Protocol):
-    """A host loop."""
+    """The adapter for an event loop: Trio, asyncio or uvloop."""
 
     def run(self, main: Callable[[], Awaitable[Any]]) -> Any:
         """Run a loop until `main` returns."""
 
     async def together(self, jobs: list[Job]) -> None:
-        """Run jobs at once and return when all have ended."""
+        """Run the jobs concurrently and return when all have finished."""
 
     def sleep(self, seconds: float, /) -> Awaitable[object]:
-        """Suspend the task; with 0, for one pass of the loop."""
+        """Suspend the task; with 0, for one loop iteration."""
 
 
 class FaceContender:
-    """ztransport on one event loop. A broker needs Trio."""
+    """ztransport on one event loop. `has_broker` adds a broker, which needs Trio."""
 
-    def __init__(self, face: Face, *, has_broker: bool = False) -> None:
-        self._face = face
+    def __init__(self, loop: Face, *, has_broker: bool = False) -> None:
+        self._loop = loop
         self._has_broker = has_broker
 
     def serve(self, config: Config, ready: Callable[[int], None]) -> None:
         """Serve until the process is ended."""
-        self._face.run(partial(self._serve, config, ready))
+        self._loop.run(partial(self._serve, config, ready))
 
     def drive(self, config: Config) -> Sample:
         """Measure one window."""
-        sample: Sample = self._face.run(partial(_drive, self._face, config))
+        sample: Sample = self._loop.run(partial(_drive, self._loop, config))
         return sample
 
     async def _serve(self, config: Config, ready: Callable[[int], None]) -> None:
@@ -94,7 +94,7 @@ class FaceContender:
             async for message in subscription:
                 tally.take(message.payload)
 
-        sleep = self._face.sleep
+        sleep = self._loop.sleep
 
         async def echo_later(message: zt.Message) -> bytes:
             await sleep(0)
@@ -114,7 +114,7 @@ class FaceContender:
                 partial(each, node.subscribe("each")),
             ]
             ready(port_of(node.address))
-            await self._face.together([*readers])
+            await self._loop.together([*readers])
 
 
 def settings(config: Config, *, is_server: bool) -> dict[str, Any]:
@@ -150,69 +150,69 @@ async def _receive_arrays(stream: zt.Stream) -> None:
         await stream.send(b".")
 
 
-async def _drive(face: Face, config: Config) -> Sample:
+async def _drive(loop: Face, config: Config) -> Sample:
     async with zt.open_node(**settings(config, is_server=False)) as node:
         address = f"{config.host}:{config.port}"
         if config.work in (CONNECT, CONNECT_8):
-            return await _drive_connects(face, config, node, address)
+            return await _drive_connects(loop, config, node, address)
         if config.work == FANOUT:
             return await _drive_fanout(config, node, address)
         if config.work == SPREAD:
-            return await _drive_spread(face, config, node, address)
+            return await _drive_spread(loop, config, node, address)
         if config.work == KEEPALIVE:
-            return await _drive_keepalive(face, config, node, address)
+            return await _drive_keepalive(loop, config, node, address)
         peer = await node.connect(address, protocol=cast("Any", config.protocol))
         negotiated = f"{peer.tls.version} {peer.tls.cipher_suite}" if peer.tls else None
-        sample = await _drive_peer(face, config, node, peer)
+        sample = await _drive_peer(loop, config, node, peer)
         sample.negotiated = negotiated
         return sample
 
 
-async def _drive_peer(face: Face, config: Config, node: Any, peer: Any) -> Sample:
+async def _drive_peer(loop: Face, config: Config, node: Any, peer: Any) -> Sample:
     work = EVERY_WORK[config.work]
     if config.work in (MANY, MANY_ASYNC, MANY_CONTEXT, MANY_WAITS):
         payloads = [bytes(work.payload_bytes)] * BATCH
-        batches = _callers(face, partial(peer.request_many, work.subject, payloads), 1)
+        batches = _callers(loop, partial(peer.request_many, work.subject, payloads), 1)
         return await measure_calls(config, batches, calls_each=BATCH)
     if config.work == IDLE:
-        return await _drive_idle(face, config, node, peer)
+        return await _drive_idle(loop, config, node, peer)
     if config.work == PARTS:
         return await _drive_parts(config, peer)
     if work.callers:
         call = partial(peer.request, work.subject, bytes(work.payload_bytes))
-        return await measure_calls(config, _callers(face, call, work.callers))
+        return await measure_calls(config, _callers(loop, call, work.callers))
     return await _drive_one_way(config, node, peer)
 
 
 def _callers(
-    face: Face, call: Callable[[], Awaitable[object]], callers: int
+    loop: Face, call: Callable[[], Awaitable[object]], callers: int
 ) -> Callable[[Phase], Awaitable[None]]:
-    async def run(stretch: Phase) -> None:
-        await face.together([partial(repeat, call, stretch)] * callers)
+    async def run(phase: Phase) -> None:
+        await loop.together([partial(repeat, call, phase)] * callers)
 
     return run
 
 
 async def _drive_one_way(config: Config, node: Any, peer: Any) -> Sample:
     work = EVERY_WORK[config.work]
-    asker = await node.connect(f"{config.host}:{config.port}", pooled=False)
-    received = partial(asker.request, "count", b"")
+    control_peer = await node.connect(f"{config.host}:{config.port}", pooled=False)
+    received = partial(control_peer.request, "count", b"")
     if work.subject == "each":
         return await measure_sends(config, peer.send, received, work.subject)
     send = partial(_send, peer, work.subject, bytes(work.payload_bytes))
     return await measure_one_way(config, send, received)
 
 
-async def _send(peer: Any, subject: str, payload: bytes, stretch: Phase) -> None:
-    send, clock, end = peer.send_nowait, time.perf_counter_ns, stretch.end_ns
+async def _send(peer: Any, subject: str, payload: bytes, phase: Phase) -> None:
+    send, clock, end = peer.send_nowait, time.perf_counter_ns, phase.end_ns
     while clock() < end:
         sent = 0
         try:
             for sent in range(BATCH):  # noqa: B007
                 send(subject, payload)
-            stretch.sent += BATCH
+            phase.sent += BATCH
         except zt.WouldBlock:
-            stretch.sent += sent
+            phase.sent += sent
             await peer.wait_room(subject)
 
 
@@ -242,14 +242,14 @@ async def _drive_fanout(config: Config, node: Any, address: str) -> Sample:
         return await measure_calls(config, partial(repeat, publish), SUBSCRIBERS)
 
 
-async def _drive_spread(face: Face, config: Config, node: Any, address: str) -> Sample:
+async def _drive_spread(loop: Face, config: Config, node: Any, address: str) -> Sample:
     """Give each caller a connection of its own."""
     work = EVERY_WORK[config.work]
     peers = [await node.connect(address, pooled=False) for _ in range(work.callers)]
     calls = [partial(peer.request, work.subject, bytes(work.payload_bytes)) for peer in peers]
 
-    async def run(stretch: Phase) -> None:
-        await face.together([partial(repeat, call, stretch) for call in calls])
+    async def run(phase: Phase) -> None:
+        await loop.together([partial(repeat, call, phase) for call in calls])
 
     return await measure_calls(config, run)
 
@@ -265,7 +265,7 @@ async def _drive_parts(config: Config, peer: Any) -> Sample:
         return await measure_calls(config, partial(repeat, call))
 
 
-async def _drive_keepalive(face: Face, config: Config, node: Any, address: str) -> Sample:
+async def _drive_keepalive(loop: Face, config: Config, node: Any, address: str) -> Sample:
     """Leave connections idle for one keepalive interval, whatever `Config.seconds` is."""
     before, peers = environment.resident_bytes(config.server_pids[0]), []
 
@@ -273,9 +273,9 @@ async def _drive_keepalive(face: Face, config: Config, node: Any, address: str) 
         for _ in range(KEPT_CONNECTIONS // DIALLERS):
             peers.append(await node.connect(address, pooled=False))  # noqa: PERF401
 
-    await face.together([dial] * DIALLERS)
+    await loop.together([dial] * DIALLERS)
     begin = windows.reading(config.server_pids)
-    await face.sleep(zt.Limits().ping_interval_ms / 1e3)
+    await loop.sleep(zt.Limits().ping_interval_ms / 1e3)
     end = windows.reading(config.server_pids)
     sample = sample_of(config, windows.window(begin, end, sum(p.is_up for p in peers)))
     grown = environment.resident_bytes(config.server_pids[0]) - before
@@ -283,7 +283,7 @@ async def _drive_keepalive(face: Face, config: Config, node: Any, address: str) 
     return sample
 
 
-async def _drive_connects(face: Face, config: Config, node: Any, address: str) -> Sample:
+async def _drive_connects(loop: Face, config: Config, node: Any, address: str) -> Sample:
     work = EVERY_WORK[config.work]
     payload = bytes(work.payload_bytes)
 
@@ -292,12 +292,12 @@ async def _drive_connects(face: Face, config: Config, node: Any, address: str) -
         await peer.request("echo", payload)
         await peer.aclose()
 
-    return await measure_calls(config, _callers(face, connect_and_call, work.callers))
+    return await measure_calls(config, _callers(loop, connect_and_call, work.callers))
 
 
-async def _drive_idle(face: Face, config: Config, node: Any, peer: Any) -> Sample:
+async def _drive_idle(loop: Face, config: Config, node: Any, peer: Any) -> Sample:
     call = partial(peer.request, "echo", bytes(ALL_WORKS[CALLS].payload_bytes))
-    run = _callers(face, call, ALL_WORKS[CALLS].callers)
+    run = _callers(loop, call, ALL_WORKS[CALLS].callers)
     quiet = await measure_calls(config, run)
     before = environment.resident_bytes(config.server_pids[0])
     address = f"{config.host}:{config.port}"

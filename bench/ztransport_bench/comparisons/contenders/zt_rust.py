@@ -1,4 +1,4 @@
-"""ztransport from Rust to Rust: the ceiling, through the load generator of rust/load."""
+"""ztransport from Rust to Rust, using rust/load: the upper bound without Python."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from ztransport_bench.host import environment, generator
 
 
 class RustToRust:
-    """The load generator in both roles."""
+    """Runs the Rust load generator as both server and client."""
 
     def serve(self, config: Config, ready: Callable[[int], None]) -> None:  # noqa: ARG002
-        """Become the generator's server, which says where it listens as `ready` would."""
+        """Replace this process with the Rust server, which prints its own address."""
         command = [generator.program(), "serve", "--listen", f"{config.host}:0"]
         if config.chain_path is not None and config.key_path is not None:
             command += ["--cert", config.chain_path, "--key", config.key_path]
@@ -40,15 +40,15 @@ class RustToRust:
         done = subprocess.run(command, check=False, capture_output=True, text=True)
         if done.returncode:
             sys.exit(done.stderr.strip())
-        said = json.loads(done.stdout)
+        result = json.loads(done.stdout)
         return Sample(
-            count=said["count"],
-            payload_bytes=said["bytes"],
-            seconds=said["seconds"],
-            client_cpu_s=said["cpu_us"] / 1e6,
+            count=result["count"],
+            payload_bytes=result["bytes"],
+            seconds=result["seconds"],
+            client_cpu_s=result["cpu_us"] / 1e6,
             server_cpu_s=(environment.cpu_ns(config.server_pids[0]) - before) / 1e9,
-            p50_us=said["p50_us"] if WORKS[config.work].callers else None,
-            p99_us=said["p99_us"] if WORKS[config.work].callers else None,
+            p50_us=result["p50_us"] if WORKS[config.work].callers else None,
+            p99_us=result["p99_us"] if WORKS[config.work].callers else None,
         )
 
 

@@ -9,7 +9,7 @@ from ztransport_bench.comparisons.contenders.zt_face import FaceContender, Job
 
 
 class TrioFace:
-    """Trio as host loop."""
+    """Runs the ztransport contender on Trio."""
 
     sleep = staticmethod(trio.sleep)
 

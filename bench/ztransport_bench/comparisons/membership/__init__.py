@@ -1,1 +1,1 @@
-"""Membership on real processes: ours beside kinship, in the same run, on the same machine."""
+"""Compares ztransport's membership with kinship's, on real processes in the same run."""

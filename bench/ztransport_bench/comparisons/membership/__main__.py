@@ -1,8 +1,8 @@
-"""`ztransport bench membership`: members of ztransport and kinship, side by side.
+"""`ztransport bench membership`: compare ztransport's membership with kinship's.
 
-All groups of one loss run at the same time, each in a network of its own: about three minutes for
-one loss, nine in all. With --run a record is begun or gone on with; without it the newest kept one
-is shown.
+All groups with the same packet loss run at once, each in its own network namespace: about three
+minutes per loss rate, nine in all. --run starts or resumes a record; without it, the newest
+committed record is shown.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from ztransport_bench.host.processes import BenchError, Role
 
 SIZES, LOSSES = (20, 50), (0.0, 1.0, 10.0)
 TRIAL_SECONDS_MAX = 300
-# A wave of joins takes a few seconds.
+# The delay between the starts of two groups, whose join waves take a few seconds each.
 BETWEEN_SECONDS = 5.0
 
 
@@ -42,23 +42,23 @@ def _arguments(given: list[str]) -> argparse.Namespace:
 
 
 class Trial(Role):
-    """One group in a network of its own, and the process that drives it."""
+    """The process that drives one group of members, in its own network namespace."""
 
     def __init__(self, cell: Cell, command: list[str], folder: Path) -> None:
         self.cell = cell
         errors = folder / f"{cell.contender}-{cell.size}.err"
-        asked = {"cell": asdict(cell), "command": command, "errors": str(errors)}
+        arguments = {"cell": asdict(cell), "command": command, "errors": str(errors)}
         line = [
             *isolation.WRAPPER,
             sys.executable,
             "-m",
             "ztransport_bench.comparisons.membership.cell",
         ]
-        super().__init__(str(cell), [*line, json.dumps(asked)], errors)
+        super().__init__(str(cell), [*line, json.dumps(arguments)], errors)
 
 
 def _measure(cells: list[Cell], commands: dict[str, list[str]]) -> list[dict[str, Any]]:
-    """Run groups side by side, their joins one after the other. Raises BenchError."""
+    """Run groups concurrently, with staggered join waves. Raises BenchError."""
     with tempfile.TemporaryDirectory(prefix="ztransport-membership-") as folder:
         trials = [Trial(cell, commands[cell.contender], Path(folder)) for cell in cells]
         try:
@@ -97,7 +97,7 @@ def _run(options: argparse.Namespace) -> Path:
 
 
 def main(given: list[str]) -> None:
-    """Measure if asked to, then print the table."""
+    """Measure if `--run` is given, then print the table."""
     options = _arguments(given)
     try:
         path = _run(options) if options.run else options.record or record.newest("membership")

@@ -1,4 +1,4 @@
-"""One cell of the comparison, as a program: it changes a group and reports what it saw."""
+"""The program that measures one group: it joins, kills and removes members, and times that."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ztransport_bench.comparisons.membership import isolation, loss
 from ztransport_bench.comparisons.membership.group import SEEDS, Fact, Group, Process
 from ztransport_bench.host.processes import BenchError
 
-# So far apart that the rumours of one are over when the next begins, or nearly.
+# The intervals let the gossip about one departure (nearly) finish before the next.
 KILLS, KILL_EVERY_SECONDS = 10, 8.5
 LEAVES, LEAVE_EVERY_SECONDS = 8, 1.5
 WAVE_SECONDS_MAX = 15.0
@@ -30,7 +30,7 @@ READY = "ready"
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """One contender, so many members, so much loss of UDP in percent."""
+    """One measured configuration: the contender, the group's size, and UDP loss in percent."""
 
     contender: str
     size: int
@@ -38,7 +38,7 @@ class Cell:
 
 
 class Scene:
-    """One group through a wave of joins, idleness, kills and leaves."""
+    """Takes one group through a join wave, an idle period, kills and graceful leaves."""
 
     def __init__(self, cell: Cell, group: Group) -> None:
         self._cell = cell
@@ -49,18 +49,18 @@ class Scene:
         self._loss_from: list[Process] = []
 
     def prepare(self) -> None:
-        """Start all processes, those that join later among them."""
+        """Start all processes, including the spares that later replace killed members."""
         self._group.start(self._cell.size + KILLS)
 
     def run(self) -> dict[str, Any]:
-        """Everything in its order."""
+        """Run all phases in sequence, and return their results."""
         results = {"wave": self._wave()}
         self._impose_loss()
         self._group.listen(SETTLE_SECONDS)
         results["idle"] = self._idle()
         results["kills"] = self._kills()
         results["leaves"] = self._leaves()
-        results["false"] = self._false()
+        results["false"] = self._false_positives()
         return results
 
     def _wave(self) -> dict[str, Any]:
@@ -109,12 +109,12 @@ class Scene:
         self._group.listen(NOTICE_SECONDS)
         return self._detected(set(self._killed) | {spare.name for spare in spares})
 
-    def _detected(self, passing: set[str]) -> dict[str, Any]:
-        """Times of those that were there from the first kill to the end."""
-        observers = [one.name for one in self._joined if one.name not in passing]
+    def _detected(self, transient: set[str]) -> dict[str, Any]:
+        """Summarise failure detection times, as seen by members that ran through all kills."""
+        observers = [one.name for one in self._joined if one.name not in transient]
         first, spread, each, unnoticed = [], [], [], 0
         for name, at in self._killed.items():
-            times = {fact.observer: fact.at - at for fact in self._told("failed", name)}
+            times = {fact.observer: fact.at - at for fact in self._events("failed", name)}
             seen = [times[observer] for observer in observers if observer in times]
             unnoticed += len(observers) - len(seen)
             if seen:
@@ -129,7 +129,7 @@ class Scene:
             "unnoticed": unnoticed,
         }
 
-    def _told(self, fact: str, member: str) -> list[Fact]:
+    def _events(self, fact: str, member: str) -> list[Fact]:
         return [one for one in self._group.facts if one.fact == fact and one.member == member]
 
     def _leaves(self) -> dict[str, Any]:
@@ -144,15 +144,15 @@ class Scene:
         begun = {one.observer: one.at for one in self._group.facts if one.fact == "leaving"}
         each, missed = [], 0
         for leaver in leavers:
-            told = {one.observer: one.at for one in self._told("left", leaver.name)}
-            each += [told[name] - begun[leaver.name] for name in observers & set(told)]
-            missed += len(observers - set(told))
+            events = {one.observer: one.at for one in self._events("left", leaver.name)}
+            each += [events[name] - begun[leaver.name] for name in observers & set(events)]
+            missed += len(observers - set(events))
         return {**_summary(each), "leaves": len(leavers), "missed": missed}
 
-    def _false(self) -> dict[str, int]:
+    def _false_positives(self) -> dict[str, int]:
         def false(fact: str) -> int:
-            told = (one for one in self._group.facts if one.fact == fact)
-            return sum(1 for one in told if one.at < self._killed.get(one.member, float("inf")))
+            events = (one for one in self._group.facts if one.fact == fact)
+            return sum(1 for one in events if one.at < self._killed.get(one.member, float("inf")))
 
         return {"deaths": false("failed"), "suspicions": false("suspected")}
 
@@ -174,14 +174,14 @@ def _summary(values: list[float]) -> dict[str, float | None]:
 
 
 def main(given: list[str]) -> None:
-    """Measure one cell in the network this process was given, and print what was found.
+    """Measure one cell in this process's network namespace, and print the results as JSON.
 
-    It says when it is ready, and begins when it is told so.
+    It prints "ready" once its members have started, and then waits for a line on standard input.
     """
-    asked = json.loads(given[0])
-    cell = Cell(**asked["cell"])
+    arguments = json.loads(given[0])
+    cell = Cell(**arguments["cell"])
     isolation.raise_loopback()
-    with Group(asked["command"], cell.size, Path(asked["errors"])) as group:
+    with Group(arguments["command"], cell.size, Path(arguments["errors"])) as group:
         scene = Scene(cell, group)
         scene.prepare()
         print(READY, flush=True)

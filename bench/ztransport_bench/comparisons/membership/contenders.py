@@ -1,4 +1,4 @@
-"""Who takes part. Kinship lies in an environment of its own, which the first run makes."""
+"""The membership implementations. The first run installs kinship in its own environment."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ REASON_CHARACTERS_MAX = 300
 
 
 def available() -> tuple[dict[str, list[str]], dict[str, str]]:
-    """Commands that start a member, by contender, and versions, or why one is missing."""
+    """Return each contender's command to start a member, and its version or why it is missing."""
     commands = {OURS: [sys.executable, "-m", "ztransport_bench.comparisons.membership.own_member"]}
     versions = {OURS: metadata.version("ztransport")}
     fault = _install()
@@ -33,7 +33,7 @@ def available() -> tuple[dict[str, list[str]], dict[str, str]]:
 
 
 def _install() -> str:
-    """Make the environment unless it is there; the reason when that cannot be done."""
+    """Install kinship unless it is there; return the error text, or "" on success."""
     python = ENVIRONMENT / "bin/python"
     wanted = f"import importlib.metadata as m; assert m.version('kinship') == '{KINSHIP_VERSION}'"
     pip = [str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]

@@ -1,4 +1,4 @@
-"""A group of member processes: started, told what to do, listened to, killed."""
+"""Starts, commands and kills a group of member processes, and collects their events."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from ztransport_bench.host.processes import BenchError, Role
 FIRST_PORT = 20_000
 SEEDS = 3
 PACKAGES = Path(__file__).parents[3]
-"""Where this package lies: kinship's environment does not have it."""
+"""The PYTHONPATH through which kinship's environment finds this package."""
 START_SECONDS_MAX = 150.0
-# Kinship's and ours alike: names of sixteen bytes.
+# Both contenders use member names of sixteen bytes, so that their traffic is comparable.
 NAME = "member-{:09d}"
 
 
 @dataclass(frozen=True, slots=True)
 class Fact:
-    """What one member said, and when."""
+    """A timestamped event that the member `observer` reported, such as another's failure."""
 
     observer: str
     fact: str
@@ -43,22 +43,22 @@ class Process(Role):
         whole = [*command, json.dumps(asdict(spec))]
         super().__init__(spec.name, whole, errors, variables={"PYTHONPATH": str(PACKAGES)})
         self.name = spec.name
-        self.running = True  # until it is killed or told to leave
+        self.running = True  # until it is killed or commanded to leave
 
     def leave(self) -> None:
-        """Have it leave the group and end."""
+        """Command the member to leave the group gracefully and exit."""
         self.running = False
         self.say("leave")
 
     def kill(self) -> float:
-        """End it without a word (SIGKILL), and return when."""
+        """Send SIGKILL, and return the monotonic time of that."""
         self.running = False
         at = time.monotonic()
         self._signal(signal.SIGKILL)
         return at
 
     def read(self) -> list[Fact] | None:
-        """What it has said since the last time; None when it has ended."""
+        """Return the events printed since the last call; None once the process has exited."""
         lines = self.heard()
         if lines is None:
             return None
@@ -67,7 +67,7 @@ class Process(Role):
 
 
 class Group:
-    """All processes of a cell; leaving it ends them."""
+    """The member processes of one group. Leaving the context kills them."""
 
     def __init__(self, command: list[str], size: int, errors: Path) -> None:
         self._command = command
@@ -107,15 +107,15 @@ class Group:
             raise BenchError(f"members did not start: see {self._errors}")
 
     def count(self, fact: str) -> int:
-        """How many members have said this."""
+        """Count the reported events of this kind."""
         return sum(1 for found in self.facts if found.fact == fact)
 
     def listen(self, seconds: float) -> None:
-        """Take what members say for so long."""
+        """Collect the members' events for this many seconds."""
         self.wait(seconds, lambda: False)
 
     def wait(self, seconds: float, enough: Callable[[], bool]) -> bool:
-        """Take what members say until it is enough, at most so long."""
+        """Collect events until `enough()` is true; return False if `seconds` pass first."""
         end = time.monotonic() + seconds
         while not enough():
             left = end - time.monotonic()

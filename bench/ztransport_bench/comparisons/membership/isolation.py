@@ -1,4 +1,4 @@
-"""A network of its own for a cell: nothing else is on its loopback, so all of it can be counted."""
+"""Measures a group's traffic and CPU time in a network namespace that carries nothing else."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Traffic:
 def counted() -> Iterator[Traffic]:
     """Count what crosses the loopback during the block, each packet once."""
     traffic, over = Traffic(), threading.Event()
-    kind = socket.SOCK_DGRAM  # without the link's header
+    kind = socket.SOCK_DGRAM  # strips the link-layer header
     with socket.socket(socket.AF_PACKET, kind, socket.htons(ETH_P_ALL)) as tap:
         tap.bind(("lo", ETH_P_ALL))
         tap.settimeout(WAKE_SECONDS)

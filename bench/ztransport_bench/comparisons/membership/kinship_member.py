@@ -1,4 +1,4 @@
-"""One member that runs kinship; the interpreter is that of its own environment."""
+"""A member process that runs kinship, under the interpreter of kinship's environment."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FACTS = {
 LEAVE_SECONDS_MAX = 5.0
 
 
-async def _tell(cluster: Any, events: Any, size: int) -> None:
+async def _report_events(cluster: Any, events: Any, size: int) -> None:
     full = False
     async for event in events:
         fact = FACTS.get(type(event).__name__)
@@ -29,8 +29,8 @@ async def _tell(cluster: Any, events: Any, size: int) -> None:
 
 
 async def main() -> None:
-    """Join when told to, tell what happens, and leave when told to."""
-    kinship: Any = importlib.import_module("kinship")  # which is not where types are checked
+    """Join and leave on commands from standard input, and print membership events."""
+    kinship: Any = importlib.import_module("kinship")  # not installed where mypy runs
     spec = talk.spec()
     config = kinship.Config.lan(
         name=spec.name, bind=f"127.0.0.1:{spec.port}", keys=[spec.key], cluster="bench"
@@ -41,7 +41,7 @@ async def main() -> None:
         return
     cluster = kinship.Cluster(config)
     await cluster.start()
-    task = asyncio.ensure_future(_tell(cluster, cluster.events(), spec.size))
+    task = asyncio.ensure_future(_report_events(cluster, cluster.events(), spec.size))
     try:
         await cluster.join(spec.seeds)
         talk.say("answered")

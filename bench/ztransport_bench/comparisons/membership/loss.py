@@ -1,7 +1,7 @@
-"""Loss of what comes by UDP, at the sockets of another process and without its doing.
+"""Injects UDP packet loss at the sockets of another process, without its cooperation.
 
-A classic BPF program at each socket lets the kernel draw a random number for every datagram. The
-sender sees nothing of it; TCP loses nothing. It needs no firewall, which many hosts do not have.
+A classic BPF filter on each socket drops received datagrams at random. The sender does not notice,
+and TCP is unaffected. This needs no firewall, which many hosts lack.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ KEEP = 0xFFFF_FFFF
 
 
 def program(share: float) -> bytes:
-    """A filter that drops a share of datagrams, from 0 to below 1."""
-    least = int(share * 2**32)
+    """Assemble a BPF filter that drops the fraction `share` of datagrams, from 0 to below 1."""
+    threshold = int(share * 2**32)
     steps = (
         (LOAD_WORD, 0, 0, RANDOM),
-        (JUMP_GREATER_EQUAL, 0, 1, least),
+        (JUMP_GREATER_EQUAL, 0, 1, threshold),
         (RETURN, 0, 0, KEEP),
         (RETURN, 0, 0, 0),
     )
@@ -33,10 +33,10 @@ def program(share: float) -> bytes:
 
 
 def impose(pid: int, share: float) -> int:
-    """Let every UDP socket of a child process lose a share of what it receives.
+    """Make every UDP socket of a child process drop a fraction of the datagrams it receives.
 
-    Returns how many sockets there were. Raises OSError where the kernel refuses the look at
-    another process's descriptors.
+    Returns the number of sockets. Raises OSError if the kernel denies access to the process's
+    descriptors.
     """
     count = 0
     descriptor = os.pidfd_open(pid)
@@ -54,7 +54,7 @@ def impose(pid: int, share: float) -> int:
 
 
 def attach(place: socket.socket, share: float) -> None:
-    """Put the filter at one socket."""
+    """Attach the loss filter to one socket."""
     steps = program(share)
     kept = ctypes.create_string_buffer(steps)
     header = struct.pack("HxxxxxxP", len(steps) // 8, ctypes.addressof(kept))

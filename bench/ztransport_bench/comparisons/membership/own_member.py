@@ -1,4 +1,4 @@
-"""One member that runs ztransport."""
+"""A member process that runs ztransport's membership."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import ztransport as zt
 from ztransport_bench.comparisons.membership import talk
 
 
-async def _tell(cluster: zt.Cluster, size: int) -> None:
+async def _report_events(cluster: zt.Cluster, size: int) -> None:
     full = False
     async for event in cluster.events():
         if event.kind != "updated":
@@ -20,7 +20,7 @@ async def _tell(cluster: zt.Cluster, size: int) -> None:
 
 
 async def main() -> None:
-    """Join when told to, tell what happens, and leave when told to."""
+    """Join and leave on commands from standard input, and print membership events."""
     spec = talk.spec()
     orders = await talk.Orders.open()
     talk.say("ready")
@@ -32,7 +32,7 @@ async def main() -> None:
         zt.open_node(address, cluster="bench", node_id=spec.name, tls=None) as node,
         zt.open_cluster(node, seeds=spec.seeds, key=key) as cluster,
     ):
-        task = asyncio.ensure_future(_tell(cluster, spec.size))
+        task = asyncio.ensure_future(_report_events(cluster, spec.size))
         talk.say("answered")
         if await orders.next() == "leave":
             talk.say("leaving")

@@ -1,6 +1,6 @@
-"""How a member's process talks to the run: orders on standard input, facts on standard output.
+"""A member process's control protocol: commands on standard input, events on standard output.
 
-Imported by members of either kind, whose interpreters have nothing in common but the library.
+kinship's environment imports this too, so it may use only the standard library.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Spec:
-    """What a member is told at its start."""
+    """A member's settings, which it gets as a JSON argument."""
 
     name: str
     port: int
@@ -25,19 +25,19 @@ class Spec:
 
 
 def spec() -> Spec:
-    """The one this process was started with."""
+    """Parse this process's settings from its first argument."""
     return Spec(**json.loads(sys.argv[1]))
 
 
 def say(fact: str, **more: Any) -> None:
-    """Print one fact with the time of the machine's monotonic clock."""
+    """Print one event as JSON, with the time of the machine's monotonic clock."""
     line = json.dumps({"fact": fact, "at": time.monotonic(), **more})
     sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
 
 
 class Orders:
-    """Orders as they come, one word a line."""
+    """Reads the parent process's commands, one word per line."""
 
     def __init__(self, reader: asyncio.StreamReader) -> None:
         self._reader = reader
@@ -51,6 +51,6 @@ class Orders:
         return cls(reader)
 
     async def next(self) -> str:
-        """The next order, or ``end`` when the run has gone."""
+        """Return the next command, or ``end`` if the parent has closed the pipe."""
         line = await self._reader.readline()
         return line.decode().strip() or "end"

@@ -1,1 +1,1 @@
-"""Membership in simulation: which experiments are published, and their curves."""
+"""Runs the membership simulator's published experiments, and tabulates and plots them."""

@@ -1,4 +1,4 @@
-"""`ztransport bench sim`: show the kept record, or measure with --run."""
+"""`ztransport bench sim`: show the committed simulation record, or measure with --run."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ztransport_bench.comparisons.sim import curves, plan, table
 from ztransport_bench.host.processes import BenchError
 
 CELL_SECONDS_MAX = 7_200
-# What these find depends on what else runs; all others live in virtual time.
+# These experiments measure real time, so other load affects them. The rest use virtual time.
 WALL_CLOCK = ("codec", "speed")
 KIND = "gossip-sim"
 COMMAND = ["ztransport", "bench", "sim", "--run"]
@@ -49,7 +49,7 @@ def _call(simulator: Path, cell: list[str]) -> dict[str, Any]:
 
 
 def _try(simulator: Path, cell: list[str]) -> dict[str, Any]:
-    """The results of one cell, or nothing if it takes too long."""
+    """Run one experiment and return its results, or an empty dictionary on a timeout."""
     print(_name(cell), file=sys.stderr, flush=True)
     try:
         return _call(simulator, cell)
@@ -63,7 +63,7 @@ def _name(cell: list[str]) -> str:
 
 
 def _traces(options: argparse.Namespace) -> dict[str, str]:
-    """The trace of the same world in both builds. Raises BenchError when they differ."""
+    """Check determinism: return both builds' traces of one seed. Raises BenchError if unequal."""
     builds = {"release": options.simulator, "debug": options.unoptimized}
     found = {
         build: str(_call(path, plan.trace())["results"]["trace"]) for build, path in builds.items()
@@ -74,7 +74,7 @@ def _traces(options: argparse.Namespace) -> dict[str, str]:
 
 
 def _begin(options: argparse.Namespace) -> dict[str, Any]:
-    """The body of a record to go on with: cells of one protocol only. Raises BenchError."""
+    """Start or resume a record's body. Raises BenchError if the protocol's trace has changed."""
     traces = _traces(options)
     if not options.run.exists():
         return {"traces": traces, "cells": [], "missing": []}
@@ -87,7 +87,7 @@ def _begin(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def _measure(options: argparse.Namespace, cells: list[list[str]]) -> Iterator[dict[str, Any]]:
-    """The results of each cell as it is done; what depends on the wall clock alone and first."""
+    """Yield each experiment's results. Those that measure real time run first, one at a time."""
     for cell in cells:
         if cell[0] in WALL_CLOCK:
             yield _try(options.simulator, cell)
@@ -116,7 +116,7 @@ def _run(options: argparse.Namespace) -> Path:
 
 
 def main(given: list[str]) -> None:
-    """Run if asked to, then print the table of the record; its curves are beside it."""
+    """Measure if `--run` is given, then print the record's table and plot it next to the file."""
     options = _arguments(given)
     try:
         path = _run(options) if options.run else options.record or record.newest(KIND)

@@ -1,4 +1,4 @@
-"""The published curves of one record: dissemination, detection, false deaths, bytes."""
+"""Plots a simulation record: dissemination, failure detection, false deaths and traffic."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ztransport_bench.analysis import record
 from ztransport_bench.comparisons.sim.reference import reference
 from ztransport_bench.comparisons.sim.table import grid, select
 
-COLOURS = ("#0072b2", "#e69f00", "#009e73", "#cc79a7")  # told apart by the colour-blind as well
+COLOURS = ("#0072b2", "#e69f00", "#009e73", "#cc79a7")  # a colour-blind-safe palette
 PANEL_INCHES = (4.0, 3.0)
 
 
@@ -42,7 +42,7 @@ def _dissemination(axes: Axes, found: record.Record) -> None:
     axes.set(
         title=f"share reached, by loss, N = {largest:,}", xlabel="s", xlim=(0, 6), ylim=(0, 1.02)
     )
-    # Beside the curves, as they fill their panel.
+    # The legend goes outside the panel, because the curves fill it.
     axes.legend(fontsize=6, loc="upper left", bbox_to_anchor=(1.0, 1.0))
 
 
@@ -80,7 +80,7 @@ def _bytes(axes: Axes, found: record.Record) -> None:
 
 
 def draw(found: record.Record, picture: Path) -> None:
-    """Draw all panels side by side; the file's ending decides its format."""
+    """Draw all panels side by side. The file's suffix selects the format."""
     panels = (_dissemination, _detection, _false_deaths, _bytes)
     width, height = PANEL_INCHES
     figure, axes = plt.subplots(1, len(panels), figsize=(width * len(panels), height))

@@ -1,4 +1,4 @@
-"""Which experiments a record holds. Each is one call of `ztransport-sim`, one thread."""
+"""The simulation experiments of a record. Each is one single-threaded run of `ztransport-sim`."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ SIZES = (100, 1_000, 10_000)
 LOSSES = (0, 10, 30)
 RUNS = {100: 100, 1_000: 50, 10_000: 10}
 KILLS = {100: 200, 1_000: 40, 10_000: 20}
-# Of the grid of starved members: seeds of each cell, at most so many in one call.
+# The experiments with CPU-starved members: seeds per configuration, and per simulator call.
 STARVED_RUNS, STARVED_RUNS_AT_ONCE = 200, 50
 STARVED_CELLS = tuple(itertools.product((1, 3, 5), (1, 5, 10)))  # loss and starved, in percent
 PLAIN_RUNS = 50
-# The same grid in larger clusters, where a run costs up to minutes of a processor: seeds of each
-# cell, and of ten thousand some cells only, as (loss, starved).
+# In larger clusters one run takes up to minutes of CPU, so they get fewer seeds, and the largest
+# only these (loss %, starved %) configurations.
 STARVED_LARGE, STARVED_LARGE_RUNS = 1_000, 5
 STARVED_LARGEST, STARVED_LARGEST_CELLS = 10_000, ((1, 1), (1, 5), (3, 1))
-# A partition costs the square of its members: ten thousand take 12 GiB, and an hour with others on
-# the machine.
+# Runs and seconds by cluster size. A partition's cost is quadratic in the size: 10,000 members take
+# 12 GiB, and an hour on a shared machine.
 PARTITIONS = {1_000: (3, 120), 4_000: (1, 60), 10_000: (1, 120)}
-# By loss, so long that the closed form can be told from one a tenth away, or for an hour. Gossip
-# about the false suspicions makes lossy clusters dear, and a false suspicion does not depend on
-# how many members there are.
+# (members, seconds) by loss in percent: long enough to detect a 10 % deviation from the analytic
+# rate of false suspicions, up to an hour. Gossip about them makes large lossy clusters slow to
+# simulate, and the rate does not depend on the size, so high loss is also run with fewer members.
 SUSPICIONS = {
     1: ((10_000, 3_600),),
     3: ((10_000, 600),),
@@ -67,12 +67,12 @@ def _faults() -> Iterator[list[str]]:
 
 
 def trace() -> list[str]:
-    """The world whose history every build must live through alike."""
+    """The arguments of the simulation whose trace must be identical in every build."""
     return _cell("trace", nodes=100, loss=5, seed=7, seconds=20)
 
 
 def cells() -> Iterator[list[str]]:
-    """Arguments of all calls, the short ones first."""
+    """Yield the arguments of every simulator run, the short ones first."""
     for nodes in (100, 10_000):
         yield _cell("codec", nodes=nodes, runs=201)
     yield _cell("speed", nodes=10_000, seconds=60)

@@ -1,8 +1,8 @@
-"""Gossip by push alone between ideal members, by Monte Carlo: the curve to be compared with.
+"""A Monte Carlo model of ideal push gossip, as the reference for simulated dissemination.
 
-In every tick each member that knows the rumour sends it to three random others, until it has sent
-it 4⌈log10(N + 1)⌉ times; a datagram is lost with one chance; who was reached begins in the next
-tick. Nothing of the simulator or of the membership is used here.
+In every tick, each member that knows the rumour sends it to three random others, until it has sent
+it 4⌈log10(N + 1)⌉ times. Datagrams are lost independently, and a member starts sending in the tick
+after it is reached. The model shares no code with the simulator or the protocol.
 """
 
 from __future__ import annotations
@@ -46,9 +46,9 @@ def _history(members: int, loss: float, random: np.random.Generator) -> list[int
 
 
 def reference(members: int, loss: float, runs: int, seed: int) -> Reference:
-    """Run `runs` histories among `members` at a loss from 0 to 1.
+    """Simulate `runs` disseminations among `members`, with a loss probability from 0 to 1.
 
-    Ticks are those of the runs that get so far at all; nan when none does.
+    Each median covers only the runs that reach that coverage, and is NaN if none does.
     """
     random = np.random.default_rng(seed)
     histories = np.array([_history(members, loss, random) for _ in range(runs)])

@@ -1,4 +1,4 @@
-"""The table of one record: what was asked for, what was found, and whether it holds."""
+"""Tabulates a simulation record: each target (bar), the result, and whether it is met."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from ztransport_bench.comparisons.sim.reference import reference
 HEADERS = ("experiment", "at", "bar", "found", "holds")
 TICKS_APART_MAX = 1.0
 REFERENCE_RUNS = {100: 400, 1_000: 200, 10_000: 40}
-# Of the fix point s = 1 - exp(-2 s (1 - loss)): a wave of which each member tells two others once.
+# The coverage by loss in percent if each member forwards a rumour once to two others: the fixed
+# point of s = 1 - exp(-2 s (1 - loss)).
 ONE_SHOT = {0: 0.797, 10: 0.732, 30: 0.511}
 ONE_SHOT_APART_MAX = 0.05
-# Ticks of 200 ms to 99 % and to all, by loss in percent.
+# The targets with default settings: ticks of 200 ms to reach 99 % and all, by loss in percent.
 EAGER_NODES = 10_000
 EAGER_BARS = {0: (10, 13), 10: (10, 13), 30: (None, 16)}
 STARVED_BAD_RUNS_MAX, STARVED_RUNS = 20, 3_600
@@ -28,7 +29,7 @@ Cell = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One line; `holds` is None where nothing was asked for."""
+    """One table row. `bar` is the target, and `holds` is None if there is none."""
 
     experiment: str
     at: str
@@ -37,13 +38,13 @@ class Row:
     holds: bool | None = None
 
     def cells(self) -> tuple[str, str, str, str, str]:
-        """The line's texts."""
+        """Return the row's cells as text."""
         verdict = {True: "yes", False: "NO", None: ""}[self.holds]
         return self.experiment, self.at, self.bar, self.found, verdict
 
 
 def select(found: record.Record, experiment: str, **wanted: object) -> list[Cell]:
-    """The cells of one experiment whose parameters are as wanted, the smallest clusters first."""
+    """Return an experiment's results with the given parameter values, smallest cluster first."""
     cells: list[Cell] = found["cells"]
     chosen = [
         cell
@@ -67,7 +68,8 @@ def _dissemination(found: record.Record) -> Iterator[Row]:
             (results["rounds_to_99_percent"]["p50"], ideal.most),
             (results["rounds_to_all"]["p50"], ideal.all),
         ]
-        # A time is a whole number of ticks and what the network took on the way.
+        # Simulated times are whole ticks plus network delay, so round them to compare with the
+        # model.
         apart = max(abs(round(ours) - theirs) for ours, theirs in pairs)
         bar = " / ".join(f"{theirs:g}" for _, theirs in pairs)
         shown = " / ".join(f"{ours:.1f}" for ours, _ in pairs)
@@ -78,21 +80,21 @@ def _dissemination(found: record.Record) -> Iterator[Row]:
         results = cell["results"]
         yield _eager(cell)
     for cell in select(found, "dissemination", arm="one-shot"):
-        share, asked = cell["results"]["share_reached"]["p50"], ONE_SHOT[cell["loss_percent"]]
-        near = abs(share - asked) <= ONE_SHOT_APART_MAX
+        share, expected = cell["results"]["share_reached"]["p50"], ONE_SHOT[cell["loss_percent"]]
+        near = abs(share - expected) <= ONE_SHOT_APART_MAX
         shown = f"{100 * share:.0f} %"
-        yield Row("reached by Zeebe's one-shot", _at(cell), f"{100 * asked:.0f} %", shown, near)
+        yield Row("reached by Zeebe's one-shot", _at(cell), f"{100 * expected:.0f} %", shown, near)
 
 
 def _eager(cell: Cell) -> Row:
-    """A rumour with the default settings; bars are of ten thousand members alone."""
+    """The row for dissemination with default settings. Only 10,000 members have a target."""
     most, all_ = (cell["results"][f"rounds_to_{share}"]["p50"] for share in ("99_percent", "all"))
     bars = EAGER_BARS if cell["nodes"] == EAGER_NODES else {}
     bar_most, bar_all = bars.get(cell["loss_percent"], (None, None))
     wanted = (("99 %", most, bar_most), ("all", all_, bar_all))
-    asked = [(name, found, bar) for name, found, bar in wanted if bar is not None]
-    bar = ", ".join(f"{name} ≤ {bar}" for name, _, bar in asked)
-    ok = all(found <= bar for _, found, bar in asked) if asked else None
+    expected = [(name, found, bar) for name, found, bar in wanted if bar is not None]
+    bar = ", ".join(f"{name} ≤ {bar}" for name, _, bar in expected)
+    ok = all(found <= bar for _, found, bar in expected) if expected else None
     shown = f"{most:.1f} / {all_:.1f}"
     return Row("ticks to 99 % / all, eager as by default", _at(cell), bar, shown, ok)
 
@@ -143,7 +145,7 @@ def _suspicions(found: record.Record) -> Iterator[Row]:
 
 
 def grid(found: record.Record, arm: str) -> dict[tuple[int, float, float], tuple[int, int]]:
-    """Runs with a false death and all runs, by members, loss and share of starved ones."""
+    """Count (runs with a false death, all runs) by cluster size, loss and starved percentage."""
     sums: dict[tuple[int, float, float], tuple[int, int]] = {}
     for cell in select(found, "starved", arm=arm):
         key = (cell["nodes"], cell["loss_percent"], cell["starved_percent"])
@@ -153,7 +155,7 @@ def grid(found: record.Record, arm: str) -> dict[tuple[int, float, float], tuple
 
 
 def _sums(found: record.Record, arm: str, sizes: tuple[int, ...]) -> tuple[int, int, int]:
-    """Cells of the grid at these sizes, runs with a false death, and all runs."""
+    """Count the configurations at these sizes, their runs with a false death, and all runs."""
     pairs = [pair for (nodes, *_), pair in grid(found, arm).items() if nodes in sizes]
     return len(pairs), sum(bad for bad, _ in pairs), sum(runs for _, runs in pairs)
 
@@ -169,7 +171,7 @@ def _starved(found: record.Record) -> Iterator[Row]:
         if runs:
             shown = f"{bad} of {runs:,} runs with a false death"
             yield Row("starved grid", f"N = {nodes:,}, {cells} cells", "0 runs", shown, bad == 0)
-    # So few die even so that this shows no ratio.
+    # Plain SWIM has so few false deaths here that a ratio to it would be meaningless.
     cells, bad, runs = _sums(found, "plain", (50,))
     shown = f"{bad} of {runs:,} runs with a false death"
     yield Row("… of plain SWIM", f"N = 50, {cells} cells", "", shown)
@@ -187,13 +189,13 @@ def _joining(found: record.Record) -> Iterator[Row]:
 
 
 def _memory(name: str, at: str, results: dict[str, Any]) -> Iterator[Row]:
-    """The most memory the simulator ever had; older cells do not tell."""
+    """Yield a row for the simulator's peak memory, unless the record is too old to have it."""
     if (peak := results.get("memory_peak_bytes")) is not None:
         shown = f"{peak / 2**30:.2f} GiB"
         yield Row(name, at, "≤ 16 GiB", shown, peak <= MEMORY_BYTES_MAX)
 
 
-def _parting(found: record.Record) -> Iterator[Row]:
+def _partitions(found: record.Record) -> Iterator[Row]:
     for cell in select(found, "partition"):
         times, lost = cell["results"]["seconds_to_agree"], cell["results"]["unhealed"]
         bar = {1_000: 10, 10_000: 30}.get(cell["nodes"], 30)
@@ -268,14 +270,14 @@ SECTIONS: tuple[Callable[[record.Record], Iterator[Row]], ...] = (
     _suspicions,
     _starved,
     _joining,
-    _parting,
+    _partitions,
     _load,
     _codec,
 )
 
 
 def table(found: record.Record) -> str:
-    """The whole table in Markdown, and what the record lacks."""
+    """Format a record as a Markdown table, followed by its missing experiments."""
     rows = [row.cells() for section in SECTIONS for row in section(found)]
     missing = [f"missing: {command}" for command in found["missing"]]
     return "\n".join([report.table(HEADERS, rows), *missing])

@@ -1,1 +1,1 @@
-"""What a real Zeebe's messaging reaches, and what ztransport does, in one run on one machine."""
+"""Compares a real Zeebe's messaging with ztransport, in one run on one machine."""

@@ -98,7 +98,7 @@ def _run(chosen: list[Cell], options: argparse.Namespace, seed: int) -> Samples:
 
 
 def _negotiated(samples: Samples) -> str:
-    """What ztransport's TLS agreed on; Zeebe's does not tell."""
+    """Describe the TLS parameters that ztransport negotiated. Zeebe does not report its own."""
     found = {one.negotiated for many in samples.values() for one in many if one.negotiated}
     return f"ztransport's {', '.join(sorted(found))}" if found else "no TLS"
 
@@ -126,7 +126,7 @@ def _obtain(options: argparse.Namespace, given: list[str]) -> record.Record:
 
 
 def main(given: list[str]) -> int:
-    """Measure or read, print, record; 2 when that cannot be done."""
+    """Measure or load a record and print its tables; return 2 on failure."""
     options, begin = _arguments(given), time.monotonic()
     try:
         found = _obtain(options, given)

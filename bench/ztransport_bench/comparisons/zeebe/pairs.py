@@ -15,26 +15,26 @@ INTEROP = Path("target/interop")
 CLUSTER = "zeebe-cluster"
 HEAP = "-Xmx1g"
 WARM_UP_OF_ZEEBE_S = 24.0
-"""For each pair of Java nodes, shared by the works: compilers want to have seen all of them."""
+"""The warm-up of each pair of JVMs. It covers every workload, so that the JIT has seen them all."""
 PATIENCE_S = 60.0
 
 
 class ZeebeNode(Role):
-    """A node of tests/interop: one line of words in, one line out."""
+    """A JVM that runs the Zeebe peer of tests/interop, controlled by one-line commands."""
 
     def __init__(self, name: str, scratch: Path, core: int, tls: tuple[str, str] | None) -> None:
         arguments = [CLUSTER, "none", *(tls or ())]
         command = [java(), HEAP, "--enable-native-access=ALL-UNNAMED", "-cp", _classes()]
         errors = scratch / f"zeebe-{name}.err"
         super().__init__(f"Zeebe ({name})", [*command, "ZeebePeer", *arguments], errors, core=core)
-        self.address = self._after("ready")
+        self.address = self._expect("ready")
 
     def do(self, *words: object) -> str:
-        """Let it do something. Raises BenchError when that fails."""
+        """Send a command and return its result. Raises BenchError if it fails."""
         self.say(" ".join(map(str, words)))
-        return self._after("ok")
+        return self._expect("ok")
 
-    def _after(self, expected: str) -> str:
+    def _expect(self, expected: str) -> str:
         line = self.line(PATIENCE_S)
         word, _, rest = line.partition(" ")
         if word != expected:
@@ -65,28 +65,28 @@ class RealPair:
         self._client = ZeebeNode(f"{security} client", stage.folder, stage.client_core, tls)
 
     def warm_up(self, works: list[str]) -> None:
-        """Run all works that will be measured, for `WARM_UP_OF_ZEEBE_S` in all."""
+        """Run every workload that will be measured, for `WARM_UP_OF_ZEEBE_S` in all."""
         for work in works:
             self._run(work, WARM_UP_OF_ZEEBE_S / len(works))
 
     def measure(self, work: str, seconds: float) -> Sample:
-        """One window of a closed loop, behind a short warm-up."""
+        """Measure one closed-loop window, after a short warm-up."""
         self._run(work, seconds * WARM_UP_SHARE)
         return self._run(work, seconds)
 
     def _run(self, work: str, seconds: float) -> Sample:
-        asked = EVERY_WORK[work]
+        workload = EVERY_WORK[work]
         way = "fresh" if work == CONNECT else "pooled"
-        loop = (asked.payload_bytes, asked.callers, max(1, round(seconds * 1e3)), way)
+        loop = (workload.payload_bytes, workload.callers, max(1, round(seconds * 1e3)), way)
         found = json.loads(self._client.do("measure", self._server.address, *loop))
-        return Sample(payload_bytes=found["count"] * asked.payload_bytes, **found)
+        return Sample(payload_bytes=found["count"] * workload.payload_bytes, **found)
 
     def close(self) -> None:
-        """End both."""
+        """Terminate both JVMs."""
         self._client.close()
         self._server.close()
 
 
 def works_of(secured: bool) -> list[str]:
-    """What a pair is measured with."""
+    """List the workloads of a pair. New connections are only measured with TLS."""
     return [work for work in WORKS if secured or work != CONNECT]

@@ -1,4 +1,4 @@
-"""Who is compared and what they are given to do."""
+"""The contenders and workloads of the comparison with Zeebe."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ REAL = "zeebe"
 
 @dataclass(frozen=True, slots=True)
 class Own:
-    """A pair of ztransport nodes: the contenders' role that plays both, and what they speak."""
+    """A pair of ztransport nodes: the contender module that runs both, and their protocol."""
 
     role: str
     protocol: str
@@ -53,14 +53,14 @@ WORKS = {
     CONNECT: "128 B, new connection per call",
 }
 IDLE = "adaptive"
-"""What ztransport's loops do by default, and in all rows that do not say otherwise."""
+"""ztransport's default idle strategy, which applies unless a row names another."""
 PLACEMENTS = {PING_SLEEP: SLEEP, PING_SPIN: SPIN}
 SECURITIES = {TLS: "TLS 1.3", PLAIN: "plaintext"}
 
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """One figure: who does what, secured how."""
+    """One measured configuration: contender, workload, and TLS or plaintext."""
 
     contender: str
     work: str
@@ -70,16 +70,15 @@ class Cell:
         return f"{self.contender} {self.work} {self.security}"
 
     def staged(self) -> processes.Cell:
-        """A cell of ztransport as the contenders' harness measures it."""
+        """Convert a ztransport cell to the equivalent cell of the contenders' harness."""
         own, placement = OWN[self.contender], PLACEMENTS.get(self.work, CROSS)
         return processes.Cell(own.role, self.work, self.security, placement, own.protocol)
 
 
 def cells() -> list[Cell]:
-    """Every cell of a round; without TLS a new connection is of no interest.
+    """List the cells of a round. New connections are only measured with TLS.
 
-    A real Zeebe has no choice of how to be idle, so its cells of the rows that ask for one are a
-    ping again.
+    A real Zeebe has no idle strategies, so in the rows that name one it repeats the plain ping.
     """
     return [
         Cell(contender, work, security)
@@ -91,7 +90,7 @@ def cells() -> list[Cell]:
 
 
 def scenes(chosen: Sequence[Cell]) -> list[Scene[Cell]]:
-    """Group the cells of each row."""
+    """Group the cells by table row, so that each row's windows are interleaved."""
     rows: dict[tuple[str, str], list[Cell]] = {}
     for cell in chosen:
         rows.setdefault((cell.work, cell.security), []).append(cell)

@@ -1,1 +1,1 @@
-"""Relays that check what really crosses the wire."""
+"""Captures and parses the TLS handshakes on a variant's wire."""

@@ -1,7 +1,7 @@
-"""Record the negotiated TLS parameters of a hop, which can differ from the configured ones.
+"""Records the negotiated TLS parameters of a hop, which can differ from the configured ones.
 
-In TLS 1.3 the ServerHello has them in clear, and whether a session was resumed (RFC 8446 section
-4.2.11); the header of every record has its length (section 5.2).
+In TLS 1.3 the ServerHello has them unencrypted, and shows whether a session was resumed (RFC 8446
+section 4.2.11). The header of every record has its length (section 5.2).
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ __all__ = ["Tap", "tapped"]
 
 HEADER_BYTES, APPLICATION_RECORD = 5, 23
 SEALING_BYTES = 17
-"""Of each record: the tag of AES-GCM and the inner content type."""
+"""The overhead of an encrypted record: the AEAD tag and the inner content type."""
 READ_BYTES_MAX = 65_536
 HELLO_BYTES_MAX = 4_096
 
 
 @dataclass(slots=True)
 class Records:
-    """The TLS records of one direction, read header by header as the bytes come."""
+    """Parses one direction's TLS record headers, keeping the first bytes and the largest size."""
 
     plaintext_bytes_max: int = 0
     begin: bytearray = field(default_factory=bytearray)
@@ -36,7 +36,7 @@ class Records:
     _left: int = 0
 
     def hear(self, data: bytes) -> None:
-        """Take the next bytes, however they are cut."""
+        """Consume the next bytes of the stream, which may be split anywhere."""
         self.begin += data[: HELLO_BYTES_MAX - len(self.begin)]
         rest = memoryview(data)
         while rest:
@@ -75,9 +75,9 @@ class Tap:
         return port
 
     def found(self) -> dict[str, object]:
-        """What was agreed on and how long the longest records were, in bytes of plaintext.
+        """Return the negotiated parameters, and the largest records' sizes in plaintext bytes.
 
-        Raises InvalidMeasurement when nothing was heard, ValueError when it was no TLS.
+        Raises InvalidMeasurement if no handshake was captured, and ValueError if it was not TLS.
         """
         hellos = [handshake.server_hello(bytes(one.begin)) for one in self.back]
         known = [hello for hello in hellos if hello is not None]

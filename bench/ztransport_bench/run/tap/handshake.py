@@ -1,7 +1,7 @@
-"""What a TLS handshake agreed on, read off the wire.
+"""Parses the negotiated TLS parameters from a captured ServerHello.
 
-In TLS 1.3 the ServerHello is the last message in clear (RFC 8446 section 4.1.3); it names version,
-suite and group. So a hop between two programs that do not tell can be judged by listening in.
+In TLS 1.3 the ServerHello is the last unencrypted message (RFC 8446 section 4.1.3), and names the
+version, suite and group. So a capture can verify a hop between programs that report none.
 """
 
 from __future__ import annotations
@@ -25,38 +25,38 @@ SUITES = {
 GROUPS = {0x001D: tls_settings.GROUP, 0x0017: "secp256r1", 0x11EC: "X25519MLKEM768"}
 
 
-def server_hello(heard: bytes) -> dict[str, str] | None:
-    """Version, suite and group of a listener's first bytes; None while they are too few.
+def server_hello(captured: bytes) -> dict[str, str] | None:
+    """Parse version, suite and group from a server's first bytes; None if incomplete.
 
-    Raises ValueError when they do not begin with a ServerHello.
+    Raises ValueError if they do not begin with a ServerHello.
     """
-    message = _message(heard)
-    return _agreed(message) if message is not None else None
+    message = _message(captured)
+    return _negotiated(message) if message is not None else None
 
 
-def is_resumed(heard: bytes) -> bool:
-    """Whether a listener took up an earlier session: then it answers with a pre-shared key."""
-    message = _message(heard)
+def is_resumed(captured: bytes) -> bool:
+    """Whether the ServerHello resumes a session, which its pre_shared_key extension shows."""
+    message = _message(captured)
     return message is not None and PRE_SHARED_KEY in _read(message)[1]
 
 
-def _message(heard: bytes) -> bytes | None:
-    if len(heard) < RECORD_HEADER_BYTES:
+def _message(captured: bytes) -> bytes | None:
+    if len(captured) < RECORD_HEADER_BYTES:
         return None
-    message = heard[RECORD_HEADER_BYTES:]
-    length = int.from_bytes(heard[3:5], "big")
-    if heard[0] != HANDSHAKE_RECORD or (message and message[0] != SERVER_HELLO):
-        raise ValueError(f"it begins with {heard[:6].hex(' ')}, which is no ServerHello")
+    message = captured[RECORD_HEADER_BYTES:]
+    length = int.from_bytes(captured[3:5], "big")
+    if captured[0] != HANDSHAKE_RECORD or (message and message[0] != SERVER_HELLO):
+        raise ValueError(f"it begins with {captured[:6].hex(' ')}, which is no ServerHello")
     return message[:length] if len(message) >= length else None
 
 
 def _read(message: bytes) -> tuple[int, dict[int, bytes]]:
-    """Where the suite stands, and the extensions by number."""
+    """Return the cipher suite's offset in a ServerHello, and its extensions by type."""
     suite_at = RANDOM_END + 1 + message[RANDOM_END]
     return suite_at, dict(_extensions(message[suite_at + 5 :]))
 
 
-def _agreed(message: bytes) -> dict[str, str]:
+def _negotiated(message: bytes) -> dict[str, str]:
     suite_at, extensions = _read(message)
     return {
         "version": _name(VERSIONS, extensions.get(SUPPORTED_VERSIONS, message[4:6])),
