@@ -1,4 +1,4 @@
-"""The answer on one screen, the budget, the CSV and the comparison, on runs with known answers."""
+"""The one-screen summary, the recommendation and the CSV, on synthetic runs with known costs."""
 
 import csv
 import re
@@ -44,7 +44,7 @@ def rows_of(grid):
     return {name: dict(zip(grid.headers[1:], cells, strict=True)) for name, *cells in grid.rows}
 
 
-def test_each_variant_has_throughput_and_the_highest_rate_that_all_carry(summary):
+def test_the_summary_shows_throughput_and_the_highest_rate_that_all_variants_sustain(summary):
     found = answer.of(summary)
     closed, change = rows_of(found.table), "vs plaintext (95 %)"
     assert found.at_rate.headers[0] == "at 20,000 messages/s"
@@ -66,11 +66,11 @@ def test_each_variant_has_throughput_and_the_highest_rate_that_all_carry(summary
 def test_a_single_proxy_is_not_called_the_best_and_its_own_core_is_not_called_shared(tmp_path):
     run = open_run(swept(tmp_path / "run", {"tls": 5.0, "proxy-tls:nginx": 10.0}))
     run.manifest["scenario"]["placement"] = {"generator": 0, "broker": 1, "server_proxy": 2}
-    (said,) = answer.of(statistics.summarise(run)).sentences
-    assert said.startswith("Against nginx, TLS in the process carries")
+    (sentence,) = answer.of(statistics.summarise(run)).sentences
+    assert sentence.startswith("Against nginx, TLS in the process carries")
 
 
-def test_the_users_rate_is_stated_even_if_it_overloads_a_variant(tmp_path):
+def test_the_requested_rate_is_reported_even_if_it_overloads_a_variant(tmp_path):
     found = answer.of(load(swept(tmp_path / "run", asked=[110_000])).summary())
     rows = rows_of(found.at_rate)
     assert found.at_rate.headers[0] == "at 110,000 messages/s"
@@ -81,7 +81,7 @@ def test_the_users_rate_is_stated_even_if_it_overloads_a_variant(tmp_path):
     assert "quiet machine" in found.conditions
 
 
-def test_an_older_records_overload_is_a_result_too():
+def test_a_window_that_an_older_record_calls_invalid_for_overload_is_still_reported():
     behind = {"seconds": 1.4, "valid": False, "reasons": ["overload: 9 of 10 sends met the bound"]}
     windows = [window(name, block) for block in range(6) for name in ("plain", "tls")]
     windows += [window("proxy-tls:nginx", block) | behind for block in range(6)]
@@ -103,7 +103,7 @@ def test_a_wide_interval_around_zero_is_inconclusive_and_no_tie():
     assert "is inconclusive in CPU (-11 to +46 %)" in of_windows(windows).sentences[0]
 
 
-def test_messages_that_were_rejected_failed_or_given_up_are_counted():
+def test_rejected_failed_and_unfinished_messages_are_counted_in_the_table():
     errors = {"Unsent": 30_000, "DeadlineExceeded": 10_000}
     windows = [
         window("tls", 0, count=9_000) | {"errors": errors, "rejected": 500},
@@ -115,13 +115,13 @@ def test_messages_that_were_rejected_failed_or_given_up_are_counted():
     assert "40,000 (80 %)" in str(found)
 
 
-def test_the_generators_share_of_the_latency_is_stated():
+def test_the_summary_states_the_load_generators_share_of_the_latency():
     one = window(latencies_ns=[100_000] * 100)
     one["histograms"]["send_delay"] = encoded([30_000] * 100)
     assert "own delay is 30 % of the first p50" in str(of_windows([one]))
 
 
-def test_workers_on_one_machine_are_not_called_hosts():
+def test_dask_workers_on_one_machine_are_not_counted_as_separate_hosts():
     def hosts(*machines):
         facts = {"roles": ["generator"], "environment": {}}
         return {f"w{n}": facts | {"machine_id": one} for n, one in enumerate(machines)}
@@ -143,12 +143,12 @@ def test_cpu_is_not_compared_on_a_saturated_core():
     assert "the server's core is saturated" in of_windows(windows).sentences[0]
 
 
-def test_two_variants_compare_without_plaintext_and_its_control():
+def test_two_variants_are_compared_even_if_plaintext_was_not_measured():
     windows = [window(name, block) for block in range(6) for name in ("tls", "proxy-tls:nginx")]
     assert "uses 57 % less CPU (-58 to -57 %)" in of_windows(windows).sentences[0]
 
 
-def test_every_workload_shows_what_it_resolves(tmp_path):
+def test_secondary_workloads_show_their_change_interval_and_bottleneck(tmp_path):
     found = answer.of(load(write_run(tmp_path / "run", blocks=6)).summary())
     assert found.others.headers[1:] == ["plaintext", "TLS", "mutual TLS", "proxy"]
     ((title, _, tls, _, _),) = found.others.rows
@@ -157,7 +157,7 @@ def test_every_workload_shows_what_it_resolves(tmp_path):
     assert found.legend.endswith("limited by s = server, p = proxy, f = in flight")
 
 
-def test_the_conditions_name_what_limits_the_machine():
+def test_the_conditions_line_names_cores_cpu_quota_processor_and_cipher():
     machine = {"cpus_usable": [3], "cpu_quota": 0.5, "is_emulated": True}
     environment = {"cpu_model": "Intel(R) Xeon(R) Gold 6130 CPU @ 2.10GHz", "machine": machine}
     found = of_windows([window()], environment=environment, programs={"relay": {}})
@@ -169,7 +169,7 @@ def test_the_conditions_name_what_limits_the_machine():
 
 
 @pytest.mark.parametrize("count", [3, 6, 9, len(variants.VARIANTS)])
-def test_the_answer_fits_one_screen_whatever_was_measured(count):
+def test_the_summary_fits_30_lines_of_100_columns_for_any_number_of_variants(count):
     windows = [
         window(name, 0, costs={"broker": 19.9}, workload=work, load=kind)
         for name in list(variants.VARIANTS)[:count]
@@ -184,7 +184,7 @@ def test_the_answer_fits_one_screen_whatever_was_measured(count):
 
 
 @pytest.mark.parametrize("notes", [0, 1, 2])
-def test_a_crowded_screen_keeps_the_grpc_row(notes):
+def test_a_summary_shortened_to_fit_the_screen_keeps_the_grpc_row(notes):
     quick = workloads.profile("quick").resolved({})
     windows = [
         window(one.name, 0, costs={"broker": 19.9}, workload=work, load=kind)
@@ -199,12 +199,12 @@ def test_a_crowded_screen_keeps_the_grpc_row(notes):
     )
 
 
-def test_a_report_prints_in_any_encoding(record):
+def test_a_report_prints_on_an_ascii_only_terminal(record):
     done = bench("report", record, env={"PYTHONIOENCODING": "ascii", "HOME": str(record)})
     assert (done.returncode, b"TLS at nginx" in done.stdout) == (0, True)
 
 
-def test_the_budget_interpolates_names_ties_and_never_extrapolates(summary):
+def test_the_recommendation_interpolates_between_rates_names_ties_and_never_extrapolates(summary):
     tls = next(one for one in budget.at_rate(summary, 15_000) if one.variant == "tls")
     assert (tls.p99_us, tls.cores) == pytest.approx((75, 0.075), rel=0.01)
     assert budget.recommendation(summary, 14_000, 0.0001).endswith(
@@ -216,29 +216,29 @@ def test_the_budget_interpolates_names_ties_and_never_extrapolates(summary):
     assert budget.advice(summary, 200_000, 1).endswith("Measure again with --rate 200000.")
 
 
-def test_a_p99_whose_interval_crosses_the_budget_decides_nothing():
+def test_a_p99_whose_interval_spans_the_budget_is_inconclusive():
     windows = [
         window(name, block, costs={"broker": cost}, latencies_ns=[ms * 10**6] * 200)
         for block in range(12)
         for name, cost, ms in (("tls", 4, 1 if block else 4), ("proxy-tls:nginx", 8, 2))
     ]
-    said = of_windows(windows, p99_budget_s=0.005).recommendation
-    assert "p99 within 5.0 ms: TLS at nginx (0.40 server cores), the only encrypted" in said
-    assert "Inconclusive for TLS in the process (p99 up to " in said
+    sentence = of_windows(windows, p99_budget_s=0.005).recommendation
+    assert "p99 within 5.0 ms: TLS at nginx (0.40 server cores), the only encrypted" in sentence
+    assert "Inconclusive for TLS in the process (p99 up to " in sentence
 
 
-def test_a_rate_that_no_variant_carries_gets_a_number_of_servers(tmp_path):
+def test_a_rate_above_every_variants_capacity_recommends_a_number_of_servers(tmp_path):
     path = swept(tmp_path / "run", {"tls": 5.0}, rates=[500_000])
     assert budget.recommendation(load(path).summary()).endswith(
         "so plan for 3 or more. Not met by TLS in the process (overloaded)."
     )
 
 
-def test_a_budget_can_be_given_to_a_stored_run(record):
+def test_report_p99_applies_a_latency_budget_to_a_stored_run(record):
     assert "p99 within 90 µs" in bench("report", record, "--p99", "90us", text=True).stdout
 
 
-def test_the_csv_has_every_row_and_no_formula(summary, tmp_path):
+def test_the_csv_has_a_row_per_variant_and_load_and_escapes_spreadsheet_formulas(summary, tmp_path):
     export.write_csv(tmp_path / "out.csv", summary)
     with (tmp_path / "out.csv").open(newline="") as file:
         rows = list(csv.DictReader(file))

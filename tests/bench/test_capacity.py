@@ -1,4 +1,4 @@
-"""The search for capacity and the lengths of windows, on servers with known curves."""
+"""The capacity search and the window lengths, on model servers with known throughput curves."""
 
 import random
 from dataclasses import replace
@@ -26,7 +26,7 @@ def search(servers, start=64, most=65_536, latency_s=0.2, rounds=3, noise=lambda
 
 @pytest.mark.parametrize("latency_s", [1e-5, 1e-4, 1e-3])
 @pytest.mark.parametrize("seed", range(5))
-def test_doubling_what_the_search_finds_gains_less_than_a_tenth(latency_s, seed):
+def test_doubling_the_concurrency_that_the_search_finds_gains_under_ten_percent(latency_s, seed):
     source = random.Random(seed)
     servers = {"plain": server(1e6, latency_s), "proxy": server(4e5, 4 * latency_s)}
     found = search(servers, latency_s=4 * latency_s, noise=lambda: source.lognormvariate(0, 0.07))
@@ -40,16 +40,16 @@ def test_a_search_that_reaches_its_limit_claims_no_plateau():
     assert (found.in_flight, found.is_plateau) == ({"plain": 4_096}, False)
 
 
-def test_noise_does_not_pile_up_messages_before_a_busy_handler():
+def test_the_search_does_not_raise_concurrency_for_small_gains_once_messages_queue():
     found = search({"plain": lambda count: 1e4 * count**0.05}, latency_s=2e-4)
     assert (found.in_flight, found.is_plateau) == ({"plain": 64}, True)
 
 
-def test_a_step_that_loses_throughput_is_taken_back():
+def test_the_search_keeps_the_lower_concurrency_if_a_step_loses_throughput():
     assert search({"plain": lambda count: 1e6 / count**0.2}).in_flight == {"plain": 64}
 
 
-def test_a_variant_that_fails_or_builds_a_backlog_stays_behind():
+def test_a_variant_that_fails_or_builds_a_backlog_keeps_a_lower_concurrency():
     servers = {
         "plain": server(15_000, 0.2),
         "slow": lambda count: min(count / 0.2, 300),
@@ -86,11 +86,11 @@ def test_closed_loop_windows_grow_if_the_hosts_are_slow_to_control():
     assert calibration.closed_windows(QUICK, WORK.name, found) == (0.3, 3)
 
 
-def test_open_loop_windows_stay_long():
+def test_an_open_loop_window_lasts_half_a_second_or_five_latencies():
     assert calibration.open_window_s(QUICK, 1_000, 1e-4) == 0.5
     assert calibration.open_window_s(QUICK, 1_000, 0.4) == 2
 
 
 @pytest.mark.parametrize("name", ["request-128", "connect-128"])
-def test_an_open_loop_may_have_in_flight_what_its_rate_and_latency_need(name):
+def test_the_open_loop_in_flight_limit_exceeds_rate_times_latency(name):
     assert calibration.in_flight_max(workloads.workload(name), 1_000, 80, latency_s=0.2) > 3 * 200

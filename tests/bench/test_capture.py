@@ -1,4 +1,4 @@
-"""What TLS does on the wire is read off it, however the bytes are cut."""
+"""The capture of a hop's TLS parameters and record sizes."""
 
 from __future__ import annotations
 
@@ -19,23 +19,23 @@ SIZES = (900, 16_384, 1)
 
 
 def records(*sizes: int) -> bytes:
-    """A ServerHello, a longer record of handshake type, and data of these sizes."""
+    """Build a ServerHello, a long handshake record, and data records of these payload sizes."""
     sealed = [b"\x17\x03\x03" + (size + 17).to_bytes(2, "big") + bytes(size + 17) for size in sizes]
     return hello() + b"\x16\x03\x03\x7f\xff" + bytes(0x7FFF) + b"".join(sealed)
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_the_longest_record_is_found_in_any_pieces(seed: int) -> None:
-    source, heard, rest = random.Random(seed), Records(), records(*SIZES)
+def test_the_largest_tls_record_is_found_however_the_stream_is_split(seed: int) -> None:
+    source, parser, rest = random.Random(seed), Records(), records(*SIZES)
     while rest:
         size = source.choice((1, 2, 5, 700, 9_000))
-        heard.hear(rest[:size])
+        parser.hear(rest[:size])
         rest = rest[size:]
-    assert heard.plaintext_bytes_max == 16_384
-    assert bytes(heard.begin).startswith(hello())
+    assert parser.plaintext_bytes_max == 16_384
+    assert bytes(parser.begin).startswith(hello())
 
 
-def test_a_tap_carries_both_ways_and_tells_what_it_heard() -> None:
+def test_a_tap_relays_both_directions_and_reports_the_tls_parameters_and_record_sizes() -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as upstream,
         capture.tapped(upstream.getsockname()[1]) as tap,
@@ -46,9 +46,9 @@ def test_a_tap_carries_both_ways_and_tells_what_it_heard() -> None:
         accepted, _ = upstream.accept()
         with dialling, accepted:
             dialling.sendall(records(40))
-            assert taken(accepted, len(records(40))) == records(40)
+            assert read_exactly(accepted, len(records(40))) == records(40)
             accepted.sendall(records(70))
-            assert taken(dialling, len(records(70))) == records(70)
+            assert read_exactly(dialling, len(records(70))) == records(70)
             dialling.shutdown(socket.SHUT_WR)
             assert accepted.recv(1) == b""
         found = tap.found()
@@ -60,8 +60,8 @@ def test_a_tap_carries_both_ways_and_tells_what_it_heard() -> None:
     }
 
 
-def taken(source: socket.socket, size: int) -> bytes:
-    """So many bytes."""
+def read_exactly(source: socket.socket, size: int) -> bytes:
+    """Read `size` bytes, or fewer at EOF."""
     found = b""
     while len(found) < size and (data := source.recv(size - len(found))):
         found += data
@@ -69,7 +69,7 @@ def taken(source: socket.socket, size: int) -> bytes:
 
 
 @pytest.mark.slow
-def test_every_encrypted_hop_of_a_session_is_overheard() -> None:
+def test_a_session_captures_the_handshake_of_every_encrypted_variant() -> None:
     names = ("plain", "tls", "mtls", "proxy-plain:relay", "proxy-tls:relay", "proxy-mtls:relay")
     chosen = variants.chosen(names)
     with Session(chosen, {"broker"}) as running:

@@ -1,4 +1,4 @@
-"""`bench compare` fails for what got worse or broke, and not for the drift of the machine."""
+"""`bench compare` fails for regressions and broken variants, but not for the machine's drift."""
 
 import random
 import subprocess
@@ -24,7 +24,7 @@ def bench(*words, **options):
     return subprocess.run(command, capture_output=True, check=False, **options)
 
 
-def test_a_comparison_fails_beyond_its_threshold(record, tmp_path):
+def test_compare_exits_with_1_only_for_a_slowdown_beyond_the_threshold(record, tmp_path):
     arm = {"cpu_model": "Arm Neoverse V1", "architecture": "aarch64"}
     slower = swept(tmp_path / "run", SWEPT | {"tls": 6.0}, environment=arm)
     a, b = open_run(record), open_run(slower)
@@ -41,7 +41,9 @@ def test_a_comparison_fails_beyond_its_threshold(record, tmp_path):
         assert "1 regression beyond the threshold of 10 %." in shown
 
 
-def test_runs_with_nothing_in_common_do_not_pass(record, tmp_path):
+def test_comparing_runs_without_a_common_workload_or_with_a_bad_threshold_is_an_error(
+    record, tmp_path
+):
     other = open_run(write_run(tmp_path / "run", blocks=1, workloads=WORKLOADS[:1]))
     with pytest.raises(BenchError, match="no workload and variant in common"):
         compare.of(open_run(record), other)
@@ -50,7 +52,7 @@ def test_runs_with_nothing_in_common_do_not_pass(record, tmp_path):
 
 
 def run_of(speed=1.0, cost=1.0, *, computes=True, build="a", seed=0):
-    """A run on a machine of some speed, of a handler that computes or waits for `cost`."""
+    """Make a run at machine `speed`, whose handler takes `cost` in CPU time or in waiting."""
     source, windows = random.Random(seed), []
     for block in range(12):
         pace = speed * source.lognormvariate(0, 0.1)
@@ -68,7 +70,9 @@ def run_of(speed=1.0, cost=1.0, *, computes=True, build="a", seed=0):
 @pytest.mark.parametrize("computes", [True, False])
 @pytest.mark.parametrize("speed", [0.7, 1.0, 1.4])
 @pytest.mark.parametrize(("cost", "regressions"), [(1.0, 0), (1.15, 1)])
-def test_only_the_handlers_cost_is_a_regression(computes, speed, cost, regressions):
+def test_a_slower_handler_is_a_regression_and_a_slower_machine_is_not(
+    computes, speed, cost, regressions
+):
     found = compare.of(run_of(computes=computes), run_of(speed, cost, computes=computes, seed=1))
     assert (len(found.regressions), found.faults) == (regressions, [])
 
@@ -79,7 +83,7 @@ def test_a_slower_build_of_the_library_is_not_taken_for_drift():
     assert "different builds" in found.method
 
 
-def test_a_record_without_a_reference_is_compared_directly():
+def test_a_record_without_the_reference_echo_is_compared_without_drift_correction():
     older = run_of()
     del older.manifest["scenario"]["reference"]
     assert compare.of(older, run_of(0.7, seed=1)).regressions
@@ -97,24 +101,24 @@ BROKEN = {"count": 0, "valid": False, "reasons": ["errors: ConnectionLost 1"]}
         (lambda one: one | {"rejected": one["count"]}, "rejects 100 % of the messages"),
     ],
 )
-def test_a_variant_that_is_missing_or_broken_fails(record, change, fault):
+def test_compare_fails_if_a_variant_is_missing_or_broken_in_the_new_run(record, change, fault):
     before = open_run(record)
     windows = (change(one) if one["variant"] == "tls" else one for one in before.windows)
     (found,) = compare.of(before, replace(before, windows=list(filter(None, windows)))).faults
     assert found.startswith(f"TLS in the process {fault}")
 
 
-def test_a_run_without_windows_fails(record):
+def test_compare_fails_if_the_new_run_has_no_windows(record):
     before = open_run(record)
     assert compare.of(before, replace(before, windows=[])).faults == [f"{WORKLOADS[1]} is missing"]
 
 
-def test_a_missing_variant_ends_the_command_with_3(record, tmp_path):
+def test_compare_exits_with_3_if_a_variant_is_missing(record, tmp_path):
     done = bench("compare", record, swept(tmp_path / "run", {"plain": 4.0}), text=True)
     assert (done.returncode, "B fails" in done.stdout) == (3, True)
 
 
-def test_p99_compares_although_no_single_window_has_enough_samples(record):
+def test_p99_is_compared_from_merged_windows_if_no_single_window_has_enough_samples(record):
     found = compare.of(open_run(record), open_run(record), metrics=["p99"])
     assert "p99" in {one.metric for one in found.changes}
     assert (found.regressions, found.faults) == ([], [])

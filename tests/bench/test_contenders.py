@@ -1,4 +1,4 @@
-"""The contenders' framing, plan and tables, and that each of them runs."""
+"""The comparison with other transports: its framing, plan, tables, and that each one runs."""
 
 from __future__ import annotations
 
@@ -36,16 +36,16 @@ def test_frames_survive_every_split_point() -> None:
         assert (first + second, left) == (MESSAGES, b"")
 
 
-def test_an_echo_answers_each_call_and_tells_the_tally() -> None:
-    asked = frames.frame(7, b"x") + frames.frame(frames.COUNT_ID, b"")
-    replies, rest = frames.echo(asked, frames.Tally(messages=5))
+def test_the_echo_server_returns_each_payload_and_reports_its_message_count() -> None:
+    requests = frames.frame(7, b"x") + frames.frame(frames.COUNT_ID, b"")
+    replies, rest = frames.echo(requests, frames.Tally(messages=5))
     assert frames.split(replies)[0] == [(7, b"x"), (frames.COUNT_ID, (5).to_bytes(8, "big"))]
     assert rest == b""
 
 
 @pytest.mark.parametrize("sink", [frames.Walker, frames.Splitter, frames.Assembler])
 @pytest.mark.parametrize("seed", range(5))
-def test_a_sink_counts_messages_however_they_are_cut(
+def test_a_sink_counts_every_message_however_the_stream_is_split(
     sink: type[frames.Walker | frames.Splitter | frames.Assembler], seed: int
 ) -> None:
     cuts, tally = random.Random(seed), frames.Tally()
@@ -58,7 +58,7 @@ def test_a_sink_counts_messages_however_they_are_cut(
     assert tally.messages == 6, f"seed {seed}"
 
 
-def test_an_assembler_builds_the_message() -> None:
+def test_the_assembler_rebuilds_a_message_that_arrives_byte_by_byte() -> None:
     assembler = frames.Assembler(frames.Tally())
     sent = frames.frame(0, bytes(range(256)))
     for byte in sent:
@@ -66,7 +66,7 @@ def test_an_assembler_builds_the_message() -> None:
     assert assembler.message == sent
 
 
-def test_a_round_holds_each_cell_once() -> None:
+def test_the_plan_lists_each_supported_contender_and_workload_once() -> None:
     cells = plan.cells(plan.CONTENDERS, ALL_WORKS, before=True)
     assert len(cells) == len(set(cells))
     assert Cell("zt-trio", IDLE) in cells
@@ -76,16 +76,16 @@ def test_a_round_holds_each_cell_once() -> None:
     assert {Cell(peer, work) for peer in plan.PEERS for work in tables.COLUMNS} <= set(cells)
 
 
-def test_the_same_seed_runs_the_same_order() -> None:
+def test_the_same_seed_gives_the_same_order_of_measurements() -> None:
     cells = plan.cells(("trio", "asyncio"), (PING, CALLS))
     orders: list[list[str]] = [[], [], []]
-    for seed, told in zip((11, 11, 12), orders, strict=True):
-        samples = rounds.run(cells, 3, seed, lambda _: Sample(1, 0, 1.0), told.append)
+    for seed, progress_lines in zip((11, 11, 12), orders, strict=True):
+        samples = rounds.run(cells, 3, seed, lambda _: Sample(1, 0, 1.0), progress_lines.append)
         assert {cell: len(found) for cell, found in samples.items()} == dict.fromkeys(cells, 3)
     assert orders[0] == orders[1] != orders[2]
 
 
-def test_the_windows_of_a_scene_alternate_and_the_first_is_left_out() -> None:
+def test_compared_cells_alternate_their_windows_and_the_first_is_discarded_as_warm_up() -> None:
     measured: list[tuple[str, float]] = []
 
     def measure(cell: str, seconds: float) -> Sample:
@@ -105,7 +105,7 @@ def test_the_windows_of_a_scene_alternate_and_the_first_is_left_out() -> None:
     assert {found["a"][0].p50_us, found["b"][0].p50_us} == {5, 6}
 
 
-def test_cells_that_are_compared_share_a_scene() -> None:
+def test_cells_whose_ratio_is_reported_are_interleaved_in_one_scene() -> None:
     cells = plan.cells(plan.CONTENDERS, plan.DEFAULT_WORKS, before=True)
     scenes = plan.scenes(cells)
     scene_of = {cell: number for number, scene in enumerate(scenes) for cell in scene.cells}
@@ -130,7 +130,7 @@ def squeezed(table: str) -> str:
     return re.sub(" +", " ", table)
 
 
-def test_a_ratio_is_to_the_best_peer_within_the_round() -> None:
+def test_a_ratio_is_paired_by_round_against_the_fastest_other_transport() -> None:
     found = samples(
         {
             Cell("zt-trio", CALLS): [300, 150, 400],
@@ -144,7 +144,7 @@ def test_a_ratio_is_to_the_best_peer_within_the_round() -> None:
     assert "| 3.00 [3.00 – 4.00] | 0.33 [0.25 – 0.33] |" in squeezed(tables.details(found))
 
 
-def test_the_table_of_speeds_shows_where_another_system_wins() -> None:
+def test_the_speed_table_marks_the_fastest_in_bold_even_if_it_is_another_transport() -> None:
     found = samples(
         {
             Cell("zt-trio", PING): [20],
@@ -161,7 +161,9 @@ def test_the_table_of_speeds_shows_where_another_system_wins() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("contender", plan.CONTENDERS)
-def test_every_contender_delivers(contender: str, tmp_path: Path) -> None:
+def test_every_contender_completes_messages_in_each_of_its_workloads(
+    contender: str, tmp_path: Path
+) -> None:
     if plan.version_of(contender, ROOT / ENVIRONMENT) is None:
         pytest.skip("`make contenders` installs it")
     kept = tmp_path / "record.json"
@@ -175,7 +177,7 @@ def test_every_contender_delivers(contender: str, tmp_path: Path) -> None:
     assert main(["--show", str(kept)]) == 0
 
 
-def test_a_missing_contender_is_named(
+def test_a_contender_that_is_not_installed_is_reported_with_the_remedy(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -183,7 +185,7 @@ def test_a_missing_contender_is_named(
     assert "nats needs nats-py and nats-server: `make contenders`" in capsys.readouterr().err
 
 
-def test_the_checkout_before_must_be_built(
+def test_the_before_option_rejects_a_checkout_that_is_not_built(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["--before", str(tmp_path)]) == 2

@@ -1,4 +1,4 @@
-"""A run is valid by its blocks; exit code, notes and tables agree on that."""
+"""A run's validity depends on its usable blocks, and exit code, notes and tables agree on it."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ def summary_of(windows: list[Record], *, complete: bool = True, cut: str | None 
     return statistics.summarise(Run(Path("made"), made, windows, cut))
 
 
-def run_of(spoiled: dict[str, int], reasons: tuple[str, ...] = FAILED) -> Summary:
-    """A run in which a variant's first blocks were spoiled."""
+def run_of(invalid: dict[str, int], reasons: tuple[str, ...] = FAILED) -> Summary:
+    """Summarise a run in which each variant's first `invalid[variant]` blocks are invalid."""
     return summary_of(
         [
-            window(variant, block, reasons=reasons if block < spoiled.get(variant, 0) else ())
+            window(variant, block, reasons=reasons if block < invalid.get(variant, 0) else ())
             for block in range(BLOCKS)
             for variant in VARIANTS
         ]
@@ -42,17 +42,19 @@ def tls_of(summary: Summary) -> Costs:
 
 
 @pytest.mark.parametrize(
-    ("spoiled", "counted"), [({}, 12), ({"tls": 6}, 6), ({"tls": 7}, 5), ({"plain": 7}, 5)]
+    ("invalid", "counted"), [({}, 12), ({"tls": 6}, 6), ({"tls": 7}, 5), ({"plain": 7}, 5)]
 )
-def test_half_of_the_blocks_must_count(spoiled: dict[str, int], counted: int) -> None:
-    summary = run_of(spoiled)
+def test_a_run_is_valid_only_if_half_of_each_variants_blocks_are_usable(
+    invalid: dict[str, int], counted: int
+) -> None:
+    summary = run_of(invalid)
     tls = tls_of(summary)
     assert (tls.blocks_counted, tls.blocks) == (counted, BLOCKS)
     assert tls.is_thin == (counted < 6)
     assert (coverage.fault(summary) is None) == (counted >= 6)
 
 
-def test_repeats_that_were_lost_too_cost_no_block() -> None:
+def test_disturbed_windows_do_not_lose_a_block_if_a_repeat_is_valid() -> None:
     windows = [
         window(variant, block, reasons=reasons)
         for block in range(BLOCKS)
@@ -61,13 +63,13 @@ def test_repeats_that_were_lost_too_cost_no_block() -> None:
     ]
     summary = summary_of(windows)
     tls = tls_of(summary)
-    assert (tls.valid, tls.invalid_windows) == (12, 22)  # by windows it would be too few
+    assert (tls.valid, tls.invalid_windows) == (12, 22)  # invalid windows outnumber valid ones
     assert tls.blocks_counted == 12
     assert coverage.fault(summary) is None
     assert not any("too few valid" in line for line in verdict.caveats(summary))
 
 
-def test_a_block_counts_only_with_plain_beside_it() -> None:
+def test_a_block_is_usable_only_if_its_plaintext_window_is_valid_too() -> None:
     windows = [
         window(variant, block, reasons=FAILED if (block % 2 == 0) == (variant == "tls") else ())
         for block in range(BLOCKS)
@@ -79,17 +81,17 @@ def test_a_block_counts_only_with_plain_beside_it() -> None:
     assert not coverage.answers(tls)
 
 
-def test_without_plain_a_row_stands_for_itself() -> None:
+def test_blocks_need_no_baseline_if_plaintext_was_not_measured() -> None:
     tls = tls_of(summary_of([window("tls", block) for block in range(3)]))
     assert (tls.blocks_counted, tls.blocks) == (3, 3)
 
 
-def test_the_exit_the_note_and_the_table_say_the_same() -> None:
+def test_the_error_the_note_and_the_table_report_the_same_count_of_usable_blocks() -> None:
     summary = run_of({"tls": 7})
-    said = coverage.fault(summary)
-    assert said is not None
-    assert said.startswith("tls, request-128-x1, open loop: only 5 of 12 blocks count; see the")
-    assert "bench doctor" in said
+    message = coverage.fault(summary)
+    assert message is not None
+    assert message.startswith("tls, request-128-x1, open loop: only 5 of 12 blocks count; see the")
+    assert "bench doctor" in message
     note = "request-128-x1, open loop: too few valid blocks: tls (5 of 12 blocks count)."
     assert note in verdict.caveats(summary)
     text = report.tables(summary)
@@ -99,15 +101,17 @@ def test_the_exit_the_note_and_the_table_say_the_same() -> None:
     )
 
 
-def test_more_thin_rows_are_counted_in_one_line() -> None:
-    said = coverage.fault(run_of({"plain": 7}))
-    assert said is not None
-    assert said.startswith("plain, request-128-x1, open loop: only 5 of 12 blocks count and 2 more")
-    assert "\n" not in said
+def test_several_variants_with_too_few_blocks_are_reported_in_one_line() -> None:
+    message = coverage.fault(run_of({"plain": 7}))
+    assert message is not None
+    assert message.startswith(
+        "plain, request-128-x1, open loop: only 5 of 12 blocks count and 2 more"
+    )
+    assert "\n" not in message
 
 
 @pytest.mark.parametrize(("failed", "counted"), [(0, 12), (11, 1), (12, 0)])
-def test_on_a_busy_machine_one_block_is_an_answer(failed: int, counted: int) -> None:
+def test_on_a_busy_machine_one_usable_block_gives_a_rough_result(failed: int, counted: int) -> None:
     summary = summary_of(
         [
             window(variant, block, reasons=FAILED if block < failed else DISTURBED)
@@ -122,14 +126,14 @@ def test_on_a_busy_machine_one_block_is_an_answer(failed: int, counted: int) -> 
     assert any("too few valid blocks" in line for line in verdict.caveats(summary)) == (counted < 6)
 
 
-def test_half_of_the_blocks_valid_leaves_the_disturbed_ones_out() -> None:
+def test_disturbed_windows_are_not_used_if_half_of_the_blocks_are_valid() -> None:
     summary = run_of({"tls": 6}, DISTURBED)
     assert not summary.scenes[0].rough
     assert tls_of(summary).blocks_counted == 6
     assert coverage.ROUGH not in report.tables(summary)
 
 
-def test_what_is_not_finished_or_damaged_is_no_valid_run() -> None:
+def test_an_unfinished_or_damaged_record_is_not_a_valid_run() -> None:
     windows = [window(variant, block) for block in range(6) for variant in VARIANTS]
     assert coverage.fault(summary_of(windows)) is None
     begun = coverage.fault(summary_of(windows, complete=False))
@@ -139,7 +143,7 @@ def test_what_is_not_finished_or_damaged_is_no_valid_run() -> None:
     )
 
 
-def test_one_disturbed_block_of_six_does_not_cost_the_verdict():
+def test_a_disturbed_block_is_used_if_a_verdict_needs_it_to_reach_six():
     windows = [
         window(variant, block, reasons=DISTURBED if block == 0 else ())
         for block in range(6)

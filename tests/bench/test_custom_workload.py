@@ -75,7 +75,7 @@ def project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def test_the_command_as_the_guide_types_it():
+def test_the_guides_command_measures_a_custom_workload_and_writes_its_csv():
     words = "--size 4KiB --rate 2000 --connections 16 --blocks 2 --seconds 0.2 --variant plain"
     more = ["--variant", "tls", "--label", "first try", "--csv", "out.csv"]
     done = subprocess.run(
@@ -107,7 +107,7 @@ def test_every_pattern_runs_the_handler_on_the_payload(pattern, handler, loop):
     assert (runs.run.path / "page.html").exists()
 
 
-def test_a_rate_beyond_capacity_is_a_result_with_its_latency():
+def test_a_rate_beyond_capacity_is_reported_as_overload_with_its_latency():
     runs = ztransport_bench.measure(handler="mine:slow", rate=5_000, **SHORT)
     found = ztransport_bench.answer(runs)
     ((_, achieved, p50, *_),) = found.at_rate.rows
@@ -117,7 +117,7 @@ def test_a_rate_beyond_capacity_is_a_result_with_its_latency():
 
 
 @pytest.mark.parametrize("pattern", ["request", "publish", "gateway", "connect"])
-def test_rejections_are_replies_that_are_counted(pattern):
+def test_a_handlers_rejections_count_as_replies_and_are_reported(pattern):
     runs = ztransport_bench.measure(handler="mine:rejects", pattern=pattern, rate=200, **SHORT)
     closed = runs.summary().scenes[-1].of("tls")
     assert (closed.rejected / closed.offered, closed.failed) == (pytest.approx(0.5, abs=0.05), 0)
@@ -224,7 +224,9 @@ def test_what_cannot_work_fails_in_one_line_before_measuring(given, cause):
     assert not list(Path().glob("results/*"))
 
 
-def test_a_toml_file_means_what_the_options_mean_and_has_its_own_directory(tmp_path, monkeypatch):
+def test_a_toml_file_equals_the_same_options_and_resolves_paths_against_its_folder(
+    tmp_path, monkeypatch
+):
     text = 'payload = "order.json"\nrate = ["2k", 500]\nin-flight = 8\nhandler = "mine:parse"\n'
     (tmp_path / "work.toml").write_bytes(b"\xef\xbb\xbf" + text.replace("\n", "\r\n").encode())
     typed = profile_of(
@@ -235,7 +237,7 @@ def test_a_toml_file_means_what_the_options_mean_and_has_its_own_directory(tmp_p
 
 
 @pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupt_prints_what_is_known(stop):
+def test_an_interrupted_run_prints_its_partial_result_and_how_to_resume(stop):
     command = [*COMMAND, "--size", "1", "--variant", "plain", "--seconds", "0.2", "--blocks", "999"]
     with subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
@@ -248,7 +250,7 @@ def test_an_interrupt_prints_what_is_known(stop):
     assert "run the same command again to resume" in errors
 
 
-def test_the_files_of_the_guide_work(tmp_path, monkeypatch, capsys):
+def test_the_example_files_of_the_benchmark_guide_work(tmp_path, monkeypatch, capsys):
     page = (Path(__file__).parents[2] / "docs/guide/benchmark.md").read_text()
     for _, name, text in BLOCK.findall(page):
         Path(name or "unnamed").write_text(text)

@@ -27,8 +27,8 @@ SHORT = {"blocks": 1, "seconds": 0.2, "rate": 2_000}
 
 
 class Cluster:
-    def __init__(self, folder, ends):
-        files, self._ends, self.workers = tls_settings.issue(folder), ends, {}
+    def __init__(self, folder, cleanup):
+        files, self._cleanup, self.workers = tls_settings.issue(folder), cleanup, {}
         self.tls = {
             "tls_ca_file": files.trust_path,
             "tls_cert": files.chain_path,
@@ -43,8 +43,8 @@ class Cluster:
         process = subprocess.Popen(
             [BIN / "dask", *words, *local, *self.flags], stderr=subprocess.PIPE, text=True, cwd="/"
         )
-        self._ends.enter_context(process)
-        self._ends.callback(process.kill)
+        self._cleanup.enter_context(process)
+        self._cleanup.callback(process.kill)
         return process
 
     def start_worker(self, name):
@@ -63,7 +63,7 @@ class Cluster:
 
     @contextmanager
     def running(self, *words):
-        """A run that has measured its first block."""
+        """Start `bench run` on the cluster, and yield its process once a block is measured."""
         command = [
             BIN / "ztransport",
             "bench",
@@ -83,8 +83,8 @@ class Cluster:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ExitStack() as ends:
-        made = Cluster(tmp_path_factory.mktemp("dask"), ends)
+    with ExitStack() as cleanup:
+        made = Cluster(tmp_path_factory.mktemp("dask"), cleanup)
         for name in "ab":
             made.start_worker(name)
         yield made
@@ -146,7 +146,7 @@ def test_all_workers_share_the_rate_of_a_target_and_get_its_files(cluster, tmp_p
     assert runs["count"] == pytest.approx(2_000 * 0.2, rel=0.3)
 
 
-def test_a_missing_worker_or_another_version_fails_by_name(cluster, monkeypatch):
+def test_a_missing_worker_or_one_of_another_version_is_named_in_the_error(cluster, monkeypatch):
     with pytest.raises(BenchError, match="^there is no worker c: .* a, b$"):
         cluster.measure(place="broker=c")
     security = Security(
@@ -165,7 +165,7 @@ def test_a_missing_worker_or_another_version_fails_by_name(cluster, monkeypatch)
     assert not Path("results").exists()
 
 
-def test_all_roles_end_when_the_client_is_killed(cluster):
+def test_all_remote_processes_end_when_the_client_is_killed(cluster):
     with cluster.running("--size=1", "--variant=tls", "--seconds=0.2", "--blocks=999") as run:
         roles = cluster.roles()
         run.send_signal(signal.SIGKILL)
@@ -209,10 +209,10 @@ def test_roles_that_are_not_placed_get_the_free_workers(places, broker, proxy, g
 
 @pytest.fixture
 def ssh_home(tmp_path):
-    """A home directory whose SSH configuration leads the hosts `one` and `two` to our own sshd."""
+    """Yield an environment whose SSH config maps the hosts `one` and `two` to a local sshd."""
     if SSHD is None:
         pytest.skip("no sshd: install openssh-server")
-    with suppress(OSError):  # root's sshd needs it
+    with suppress(OSError):  # sshd needs this folder when it runs as root
         Path("/run/sshd").mkdir(exist_ok=True)
     home, port, key = tmp_path / "home", Ports().take(), tmp_path / "key"
     (home / ".ssh").mkdir(parents=True)

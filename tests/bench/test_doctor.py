@@ -1,4 +1,4 @@
-"""The doctor's findings and the list: what is so, how bad it is, and what can be done."""
+"""The checks of `bench doctor`, the output of `bench list`, and the choice of cores."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DOCTOR = "ztransport_bench.diagnostics.doctor"
 
 
 def found(check: str, monkeypatch: pytest.MonkeyPatch) -> list[Finding]:
-    """What one check finds, with nothing to wait for."""
+    """Run one of the doctor's checks, without its one-second sampling pause."""
     monkeypatch.setattr(f"{DOCTOR}.time.sleep", lambda _: None)
     (chosen,) = (one for one in doctor.CHECKS if one.__name__ == f"_{check}")
     return list(chosen())
@@ -32,7 +32,7 @@ def test_every_finding_that_is_not_good_has_a_remedy(monkeypatch: pytest.MonkeyP
     assert all(finding.remedy for finding in findings if finding.level != doctor.GOOD)
 
 
-def test_the_worst_stands_first() -> None:
+def test_findings_are_printed_with_the_most_severe_first() -> None:
     shown = doctor.text(
         [
             Finding(doctor.GOOD, "a", "fine"),
@@ -51,14 +51,16 @@ def test_the_worst_stands_first() -> None:
     ("governor", "level"),
     [("performance", doctor.GOOD), ("powersave", doctor.WARNING), (None, doctor.WARNING)],
 )
-def test_the_governor_is_judged(
+def test_a_cpu_governor_other_than_performance_is_a_warning(
     governor: str | None, level: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"{DOCTOR}.machine.read", lambda _: governor)
     assert [finding.level for finding in found("speed", monkeypatch)] == [level]
 
 
-def test_one_core_and_two_threads_of_one_core_spoil(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_single_core_or_two_threads_of_one_core_invalidate_a_measurement(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     same = dict.fromkeys(placement.ROLES, 0)
     monkeypatch.setattr(f"{DOCTOR}.placement", lambda: same)
     assert [finding.level for finding in found("cores", monkeypatch)] == [doctor.SPOILS]
@@ -69,7 +71,7 @@ def test_one_core_and_two_threads_of_one_core_spoil(monkeypatch: pytest.MonkeyPa
     assert levels == [doctor.GOOD, doctor.SPOILS]
 
 
-def test_heat_swap_and_quota_are_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_overheating_swapping_and_a_cpu_quota_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     def zones(*_: object) -> Iterator[Path]:
         yield Path("temp")
 
@@ -82,7 +84,9 @@ def test_heat_swap_and_quota_are_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     assert found("limits", monkeypatch)[0].subject == "CPU quota"
 
 
-def test_a_build_without_optimisation_spoils(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_debug_build_of_the_extension_or_generator_invalidates_a_measurement(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     for extension, program, expected in (
         ("debug", "release", ["extension"]),
         ("release", "debug", ["generator"]),
@@ -102,13 +106,13 @@ def test_a_missing_proxy_is_a_warning_with_its_remedy(monkeypatch: pytest.Monkey
     assert "missing: no envoy: install envoy" in listing.text()
 
 
-def test_the_list_names_everything() -> None:
+def test_bench_list_names_every_variant_workload_and_profile() -> None:
     text = listing.text()
     names = [*variants.VARIANTS, *workloads.load_workloads(), *workloads.load_profiles()]
     assert all(f"{name} " in text for name in names)
 
 
-def test_cores_are_chosen_apart() -> None:
+def test_client_and_server_get_different_physical_cores_if_possible() -> None:
     pairs = {0: {0, 2}, 1: {1, 3}, 2: {0, 2}, 3: {1, 3}}
     assert placement.two_cores([0, 1, 2, 3], pairs.__getitem__) == (0, 1)
     assert placement.two_cores([0, 2, 3], pairs.__getitem__) == (0, 3)
@@ -117,7 +121,7 @@ def test_cores_are_chosen_apart() -> None:
     assert placement.parsed_list("0,2-4\n") == {0, 2, 3, 4}
 
 
-def test_a_record_tells_of_the_kernel_only_what_makes_it_fast_or_slow(
+def test_a_record_keeps_only_the_kernel_options_that_affect_speed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     line = "root=/dev/secret mitigations=off nosmt console=ttyS0 -- --password 1"

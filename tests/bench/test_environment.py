@@ -1,4 +1,4 @@
-"""What a record says of the machine and of the programs, so that it can be measured again."""
+"""The description of the machine and the programs that a record keeps for reproducibility."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ KEPT = ROOT / "tests/compat/record-b3e305a"
 
 
 def schema() -> dict[str, object]:
-    """The shipped schema of a manifest, which demands all it describes of an environment."""
+    """Load the manifest's schema, with every key of the environment made required."""
     text = (
         resources.files("ztransport_bench.analysis").joinpath("schemas/manifest.json").read_text()
     )
@@ -40,7 +40,7 @@ def schema() -> dict[str, object]:
     return found
 
 
-def test_the_extension_names_the_versions_of_the_lock_file() -> None:
+def test_the_extension_reports_the_tls_crate_versions_of_cargo_lock() -> None:
     lock = tomllib.loads((ROOT / "Cargo.lock").read_text(encoding="utf-8"))
     built = extension.built_with()
     for name in ("rustls", "aws-lc-rs", "aws-lc-sys"):
@@ -48,12 +48,12 @@ def test_the_extension_names_the_versions_of_the_lock_file() -> None:
         assert [built[name]] == locked, f"built with another {name}: make build"
 
 
-def test_what_is_collected_is_what_the_schema_describes() -> None:
+def test_the_collected_environment_has_every_key_of_the_manifest_schema() -> None:
     made = manifest() | {"environment": environment.collect()}
     jsonschema.Draft202012Validator(schema()).validate(made)
 
 
-def test_a_record_from_before_is_read_as_it_is(tmp_path: Path) -> None:
+def test_an_older_manifest_without_the_newer_keys_loads_unchanged(tmp_path: Path) -> None:
     shutil.copytree(KEPT, tmp_path, dirs_exist_ok=True)
     old = json.loads((KEPT / "manifest.json").read_text(encoding="utf-8"))
     old.pop("tls", None)
@@ -63,15 +63,15 @@ def test_a_record_from_before_is_read_as_it_is(tmp_path: Path) -> None:
     assert open_run(tmp_path).manifest == old
 
 
-def test_the_relay_names_the_library_it_ends_tls_with() -> None:
+def test_the_relay_reports_the_same_tls_library_as_the_extension() -> None:
     built = extension.built_with()
-    told = proxies.KINDS["relay"].find().tls_library
-    assert told == f"rustls {built['rustls']} (aws-lc-rs {built['aws-lc-rs']})"
+    described = proxies.KINDS["relay"].find().tls_library
+    assert described == f"rustls {built['rustls']} (aws-lc-rs {built['aws-lc-rs']})"
 
 
-def test_the_roles_wait_as_the_record_says() -> None:
-    told = environment.idle_strategies()
-    assert set(told.values()) <= {"sleep", "adaptive", "spin"}
+def test_broker_and_gateway_use_the_default_idle_strategy_that_the_record_states() -> None:
+    described = environment.idle_strategies()
+    assert set(described.values()) <= {"sleep", "adaptive", "spin"}
     for role in ("broker", "gateway"):
         source = ast.parse((ROOT / f"python/ztransport/{role}.py").read_text(encoding="utf-8"))
         opened = [one for one in ast.walk(source) if isinstance(one, ast.Call)]
@@ -79,20 +79,25 @@ def test_the_roles_wait_as_the_record_says() -> None:
         assert "idle" not in given, f"{role} chooses its own: say which in idle_strategies"
 
 
-def test_other_workloads_have_another_digest(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_recorded_digests_differ_for_different_data_files(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     before = environment.collect()["sha256"]
     monkeypatch.setattr(environment, "DATA", ("analysis/schemas/window.json",))
     assert set(environment.collect()["sha256"].values()).isdisjoint(before.values())  # type: ignore[attr-defined]
 
 
-def test_the_certificate_is_told_as_it_is_shown() -> None:
-    told = tls_settings.certificate(tls_settings.new_pems()["chain"])
-    assert (told["key"], told["signature"]) == ("ECDSA secp256r1", "ecdsa_secp256r1_sha256")
-    assert told["chain_certificates"] == 2  # the leaf and its authority
-    assert 300 < int(str(told["chain_bytes"])) < 2_000
+def test_the_certificate_description_has_its_key_signature_and_chain_size() -> None:
+    described = tls_settings.certificate(tls_settings.new_pems()["chain"])
+    assert (described["key"], described["signature"]) == (
+        "ECDSA secp256r1",
+        "ecdsa_secp256r1_sha256",
+    )
+    assert described["chain_certificates"] == 2  # the leaf and its CA
+    assert 300 < int(str(described["chain_bytes"])) < 2_000
 
 
-def test_the_interface_is_asked_of_the_kernel() -> None:
+def test_offloads_are_read_for_loopback_and_an_unknown_interface_gives_none() -> None:
     offloads = interface.offloads(machine.LOOPBACK)
     assert offloads is not None
     assert offloads.keys() == interface.OFFLOADS.keys()
@@ -101,21 +106,17 @@ def test_the_interface_is_asked_of_the_kernel() -> None:
 
 
 @pytest.mark.skipif(shutil.which("ip") is None, reason="no ip(8) to compare with")
-def test_the_queueing_is_what_ip_says() -> None:
-    said = subprocess.run(["ip", "link", "show", "lo"], capture_output=True, text=True, check=True)
-    words = said.stdout.split()
+def test_the_queueing_discipline_matches_the_output_of_ip_link() -> None:
+    ip = subprocess.run(["ip", "link", "show", "lo"], capture_output=True, text=True, check=True)
+    words = ip.stdout.split()
     assert interface.queueing("lo") == words[words.index("qdisc") + 1]
 
 
-def test_attributes_are_read_at_multiples_of_four() -> None:
+def test_netlink_attributes_are_parsed_at_four_byte_alignment() -> None:
     name = struct.pack("=HH3sx", 7, 3, b"lo\0")
     kind = struct.pack("=HH8s", 12, interface.IFLA_QDISC, b"noqueue\0")
     assert dict(interface._attributes(name + kind)) == {3: b"lo\0", 6: b"noqueue\0"}
     assert dict(interface._attributes(name + b"\0\0\0\0" + kind)) == {3: b"lo\0"}
-
-
-# Regression: A run of an installed package recorded the commit of the repository around its
-# environment.
 
 
 GIT = ("git", "-c", "user.name=a", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=false")
@@ -130,7 +131,7 @@ def repository(folder: Path) -> str:
     return done.stdout.strip()
 
 
-def test_only_the_repository_of_the_source_has_the_commit(
+def test_the_commit_is_recorded_only_for_a_checkout_and_not_for_an_enclosing_repository(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     commit = repository(tmp_path)
@@ -157,7 +158,9 @@ def test_only_the_repository_of_the_source_has_the_commit(
         ("3:cpu:/", {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, None),
     ],
 )
-def test_a_cpu_quota_is_found_in_any_ancestor_of_either_version(cgroup, files, quota, monkeypatch):
+def test_the_cpu_quota_is_found_in_any_ancestor_cgroup_of_v1_or_v2(
+    cgroup, files, quota, monkeypatch
+):
     texts = {"/proc/self/cgroup": cgroup} | {f"/sys/fs/cgroup/{k}": v for k, v in files.items()}
     monkeypatch.setattr(machine, "read", lambda path: texts.get(str(path)))
     assert machine.cpu_quota() == quota
@@ -187,7 +190,7 @@ def test_an_arm_program_on_an_x86_kernel_is_emulated(monkeypatch):
         assert machine.is_emulated() is emulated
 
 
-def test_pinning_passes_over_a_thread_that_has_ended(monkeypatch):
+def test_pinning_a_process_skips_a_thread_that_has_exited(monkeypatch):
     with (
         subprocess.Popen(["true"]) as ended,
         subprocess.Popen(["cat"], stdin=subprocess.PIPE) as live,

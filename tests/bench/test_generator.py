@@ -1,4 +1,4 @@
-"""The load generator against real nodes on the loopback: what it counts, never how fast."""
+"""The load generator against real nodes on loopback. The tests check counts, never speed."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from ztransport_bench.host.generator import program
 
 CLUSTER = "bench"
 LOOPBACK = "127.0.0.1:0"
-# Longer than any test may take: such a window ends because of what happens in it.
+# Longer than any test may take, so a window of this length can only be ended by an error.
 ENDLESS_S = 3_000.0
 
 
 class Generator:
-    """A generator's process."""
+    """A running load generator, controlled through its standard input and output."""
 
     def __init__(self, process: trio.Process) -> None:
         self.process = process
@@ -41,23 +41,23 @@ class Generator:
                 yield line
 
     async def ask(self, line: bytes) -> list[dict[str, Any]]:
-        """Everything that is said about one line: its last event is its result or refusal."""
+        """Send one request line, and return its events up to the result or the refusal."""
         assert self.process.stdin is not None
         await self.process.stdin.send_all(line + b"\n")
-        said: list[dict[str, Any]] = []
-        async for answer in self._lines:
-            said.append(json.loads(answer))
-            if said[-1]["event"] in ("result", "refused"):
+        events: list[dict[str, Any]] = []
+        async for event_line in self._lines:
+            events.append(json.loads(event_line))
+            if events[-1]["event"] in ("result", "refused"):
                 break
-        return said
+        return events
 
-    async def measure(self, address: str, **asked: Any) -> dict[str, Any]:
-        """One window's result, or its refusal."""
-        return (await self.ask(window(address, **asked)))[-1]
+    async def measure(self, address: str, **options: Any) -> dict[str, Any]:
+        """Run one window, and return its result or refusal event."""
+        return (await self.ask(window(address, **options)))[-1]
 
 
-def window(address: str, **asked: Any) -> bytes:
-    """A line that asks for a short plaintext window of requests."""
+def window(address: str, **options: Any) -> bytes:
+    """Build the request line for a short plaintext closed loop, with overrides."""
     task: dict[str, Any] = {
         "address": address,
         "secured": "plain",
@@ -69,7 +69,7 @@ def window(address: str, **asked: Any) -> bytes:
         "load": {"mode": "closed"},
         "seconds": 0.02,
     }
-    return json.dumps(task | asked).encode()
+    return json.dumps(task | options).encode()
 
 
 def rate(per_second: float, arrivals: str = "constant", seed: int = 7) -> dict[str, Any]:
@@ -84,7 +84,7 @@ def histograms(result: dict[str, Any]) -> dict[str, Histogram]:
 
 @asynccontextmanager
 async def generator() -> AsyncIterator[Generator]:
-    """A generator that must end in order when its input does."""
+    """Run a load generator, and check that it exits with 0 at the end of its input."""
     command = [program(), "generate"]
     pipe = subprocess.PIPE
     process = await trio.lowlevel.open_process(command, stdin=pipe, stdout=pipe)
@@ -111,9 +111,9 @@ async def echo(
 
 async def test_a_closed_loop_completes_what_it_sends() -> None:
     async with echo() as node, generator() as running:
-        said = await running.ask(window(node.address, connections=3))
-        assert [line["event"] for line in said] == ["begin", "end", "result"]
-        result = said[-1]
+        events = await running.ask(window(node.address, connections=3))
+        assert [line["event"] for line in events] == ["begin", "end", "result"]
+        result = events[-1]
         found = histograms(result)
         assert result["sent"] == result["completed"] == found["service"].count > 0
         assert (result["errors"], result["in_flight_capped"]) == ({}, 0)
@@ -147,7 +147,7 @@ async def test_the_same_seed_gives_the_same_schedule() -> None:
         assert len(set(sent)) > 1
 
 
-async def test_a_cap_is_counted_and_holds() -> None:
+async def test_the_in_flight_limit_is_enforced_and_delayed_sends_are_counted() -> None:
     running_now = most = 0
 
     async def slow(message: zt.Message) -> bytes:
@@ -159,21 +159,21 @@ async def test_a_cap_is_counted_and_holds() -> None:
         return message.payload
 
     async with echo(slow) as node, generator() as running:
-        # All of them are due at once, three may be in flight.
+        # All 100 sends are due at once, and only three may be in flight.
         result = await running.measure(node.address, load=rate(1e8), seconds=1e-6, in_flight_max=3)
         assert result["sent"] == result["completed"] == 100
         assert result["in_flight_capped"] >= 97
         assert most <= 3
 
 
-async def test_the_receivers_credit_is_a_cap() -> None:
+async def test_sends_delayed_by_the_receivers_flow_control_are_counted_as_capped() -> None:
     async with echo(limits=zt.Limits(request_window_count=64)) as node, generator() as running:
         result = await running.measure(node.address, load=rate(1e8), seconds=1e-6)
         assert (result["sent"], result["completed"]) == (100, 100)
         assert result["in_flight_capped"] >= 36
 
 
-async def test_a_warm_up_is_not_counted() -> None:
+async def test_messages_sent_during_the_warm_up_are_not_counted() -> None:
     calls = 0
 
     def count(message: zt.Message) -> bytes:
@@ -191,7 +191,7 @@ async def test_a_warm_up_is_not_counted() -> None:
     ("error", "name"),
     [(zt.Overloaded("no room"), "Overloaded"), (ValueError("a bug"), "HandlerFailure")],
 )
-async def test_faults_are_counted_by_name(error: Exception, name: str) -> None:
+async def test_failed_requests_are_counted_by_error_name(error: Exception, name: str) -> None:
     def refuse(_: zt.Message) -> bytes:
         raise error
 
@@ -214,14 +214,14 @@ async def test_a_handlers_rejection_is_a_reply_with_a_latency() -> None:
         assert (histograms(result)["response"].count, result["bytes"]) == (20, 20 * 128)
 
 
-async def test_named_connections_stay_open_until_a_window_has_an_error() -> None:
+async def test_kept_connections_are_reused_until_a_window_has_an_error() -> None:
     replies = [b"wrong"]
     async with (
         echo(lambda one: replies.pop() if one.metadata and replies else one.payload) as node,
         generator() as running,
     ):
-        for asked in ({}, {"window": 16}, {"load": rate(1_000)}):
-            result = await running.measure(node.address, keep="a", connections=2, **asked)
+        for options in ({}, {"window": 16}, {"load": rate(1_000)}):
+            result = await running.measure(node.address, keep="a", connections=2, **options)
             assert result["errors"] == {}
         assert node.statistics().accepted == 2
         for errors in ({"WrongReply": 1}, {}):
@@ -240,7 +240,7 @@ async def test_a_wrong_reply_is_an_error() -> None:
 async def test_a_lost_server_ends_the_window_and_not_the_process(load: dict[str, Any]) -> None:
     calls = 0
 
-    async def leave(message: zt.Message) -> bytes:
+    async def disconnect(message: zt.Message) -> bytes:
         nonlocal calls
         calls += 1
         if calls >= 10:
@@ -248,7 +248,7 @@ async def test_a_lost_server_ends_the_window_and_not_the_process(load: dict[str,
         return message.payload
 
     async with generator() as running:
-        async with echo(leave) as node:
+        async with echo(disconnect) as node:
             result = await running.measure(
                 node.address, load=load, connections=2, seconds=ENDLESS_S
             )
@@ -258,7 +258,7 @@ async def test_a_lost_server_ends_the_window_and_not_the_process(load: dict[str,
             assert (await running.measure(node.address))["errors"] == {}
 
 
-async def test_a_server_that_drains_is_an_error() -> None:
+async def test_a_server_that_shuts_down_gracefully_ends_the_window_with_an_error() -> None:
     called = trio.Event()
 
     def call(message: zt.Message) -> bytes:
@@ -276,7 +276,9 @@ async def test_a_server_that_drains_is_an_error() -> None:
         assert result["errors"] == {"ShuttingDown": 1}
 
 
-async def test_what_cannot_be_measured_is_refused_in_one_line() -> None:
+async def test_an_invalid_window_request_is_refused_in_one_line_and_the_generator_continues() -> (
+    None
+):
     async with echo() as node, generator() as running:
         refused: list[tuple[dict[str, Any], str]] = [
             ({"seconds": -1}, "seconds is -1"),
@@ -294,23 +296,25 @@ async def test_what_cannot_be_measured_is_refused_in_one_line() -> None:
             ({"address": "127.0.0.1:1"}, "ConnectFailed"),
             ({"address": "no address"}, "is not an address"),
         ]
-        for asked, reason in refused:
-            said = await running.ask(window(**{"address": node.address, **asked}))
-            assert [line["event"] for line in said] == ["refused"], asked
-            assert reason in said[0]["error"], asked
-            assert "\n" not in said[0]["error"]
+        for options, reason in refused:
+            events = await running.ask(window(**{"address": node.address, **options}))
+            assert [line["event"] for line in events] == ["refused"], options
+            assert reason in events[0]["error"], options
+            assert "\n" not in events[0]["error"]
         assert (await running.ask(b"{"))[-1]["event"] == "refused"
         assert (await running.measure(node.address))["errors"] == {}
 
 
-async def test_every_new_connection_is_one() -> None:
+async def test_the_connect_pattern_opens_one_connection_per_request() -> None:
     async with echo() as node, generator() as running:
         result = await running.measure(node.address, pattern="connect", load=rate(1_000))
         assert result["sent"] == result["completed"] == 20
         assert node.statistics().accepted == 20
 
 
-async def test_tls_says_what_was_negotiated(authority: Authority, tmp_path: Path) -> None:
+async def test_the_result_reports_the_negotiated_tls_parameters(
+    authority: Authority, tmp_path: Path
+) -> None:
     chain, key = authority.issue(["localhost"]).write(tmp_path, "echo")
     trust = tmp_path / "trust.pem"
     trust.write_bytes(authority.certificate_pem)
@@ -322,16 +326,16 @@ async def test_tls_says_what_was_negotiated(authority: Authority, tmp_path: Path
     )
     files = {"chain": str(chain), "key": str(key), "trust": str(trust)}
     async with echo(tls=tls) as node, generator() as running:
-        asked = {"secured": "mtls", "server_name": "localhost", **files}
+        options = {"secured": "mtls", "server_name": "localhost", **files}
         agreed = {
             "version": "TLSv1.3",
             "cipher_suite": "TLS_AES_128_GCM_SHA256",
             "group": "X25519",
         }
         for pattern in ("request", "connect"):
-            result = await running.measure(node.address, pattern=pattern, **asked)
+            result = await running.measure(node.address, pattern=pattern, **options)
             assert (result["negotiated"], result["errors"]) == (agreed, {})
-        other = {**asked, "cipher_suites": ["TLS_AES_256_GCM_SHA384"], "groups": ["SECP256R1"]}
+        other = {**options, "cipher_suites": ["TLS_AES_256_GCM_SHA384"], "groups": ["SECP256R1"]}
         result = await running.measure(node.address, **other)
         assert result["negotiated"]["cipher_suite"] == "TLS_AES_256_GCM_SHA384"
         refused = await running.measure(node.address, secured="tls", trust=str(trust))
@@ -347,7 +351,7 @@ async def test_every_subscriber_gets_every_message(
         open_broker(LOOPBACK, cluster=CLUSTER, node_id="broker", tls=None) as broker,
         generator() as running,
     ):
-        for _ in range(2):  # the second window finds the queue as the first has left it
+        for _ in range(2):  # the second window reuses the first one's topic
             result = await running.measure(
                 broker.node.address,
                 pattern="publish",
@@ -364,7 +368,7 @@ async def test_every_subscriber_gets_every_message(
 
 
 async def test_a_full_queue_is_counted_and_publishing_goes_on() -> None:
-    """A broker whose queue takes five messages of every stream and then says that it is full."""
+    """The fake broker accepts five messages per stream, and then reports a full queue."""
     streams = 0
     send, receive = trio.open_memory_channel[list[bytes]](1_000)
 
@@ -427,7 +431,7 @@ async def test_a_lost_broker_ends_a_publish_window() -> None:
         assert (await running.measure(node.address))["errors"] == {}
 
 
-async def test_a_line_without_end_ends_the_process() -> None:
+async def test_a_request_line_over_64_kib_ends_the_generator() -> None:
     command = [program(), "generate"]
     done = await trio.run_process(command, stdin=b"x" * (1 << 17), check=False, capture_stderr=True)
     assert done.returncode != 0

@@ -113,8 +113,8 @@ def test_the_edge_checks_the_token_and_audits_the_calls():
         assert '"generator"' in "".join(one.read_text() for one in audit.glob("*.jsonl"))
         agent = session.hosts.broker
         agent.open_edge(replace(agent._credentials, authorization="Bearer forged"))
-        said = session.measure(Asked(edge, work, None, 1.0, 0.0, calls_max=2)).measured.said
-        assert said["statuses"] == {"UNAUTHENTICATED": 2}
+        result = session.measure(Asked(edge, work, None, 1.0, 0.0, calls_max=2)).measured.result
+        assert result["statuses"] == {"UNAUTHENTICATED": 2}
     assert not audit.exists()
 
 
@@ -131,7 +131,7 @@ def test_the_guides_servicer_runs_on_both_servers(server, title):
     assert all(one.completed and not one.statuses for one in rows(runs))
 
 
-def test_each_status_is_counted_by_its_code_and_only_replies_are_throughput():
+def test_each_grpc_status_is_counted_by_code_as_a_failure_or_a_rejection():
     words = "--variant tls --blocks 1 --seconds 0.4 --in-flight 8 --rate 500 --rate 600 --csv a.csv"
     done = command("--servicer", "mine:statuses", "--method", METHOD, *words.split())
     assert done.returncode == 0, done.stderr
@@ -163,7 +163,7 @@ def test_a_folder_of_json_gives_each_call_its_own_request():
 
 
 @pytest.mark.parametrize(
-    ("settings", "said"),
+    ("settings", "message"),
     [
         ({"method": "shop.Orders/Nope", "descriptor_set": None}, "register: .*Nope.*UNIMPLEMENTED"),
         ({"descriptor_set": None}, "register: .*JSON needs --descriptor-set"),
@@ -187,14 +187,14 @@ def test_a_folder_of_json_gives_each_call_its_own_request():
         ({"metadata": "grpc-timeout=1S"}, "gRPC reserves"),
     ],
 )
-def test_a_mistake_is_one_line_before_anything_is_recorded(settings, said):
-    with pytest.raises(BenchError, match=said) as raised:
+def test_an_invalid_grpc_setting_fails_in_one_line_before_anything_is_recorded(settings, message):
+    with pytest.raises(BenchError, match=message) as raised:
         ztransport_bench.measure(**{"servicer": "service:register", **ORDER, **settings})
     assert "\n" not in str(raised.value)
     assert not list(Path().glob("results/*"))
 
 
-def test_grpc_alone_gets_each_proxy_of_the_system_and_a_repack_only_without_any():
+def test_a_grpc_only_run_uses_every_system_proxy_and_a_pypi_build_only_without_any():
     def chosen(**is_repack):
         tools = {name: Tool("", "", "", "", is_repack=one) for name, one in is_repack.items()}
         profile = profile_of(Settings(pattern="grpc")).resolved(tools)
@@ -206,7 +206,7 @@ def test_grpc_alone_gets_each_proxy_of_the_system_and_a_repack_only_without_any(
     assert chosen() == ["nginx"]  # which the run reports as missing, with the remedy
 
 
-def test_the_default_run_has_grpc_in_six_blocks_on_the_variants_that_speak_it():
+def test_the_default_run_measures_grpc_in_six_blocks_on_the_variants_that_support_it():
     profile = workloads.profile("quick").resolved({"nginx": Tool("", "", "", "")})
     found = dict.fromkeys(profile.workloads, Calibration(calibration.WINDOW_S / 100, {}, True, 0))
     places = list(Schedule(profile, found, {}, 1).places())
@@ -216,7 +216,7 @@ def test_the_default_run_has_grpc_in_six_blocks_on_the_variants_that_speak_it():
     assert others ^ {one.cell.variant for one in own} == {"edge", "proxy-mtls:nginx"}
 
 
-def test_the_recipe_has_the_settings_that_are_measured():
+def test_the_documented_nginx_conf_has_the_settings_that_the_benchmark_measures():
     recipe = (ROOT / "docs/proxies/nginx.conf").read_text()
     upstream = re.search(r"upstream (\w+) \{(.*?)\}", recipe, re.DOTALL)
     assert set(re.findall(r"grpc_pass grpc://(\S+);", recipe)) == {upstream[1]}
@@ -224,7 +224,7 @@ def test_the_recipe_has_the_settings_that_are_measured():
     assert all(f"{one};" in recipe.replace(upstream[0], "") for one in nginx.GRPC_SETTINGS)
 
 
-def test_the_results_page_says_how_many_times_the_cpu_a_proxy_takes(tmp_path):
+def test_the_results_page_states_the_cpu_of_a_proxy_as_a_multiple_of_in_process_tls(tmp_path):
     costs = {
         "plain": {"broker": 4.0},
         "tls": {"broker": 5.0},

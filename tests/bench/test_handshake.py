@@ -1,4 +1,4 @@
-"""What a ServerHello says is read off the wire, in pieces too."""
+"""The parsing of TLS parameters from a captured ServerHello."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ztransport_bench.host import tls_settings
 from ztransport_bench.run.tap import handshake
 
 
-def test_version_suite_and_group_are_read() -> None:
+def test_version_suite_and_group_are_parsed_from_a_server_hello() -> None:
     assert handshake.server_hello(hello() + b"more") == tls_settings.NEGOTIATED
     other = handshake.server_hello(hello(0x1302, 0x11EC, 0x0303))
     assert other == {
@@ -21,18 +21,18 @@ def test_version_suite_and_group_are_read() -> None:
     }
 
 
-def test_a_resumed_session_is_told_from_a_new_one() -> None:
+def test_a_resumed_session_is_detected_by_its_pre_shared_key_extension() -> None:
     assert not handshake.is_resumed(hello())
     assert handshake.is_resumed(hello(more=struct.pack(">HHH", 41, 2, 0)))
     assert not handshake.is_resumed(hello()[:20])
 
 
-def test_pieces_are_waited_for() -> None:
+def test_an_incomplete_server_hello_gives_none() -> None:
     whole = hello()
     assert all(handshake.server_hello(whole[:size]) is None for size in range(len(whole)))
 
 
-@pytest.mark.parametrize("heard", [b"HTTP/1.1 400", b"\x15\x03\x03\x00\x02\x02\x28"])
-def test_what_is_no_server_hello_is_told(heard: bytes) -> None:
+@pytest.mark.parametrize("captured", [b"HTTP/1.1 400", b"\x15\x03\x03\x00\x02\x02\x28"])
+def test_bytes_that_are_not_a_server_hello_raise_value_error(captured: bytes) -> None:
     with pytest.raises(ValueError, match="no ServerHello"):
-        handshake.server_hello(heard)
+        handshake.server_hello(captured)

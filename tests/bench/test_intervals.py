@@ -1,4 +1,4 @@
-"""Intervals cover the truth, treat a generation as one sample, and decide what may be claimed."""
+"""Confidence intervals: their coverage, the generation as sampling unit, and verdicts."""
 
 import math
 import random
@@ -11,7 +11,7 @@ from ztransport_bench.analysis.intervals import DIFFERENCE, INCONCLUSIVE, TIE, E
 
 
 def drawn(source, truth, generations, *, rounds=20, between=0.03, within=0.1):
-    """Values whose noise is partly shared by all rounds of a generation."""
+    """Draw log-normal values whose noise is partly shared by all rounds of a generation."""
     offsets = [source.gauss(0, between) for _ in range(generations)]
     return {
         Round(block, block, number): truth * math.exp(offset + source.gauss(0, within))
@@ -21,19 +21,19 @@ def drawn(source, truth, generations, *, rounds=20, between=0.03, within=0.1):
 
 
 @pytest.mark.parametrize("generations", [2, 4, 12])
-def test_an_interval_covers_the_truth_although_rounds_are_not_independent(generations):
+def test_an_interval_has_95_percent_coverage_although_rounds_are_correlated(generations):
     found = [intervals.level(drawn(random.Random(seed), 3, generations)) for seed in range(400)]
     assert 368 <= sum(one.low <= 3 <= one.high for one in found) <= 392
 
 
-def test_the_interval_is_students_of_the_generations_means():
+def test_the_interval_is_students_t_over_the_generation_means():
     values = {Round(n, n): math.exp(log) for n, log in enumerate([0.1, -0.1] * 6)}
     found = intervals.level(values)
     assert found.median == pytest.approx(1)
     assert math.log(found.high) == pytest.approx(2.201 * 0.1 / math.sqrt(11), rel=1e-3)
 
 
-def test_more_rounds_in_the_same_generations_do_not_narrow_their_spread():
+def test_more_rounds_in_the_same_generations_do_not_narrow_the_interval():
     few, many = (
         intervals.level({Round(n, n, r): 1.0 + n for n in range(6) for r in range(rounds)})
         for rounds in (1, 100)
@@ -41,7 +41,7 @@ def test_more_rounds_in_the_same_generations_do_not_narrow_their_spread():
     assert (many.low, many.high) == pytest.approx((few.low, few.high))
 
 
-def test_the_quotient_of_separate_runs_covers_the_truth():
+def test_the_interval_of_a_ratio_of_separate_runs_has_95_percent_coverage():
     covered = 0
     for seed in range(300):
         source = random.Random(seed)
@@ -51,7 +51,7 @@ def test_the_quotient_of_separate_runs_covers_the_truth():
     assert 276 <= covered <= 296
 
 
-def test_three_percent_is_found_and_nothing_is_rarely_invented():
+def test_a_three_percent_difference_is_detected_and_false_positives_are_rare():
     def claims(truth):
         noise = {"between": 0.01, "within": 0.08}
         sources = map(random.Random, range(200))

@@ -1,4 +1,4 @@
-"""The experiments' own logic, on numbers with known answers; their times are measured elsewhere."""
+"""The logic of the benchmark's self-test (tests/known_answers), on synthetic data."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ START_NOISE, BLOCK_NOISE, SEED = 0.004, 0.01, 3
 
 
 def windows(burn: float, seed: int) -> Iterator[Record]:
-    """What a machine with some noise of starts and of windows would measure."""
+    """Simulate windows with noise per process start and per window, and `burn` extra CPU."""
     noise = random.Random(seed)
     names = [variant.name for variant in burning.COMPARED]
     for generation in range(burning.GENERATIONS):
@@ -42,7 +42,7 @@ def windows(burn: float, seed: int) -> Iterator[Record]:
 
 
 @pytest.mark.slow
-def test_a_burn_is_found_and_twins_are_alike() -> None:
+def test_injected_cpu_cost_is_detected_and_the_controls_rarely_differ() -> None:
     runs = burning.repeats(list(windows(burning.BURN_SHARE, SEED)), rate=1.0)
     summaries = [statistics.summarise(run) for run in runs]
     burn, twin = (
@@ -55,7 +55,7 @@ def test_a_burn_is_found_and_twins_are_alike() -> None:
     assert sum(one.is_resolved for one in twin) <= burning.CALLED_DIFFERENT_MAX, f"seed {SEED}"
 
 
-def test_the_theory_of_a_stop_is_what_a_schedule_gives() -> None:
+def test_the_predicted_p99_of_a_stalled_server_matches_a_simulated_schedule() -> None:
     sends = [number / waiting.RATE for number in range(int(waiting.WINDOW_S * waiting.RATE))]
     begin = waiting.STOPPED_AFTER_S
     waits = sorted(max(0.0, begin + waiting.STOP_S - at) if at >= begin else 0.0 for at in sends)
@@ -63,7 +63,9 @@ def test_the_theory_of_a_stop_is_what_a_schedule_gives() -> None:
     assert p99_ms == pytest.approx(waiting.theory_ms(waiting.STOP_S), rel=0.01)
 
 
-def test_a_burner_burns_what_its_requests_owe_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cpu_burner_spends_the_cost_of_each_request_exactly_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     clock = iter(range(0, 10**9, 1_000))
     monkeypatch.setattr("tests.known_answers.burner.time.thread_time_ns", lambda: next(clock))
     burn = burner.Burner(100.0)
@@ -79,7 +81,9 @@ def test_a_burner_burns_what_its_requests_owe_once(monkeypatch: pytest.MonkeyPat
     assert next(clock) == 9_000 + 1_000 + 1_000
 
 
-def test_a_killer_strikes_once_in_its_block(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_fault_injector_kills_each_role_once_in_its_assigned_block(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     struck: list[str] = []
 
     class Timer:

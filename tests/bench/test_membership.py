@@ -1,4 +1,4 @@
-"""The comparison of memberships: its loss, its counting, its percentiles."""
+"""The membership comparison: packet loss injection, traffic counting, percentiles and table."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def packet(protocol: int, transport_header: int, payload: int) -> bytes:
     return header + bytes(transport_header) + bytes(payload)
 
 
-def test_traffic_is_counted_by_payload_and_whole() -> None:
+def test_traffic_is_counted_as_udp_payload_tcp_payload_and_whole_ipv4_packets() -> None:
     traffic = isolation.Traffic()
     traffic.add(packet(isolation.UDP, 8, 48))
     traffic.add(packet(isolation.TCP, 32, 100))
@@ -48,13 +48,13 @@ def test_traffic_is_counted_by_payload_and_whole() -> None:
     assert traffic.whole == (20 + 8 + 48) + (20 + 32 + 100) + (20 + 8 + 5)
 
 
-def test_percentiles_are_of_the_nearest_rank() -> None:
+def test_percentiles_use_the_nearest_rank() -> None:
     found = cell._summary([float(number) for number in range(100, 0, -1)])
     assert (found["min"], found["p50"], found["p99"], found["max"]) == (1.0, 50.5, 99.0, 100.0)
     assert cell._summary([])["p99"] is None
 
 
-def test_the_table_has_both_columns_and_names_what_is_missing() -> None:
+def test_the_table_shows_both_contenders_and_lists_missing_measurements() -> None:
     kills = {"kills": 10, "unnoticed": 0, "seconds_to_each": {"p50": 8.0, "p99": 9.0}}
     ours = {"contender": "ztransport", "size": 50, "loss": 1.0, "kills": kills}
     theirs = {**ours, "contender": "kinship", "kills": {**kills, "seconds_to_each": {"p50": 10.0}}}

@@ -1,4 +1,4 @@
-"""The page of a run and its figures: whole, by themselves, and the same every time."""
+"""A run's HTML page and figures: complete, self-contained and deterministic."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def text(run: Run, summary: Summary) -> str:
 
 
 class Reader(HTMLParser):
-    """Collects elements, ids, what is loaded from elsewhere, and the visible text."""
+    """Collects a page's elements, ids, referenced URLs and visible text."""
 
     def __init__(self, text: str) -> None:
         super().__init__()
@@ -93,7 +93,7 @@ def test_the_page_needs_neither_script_nor_network(text: str) -> None:
     assert not re.search(r"\son\w+=", text)
 
 
-def test_every_id_is_one_and_every_reference_leads_to_one(text: str) -> None:
+def test_element_ids_are_unique_and_every_reference_resolves(text: str) -> None:
     found = Reader(text)
     assert found.ids.most_common(1)[0][1] == 1
     used = {link[1:] for link in found.links} | set(re.findall(r"url\(#([^)]+)\)", text))
@@ -101,7 +101,9 @@ def test_every_id_is_one_and_every_reference_leads_to_one(text: str) -> None:
     assert used <= found.ids.keys()
 
 
-def test_every_number_of_the_terminal_stands_below_a_figure(text: str, summary: Summary) -> None:
+def test_the_page_has_its_charts_and_every_cell_of_the_verbose_tables(
+    text: str, summary: Summary
+) -> None:
     found = Reader(text)
     assert found.tags["svg"] == 4
     cells = set(re.findall(r"<td>(.*?)</td>", text))
@@ -110,7 +112,7 @@ def test_every_number_of_the_terminal_stands_below_a_figure(text: str, summary: 
             assert {cell for row in grid.rows for cell in row} <= cells
 
 
-def test_the_page_says_where_it_comes_from(text: str) -> None:
+def test_the_page_states_the_command_machine_and_tls_versions(text: str) -> None:
     shown = "".join(Reader(text).text)
     assert "ztransport bench run --profile quick --seed 7" in shown
     assert "a <test> processor" in shown
@@ -141,10 +143,10 @@ def test_the_same_run_gives_the_same_page(run: Run, summary: Summary, text: str)
     assert page.render(run, summary) == text
 
 
-def test_what_must_be_known_stands_below_the_verdict(run: Run) -> None:
+def test_record_damage_and_invalid_windows_appear_as_escaped_notes(run: Run) -> None:
     windows = [*run.windows, window("tls", 6, count=0, reasons=["proxy died: nginx"])]
-    told = Run(run.path, {**run.manifest, "complete": False}, windows, "line 9 is cut off; <x>")
-    text = page.render(told, statistics.summarise(told))
+    changed = Run(run.path, {**run.manifest, "complete": False}, windows, "line 9 is cut off; <x>")
+    text = page.render(changed, statistics.summarise(changed))
     caveats = re.findall(r'<p class="note">(.*?)</p>', text)
     assert caveats[0] == "line 9 is cut off; &lt;x&gt;"
     assert "not finished" in caveats[1]
@@ -152,16 +154,18 @@ def test_what_must_be_known_stands_below_the_verdict(run: Run) -> None:
 
 
 @pytest.mark.parametrize("windows", [[], [window("plain", 0)], [window("tls", 0, load="closed")]])
-def test_a_run_that_has_hardly_begun_has_a_page(windows: list[dict[str, object]]) -> None:
+def test_a_page_renders_for_a_run_with_at_most_one_window(windows: list[dict[str, object]]) -> None:
     begun = Run(Path("begun"), manifest(), windows)
     text = page.render(begun, statistics.summarise(begun))
     assert "<p>This run does not compare encryption with plaintext.</p>" in text
 
 
-def test_a_page_that_cannot_be_written_is_one_line(run: Run, summary: Summary) -> None:
+def test_failing_to_write_the_page_gives_a_one_line_error(run: Run, summary: Summary) -> None:
     nowhere = Run(run.path / "nowhere", run.manifest, run.windows)
-    said = r"^[^\n]*page.html: No such file[^\n]*; the record is whole: [^\n]*bench report [^\n]*$"
-    with pytest.raises(BenchError, match=said):
+    pattern = (
+        r"^[^\n]*page.html: No such file[^\n]*; the record is whole: [^\n]*bench report [^\n]*$"
+    )
+    with pytest.raises(BenchError, match=pattern):
         page.build(nowhere, summary)
 
 
@@ -169,7 +173,9 @@ def panel_of(figure: Figure) -> Axes:
     return figure.axes[0]
 
 
-def test_the_noise_band_is_the_floor_and_what_it_hides_is_hollow(summary: Summary) -> None:
+def test_the_ratio_figure_shades_the_noise_floor_and_draws_insignificant_points_hollow(
+    summary: Summary,
+) -> None:
     panel = panel_of(figures.ratios(summary))
     floor = summary.scenes[0].floors[statistics.CPU]
     assert floor is not None
@@ -186,14 +192,14 @@ def test_the_noise_band_is_the_floor_and_what_it_hides_is_hollow(summary: Summar
     assert set(names) == set(COSTS) - {"plain"}
 
 
-def test_bars_are_as_long_as_the_roles_cost(summary: Summary) -> None:
+def test_the_stacked_bars_add_up_to_the_cpu_time_of_all_roles(summary: Summary) -> None:
     scene = summary.scenes[0]
     panel = panel_of(figures.cost_by_role(scene))
     drawn = sum(bar.get_width() for bar in panel.patches if isinstance(bar, Rectangle))
     assert drawn == pytest.approx(sum(sum(one.role_cpu_us.values()) for one in scene.costs))
 
 
-def test_parts_add_up_to_the_whole(summary: Summary) -> None:
+def test_plaintext_hop_and_crypto_bars_add_up_to_each_variants_cpu_time(summary: Summary) -> None:
     scene = summary.scenes[0]
     panel = panel_of(figures.cost_parts(scene))
     names = [label.get_text() for label in panel.get_yticklabels()]
@@ -213,10 +219,12 @@ def median_of(scene: Scene, variant: str) -> float:
     return costs.cpu_us.median
 
 
-def test_response_is_solid_service_dotted_and_n_is_told(run: Run, summary: Summary) -> None:
+def test_the_latency_figure_draws_response_solid_and_service_dotted_with_sample_counts(
+    run: Run, summary: Summary
+) -> None:
     panel = panel_of(figures.latencies(run, summary.scenes[0]))
     styles = Counter(str(line.get_linestyle()) for line in panel.lines)
-    shown = len(COSTS) - 2  # the twins are plain once more
+    shown = len(COSTS) - 2  # the two A/A controls are not drawn
     assert styles == {"-": shown, ":": shown}
     labels = [str(line.get_label()) for line in panel.lines if line.get_linestyle() == "-"]
     assert f"tls, n = {BLOCKS * 200:,}" in labels
@@ -225,18 +233,18 @@ def test_response_is_solid_service_dotted_and_n_is_told(run: Run, summary: Summa
     assert longest <= BLOCKS * 200 / 10 * 1.0001
 
 
-def test_every_window_has_its_mark_in_run_order(run: Run) -> None:
+def test_the_windows_figure_has_one_point_per_window_in_running_order(run: Run) -> None:
     windows = [*run.windows, window("tls", 6, workload=WORKLOADS[1], reasons=["errors: 3"])]
-    told = Run(run.path, run.manifest, windows)
-    scene = statistics.summarise(told).scenes[0]
-    panel = panel_of(figures.blocks(told, scene))
+    changed = Run(run.path, run.manifest, windows)
+    scene = statistics.summarise(changed).scenes[0]
+    panel = panel_of(figures.blocks(changed, scene))
     marks = {str(one.get_label()): np.asarray(one.get_offsets()) for one in panel.collections}
     assert len(marks["tls, invalid"]) == 1
     places = np.concatenate([offsets[:, 0] for offsets in marks.values()])
     assert sorted(places) == list(range(BLOCKS * len(COSTS) + 1))
 
 
-def test_no_two_neighbouring_roles_or_parts_look_alike() -> None:
+def test_each_role_and_cost_part_has_a_distinct_colour_and_hatch() -> None:
     for colours, hatches in (
         (figures.ROLE_COLOURS, figures.ROLE_HATCHES),
         (figures.PART_COLOURS, figures.PART_HATCHES),
@@ -257,7 +265,7 @@ def test_the_page_opens_with_the_recommendation_and_the_terminals_table(text, su
     ]
 
 
-def test_a_label_and_a_title_stay_text(run):
+def test_a_label_and_a_title_are_escaped_and_never_parsed_as_markup(run):
     odd = "$SYS/# and $share/# <script>alert(1)</script>"
     scenario = {**run.manifest["scenario"], "titles": {WORKLOADS[1]: odd}}
     named = Run(run.path, {**run.manifest, "label": odd, "scenario": scenario}, run.windows)

@@ -10,7 +10,7 @@ def single(core):
 
 
 def paired(core):
-    """Threads n and n + 4 share a core."""
+    """Return a core's hardware threads on a machine where n and n + 4 are siblings."""
     return {core % 4, core % 4 + 4}
 
 

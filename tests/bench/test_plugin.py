@@ -1,7 +1,7 @@
-"""`--benchmark[=profile]`: alone, beside pytest-benchmark, and without the flag.
+"""The pytest plugin: `--benchmark` alone, together with pytest-benchmark, and without the flag.
 
-What would measure for minutes is replaced by a run with known answers, and its page, which has
-tests of its own, by its first line; all else is as a user has it, in a process of its own.
+The measurement, which takes minutes, is replaced by a synthetic run, and the page, which has its
+own tests, by a stub. Everything else runs as for a user, in a separate pytest process.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ CELLS = CELLS_WITHOUT_PROXY + any(
 )
 TESTS = CELLS + 2
 BLOCKS = 6
-SPOILT, REASON = "ZTRANSPORT_TEST_SPOILT", "ZTRANSPORT_TEST_REASON"
+INVALID, REASON = "ZTRANSPORT_TEST_INVALID", "ZTRANSPORT_TEST_REASON"
 FAKE = f"""
 import json
 import os
@@ -45,11 +45,11 @@ def run(profile, directory, tell, **_):
     costs = {{name: COSTS.get(name, COSTS["proxy-tls:nginx"]) for name in profile.variants}}
     works = profile.workloads
     write_run(directory, costs, blocks={BLOCKS}, workloads=works, samples=200, noise=0.002)
-    if spoilt := os.environ.get("{SPOILT}"):
+    if invalid := os.environ.get("{INVALID}"):
         file = directory / "windows.jsonl"
         windows = [json.loads(line) for line in file.read_text().splitlines()]
         for window in windows:
-            if window["variant"] == spoilt:
+            if window["variant"] == invalid:
                 window |= dict(valid=False, reasons=[os.environ["{REASON}"]])
         file.write_text("".join(json.dumps(window) + "\\n" for window in windows))
     return types.SimpleNamespace(path=directory)
@@ -87,7 +87,7 @@ def run_pytest(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("plugins", [(OURS,), (THEIRS, OURS)])
-def test_without_the_flag_all_is_collected_and_skipped(
+def test_without_the_flag_benchmark_tests_are_collected_and_skipped(
     plugins: tuple[str, ...], tmp_path: Path
 ) -> None:
     done = run_pytest(tmp_path, ROOT / "bench", plugins=plugins)
@@ -98,7 +98,9 @@ def test_without_the_flag_all_is_collected_and_skipped(
 
 
 @pytest.mark.slow
-def test_alone_it_measures_judges_and_prints(tmp_path: Path) -> None:
+def test_without_pytest_benchmark_the_plugin_prints_the_summary_and_fills_junit_xml(
+    tmp_path: Path,
+) -> None:
     done = run_pytest(
         tmp_path, ROOT / "bench", "--benchmark", "--junitxml=found.xml", plugins=(KNOWN, OURS)
     )
@@ -118,7 +120,7 @@ def test_alone_it_measures_judges_and_prints(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_beside_pytest_benchmark_its_file_and_its_comparison_work(tmp_path: Path) -> None:
+def test_pytest_benchmark_can_save_and_compare_the_plugins_results(tmp_path: Path) -> None:
     both = (KNOWN, OURS, THEIRS)
     arguments = (ROOT / "bench", "--benchmark=quick", "--benchmark-storage=kept")
     first = run_pytest(tmp_path, *arguments, "--benchmark-save=a", plugins=both)
@@ -144,11 +146,11 @@ def test_beside_pytest_benchmark_its_file_and_its_comparison_work(tmp_path: Path
     assert "test_cost[request-128-x64-tls] (NOW)" in second.stdout
 
 
-def run_spoilt(
+def run_with_invalid_variant(
     folder: Path, reason: str, monkeypatch: pytest.MonkeyPatch
 ) -> tuple[subprocess.CompletedProcess[str], list[Any]]:
-    """A run in which every window of mtls is invalid, and what pytest-benchmark has of it."""
-    monkeypatch.setenv(SPOILT, "mtls")
+    """Run with all windows of mtls invalid; return the process and pytest-benchmark's results."""
+    monkeypatch.setenv(INVALID, "mtls")
     monkeypatch.setenv(REASON, reason)
     arguments = (ROOT / "bench", "--benchmark", "--benchmark-json=found.json", "-W", "error")
     done = run_pytest(folder, *arguments, plugins=(KNOWN, OURS, THEIRS))
@@ -156,10 +158,10 @@ def run_spoilt(
 
 
 @pytest.mark.slow
-def test_a_variant_whose_windows_failed_is_told_and_the_rest_is_kept(
+def test_only_the_tests_of_a_variant_with_failed_windows_fail(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    done, found = run_spoilt(tmp_path, "errors: ConnectionLost 2", monkeypatch)
+    done, found = run_with_invalid_variant(tmp_path, "errors: ConnectionLost 2", monkeypatch)
     assert done.returncode == pytest.ExitCode.TESTS_FAILED
     for count in (f"{WORKS} failed", f"{TESTS - WORKS} passed"):
         assert count in done.stdout
@@ -168,10 +170,12 @@ def test_a_variant_whose_windows_failed_is_told_and_the_rest_is_kept(
 
 
 @pytest.mark.slow
-def test_a_variant_that_the_machine_disturbed_has_a_rough_answer(
+def test_a_variant_with_only_disturbed_windows_passes_with_a_rough_result(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    done, found = run_spoilt(tmp_path, "load: other programs took a core", monkeypatch)
+    done, found = run_with_invalid_variant(
+        tmp_path, "load: other programs took a core", monkeypatch
+    )
     assert done.returncode == 0, done.stdout
     assert f"{TESTS} passed" in done.stdout
     assert "Rough: the machine was busy" in " ".join(done.stdout.split())
@@ -181,7 +185,7 @@ def test_a_variant_that_the_machine_disturbed_has_a_rough_answer(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         (("--benchmark", "bench"), "there is no profile bench: choose among quick, standard"),
         (("--benchmar=quick",), "unrecognized arguments: --benchmar=quick"),
@@ -189,11 +193,11 @@ def test_a_variant_that_the_machine_disturbed_has_a_rough_answer(
 )
 @pytest.mark.parametrize("plugins", [(OURS,), (OURS, THEIRS)])
 def test_a_mistaken_flag_is_a_usage_error(
-    arguments: tuple[str, ...], said: str, plugins: tuple[str, ...], tmp_path: Path
+    arguments: tuple[str, ...], message: str, plugins: tuple[str, ...], tmp_path: Path
 ) -> None:
     done = run_pytest(tmp_path, *arguments, plugins=plugins)
     assert done.returncode == pytest.ExitCode.USAGE_ERROR
-    assert said in done.stderr
+    assert message in done.stderr
     assert not (tmp_path / "results").exists()
 
 
@@ -207,17 +211,17 @@ def test_the_flags_of_pytest_benchmark_keep_their_meaning(flag: str, tmp_path: P
 
 
 @pytest.mark.slow
-def test_exactly_one_option_is_added(tmp_path: Path) -> None:
+def test_the_plugin_adds_only_the_benchmark_option_to_pytest(tmp_path: Path) -> None:
     shown = [run_pytest(tmp_path, "--help", plugins=plugins).stdout for plugins in ((), (OURS,))]
     options = [set(re.findall(r"^\s+(--[\w-]+)", text, re.MULTILINE)) for text in shown]
     assert options[1] - options[0] == {"--benchmark"}
 
 
-def test_the_settings_of_the_checkout_load_the_plugin(pytestconfig: pytest.Config) -> None:
+def test_the_projects_pytest_settings_load_the_plugin(pytestconfig: pytest.Config) -> None:
     assert pytestconfig.pluginmanager.has_plugin(OURS)
 
 
-def test_as_typed_at_the_root_it_selects_the_benchmark_alone():
+def test_pytest_benchmark_at_the_repository_root_selects_only_the_benchmark_tests():
     command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--benchmark"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     selected = [line for line in done.stdout.splitlines() if "::" in line]
@@ -240,7 +244,7 @@ def test_under_xdist_the_flag_is_an_error(tmp_path):
     assert (done.returncode, "add -n 0" in done.stderr) == (pytest.ExitCode.USAGE_ERROR, True)
 
 
-def test_k_measures_only_what_it_selects(tmp_path):
+def test_selecting_tests_with_k_measures_only_their_variants_and_the_baselines(tmp_path):
     arguments = (ROOT / "bench", "--benchmark", "-k", "request-128-x1-mtls")
     done = run_pytest(tmp_path, *arguments, plugins=(KNOWN, OURS))
     assert "1 passed" in done.stdout, done.stdout

@@ -1,4 +1,4 @@
-"""Processes of a run: what they say is heard, and none of them is left whatever happens."""
+"""A run's child processes: their output is read, and none outlives the run."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ def role(code: str, folder: Path) -> processes.Role:
     return processes.Role("broker", [sys.executable, "-c", code], folder / "errors")
 
 
-def test_lines_that_come_together_are_heard_one_by_one(tmp_path: Path) -> None:
+def test_lines_that_arrive_in_one_read_are_returned_one_by_one(tmp_path: Path) -> None:
     talking = role("print('1\\n{\"a\": 2}\\n[3]', flush=True); input()", tmp_path)
     assert [talking.answer() for _ in range(3)] == [1, {"a": 2}, [3]]
     talking.close()
 
 
-def test_a_role_that_ends_says_why(tmp_path: Path) -> None:
+def test_a_child_that_exits_is_reported_with_its_standard_error(tmp_path: Path) -> None:
     ending = role("import sys; sys.exit('the key file is missing')", tmp_path)
     with pytest.raises(processes.BenchError, match="^broker ended: the key file is missing$"):
         ending.answer()
@@ -47,7 +47,7 @@ def test_a_role_that_ends_says_why(tmp_path: Path) -> None:
     assert ending.ended == "ended with status 1"
 
 
-def test_a_killed_program_is_told_by_its_signal(tmp_path: Path) -> None:
+def test_a_killed_child_is_reported_with_its_signal(tmp_path: Path) -> None:
     sleeping = processes.Program("sleeper", ["sleep", "600"], tmp_path / "errors")
     assert (sleeping.ended, sleeping.pids) == (None, [sleeping.pid])
     descriptor = os.pidfd_open(sleeping.pid)
@@ -57,7 +57,7 @@ def test_a_killed_program_is_told_by_its_signal(tmp_path: Path) -> None:
     sleeping.close()
 
 
-def test_closing_ends_children_too(tmp_path: Path) -> None:
+def test_closing_a_process_also_ends_its_children(tmp_path: Path) -> None:
     parent = role(f"{PARENT}{WAITS}", tmp_path)
     child = parent.answer()
     assert parent.pids == [parent.pid, child]
@@ -66,7 +66,7 @@ def test_closing_ends_children_too(tmp_path: Path) -> None:
     wait_ended(descriptor)
 
 
-def test_a_program_is_bound_to_its_core_and_we_are_not(tmp_path: Path) -> None:
+def test_pinning_a_child_to_a_core_leaves_the_parents_affinity_unchanged(tmp_path: Path) -> None:
     before = os.sched_getaffinity(0)
     core = max(before)
     program = processes.Program("sleeper", ["sleep", "600"], tmp_path / "errors", core=core)
@@ -83,15 +83,15 @@ def test_a_killed_run_leaves_neither_processes_nor_folders() -> None:
     assert run.stdin is not None
     assert run.stdout is not None
     program, folder = json.loads(run.stdout.readline())
-    keeper = children(run.pid) - {program}
-    descriptors = [os.pidfd_open(pid) for pid in (program, *keeper)]
+    reaper = children(run.pid) - {program}
+    descriptors = [os.pidfd_open(pid) for pid in (program, *reaper)]
     run.kill()
     run.wait()
     run.stdin.close()
     run.stdout.close()
     for descriptor in descriptors:
         wait_ended(descriptor)
-    assert len(keeper) == 1
+    assert len(reaper) == 1
     assert not Path(folder).exists()
 
 

@@ -1,4 +1,4 @@
-"""Proxies: found or told why not, configured alike, started, heard, and gone afterwards."""
+"""Proxies: discovery, equal TLS configuration, start, relaying and clean-up."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ HERE = [
     for name in KINDS
 ]
 MESHES = [parameter for parameter in HERE if "mtls" in KINDS[str(parameter.values[0])].shapes]
-FAKE = "#!{python}\nimport sys\nsys.stderr.write('''{said}''')\n"
+FAKE = "#!{python}\nimport sys\nsys.stderr.write('''{output}''')\n"
 NGINX = "nginx version: nginx/1.28.0\nbuilt with OpenSSL 3.5.0\n --with-stream_ssl_module"
 HAPROXY = """\
 HAProxy version 2.8.25-5cf5d0683 2026/06/01 - https://haproxy.org/
@@ -44,13 +44,13 @@ def files(tmp_path: Path) -> tls_settings.Files:
 
 
 @pytest.fixture
-def pretend(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, str], Path]:
-    """Put a program on an otherwise empty PATH that says something about itself."""
+def fake_program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, str], Path]:
+    """Return a function that puts a fake program, with given version output, on an empty PATH."""
     python = sys.executable
 
-    def put(name: str, said: str) -> Path:
+    def put(name: str, output: str) -> Path:
         program = tmp_path / name
-        program.write_text(FAKE.format(python=python, said=said))
+        program.write_text(FAKE.format(python=python, output=output))
         program.chmod(0o755)
         return program
 
@@ -63,7 +63,7 @@ def pretend(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, s
 
 
 @pytest.mark.parametrize(
-    ("name", "said", "reason"),
+    ("name", "output", "reason"),
     [
         ("nginx", "nginx/1.20.1 --with-stream_ssl_module", "older than 1.21.4"),
         ("nginx", "nginx/1.28.0 --with-http_ssl_module", "no TLS for streams"),
@@ -75,16 +75,16 @@ def pretend(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, s
         ("stunnel", "stunnel 4.56", "older than 5"),
     ],
 )
-def test_a_program_that_cannot_serve_is_one_line(
-    name: str, said: str, reason: str, pretend: Callable[[str, str], Path]
+def test_an_unusable_proxy_build_is_rejected_in_one_line_with_the_remedy(
+    name: str, output: str, reason: str, fake_program: Callable[[str, str], Path]
 ) -> None:
-    pretend(name, said)
+    fake_program(name, output)
     with pytest.raises(BenchError, match=rf"^[^\n]*{reason}[^\n]*install[^\n]*$"):
         KINDS[name].find()
 
 
 @pytest.mark.parametrize(
-    ("name", "said", "version", "library"),
+    ("name", "output", "version", "library"),
     [
         ("nginx", NGINX, "nginx/1.28.0", "OpenSSL 3.5.0"),
         ("haproxy", HAPROXY, "haproxy/2.8.25-5cf5d0683", "OpenSSL 3.0.15 3 Sep 2024"),
@@ -92,19 +92,19 @@ def test_a_program_that_cannot_serve_is_one_line(
         ("stunnel", STUNNEL, "stunnel/5.68", "OpenSSL 3.0.19"),
     ],
 )
-def test_a_program_on_the_path_is_taken_and_described_without_its_place(
-    name: str, said: str, version: str, library: str, pretend: Callable[[str, str], Path]
+def test_a_proxy_on_the_path_is_found_and_described_without_its_location(
+    name: str, output: str, version: str, library: str, fake_program: Callable[[str, str], Path]
 ) -> None:
-    program = pretend(name, said)
+    program = fake_program(name, output)
     tool = KINDS[name].find()
     assert (tool.path, tool.version, tool.tls_library) == (str(program), version, library)
     assert str(program) not in json.dumps(tool.described())
 
 
-def test_own_scripts_hide_no_program_further_down_the_path(
-    pretend: Callable[[str, str], Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_a_pypi_launcher_script_does_not_shadow_the_systems_proxy(
+    fake_program: Callable[[str, str], Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    program, own = pretend("envoy", ENVOY), tmp_path / "own"
+    program, own = fake_program("envoy", ENVOY), tmp_path / "own"
     own.mkdir()
     script = own / "envoy"
     script.write_text(program.read_text().replace("1.40.0", "1.0.0"))
@@ -120,10 +120,10 @@ def test_own_scripts_hide_no_program_further_down_the_path(
     )
 
 
-def test_a_program_that_cannot_serve_hides_none_further_down_the_path(
-    pretend: Callable[[str, str], Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_a_broken_proxy_does_not_shadow_a_working_one_later_on_the_path(
+    fake_program: Callable[[str, str], Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    program, first = pretend("envoy", ENVOY), tmp_path / "first"
+    program, first = fake_program("envoy", ENVOY), tmp_path / "first"
     first.mkdir()
     (first / "envoy").write_text("#!/bin/false")
     (first / "envoy").chmod(0o755)
@@ -131,8 +131,10 @@ def test_a_program_that_cannot_serve_hides_none_further_down_the_path(
     assert KINDS["envoy"].find().path == str(program)
 
 
-def test_what_is_missing_is_told_with_the_remedy(pretend: Callable[[str, str], Path]) -> None:
-    pretend("other", "")
+def test_missing_proxies_are_reported_with_the_remedy(
+    fake_program: Callable[[str, str], Path],
+) -> None:
+    fake_program("other", "")
     tools, missing = proxies.found()
     assert set(tools) == {"relay"}
     assert all("on PATH" in reason and "install" in reason for reason in missing.values())
@@ -140,14 +142,14 @@ def test_what_is_missing_is_told_with_the_remedy(pretend: Callable[[str, str], P
 
 
 @pytest.mark.parametrize("name", KINDS)
-def test_every_leg_that_ends_tls_names_suite_group_and_certificate(
+def test_every_tls_listener_is_configured_with_the_common_suite_group_and_certificate(
     name: str, files: tls_settings.Files
 ) -> None:
     kind, tool = KINDS[name], Tool("x", "1", "", "")
     secured = "".join(kind.configure(tool, [Leg(1, 2, accepts_tls=True)], files).values())
     assert files.chain_path in secured or files.bundle_path in secured
     assert tls_settings.GROUP in secured
-    if name != "envoy":  # which has no setting for it, and is checked on the wire
+    if name != "envoy":  # Envoy has no such setting; its suite is checked on the wire
         assert tls_settings.CIPHER_SUITE in secured
     if kind.answers_alpn and name != "relay":
         assert tls_settings.ALPN in secured
@@ -177,7 +179,7 @@ def test_a_proxy_relays_and_leaves_nothing_behind(name: str, files: tls_settings
 
 
 def relayed(upstream: socket.socket) -> bytes:
-    """What the first connection that carries bytes carries; readiness probes carry none."""
+    """Return the first bytes that reach the upstream, skipping the empty readiness probes."""
     while True:
         with upstream.accept()[0] as accepted:
             if data := accepted.recv(64):
@@ -186,7 +188,9 @@ def relayed(upstream: socket.socket) -> bytes:
 
 @pytest.mark.parametrize("name", HERE)
 @pytest.mark.slow
-def test_missing_certificates_are_one_line(name: str, files: tls_settings.Files) -> None:
+def test_a_proxy_without_its_certificates_fails_to_start_with_a_one_line_error(
+    name: str, files: tls_settings.Files
+) -> None:
     kind = KINDS[name]
     for path in (files.chain_path, files.key_path, files.bundle_path):
         Path(path).unlink()
@@ -198,22 +202,22 @@ def test_missing_certificates_are_one_line(name: str, files: tls_settings.Files)
         pass
 
 
-def test_a_taken_port_is_one_line() -> None:
+def test_a_port_in_use_gives_a_one_line_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(BenchError, match=f"^port {port}: Address already in use; choose"):
             Ports(port).take()
 
 
-def test_ports_of_a_row_follow_one_another(monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[int] = []
+def test_ports_are_consecutive_from_the_given_first_port(monkeypatch: pytest.MonkeyPatch) -> None:
+    bound: list[int] = []
 
     class Taken:
         def __init__(self, address: tuple[str, int]) -> None:
-            asked.append(address[1])
+            bound.append(address[1])
 
         def getsockname(self) -> tuple[str, int]:
-            return "127.0.0.1", asked[-1]
+            return "127.0.0.1", bound[-1]
 
         def __enter__(self) -> Self:
             return self
@@ -222,10 +226,10 @@ def test_ports_of_a_row_follow_one_another(monkeypatch: pytest.MonkeyPatch) -> N
 
     monkeypatch.setattr("socket.create_server", Taken)
     row = Ports(7_000)
-    assert [row.take(), row.take(), row.take()] == asked == [7_000, 7_001, 7_002]
+    assert [row.take(), row.take(), row.take()] == bound == [7_000, 7_001, 7_002]
 
 
-def test_a_port_is_given_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_same_port_is_never_allocated_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     given = iter([7_001, 7_001, 7_002])
     monkeypatch.setattr(Ports, "_free", lambda _: next(given))
     ports = Ports()
@@ -235,14 +239,16 @@ def test_a_port_is_given_once(monkeypatch: pytest.MonkeyPatch) -> None:
         ports.take()
 
 
-def test_a_server_in_sbin_is_found_without_being_on_the_path(pretend, tmp_path):
+def test_a_server_in_sbin_is_found_without_being_on_the_path(fake_program, tmp_path):
     (tmp_path / "sbin").mkdir()
-    program = pretend("sbin/nginx", NGINX)
+    program = fake_program("sbin/nginx", NGINX)
     assert KINDS["nginx"].find().path == str(program)
 
 
 @pytest.mark.parametrize("name", MESHES)
-def test_a_pair_carries_mutual_tls_from_a_folder_with_a_space(name, tmp_path, monkeypatch):
+def test_a_proxy_pair_enforces_mutual_tls_even_from_a_folder_with_a_space(
+    name, tmp_path, monkeypatch
+):
     (tmp_path / "nightly job").mkdir()
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "nightly job"))
     pair = variants.VARIANTS[f"proxy-mtls:{name}"]
@@ -263,7 +269,7 @@ def is_refused(connection):
         return True
 
 
-def test_haproxy_asks_for_no_more_descriptors_than_it_may_have(files, monkeypatch):
+def test_haproxys_maxconn_fits_within_the_descriptor_limit(files, monkeypatch):
     monkeypatch.setattr(model.environment, "descriptors", lambda: (1_024, 4_096))
     (text,) = KINDS["haproxy"].configure(Tool("x", "1", "", ""), [Leg(1, 2)], files).values()
     assert "maxconn 1998" in text

@@ -1,4 +1,4 @@
-"""Sizes, rates and times are understood as people type them, and refused where that is unclear."""
+"""Sizes, rates and times are parsed in their common spellings, and rejected if ambiguous."""
 
 import pytest
 
@@ -50,6 +50,6 @@ def test_an_ambiguous_number_is_refused_with_both_readings(name, form, readings)
 
 @pytest.mark.parametrize("name", READ)
 @pytest.mark.parametrize("form", ["", "-1", "500,1000", "1,5", "1e999", "9" * 5_000, "nan", "4x"])
-def test_what_is_no_quantity_is_refused(name, form):
+def test_a_malformed_quantity_is_rejected_naming_its_flag(name, form):
     with pytest.raises(BenchError, match=f"^--{name} "):
         profile_of(Settings(**{name: form}))

@@ -1,4 +1,4 @@
-"""Run directories: what is written comes back, and what cannot be read is one line."""
+"""Run directories: round trips, damaged files, full disks and schema validation."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def three_windows(path: Path) -> RunDirectory:
     return run
 
 
-def test_what_is_written_comes_back(tmp_path: Path) -> None:
+def test_written_windows_and_manifest_are_read_back_unchanged(tmp_path: Path) -> None:
     run = three_windows(tmp_path / "a" / "run")
     run.append(window("plain", 3, count=0, reasons=["proxy died: nginx was killed"]))
     run.finish(measuring_seconds=4.0)
@@ -45,7 +45,7 @@ def test_every_window_is_on_disk_before_the_next(tmp_path: Path) -> None:
     assert open_run(run.path).windows[-1]["variant"] == "mtls"
 
 
-def test_a_cut_last_line_is_told_and_the_rest_is_read(tmp_path: Path) -> None:
+def test_a_truncated_last_line_is_reported_and_the_other_lines_are_read(tmp_path: Path) -> None:
     run = three_windows(tmp_path / "run")
     file = run.path / WINDOWS
     whole = file.read_bytes()
@@ -58,7 +58,7 @@ def test_a_cut_last_line_is_told_and_the_rest_is_read(tmp_path: Path) -> None:
         assert found.lost == (3,)
 
 
-def test_a_resumed_run_cuts_half_a_line_off_and_goes_on(tmp_path: Path) -> None:
+def test_resuming_removes_a_partial_last_line_and_appends_after_it(tmp_path: Path) -> None:
     run = three_windows(tmp_path / "run")
     file = run.path / WINDOWS
     file.write_bytes(file.read_bytes()[:-9])
@@ -84,7 +84,7 @@ NAN = re.sub(rb'"steal_share": [\d.]+', b'"steal_share": NaN', json.dumps(window
         (NAN, "no JSON object"),
     ],
 )
-def test_a_broken_line_is_told_put_aside_and_measured_again(
+def test_a_corrupt_line_is_reported_and_moved_aside_on_resume(
     broken: bytes, why: str, tmp_path: Path
 ) -> None:
     run = three_windows(tmp_path / "run")
@@ -94,8 +94,8 @@ def test_a_broken_line_is_told_put_aside_and_measured_again(
     found = open_run(run.path)
     assert found.windows == [run.windows[0], run.windows[2]]
     assert (found.lost, found.manifest["complete"]) == ((2,), False)
-    said = f"line 2 is broken \\({why}\\); 2 windows of the others are read: .* again to measure"
-    assert re.match(ONE_LINE.format(said), found.cut or "")
+    pattern = f"line 2 is broken \\({why}\\); 2 windows of the others are read: .* again to measure"
+    assert re.match(ONE_LINE.format(pattern), found.cut or "")
     again = RunDirectory.resume(run.path)
     again.append(run.windows[1])
     assert (run.path / record.BROKEN).read_bytes() == broken + b"\n"
@@ -103,7 +103,7 @@ def test_a_broken_line_is_told_put_aside_and_measured_again(
     assert (found.windows, found.cut) == ([run.windows[i] for i in (0, 2, 1)], None)
 
 
-def test_all_that_is_broken_is_counted(tmp_path: Path) -> None:
+def test_all_corrupt_lines_are_counted_in_the_damage_report(tmp_path: Path) -> None:
     run = three_windows(tmp_path / "run")
     (run.path / WINDOWS).write_bytes(b"{\n" + (run.path / WINDOWS).read_bytes() + b"{")
     found = open_run(run.path)
@@ -115,13 +115,13 @@ def test_windows_without_their_manifest_are_not_overwritten(tmp_path: Path) -> N
     run = three_windows(tmp_path / "run")
     kept = (run.path / WINDOWS).read_bytes()
     (run.path / MANIFEST).unlink()
-    said = ONE_LINE.format("windows without their manifest.json: restore it, or name another")
-    with pytest.raises(BenchError, match=said):
+    pattern = ONE_LINE.format("windows without their manifest.json: restore it, or name another")
+    with pytest.raises(BenchError, match=pattern):
         RunDirectory.create(run.path, manifest())
     assert (run.path / WINDOWS).read_bytes() == kept
 
 
-def test_a_last_line_without_its_end_is_whole_when_it_parses(tmp_path: Path) -> None:
+def test_a_complete_last_line_without_a_newline_is_accepted(tmp_path: Path) -> None:
     run = three_windows(tmp_path / "run")
     file = run.path / WINDOWS
     file.write_bytes(file.read_bytes()[:-1])
@@ -132,7 +132,7 @@ def test_a_last_line_without_its_end_is_whole_when_it_parses(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize(
-    ("name", "change", "said"),
+    ("name", "change", "pattern"),
     [
         (MANIFEST, b'{"schema_version": 2}', "schema version 2 is newer than 1: update ztransport"),
         (MANIFEST, b"", "no JSON object: it was cut off .* measure again .* keeps what was"),
@@ -143,15 +143,17 @@ def test_a_last_line_without_its_end_is_whole_when_it_parses(tmp_path: Path) -> 
         (WINDOWS, b'{"schema_version": 7}\n', "line 1: schema version 7 is newer than 1: update"),
     ],
 )
-def test_what_is_no_record_is_one_line(name: str, change: bytes, said: str, tmp_path: Path) -> None:
+def test_a_corrupt_manifest_or_newer_schema_gives_a_one_line_error(
+    name: str, change: bytes, pattern: str, tmp_path: Path
+) -> None:
     run = three_windows(tmp_path / "run")
     (run.path / name).write_bytes(change)
-    with pytest.raises(BenchError, match=ONE_LINE.format(said)):
+    with pytest.raises(BenchError, match=ONE_LINE.format(pattern)):
         open_run(run.path)
 
 
 @pytest.mark.parametrize("name", [MANIFEST, WINDOWS])
-def test_a_missing_file_is_one_line(name: str, tmp_path: Path) -> None:
+def test_a_missing_record_file_gives_a_one_line_error(name: str, tmp_path: Path) -> None:
     run = three_windows(tmp_path / "run")
     (run.path / name).unlink()
     with pytest.raises(
@@ -168,14 +170,14 @@ def test_a_record_is_not_overwritten(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("more_bytes", [0, 1, 100])
-def test_a_full_disk_is_one_line_and_keeps_what_was_measured(
+def test_a_full_disk_gives_a_one_line_error_and_keeps_earlier_windows(
     more_bytes: int, tmp_path: Path
 ) -> None:
     run = three_windows(tmp_path / "run")
     file = run.path / WINDOWS
     before = file.read_bytes()
-    said = ONE_LINE.format("File too large; 3 windows are kept and readable: .* again to resume")
-    with full_disk(file, more_bytes), pytest.raises(BenchError, match=said):
+    pattern = ONE_LINE.format("File too large; 3 windows are kept and readable: .* again to resume")
+    with full_disk(file, more_bytes), pytest.raises(BenchError, match=pattern):
         run.append(window("mtls", 3))
     assert file.read_bytes() == before
     again = RunDirectory.resume(run.path)
@@ -213,7 +215,7 @@ def test_a_full_disk_leaves_the_old_manifest(
         ("histograms", None),
     ],
 )
-def test_a_window_against_the_schema_is_not_written(
+def test_a_window_that_violates_the_schema_is_not_written(
     name: str, wrong: object, tmp_path: Path
 ) -> None:
     run = three_windows(tmp_path / "run")
@@ -223,13 +225,13 @@ def test_a_window_against_the_schema_is_not_written(
 
 
 @pytest.mark.parametrize("name", sorted(window()))
-def test_no_part_of_a_window_may_be_missing(name: str, tmp_path: Path) -> None:
+def test_a_window_that_lacks_a_required_key_is_not_written(name: str, tmp_path: Path) -> None:
     run = RunDirectory.create(tmp_path / "run", manifest())
     with pytest.raises(ValueError, match=f"'{name}' is a required property|'reasons'|const"):
         run.append({key: value for key, value in window().items() if key != name})
 
 
-def test_members_a_reader_does_not_know_are_kept(tmp_path: Path) -> None:
+def test_unknown_keys_in_a_record_are_preserved(tmp_path: Path) -> None:
     run = RunDirectory.create(tmp_path / "run", {**manifest(), "note": "added later"})
     run.append({**window(), "supervisor_share": 0.01})
     found = open_run(run.path)
@@ -237,7 +239,7 @@ def test_members_a_reader_does_not_know_are_kept(tmp_path: Path) -> None:
     assert found.manifest["note"] == "added later"
 
 
-def test_a_single_file_record_comes_back(tmp_path: Path) -> None:
+def test_a_single_file_record_round_trips_and_a_newer_version_is_rejected(tmp_path: Path) -> None:
     found = record.create("a kind", ["ztransport", "bench run"], 7, {"windows": []})
     record.write(tmp_path / "new" / "a.json", found)
     assert record.read(tmp_path / "new" / "a.json") == json.loads(json.dumps(found))
@@ -246,7 +248,7 @@ def test_a_single_file_record_comes_back(tmp_path: Path) -> None:
         record.read(tmp_path / "b.json")
 
 
-def test_a_blank_line_is_no_damage(tmp_path):
+def test_a_blank_line_in_the_windows_file_is_ignored(tmp_path):
     run = RunDirectory.create(tmp_path / "run", manifest())
     run.append(window())
     with (run.path / "windows.jsonl").open("a") as file:
@@ -268,7 +270,7 @@ def test_a_huge_file_is_refused_in_one_line_without_being_read(tmp_path, name, s
 
 
 @pytest.mark.parametrize("number", ["1e999", "1e-320", "9" * 400])
-def test_a_number_out_of_range_breaks_its_line_and_no_report(tmp_path, number):
+def test_a_number_out_of_range_makes_only_its_line_unreadable(tmp_path, number):
     run = RunDirectory.create(tmp_path / "run", manifest())
     line = json.dumps(window()).replace('"seconds": 1.0', f'"seconds": {number}')
     (run.path / "windows.jsonl").write_text(f"{line}\n")

@@ -1,4 +1,4 @@
-"""Verdicts in words, tables, columns, and the command that rebuilds a report."""
+"""A run's sentences, tables and columns, and the command `bench report`."""
 
 from __future__ import annotations
 
@@ -52,16 +52,18 @@ def test_a_run_without_a_usable_pair_compares_nothing() -> None:
     assert report.tables(summary)
 
 
-def test_a_run_says_what_qualifies_it() -> None:
-    honest = summary_of({**TWINS, "tls": 5.0})
-    assert verdict.caveats(honest) == []
+def test_caveats_report_an_unfinished_run_and_a_differing_second_control() -> None:
+    clean = summary_of({**TWINS, "tls": 5.0})
+    assert verdict.caveats(clean) == []
     noisy = summary_of({**TWINS, "plain-twin-2": 4.4, "tls": 5.0}, complete=False)
     unfinished, control = verdict.caveats(noisy)
     assert "not finished" in unfinished
     assert "second control differs by 10 %" in control
 
 
-def test_the_budget_decides_and_the_interval_is_taken_from_above(run_path: Path) -> None:
+def test_choices_use_the_upper_bound_of_cpu_per_message_against_the_core_budget(
+    run_path: Path,
+) -> None:
     scene = verdict.main_scene(statistics.summarise(open_run(run_path)))
     assert scene is not None
     assert scene.workload == "request-128-x64"
@@ -84,7 +86,7 @@ def test_the_budget_decides_and_the_interval_is_taken_from_above(run_path: Path)
     assert verdict.cheapest(verdict.choices(scene, 100_000, cores_max=0.01)) is None
 
 
-def test_the_tables_say_everything(run_path: Path) -> None:
+def test_the_full_report_has_every_variant_workload_and_cost_component(run_path: Path) -> None:
     text = report.tables(statistics.summarise(open_run(run_path)))
     assert text.startswith(BEGIN)
     assert "request/reply 128 B, 64 in flight at 50,000 messages/s" in text
@@ -96,14 +98,14 @@ def test_the_tables_say_everything(run_path: Path) -> None:
     assert "TLS at nginx vs TLS in the process" in text
 
 
-def test_every_table_has_the_vocabulary_of_the_answer() -> None:
+def test_verbose_tables_use_the_summarys_words_and_not_the_json_labels() -> None:
     text = report.tables(summary_of({**TWINS, "tls": 4.001, "mtls": 5.0}))
     assert " tie (" in next(line for line in text.splitlines() if line.startswith("| TLS in"))
     assert " +25 % (" in next(line for line in text.splitlines() if line.startswith("| mutual"))
     assert not re.search("resolved|twin", text)
 
 
-def test_invalid_windows_stand_below_the_table() -> None:
+def test_invalid_windows_are_listed_with_their_reason_below_the_table() -> None:
     windows = [window(variant, block) for block in range(6) for variant in (*TWINS, "tls")]
     windows.append(window("tls", 6, count=0, reasons=["proxy died: nginx was ended by SIGKILL"]))
     text = report.tables(statistics.summarise(Run(Path("made"), manifest(), windows)))
@@ -111,7 +113,7 @@ def test_invalid_windows_stand_below_the_table() -> None:
     assert " 6/7 |" in text
 
 
-def test_a_roles_column_is_there_when_the_role_is() -> None:
+def test_a_roles_cpu_column_appears_only_if_the_role_ran() -> None:
     plain = report.cost_grid(summary_of({**TWINS, "tls": 5.0}).scenes[0])
     assert "server proxy" not in plain.headers
     windows = [window("proxy-plain:nginx", 0)]
@@ -119,7 +121,7 @@ def test_a_roles_column_is_there_when_the_role_is() -> None:
     assert "server proxy" in report.cost_grid(scene).headers
 
 
-def test_quantities_read_like_quantities() -> None:
+def test_quantities_have_three_digits_and_an_si_prefix() -> None:
     shown = [report.quantity(value, "/s") for value in (260_400, 8.6e6, 12.34, None)]
     assert shown == ["260 k/s", "8.60 M/s", "12.3 /s", "–"]
 
@@ -139,7 +141,7 @@ def test_columns_have_a_row_for_each_window(run_path: Path) -> None:
     assert len(summary.scenes) == 4
 
 
-def test_columns_of_nothing_are_empty(tmp_path: Path) -> None:
+def test_an_empty_run_loads_with_no_rows_and_a_missing_one_raises(tmp_path: Path) -> None:
     run = RunDirectory.create(tmp_path / "run", manifest())
     runs = load(run.path)
     assert runs.rows == 0
@@ -171,7 +173,7 @@ def test_the_command_rebuilds_the_page_and_prints_the_tables(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-def test_the_command_gives_the_numbers_of_a_cut_record_and_says_so(tmp_path: Path) -> None:
+def test_report_json_prints_a_truncated_record_and_exits_with_3(tmp_path: Path) -> None:
     path = write_run(tmp_path / "run", blocks=6, workloads=WORKLOADS[:1])
     whole = (path / WINDOWS).read_bytes()
     (path / WINDOWS).write_bytes(whole[:-40])
@@ -184,7 +186,7 @@ def test_the_command_gives_the_numbers_of_a_cut_record_and_says_so(tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_without_a_page_the_tables_are_there_all_the_same(tmp_path: Path) -> None:
+def test_the_summary_is_printed_even_if_the_page_cannot_be_written(tmp_path: Path) -> None:
     path = write_run(tmp_path / "run", blocks=6, workloads=WORKLOADS[:1])
     (path / "page.html").mkdir()
     done = ztransport(path)
@@ -194,7 +196,7 @@ def test_without_a_page_the_tables_are_there_all_the_same(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_a_thin_row_ends_a_report_as_it_ends_a_run(tmp_path: Path) -> None:
+def test_report_exits_with_3_if_a_variant_has_too_few_valid_blocks(tmp_path: Path) -> None:
     run = RunDirectory.create(tmp_path / "run", manifest(("plain",), WORKLOADS[:1]))
     for block in range(6):
         run.append(window("plain", block, reasons=["errors: 3"] if block < 4 else ()))
@@ -208,15 +210,10 @@ def test_a_thin_row_ends_a_report_as_it_ends_a_run(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["missing", "pyproject.toml"])
-def test_what_is_no_run_is_one_line(name: str) -> None:
+def test_report_on_a_path_without_a_record_gives_a_one_line_error(name: str) -> None:
     done = ztransport(name)
     assert (done.returncode, len(done.stderr.splitlines())) == (2, 1)
     assert name in done.stderr
-
-
-# Regression: `make bench` beside a compile job ended after minutes with "nothing can be compared".
-# Nearly every window was invalid, because other programs took a part of the cores, and no window
-# that was invalid was used.
 
 
 REASONS = [
@@ -228,7 +225,7 @@ REASONS = [
 
 
 def disturbed(path: Path) -> Path:
-    """A run in which the machine was busy all the time."""
+    """Write a run in which other load on the machine made every window invalid."""
     write_run(path, blocks=6, samples=200)
     windows = [json.loads(line) for line in (path / WINDOWS).read_text().splitlines()]
     for number, one in enumerate(windows):
@@ -238,16 +235,16 @@ def disturbed(path: Path) -> Path:
 
 
 @pytest.mark.slow
-def test_a_busy_machine_gives_a_rough_answer_everywhere(tmp_path: Path) -> None:
+def test_a_fully_disturbed_run_still_gives_a_rough_result_in_every_report(tmp_path: Path) -> None:
     path = disturbed(tmp_path / "run")
     assert ztransport(path).returncode == 0
     runs = load(path)
     summary = runs.summary()
-    said = verdict.sentence(summary)
-    assert "% more CPU" in said
+    sentence = verdict.sentence(summary)
+    assert "% more CPU" in sentence
     assert "busy machine" in answer.of(summary).conditions
     assert "rough: the machine was busy" in report.details(summary)
-    assert said in page.render(runs.run, summary)
+    assert sentence in page.render(runs.run, summary)
     assert np.median(runs.where(variant="tls", counts=True)["cpu_us"]) == pytest.approx(
         4.6, rel=0.2
     )

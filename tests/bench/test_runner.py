@@ -1,6 +1,6 @@
-"""A run end to end in small: it measures, is stopped and gone on with, and tells its mistakes.
+"""Small end-to-end runs: measuring, interrupting, resuming, errors and the time budget.
 
-Whether its windows are valid depends on what the machine does meanwhile, so that is not asked here.
+Whether a window is valid depends on the machine's other load, so these tests do not assert it.
 """
 
 from __future__ import annotations
@@ -71,20 +71,20 @@ def planned(seed: int | None) -> Record:
 
 
 class Stopped(Exception):
-    """The run is interrupted here."""
+    """Raised from the progress callback to interrupt a run."""
 
 
 @pytest.mark.slow
-def test_a_run_is_stopped_gone_on_with_and_whole(
+def test_an_interrupted_run_resumes_and_ends_with_every_planned_window(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runner, "REPEATS_MAX", 0)
     place = tmp_path / "tiny-1"
-    heard: list[str] = []
+    progress_lines: list[str] = []
 
     def tell(line: str) -> None:
-        heard.append(line)
-        if len([one for one in heard if one.startswith("block")]) == 8:
+        progress_lines.append(line)
+        if len([one for one in progress_lines if one.startswith("block")]) == 8:
             raise Stopped
 
     with pytest.raises(Stopped):
@@ -101,7 +101,7 @@ def test_a_run_is_stopped_gone_on_with_and_whole(
 
 
 def assert_whole(done: RunDirectory, partial: record.Run) -> None:
-    """Every cell of every block once, the first ones those of the first sitting."""
+    """Assert that each planned window was measured once, and the partial run's were kept."""
     scenario = done.manifest["scenario"]
     found = {name: Calibration(**one) for name, one in scenario["calibration"].items()}
     schedule = Schedule(TINY, found, scenario["sweeps"], SEED)
@@ -162,7 +162,9 @@ def test_two_runs_do_not_write_to_one_directory(tmp_path: Path) -> None:
         ({"scenario": {"peaks": {"a": 1.0}, "rates": {"a": 0.3}}}, None),
     ],
 )
-def test_a_run_goes_on_only_with_its_like(change: Record, reason: str | None) -> None:
+def test_a_run_resumes_only_with_the_same_plan_proxies_and_code(
+    change: Record, reason: str | None
+) -> None:
     whole: Record = {
         "complete": False,
         "seed": 7,
@@ -214,7 +216,7 @@ def ztransport(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         (["--variant", "nothing"], "there is no variant nothing: choose among plain,"),
         (["--workload", "nothing"], "there is no workload nothing: choose among request-"),
@@ -228,31 +230,31 @@ def ztransport(*arguments: str) -> subprocess.CompletedProcess[str]:
     ],
 )
 @pytest.mark.slow
-def test_a_mistaken_flag_is_one_line(arguments: list[str], said: str) -> None:
+def test_an_invalid_flag_exits_with_2_and_one_line(arguments: list[str], message: str) -> None:
     done = ztransport("bench", "run", *arguments)
     assert (done.returncode, done.stdout) == (2, "")
-    assert done.stderr.startswith(f"ztransport: {said}")
+    assert done.stderr.startswith(f"ztransport: {message}")
     assert len(done.stderr.splitlines()) == 1
 
 
 @pytest.mark.slow
-def test_a_taken_port_is_one_line(tmp_path: Path) -> None:
+def test_a_port_in_use_exits_with_2_and_one_line(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
         arguments = ["--variant", "plain", "--port", port, "--directory", str(tmp_path / "new")]
         done = ztransport("bench", "run", *arguments)
     assert done.returncode == 2
-    told = [line for line in done.stderr.splitlines() if line.startswith("ztransport: ")]
-    assert told == [f"ztransport: port {port}: Address already in use; choose others with --port"]
+    errors = [line for line in done.stderr.splitlines() if line.startswith("ztransport: ")]
+    assert errors == [f"ztransport: port {port}: Address already in use; choose others with --port"]
 
 
 @pytest.mark.slow
-def test_certificates_that_are_gone_are_one_line() -> None:
+def test_a_server_without_its_certificate_fails_with_a_one_line_error() -> None:
     chosen = variants.chosen(["tls"])
     with session.Session(chosen, {"broker"}) as opened:
         Path(opened.hosts.broker.files.chain_path).unlink()
-        said = r"^broker ended: [^\n]*chain[^\n]*$"
-        with pytest.raises(BenchError, match=said):
+        message = r"^broker ended: [^\n]*chain[^\n]*$"
+        with pytest.raises(BenchError, match=message):
             opened.restart(0)
 
 
@@ -276,11 +278,13 @@ def test_an_interrupt_before_the_record_leaves_nothing(
 
 
 @pytest.mark.parametrize("complete", [True, False])
-def test_an_interrupt_says_what_is_kept(complete: bool, tmp_path: Path) -> None:
+def test_the_interrupt_message_reports_the_kept_windows_and_the_next_step(
+    complete: bool, tmp_path: Path
+) -> None:
     RunDirectory.create(tmp_path / "run", manifest()).update(complete=complete)
-    said = manifests.interrupted(tmp_path / "run")
+    message = manifests.interrupted(tmp_path / "run")
     shown = f"see them with ztransport bench report {tmp_path / 'run'}"
-    assert said == (
+    assert message == (
         f"interrupted: all 0 windows are kept; {shown}"
         if complete
         else f"interrupted: 0 windows are kept; run the same command again to resume, or {shown}"
@@ -289,30 +293,32 @@ def test_an_interrupt_says_what_is_kept(complete: bool, tmp_path: Path) -> None:
     assert "it was cut off or changed; restore it" in manifests.interrupted(tmp_path / "run")
 
 
-def test_a_full_scratch_folder_is_told_by_its_place(
+def test_a_full_scratch_disk_is_reported_with_the_files_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(tmp_path / "bench.key.pem"))
 
     monkeypatch.setattr(tls_settings, "write", full)
-    said = r"^\S+bench.key.pem: No space left on device; free space [^\n]* with TMPDIR$"
-    with pytest.raises(BenchError, match=said), session.Session([], {"broker"}):
+    message = r"^\S+bench.key.pem: No space left on device; free space [^\n]* with TMPDIR$"
+    with pytest.raises(BenchError, match=message), session.Session([], {"broker"}):
         pass
 
 
-def test_without_a_scratch_folder_the_remedy_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_temporary_directory_is_reported_with_the_remedy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def none(**_: object) -> None:
         raise FileNotFoundError(errno.ENOENT, "No usable temporary directory found in ['/tmp']")
 
     monkeypatch.setattr("tempfile.TemporaryDirectory", none)
-    said = r"^no folder for [^\n]*: No usable temporary [^\n]* with TMPDIR$"
-    with pytest.raises(BenchError, match=said), processes.scratch_folder("bench"):
+    message = r"^no folder for [^\n]*: No usable temporary [^\n]* with TMPDIR$"
+    with pytest.raises(BenchError, match=message), processes.scratch_folder("bench"):
         pass
 
 
 @pytest.mark.slow
-def test_a_full_disk_is_one_line_and_what_was_measured_stays(
+def test_a_full_disk_ends_the_run_with_one_line_and_keeps_earlier_windows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runner, "REPEATS_MAX", 0)
@@ -339,14 +345,14 @@ def test_a_full_disk_is_one_line_and_what_was_measured_stays(
 
 
 @pytest.mark.slow
-def test_the_commands_that_only_look_work() -> None:
+def test_bench_list_and_bench_env_print_their_contents() -> None:
     assert "proxy-mesh:envoy" in ztransport("bench", "list").stdout
     env = json.loads(ztransport("bench", "env").stdout)
     assert {"machine", "packages", "placement", "programs", "load_average"} <= set(env)
 
 
-class Sitting(runner._Run):
-    """A run in virtual time: its windows take as long and have the reasons that it is given."""
+class VirtualRun(runner._Run):
+    """A run in virtual time, whose windows have a given duration and reasons for invalidity."""
 
     latency_s = 0.0
 
@@ -371,7 +377,7 @@ class Sitting(runner._Run):
         return {"block": place.block, "order": place.order, "valid": not why, "reasons": why}
 
     def windows(self, monkeypatch: pytest.MonkeyPatch) -> list[int]:
-        """How many windows each block has after the run."""
+        """Execute the run, and return the number of windows measured in each block."""
         clock = types.SimpleNamespace(monotonic=lambda: self.now)
         monkeypatch.setattr(runner, "time", clock)
         self.measure()
@@ -397,40 +403,44 @@ DISTURBED, FAILED = ["steal: much"], ["errors: ConnectionLost 1"]
         (9.0, [FAILED], 0),
     ],
 )
-def test_a_window_the_machine_spoiled_is_measured_again(
+def test_a_disturbed_window_is_repeated_while_there_is_spare_time_but_a_failed_one_is_not(
     monkeypatch: pytest.MonkeyPatch, spare_s: float, reasons: list[list[str]], repeats: int
 ) -> None:
     profile = dataclasses.replace(TINY, spare_s=spare_s)
-    sitting = Sitting(profile, WINDOW_S, reasons)
-    assert sitting.windows(monkeypatch) == [CELLS + repeats, CELLS]
+    virtual_run = VirtualRun(profile, WINDOW_S, reasons)
+    assert virtual_run.windows(monkeypatch) == [CELLS + repeats, CELLS]
 
 
 def test_repeats_leave_half_of_the_spare_time(monkeypatch: pytest.MonkeyPatch) -> None:
     profile = dataclasses.replace(TINY, spare_s=8.5 * WINDOW_S)
-    sitting = Sitting(profile, WINDOW_S, itertools.repeat(DISTURBED))
-    assert sum(sitting.windows(monkeypatch)) == 2 * CELLS + 4
+    virtual_run = VirtualRun(profile, WINDOW_S, itertools.repeat(DISTURBED))
+    assert sum(virtual_run.windows(monkeypatch)) == 2 * CELLS + 4
 
 
 def test_a_disturbed_window_among_many_rounds_is_not_repeated(monkeypatch) -> None:
     profile = dataclasses.replace(TINY, closed_s=0.2, blocks=1)
     planned = len(list(schedule_of(profile).places()))
-    assert Sitting(profile, 0.05, [DISTURBED]).windows(monkeypatch) == [planned]
+    assert VirtualRun(profile, 0.05, [DISTURBED]).windows(monkeypatch) == [planned]
 
 
 def test_long_windows_still_get_the_blocks_that_a_verdict_needs(monkeypatch) -> None:
-    sitting = Sitting(dataclasses.replace(TINY, blocks=12, spare_s=0), 3.0, [])
-    sitting.latency_s = 0.5
-    assert sitting.windows(monkeypatch)[:6] == [CELLS] * 6
+    virtual_run = VirtualRun(dataclasses.replace(TINY, blocks=12, spare_s=0), 3.0, [])
+    virtual_run.latency_s = 0.5
+    assert virtual_run.windows(monkeypatch)[:6] == [CELLS] * 6
 
 
 AN_HOUR_S = 3600.0
 
 
-def test_bench_ends_in_time_with_the_blocks_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_run_stops_at_its_time_limit_with_the_blocks_measured_so_far(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     assert TINY.blocks == 2
-    slow = Sitting(TINY, (TINY.seconds_max - 2 * 3 * workloads.START_S) / (CELLS + 3.5), [])
+    slow = VirtualRun(TINY, (TINY.seconds_max - 2 * 3 * workloads.START_S) / (CELLS + 3.5), [])
     assert slow.windows(monkeypatch) == [CELLS, 4]
 
 
-def test_bench_measures_a_block_however_long_it_takes(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert Sitting(TINY, AN_HOUR_S, []).windows(monkeypatch) == [CELLS]
+def test_a_run_measures_at_least_one_block_however_long_it_takes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    assert VirtualRun(TINY, AN_HOUR_S, []).windows(monkeypatch) == [CELLS]

@@ -1,4 +1,4 @@
-"""The processes of a run: what dies spoils one window and is told, and a mismatch ends the run."""
+"""A run's processes: a crash invalidates one window, and a TLS mismatch ends the run."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def measured(running: Session, work: workloads.Workload = WORK) -> Outcome:
 
 
 def pids_of(running: Session) -> dict[str, list[int]]:
-    """The processes of the one variant by role, as its windows see them."""
+    """Return the pids by role whose CPU clocks a window of the proxied variant reads."""
     seen: dict[str, list[int]] = {}
     read = cpu.read
 
@@ -57,11 +57,11 @@ def pids_of(running: Session) -> dict[str, list[int]]:
 
 
 def killing(pid: int) -> Callable[[Mapping[str, list[int]], Collection[int]], cpu.Reading]:
-    """A reading of the clocks that kills a process first: the window has just begun."""
+    """Return a replacement for `cpu.read` that kills a process as the window begins."""
     read = cpu.read
 
     def kill(pids: Mapping[str, list[int]], cores: Collection[int]) -> cpu.Reading:
-        # At the window's end it has been killed before.
+        # The second reading, at the end of the window, finds the process already dead.
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
         return read(pids, cores)
@@ -70,17 +70,17 @@ def killing(pid: int) -> Callable[[Mapping[str, list[int]], Collection[int]], cp
 
 
 @pytest.mark.parametrize("role", ["broker", "gateway", "server_proxy", "generator"])
-def test_a_killed_process_spoils_its_window_and_no_other(role: str, running: Session) -> None:
+def test_a_killed_process_invalidates_only_the_current_window(role: str, running: Session) -> None:
     pids = pids_of(running)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(cpu, "read", killing(pids[role][0]))
-        spoilt = measured(running, VIA_GATEWAY)
-    assert spoilt.mishaps
+        failed = measured(running, VIA_GATEWAY)
+    assert failed.mishaps
     if role == "generator":
-        assert "generator ended" in spoilt.mishaps[0]
+        assert "generator ended" in failed.mishaps[0]
     else:
-        assert spoilt.mishaps[0].startswith(role.replace("_", " "))
-        assert spoilt.mishaps[0].endswith("was ended by SIGKILL")
+        assert failed.mishaps[0].startswith(role.replace("_", " "))
+        assert failed.mishaps[0].endswith("was ended by SIGKILL")
     after = measured(running, VIA_GATEWAY)
     assert after.mishaps == ()
     assert after.measured is not None
@@ -89,12 +89,12 @@ def test_a_killed_process_spoils_its_window_and_no_other(role: str, running: Ses
 
 
 def replaced(stack: Stack) -> str | None:
-    """A fresh look: a property may have changed without anybody having written to it."""
+    """Read `stack.ended` through a call, so that type checkers do not narrow its value."""
     return stack.ended
 
 
-def test_a_process_that_its_program_replaces_is_noticed(tmp_path: Path) -> None:
-    """As nginx does with a worker; the program itself goes on and nothing else tells of it."""
+def test_a_worker_process_that_its_parent_replaces_is_detected(tmp_path: Path) -> None:
+    """nginx replaces a dead worker like this, while its master keeps running."""
     replacing = Program("sh", ["sh", "-c", "while :; do sleep 999; done"], tmp_path / "errors")
     try:
         while len(replacing.pids) < 2:
@@ -111,22 +111,22 @@ def test_a_process_that_its_program_replaces_is_noticed(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif("nginx" in MISSING, reason=MISSING.get("nginx", "it is here"))
-def test_a_killed_worker_of_nginx_spoils_its_window_and_no_other() -> None:
+def test_a_killed_nginx_worker_invalidates_only_the_current_window() -> None:
     nginx = variants.VARIANTS["proxy-tls:nginx"]
-    asked = Asked(nginx, WORK, None, WINDOW_S, 0.0)
+    spec = Asked(nginx, WORK, None, WINDOW_S, 0.0)
     with Session([nginx], {"broker"}) as running:
         running.restart(0)
         worker = running.stack(nginx).pids["server_proxy"][1]
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(cpu, "read", killing(worker))
-            spoilt = running.measure(asked)
-        assert spoilt.mishaps
-        assert spoilt.mishaps[0].startswith("server proxy nginx: 1 of its processes ended")
-        after = running.measure(asked)
+            failed = running.measure(spec)
+        assert failed.mishaps
+        assert failed.mishaps[0].startswith("server proxy nginx: 1 of its processes ended")
+        after = running.measure(spec)
         assert after.mishaps == ()
 
 
-def test_leaving_ends_every_process() -> None:
+def test_leaving_a_session_ends_every_process() -> None:
     chosen = [PROXIED]
     with Session(chosen, {"broker", "gateway"}) as opened:
         opened.restart(0)
@@ -136,7 +136,9 @@ def test_leaving_ends_every_process() -> None:
     assert not any(Path(f"/proc/{pid}").exists() for pid in pids)
 
 
-def test_another_negotiation_is_refused(running: Session, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_variant_that_negotiates_other_tls_parameters_fails_verification(
+    running: Session, monkeypatch: pytest.MonkeyPatch
+) -> None:
     running.verify(PROXIED)
     other = {**tls_settings.NEGOTIATED, "group": "secp256r1"}
     monkeypatch.setattr(tls_settings, "NEGOTIATED", other)
@@ -144,7 +146,7 @@ def test_another_negotiation_is_refused(running: Session, monkeypatch: pytest.Mo
         running.verify(PROXIED)
 
 
-def test_a_variant_that_does_not_answer_is_told(running: Session) -> None:
+def test_an_unreachable_variant_fails_verification_in_one_line(running: Session) -> None:
     running.stack(PROXIED).entries["broker"] = 1
     with pytest.raises(BenchError, match="^proxy-tls:relay does not work: [^\n]+$"):
         running.verify(PROXIED)
@@ -170,7 +172,7 @@ def test_a_proxy_that_does_not_start_is_skipped_with_the_reason(monkeypatch):
         assert opened.skipped[PROXIED.name].startswith("relay did not start: ")
 
 
-def test_an_emulated_round_trip_delays_and_its_cpu_is_left_out():
+def test_an_emulated_round_trip_adds_latency_and_its_relays_cpu_is_not_counted():
     plain = variants.VARIANTS["plain"]
     with Session([plain], {"broker"}, rtt_s=0.02) as opened:
         opened.begin(0)

@@ -1,4 +1,4 @@
-"""The simulation's record: its reference curve, its grid, its table."""
+"""The membership simulation's reference model, plan and table."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ztransport_bench.comparisons.sim import plan, table
 from ztransport_bench.comparisons.sim.reference import reference
 
 
-def test_the_reference_reaches_all_in_the_known_number_of_ticks() -> None:
+def test_the_ideal_gossip_model_reaches_all_members_in_the_known_number_of_ticks() -> None:
     ideal = reference(100, 0.0, runs=200, seed=5)
     assert (ideal.half, ideal.all) == (4.0, 6.0)
     assert ideal.curve[0] == 0.01
@@ -22,7 +22,7 @@ def cell(experiment: str, results: dict[str, Any], **options: float | str) -> di
     return {"experiment": experiment, **base, **options, "results": results}
 
 
-def test_pieces_of_one_cell_of_the_grid_are_added_up() -> None:
+def test_batches_of_the_same_starvation_experiment_are_summed() -> None:
     cells = [cell("starved", {"runs_with_a_false_death": bad}) for bad in (1, 0, 2, 0)]
     cells.append(cell("starved", {"runs_with_a_false_death": 5}, nodes=200))
     found = {"cells": cells}
@@ -30,7 +30,7 @@ def test_pieces_of_one_cell_of_the_grid_are_added_up() -> None:
     assert table.grid(found, "plain") == {}
 
 
-def test_the_planned_grid_has_its_runs_and_no_call_comes_twice() -> None:
+def test_the_plan_has_the_required_starvation_runs_and_no_duplicate() -> None:
     calls = [tuple(call) for call in plan.cells()]
     assert len(set(calls)) == len(calls)
     sizes = {f"--nodes={nodes}" for nodes in table.STARVED_SIZES}
@@ -45,7 +45,7 @@ def test_the_planned_grid_has_its_runs_and_no_call_comes_twice() -> None:
     assert sum(runs) == table.STARVED_RUNS
 
 
-def test_a_bar_that_is_missed_says_no() -> None:
+def test_a_missed_target_is_shown_as_no() -> None:
     rate = {"p50": 96.0, "max": 151.0}
     found = {
         "cells": [cell("idle", {"bytes_per_member_second": rate})],
@@ -59,7 +59,7 @@ def test_a_bar_that_is_missed_says_no() -> None:
     assert text.endswith("missing: a call")
 
 
-def test_larger_clusters_do_not_count_into_the_grid_and_have_lines_of_their_own() -> None:
+def test_larger_clusters_get_their_own_starvation_rows_and_do_not_count_in_the_total() -> None:
     runs = {"runs_with_a_false_death": 0}
     cells = [cell("starved", runs, runs=1_800, nodes=nodes) for nodes in table.STARVED_SIZES]
     cells.append(cell("starved", {"runs_with_a_false_death": 2}, runs=5, nodes=1_000))
@@ -70,7 +70,7 @@ def test_larger_clusters_do_not_count_into_the_grid_and_have_lines_of_their_own(
     assert "2 of 5 runs" in lines[1]
 
 
-def test_halves_that_never_agree_say_no() -> None:
+def test_a_partition_that_never_heals_or_exceeds_the_memory_target_is_shown_as_no() -> None:
     never = {"count": 0, "max": None}
     results = {"seconds_to_agree": never, "unhealed": 1, "memory_peak_bytes": 17 * 2**30}
     parted = cell("partition", results, nodes=10_000, seconds=120, runs=1)

@@ -1,4 +1,4 @@
-"""The statistics find what is planted, claim nothing among equals, and say how sure they are."""
+"""The statistics detect injected effects, avoid false positives, and give honest intervals."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SEEDS = st.integers(0, 2**32 - 1)
 
 @given(BLOCKS, BLOCKS, SEEDS)
 @settings(max_examples=50, deadline=None)
-def test_an_interval_holds_its_median_and_lies_among_the_blocks(
+def test_a_bootstrap_interval_contains_its_median_and_lies_within_the_observed_ratios(
     over: dict[int, float], base: dict[int, float], seed: int
 ) -> None:
     found = bootstrap.ratio(over, base, seed)
@@ -63,7 +63,7 @@ def test_a_ratio_does_not_depend_on_units_order_or_direction(
 
 @given(BLOCKS, st.floats(min_value=0.1, max_value=10), SEEDS)
 @settings(max_examples=50, deadline=None)
-def test_the_machines_speed_cancels_within_a_block(
+def test_the_machines_speed_cancels_out_of_a_paired_ratio(
     speeds: dict[int, float], factor: float, seed: int
 ) -> None:
     found = bootstrap.ratio({b: v * factor for b, v in speeds.items()}, speeds, seed)
@@ -72,7 +72,7 @@ def test_the_machines_speed_cancels_within_a_block(
     assert found.high == pytest.approx(factor)
 
 
-def test_the_same_seed_draws_the_same_interval_whatever_else_is_asked() -> None:
+def test_a_bootstrap_interval_depends_only_on_its_data_and_seed() -> None:
     source = random.Random(3)
     over, base = ({b: source.uniform(1, 2) for b in range(12)} for _ in range(2))
     first = bootstrap.ratio(over, base, 7)
@@ -82,7 +82,7 @@ def test_the_same_seed_draws_the_same_interval_whatever_else_is_asked() -> None:
 
 
 def in_one_scene(seed: int, factors: Mapping[str, float], noise: float, blocks: int) -> Summary:
-    """The summary of a run of plain variants and what is planted; no file is needed."""
+    """Summarise a synthetic run in which each variant's CPU cost is scaled by its factor."""
     source, windows = random.Random(seed), []
     for block in range(blocks):
         pace = math.exp(source.gauss(0, 0.2))
@@ -93,19 +93,19 @@ def in_one_scene(seed: int, factors: Mapping[str, float], noise: float, blocks: 
 
 
 @pytest.mark.slow
-def test_a_planted_five_percent_is_resolved_and_the_second_twin_is_not() -> None:
+def test_an_injected_five_percent_cost_is_detected_and_the_second_control_rarely_differs() -> None:
     twins = {"plain": 1.0, "plain-twin-1": 1.0, "plain-twin-2": 1.0}
-    found, told_apart = 0, 0
+    found, false_positives = 0, 0
     for seed in range(40):
         scene = in_one_scene(seed, {**twins, "tls": 1.05}, noise=0.015, blocks=12).scenes[0]
         found += scene.find(statistics.CRYPTO, statistics.CPU)[0].is_resolved
-        told_apart += scene.find(statistics.TWIN, statistics.CPU)[0].is_resolved
+        false_positives += scene.find(statistics.TWIN, statistics.CPU)[0].is_resolved
     assert found == 40
-    assert told_apart <= 3
+    assert false_positives <= 3
 
 
 @pytest.mark.slow
-def test_intervals_hold_the_truth_as_often_as_they_say() -> None:
+def test_bootstrap_intervals_cover_the_true_ratio_in_at_least_90_percent_of_runs() -> None:
     held = 0
     for seed in range(200):
         source = random.Random(seed)
@@ -117,7 +117,7 @@ def test_intervals_hold_the_truth_as_often_as_they_say() -> None:
     assert held >= 180, f"{held} of 200 seeds"
 
 
-def test_hop_and_crypto_come_apart(tmp_path: Path) -> None:
+def test_the_cost_of_a_proxy_is_separated_into_hop_and_encryption(tmp_path: Path) -> None:
     path = write_run(tmp_path / "run", noise=0.0, workloads=WORKLOADS[:1])
     scene = statistics.summarise(open_run(path)).scenes[0]
     whole = {name: sum(roles.values()) for name, roles in COSTS.items()}
@@ -187,7 +187,7 @@ def test_a_percentile_needs_ten_samples_beyond_it(share: float, least: int) -> N
     assert histograms.percentile_us(enough, share) == pytest.approx(1.0, rel=0.002)
 
 
-def test_a_curve_ends_where_the_samples_do() -> None:
+def test_a_percentile_curve_ends_where_fewer_than_ten_samples_remain() -> None:
     odds, values = histograms.curve_us(Histogram.of(range(1_000, 1_001_000, 1_000)))
     assert 1 < odds[0] < 1.2
     assert 100 / 1.2 < odds[-1] <= 100.0001  # ten of a thousand samples lie beyond p99
@@ -204,24 +204,24 @@ def test_percentiles_come_from_all_valid_windows_together() -> None:
     assert response[0.999] is None
 
 
-def test_a_broken_histogram_is_one_line(tmp_path: Path) -> None:
+def test_a_corrupt_histogram_gives_a_one_line_error(tmp_path: Path) -> None:
     run = RunDirectory.create(tmp_path / "run", manifest())
     one = window("tls")
     run.append({**one, "histograms": {**one["histograms"], "response": "bm90aGluZw=="}})
-    said = (
+    pattern = (
         r"^the response histogram of block 0, tls, [^\n]* cannot be read[^\n]*: restore the record$"
     )
-    with pytest.raises(BenchError, match=said):
+    with pytest.raises(BenchError, match=pattern):
         statistics.summarise(open_run(run.path))
 
 
-def test_a_summary_is_json_all_through(tmp_path: Path) -> None:
+def test_a_summary_serialises_to_json_without_nan(tmp_path: Path) -> None:
     path = write_run(tmp_path / "run", blocks=6, samples=200, workloads=WORKLOADS[:1])
     found = statistics.summarise(open_run(path)).as_json()
     assert json.loads(json.dumps(found, allow_nan=False))["scenes"][0]["load"] == "open"
 
 
-def test_an_empty_run_has_no_scene(tmp_path: Path) -> None:
+def test_an_empty_run_has_no_results_and_compares_nothing(tmp_path: Path) -> None:
     run = RunDirectory.create(tmp_path / "run", manifest())
     summary = statistics.summarise(open_run(run.path))
     assert summary.scenes == []
@@ -234,7 +234,7 @@ def scene_of(windows, **scenario):
     return statistics.summarise(Run(Path("made"), made, windows)).scenes[0]
 
 
-def test_the_rates_divide_to_their_ratio_even_if_some_windows_are_lost():
+def test_printed_rates_divide_to_the_printed_ratio_even_if_some_windows_are_lost():
     source = random.Random(1)
     windows = [
         window(name, block, load="closed", count=source.randrange(400_000, 900_000))
@@ -246,7 +246,7 @@ def test_the_rates_divide_to_their_ratio_even_if_some_windows_are_lost():
     assert tls / plain == pytest.approx(scene.between("tls", "plain", "throughput").ratio.median)
 
 
-def test_the_reference_is_no_variant():
+def test_the_reference_echo_is_not_listed_among_the_variants():
     windows = [window(name, 0, load="closed") for name in ("plain", "reference")]
     assert [one.variant for one in scene_of(windows).costs] == ["plain"]
 
@@ -268,7 +268,7 @@ CALIBRATED = {"latency_s": 0.001, "in_flight": {}, "is_plateau": False, "blocked
         ({"generator": 0.1, "broker": 0.1}, {"blocked_s": 17e-6}, "server"),
     ],
 )
-def test_a_closed_loop_names_what_limited_it(cores, facts, limit):
+def test_a_closed_loop_names_its_bottleneck(cores, facts, limit):
     costs = {role: 20 * share for role, share in cores.items()}  # at 50,000 a second
     calibration = {WORKLOADS[0]: CALIBRATED | facts}
     scene = scene_of([window(costs=costs, load="closed")], calibration=calibration)

@@ -1,4 +1,4 @@
-"""`--target`: servers that the test runs, and that the benchmark only dials."""
+"""`--target`: the benchmark measures servers that the test has already started."""
 
 import json
 import re
@@ -47,7 +47,7 @@ def project(files, tmp_path, monkeypatch):
 
 @pytest.fixture
 def server(files):
-    """A grpcio server with a port for each kind of security. It keeps each call's metadata."""
+    """Run a grpcio server with plaintext, TLS and mTLS ports, and record each call's metadata."""
     calls = []
 
     def place(request, context):
@@ -82,7 +82,7 @@ def broker():
         yield json.loads(process.stdout.readline())["address"]
 
 
-def test_targets_get_the_users_rate_and_nothing_else_and_no_token_is_recorded(server):
+def test_targets_get_only_the_requested_rate_and_no_token_is_recorded(server):
     own = "cert=bench.chain.pem&key=bench.key.pem&server_name=localhost&token_file=token.txt"
     done = command(
         *("--target", f"direct=grpc://{server.plain}", "--method", METHOD, "--csv", "a.csv"),
@@ -106,7 +106,7 @@ def test_targets_get_the_users_rate_and_nothing_else_and_no_token_is_recorded(se
     assert not compare.of(runs.run, runs.run).faults
 
 
-def test_capacity_is_searched_on_request_also_over_zt1():
+def test_the_capacity_option_saturates_zt1_targets_and_a_wrong_cluster_or_subject_is_named():
     with broker() as address:
         urls = dict.fromkeys("ab", f"zt://{address}?cluster=shop")
         runs = ztransport_bench.measure(target=urls, capacity=True, blocks=1, seconds=0.2)
@@ -149,7 +149,7 @@ def test_the_guides_toml_is_relative_to_its_file_and_works_from_pytest(server, t
     assert {one.get("tenant") for one in server.calls} == {None, "eu"}
 
 
-def test_a_renewed_token_is_sent():
+def test_a_targets_token_file_is_read_again_for_each_use():
     (target,) = targets.parsed("a=grpc://127.0.0.1:1?token_file=token.txt")
     assert target.sent(()) == (("authorization", f"Bearer {TOKEN}"),)
     Path("token.txt").write_text("Basic new\r\n")
@@ -157,7 +157,7 @@ def test_a_renewed_token_is_sent():
 
 
 @pytest.mark.parametrize(
-    ("url", "more", "said"),
+    ("url", "more", "pattern"),
     [
         ("grpc://127.0.0.1:{free}", {}, "refused.*check its URL"),
         ("grpcs://{tls}?ca=other.pem", {}, "TLSError.*check its scheme, ca"),
@@ -184,16 +184,16 @@ def test_a_renewed_token_is_sent():
         ("grpc://{plain}", {"method": None}, "needs --method"),
     ],
 )
-def test_a_bad_target_is_named_in_one_line_before_anything_is_recorded(server, url, more, said):
+def test_a_bad_target_is_named_in_one_line_before_anything_is_recorded(server, url, more, pattern):
     Path("wrong.txt").write_text("hush")
     urls = {"mine": url.format(**vars(server), free=Ports().take())}
-    with pytest.raises(BenchError, match=f"^target mine\\b.*{said}") as raised:
+    with pytest.raises(BenchError, match=f"^target mine\\b.*{pattern}") as raised:
         ztransport_bench.measure(target=urls, **{**ORDER, **SHORT, **more})
     assert not re.search("\n|hush", str(raised.value))
     assert not list(Path().glob("results/*"))
 
 
-def test_a_bad_second_target_is_the_commands_only_line(server):
+def test_a_bad_second_target_is_the_only_output_and_stops_the_run_before_any_load(server):
     words = ["--target", f"a=grpc://{server.plain}", "--target", f"b=grpcs://{server.tls}"]
     done = command(*words, "--method", METHOD, "--rate", 100)
     assert (done.returncode, done.stdout) == (2, "")
@@ -202,7 +202,7 @@ def test_a_bad_second_target_is_the_commands_only_line(server):
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("given", "pattern"),
     [
         ({"target": ["a=zt://h:1?cluster=c"] * 2}, "given twice"),
         ({"target": "grpc://h:1?metadata.key=hush"}, "^--target: write NAME=URL"),
@@ -213,7 +213,7 @@ def test_a_bad_second_target_is_the_commands_only_line(server):
         ({"capacity": "no"}, "give true or false"),
     ],
 )
-def test_settings_that_contradict_a_target_are_refused(given, said):
+def test_settings_that_contradict_a_target_are_refused(given, pattern):
     base = settings.Settings(target="a=zt://127.0.0.1:1?cluster=c", rate=100)
-    with pytest.raises(BenchError, match=said):
+    with pytest.raises(BenchError, match=pattern):
         settings.profile_of(base.changed(given))

@@ -1,4 +1,4 @@
-"""Windows are judged by what was measured and by what the machine did meanwhile."""
+"""A window's validity, from the generator's result and the other load on the machine."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ cpu11 9 9 9 9 9 9 9 9 9 9
 """
 
 
-def said(**changed: Any) -> dict[str, Any]:
+def generator_result(**changed: Any) -> dict[str, Any]:
     result = {
         "completed": 10_000,
         "sent": 10_000,
@@ -42,7 +42,7 @@ def spent(
     return cpu.Spent(SECONDS, used, steal, foreign)
 
 
-def judged(
+def faults_of(
     changed: dict[str, Any],
     *,
     variant: variants.Variant = PLAIN,
@@ -51,13 +51,13 @@ def judged(
     delay_ns: int = 0,
 ) -> list[str]:
     expected = None if variant is PLAIN else tls_settings.NEGOTIATED
-    return validity.faults(rate, said(**changed), used or spent(), delay_ns, expected)
+    return validity.faults(rate, generator_result(**changed), used or spent(), delay_ns, expected)
 
 
 def test_a_good_window_is_valid() -> None:
-    assert judged({}) == []
-    assert judged({"negotiated": tls_settings.NEGOTIATED}, variant=TLS) == []
-    assert judged({"completed": 5}, rate=None, used=spent(0.85, 0.05, 0.10)) == []
+    assert faults_of({}) == []
+    assert faults_of({"negotiated": tls_settings.NEGOTIATED}, variant=TLS) == []
+    assert faults_of({"completed": 5}, rate=None, used=spent(0.85, 0.05, 0.10)) == []
 
 
 @pytest.mark.parametrize(
@@ -71,39 +71,43 @@ def test_a_good_window_is_valid() -> None:
         ),
     ],
 )
-def test_a_window_is_refused_with_its_reason(changed: dict[str, Any], reason: str) -> None:
-    found = judged(changed)
+def test_a_window_with_errors_no_completions_or_wrong_tls_is_invalid(
+    changed: dict[str, Any], reason: str
+) -> None:
+    found = faults_of(changed)
     assert found
     assert re.fullmatch(reason, found[0]), found
 
 
-def test_another_suite_is_a_mismatch() -> None:
+def test_another_cipher_suite_or_plaintext_invalidates_a_tls_window() -> None:
     other = {**tls_settings.NEGOTIATED, "cipher_suite": "TLS_AES_256_GCM_SHA384"}
-    (reason,) = judged({"negotiated": other}, variant=TLS)
+    (reason,) = faults_of({"negotiated": other}, variant=TLS)
     assert reason.startswith("cipher mismatch: TLSv1.3 TLS_AES_256_GCM_SHA384 X25519 instead of")
-    (reason,) = judged({"negotiated": None}, variant=TLS)
+    (reason,) = faults_of({"negotiated": None}, variant=TLS)
     assert reason.startswith("cipher mismatch: plaintext instead of TLSv1.3")
 
 
-def test_the_machine_can_spoil_a_window() -> None:
-    (steal,) = judged({}, used=spent(steal=0.051))
+def test_steal_time_or_other_programs_load_invalidates_a_window() -> None:
+    (steal,) = faults_of({}, used=spent(steal=0.051))
     assert steal == "steal: the host took 5.1 % of the cores, more than 5.0 %"
-    (load,) = judged({}, used=spent(foreign=0.3))
+    (load,) = faults_of({}, used=spent(foreign=0.3))
     assert load == "load: other programs took 30 % of the cores, more than 10 %"
 
 
-def test_counted_ticks_may_be_off() -> None:
+def test_the_limit_on_other_load_allows_for_the_error_of_tick_counting() -> None:
     doubtful = dataclasses.replace(spent(foreign=0.3), foreign_error=0.21)
-    assert judged({}, used=doubtful) == []
+    assert faults_of({}, used=doubtful) == []
     sure = dataclasses.replace(doubtful, foreign_error=0.19)
-    assert judged({}, used=sure) == ["load: other programs took 30 % of the cores, more than 29 %"]
+    assert faults_of({}, used=sure) == [
+        "load: other programs took 30 % of the cores, more than 29 %"
+    ]
 
 
-def test_arrivals_may_miss_their_rate_by_chance() -> None:
-    assert judged({"sent": 9_800, "completed": 9_800}) == []
+def test_sending_slightly_fewer_messages_than_the_offered_rate_is_valid() -> None:
+    assert faults_of({"sent": 9_800, "completed": 9_800}) == []
 
 
-def test_clocks_are_read_by_role_and_shares_by_core() -> None:
+def test_cpu_time_is_accounted_by_role_and_steal_and_other_load_by_core() -> None:
     tick = cpu.TICK_S
     stats = [
         cpu.ticks(STAT.format(user=100, idle=800, stolen=0), (0, 1)),
@@ -124,51 +128,51 @@ def test_clocks_are_read_by_role_and_shares_by_core() -> None:
     assert found.cpu_us_per(1_000)["broker"] == 0
 
 
-def test_the_load_of_other_programs_is_judged_over_several_short_windows() -> None:
+def test_other_programs_load_is_averaged_over_several_short_windows() -> None:
     def short(steal: float = 0.0, foreign: float = 0.0) -> cpu.Spent:
         return dataclasses.replace(spent(steal=steal, foreign=foreign), ticks=10, foreign_error=0.5)
 
     calm = [short()] * 20
-    assert judged({}, used=cpu.pooled([*calm, short(steal=0.1, foreign=0.4)])) == []
-    assert judged({}, used=cpu.pooled([*calm, short(steal=0.3)]))[0].startswith("steal")
-    assert judged({}, used=cpu.pooled([*calm, *[short(foreign=0.4)] * 10]))[0].startswith("load")
+    assert faults_of({}, used=cpu.pooled([*calm, short(steal=0.1, foreign=0.4)])) == []
+    assert faults_of({}, used=cpu.pooled([*calm, short(steal=0.3)]))[0].startswith("steal")
+    assert faults_of({}, used=cpu.pooled([*calm, *[short(foreign=0.4)] * 10]))[0].startswith("load")
 
 
-def test_a_proxy_on_a_core_of_its_own_does_not_fill_the_servers() -> None:
+def test_a_proxy_on_its_own_core_does_not_add_to_the_servers_utilisation() -> None:
     shared = spent(broker_s=0.5)
     shared.cpu_s["server_proxy"] = 0.4
     apart = dataclasses.replace(shared, cores={**shared.cores, "server_proxy": 2})
     assert (shared.server_busy_share, apart.server_busy_share) == (0.9, 0.5)
 
 
-def test_a_process_that_has_ended_counts_nothing() -> None:
+def test_a_process_that_exits_during_a_window_counts_no_cpu_time() -> None:
     ticks = cpu.Ticks(0, 0, 0)
     begin = cpu.Reading(0, {"broker": 5_000}, ticks)
     found = cpu.spent(begin, cpu.Reading(1, {"broker": 0}, ticks))
     assert found.cpu_s["broker"] == 0
 
 
-def test_only_what_the_machine_spoiled_is_asked_again() -> None:
-    starved = judged({}, delay_ns=9_000_000, used=spent(steal=0.3, foreign=0.3))
+def test_only_a_window_disturbed_by_other_load_qualifies_for_a_repeat() -> None:
+    starved = faults_of({}, delay_ns=9_000_000, used=spent(steal=0.3, foreign=0.3))
     assert len(starved) == 3
     assert validity.is_of_the_machine(starved)
     for changed in ({"errors": {"ConnectionLost": 2}}, {"negotiated": tls_settings.NEGOTIATED}):
-        assert not validity.is_of_the_machine(judged(changed, used=spent(steal=0.3)))
+        assert not validity.is_of_the_machine(faults_of(changed, used=spent(steal=0.3)))
 
 
 def test_overload_is_a_result_in_open_loop_and_a_failure_in_closed_loop():
     overloaded = {"in_flight_capped": 9_000, "errors": {"Unsent": 3, "DeadlineExceeded": 1}}
-    assert judged(overloaded) == []
-    assert judged(overloaded, rate=None) == ["errors: DeadlineExceeded 1, Unsent 3"]
+    assert faults_of(overloaded) == []
+    assert faults_of(overloaded, rate=None) == ["errors: DeadlineExceeded 1, Unsent 3"]
 
 
-def test_a_late_generator_was_disturbed_unless_its_core_was_saturated():
-    assert judged({}, delay_ns=2_000_000) == []
-    assert judged({}, delay_ns=2_100_000) == ["generator-bound: send delay p99 2.1 ms > 2 ms"]
-    assert judged({}, delay_ns=2_100_000, used=spent(generator_s=0.95)) == []
+def test_late_sends_mark_a_window_as_disturbed_unless_the_generators_core_is_saturated():
+    assert faults_of({}, delay_ns=2_000_000) == []
+    assert faults_of({}, delay_ns=2_100_000) == ["generator-bound: send delay p99 2.1 ms > 2 ms"]
+    assert faults_of({}, delay_ns=2_100_000, used=spent(generator_s=0.95)) == []
 
 
-def test_hosts_add_up_their_cpu_and_the_busiest_one_counts():
+def test_cpu_time_is_summed_over_hosts_and_utilisation_is_the_busiest_hosts():
     first, second = spent(0.2, broker_s=0.0), spent(0.7, foreign=0.3, broker_s=0.5)
     both = cpu.combined([first, second], seconds=1.0)
     assert both.cpu_us_per(1_000)["generator"] == pytest.approx(900)

@@ -1,4 +1,4 @@
-"""What the wire carries: plaintext hops can be read, TLS hops cannot, in every variant there is."""
+"""`bench wiretap`: in every variant, plaintext hops are readable and TLS hops are not."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ztransport_bench.plan import variants
 TOOLS, MISSING = proxies.found()
 
 
-def test_a_tap_tells_clear_from_hidden() -> None:
+def test_a_tap_expects_the_marker_on_plaintext_hops_and_never_on_tls_hops() -> None:
     marker = b"marker-0"
     clear = wiretap.Tap("plain", "a", "plain", bytearray(b"x" + marker), bytearray(marker))
     one_way = wiretap.Tap("plain", "a", "plain", bytearray(marker), bytearray())

@@ -1,4 +1,4 @@
-"""Workloads, profiles and variants: shipped data is whole, and names that mean nothing are told."""
+"""The shipped workloads, profiles and variants, their overrides, and the order of windows."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NAMES = ["plain", "tls", "mtls"]
 SERIES = [blocks.Series("a", None, 4), blocks.Series("a", 1e3), blocks.Series("b", None, 1)]
 
 
-def test_the_shipped_workloads_cover_what_the_suite_is_for() -> None:
+def test_the_presets_cover_every_pattern_and_a_range_of_sizes_and_connections() -> None:
     every = workloads.load_workloads().values()
     assert {one.pattern for one in every} == {"request", "publish", "connect", "grpc"}
     assert {1, 8, 64, 512} <= {one.connections for one in every}
@@ -29,24 +29,24 @@ def test_the_shipped_workloads_cover_what_the_suite_is_for() -> None:
     assert len({one.title for one in every}) == len(every)
 
 
-def test_every_profile_names_what_there_is() -> None:
+def test_every_profile_names_existing_variants_and_workloads_and_has_a_control() -> None:
     for profile in workloads.load_profiles().values():
         assert len(variants.resolved(profile.variants, {})) == len(profile.variants)
         assert all(workloads.workload(name) for name in profile.workloads)
         assert {variants.PLAIN, variants.TWINS[0]} <= set(profile.variants)
 
 
-def test_standard_has_every_variant() -> None:
+def test_the_standard_profile_has_every_variant() -> None:
     assert workloads.profile("standard").variants == tuple(variants.VARIANTS)
 
 
 @pytest.mark.parametrize("table", [{"pattern": "request"}, {"payload_byte": 1}])
-def test_a_wrong_member_is_told(table: dict[str, object]) -> None:
+def test_a_workload_with_a_missing_or_unknown_key_is_rejected(table: dict[str, object]) -> None:
     with pytest.raises(ValueError, match="^mine: .*payload_byte"):
         workloads.parsed(workloads.Workload, "mine", table)
 
 
-def test_unknown_names_are_one_line_with_what_there_is() -> None:
+def test_an_unknown_name_gives_one_line_that_lists_the_choices() -> None:
     for call in (
         lambda: workloads.workload("nothing"),
         lambda: workloads.profile("nothing"),
@@ -77,7 +77,7 @@ def test_blocks_out_of_bounds_are_refused(blocks: int) -> None:
         options.changed(QUICK, blocks=blocks)
 
 
-def test_the_bounds_themselves_are_taken() -> None:
+def test_the_minimum_and_maximum_blocks_and_seconds_are_accepted() -> None:
     for count in (1, options.BLOCKS_MAX):
         assert options.changed(QUICK, blocks=count).blocks == count
     for seconds in (options.SECONDS_MIN, options.SECONDS_MAX):
@@ -85,7 +85,7 @@ def test_the_bounds_themselves_are_taken() -> None:
         assert changed.open_s + changed.closed_s == pytest.approx(seconds)
 
 
-def test_the_factorial_is_whole() -> None:
+def test_every_proxy_has_a_variant_for_each_topology_it_supports() -> None:
     for kind in KINDS.values():
         of_kind = {one.shape for one in variants.VARIANTS.values() if one.proxy == kind.name}
         assert of_kind == set(kind.shapes)
@@ -105,7 +105,7 @@ def test_a_round_holds_every_variant_once_and_a_seed_repeats_the_order() -> None
     assert len(set(map(tuple, rounds))) > 6
 
 
-def test_a_schedule_is_shared_by_the_variants_of_a_block_alone() -> None:
+def test_arrival_seeds_are_equal_within_a_block_and_load_and_differ_otherwise() -> None:
     places = blocks.plan(NAMES, SERIES, 2, seed=7)
     seeds: dict[tuple, set[int]] = {}
     for place in places:
@@ -119,7 +119,7 @@ def test_the_default_run_ends_within_five_minutes():
     assert QUICK.seconds_max <= 290
 
 
-def test_a_profile_can_be_changed():
+def test_overrides_replace_a_profiles_workloads_blocks_and_seconds():
     changed = options.changed(QUICK, works=["connect-128"], blocks=2, seconds=0.4)
     assert (changed.workloads, changed.throughput_only, changed.blocks) == (("connect-128",), (), 2)
     assert (changed.open_s, changed.closed_s) == pytest.approx((0.25, 0.15))
@@ -148,7 +148,7 @@ def test_auto_is_the_first_real_proxy_or_else_the_relay():
         ((), 100, [10, 50]),
     ],
 )
-def test_a_sweep_has_the_users_rate(rates, peak, expected):
+def test_the_offered_rates_include_those_that_the_user_chose(rates, peak, expected):
     profile = replace(QUICK, rates=rates, sweep=(0.1, 1, 5), single_rate=False)
     work = replace(workloads.workload("request-128-x64"), rate_share=0.1)
     assert calibration.sweep(profile, work, peak) == expected

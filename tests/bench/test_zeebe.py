@@ -1,4 +1,4 @@
-"""The comparison with a real Zeebe: plan and tables, and that the page shows the kept record."""
+"""The comparison with a real Zeebe: its plan, its tables, and the page that shows its record."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "benchmarks" / "comparisons.md"
 
 
-def test_every_tls_row_and_every_pair_is_measured() -> None:
+def test_the_plan_measures_every_workload_on_every_contender() -> None:
     cells = plan.cells()
     assert len(cells) == len(set(cells))
     for work in plan.WORKS:
@@ -46,7 +46,7 @@ def made_up(ours: list[tuple[int, float]], theirs: list[tuple[int, float]]) -> r
     return {**facts, "cells": cells}
 
 
-def test_ratios_are_taken_within_the_round() -> None:
+def test_ratios_to_zeebe_are_paired_by_round() -> None:
     samples = made_up(
         [(400, 10.0), (900, 20.0), (100, 30.0)], [(200, 20.0), (300, 40.0), (100, 90.0)]
     )
@@ -58,18 +58,20 @@ def test_ratios_are_taken_within_the_round() -> None:
 @pytest.mark.parametrize(
     ("ours", "expected"), [((400, 10.0), 0), ((100, 10.0), 1), ((400, 30.0), 1)]
 )
-def test_ahead_is_ahead_in_both_figures(ours: tuple[int, float], expected: int) -> None:
+def test_being_ahead_of_zeebe_requires_both_a_higher_rate_and_a_lower_p99(
+    ours: tuple[int, float], expected: int
+) -> None:
     assert len(table.behind(made_up([ours], [(200, 20.0)]))) == expected
 
 
-def test_a_page_keeps_what_stands_around_its_tables() -> None:
+def test_replacing_a_pages_tables_keeps_the_surrounding_text() -> None:
     text = "before\n<!-- bench/zeebe begin -->\nold\n<!-- bench/zeebe end -->\nafter\n"
     assert table.page(text, "new") == text.replace("old", "new")
     with pytest.raises(ValueError, match="begin"):
         table.page("no place", "new")
 
 
-def test_the_page_shows_the_kept_record() -> None:
+def test_the_comparisons_page_shows_the_committed_record() -> None:
     (kept,) = (ROOT / "bench" / "records").glob("zeebe-*.json")
     text = PAGE.read_text(encoding="utf-8")
     assert table.page(text, table.tables(record.read(kept))) == text
