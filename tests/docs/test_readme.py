@@ -1,7 +1,8 @@
-"""The figures in README.md and docs/benchmarks match their records."""
+"""The figures in README.md and docs/benchmarks match the records that their marks name."""
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -9,22 +10,27 @@ import pytest
 from ztransport_bench.comparisons import update_docs
 
 ROOT = Path(__file__).parents[2]
-README, RESULTS = ROOT / "README.md", ROOT / "docs/benchmarks/results.md"
+PAGES = (update_docs.README, update_docs.PAGE, update_docs.COMPARISONS)
+TEXTS = {page: (ROOT / page).read_text(encoding="utf-8") for page in PAGES}
+MARK = re.compile(r"<!-- \w+: (\S+) -->")
+RECORDS = sorted({record for text in TEXTS.values() for record in MARK.findall(text)})
 
 
 @pytest.mark.slow
-def test_the_costs_are_what_their_record_says() -> None:
-    readme, page = (one.read_text(encoding="utf-8") for one in (README, RESULTS))
-    record = update_docs.named_record(readme, "costs")
-    summary = update_docs.summary_of(ROOT / record)
-    assert update_docs.costs(record, summary) in readme
-    assert update_docs.section(record, summary) in page
-    assert update_docs.grpc(record, summary) in page
-
-
-def test_the_speeds_are_what_their_record_says(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("record", RECORDS)
+def test_marked_figures_follow_from_their_record(
+    record: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(ROOT)
-    readme = README.read_text(encoding="utf-8")
-    record = update_docs.named_record(readme, "speeds")
-    assert update_docs.speeds(record) in readme
-    assert update_docs.ratios(record) in update_docs.COMPARISONS.read_text(encoding="utf-8")
+    sections = update_docs.sections(Path(record))
+    assert [text for page, text in sections if text not in TEXTS[page]] == []
+    assert len(sections) == sum(MARK.findall(text).count(record) for text in TEXTS.values())
+
+
+def test_the_chart_of_transports_shows_every_rate_of_the_table() -> None:
+    page = TEXTS[update_docs.COMPARISONS]
+    table = page[page.index("<!-- speeds:") : page.index("<!-- end of speeds")]
+    rates = re.findall(r"[\d.]+ [kMG]\b", table)
+    chart = (ROOT / update_docs.CONTENDERS_CHART).read_text(encoding="utf-8")
+    assert rates
+    assert [rate for rate in rates if f">{rate}<" not in chart] == []

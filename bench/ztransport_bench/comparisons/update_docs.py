@@ -1,8 +1,8 @@
 """`ztransport bench update-docs RECORD`: write a record's figures into the documentation.
 
-A run goes into README.md and docs/benchmarks/results.md, and a record of the contenders into
-README.md and docs/benchmarks/comparisons.md. A test compares what stands between two marks with
-the record named there.
+The record is a run's folder, or the file of `contenders`, `zeebe` or `membership`. The text between
+two marks in README.md and docs/benchmarks is replaced, and the charts are redrawn. A test compares
+that text with the record that the first mark names.
 """
 
 from __future__ import annotations
@@ -12,15 +12,17 @@ import re
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 from ztransport_bench.analysis import record as records
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import open_run
 from ztransport_bench.analysis.statistics import Summary
+from ztransport_bench.comparisons import readme
 from ztransport_bench.comparisons.contenders import tables
+from ztransport_bench.comparisons.membership import table as membership_table
+from ztransport_bench.comparisons.zeebe import table as zeebe_table
 from ztransport_bench.report import answer, claims, conditions, grid_text, grids
-from ztransport_bench.report.sweep import grpc_scene, sweep_of
+from ztransport_bench.report.sweep import grpc_scene, main_sweep, sweep_of
 
 __all__ = [
     "costs",
@@ -30,6 +32,7 @@ __all__ = [
     "named_record",
     "ratios",
     "section",
+    "sections",
     "speeds",
     "summary_of",
 ]
@@ -37,6 +40,10 @@ __all__ = [
 README, PAGE = Path("README.md"), Path("docs/benchmarks/results.md")
 COMPARISONS = Path("docs/benchmarks/comparisons.md")
 GRPC_CHART = PAGE.with_name("grpc.svg")
+COSTS_CHART = PAGE.with_name("costs.svg")
+CONTENDERS_CHART = PAGE.with_name("contenders.svg")
+COSTS_TITLE = "Messages a second in plaintext, with TLS in the process and with TLS at a proxy"
+CONTENDERS_TITLE = "Rates of ztransport and other Python transports in four workloads"
 
 
 def summary_of(record: Path) -> Summary:
@@ -50,6 +57,7 @@ def section(record: Path, summary: Summary) -> str:
     tools = (f"{one['version']} with {one['tls_library']}" for one in programs)
     found = answer.of(summary)
     lines = [
+        *(f"![{COSTS_TITLE}]({COSTS_CHART.name})", ""),
         *("```text", str(found), "```", ""),
         *(" ".join(found.sentences), ""),
         f"{_origin(summary)} The proxy is {', '.join(tools)}.",
@@ -59,10 +67,11 @@ def section(record: Path, summary: Summary) -> str:
 
 
 def costs(record: Path, summary: Summary) -> str:
-    """The README's result, marks included."""
+    """The README's chart of a run with its caption, marks included."""
     found = answer.of(summary)
-    lines = ["```text", found.table_text(), "```", "", " ".join(found.sentences), ""]
-    return _marked("costs", record, [*lines, f"{found.conditions} {_origin(summary)}"])
+    lines = [f"![{COSTS_TITLE}]({COSTS_CHART})", ""]
+    caption = f"Workload: {main_sweep(summary).title}. {found.sentences[0]} {found.conditions}"
+    return _marked("costs", record, [*lines, caption])
 
 
 def grpc(record: Path, summary: Summary) -> str:
@@ -97,26 +106,76 @@ def _origin(summary: Summary) -> str:
 
 
 def speeds(record: Path) -> str:
-    """The README's table of speeds, marks included."""
-    return _marked("speeds", record, [tables.speeds(tables.samples_of(records.read(record)))])
+    """The contenders' rates in docs/benchmarks/comparisons.md, marks included."""
+    table = tables.speeds(tables.samples_of(records.read(record)))
+    return _marked("speeds", record, [table])
 
 
 def ratios(record: Path) -> str:
-    """The contenders' section of docs/benchmarks/comparisons.md, marks included."""
-    found: Any = records.read(record)
-    machine = found["environment"]
+    """The contenders' ratios in docs/benchmarks/comparisons.md, marks included."""
+    found = records.read(record)
     origin = (
-        f"Measured at commit {str(machine['commit'])[:7]} in {found['rounds']} rounds of "
-        f"{found['seconds']:g} s, on {machine['cpu_count']} cores of {machine['cpu_model']} with "
-        f"Python {machine['python']}, against {', '.join(found['versions'])}. "
+        f"Measured {readme.machine(found)}, in {found['rounds']} rounds of "
+        f"{found['seconds']:g} s, against {', '.join(found['versions'])}. "
         f"`ztransport bench contenders --show {record}` prints every cell, with "
         "latencies and CPU time."
     )
-    return _marked("ratios", record, [tables.ratios(tables.samples_of(found)), "", origin])
+    current = tables.samples_of({"cells": found["cells"]})
+    return _marked("ratios", record, [tables.ratios(current), "", origin])
 
 
-def _marked(name: str, record: Path, lines: list[str]) -> str:
-    return "\n".join([f"<!-- {name}: {record} -->", *lines, f"<!-- end of {name} -->"])
+def sections(record: Path) -> list[tuple[Path, str]]:
+    """Every marked text that follows from a record, with its page. Raises SystemExit."""
+    if record.suffix != ".json":
+        return _sections_of_run(record, summary_of(record))
+    found = records.read(record)
+    origin = f"Measured {readme.machine(found)}."
+    match found["kind"]:
+        case "contenders":
+            chart = [f"![{CONTENDERS_TITLE}]({CONTENDERS_CHART})", ""]
+            caption = f"{readme.rates_without_polling(found)} {origin}"
+            return [
+                (README, _marked("requests", record, [readme.request_rates(found)], "")),
+                (README, _marked("contenders", record, [*chart, caption])),
+                (COMPARISONS, speeds(record)),
+                (COMPARISONS, ratios(record)),
+            ]
+        case "zeebe":
+            begin, end = (f"<!-- {zeebe_table.MARK} {edge} -->" for edge in ("begin", "end"))
+            lines = [begin, zeebe_table.tables(found), end, "", origin]
+            return [
+                (README, _marked("zeebe", record, [readme.zeebe_rates(found)], "")),
+                (COMPARISONS, _marked("zeebe", record, lines)),
+            ]
+        case "membership":
+            lines = [membership_table.overview(found), "", origin]
+            return [(COMPARISONS, _marked("membership", record, lines))]
+    raise SystemExit(f"no page shows a record of the kind {found['kind']!r}")
+
+
+def _sections_of_run(record: Path, summary: Summary) -> list[tuple[Path, str]]:
+    if conditions.is_emulated(summary.manifest):
+        raise SystemExit(f"{record} is of an emulated processor: measure on real hardware")
+    return [
+        (README, _marked("proxy", record, [readme.proxy_cost(summary)], "")),
+        (README, costs(record, summary)),
+        (PAGE, section(record, summary)),
+        (PAGE, grpc(record, summary)),
+    ]
+
+
+def _draw_run(summary: Summary) -> None:
+    from ztransport_bench.report import charts
+
+    drawn = charts.svg(charts.throughput(main_sweep(summary)), "costs", COSTS_TITLE)
+    COSTS_CHART.write_text(drawn.replace("currentColor", charts.INK), encoding="utf-8")
+    if chart := grpc_chart(summary):
+        GRPC_CHART.write_text(chart, encoding="utf-8")
+
+
+def _marked(name: str, record: Path, lines: list[str], separator: str = "\n") -> str:
+    """Lines between two marks. Without a separator, the text can stand inside a paragraph."""
+    return separator.join([f"<!-- {name}: {record} -->", *lines, f"<!-- end of {name} -->"])
 
 
 def named_record(text: str, name: str) -> Path:
@@ -127,7 +186,8 @@ def named_record(text: str, name: str) -> Path:
     return Path(found[1])
 
 
-def _write(page: Path, name: str, written: str) -> None:
+def _write(page: Path, written: str) -> None:
+    name = written.removeprefix("<!-- ").partition(":")[0]
     text = page.read_text(encoding="utf-8")
     begin = re.escape(f"<!-- {name}: {named_record(text, name)} -->")
     pattern = f"{begin}.*?<!-- end of {name} -->"
@@ -137,20 +197,20 @@ def _write(page: Path, name: str, written: str) -> None:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Write what a record says into the pages."""
     parser = argparse.ArgumentParser("ztransport bench update-docs", description=__doc__)
-    parser.add_argument("record", type=Path, help="a run's folder, or a file of the contenders")
+    parser.add_argument("record", type=Path, help="a run's folder, or a comparison's JSON file")
     record = parser.parse_args(arguments).record
     if record.suffix == ".json":
-        _write(README, "speeds", speeds(record))
-        _write(COMPARISONS, "ratios", ratios(record))
+        for page, written in sections(record):
+            _write(page, written)
+        if (found := records.read(record))["kind"] == "contenders":
+            from ztransport_bench.comparisons.contenders import figure
+
+            figure.draw(found, CONTENDERS_CHART)
     else:
         summary = summary_of(record)
-        if conditions.is_emulated(summary.manifest):
-            raise SystemExit(f"{record} is of an emulated processor: measure on real hardware")
-        _write(README, "costs", costs(record, summary))
-        _write(PAGE, "headline", section(record, summary))
-        _write(PAGE, "grpc", grpc(record, summary))
-        if chart := grpc_chart(summary):
-            GRPC_CHART.write_text(chart, encoding="utf-8")
+        for page, written in _sections_of_run(record, summary):
+            _write(page, written)
+        _draw_run(summary)
     sys.stdout.write(f"the pages show {record}\n")
 
 

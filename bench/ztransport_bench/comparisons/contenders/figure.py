@@ -12,24 +12,23 @@ from pathlib import Path
 from typing import Any
 
 import matplotlib as mpl
+from matplotlib.figure import Figure
 
-mpl.use("Agg")
-
-from matplotlib import pyplot as plt
-
+from ztransport_bench import report
 from ztransport_bench.analysis import record
 from ztransport_bench.comparisons.contenders.plan import CONTENDERS
 from ztransport_bench.comparisons.contenders.processes import CROSS, TLS
 from ztransport_bench.comparisons.contenders.protocol import ALL_WORKS, BULK_1M, CALLS, EACH, PING
+from ztransport_bench.report import charts
 
 PANELS = {
-    PING: ("request/reply, 1 in flight", 1e3, "thousand calls/s"),
-    CALLS: ("request/reply, 64 in flight", 1e3, "thousand calls/s"),
-    EACH: ("one-way, 128 B", 1e6, "million messages/s"),
-    BULK_1M: ("bulk, 1 MiB", 1e9, "GB/s"),
+    PING: "requests/s,\n1 in flight",
+    CALLS: "requests/s,\n64 in flight",
+    EACH: "one-way\nmessages/s",
+    BULK_1M: "bytes/s in\nmessages of 1 MiB",
 }
-OURS, OTHERS = "#0072b2", "#999999"  # told apart by the colour-blind as well
-PANEL_INCHES = (3.2, 2.6)
+OURS, OTHERS = "#1f87d1", "#aaaaaa"  # distinct on white and on black, and for colour-blind readers
+WIDTH_INCHES, HEAD_INCHES, ROW_INCHES = 8.6, 0.6, 0.27
 
 
 def rates(found: record.Record, work: str) -> dict[str, list[float]]:
@@ -45,22 +44,27 @@ def rates(found: record.Record, work: str) -> dict[str, list[float]]:
 
 
 def draw(found: record.Record, picture: Path) -> None:
-    """Draw all panels side by side; the file's ending decides its format."""
-    width, height = PANEL_INCHES
-    figure, panels = plt.subplots(1, len(PANELS), figsize=(width * len(PANELS), height))
-    for panel, (work, (title, unit, label)) in zip(panels, PANELS.items(), strict=True):
-        bars = {n: [rate / unit for rate in found] for n, found in rates(found, work).items()}
-        middles = [statistics.median(bar) for bar in bars.values()]
-        low = [m - min(bar) for m, bar in zip(middles, bars.values(), strict=True)]
-        high = [max(bar) - m for m, bar in zip(middles, bars.values(), strict=True)]
-        colours = [OURS if name.startswith("zt-") else OTHERS for name in bars]
-        panel.barh(list(bars), middles, xerr=[low, high], color=colours, ecolor="#333333")
-        panel.set_title(title, fontsize=10)
-        panel.set_xlabel(label, fontsize=9)
-        panel.tick_params(labelsize=8)
-        panel.spines[["top", "right"]].set_visible(False)
-    figure.tight_layout()
-    figure.savefig(picture, metadata={"Date": None} if picture.suffix == ".svg" else None)
+    """Draw all panels side by side; the file's suffix selects its format."""
+    by_work = {work: rates(found, work) for work in PANELS}
+    names = [name for name in reversed(CONTENDERS) if any(name in one for one in by_work.values())]
+    with mpl.rc_context({**charts.STYLE, "svg.hashsalt": "contenders"}):
+        figure = Figure((WIDTH_INCHES, HEAD_INCHES + ROW_INCHES * len(names)), layout="constrained")
+        panels = figure.subplots(1, len(PANELS), sharey=True)
+        for panel, (work, bars) in zip(panels, by_work.items(), strict=True):
+            for name, rounds in bars.items():
+                row, median = names.index(name), statistics.median(rounds)
+                panel.barh(row, median, 0.7, color=OURS if name.startswith("zt-") else OTHERS)
+                panel.plot([min(rounds), max(rounds)], [row, row], "|-", color=charts.INK, ms=4)
+                label, end = report.quantity(median), (max(rounds), row)
+                panel.annotate(label, end, (5, 0), textcoords="offset points", va="center", size=9)
+            panel.set(title=PANELS[work], xticks=[], xlim=(0, 1.45 * panel.get_xlim()[1]))
+            panel.spines["bottom"].set_visible(False)
+            panel.tick_params(length=0)
+        panels[0].set_yticks(
+            range(len(names)), [CONTENDERS[n].title.replace("*", "") for n in names]
+        )
+        undated = {"Date": None, "Creator": None} if picture.suffix == ".svg" else None
+        figure.savefig(picture, metadata=undated)
 
 
 if __name__ == "__main__":

@@ -31,20 +31,20 @@ def _cpu(value: float | None) -> str:
 Figure = tuple[str, tuple[str, ...], Callable[[float | None], str]]
 FIGURES: tuple[Figure, ...] = (
     ("kill -9 to failed, p50", ("kills", "seconds_to_each", "p50"), _seconds),
-    ("… p99", ("kills", "seconds_to_each", "p99"), _seconds),
-    ("first to last member, p50", ("kills", "seconds_from_first_to_last", "p50"), _seconds),
-    ("… max", ("kills", "seconds_from_first_to_last", "max"), _seconds),
+    ("kill -9 to failed, p99", ("kills", "seconds_to_each", "p99"), _seconds),
+    ("first to last detection, p50", ("kills", "seconds_from_first_to_last", "p50"), _seconds),
+    ("first to last detection, max", ("kills", "seconds_from_first_to_last", "max"), _seconds),
     ("kills", ("kills", "kills"), _plain),
-    ("unnoticed (kill, member) pairs", ("kills", "unnoticed"), _plain),
-    ("clean leave, p50", ("leaves", "p50"), _seconds),
-    ("… p99", ("leaves", "p99"), _seconds),
+    ("detections missed", ("kills", "unnoticed"), _plain),
+    ("graceful leave, p50", ("leaves", "p50"), _seconds),
+    ("graceful leave, p99", ("leaves", "p99"), _seconds),
     ("leaves missed", ("leaves", "missed"), _plain),
-    ("join wave until all see all", ("wave", "max"), _seconds),
+    ("all join at once, until all see all", ("wave", "max"), _seconds),
     ("joins unfinished", ("wave", "unfinished"), _plain),
-    ("idle UDP payload a member, B/s", ("idle", "udp_payload_bytes_per_second"), _plain),
-    ("idle payload with TCP, B/s", ("idle", "payload_bytes_per_second"), _plain),
-    ("idle packets, B/s", ("idle", "packet_bytes_per_second"), _plain),
-    ("idle CPU a member", ("idle", "cpu_ms_per_second"), _cpu),
+    ("idle UDP payload per member, B/s", ("idle", "udp_payload_bytes_per_second"), _plain),
+    ("idle payload including TCP, B/s", ("idle", "payload_bytes_per_second"), _plain),
+    ("idle traffic including headers, B/s", ("idle", "packet_bytes_per_second"), _plain),
+    ("idle CPU per member", ("idle", "cpu_ms_per_second"), _cpu),
     ("false deaths", ("false", "deaths"), _plain),
     ("false suspicions", ("false", "suspicions"), _plain),
 )
@@ -70,6 +70,20 @@ def _rows(cells: list[Results]) -> list[tuple[str, ...]]:
             ratio = f"{ours / theirs:.{RATIO_DIGITS}f}" if theirs and ours is not None else ""
             rows.append((f"{size}, {loss:g} %", title, show(theirs), show(ours), ratio))
     return rows
+
+
+def overview(found: record.Record) -> str:
+    """The same figures as `table`, with one column for each cluster size and loss."""
+    cells = {(one["size"], one["loss"], one["contender"]): one for one in found["cells"]}
+    columns = sorted({key[:2] for key in cells})
+
+    def pair(column: tuple[int, float], figure: Figure) -> str:
+        _, path, show = figure
+        return " / ".join(show(_find(cells.get((*column, name)), path)) for name in (OURS, KINSHIP))
+
+    headers = [f"{OURS} / {KINSHIP} {found['versions'][KINSHIP]}"]
+    headers += [f"{size} members, {loss:g} % loss" for size, loss in columns]
+    return report.table(headers, [[one[0], *(pair(at, one) for at in columns)] for one in FIGURES])
 
 
 def table(found: record.Record) -> str:

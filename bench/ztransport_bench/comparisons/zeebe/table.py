@@ -16,19 +16,18 @@ from ztransport_bench.report import quantity, table
 MARK = "bench/zeebe"
 """Where a page keeps the tables: between two comments that begin with this."""
 NOTE = """\
-Calls per second, and p50 / p99 in µs: medians over the rounds; ÷ is the median of the rounds' own
-ratios to the real Zeebe. Closed loops, a reply as long as its request. Real Zeebe answers on the
-thread that reads and calls again from the thread that brings the answer; ztransport's handlers and
-callers are Python. With `idle="spin"` ztransport looks for work for up to 150 µs before it sleeps;
-Zeebe has no such choice. {idle}\
-A new connection of ztransport agrees on its key by X25519MLKEM768, one
-of Zeebe's by X25519."""
+Each cell has the calls per second, and p50 / p99 in µs, as medians over the rounds. A row names the
+message size and the calls in flight; replies are as long as requests. Zeebe replies on its I/O
+thread, and makes the next call on the thread that delivers the reply. ztransport's handlers and
+callers are Python. With `idle="spin"`, ztransport busy-polls for up to 150 µs before it sleeps;
+Zeebe never does. {idle}\
+The key exchange is X25519MLKEM768 for ztransport and X25519 for Zeebe."""
 
 IDLE_NOTES = {
     "sleep": "",
     "adaptive": """\
-Rows that do not say otherwise have the default, `idle="adaptive"`: up
-to 100 µs, and only while single messages go back and forth fast. """,
+The other rows use the default, `idle="adaptive"`, which busy-polls
+for up to 100 µs, and only during ping-pong traffic. """,
 }
 """By what the rows had that do not say otherwise; the first records sleep."""
 
@@ -39,7 +38,7 @@ def tables(record: Record) -> str:
     idle = IDLE_NOTES[record.get("idle", "sleep")]
     parts = [_measured_as(record), NOTE.replace("{idle}", idle)]
     parts += [_figures(samples, security) for security in SECURITIES]
-    parts += ["How many times a real Zeebe's calls per second, and its p99:"]
+    parts += ["Calls per second and p99, divided by Zeebe's (medians of the per-round ratios):"]
     parts += [_ratios(samples, security) for security in SECURITIES]
     return "\n\n".join(parts)
 

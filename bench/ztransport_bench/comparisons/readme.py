@@ -1,0 +1,86 @@
+"""The README's measured claims, as sentences that follow from a record."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ztransport_bench import report
+from ztransport_bench.analysis.record import Record
+from ztransport_bench.analysis.statistics import Summary
+from ztransport_bench.comparisons.contenders import protocol as works
+from ztransport_bench.comparisons.contenders import rounds, tables
+from ztransport_bench.comparisons.contenders.plan import PEERS, TRIO, UVLOOP
+from ztransport_bench.comparisons.contenders.processes import SLEEP, TLS, Cell
+from ztransport_bench.comparisons.zeebe import plan as zeebe
+from ztransport_bench.report import claims
+from ztransport_bench.report.sweep import main_sweep
+
+
+def request_rates(record: Record) -> str:
+    """The rate of pipelined requests: ours, the fastest other transport's, and grpc.aio's."""
+    samples = tables.samples_of(record)
+    others = _rates_of_others(samples, works.CALLS)
+    best = max(others, key=others.__getitem__)
+    own = _rate(samples[Cell(UVLOOP, works.CALLS)])
+    text = (
+        f"Two processes on uvloop complete {report.quantity(own)} encrypted requests a second, "
+        f"with 64 in flight. The fastest of {len(others)} other Python transports, "
+        f"{_name(best)}, completes {report.quantity(others[best])}"
+    )
+    if "grpc" in others and best != "grpc":
+        return f"{text}, and grpc.aio {report.quantity(others['grpc'])}."
+    return f"{text}."
+
+
+def rates_without_polling(record: Record) -> str:
+    """The rate of sequential requests when ztransport does not busy-poll."""
+    samples = tables.samples_of(record)
+    uvloop, trio = (
+        report.quantity(_rate(samples[Cell(name, works.PING, placement=SLEEP)]))
+        for name in (UVLOOP, TRIO)
+    )
+    return (
+        "The lead with one request in flight comes from busy polling: with "
+        f'`idle="sleep"`, the rate is {uvloop} on uvloop and {trio} on Trio.'
+    )
+
+
+def proxy_cost(summary: Summary) -> str:
+    """How TLS in the process compares with TLS at a proxy, or without one, with plaintext."""
+    return claims.sentences(main_sweep(summary), ())[:2][-1]
+
+
+def zeebe_rates(record: Record) -> str:
+    """The rate of pipelined requests over Zeebe's protocol: ours and Zeebe's own."""
+    samples = rounds.loaded(record["cells"], zeebe.Cell)
+    own, real = (
+        report.quantity(_rate(samples[zeebe.Cell(name, works.CALLS, TLS)]))
+        for name in ("codec-uvloop", zeebe.REAL)
+    )
+    return (
+        f"Over TLS with 64 in flight, two nodes on uvloop complete {own} of its requests a second, "
+        f"and Zeebe's own Java messaging {real}."
+    )
+
+
+def machine(record: Any) -> str:
+    """The commit and the hardware of a comparison's record."""
+    found = record["environment"]
+    return (
+        f"at commit {str(found['commit'])[:7]}, on {found['cpu_count']} "
+        f"{'virtual ' * bool(found.get('machine', {}).get('is_virtual'))}cores of "
+        f"{found['cpu_model']} with Python {found['python']}"
+    )
+
+
+def _rates_of_others(samples: tables.Samples, work: str) -> dict[str, float]:
+    return {name: _rate(samples[cell]) for name in PEERS if (cell := Cell(name, work)) in samples}
+
+
+def _rate(samples: list[works.Sample]) -> float:
+    found = rounds.level(samples, rounds.rate)
+    return found.median if found else 0.0
+
+
+def _name(contender: str) -> str:
+    return PEERS[contender].title.partition(",")[0]
