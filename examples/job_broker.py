@@ -1,7 +1,7 @@
-"""A broker behind an edge that Zeebe's clients can work with, as small as can be.
+"""A minimal broker that serves Zeebe's clients from behind an edge.
 
-It is no BPMN engine: of a process it knows the service tasks, and runs them one after the other. It
-holds everything in memory.
+It is not a BPMN engine: it runs the service tasks of a process one after the other, and ignores all
+other elements. All state is in memory.
 
     python examples/job_broker.py 127.0.0.1:9100
 """
@@ -22,12 +22,12 @@ from ztransport.grpc import Status
 BPMN = "{http://www.omg.org/spec/BPMN/20100524/MODEL}"
 ZEEBE = "{http://camunda.org/schema/zeebe/1.0}"
 TENANT = "<default>"
-ANSWER_BYTES_MAX = 2 << 20
-"""After so many bytes of jobs, the next ones are for the next answer: a message has a limit."""
+REPLY_BYTES_MAX = 2 << 20
+"""A reply gets no further jobs beyond this size, to stay below the message size limit."""
 
 
 class Process:
-    """A deployed process: its service tasks in their order."""
+    """A deployed process, reduced to its service tasks in document order."""
 
     def __init__(self, element, key):
         self.id, self.key = element.get("id"), key
@@ -36,7 +36,7 @@ class Process:
 
 
 class JobBroker:
-    """Answers the calls of an ordinary session."""
+    """Handles the Zeebe calls that deploy and start processes, and that work on their jobs."""
 
     def __init__(self, node, partition=1):
         self.first_key = partition << zeebe.PARTITION_BITS
@@ -45,7 +45,7 @@ class JobBroker:
         self.waiting = defaultdict(dict)  # jobs by type and key
         self.active = {}
         self.messages = set()
-        self.news = {}  # for each edge: types that it was not told of yet
+        self.unannounced = {}  # by edge: job types to announce, and the event that wakes its task
         for name in (
             "DeployResource",
             "CreateProcessInstance",
@@ -56,7 +56,7 @@ class JobBroker:
         ):
             node.handle(f"{zeebe.SERVICE}/{name}", getattr(self, name))
         node.handle("jobs/type", self.job_type)
-        node.handle_stream("jobs/available", self.tell_types)
+        node.handle_stream("jobs/available", self.announce_types)
 
     def new_key(self):
         self.last_key += 1
@@ -64,7 +64,7 @@ class JobBroker:
 
     def DeployResource(self, message):
         request = zeebe.parsed(zeebe.DeployResourceRequest, message.payload)
-        answer = zeebe.DeployResourceResponse(key=self.new_key(), tenantId=TENANT)
+        response = zeebe.DeployResourceResponse(key=self.new_key(), tenantId=TENANT)
         for resource in request.resources:
             try:
                 element = ElementTree.fromstring(resource.content).find(f"{BPMN}process")
@@ -73,10 +73,10 @@ class JobBroker:
                 text = f"{resource.name} has no process that this broker understands"
                 raise zt.Rejected(Status.INVALID_ARGUMENT, text) from None
             self.processes[process.id] = process
-            told = answer.deployments.add().process
-            told.bpmnProcessId, told.processDefinitionKey = process.id, process.key
-            told.version, told.resourceName, told.tenantId = 1, resource.name, TENANT
-        return answer.SerializeToString()
+            entry = response.deployments.add().process
+            entry.bpmnProcessId, entry.processDefinitionKey = process.id, process.key
+            entry.version, entry.resourceName, entry.tenantId = 1, resource.name, TENANT
+        return response.SerializeToString()
 
     def CreateProcessInstance(self, message):
         request = zeebe.parsed(zeebe.CreateProcessInstanceRequest, message.payload)
@@ -85,7 +85,7 @@ class JobBroker:
             text = f"no process {request.bpmnProcessId!r} is deployed"
             raise zt.Rejected(Status.NOT_FOUND, text)
         instance = self.new_key()
-        self.go_on(process, instance, 0, json.loads(request.variables or "{}"))
+        self.start_task(process, instance, 0, json.loads(request.variables or "{}"))
         return zeebe.CreateProcessInstanceResponse(
             processDefinitionKey=process.key,
             bpmnProcessId=process.id,
@@ -94,8 +94,8 @@ class JobBroker:
             tenantId=TENANT,
         ).SerializeToString()
 
-    def go_on(self, process, instance, step, variables):
-        """Make the job of the next task, if there is one."""
+    def start_task(self, process, instance, step, variables):
+        """Create the job of the task at index `step`, unless the process has ended."""
         if step == len(process.tasks):
             return
         element, job_type = process.tasks[step]
@@ -117,16 +117,16 @@ class JobBroker:
 
     def offer(self, job, step):
         self.waiting[job.type][job.key] = job, step
-        for types, is_there in self.news.values():
+        for types, changed in self.unannounced.values():
             types.add(job.type)
-            is_there.set()
+            changed.set()
 
     def ActivateJobs(self, message):
-        """Answer at once; the edge lets workers wait."""
+        """Reply at once, even without jobs: long polling happens at the edge."""
         request = zeebe.parsed(zeebe.ActivateJobsRequest, message.payload)
         waiting, jobs = self.waiting[request.type], []
         now = int(time.time() * 1000)
-        left = ANSWER_BYTES_MAX
+        left = REPLY_BYTES_MAX
         while waiting and len(jobs) < request.maxJobsToActivate and left > 0:
             key = next(iter(waiting))
             self.active[key] = waiting.pop(key)
@@ -136,8 +136,8 @@ class JobBroker:
             left -= len(jobs[-1])
         return zeebe.ActivateJobsResponse(jobs=jobs).SerializeToString()
 
-    async def take_back_late_jobs(self):
-        """Offer jobs again whose workers have let their time pass."""
+    async def requeue_expired_jobs(self):
+        """Make a job available again when its worker misses the deadline."""
         while True:
             await trio.sleep(0.2)
             now = time.time() * 1000
@@ -154,7 +154,7 @@ class JobBroker:
         job, step = self.end_job(request.jobKey)
         variables = json.loads(job.variables) | json.loads(request.variables or "{}")
         process = self.processes[job.bpmnProcessId]
-        self.go_on(process, job.processInstanceKey, step + 1, variables)
+        self.start_task(process, job.processInstanceKey, step + 1, variables)
         return b""
 
     def FailJob(self, message):
@@ -174,31 +174,31 @@ class JobBroker:
             self.messages.add(request.messageId)
         return zeebe.PublishMessageResponse(key=self.new_key(), tenantId=TENANT).SerializeToString()
 
-    # What the edge asks beside the calls of clients.
+    # The two subjects that the edge itself calls.
 
     def job_type(self, message):
         key = int.from_bytes(message.payload, "little")
         job, _ = self.active.get(key) or (None, None)
         return job.type.encode() if job else b""
 
-    async def tell_types(self, stream):
-        """Name the type of each job that can be had."""
-        types, _ = self.news[stream] = set(), trio.Event()
+    async def announce_types(self, stream):
+        """Send an edge the type of each job that becomes available."""
+        types, _ = self.unannounced[stream] = set(), trio.Event()
         try:
             while True:
-                await self.news[stream][1].wait()
-                self.news[stream] = types, trio.Event()
+                await self.unannounced[stream][1].wait()
+                self.unannounced[stream] = types, trio.Event()
                 while types:
                     await stream.send(types.pop().encode())
         finally:
-            del self.news[stream]
+            del self.unannounced[stream]
 
 
 async def main(address="127.0.0.1:9100"):
     async with open_broker(address, cluster="demo", node_id="broker", tls=None) as broker:
         jobs = JobBroker(broker.node)
         print("open", broker.node.address, flush=True)
-        await jobs.take_back_late_jobs()
+        await jobs.requeue_expired_jobs()
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """A replicated key-value store that works while a majority of its replicas does.
 
 Every value has a version, and a replica keeps the highest. Clients read and write a majority, so
-each read meets the latest completed write. Values live in memory: a restarted replica copies them
+each read sees the latest completed write. Values live in memory: a restarted replica copies them
 from the others, so restart one at a time. It needs the package msgspec.
 
     export REPLICAS=127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003
@@ -26,7 +26,7 @@ class Entry(msgspec.Struct):
     key: str
     value: str | None = None
     version: tuple[int, str] = (0, "")
-    """A counter, and a random text that orders concurrent writes."""
+    """A counter, and a random string that orders concurrent writes."""
 
 
 class Replica:
@@ -57,7 +57,7 @@ class Replica:
 
 
 class Store:
-    """The client."""
+    """A client that reads and writes through a majority of the replicas."""
 
     def __init__(self, group: zt.Group, replicas: int) -> None:
         self.group = group
@@ -65,7 +65,7 @@ class Store:
 
     async def get(self, key: str) -> str | None:
         entry = await self.newest(key)
-        # Writing it back keeps a later read from missing a write that was still under way.
+        # Write the entry back, so that a later read cannot miss a write that is still in progress.
         await self.ask_majority("store.write", encode(entry))
         return entry.value
 

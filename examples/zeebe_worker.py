@@ -1,4 +1,4 @@
-"""A worker with pyzeebe that logs in with a password over TLS, and starts a process to work on.
+"""A pyzeebe worker that logs in with a password over TLS, starts a process and runs its job.
 
 pip install pyzeebe
 python examples/zeebe_worker.py 127.0.0.1:26500 pki/ca.pem ada:correct-horse
@@ -37,17 +37,17 @@ class Password(grpc.AuthMetadataPlugin):
         callback((("authorization", self.header),), None)
 
 
-def open_channel(address, authority, name_and_password):
+def open_channel(address, ca_path, name_and_password):
     credentials = grpc.composite_channel_credentials(
-        grpc.ssl_channel_credentials(Path(authority).read_bytes()),
+        grpc.ssl_channel_credentials(Path(ca_path).read_bytes()),
         grpc.metadata_call_credentials(Password(name_and_password)),
     )
     return create_secure_channel(address, channel_credentials=credentials)
 
 
-async def main(address, authority, name_and_password):
-    channel = open_channel(address, authority, name_and_password)
-    # By default, pyzeebe closes its channel for good after 10 failed calls.
+async def main(address, ca_path, name_and_password):
+    channel = open_channel(address, ca_path, name_and_password)
+    # By default, pyzeebe closes its channel permanently after 10 failed calls.
     client = ZeebeClient(channel, max_connection_retries=-1)
     worker = ZeebeWorker(channel, max_connection_retries=-1)
 

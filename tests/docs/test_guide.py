@@ -1,9 +1,9 @@
 """Every program in README.md and the guide runs and prints what is shown there.
 
-A block with a file name in its info string is a file. A block of kind ``console`` is a terminal:
-commands behind ``$``, and below each what it prints. A command that goes on running is the last of
-a terminal with a name; a later block of that name shows what it prints next, or presses a key that
-stops it.
+A fenced block with a file name in its info string is written to that file. A ``console`` block is a
+terminal session: each command follows ``$``, and its expected output follows the command. If the
+block has a name, its last command keeps running. A later block with that name shows its further
+output, or stops it with ``^C`` or ``^\\``.
 """
 
 from __future__ import annotations
@@ -44,18 +44,18 @@ class Block(NamedTuple):
 
 
 def blocks(page: Path, address: str) -> list[Block]:
-    """The blocks of a page, with an address of its own so that its ports are free."""
+    """Return a page's blocks, with `address` for 127.0.0.1 so that pages can run in parallel."""
     text = page.read_text(encoding="utf-8").replace("127.0.0.1", address)
     return [Block(*found) for found in BLOCK.findall(text)]
 
 
 def pattern(line: str) -> str:
-    """Match a line that the page shows: ``...`` is any text, and alone any lines."""
+    """Return the regex for an expected line: ``...`` is any text, or by itself any lines."""
     return "(?:.*\n)*" if line == "...\n" else ".*".join(map(re.escape, line.split("...")))
 
 
 class Program:
-    """A command of a terminal, and what it has printed."""
+    """A process started by a ``console`` block, with its actual and expected output."""
 
     def __init__(self, command: str, folder: Path) -> None:
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
@@ -73,12 +73,12 @@ class Program:
         self.shown = ""
 
     def has_printed_all(self) -> bool:
-        """Whether it has printed what the page shows, and nothing else."""
+        """Whether the process has printed exactly the output that the page shows so far."""
         lines = self.shown.splitlines(keepends=True)
         return re.fullmatch("".join(map(pattern, lines)), self.printed) is not None
 
     def read(self, shown: str, *, to_end: bool) -> None:
-        """Read what the page shows next, or all that comes."""
+        """Read output until it matches `shown`, or with `to_end` until the process exits."""
         self.shown += shown
         assert self.process.stdout is not None
         while to_end or not self.has_printed_all():
@@ -89,13 +89,13 @@ class Program:
         self.check()
 
     def check(self) -> None:
-        """Compare what the page shows with what was printed."""
+        """Assert that the output matches the page."""
         assert self.has_printed_all(), (
             f"$ {self.command}\n{self.printed}\n--- the page shows:\n{self.shown}"
         )
 
     def end(self) -> None:
-        """End it, whatever it does."""
+        """Kill the process and close its pipe."""
         self.process.kill()
         self.process.wait()
         assert self.process.stdout is not None
@@ -104,7 +104,7 @@ class Program:
 
 @contextmanager
 def terminals() -> Iterator[dict[str, Program]]:
-    """Programs that go on running, by the name of their terminal; ended with the block."""
+    """Yield the running programs by terminal name; kill them on exit or after the time limit."""
     running: dict[str, Program] = {}
 
     def end() -> None:
@@ -134,14 +134,14 @@ def run_terminal(block: Block, folder: Path, running: dict[str, Program]) -> Non
             running[block.name].process.send_signal(KEYS[command])
         else:
             running[block.name] = Program(command.removeprefix("$ "), folder)
-        goes_on = bool(block.name) and command not in KEYS and number == len(steps) - 2
-        running[block.name].read(shown, to_end=not goes_on)
+        stays_running = bool(block.name) and command not in KEYS and number == len(steps) - 2
+        running[block.name].read(shown, to_end=not stays_running)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_the_programs_of_a_page_run(page: Path, tmp_path: Path) -> None:
-    # The whole of 127.0.0.0/8 is this machine's.
+def test_the_programs_of_a_page_print_the_output_it_shows(page: Path, tmp_path: Path) -> None:
+    # All of 127.0.0.0/8 is loopback, so each process and page gets an address with free ports.
     number, one = os.getpid(), PAGES.index(page) + 1
     address = f"127.{number // 250 % 250 + 1}.{number % 250 + 1}.{one}"
     with terminals() as running:
@@ -153,7 +153,7 @@ def test_the_programs_of_a_page_run(page: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_each_program_is_used(page: Path) -> None:
+def test_every_python_block_is_run_or_imported_by_its_page(page: Path) -> None:
     found = blocks(page, "127.0.0.1")
     text = "".join(block.text for block in found)
     for block in found:

@@ -73,6 +73,6 @@ def test_an_install_command_looks_up_only_dependencies(source, tmp_path):
     assert not [name for name in names if name.startswith("ztransport")]
 
 
-def test_the_benchmark_alone_looks_up_the_library(tmp_path):
+def test_installing_only_the_benchmark_makes_pip_look_up_ztransport_by_name(tmp_path):
     write_wheels(tmp_path / "dist")
     assert "ztransport" in lookups("pip install dist/ztransport_bench-*.whl", tmp_path)

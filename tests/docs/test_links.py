@@ -18,7 +18,7 @@ def test_relative_links_exist():
     assert not broken
 
 
-def test_pages_that_the_source_names_exist():
+def test_doc_pages_mentioned_in_source_files_exist():
     broken = [
         f"{name}: {page}"
         for name, text in tree.texts(".py", ".pyi", ".rs", ".md", ".toml").items()
