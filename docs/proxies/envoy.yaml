@@ -1,4 +1,4 @@
-# Envoy ends TLS before an edge, checks access tokens, and tells the edge who calls.
+# Envoy terminates TLS in front of an edge, verifies access tokens, and names the caller in a header.
 static_resources:
   listeners:
     - address: { socket_address: { address: 0.0.0.0, port_value: 443 } }
@@ -21,7 +21,7 @@ static_resources:
                 use_remote_address: true # appends the client's address to x-forwarded-for
                 stream_idle_timeout: 0s # workers that wait for jobs are silent for hours
                 # An edge with --proxy trusts these headers, so no client may send them.
-                # Add any other header that you name to the edge.
+                # Add any other header that the edge is set to trust.
                 early_header_mutation_extensions:
                   - name: envoy.http.early_header_mutation.header_mutation
                     typed_config:
@@ -49,7 +49,7 @@ static_resources:
                           remote_jwks:
                             http_uri: { uri: https://login.example/jwks, cluster: login, timeout: 5s }
                             cache_duration: 300s
-                            async_fetch: {} # before the first call, and again in time
+                            async_fetch: {} # fetch the keys at startup, and refresh them before they expire
                       rules:
                         - match: { prefix: /grpc.health.v1.Health/ }
                         - match: { prefix: / }
