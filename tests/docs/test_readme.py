@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from pathlib import Path
 
@@ -25,6 +26,14 @@ def test_marked_figures_follow_from_their_record(
     sections = update_docs.sections(Path(record))
     assert [text for page, text in sections if text not in TEXTS[page]] == []
     assert len(sections) == sum(MARK.findall(text).count(record) for text in TEXTS.values())
+
+
+def test_a_record_without_a_published_figure_is_refused(tmp_path: Path) -> None:
+    partial = json.loads(next((ROOT / "bench/records").glob("zeebe-*.json")).read_text())
+    partial["cells"] = [cell for cell in partial["cells"] if cell["contender"] != "zeebe"]
+    (record := tmp_path / "zeebe.json").write_text(json.dumps(partial))
+    with pytest.raises(SystemExit, match="measure with the default choices"):
+        update_docs.sections(record)
 
 
 def test_the_chart_of_transports_shows_every_rate_of_the_table() -> None:

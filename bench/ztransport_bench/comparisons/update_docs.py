@@ -128,7 +128,16 @@ def sections(record: Path) -> list[tuple[Path, str]]:
     """Every marked text that follows from a record, with its page. Raises SystemExit."""
     if record.suffix != ".json":
         return _sections_of_run(record, summary_of(record))
-    found = records.read(record)
+    try:
+        return _sections_of_comparison(record, records.read(record))
+    except (OSError, ValueError) as error:
+        raise SystemExit(f"cannot read {record}: {error}") from None
+    except KeyError as error:
+        text = f"{record} lacks {error}, which the pages show: measure with the default choices"
+        raise SystemExit(text) from None
+
+
+def _sections_of_comparison(record: Path, found: records.Record) -> list[tuple[Path, str]]:
     origin = f"Measured {readme.machine(found)}."
     match found["kind"]:
         case "contenders":
