@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use crate::wire::Malformed;
 
-/// The property's key.
+/// The key of the member property that holds a broker's encoded [`BrokerInfo`].
 pub const BROKER_INFO: &str = "brokerInfo";
-/// Characters of the property at most.
+/// Maximum length of the Base64 text; longer values are rejected before decoding.
 pub const BROKER_INFO_CHARS_MAX: usize = 32 << 10;
 
 const TEMPLATE: u16 = 201;
@@ -18,57 +18,57 @@ const SHORT: Malformed = Malformed("brokerInfo is truncated");
 /// A broker's role in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It leads.
+    /// The broker is the partition's Raft leader.
     Leader,
-    /// It follows.
+    /// The broker replicates the partition from its leader.
     Follower,
-    /// It does neither.
+    /// The broker has the partition, but is neither leader nor follower.
     Inactive,
-    /// A number that this release does not know.
+    /// A role number that this release does not know.
     Unknown(u8),
 }
 
 /// A partition's health on a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// Not well.
+    /// The partition has failed, but may recover.
     Unhealthy,
-    /// Well.
+    /// The partition is working.
     Healthy,
-    /// It will not recover.
+    /// The partition has failed permanently.
     Dead,
-    /// A number that this release does not know.
+    /// A health number that this release does not know.
     Unknown(u8),
 }
 
-/// What a broker advertises.
+/// The topology that a Zeebe broker advertises: its addresses and its role in each partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BrokerInfo {
-    /// The broker's number.
+    /// The broker's numeric id in the cluster.
     pub node_id: i32,
-    /// Partitions of the cluster.
+    /// Number of partitions in the cluster.
     pub partitions_count: i32,
-    /// Brokers of the cluster.
+    /// Number of brokers in the cluster.
     pub cluster_size: i32,
-    /// Brokers that have each partition.
+    /// Number of brokers that replicate each partition.
     pub replication_factor: i32,
-    /// The broker's release.
+    /// The broker's Zeebe version, such as `8.5.8`.
     pub version: String,
-    /// Addresses by what they are for; `commandApi` takes commands.
+    /// The broker's addresses by API name. Gateways send commands to `commandApi`.
     pub addresses: BTreeMap<String, String>,
-    /// The broker's role by partition.
+    /// The broker's role, by partition id.
     pub roles: BTreeMap<i32, Role>,
-    /// Terms by partition, of those the broker leads.
+    /// The Raft term of each partition that the broker leads, by partition id.
     pub terms: BTreeMap<i32, i64>,
-    /// Health by partition.
+    /// The health of the broker's replicas, by partition id.
     pub health: BTreeMap<i32, Health>,
 }
 
 impl BrokerInfo {
-    /// Reads the property. Fields that later versions put behind known ones are passed over.
+    /// Decodes the property's value, skipping fields that newer Zeebe versions append.
     ///
     /// # Errors
-    /// [`Malformed`] if it is no Base64, of another template, or cut short.
+    /// [`Malformed`] if the value is not Base64, has another template, or is truncated.
     pub fn decode(property: &[u8]) -> Result<Self, Malformed> {
         let bytes = from_base64(property)?;
         let mut reader = Reader(&bytes);
@@ -76,7 +76,7 @@ impl BrokerInfo {
         if (template, schema) != (TEMPLATE, SCHEMA) {
             return Err(Malformed("brokerInfo has an unknown template"));
         }
-        reader.u16()?; // Its version: what it has is told by the lengths.
+        reader.u16()?; // Skip the schema version: the lengths show which fields are present.
         let mut info = Self::read_fixed(reader.bytes(block.into())?)?;
         info.read_addresses(&mut reader)?;
         reader.group(|entry| {
@@ -140,7 +140,7 @@ const fn health(number: u8) -> Health {
     }
 }
 
-/// Little-endian fields from the front of a slice.
+/// Reads little-endian fields from the front of a slice.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -178,7 +178,7 @@ impl<'a> Reader<'a> {
         Ok(String::from_utf8_lossy(bytes).into_owned())
     }
 
-    /// A repeating group: the length of an entry, the number of entries, and the entries.
+    /// Reads an SBE repeating group (entry length, entry count, entries), calling `read` per entry.
     fn group(
         &mut self,
         mut read: impl FnMut(&mut Reader<'_>) -> Result<(), Malformed>,
@@ -226,7 +226,7 @@ fn sextet(character: u8) -> Result<u32, Malformed> {
 mod tests {
     use super::*;
 
-    /// A broker 1 that leads partition 1 in term 7 and follows in partition 2, laid out by hand.
+    /// The encoding of broker 1, which leads partition 1 in term 7 and follows in partition 2.
     const PROPERTY: &[u8] =
         b"EADJAAAABAABAAAAAgAAAAMAAAADAAAAAAABCgAAAGNvbW1hbmRBcGkPAAAAMTI3LjAuMC\
         4xOjI2NTAxBQACAQAAAAACAAAAAQwAAQEAAAAHAAAAAAAAAAUAAAA4LjUuOAUAAgEAAAAB\
@@ -247,16 +247,16 @@ mod tests {
     }
 
     #[test]
-    fn partitions_roles_terms_and_health_are_read() {
+    fn broker_info_decodes_partitions_roles_terms_and_health() {
         assert_eq!(BrokerInfo::decode(PROPERTY), Ok(info()));
     }
 
     #[test]
-    fn what_is_cut_or_changed_is_refused_or_read() {
+    fn truncated_or_corrupt_broker_info_never_panics() {
         for end in (0..PROPERTY.len() - 4).step_by(4) {
-            let whole = BrokerInfo::decode(&PROPERTY[..end]);
-            // Health is a later version's: without it the message is whole.
-            assert!(whole.is_err() || whole.is_ok_and(|info| info.health.is_empty()));
+            let decoded = BrokerInfo::decode(&PROPERTY[..end]);
+            // Older versions omit the health group, so a message that ends before it is valid.
+            assert!(decoded.is_err() || decoded.is_ok_and(|info| info.health.is_empty()));
         }
         for at in 0..PROPERTY.len() {
             let mut changed = PROPERTY.to_vec();

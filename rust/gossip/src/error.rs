@@ -6,27 +6,27 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Misuse {
-    /// Neither a key nor an explicit `none` was given.
+    /// Neither a cluster key nor an explicit `sealing="none"` was given.
     NoSealing,
-    /// Both a key and `none` were given.
+    /// Both a cluster key and `sealing="none"` were given.
     KeyAndNone,
-    /// The word for the sealing is not known.
+    /// The `sealing` option is neither `cluster-key` nor `none`.
     UnknownSealing(String),
-    /// A key has the wrong length, in bytes.
+    /// A cluster key has this length instead of 32 bytes.
     KeyLength(usize),
-    /// A name is empty or too long, in bytes.
+    /// A member name has this length instead of 1 to 255 bytes.
     NameLength(usize),
-    /// Properties break a rule.
+    /// A member's properties cannot be encoded, for the given reason.
     Properties(&'static str),
-    /// A setting is out of its range: name, value, least, greatest.
+    /// A setting is out of range. The fields are its name, value, minimum and maximum.
     OutOfRange(&'static str, u64, u64, u64),
-    /// The key epoch is installed already, or not one above the newest.
+    /// The epoch of a new key is not one above that of the newest installed key.
     Epoch(u8),
-    /// A rotation has not ended yet.
+    /// A key cannot be installed while the previous rotation is in progress.
     RotationRuns,
-    /// Gossip is not sealed, so that there is no key to rotate.
+    /// Gossip is in plaintext, so there is no key to rotate.
     NotSealed,
-    /// The member has left or lost its name; it does nothing any more.
+    /// The member has left the cluster or lost its name, and accepts no more commands.
     Departed,
 }
 
@@ -66,34 +66,34 @@ impl fmt::Display for Misuse {
 
 impl std::error::Error for Misuse {}
 
-/// Why a datagram was dropped. Nothing of it had an effect.
+/// The reason for dropping a datagram. A dropped datagram changes only a statistic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Drop {
-    /// Shorter than an envelope or longer than taken.
+    /// The datagram is shorter than a header and tag, or longer than the maximum.
     Length,
-    /// Another magic byte, version, kind or flag.
+    /// The header has an unexpected magic byte, version, kind or flag.
     Header,
-    /// A key epoch that is not installed.
+    /// The header's key epoch is not installed, or is being retired and the sender is no member.
     Epoch,
-    /// It says that we sent it.
+    /// The sender id is the local member's own.
     Reflected,
-    /// It came before, or is older than the replay window.
+    /// The counter was already seen, or is older than the replay window.
     Replay,
-    /// Its sender is gone for good.
+    /// The sender's generation has left or was superseded, and has a final tombstone.
     Retired,
-    /// The tag does not fit: forged, or sealed for somebody else.
+    /// Authentication failed: the datagram is forged, or was sealed for another receiver.
     Forged,
-    /// Its body breaks a rule of the codec.
+    /// The body is authentic but cannot be decoded.
     Malformed,
-    /// More senders than members are allowed, or an answer although nobody was greeted.
-    Stranger,
-    /// This member has left or is leaving.
+    /// The sender is unknown and the table of senders is full, or a hello reply was not solicited.
+    UnknownSender,
+    /// The local member has left or is leaving.
     Departed,
 }
 
 impl Drop {
-    /// All reasons in the order of their counters.
+    /// All reasons, in the order of their counters in the statistics.
     pub const ALL: [Self; 10] = [
         Self::Length,
         Self::Header,
@@ -103,7 +103,7 @@ impl Drop {
         Self::Retired,
         Self::Forged,
         Self::Malformed,
-        Self::Stranger,
+        Self::UnknownSender,
         Self::Departed,
     ];
 
@@ -119,7 +119,7 @@ impl Drop {
             Self::Retired => "retired",
             Self::Forged => "forged",
             Self::Malformed => "malformed",
-            Self::Stranger => "stranger",
+            Self::UnknownSender => "stranger",
             Self::Departed => "departed",
         }
     }
@@ -138,14 +138,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reason_has_its_own_counter() {
+    fn drop_reasons_are_listed_in_counter_order() {
         for (index, reason) in Drop::ALL.into_iter().enumerate() {
             assert_eq!(reason as usize, index);
         }
     }
 
     #[test]
-    fn misuse_says_what_to_do() {
+    fn misuse_messages_name_the_remedy() {
         assert!(Misuse::NoSealing.to_string().contains("sealing=\"none\""));
         let text = Misuse::OutOfRange("helpers", 99, 0, 16).to_string();
         assert_eq!(text, "helpers is 99: choose 0 to 16");

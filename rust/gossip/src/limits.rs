@@ -2,67 +2,70 @@
 
 use crate::error::Misuse;
 
-/// Bytes of a datagram's clear header.
+/// Size of a datagram's unencrypted header.
 pub const HEADER_BYTES: usize = 18;
-/// Bytes of the tag at its end.
+/// Size of the AEAD tag that ends a datagram.
 pub const TAG_BYTES: usize = 16;
-/// Bytes of a datagram around its body.
+/// A datagram's overhead: header and tag.
 pub const ENVELOPE_BYTES: usize = HEADER_BYTES + TAG_BYTES;
-/// Bytes of a cluster key.
+/// Size of a cluster key.
 pub const KEY_BYTES: usize = 32;
-/// Bytes of a datagram that every member can send: IPv6's least MTU without its and UDP's header.
+/// The datagram size that every member supports. With IPv6 and UDP headers it fits IPv6's minimum
+/// MTU.
 pub const DATAGRAM_BYTES_MIN: usize = 1_200;
-/// Bytes of a datagram that is taken at most: a jumbo frame without IPv6's and UDP's header.
+/// The largest datagram accepted: a 9,000-byte jumbo frame minus the IPv6 and UDP headers.
 pub const DATAGRAM_BYTES_CEILING: usize = 8_952;
-/// Bytes of a member's name at most.
+/// Maximum length of a member's name.
 pub const NAME_BYTES_MAX: usize = 255;
-/// Bytes of a member's encoded properties at most.
+/// Maximum size of a member's encoded properties.
 pub const PROPERTIES_BYTES_MAX: usize = 768;
-/// Members of one view at most, dead ones included.
+/// Upper bound for [`Settings::members_max`].
 pub const MEMBERS_CEILING: u32 = 65_536;
-/// The greatest incarnation on the wire. A member that is accused at it takes a new life.
+/// The maximum incarnation on the wire. A member accused at this incarnation cannot refute, so it
+/// starts a new generation.
 pub const INCARNATION_MAX: u32 = i32::MAX as u32;
-/// Counters of one sender that a receiver remembers.
+/// Size of the replay window: the number of recent counters tracked per sender.
 pub const WINDOW_COUNTERS: u64 = 1_024;
-/// The greatest counter of a datagram: 48 bits.
+/// The maximum datagram counter, which has 48 bits on the wire.
 pub const COUNTER_MAX: u64 = (1 << 48) - 1;
-/// Keys installed at once: the one in use and the next.
+/// Maximum number of installed cluster keys: the current one and, during a rotation, the next.
 pub const KEYS_MAX: usize = 2;
-/// Buckets of a view's digest.
+/// Number of hash buckets into which a view's digest is split for anti-entropy.
 pub const BUCKETS: usize = 256;
-/// Datagrams of one answer in anti-entropy at most.
+/// Maximum number of datagrams in one anti-entropy response.
 pub const SYNC_DATAGRAMS_MAX: usize = 64;
-/// Datagrams that wait to be sent at most; further ones are dropped, as a network may.
+/// Capacity of the output queue. Further datagrams are dropped, which the protocol treats as loss.
 pub const OUTPUT_DATAGRAMS_MAX: usize = 1_024;
-/// Probes relayed for others at once at most.
+/// Maximum number of concurrent indirect probes on behalf of other members.
 pub const RELAYS_MAX: usize = 256;
-/// Seeds of one member at most.
+/// Maximum number of seed addresses.
 pub const SEEDS_MAX: usize = 64;
-/// Greetings whose answer is awaited at most.
+/// Maximum number of hellos that await a reply; the oldest is forgotten.
 pub const HELLOS_MAX: usize = 64;
-/// So many times as fast as others do rounds of gossip in haste follow each other.
+/// Fast dissemination divides the gossip interval by this factor (G-52).
 pub const FAST_ROUND_FACTOR: u64 = 10;
-/// Rumours repeated at once, above which none of them is in haste.
+/// Fast dissemination is suspended while more rumours than this are queued.
 pub const FAST_RUMOURS_MAX: usize = 512;
-/// Ids of lives that have ended and are never taken again, at most; the oldest is forgotten.
-pub const RETIRED_MAX: usize = 131_072;
-/// New lives a member takes for its name at most, before it gives the name up.
-pub const LIVES_MAX: u32 = 16;
-/// After so long without a new life, in milliseconds, one of them comes back.
-pub const LIFE_BACK_MS: u64 = 600_000;
-/// Milliseconds a member that leaves waits at most for the answer to its joining.
+/// Maximum number of tombstones of forgotten generations; the oldest is evicted.
+pub const TOMBSTONES_MAX: usize = 131_072;
+/// Maximum number of recent generations. A member that needs more gives up its name (G-35).
+pub const GENERATIONS_MAX: u32 = 16;
+/// Each period of this length without a new generation restores one of [`GENERATIONS_MAX`].
+pub const GENERATION_REFILL_MS: u64 = 600_000;
+/// Maximum time that leaving is delayed while a join awaits the seed's view (G-34).
 pub const LEAVE_WAIT_MS: u64 = 2_000;
-/// Answers in anti-entropy begun per second, and at once.
+/// Rate limit, and burst size, for responding to anti-entropy requests.
 pub const SYNCS_PER_SECOND: u32 = 500;
-/// Datagrams of answers in anti-entropy per second, and at once: 2.4 MB of 1,200 bytes each.
+/// Rate limit, and burst size, for the datagrams of anti-entropy responses: 2.4 MB/s at 1,200 bytes
+/// each.
 pub const SYNC_DATAGRAMS_PER_SECOND: u32 = 2_048;
-/// Times per second, and at once, that others are told whom we have forgotten as dead.
-pub const OBJECTIONS_PER_SECOND: u32 = 100;
-/// The longest of all configured times.
+/// Rate limit, and burst size, for the messages that readmit members forgotten as dead (G-58).
+pub const TOMBSTONE_REPLIES_PER_SECOND: u32 = 100;
+/// Upper bound for every configured duration: 24 hours.
 pub const TIME_MS_CEILING: u32 = 24 * 60 * 60 * 1_000;
 
 const _: () = {
-    // The longest description of a member fits the least datagram, beside a ping.
+    // The largest member description must fit in the smallest datagram together with a ping.
     assert!(ENVELOPE_BYTES + 14 + 48 + NAME_BYTES_MAX + PROPERTIES_BYTES_MAX <= DATAGRAM_BYTES_MIN);
     assert!(ENVELOPE_BYTES + 8 + BUCKETS * 4 <= DATAGRAM_BYTES_MIN);
     assert!(DATAGRAM_BYTES_MIN <= DATAGRAM_BYTES_CEILING);
@@ -71,70 +74,74 @@ const _: () = {
     assert!(WINDOW_COUNTERS.is_power_of_two());
 };
 
-/// How often a member retransmits a rumour.
+/// The retransmission budget: the number of datagrams in which a member sends each rumour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Budget {
-    /// A multiple of ⌈log10(N + 1)⌉ datagrams: of refutations, deaths and leaves, and of the rest.
+    /// A multiple of ⌈log10(N + 1)⌉ datagrams in a cluster of N members.
     Logarithmic {
-        /// For refutations, deaths and leaves: 1 to 64.
+        /// The multiplier for refutations, deaths and leaves: 1 to 64.
         urgent: u32,
-        /// For everything else: 1 to 64.
+        /// The multiplier for all other rumours: 1 to 64.
         other: u32,
     },
-    /// So many datagrams whatever the size of the cluster: 1 to 1,024.
+    /// A fixed number of datagrams, regardless of cluster size: 1 to 1,024.
     Fixed(u32),
 }
 
 /// The minimum time that a suspected member has to refute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Floor {
-    /// Two disseminations and this allowance for a slow member, in milliseconds: 0 to 600,000.
+    /// Twice the dissemination time, plus this allowance for a slow member in milliseconds: 0 to
+    /// 600,000.
     Additive(u32),
-    /// This multiple of max(1, log10 N) probe intervals, as memberlist has it: 1 to 64.
+    /// This multiple of max(1, log10 N) probe intervals, as in HashiCorp's memberlist: 1 to 64.
     Multiple(u32),
 }
 
 /// A member's limits and timeouts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Bytes of a datagram sent at most: 1,200 to 8,952.
+    /// Maximum size of a sent datagram: 1,200 to 8,952.
     pub datagram_bytes_max: usize,
-    /// Members of the view at most, dead ones included: 2 to 65,536.
+    /// Maximum number of members in the view, including dead and departed ones: 2 to 65,536.
     pub members_max: u32,
-    /// Time between two probes of a healthy member: 10 to 60,000.
+    /// SWIM's protocol period, the time between probes while local health is good: 10 to 60,000.
     pub probe_interval_ms: u32,
-    /// The shortest wait for an acknowledgement before others are asked: 1 to the longest.
+    /// Lower bound of the adaptive wait for an ack before probing indirectly: 1 to
+    /// `probe_timeout_ms_max`.
     pub probe_timeout_ms_min: u32,
-    /// The longest such wait: at most the probe interval.
+    /// Upper bound of the adaptive wait for an ack: at most the probe interval.
     pub probe_timeout_ms_max: u32,
-    /// Members asked to probe for us: 0 to 16.
+    /// Number of members that probe a target indirectly after a direct probe times out: 0 to 16.
     pub helpers: u32,
-    /// Whether a probe that is not answered is repeated over the connection.
+    /// Whether a ping that times out is also repeated over the transport's connection.
     pub stream_probes: bool,
-    /// Time between two rounds of gossip: 10 to 60,000.
+    /// Time between gossip rounds: 10 to 60,000.
     pub gossip_interval_ms: u32,
-    /// Members told in one round: 1 to 16.
+    /// Number of members that receive a datagram in each gossip round: 1 to 16.
     pub gossip_fanout: u32,
-    /// Whether the first rumour of a quiet member leaves at once, instead of at the next round.
+    /// Whether an idle member sends a new rumour immediately and uses fast dissemination, instead
+    /// of waiting for the next round.
     pub gossip_eager: bool,
-    /// Whether probes and their answers carry rumours.
+    /// Whether pings and acks carry rumours.
     pub piggyback: bool,
-    /// How often a rumour is repeated.
+    /// The number of datagrams in which each rumour is sent.
     pub budget: Budget,
-    /// How long a suspected member has to refute at least.
+    /// The minimum suspicion timeout.
     pub suspicion_floor: Floor,
-    /// The longest time to refute, as a multiple of the shortest: 1 to 64.
+    /// The maximum suspicion timeout, as a multiple of the minimum: 1 to 64.
     pub suspicion_ceiling: u32,
-    /// Independent accusations that shorten the longest time to the shortest: 0 to 4.
+    /// Number of independent confirmations that reduce the suspicion timeout to its minimum: 0 to
+    /// 4.
     pub confirmations: u32,
-    /// The worst local health: 0 to 8. At 0 a member never doubts itself.
+    /// Maximum of Lifeguard's local health score: 0 to 8. Zero disables the multiplier.
     pub health_max: u32,
-    /// Time between two attempts to reach a member that is held for dead: 100 to 24 h.
+    /// Mean time between attempts to reach a dead member and a missing seed: 100 to 24 h.
     pub reconnect_interval_ms: u32,
-    /// The shortest time between two anti-entropy exchanges: 100 to 24 h. It doubles up to 16
-    /// times as long while the views stay different.
+    /// Minimum time between anti-entropy exchanges: 100 to 24 h. It backs off to 16 times this
+    /// value while exchanges bring nothing new.
     pub sync_interval_ms: u32,
-    /// How long members that ended are remembered: 1,000 to 24 h.
+    /// Time for which dead and departed members stay in the view: 1,000 to 24 h.
     pub remember_ms: u32,
 }
 
@@ -181,7 +188,7 @@ fn in_range(
 }
 
 impl Settings {
-    /// Checks every setting and their relations; the first that is out of range is told.
+    /// Checks the range of every setting, and reports the first that is invalid.
     #[rustfmt::skip]
     pub fn validate(&self) -> Result<(), Misuse> {
         let day = u64::from(TIME_MS_CEILING);
@@ -217,7 +224,7 @@ impl Settings {
         }
     }
 
-    /// Datagrams that carry a rumour of one member in a cluster of `count`.
+    /// The number of datagrams in which a member sends one rumour, in a cluster of `count`.
     #[must_use]
     pub fn sends_max(&self, urgent: bool, count: u32) -> u16 {
         let sends = match self.budget {
@@ -230,26 +237,28 @@ impl Settings {
                 digits * if urgent { factor } else { other }
             }
         };
-        // Ten digits at most, and both factors and fixed budgets are validated.
+        // The cast is lossless: `digits` is at most 10, and factors and fixed budgets are
+        // validated.
         sends as u16
     }
 
-    /// Rounds of gossip until practically all of `count` members know a rumour: log4 N of growth
-    /// at fan-out 3, ln(N) / 3 for the last ones, and 2.
+    /// Gossip rounds until a rumour has reached practically all of `count` members: log4 N for
+    /// exponential growth at fan-out 3, ln(N) / 3 for the stragglers, and a margin of 2.
     #[must_use]
     pub fn dissemination_rounds(count: u32) -> f64 {
         let logarithm = f64::from(count.max(1)).ln();
         logarithm / 4_f64.ln() + logarithm / 3.0 + 2.0
     }
 
-    /// Nanoseconds until practically all of `count` members know a rumour.
+    /// The dissemination time: nanoseconds until a rumour has reached practically all of `count`
+    /// members.
     #[must_use]
     pub fn dissemination_nanos(&self, count: u32) -> u64 {
         let rounds = Self::dissemination_rounds(count);
         (rounds * f64::from(self.gossip_interval_ms) * 1e6) as u64
     }
 
-    /// Nanoseconds a suspected member has to refute at least, in a cluster of `count`.
+    /// The minimum suspicion timeout in nanoseconds, in a cluster of `count`.
     #[must_use]
     pub fn suspicion_nanos_min(&self, count: u32) -> u64 {
         match self.suspicion_floor {
@@ -269,12 +278,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_in_range() {
+    fn default_settings_are_valid() {
         assert_eq!(Settings::default().validate(), Ok(()));
     }
 
     #[test]
-    fn settings_at_their_limits() {
+    fn settings_accept_their_bounds_and_reject_values_beyond() {
         type Set = fn(&mut Settings, u64);
         let cases: [(Set, u64, u64); 5] = [
             (|s, v| s.datagram_bytes_max = v as usize, 1_200, 8_952),
@@ -295,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn g_52_budgets_and_floors_grow_with_the_logarithm() {
+    fn g_52_retransmissions_and_suspicion_timeout_grow_logarithmically() {
         let settings = Settings::default();
         let sends: Vec<u16> = [1, 9, 10, 99, 100, 10_000]
             .map(|count| settings.sends_max(false, count))

@@ -1,7 +1,7 @@
 //! Seeded random numbers, and a permutation in constant memory.
 
-/// A hash of one word in which every bit of the input moves every bit of the output: the finalizer
-/// of SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
+/// Hashes one word so that every input bit affects every output bit. This is the finalizer of
+/// SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
 #[inline]
 #[must_use]
 pub const fn mix(word: u64) -> u64 {
@@ -15,20 +15,21 @@ pub const fn mix(word: u64) -> u64 {
 pub struct Random(u64);
 
 impl Random {
-    /// The stream of `seed`.
+    /// Creates a generator whose output is determined by `seed`.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next word.
+    /// Returns the next 64 random bits.
     #[inline]
     pub const fn word(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         mix(self.0)
     }
 
-    /// A number below `bound`, which is at least 1. Its bias is below `bound` / 2^64.
+    /// Returns a random number below `bound`, which must be at least 1. The bias is below `bound` /
+    /// 2^64.
     #[inline]
     pub const fn below(&mut self, bound: u64) -> u64 {
         ((self.word() as u128 * bound as u128) >> 64) as u64
@@ -37,8 +38,8 @@ impl Random {
 
 const ROUNDS: u64 = 4;
 
-/// All numbers below a bound in a random order, each once, in constant memory: a Feistel network
-/// over the least even number of bits, walked until the result is below the bound (Black and
+/// A random permutation of `0..count` in constant memory: a Feistel network over the smallest
+/// sufficient even number of bits, reapplied until the result is in range (cycle walking; Black and
 /// Rogaway, CT-RSA 2002).
 #[derive(Clone, Debug)]
 pub struct Permutation {
@@ -48,7 +49,7 @@ pub struct Permutation {
 }
 
 impl Permutation {
-    /// The order of the numbers below `count` that `key` chooses.
+    /// Creates the permutation of `0..count` that `key` selects.
     #[must_use]
     pub const fn new(count: u32, key: u64) -> Self {
         let bits = u32::BITS - count.saturating_sub(1).leading_zeros();
@@ -59,24 +60,24 @@ impl Permutation {
         }
     }
 
-    /// How many numbers there are.
+    /// The number of elements in the permutation.
     #[must_use]
     pub const fn count(&self) -> u32 {
         self.count
     }
 
-    /// The number at `index`, which is below the count.
+    /// The element at `index`, which must be below the count.
     #[inline]
     #[must_use]
     pub const fn at(&self, index: u32) -> u32 {
-        let mut value = self.round_trip(index);
+        let mut value = self.feistel(index);
         while value >= self.count {
-            value = self.round_trip(value);
+            value = self.feistel(value);
         }
         value
     }
 
-    const fn round_trip(&self, value: u32) -> u32 {
+    const fn feistel(&self, value: u32) -> u32 {
         let mask = (1_u64 << self.half_bits) - 1;
         let mut left = (value as u64) >> self.half_bits;
         let mut right = (value as u64) & mask;
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_permutation_holds_every_number_once() {
+    fn a_permutation_contains_every_number_once() {
         for count in [1, 2, 3, 7, 64, 65, 1_000, 4_097] {
             let order = Permutation::new(count, 7 + u64::from(count));
             let mut seen = vec![false; count as usize];
@@ -108,14 +109,14 @@ mod tests {
     }
 
     #[test]
-    fn keys_choose_different_orders() {
+    fn different_keys_give_different_permutations() {
         let first: Vec<u32> = (0..100).map(|i| Permutation::new(100, 1).at(i)).collect();
         let second: Vec<u32> = (0..100).map(|i| Permutation::new(100, 2).at(i)).collect();
         assert_ne!(first, second);
     }
 
     #[test]
-    fn numbers_stay_below_their_bound() {
+    fn random_numbers_cover_the_range_below_their_bound() {
         let mut random = Random::new(3);
         let mut seen = [false; 10];
         for _ in 0..1_000 {

@@ -1,12 +1,12 @@
-//! A point in time as the driver counts it.
+//! Monotonic time, supplied by the driver.
 
 /// A point in time: nanoseconds since an epoch that the driver chooses, real or virtual. It must
-/// not go back.
+/// never decrease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(u64);
 
 impl Time {
-    /// The epoch itself.
+    /// The driver's epoch.
     pub const ZERO: Self = Self(0);
 
     /// The time `nanos` nanoseconds after the epoch.
@@ -23,14 +23,14 @@ impl Time {
         self.0
     }
 
-    /// The time `nanos` nanoseconds later, at most the last one.
+    /// The time `nanos` nanoseconds later, saturating at the maximum.
     #[inline]
     #[must_use]
     pub const fn after_nanos(self, nanos: u64) -> Self {
         Self(self.0.saturating_add(nanos))
     }
 
-    /// The time `millis` milliseconds later, at most the last one.
+    /// The time `millis` milliseconds later, saturating at the maximum.
     #[inline]
     #[must_use]
     pub const fn after_millis(self, millis: u64) -> Self {
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_add_and_saturate() {
+    fn time_arithmetic_saturates() {
         let time = Time::from_nanos(5).after_millis(1);
         assert_eq!(time.as_nanos(), 1_000_005);
         assert_eq!(time.saturating_since(Time::from_nanos(5)), 1_000_000);

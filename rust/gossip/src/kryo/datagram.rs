@@ -9,26 +9,27 @@ use crate::wire::Malformed;
 
 const HEADER_BYTES: usize = 8;
 
-/// The first four bytes of everything in a cluster: the hash that Java gives its name.
+/// The four bytes that start every message of a Zeebe cluster: Java's `String.hashCode` of the
+/// cluster name.
 #[must_use]
 pub fn preamble(cluster: &str) -> [u8; 4] {
     let hash = |hash: u32, unit| hash.wrapping_mul(31).wrapping_add(u32::from(unit));
     cluster.encode_utf16().fold(0, hash).to_be_bytes()
 }
 
-/// A message of the unicast service.
+/// A UDP message of Zeebe's unicast service, which carries its gossip.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
-    /// Where the sender says it is.
+    /// The address that the sender advertises; it is not verified.
     pub source: Option<Host>,
-    /// What it is for.
+    /// The subject that selects the receiver's handler.
     pub subject: String,
-    /// The message itself.
+    /// The encoded message for that handler.
     pub payload: Vec<u8>,
 }
 
 impl Datagram {
-    /// The bytes on the wire.
+    /// Encodes the datagram for the cluster that `preamble` identifies.
     #[must_use]
     pub fn encode(&self, preamble: [u8; 4]) -> Vec<u8> {
         let mut writer = Writer::default();
@@ -45,11 +46,11 @@ impl Datagram {
         [&preamble[..], &length, &body].concat()
     }
 
-    /// Reads the bytes of the wire. The length must be that of the datagram: nothing is allocated
-    /// that did not arrive.
+    /// Decodes a datagram. Its length field must match its real length, so that a peer cannot cause
+    /// an allocation larger than its input.
     ///
     /// # Errors
-    /// [`Malformed`] for another cluster's datagram, or one that breaks a rule.
+    /// [`Malformed`] if the datagram belongs to another cluster or cannot be decoded.
     pub fn decode(preamble: [u8; 4], bytes: &[u8]) -> Result<Self, Malformed> {
         if bytes.len() > DATAGRAM_BYTES_MAX {
             return Err(Malformed("a datagram is too long"));

@@ -1,11 +1,11 @@
-//! Field names, which each class lists before its first object.
+//! Field names, which Kryo writes once per class, before the first object of that class.
 
 use super::limits::{FIELD_NAME_BYTES_MAX, FIELDS_MAX};
 use super::reader::Reader;
 use super::writer::Writer;
 use crate::wire::Malformed;
 
-/// A class whose objects are written field by field.
+/// A Java class whose objects are serialised field by field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
     Record,
@@ -18,7 +18,7 @@ pub(super) enum Class {
 impl Class {
     const COUNT: usize = 5;
 
-    /// The number it is registered under, plus two, where the class of a value is written.
+    /// The class's tag on the wire: its Kryo registration id plus two.
     pub(super) const fn number(self) -> u32 {
         match self {
             Self::MemberId | Self::Datagram => 502,
@@ -28,7 +28,7 @@ impl Class {
         }
     }
 
-    /// Its fields in the order in which they are written.
+    /// The class's field names, in wire order.
     const fn fields(self) -> &'static [&'static str] {
         match self {
             Self::Record => &[
@@ -52,12 +52,12 @@ impl Class {
     }
 }
 
-/// The field names as the writer listed them; an unknown one is `""`.
+/// The field names that the input has listed so far, per class. Unknown names are stored as `""`.
 #[derive(Debug, Default)]
 pub(super) struct NamesRead([Option<Vec<&'static str>>; Class::COUNT]);
 
 impl NamesRead {
-    /// The fields of the object that begins here.
+    /// Returns the field names of the next object, reading them if it is the first of its class.
     pub(super) fn next(
         &mut self,
         class: Class,
@@ -94,7 +94,7 @@ fn read_names(class: Class, reader: &mut Reader<'_>) -> Result<Vec<&'static str>
 pub(super) struct NamesWritten([bool; Class::COUNT]);
 
 impl NamesWritten {
-    /// Begins an object.
+    /// Starts an object, writing the field names if it is the first of its class.
     pub(super) fn next(&mut self, class: Class, writer: &mut Writer) {
         if std::mem::replace(&mut self.0[class as usize], true) {
             return;

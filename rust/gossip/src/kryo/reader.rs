@@ -8,7 +8,7 @@ use crate::wire::Malformed;
 const SHORT: Malformed = Malformed("a value is truncated");
 const LONG_STRING: Malformed = Malformed("a string is too long");
 
-/// Values from the front of a slice.
+/// Reads Kryo values from the front of a slice.
 #[derive(Debug)]
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
@@ -33,7 +33,7 @@ impl<'a> Reader<'a> {
         self.bytes(1).map(|bytes| bytes[0])
     }
 
-    /// Whether nothing is left, where nothing may be.
+    /// Fails unless all input has been consumed.
     pub(super) const fn end(&self) -> Result<(), Malformed> {
         match self.rest {
             [] => Ok(()),
@@ -41,13 +41,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Seven bits a byte, the lowest first, at most five bytes.
+    /// Reads a varint: seven bits per byte, least significant first, at most five bytes.
     pub(super) fn varint(&mut self) -> Result<u32, Malformed> {
         let first = self.byte()?;
         self.continued(u32::from(first & 0x7F), first & 0x80 != 0, 7)
     }
 
-    /// The further bytes of a number whose first byte held `shift` bits of it.
+    /// Reads the rest of a varint whose first byte held the low `first_shift` bits, `first`.
     fn continued(&mut self, first: u32, more: bool, first_shift: u32) -> Result<u32, Malformed> {
         let (mut value, mut more, mut shift) = (u64::from(first), more, first_shift);
         while more {
@@ -62,14 +62,14 @@ impl<'a> Reader<'a> {
         u32::try_from(value).map_err(|_| Malformed("a number has more than 32 bits"))
     }
 
-    /// A number whose first byte has a flag in its highest bit, and six bits of the number.
+    /// Reads a flag and a varint. The first byte holds the flag in its top bit, and six value bits.
     pub(super) fn flagged(&mut self) -> Result<(bool, u32), Malformed> {
         let first = self.byte()?;
         let value = self.continued(u32::from(first & 0x3F), first & 0x40 != 0, 6)?;
         Ok((first & 0x80 != 0, value))
     }
 
-    /// At most nine bytes, of which the ninth holds eight bits.
+    /// Reads a 64-bit varint of at most nine bytes; the ninth holds eight bits.
     fn varlong(&mut self) -> Result<u64, Malformed> {
         let mut value = 0;
         for shift in (0..56).step_by(7) {
@@ -82,25 +82,25 @@ impl<'a> Reader<'a> {
         Ok(value | u64::from(self.byte()?) << 56)
     }
 
-    /// A signed number of 64 bits.
+    /// Reads a zigzag-encoded Java `long`.
     pub(super) fn long(&mut self) -> Result<i64, Malformed> {
         let value = self.varlong()?;
         Ok((value >> 1) as i64 ^ -((value & 1) as i64))
     }
 
-    /// A signed number of 32 bits.
+    /// Reads a zigzag-encoded Java `int`.
     pub(super) fn int(&mut self) -> Result<i32, Malformed> {
         let value = self.varint()?;
         Ok((value >> 1) as i32 ^ -((value & 1) as i32))
     }
 
-    /// Four bytes, the lowest first.
+    /// Reads a four-byte little-endian `int`.
     pub(super) fn fixed_int(&mut self) -> Result<i32, Malformed> {
         let bytes = self.bytes(4)?;
         Ok(i32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]))
     }
 
-    /// A string or null, in either form.
+    /// Reads a nullable string, in Kryo's compact ASCII form or its length-prefixed form.
     pub(super) fn string(&mut self) -> Result<Option<String>, Malformed> {
         if self.rest.first().is_some_and(|first| first & 0x80 == 0) {
             return self.ascii().map(Some);
@@ -111,7 +111,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// ASCII whose last byte has its highest bit set.
+    /// Reads the compact ASCII form, in which the last byte has its top bit set.
     fn ascii(&mut self) -> Result<String, Malformed> {
         let last = self.rest.iter().take(STRING_UNITS_MAX + 1);
         let last = last.enumerate().find(|(_, byte)| **byte & 0x80 != 0);
@@ -127,8 +127,8 @@ impl<'a> Reader<'a> {
         Ok(bytes.iter().map(|byte| char::from(byte & 0x7F)).collect())
     }
 
-    /// So many UTF-16 units of one to three bytes each. A surrogate without its other half becomes
-    /// the replacement character.
+    /// Reads `count` UTF-16 units of one to three bytes each. An unpaired surrogate becomes the
+    /// replacement character.
     fn units(&mut self, count: usize) -> Result<String, Malformed> {
         if count > STRING_UNITS_MAX {
             return Err(LONG_STRING);
@@ -157,7 +157,7 @@ impl<'a> Reader<'a> {
         self.byte().map(|byte| u16::from(byte & 0x3F))
     }
 
-    /// A field: chunks up to an empty one, read as if they were one.
+    /// Reads one field: joins its chunks, up to the empty one, and decodes them with `read`.
     pub(super) fn field<T>(
         &mut self,
         read: impl FnOnce(&mut Reader<'_>) -> Result<T, Malformed>,
@@ -169,7 +169,7 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    /// The content of the chunks; copied only if there are several.
+    /// Returns a field's joined chunks, copying only if there are several.
     fn chunks(&mut self) -> Result<Cow<'a, [u8]>, Malformed> {
         let first = self.chunk()?;
         let mut content = Cow::Borrowed(first);
@@ -189,24 +189,24 @@ impl<'a> Reader<'a> {
         self.bytes(size)
     }
 
-    /// Passes over a field that is not known.
+    /// Skips an unknown field.
     pub(super) fn skip_field(&mut self) -> Result<(), Malformed> {
         while !self.chunk()?.is_empty() {}
         Ok(())
     }
 }
 
-/// [`Reader::string`] of whatever reader a field has.
+/// [`Reader::string`] as a function that is generic over the lifetime, for [`Reader::field`].
 pub(super) fn string(input: &mut Reader<'_>) -> Result<Option<String>, Malformed> {
     input.string()
 }
 
-/// [`Reader::int`] of whatever reader a field has.
+/// [`Reader::int`] as a function that is generic over the lifetime, for [`Reader::field`].
 pub(super) fn int(input: &mut Reader<'_>) -> Result<i32, Malformed> {
     input.int()
 }
 
-/// [`Reader::long`] of whatever reader a field has.
+/// [`Reader::long`] as a function that is generic over the lifetime, for [`Reader::field`].
 pub(super) fn long(input: &mut Reader<'_>) -> Result<i64, Malformed> {
     input.long()
 }
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_end_in_time() {
+    fn overlong_and_truncated_varints_are_rejected() {
         let read = |bytes: &[u8]| Reader::new(bytes).varint();
         assert_eq!(read(&[0xFF, 0xFF, 0xFF, 0xFF, 0x0F]), Ok(u32::MAX));
         assert!(read(&[0xFF, 0xFF, 0xFF, 0xFF, 0x10]).is_err());
@@ -229,14 +229,14 @@ mod tests {
     }
 
     #[test]
-    fn strings_in_all_forms() {
+    fn null_ascii_and_unicode_strings_are_decoded() {
         let read = |bytes: &[u8]| Reader::new(bytes).string();
         assert_eq!(read(&[0x80]), Ok(None));
         assert_eq!(read(&[0x81]), Ok(Some(String::new())));
         assert_eq!(read(b"\x820"), Ok(Some("0".into())));
         assert_eq!(read(b"who\xE9"), Ok(Some("whoi".into())));
         assert_eq!(read(b"\x82\xE2\x82\xAC"), Ok(Some("€".into())));
-        // A character beyond the basic plane is two units of three bytes.
+        // A character outside the Basic Multilingual Plane is two UTF-16 units of three bytes each.
         let pair = b"\x83\xED\xA0\xBD\xED\xB8\x80";
         assert_eq!(read(pair), Ok(Some("😀".into())));
         assert_eq!(read(b"\x82\xED\xA0\xBD"), Ok(Some("\u{FFFD}".into())));
@@ -244,8 +244,8 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_checked_before_room_is_made() {
-        // 2^31 - 2 units are claimed, and none is there.
+    fn string_length_is_checked_before_allocating() {
+        // The length prefix claims 2^31 - 2 units, but no data follows.
         assert_eq!(
             Reader::new(&[0xFF, 0xFF, 0xFF, 0xFF, 0x07]).string(),
             Err(LONG_STRING)
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_come_in_any_chunks() {
+    fn a_field_decodes_the_same_however_it_is_chunked() {
         let read = |bytes: &[u8]| {
             let mut reader = Reader::new(bytes);
             let value = reader.field(string)?;

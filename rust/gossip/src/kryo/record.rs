@@ -1,4 +1,4 @@
-//! A member's record on the wire.
+//! The Kryo encoding of a Zeebe member's record.
 
 use std::collections::BTreeMap;
 
@@ -13,71 +13,72 @@ const PROPERTIES: u32 = 54;
 const NULL: u32 = 0;
 const NOT_NULL: u8 = 1;
 
-/// A member's address.
+/// A member's address: a host and a port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Host {
-    /// A name or a numeric address.
+    /// A host name or an IP address.
     pub name: String,
-    /// Of TCP and UDP alike.
+    /// The port, which serves both TCP and UDP.
     pub port: u16,
 }
 
 /// A member's state. Later variants take precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Standing {
-    /// It answers.
+    /// The member responds to probes.
     Alive,
-    /// It did not answer.
+    /// The member has failed a probe, and may still refute the suspicion.
     Suspect,
-    /// It is gone.
+    /// The member has failed or left.
     Dead,
 }
 
-/// The release a member runs.
+/// The semantic version of Zeebe that a member runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Release {
-    /// First number.
+    /// The major version.
     pub major: i32,
-    /// Second number.
+    /// The minor version.
     pub minor: i32,
-    /// Third number.
+    /// The patch version.
     pub patch: i32,
-    /// What stands behind a hyphen.
+    /// The pre-release suffix after a hyphen, such as `SNAPSHOT`.
     pub build: Option<String>,
-    /// What stands behind a plus sign.
+    /// The build metadata after a plus sign.
     pub metadata: Option<String>,
 }
 
-/// A member's record.
+/// The description and state of one member, as Zeebe's membership protocol exchanges it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// Its name in the cluster.
+    /// The member's unique id in the cluster.
     pub id: String,
-    /// Where it is reached.
+    /// The address at which the member receives requests and datagrams.
     pub address: Option<Host>,
-    /// The machine it says it runs on.
+    /// The machine name that the member advertises.
     pub host: Option<String>,
-    /// The rack it says it stands in.
+    /// The rack that the member advertises.
     pub rack: Option<String>,
-    /// The zone it says it stands in.
+    /// The availability zone that the member advertises.
     pub zone: Option<String>,
-    /// Raised by the member alone; begins at the wall clock's milliseconds.
+    /// SWIM's incarnation number. Only the member raises it; it starts at the wall-clock time in
+    /// milliseconds.
     pub incarnation: i64,
-    /// When this life of it began, in milliseconds of its wall clock.
+    /// The start time of the member's process, in wall-clock milliseconds. It identifies a restart.
     pub timestamp: i64,
-    /// What it is held for; none of a contact point that was never heard.
+    /// The member's state; `None` for a contact point that has never replied.
     pub standing: Option<Standing>,
-    /// The release it runs.
+    /// The Zeebe version that the member runs.
     pub release: Option<Release>,
-    /// What it says of itself.
+    /// The key-value pairs that the member advertises.
     pub properties: BTreeMap<String, String>,
 }
 
 impl Record {
-    /// Whether properties can be sent, or which rule they break.
+    /// Checks that properties are within the limits on their number and size.
     ///
     /// # Errors
-    /// [`Malformed`] with the rule.
+    /// [`Malformed`], naming the exceeded limit.
     pub fn check_properties(properties: &BTreeMap<String, String>) -> Result<(), Malformed> {
         if properties.len() > PROPERTIES_MAX {
             return Err(Malformed("a member has too many properties"));

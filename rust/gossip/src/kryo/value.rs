@@ -10,7 +10,7 @@ use crate::wire::Malformed;
 const ARRAY_LIST: u32 = 38;
 const BOOLEAN: u32 = 5;
 
-fn whole<T>(
+fn decode_value<T>(
     bytes: &[u8],
     read: impl FnOnce(&mut Reader<'_>, &mut NamesRead) -> Result<T, Malformed>,
 ) -> Result<T, Malformed> {
@@ -23,49 +23,49 @@ fn whole<T>(
     Ok(value)
 }
 
-fn written(write: impl FnOnce(&mut Writer, &mut NamesWritten)) -> Vec<u8> {
+fn encode_value(write: impl FnOnce(&mut Writer, &mut NamesWritten)) -> Vec<u8> {
     let mut writer = Writer::default();
     write(&mut writer, &mut NamesWritten::default());
     writer.finish()
 }
 
-/// A record by itself.
+/// Encodes a single member record.
 #[must_use]
 pub fn encode_record(record: &Record) -> Vec<u8> {
-    written(|out, names| write_classed(record, out, names))
+    encode_value(|out, names| write_tagged(record, out, names))
 }
 
-/// A record by itself: what answers a probe.
+/// Decodes a single member record, such as the reply to a probe.
 ///
 /// # Errors
-/// [`Malformed`] for anything else.
+/// [`Malformed`] if the bytes are not exactly one record.
 pub fn decode_record(bytes: &[u8]) -> Result<Record, Malformed> {
-    whole(bytes, read_classed)
+    decode_value(bytes, read_tagged)
 }
 
-/// Two records: a probe.
+/// Encodes a probe request: the prober's record and its record of the target.
 #[must_use]
 pub fn encode_pair(left: &Record, right: &Record) -> Vec<u8> {
-    written(|out, names| {
+    encode_value(|out, names| {
         out.varint(Class::Pair.number());
         names.next(Class::Pair, out);
-        out.field(|inner| write_classed(left, inner, names));
-        out.field(|inner| write_classed(right, inner, names));
+        out.field(|inner| write_tagged(left, inner, names));
+        out.field(|inner| write_tagged(right, inner, names));
     })
 }
 
-/// Two records: who asks, and what it knows of who is asked.
+/// Decodes a probe request: the prober's record and its record of the target.
 ///
 /// # Errors
-/// [`Malformed`] for anything else.
+/// [`Malformed`] if the bytes are not exactly one pair of records.
 pub fn decode_pair(bytes: &[u8]) -> Result<(Record, Record), Malformed> {
-    whole(bytes, |reader, names| {
+    decode_value(bytes, |reader, names| {
         expect_class(reader, Class::Pair.number())?;
         let (mut left, mut right) = (None, None);
         for name in names.next(Class::Pair, reader)? {
             match name {
-                "left" => left = Some(reader.field(|input| read_classed(input, names))?),
-                "right" => right = Some(reader.field(|input| read_classed(input, names))?),
+                "left" => left = Some(reader.field(|input| read_tagged(input, names))?),
+                "right" => right = Some(reader.field(|input| read_tagged(input, names))?),
                 _ => reader.skip_field()?,
             }
         }
@@ -74,10 +74,10 @@ pub fn decode_pair(bytes: &[u8]) -> Result<(Record, Record), Malformed> {
     })
 }
 
-/// Some records: gossip, or what answers a sync.
+/// Encodes a list of records: the payload of a gossip datagram or of a sync reply.
 #[must_use]
 pub fn encode_list<'a>(records: impl ExactSizeIterator<Item = &'a Record>) -> Vec<u8> {
-    written(|out, names| {
+    encode_value(|out, names| {
         out.varint(ARRAY_LIST);
         let count = records.len() as u32;
         if count == 0 {
@@ -92,12 +92,12 @@ pub fn encode_list<'a>(records: impl ExactSizeIterator<Item = &'a Record>) -> Ve
     })
 }
 
-/// Some records.
+/// Decodes a list of records.
 ///
 /// # Errors
-/// [`Malformed`] for anything else, or more records than are taken.
+/// [`Malformed`] if the bytes are not exactly one list, or it exceeds [`RECORDS_MAX`].
 pub fn decode_list(bytes: &[u8]) -> Result<Vec<Record>, Malformed> {
-    whole(bytes, |reader, names| {
+    decode_value(bytes, |reader, names| {
         expect_class(reader, ARRAY_LIST)?;
         let (same_class, count) = reader.flagged()?;
         let count = (count as usize).checked_sub(1);
@@ -108,14 +108,14 @@ pub fn decode_list(bytes: &[u8]) -> Result<Vec<Record>, Malformed> {
         let nullable = same_class && read_list_head(reader)?;
         let mut records = Vec::with_capacity(count);
         for _ in 0..count {
-            let classed = !same_class;
-            records.extend(read_element(reader, names, classed, nullable)?);
+            let tagged = !same_class;
+            records.extend(read_element(reader, names, tagged, nullable)?);
         }
         Ok(records)
     })
 }
 
-/// The class of all elements; whether there are nulls among them.
+/// Reads the header of a list whose elements share a class. Returns whether they may be null.
 fn read_list_head(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
     expect_class(reader, Class::Record.number())?;
     match reader.byte()? {
@@ -128,11 +128,11 @@ fn read_list_head(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
 fn read_element(
     reader: &mut Reader<'_>,
     names: &mut NamesRead,
-    classed: bool,
+    tagged: bool,
     nullable: bool,
 ) -> Result<Option<Record>, Malformed> {
-    if classed {
-        return read_classed(reader, names).map(Some);
+    if tagged {
+        return read_tagged(reader, names).map(Some);
     }
     if nullable && reader.byte()? == 0 {
         return Ok(None);
@@ -140,16 +140,16 @@ fn read_element(
     Record::read(reader, names).map(Some)
 }
 
-/// Whether a probe for somebody else was answered.
+/// Encodes the reply to an indirect probe request: whether the target responded.
 #[must_use]
 pub fn encode_boolean(value: bool) -> Vec<u8> {
     vec![BOOLEAN as u8, u8::from(value)]
 }
 
-/// Whether a probe for us was answered.
+/// Decodes the reply to an indirect probe request: whether the target responded.
 ///
 /// # Errors
-/// [`Malformed`] for anything else.
+/// [`Malformed`] if the bytes are not a Kryo boolean.
 pub fn decode_boolean(bytes: &[u8]) -> Result<bool, Malformed> {
     match bytes {
         [5, 0] => Ok(false),
@@ -158,12 +158,12 @@ pub fn decode_boolean(bytes: &[u8]) -> Result<bool, Malformed> {
     }
 }
 
-fn write_classed(record: &Record, out: &mut Writer, names: &mut NamesWritten) {
+fn write_tagged(record: &Record, out: &mut Writer, names: &mut NamesWritten) {
     out.varint(Class::Record.number());
     record.write(out, names);
 }
 
-fn read_classed(reader: &mut Reader<'_>, names: &mut NamesRead) -> Result<Record, Malformed> {
+fn read_tagged(reader: &mut Reader<'_>, names: &mut NamesRead) -> Result<Record, Malformed> {
     expect_class(reader, Class::Record.number())?;
     Record::read(reader, names)
 }

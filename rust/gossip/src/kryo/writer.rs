@@ -1,16 +1,16 @@
 //! Writes Kryo's primitives, in the chunks in which the JVM writes them.
 
-/// The value being written and its open fields. Like the JVM, it flushes all enclosing fields with
-/// an inner one, so that the bytes are identical.
+/// Encodes one value. Like Kryo on the JVM, it flushes all enclosing fields whenever an inner field
+/// ends, so that the chunk boundaries, and hence the bytes, are identical.
 #[derive(Debug, Default)]
 pub(super) struct Writer {
-    /// Whole bytes of the value.
+    /// The output that has been flushed.
     done: Vec<u8>,
     /// The unflushed content of each open field, the innermost last.
     open: Vec<Vec<u8>>,
 }
 
-/// ASCII strings of this length have a form of their own.
+/// ASCII strings with a length in this range use Kryo's compact form.
 const ASCII_BYTES: std::ops::RangeInclusive<usize> = 2..=32;
 
 impl Writer {
@@ -35,7 +35,8 @@ impl Writer {
         put_varint(self.out(), value);
     }
 
-    /// A flag and a number, of which six bits stand beside the flag.
+    /// Writes a flag and a varint. The first byte holds the flag in its top bit, and six value
+    /// bits.
     pub(super) fn flagged(&mut self, flag: bool, value: u32) {
         let flag = if flag { 0x80 } else { 0 };
         let low = value as u8 & 0x3F;
@@ -87,7 +88,7 @@ impl Writer {
         }
     }
 
-    /// A field with what `write` writes.
+    /// Writes one field: the output of `write` in chunks, followed by an empty chunk.
     pub(super) fn field(&mut self, write: impl FnOnce(&mut Self)) {
         self.open.push(Vec::new());
         write(self);
@@ -96,7 +97,7 @@ impl Writer {
         self.byte(0);
     }
 
-    /// Makes a chunk of what every open field holds, the innermost first.
+    /// Emits the pending bytes of each open field as a chunk of its parent, innermost first.
     fn flush(&mut self) {
         for level in (0..self.open.len()).rev() {
             let chunk = std::mem::take(&mut self.open[level]);
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn strings_and_integers_round_trip() {
         for text in [
             "",
             "0",
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inner_field_cuts_the_chunks_around_it() {
+    fn a_nested_field_splits_the_chunks_of_its_parent() {
         let mut writer = Writer::default();
         writer.field(|outer| {
             outer.byte(7);

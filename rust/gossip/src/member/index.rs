@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 const SHARDS: usize = 256;
 
-/// Slots by hash, in 256 sorted shards. A keyed hash keeps the shards short. A shard is copied on
-/// write, so thousands of simulated members can share one index and keep it in cache.
+/// Maps hashes to table slots, in 256 sorted shards. A keyed hash keeps the shards short. A shard
+/// is copied on write, so thousands of simulated members can share one index and keep it in cache.
 #[derive(Clone, Debug)]
 pub(super) struct Index {
     shards: Arc<[Shard]>,
@@ -24,22 +24,22 @@ impl Index {
         (hash >> 56) as usize
     }
 
-    /// The first slot of `hash` that `fits`.
+    /// Returns the first slot stored under `hash` for which `matches` is true.
     #[inline]
-    pub(super) fn find(&self, hash: u64, mut fits: impl FnMut(u32) -> bool) -> Option<u32> {
+    pub(super) fn find(&self, hash: u64, mut matches: impl FnMut(u32) -> bool) -> Option<u32> {
         let shard = &self.shards[Self::shard(hash)];
         let start = shard.partition_point(|&(other, _)| other < hash);
         let same = shard[start..]
             .iter()
             .take_while(|&&(other, _)| other == hash);
-        same.map(|&(_, slot)| slot).find(|&slot| fits(slot))
+        same.map(|&(_, slot)| slot).find(|&slot| matches(slot))
     }
 
     pub(super) fn insert(&mut self, hash: u64, slot: u32) {
         let shard = &mut Arc::make_mut(&mut self.shards)[Self::shard(hash)];
         let at = shard.partition_point(|&entry| entry < (hash, slot));
-        let (before, behind) = shard.split_at(at);
-        *shard = [before, &[(hash, slot)], behind].concat().into();
+        let (before, after) = shard.split_at(at);
+        *shard = [before, &[(hash, slot)], after].concat().into();
     }
 
     pub(super) fn remove(&mut self, hash: u64, slot: u32) {
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_hashes_are_told_apart() {
+    fn slots_with_colliding_hashes_are_found_and_removed_separately() {
         let mut index = Index::new();
         for slot in [3, 1, 2] {
             index.insert(77, slot);

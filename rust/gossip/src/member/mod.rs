@@ -4,10 +4,10 @@ mod index;
 mod order;
 mod pages;
 mod profile;
-mod retired;
 mod table;
+mod tombstones;
 
-pub use order::Standing;
+pub use order::Precedence;
 pub use profile::{Profile, REACH_DATAGRAM, REACH_STREAM};
-pub use retired::{Ended, Retired};
 pub use table::{Record, Table};
+pub use tombstones::{Tombstone, Tombstones};

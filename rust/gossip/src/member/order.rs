@@ -2,21 +2,21 @@
 
 use crate::wire::State;
 
-/// The state of a name. A later generation wins; within a generation, leaving is final; then the
-/// later incarnation wins, then the stronger state.
+/// The precedence of a claim about one member name. A later generation wins; within a generation,
+/// leaving is final; then the later incarnation wins, then dead over suspect over alive.
 ///
 /// The order is total, so keeping the maximum is commutative, associative and idempotent: members
 /// that have received the same claims agree, regardless of order and repetition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Standing {
+pub struct Precedence {
     generation: u64,
     left: bool,
     incarnation: u32,
     state: State,
 }
 
-impl Standing {
-    /// What is said of one life and incarnation.
+impl Precedence {
+    /// The precedence of the claim that a member is in `state` at this generation and incarnation.
     #[inline]
     #[must_use]
     pub const fn new(generation: u64, incarnation: u32, state: State) -> Self {
@@ -28,20 +28,20 @@ impl Standing {
         }
     }
 
-    /// What to hold after hearing both.
+    /// Returns the claim that wins.
     #[inline]
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         self.max(other)
     }
 
-    /// The state.
+    /// The claimed state.
     #[must_use]
     pub const fn state(self) -> State {
         self.state
     }
 
-    /// The incarnation.
+    /// The incarnation that the claim refers to.
     #[must_use]
     pub const fn incarnation(self) -> u32 {
         self.incarnation
@@ -52,19 +52,19 @@ impl Standing {
 mod tests {
     use super::*;
 
-    fn all() -> Vec<Standing> {
+    fn all() -> Vec<Precedence> {
         let states = [State::Alive, State::Suspect, State::Dead, State::Left];
         let mut all = Vec::new();
         for generation in 0..3 {
             for incarnation in 0..4 {
-                all.extend(states.map(|state| Standing::new(generation, incarnation, state)));
+                all.extend(states.map(|state| Precedence::new(generation, incarnation, state)));
             }
         }
         all
     }
 
     #[test]
-    fn g_30_merge_is_a_lattice() {
+    fn g_30_merge_is_commutative_associative_and_idempotent() {
         let all = all();
         assert_eq!(all.len(), 48);
         for &a in &all {
@@ -73,7 +73,7 @@ mod tests {
                 assert_eq!(a.merge(b), b.merge(a));
                 assert!(
                     a == b || a.merge(b) != a || b.merge(a) != b,
-                    "a tie is equality"
+                    "distinct claims never tie"
                 );
                 for &c in &all {
                     assert_eq!(a.merge(b).merge(c), a.merge(b.merge(c)));
@@ -83,8 +83,8 @@ mod tests {
     }
 
     #[test]
-    fn g_31_a_later_life_wins_and_leaving_is_final() {
-        let of = Standing::new;
+    fn g_31_a_later_generation_wins_and_leaving_is_final() {
+        let of = Precedence::new;
         assert!(of(2, 0, State::Alive) > of(1, u32::MAX, State::Left));
         assert!(of(1, 0, State::Left) > of(1, u32::MAX, State::Alive));
         assert!(of(1, 5, State::Alive) > of(1, 4, State::Dead));

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 const PAGE: usize = 64;
 
-/// An array in pages. Cloning costs one pointer a page; the first write to a shared page copies
-/// that page alone. So thousands of members with the same view can live in one process.
+/// An array in copy-on-write pages. Cloning costs one pointer per page, and the first write to a
+/// shared page copies only that page. Thousands of simulated members can therefore share one view.
 #[derive(Clone, Debug)]
 pub(super) struct Pages<T> {
     pages: Vec<Arc<[T]>>,
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_keeps_what_it_had() {
+    fn writing_copies_one_page_and_leaves_clones_unchanged() {
         let mut pages = Pages::new();
         (0..200).for_each(|value| pages.push(value));
         let copy = pages.clone();

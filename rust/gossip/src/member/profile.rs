@@ -2,12 +2,12 @@
 
 use crate::wire::{Address, Description, Properties};
 
-/// It takes datagrams.
+/// Bit of [`Profile::reach`]: the member receives gossip over UDP.
 pub const REACH_DATAGRAM: u8 = 1;
-/// It takes the same messages over the connections of the transport.
+/// Bit of [`Profile::reach`]: the member receives gossip over the transport's connections.
 pub const REACH_STREAM: u8 = 2;
 
-/// A member's description as of one incarnation. The fields are those of [`Description`].
+/// An owned copy of a member's [`Description`], without the incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "Description documents the same fields")]
 pub struct Profile {
@@ -23,7 +23,7 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// A copy of what came in a datagram.
+    /// Copies a description out of the datagram that it borrows from.
     #[must_use]
     pub fn of(description: &Description<'_>) -> Self {
         Self {
@@ -39,7 +39,7 @@ impl Profile {
         }
     }
 
-    /// As it goes into a datagram, with the incarnation the member is in.
+    /// Borrows the profile as a wire description at the member's current `incarnation`.
     #[must_use]
     pub fn describe(&self, incarnation: u32) -> Description<'_> {
         Description {
@@ -56,9 +56,9 @@ impl Profile {
         }
     }
 
-    /// The properties, which were checked before they were kept.
+    /// The member's properties, which were validated before they were stored.
     #[must_use]
     pub const fn properties(&self) -> Properties<'_> {
-        Properties::kept(&self.properties)
+        Properties::from_validated(&self.properties)
     }
 }

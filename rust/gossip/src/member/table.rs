@@ -9,34 +9,34 @@ use crate::wire::State;
 
 use super::index::Index;
 use super::pages::Pages;
-use super::{Profile, Standing};
+use super::{Precedence, Profile};
 
 /// One member's entry in the view.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// Its id.
+    /// The random id of the member's current generation.
     pub sid: u64,
-    /// When its state changed last.
+    /// The time of the member's last change of state or incarnation.
     pub since: Time,
-    /// What it says of itself.
+    /// The member's latest known description.
     pub profile: Arc<Profile>,
-    /// Its latest incarnation known.
+    /// The member's latest known incarnation.
     pub incarnation: u32,
-    /// Its state.
+    /// Whether the member is alive, suspected, dead or has left.
     pub state: State,
 }
 
 impl Record {
-    /// Where it stands in the order of all that can be said.
+    /// The precedence that a claim must exceed to replace this record's state.
     #[inline]
     #[must_use]
-    pub fn standing(&self) -> Standing {
-        Standing::new(self.profile.generation, self.incarnation, self.state)
+    pub fn precedence(&self) -> Precedence {
+        Precedence::new(self.profile.generation, self.incarnation, self.state)
     }
 }
 
-/// The view of one member: records in slots that keep their number, found by id and by name, and
-/// the digest of those that are present.
+/// One member's view of the cluster. Each record occupies a stable numbered slot, and is indexed by
+/// id and by name. The digest of the present members is maintained incrementally.
 #[derive(Clone, Debug)]
 pub struct Table {
     slots: Pages<Option<Record>>,
@@ -52,8 +52,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// An empty view. `digest_key` is the same for all members of a cluster; `index_key` is a
-    /// secret of this one.
+    /// Creates an empty view. `digest_key` must be the same throughout the cluster, so that digests
+    /// are comparable. `index_key` is a local secret, so that peers cannot cause hash collisions.
     #[must_use]
     pub fn new(digest_key: u64, index_key: u64) -> Self {
         Self {
@@ -70,26 +70,26 @@ impl Table {
         }
     }
 
-    /// Members that are alive or suspected.
+    /// The number of members that are alive or suspected.
     #[inline]
     #[must_use]
     pub const fn present(&self) -> u32 {
         self.present
     }
 
-    /// Members in any state.
+    /// The number of members in any state.
     #[must_use]
     pub const fn len(&self) -> u32 {
         self.len
     }
 
-    /// Whether nobody is known.
+    /// Whether the view has no members.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// One above the greatest slot in use.
+    /// The number of slots, including free ones. Every slot number is below it.
     #[must_use]
     pub const fn slots(&self) -> u32 {
         self.slots.len() as u32
@@ -103,27 +103,27 @@ impl Table {
         self.digest
     }
 
-    /// The digest in 256 parts, by a hash of the id.
+    /// The digest split into 256 buckets by a hash of the member id, to locate differences.
     #[must_use]
     pub fn buckets(&self) -> &[u64] {
         &self.buckets
     }
 
-    /// The bucket of an id.
+    /// The digest bucket that the member `sid` belongs to.
     #[inline]
     #[must_use]
     pub const fn bucket_of(&self, sid: u64) -> usize {
         (mix(sid ^ self.digest_key) >> 56) as usize
     }
 
-    /// The record in `slot`.
+    /// The record in `slot`, unless the slot is free.
     #[inline]
     #[must_use]
     pub fn get(&self, slot: u32) -> Option<&Record> {
         self.slots.get(slot as usize)?.as_ref()
     }
 
-    /// The slot of a member.
+    /// Finds the slot of the member with the id `sid`.
     #[inline]
     #[must_use]
     pub fn find(&self, sid: u64) -> Option<u32> {
@@ -131,7 +131,7 @@ impl Table {
         self.by_sid.find(hash, |_| true)
     }
 
-    /// The slot of the latest known life of a name.
+    /// Finds the slot of the latest known generation of a name.
     #[must_use]
     pub fn find_name(&self, name: &str) -> Option<u32> {
         self.by_name.find(self.name_hash(name), |slot| {
@@ -151,7 +151,7 @@ impl Table {
         })
     }
 
-    /// Adds a member whose id and name are not known, and gives its slot.
+    /// Adds a member whose id and name are both new, and returns its slot.
     pub fn insert(&mut self, record: Record) -> u32 {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
@@ -161,13 +161,13 @@ impl Table {
         slot
     }
 
-    /// Puts another life into the place of an earlier one of the same name.
+    /// Replaces the record in `slot` with a later generation of the same name.
     pub fn replace(&mut self, slot: u32, record: Record) {
         self.take(slot);
         self.put(slot, record);
     }
 
-    /// Forgets a member.
+    /// Removes the member in `slot` and frees the slot.
     pub fn remove(&mut self, slot: u32) {
         if self.take(slot) {
             self.free.push(slot);
@@ -180,8 +180,8 @@ impl Table {
             .insert(self.name_hash(&record.profile.name), slot);
         self.len += 1;
         self.count(&record, true);
-        if let Some(place) = self.slots.get_mut(slot as usize) {
-            *place = Some(record);
+        if let Some(entry) = self.slots.get_mut(slot as usize) {
+            *entry = Some(record);
         }
     }
 
@@ -197,59 +197,67 @@ impl Table {
         true
     }
 
-    /// Adds a record's part to the digest and the count, or takes it away.
+    /// Adds a record to the digest and to the count of present members, or subtracts it.
     fn count(&mut self, record: &Record, add: bool) {
-        let print = fingerprint(self.digest_key, record);
+        let hash = fingerprint(self.digest_key, record);
         let one = u32::from(record.state.is_present());
-        let (print, one) = if add {
-            (print, one)
+        let (hash, one) = if add {
+            (hash, one)
         } else {
-            (print.wrapping_neg(), one.wrapping_neg())
+            (hash.wrapping_neg(), one.wrapping_neg())
         };
-        self.shift(record.sid, print, one);
+        self.adjust_digest(record.sid, hash, one);
     }
 
-    /// Changes the digest of an id's bucket and the count of those present.
-    fn shift(&mut self, sid: u64, print: u64, present: u32) {
+    /// Adds wrapping deltas to the digest, to the bucket of `sid` and to the count of present
+    /// members.
+    fn adjust_digest(&mut self, sid: u64, hash: u64, present: u32) {
         let bucket = self.bucket_of(sid);
-        self.digest = self.digest.wrapping_add(print);
-        self.buckets[bucket] = self.buckets[bucket].wrapping_add(print);
+        self.digest = self.digest.wrapping_add(hash);
+        self.buckets[bucket] = self.buckets[bucket].wrapping_add(hash);
         self.present = self.present.wrapping_add(present);
     }
 
-    /// Changes what is known of the member in `slot`, except its id and name.
+    /// Modifies the record in `slot` and updates the digest. `change` must keep the id and name.
     pub fn update(&mut self, slot: u32, change: impl FnOnce(&mut Record)) {
-        let place = self.slots.get_mut(slot as usize);
-        let Some(record) = place.and_then(Option::as_mut) else {
+        let entry = self.slots.get_mut(slot as usize);
+        let Some(record) = entry.and_then(Option::as_mut) else {
             return;
         };
         let key = self.digest_key;
-        let weigh = |record: &Record| {
+        let contribution = |record: &Record| {
             let present = u32::from(record.state.is_present());
             (fingerprint(key, record), present)
         };
-        let (sid, before) = (record.sid, weigh(record));
+        let (sid, before) = (record.sid, contribution(record));
         change(record);
-        debug_assert!(record.sid == sid, "a life keeps its id");
-        let after = weigh(record);
-        let print = after.0.wrapping_sub(before.0);
-        self.shift(sid, print, after.1.wrapping_sub(before.1));
+        debug_assert!(record.sid == sid, "a generation keeps its id");
+        let after = contribution(record);
+        let hash = after.0.wrapping_sub(before.0);
+        self.adjust_digest(sid, hash, after.1.wrapping_sub(before.1));
     }
 
-    /// All records with their slots.
+    /// Iterates over all records with their slots.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &Record)> {
         let slots = self.slots.iter().enumerate();
         slots.filter_map(|(slot, record)| record.as_ref().map(|record| (slot as u32, record)))
     }
 
-    /// A member that `fits`, each with nearly the same chance: a few random slots, then the next
-    /// one behind a random slot.
-    pub fn pick(&self, random: &mut Random, fits: impl Fn(u32, &Record) -> bool) -> Option<u32> {
+    /// Picks an eligible member almost uniformly at random: tries 16 random slots, then scans from
+    /// a random slot.
+    pub fn pick(
+        &self,
+        random: &mut Random,
+        eligible: impl Fn(u32, &Record) -> bool,
+    ) -> Option<u32> {
         let slots = self.slots();
         if slots == 0 {
             return None;
         }
-        let check = |slot: &u32| self.get(*slot).is_some_and(|record| fits(*slot, record));
+        let check = |slot: &u32| {
+            self.get(*slot)
+                .is_some_and(|record| eligible(*slot, record))
+        };
         for _ in 0..16 {
             let slot = random.below(slots.into()) as u32;
             if check(&slot) {
@@ -261,14 +269,14 @@ impl Table {
     }
 }
 
-/// A record's part of the digest.
+/// A record's contribution to the digest. Dead and departed members contribute nothing.
 fn fingerprint(digest_key: u64, record: &Record) -> u64 {
     if !record.state.is_present() {
         return 0;
     }
-    let told = u64::from(record.incarnation) << 8 | record.state as u64;
-    let life = mix(record.sid ^ digest_key) ^ record.profile.generation;
-    mix(mix(life) ^ told)
+    let claim = u64::from(record.incarnation) << 8 | record.state as u64;
+    let generation = mix(record.sid ^ digest_key) ^ record.profile.generation;
+    mix(mix(generation) ^ claim)
 }
 
 #[cfg(test)]
@@ -332,7 +340,7 @@ mod tests {
             (one.digest(), one.buckets()),
             (other.digest(), other.buckets())
         );
-        let (slot, twin) = (one.find(9).unwrap(), other.find(9).unwrap());
+        let (slot, other_slot) = (one.find(9).unwrap(), other.find(9).unwrap());
         one.update(slot, |record| record.state = State::Suspect);
         assert_ne!(one.digest(), other.digest());
         let differ = one
@@ -341,10 +349,10 @@ mod tests {
             .zip(other.buckets())
             .filter(|(a, b)| a != b);
         assert_eq!(differ.count(), 1);
-        other.update(twin, |record| record.state = State::Suspect);
+        other.update(other_slot, |record| record.state = State::Suspect);
         assert_eq!(one.digest(), other.digest());
         one.update(slot, |record| record.state = State::Dead);
-        other.remove(twin);
+        other.remove(other_slot);
         assert_eq!(
             (one.digest(), one.present()),
             (other.digest(), other.present())
@@ -352,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn picks_are_spread() {
+    fn random_picks_cover_all_eligible_members_and_no_others() {
         let mut table = Table::new(0, 0);
         for sid in 1..=20 {
             table.insert(record(sid, &sid.to_string()));

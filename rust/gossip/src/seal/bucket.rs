@@ -1,4 +1,4 @@
-//! A rate limit.
+//! A token bucket for rate limits.
 
 use crate::time::Time;
 
@@ -6,7 +6,7 @@ use crate::time::Time;
 #[derive(Clone, Debug)]
 pub struct TokenBucket {
     per_second: u32,
-    /// Nanoseconds of saved time.
+    /// The available tokens, expressed as the nanoseconds that it took to earn them.
     saved: u64,
     since: Time,
 }
@@ -14,7 +14,7 @@ pub struct TokenBucket {
 const SECOND: u64 = 1_000_000_000;
 
 impl TokenBucket {
-    /// A full bucket.
+    /// Creates a full bucket.
     #[must_use]
     pub const fn new(per_second: u32, now: Time) -> Self {
         Self {
@@ -24,12 +24,12 @@ impl TokenBucket {
         }
     }
 
-    /// Takes one if there is one.
+    /// Takes one token, and returns whether one was available.
     pub fn take(&mut self, now: Time) -> bool {
         self.take_many(now, 1)
     }
 
-    /// Takes `count` if there are so many, and none otherwise.
+    /// Takes `count` tokens or none, and returns whether they were available.
     pub fn take_many(&mut self, now: Time, count: u32) -> bool {
         self.saved = (self.saved + now.saturating_since(self.since)).min(SECOND);
         self.since = self.since.max(now);
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bucket_at_its_limit() {
+    fn a_token_bucket_refills_at_its_rate_up_to_its_burst() {
         let mut bucket = TokenBucket::new(10, Time::ZERO);
         let taken = |bucket: &mut TokenBucket, now| (0..100).filter(|_| bucket.take(now)).count();
         assert_eq!(taken(&mut bucket, Time::ZERO), 10);

@@ -15,7 +15,7 @@ use crate::wire::{Header, Kind};
 pub struct Label([u8; 16]);
 
 impl Label {
-    /// The label of a cluster.
+    /// Hashes a cluster name into its label.
     #[must_use]
     pub fn of(cluster: &str) -> Self {
         let hash = digest(&SHA256, cluster.as_bytes());
@@ -24,7 +24,7 @@ impl Label {
         Self(label)
     }
 
-    /// The first eight bytes as a number.
+    /// The label's first eight bytes as a little-endian number, used to key view digests.
     #[must_use]
     pub fn word(&self) -> u64 {
         let (first, _) = self.0.split_at(8);
@@ -38,10 +38,10 @@ impl Label {
 /// The AEAD algorithm. All members must use the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cipher {
-    /// ChaCha20-Poly1305 (RFC 8439): as fast on every processor.
+    /// ChaCha20-Poly1305 (RFC 8439), which is fast without hardware support.
     #[default]
     ChaCha20Poly1305,
-    /// AES-256-GCM (NIST SP 800-38D): for processors and rules that want it.
+    /// AES-256-GCM (NIST SP 800-38D), for CPUs with AES instructions or policies that require it.
     Aes256Gcm,
 }
 
@@ -54,28 +54,28 @@ impl Cipher {
     }
 }
 
-/// How datagrams are protected. There is no default: plaintext must be chosen explicitly.
+/// The protection of datagrams. There is no default: plaintext must be chosen explicitly.
 pub enum Sealing {
-    /// Under keys derived from one of the cluster.
+    /// Datagrams are sealed with per-sender keys derived from a shared cluster key.
     ClusterKey {
-        /// The number of the key, modulo 256. It goes up by one with every rotation.
+        /// The key's number modulo 256, incremented by each rotation.
         epoch: u8,
-        /// The key: 32 random bytes.
+        /// The cluster key: 32 random bytes.
         key: [u8; KEY_BYTES],
-        /// What encrypts.
+        /// The AEAD algorithm.
         cipher: Cipher,
     },
-    /// Not at all: for tests, simulation, and networks that are protected otherwise.
+    /// Plaintext, for tests, simulation and networks that are protected by other means.
     None,
 }
 
 impl Sealing {
-    /// The choice of a configuration: `sealing` is `cluster-key` or `none`; without it a key
-    /// stands for `cluster-key`.
+    /// Interprets the user's options: an epoch with its key, and `sealing`, which is `cluster-key`
+    /// or `none`. A key alone implies `cluster-key`.
     ///
     /// # Errors
-    /// [`Misuse`] without a key and an explicit `none`, with both, for a key that has not 32
-    /// bytes, and for another word.
+    /// [`Misuse`] unless exactly one of a key and `none` is given, if the key is not 32 bytes long,
+    /// or if `sealing` is unknown.
     pub fn choose(key: Option<(u8, &[u8])>, sealing: Option<&str>) -> Result<Self, Misuse> {
         match (key, sealing) {
             (Some((epoch, key)), None | Some("cluster-key")) => Ok(Self::ClusterKey {
@@ -104,14 +104,14 @@ impl fmt::Debug for Sealing {
     }
 }
 
-/// The key under which one sender seals, in one epoch.
+/// The AEAD key of one sender in one epoch, derived from the cluster key (G-4).
 pub struct SenderKey {
     epoch: u8,
     key: LessSafeKey,
 }
 
 impl SenderKey {
-    /// The epoch of the cluster key it comes from.
+    /// The epoch of the cluster key that this key was derived from.
     #[inline]
     #[must_use]
     pub const fn epoch(&self) -> u8 {
@@ -142,8 +142,8 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// The keyring of the member `sid`, which must not have been used before under this key: its
-    /// datagrams are counted from 1.
+    /// Creates the keyring of the member `sid`. The id must never have been used with this cluster
+    /// key: its counter, and so its nonces, start at 1.
     #[must_use]
     pub fn new(label: Label, sealing: &Sealing, sid: u64) -> Self {
         let mut ring = Self {
@@ -159,20 +159,20 @@ impl Keyring {
         ring
     }
 
-    /// Whether datagrams are sealed at all.
+    /// Whether datagrams are sealed, as opposed to plaintext.
     #[inline]
     #[must_use]
     pub const fn is_sealed(&self) -> bool {
         !self.entries.is_empty()
     }
 
-    /// The newest epoch; 0 without keys.
+    /// The epoch of the newest installed key; 0 in plaintext.
     #[must_use]
     pub fn newest(&self) -> u8 {
         self.entries.last().map_or(0, |entry| entry.epoch)
     }
 
-    /// The oldest epoch still installed; 0 without keys.
+    /// The epoch of the oldest installed key; 0 in plaintext.
     #[must_use]
     pub fn oldest(&self) -> u8 {
         self.entries.first().map_or(0, |entry| entry.epoch)
@@ -185,11 +185,11 @@ impl Keyring {
         self.entries.iter().any(|entry| entry.epoch == epoch)
     }
 
-    /// Installs the next key.
+    /// Installs the next cluster key alongside the current one.
     ///
     /// # Errors
-    /// [`Misuse`] when nothing is sealed, when two keys are installed already, or when `epoch` does
-    /// not follow the newest.
+    /// [`Misuse`] in plaintext, if two keys are already installed, or if `epoch` is not one above
+    /// the newest.
     pub fn install(&mut self, epoch: u8, key: &[u8; KEY_BYTES]) -> Result<(), Misuse> {
         if !self.is_sealed() {
             return Err(Misuse::NotSealed);
@@ -204,14 +204,14 @@ impl Keyring {
         Ok(())
     }
 
-    /// Forgets all keys but the newest.
+    /// Discards all keys but the newest.
     pub fn retire(&mut self) {
         let newest = self.newest();
         self.entries.retain(|entry| entry.epoch == newest);
     }
 
-    /// Seals under another id from now on, whose counters start again at 1.
-    pub fn rename(&mut self, sid: u64) {
+    /// Derives the local sender keys for a new id, whose counter starts again at 1.
+    pub fn set_sender_id(&mut self, sid: u64) {
         self.sid = sid;
         let cipher = self.cipher;
         for entry in &mut self.entries {
@@ -225,16 +225,16 @@ impl Keyring {
         self.entries.push(Entry { epoch, secret, own });
     }
 
-    /// The key under which `sid` seals in `epoch`.
+    /// Derives the key with which `sid` seals in `epoch`; `None` if that epoch is not installed.
     #[must_use]
     pub fn sender_key(&self, epoch: u8, sid: u64) -> Option<SenderKey> {
         let entry = self.entries.iter().find(|entry| entry.epoch == epoch)?;
         Some(derive(&entry.secret, self.cipher, epoch, sid))
     }
 
-    /// Seals `out`, which is room for the header and the body, for `receiver` (0 for a greeting),
-    /// as our datagram number `counter` under the key of `epoch`, which is installed. Without keys
-    /// the datagram leaves in the clear, as long as a sealed one.
+    /// Seals a datagram in place. `out` holds space for the header, followed by the body; this
+    /// fills in the header and appends the tag. `receiver` is 0 for a hello, and `epoch` must be
+    /// installed. Without keys the body stays plaintext, padded to the sealed length.
     pub fn seal(&self, kind: Kind, epoch: u8, counter: u64, receiver: u64, out: &mut Vec<u8>) {
         let sealed = self.is_sealed();
         let header = Header {
@@ -247,7 +247,7 @@ impl Keyring {
         let (head, body) = out.split_at_mut(HEADER_BYTES);
         head.copy_from_slice(&header);
         let Some(entry) = self.entries.iter().find(|entry| entry.epoch == epoch) else {
-            assert!(!sealed, "a key that is not installed seals nothing");
+            assert!(!sealed, "the key of this epoch is not installed");
             return out.extend_from_slice(&self.trailer(receiver));
         };
         let aad = Aad::from(self.associated(&header, receiver));
@@ -259,9 +259,9 @@ impl Keyring {
         out.extend_from_slice(tag.as_ref());
     }
 
-    /// Opens `datagram`, which has a header and a tag, in place, and gives its body. `None` means
-    /// that it is forged, or was not sealed for `receiver`. `key` is the sender's, `None` for a
-    /// datagram in the clear.
+    /// Authenticates and decrypts `datagram` in place, and returns its body. Returns `None` if it
+    /// is forged or was not sealed for `receiver`. `key` is the sender's key, or `None` in
+    /// plaintext.
     #[inline]
     pub fn open<'a>(
         &self,
@@ -288,7 +288,8 @@ impl Keyring {
         aad
     }
 
-    /// What stands for the tag in the clear: a check against mistakes, not against anybody.
+    /// The plaintext substitute for the tag. It detects a wrong receiver or cluster, but not
+    /// forgery.
     fn trailer(&self, receiver: u64) -> [u8; TAG_BYTES] {
         let mut trailer = [0; TAG_BYTES];
         trailer[..8].copy_from_slice(&receiver.to_le_bytes());

@@ -2,7 +2,7 @@
 
 use crate::limits::WINDOW_COUNTERS;
 
-/// One word more than the window, as words are emptied whole.
+/// The bitmap has one spare word, because sliding the window clears whole words.
 const WORDS: usize = (WINDOW_COUNTERS / 64) as usize + 1;
 
 /// A sliding window (RFC 6479). Each counter is accepted once, and none that is older than the
@@ -13,48 +13,48 @@ pub struct ReplayWindow {
     bits: [u64; WORDS],
 }
 
-const fn place(counter: u64) -> (usize, u64) {
+const fn position(counter: u64) -> (usize, u64) {
     ((counter / 64) as usize % WORDS, 1 << (counter % 64))
 }
 
 impl ReplayWindow {
-    /// A window in which everything up to `counter` has come.
+    /// Creates a window in which all counters up to `counter` count as seen.
     #[must_use]
     pub const fn after(counter: u64) -> Self {
         let mut window = Self {
             highest: counter,
             bits: [u64::MAX; WORDS],
         };
-        let (word, bit) = place(counter);
+        let (word, bit) = position(counter);
         window.bits[word] = bit | (bit - 1);
         window
     }
 
-    /// The greatest counter that has come.
+    /// The highest counter seen.
     #[must_use]
     pub const fn highest(&self) -> u64 {
         self.highest
     }
 
-    /// Whether `counter`, at least 1, has not come and is not too old.
+    /// Whether `counter`, which starts at 1, is unseen and not older than the window.
     #[inline]
     #[must_use]
     pub const fn is_new(&self, counter: u64) -> bool {
         if counter > self.highest {
             return true;
         }
-        let (word, bit) = place(counter);
+        let (word, bit) = position(counter);
         self.highest - counter < WINDOW_COUNTERS && self.bits[word] & bit == 0
     }
 
-    /// Remembers `counter`, which is new, after its datagram has proven who sent it.
+    /// Marks a new `counter` as seen. Call this only after its datagram has been authenticated.
     pub fn commit(&mut self, counter: u64) {
         let steps = (counter / 64).saturating_sub(self.highest / 64);
         for step in 1..=steps.min(WORDS as u64) {
             self.bits[(self.highest / 64 + step) as usize % WORDS] = 0;
         }
         self.highest = self.highest.max(counter);
-        let (word, bit) = place(counter);
+        let (word, bit) = position(counter);
         self.bits[word] |= bit;
     }
 }
@@ -66,7 +66,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn g_7_each_counter_is_taken_once() {
+    fn g_7_each_counter_is_accepted_once() {
         let mut window = ReplayWindow::default();
         let mut taken = BTreeSet::new();
         let mut random = Random::new(11);
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn g_7_a_window_goes_on_where_another_ended() {
+    fn g_7_a_restored_window_accepts_only_later_counters() {
         for start in [0, 63, 64, 5_000] {
             let mut window = ReplayWindow::after(start);
             assert!((0..=start).all(|counter| !window.is_new(counter)));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn g_7_a_window_at_its_edges() {
+    fn g_7_counters_older_than_the_window_are_rejected() {
         let mut window = ReplayWindow::default();
         window.commit(5_000);
         assert!(window.is_new(5_000 - 1_023) && !window.is_new(5_000 - 1_024));

@@ -8,32 +8,32 @@ use crate::wire::State;
 
 use super::Node;
 
-/// What happened to a member.
+/// The kind of change that an [`Event`] reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
-    /// It is new, or back.
+    /// The member is new, or has returned after being declared dead.
     Joined,
-    /// It said that it leaves.
+    /// The member left voluntarily.
     Left,
-    /// It did not answer and did not refute.
+    /// The member was declared dead, or was replaced by a later generation of its name.
     Failed,
-    /// It does not answer.
+    /// The member has failed a probe, and may still refute the suspicion.
     Suspected,
-    /// It cleared itself, or says something else of itself.
+    /// The member refuted a suspicion, or changed its description.
     Updated,
-    /// Only of ourselves: another member keeps claiming our name, and we gave it up.
+    /// Local member only: it gave up its name, because another member keeps claiming it.
     NameLost,
-    /// Only of ourselves: the members we asked to join retire the key we have.
+    /// Local member only: it cannot join, because the cluster is retiring its only key.
     KeyRetired,
 }
 
-/// A member's change since its last event. One that joined and ended in between is reported by how
-/// it ended.
+/// A member's net change since its last event. A member that joined and ended in between is
+/// reported only as failed or left.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// What happened.
+    /// The kind of change.
     pub happened: EventKind,
-    /// What the member says of itself.
+    /// The description of the member that changed.
     pub profile: Arc<Profile>,
 }
 
@@ -47,17 +47,18 @@ struct Reported {
 /// One entry per member with unreported changes. Memory stays bounded if the application does not
 /// read, and it still learns each member's final state.
 #[derive(Debug, Default)]
-pub(super) struct Reports {
-    told: BTreeMap<u32, Option<Reported>>,
-    second: Option<Event>,
-    /// How we ended ourselves.
-    end: Option<Event>,
+pub(super) struct PendingEvents {
+    changed: BTreeMap<u32, Option<Reported>>,
+    queued: Option<Event>,
+    /// The event that reports why the local member stopped, if it has.
+    own_end: Option<Event>,
 }
 
-impl Reports {
-    /// Remembers what was told of `slot` before its first change.
+impl PendingEvents {
+    /// Saves the last reported state of `slot`, unless a change is already pending. Call this
+    /// before modifying the record.
     pub(super) fn before_change(&mut self, table: &Table, slot: u32) {
-        self.told.entry(slot).or_insert_with(|| {
+        self.changed.entry(slot).or_insert_with(|| {
             table.get(slot).map(|record| Reported {
                 profile: Arc::clone(&record.profile),
                 state: record.state,
@@ -65,50 +66,57 @@ impl Reports {
         });
     }
 
-    /// Remembers that nothing was told of `slot`, which has just been filled.
+    /// Marks the newly filled `slot` as changed, with no previously reported state.
     pub(super) fn before_change_of_new(&mut self, slot: u32) {
-        self.told.entry(slot).or_insert(None);
+        self.changed.entry(slot).or_insert(None);
     }
 
     fn pop(&mut self, table: &Table) -> Option<Event> {
-        if let Some(event) = self.second.take().or_else(|| self.end.take()) {
+        if let Some(event) = self.queued.take().or_else(|| self.own_end.take()) {
             return Some(event);
         }
-        while let Some((slot, told)) = self.told.pop_first() {
-            let now = table.get(slot).map(|record| Reported {
+        while let Some((slot, reported)) = self.changed.pop_first() {
+            let current = table.get(slot).map(|record| Reported {
                 profile: Arc::clone(&record.profile),
                 state: record.state,
             });
-            let (first, second) = compare(told, now);
-            self.second = second;
+            let (first, queued) = compare(reported, current);
+            self.queued = queued;
             if first.is_some() {
                 return first;
             }
-            if self.second.is_some() {
-                return self.second.take();
+            if self.queued.is_some() {
+                return self.queued.take();
             }
         }
         None
     }
 }
 
-/// What lies between what was told and what is: the end of an earlier life, and the rest.
-fn compare(told: Option<Reported>, now: Option<Reported>) -> (Option<Event>, Option<Event>) {
-    let same = matches!((&told, &now), (Some(a), Some(b)) if a.profile.sid == b.profile.sid);
+/// Turns the difference between a slot's reported and current state into up to two events: the
+/// failure of a generation that is gone, then the change or arrival of the current one.
+fn compare(
+    reported: Option<Reported>,
+    current: Option<Reported>,
+) -> (Option<Event>, Option<Event>) {
+    let same =
+        matches!((&reported, &current), (Some(a), Some(b)) if a.profile.sid == b.profile.sid);
     if same {
         return (
             None,
-            told.zip(now).and_then(|(told, now)| change(&told, now)),
+            reported
+                .zip(current)
+                .and_then(|(reported, current)| change(&reported, current)),
         );
     }
-    let ended = told.filter(|told| told.state.is_present());
-    let ended = ended.map(|told| event(EventKind::Failed, told.profile));
-    let begun = now.map(|now| event(beginning(now.state), now.profile));
+    let ended = reported.filter(|reported| reported.state.is_present());
+    let ended = ended.map(|reported| event(EventKind::Failed, reported.profile));
+    let begun = current.map(|current| event(first_event_kind(current.state), current.profile));
     (ended, begun)
 }
 
-/// How a life is told of which nothing was told yet: that it began, or that it is over already.
-const fn beginning(state: State) -> EventKind {
+/// The event for a generation that the application has not seen yet, which may already have ended.
+const fn first_event_kind(state: State) -> EventKind {
     match state {
         State::Alive | State::Suspect => EventKind::Joined,
         State::Left => EventKind::Left,
@@ -116,17 +124,17 @@ const fn beginning(state: State) -> EventKind {
     }
 }
 
-fn change(told: &Reported, now: Reported) -> Option<Event> {
-    let happened = match (told.state.is_present(), now.state) {
+fn change(reported: &Reported, current: Reported) -> Option<Event> {
+    let happened = match (reported.state.is_present(), current.state) {
         (true, State::Left) => EventKind::Left,
         (true, State::Dead) => EventKind::Failed,
         (false, State::Alive | State::Suspect) => EventKind::Joined,
-        (true, State::Suspect) if told.state == State::Alive => EventKind::Suspected,
-        (true, State::Alive) if told.state == State::Suspect => EventKind::Updated,
-        (true, _) if told.profile != now.profile => EventKind::Updated,
+        (true, State::Suspect) if reported.state == State::Alive => EventKind::Suspected,
+        (true, State::Alive) if reported.state == State::Suspect => EventKind::Updated,
+        (true, _) if reported.profile != current.profile => EventKind::Updated,
         _ => return None,
     };
-    Some(event(happened, now.profile))
+    Some(event(happened, current.profile))
 }
 
 const fn event(happened: EventKind, profile: Arc<Profile>) -> Event {
@@ -134,13 +142,13 @@ const fn event(happened: EventKind, profile: Arc<Profile>) -> Event {
 }
 
 impl Node {
-    /// The next change of a member. Several changes of one member become the last of them.
+    /// Returns the next membership event. Unread changes of one member are coalesced.
     pub fn poll_event(&mut self) -> Option<Event> {
-        self.reports.pop(&self.table)
+        self.events.pop(&self.table)
     }
 
     pub(super) fn report_end(&mut self, happened: EventKind) {
         let profile = Arc::clone(&self.record().profile);
-        self.reports.end = Some(event(happened, profile));
+        self.events.own_end = Some(event(happened, profile));
     }
 }

@@ -1,7 +1,7 @@
-//! Lifeguard's local health multiplier: whether this member is the slow one.
+//! Lifeguard's local health multiplier, an estimate of whether the local member is the slow one.
 
-/// A score from 0 (healthy) to a maximum. A member in poor health has longer timeouts, and its
-/// accusations count less.
+/// A score from 0 (healthy) to a maximum. A member in poor health probes with longer timeouts, and
+/// its accusations do not confirm suspicions.
 #[derive(Clone, Debug)]
 pub(super) struct Health {
     score: u32,
@@ -25,7 +25,7 @@ impl Health {
         self.score = self.score.saturating_sub(1);
     }
 
-    /// A time for a sound member, in nanoseconds, stretched for this one.
+    /// Scales a duration by the local health multiplier, which is the score plus one.
     pub(super) fn stretch(&self, nanos: u64) -> u64 {
         nanos.saturating_mul(u64::from(self.score) + 1)
     }
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn g_53_health_saturates() {
+    fn g_53_health_score_stays_between_zero_and_its_maximum() {
         let mut health = Health::new(8);
         (0..20).for_each(|_| health.worsen(1));
         assert_eq!((health.score(), health.stretch(10)), (8, 90));

@@ -4,15 +4,15 @@ use std::collections::btree_map::Entry;
 
 use crate::error::Drop;
 use crate::limits::{DATAGRAM_BYTES_CEILING, ENVELOPE_BYTES, HELLOS_MAX};
-use crate::member::Ended;
+use crate::member::Tombstone;
 use crate::seal::{ReplayWindow, SenderKey};
 use crate::time::Time;
 use crate::wire::{Address, Header, Kind, Message, Messages, validate};
 
 use super::output::{Content, To, Via};
-use super::{Node, Peer};
+use super::{Node, SenderState};
 
-/// When and how a datagram arrived, before it is authenticated.
+/// The time, source address and transport of a datagram that is not authenticated yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival {
     pub(super) now: Time,
@@ -20,23 +20,24 @@ pub(super) struct Arrival {
     pub(super) via: Via,
 }
 
-/// A message's sender and transport.
+/// The authenticated sender of a message, and when and how the message arrived.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Origin {
     pub(super) now: Time,
     pub(super) sid: u64,
     pub(super) address: Address,
-    /// The way it came, which is the way back.
+    /// The transport that the message arrived on, which replies must use too (G-17).
     pub(super) via: Via,
-    /// Part of an answer in anti-entropy: no news.
-    pub(super) hearsay: bool,
+    /// Whether the message is part of an anti-entropy response. Such state is second-hand: it is
+    /// not gossiped further, and confirms no suspicion (G-42).
+    pub(super) from_sync: bool,
 }
 
 impl Node {
-    /// Takes a UDP datagram, which is opened in place.
+    /// Processes a UDP datagram, decrypting it in place.
     ///
     /// # Errors
-    /// Why it was dropped; then nothing changed but the counter of that reason.
+    /// The reason for dropping the datagram. Only the statistics have changed then.
     pub fn handle_datagram(
         &mut self,
         now: Time,
@@ -47,8 +48,8 @@ impl Node {
         self.handle(Arrival { now, from, via }, datagram)
     }
 
-    /// Takes what came over a connection of the transport. What answers it says [`Via::Stream`], as
-    /// datagrams may be what does not get through.
+    /// Processes a datagram that arrived over a connection of the transport. Replies use
+    /// [`Via::Stream`] too, because UDP may be blocked between the two members.
     ///
     /// # Errors
     /// As [`Node::handle_datagram`].
@@ -65,31 +66,31 @@ impl Node {
     fn handle(&mut self, arrival: Arrival, datagram: &mut [u8]) -> Result<(), Drop> {
         self.statistics.datagrams_received += 1;
         self.statistics.bytes_received += datagram.len() as u64;
-        let result = self.take_datagram(arrival, datagram);
-        self.tend_leave(arrival.now);
+        let result = self.process_datagram(arrival, datagram);
+        self.tick_leave(arrival.now);
         if let Err(reason) = result {
             self.statistics.drop(reason);
         }
         result
     }
 
-    fn take_datagram(&mut self, arrival: Arrival, bytes: &mut [u8]) -> Result<(), Drop> {
+    fn process_datagram(&mut self, arrival: Arrival, bytes: &mut [u8]) -> Result<(), Drop> {
         if !(ENVELOPE_BYTES..=DATAGRAM_BYTES_CEILING).contains(&bytes.len()) {
             return Err(Drop::Length);
         }
         let header = Header::decode(bytes).ok_or(Drop::Header)?;
-        self.admit(&header)?;
+        self.check_header(&header)?;
         match header.kind {
-            Kind::Sealed | Kind::Plain => self.take_sealed(arrival, &header, bytes),
-            Kind::Hello | Kind::PlainHello => self.take_hello(arrival, &header, bytes),
+            Kind::Sealed | Kind::Plain => self.open_datagram(arrival, &header, bytes),
+            Kind::Hello | Kind::PlainHello => self.on_hello(arrival, &header, bytes),
             Kind::HelloReply | Kind::PlainHelloReply => {
-                self.take_hello_reply(arrival, &header, bytes)
+                self.on_hello_reply(arrival, &header, bytes)
             }
         }
     }
 
-    /// What the header alone decides.
-    pub(super) fn admit(&self, header: &Header) -> Result<(), Drop> {
+    /// Applies the checks that need only the header, before any cryptography.
+    pub(super) fn check_header(&self, header: &Header) -> Result<(), Drop> {
         if header.kind.is_plain() == self.keyring.is_sealed() {
             return Err(Drop::Header);
         }
@@ -97,7 +98,7 @@ impl Node {
             return Err(Drop::Epoch);
         }
         let sealed = header.kind == Kind::Sealed;
-        if sealed && self.retires(header.epoch) && !self.has_present(header.sid) {
+        if sealed && self.is_retiring(header.epoch) && !self.has_present(header.sid) {
             return Err(Drop::Epoch);
         }
         if header.sid == self.sid {
@@ -109,41 +110,42 @@ impl Node {
         Ok(())
     }
 
-    fn take_sealed(
+    fn open_datagram(
         &mut self,
         arrival: Arrival,
         header: &Header,
         bytes: &mut [u8],
     ) -> Result<(), Drop> {
-        match self.retired.get(header.sid) {
-            Some(Ended::Final) => return Err(Drop::Retired),
-            Some(Ended::Dead { counter, .. }) if header.counter <= counter => {
+        match self.tombstones.get(header.sid) {
+            Some(Tombstone::Final) => return Err(Drop::Retired),
+            Some(Tombstone::Dead { counter, .. }) if header.counter <= counter => {
                 return Err(Drop::Replay);
             }
             _ => {}
         }
         if header.kind.is_plain() {
             let body = self.keyring.open(None, header, self.sid, bytes);
-            return self.take_body(arrival, header, body.ok_or(Drop::Forged)?, None);
+            return self.process_body(arrival, header, body.ok_or(Drop::Forged)?, None);
         }
-        let fresh = self.key_for(header)?;
+        let new_key = self.key_for(header)?;
         let cached = self
-            .peers
+            .senders
             .get(&header.sid)
-            .and_then(|peer| peer.key.as_ref());
-        let key = fresh.as_ref().or(cached);
+            .and_then(|sender| sender.key.as_ref());
+        let key = new_key.as_ref().or(cached);
         let body = self.keyring.open(key, header, self.sid, bytes);
-        self.take_body(arrival, header, body.ok_or(Drop::Forged)?, fresh)
+        self.process_body(arrival, header, body.ok_or(Drop::Forged)?, new_key)
     }
 
-    /// The sender's key unless it is cached. Deriving the key of a strange sender costs about as much
-    /// as reading the datagram. So there is no ration, which forgeries would use up for newcomers.
+    /// Rejects replays, then derives the sender's key; returns `None` if it is already cached. A
+    /// derivation costs about as much as reading the datagram, so it is not rate-limited: forgeries
+    /// could exhaust a limit and lock out joining members.
     fn key_for(&self, header: &Header) -> Result<Option<SenderKey>, Drop> {
-        if let Some(peer) = self.peers.get(&header.sid) {
-            if !peer.window.is_new(header.counter) {
+        if let Some(sender) = self.senders.get(&header.sid) {
+            if !sender.window.is_new(header.counter) {
                 return Err(Drop::Replay);
             }
-            let cached = peer.key.as_ref().map(SenderKey::epoch);
+            let cached = sender.key.as_ref().map(SenderKey::epoch);
             if cached == Some(header.epoch) {
                 return Ok(None);
             }
@@ -151,70 +153,71 @@ impl Node {
         Ok(self.keyring.sender_key(header.epoch, header.sid))
     }
 
-    fn take_body(
+    fn process_body(
         &mut self,
         arrival: Arrival,
         header: &Header,
         body: &[u8],
-        fresh: Option<SenderKey>,
+        new_key: Option<SenderKey>,
     ) -> Result<(), Drop> {
         validate(body).map_err(|_| Drop::Malformed)?;
-        let peers_max = self.settings.members_max as usize + HELLOS_MAX;
-        if self.peers.len() >= peers_max && !self.peers.contains_key(&header.sid) {
-            return Err(Drop::Stranger);
+        let senders_max = self.settings.members_max as usize + HELLOS_MAX;
+        if self.senders.len() >= senders_max && !self.senders.contains_key(&header.sid) {
+            return Err(Drop::UnknownSender);
         }
-        let met = !self.peers.contains_key(&header.sid);
+        let is_new_sender = !self.senders.contains_key(&header.sid);
         if !header.kind.is_plain() {
-            self.remember(header, fresh);
+            self.accept_counter(header, new_key);
         }
         let origin = Origin {
             now: arrival.now,
             sid: header.sid,
             address: arrival.from,
             via: arrival.via,
-            hearsay: false,
+            from_sync: false,
         };
-        self.act(origin, body);
-        if met {
-            self.get_to_know(origin);
+        self.dispatch(origin, body);
+        if is_new_sender {
+            self.request_unknown_sender(origin);
         }
         Ok(())
     }
 
-    /// Asks who it is when somebody writes whose rumour has not come yet: what it asks of us is
-    /// answered meanwhile, so that a wave of joins causes no suspicions.
-    fn get_to_know(&mut self, origin: Origin) {
+    /// Requests the description of a sender whose join rumour has not arrived yet. Its pings are
+    /// acknowledged meanwhile, so that a wave of joins causes no suspicions.
+    fn request_unknown_sender(&mut self, origin: Origin) {
         if self.table.find(origin.sid).is_none() {
             self.want(origin, &origin.sid.to_le_bytes());
         }
     }
 
-    /// Commits the counter of a datagram that has proven its sender, and keeps the sender's key.
-    pub(super) fn remember(&mut self, header: &Header, fresh: Option<SenderKey>) {
-        let window = match self.retired.get(header.sid) {
-            Some(Ended::Dead { counter, .. }) => ReplayWindow::after(counter),
+    /// Records an authenticated datagram's counter in the replay window, and caches the sender's
+    /// key.
+    pub(super) fn accept_counter(&mut self, header: &Header, new_key: Option<SenderKey>) {
+        let window = match self.tombstones.get(header.sid) {
+            Some(Tombstone::Dead { counter, .. }) => ReplayWindow::after(counter),
             _ => ReplayWindow::default(),
         };
-        let peer = match self.peers.entry(header.sid) {
+        let sender = match self.senders.entry(header.sid) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Peer { key: None, window }),
+            Entry::Vacant(entry) => entry.insert(SenderState { key: None, window }),
         };
-        peer.window.commit(header.counter);
-        if fresh.is_some() {
-            peer.key = fresh;
+        sender.window.commit(header.counter);
+        if new_key.is_some() {
+            sender.key = new_key;
         }
     }
 
-    fn act(&mut self, mut origin: Origin, body: &[u8]) {
+    fn dispatch(&mut self, mut origin: Origin, body: &[u8]) {
         let mut messages = Messages::new(body);
         loop {
-            // Most are rumours, and most of those are known.
+            // Fast path: most messages are rumours, and most of those are already known.
             while let Some(claim) = messages.next_claim() {
-                self.hear_claim(origin, &claim);
+                self.merge_claim(origin, &claim);
             }
             match messages.next() {
                 Some(Ok(Message::Part { last, more })) => {
-                    origin.hearsay = true;
+                    origin.from_sync = true;
                     self.on_part(origin, last, more);
                 }
                 Some(Ok(message)) => self.on_message(origin, &message),
@@ -229,11 +232,11 @@ impl Node {
             Message::Ack { seq, digest } => self.on_ack(origin, seq, digest),
             Message::PingReq { seq, target } => self.on_ping_req(origin, seq, target),
             Message::Nack { seq } => self.prober.nack(seq),
-            Message::Alive(ref description) => self.hear_alive(origin, description),
+            Message::Alive(ref description) => self.merge_description(origin, description),
             Message::Digest { half, buckets } => self.on_digest(origin, half, buckets),
             Message::Summaries(summaries) => self.on_summaries(origin, summaries),
             Message::Want(sids) => self.on_want(origin, sids),
-            // Rumours were taken as claims, and what only greetings carry does not come this way.
+            // Claims and `Part` are handled in `dispatch`; hellos have their own datagram kinds.
             Message::Suspect { .. }
             | Message::Dead { .. }
             | Message::Left { .. }
@@ -245,17 +248,18 @@ impl Node {
     }
 
     fn on_ping(&mut self, origin: Origin, seq: u32, digest: u64) {
-        self.answer(origin, Content::Ack(seq));
+        self.reply(origin, Content::Ack(seq));
         self.compare_digest(origin, digest);
     }
 
-    /// Sends back to who sent, the way it came: to its address of record when it is a member.
-    pub(super) fn answer(&mut self, origin: Origin, content: Content) {
-        let to = self.back_to(origin);
+    /// Replies to a message's sender over the same transport. A known member is addressed at its
+    /// advertised address, not the datagram's source.
+    pub(super) fn reply(&mut self, origin: Origin, content: Content) {
+        let to = self.reply_destination(origin);
         self.send_by(origin.via, to, content);
     }
 
-    pub(super) fn back_to(&self, origin: Origin) -> To {
+    pub(super) fn reply_destination(&self, origin: Origin) -> To {
         match self.table.find(origin.sid) {
             Some(slot) => To::Member(slot, origin.sid),
             None => To::Contact(origin.sid, origin.address),

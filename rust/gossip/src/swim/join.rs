@@ -11,40 +11,41 @@ use super::input::Arrival;
 use super::output::{Content, To};
 use super::{EventKind, Node};
 
-/// Milliseconds from the first attempt to join to the second: the seed may just be starting.
+/// Delay before the first retry of a join. It is short because the seed may just be starting.
 const RETRY_MS_MIN: u64 = 100;
-/// Each further wait is twice as long as the one before, up to this.
+/// The delay between join attempts doubles up to this limit.
 const RETRY_MS_MAX: u64 = 1_000;
-/// Milliseconds in which the answers of other seeds change nothing: one view is enough.
-const ASKED_MS: u64 = 80;
-/// How often a member that has joined asks others what has come since: in a wave of joins the first
-/// view is old at once, and rumours told among few members are spent before the others are there.
-const AFTERTHOUGHTS: u32 = 3;
-/// Milliseconds between them.
-const AFTERTHOUGHT_MS: u64 = 200;
-/// Bytes of the body of an answer: a greeting that is shorter gets none.
+/// After a view has been requested, replies from other seeds are ignored for this long, because one
+/// view is enough.
+const VIEW_REQUEST_GAP_MS: u64 = 80;
+/// Number of anti-entropy exchanges after joining. In a wave of joins the seed's view is outdated
+/// at once, and rumours use up their retransmissions before later members arrive.
+const FOLLOW_UP_SYNCS: u32 = 3;
+/// Time between the exchanges that follow a join.
+const FOLLOW_UP_INTERVAL_MS: u64 = 200;
+/// Size of a hello reply's body. A shorter hello gets no reply, to prevent amplification.
 const REPLY_BYTES: usize = 19;
-/// The greeting life has ended, as far as the answering member knows.
+/// Hello reply status: the joiner's generation has ended, so it must start a new one.
 const STATUS_RENEW: u8 = 1;
-/// The key of the greeting is being retired: its sender has to start with the next one.
+/// Hello reply status: the hello's key is being retired, so the joiner needs the next key.
 const STATUS_KEY_RETIRES: u8 = 2;
-/// The answering member itself has the name of the greeting.
+/// Hello reply status: the replying member itself has the joiner's name.
 const STATUS_NAME_TAKEN: u8 = 3;
 
 /// The seeds and the outstanding hellos.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Join {
     seeds: Vec<Address>,
-    /// Counters of our greetings, and where they went.
-    greetings: VecDeque<(u64, Address)>,
+    /// The counter and destination of each hello that awaits a reply.
+    hellos: VecDeque<(u64, Address)>,
     next: Time,
-    /// Milliseconds between the next attempt and the one behind it.
+    /// The delay to apply after the next join attempt.
     retry_ms: u64,
-    /// When the last view was asked for.
-    asked: Option<Time>,
+    /// The last time that a seed's view was requested.
+    view_requested: Option<Time>,
     joined: bool,
-    /// How often to ask somebody yet what has come since the first view.
-    afterthoughts: u32,
+    /// Number of follow-up exchanges still to run after joining.
+    follow_up_syncs: u32,
 }
 
 impl Join {
@@ -52,41 +53,39 @@ impl Join {
         self.next
     }
 
-    pub(super) fn greeted(&mut self, counter: u64, to: Address) {
-        if self.greetings.len() >= HELLOS_MAX {
-            self.greetings.pop_front();
+    pub(super) fn record_hello(&mut self, counter: u64, to: Address) {
+        if self.hellos.len() >= HELLOS_MAX {
+            self.hellos.pop_front();
         }
-        self.greetings.push_back((counter, to));
+        self.hellos.push_back((counter, to));
     }
 
-    /// A view was told to its end; whether it is the first that a seed was asked for.
+    /// Records that a complete view has arrived. Returns whether this completes a join through a
+    /// seed.
     pub(super) fn finished(&mut self, now: Time) -> bool {
-        let first = !std::mem::replace(&mut self.joined, true) && self.asked.is_some();
+        let first = !std::mem::replace(&mut self.joined, true) && self.view_requested.is_some();
         if first {
-            self.afterthoughts = AFTERTHOUGHTS;
-            self.next = now.after_millis(AFTERTHOUGHT_MS);
+            self.follow_up_syncs = FOLLOW_UP_SYNCS;
+            self.next = now.after_millis(FOLLOW_UP_INTERVAL_MS);
         }
         first
     }
 
-    /// Whether a seed was told of us and has not told its view yet.
+    /// Whether this member has introduced itself to a seed, and still awaits the seed's view.
     pub(super) const fn awaits_view(&self) -> bool {
-        self.asked.is_some() && !self.joined
+        self.view_requested.is_some() && !self.joined
     }
 
-    /// Whether we await an answer to this greeting; it is answered then.
-    fn awaits(&mut self, echo: u64) -> bool {
-        let at = self
-            .greetings
-            .iter()
-            .position(|&(counter, _)| counter == echo);
-        at.is_some_and(|at| self.greetings.remove(at).is_some())
+    /// Removes the outstanding hello with the counter `echo`, and returns whether there was one.
+    fn take_outstanding(&mut self, echo: u64) -> bool {
+        let at = self.hellos.iter().position(|&(counter, _)| counter == echo);
+        at.is_some_and(|at| self.hellos.remove(at).is_some())
     }
 }
 
 impl Node {
-    /// Greets the members at `seeds` until one has answered and told its view. Later, seeds that
-    /// are not in the view are greeted now and then, so that parted clusters find together.
+    /// Sends hellos to `seeds` until one replies and sends its view. Afterwards, seeds that are
+    /// missing from the view get an occasional hello, so that partitions heal.
     ///
     /// # Errors
     /// [`Misuse::OutOfRange`] for more than 64 seeds, [`Misuse::Departed`] after leaving.
@@ -97,32 +96,31 @@ impl Node {
         self.reseed(seeds)?;
         self.join.joined = self.join.seeds.is_empty();
         self.join.retry_ms = RETRY_MS_MIN;
-        self.greet_all(now);
+        self.send_hellos(now);
         Ok(())
     }
 
-    /// Takes other addresses for the seeds, which have moved. Who has joined stays joined, and greets
-    /// them as it does all seeds that are not in its view.
+    /// Replaces the seed addresses, for example after a DNS change, without restarting the join.
     ///
     /// # Errors
     /// [`Misuse::OutOfRange`] for more than 64 seeds.
     pub fn reseed(&mut self, seeds: &[Address]) -> Result<(), Misuse> {
-        let (count, most) = (seeds.len() as u64, SEEDS_MAX as u64);
-        if count > most {
-            return Err(Misuse::OutOfRange("seeds", count, 0, most));
+        let (count, max) = (seeds.len() as u64, SEEDS_MAX as u64);
+        if count > max {
+            return Err(Misuse::OutOfRange("seeds", count, 0, max));
         }
         let own = self.profile().address;
         self.join.seeds = seeds.iter().copied().filter(|&seed| seed != own).collect();
         Ok(())
     }
 
-    /// Whether a seed has told its view since [`Node::join`].
+    /// Whether a view has arrived since [`Node::join`], or that call had no other member as a seed.
     #[must_use]
     pub const fn is_joined(&self) -> bool {
         self.join.joined
     }
 
-    fn greet_all(&mut self, now: Time) {
+    fn send_hellos(&mut self, now: Time) {
         for seed in self.join.seeds.clone() {
             self.send(To::Address(seed), Content::Hello);
         }
@@ -130,40 +128,41 @@ impl Node {
         self.join.retry_ms = (2 * self.join.retry_ms).min(RETRY_MS_MAX);
     }
 
-    pub(super) fn tend_join(&mut self, now: Time) {
+    pub(super) fn tick_join(&mut self, now: Time) {
         if self.join.next > now {
             return;
         }
         if !self.join.joined && !self.join.seeds.is_empty() && !self.leaving {
-            return self.greet_all(now);
+            return self.send_hellos(now);
         }
-        if self.join.afterthoughts > 0 && !self.leaving {
-            return self.ask_again(now);
+        if self.join.follow_up_syncs > 0 && !self.leaving {
+            return self.follow_up_sync(now);
         }
         let interval = u64::from(self.settings.reconnect_interval_ms) * 1_000_000;
         let wait = interval / 2 + self.random.below(interval);
         let first = self.join.next == Time::ZERO;
         self.join.next = now.after_nanos(wait);
         if !first && !self.leaving {
-            self.seek_lost();
+            self.reconnect();
         }
     }
 
-    fn ask_again(&mut self, now: Time) {
-        self.join.afterthoughts -= 1;
-        self.join.next = now.after_millis(AFTERTHOUGHT_MS);
+    fn follow_up_sync(&mut self, now: Time) {
+        self.join.follow_up_syncs -= 1;
+        self.join.next = now.after_millis(FOLLOW_UP_INTERVAL_MS);
         for slot in self.pick_present(1, None) {
-            self.ask_member(now, slot);
+            self.sync_with_member(now, slot);
         }
     }
 
-    /// Pings one member held for dead, which tells it so, and greets one seed that is not present.
-    fn seek_lost(&mut self) {
+    /// Tries to heal a partition: pings a random dead member, which lets it refute, and sends a
+    /// hello to a random seed unless that is present.
+    fn reconnect(&mut self) {
         let dead = self
             .table
             .pick(&mut self.random, |_, record| record.state == State::Dead);
         if let Some(slot) = dead {
-            let seq = self.prober.number();
+            let seq = self.prober.next_seq();
             self.send_to_slot(slot, Content::Ping(seq));
         }
         let seeds = self.join.seeds.len() as u64;
@@ -179,10 +178,10 @@ impl Node {
         }
     }
 
-    /// A greeting changes nothing here, whoever sent it and however often: it may be a copy. Its
-    /// one answer is never longer than it. Greetings are not rationed: copies would use up the ration
-    /// and keep newcomers out.
-    pub(super) fn take_hello(
+    /// Replies to a hello. A hello may be a replay, so it changes no state, and its single reply is
+    /// never longer than itself. Hellos are not rate-limited: replays could exhaust a limit and
+    /// lock out joining members.
+    pub(super) fn on_hello(
         &mut self,
         arrival: Arrival,
         header: &Header,
@@ -212,7 +211,7 @@ impl Node {
     }
 
     fn reply_to(&self, name: &str, header: &Header) -> Content {
-        if self.retires(header.epoch) {
+        if self.is_retiring(header.epoch) {
             return Content::HelloReply(header.counter, STATUS_KEY_RETIRES, 0, header.epoch);
         }
         let known = self
@@ -225,7 +224,7 @@ impl Node {
             known.is_some_and(|record| record.sid == header.sid && record.state == State::Left);
         let status = if known.is_some_and(|record| record.sid == self.sid) {
             STATUS_NAME_TAKEN
-        } else if ended || self.retired.is_final(header.sid) {
+        } else if ended || self.tombstones.is_final(header.sid) {
             STATUS_RENEW
         } else {
             0
@@ -233,21 +232,21 @@ impl Node {
         Content::HelloReply(header.counter, status, generation, header.epoch)
     }
 
-    pub(super) fn take_hello_reply(
+    pub(super) fn on_hello_reply(
         &mut self,
         arrival: Arrival,
         header: &Header,
         bytes: &mut [u8],
     ) -> Result<(), Drop> {
-        if self.join.greetings.is_empty() {
-            return Err(Drop::Stranger);
+        if self.join.hellos.is_empty() {
+            return Err(Drop::UnknownSender);
         }
-        let fresh = if header.kind.is_plain() {
+        let new_key = if header.kind.is_plain() {
             None
         } else {
             self.key_for_reply(header)?
         };
-        let body = self.keyring.open(fresh.as_ref(), header, self.sid, bytes);
+        let body = self.keyring.open(new_key.as_ref(), header, self.sid, bytes);
         let body = body.ok_or(Drop::Forged)?;
         validate(body).map_err(|_| Drop::Malformed)?;
         let reply = Messages::new(body)
@@ -261,48 +260,51 @@ impl Node {
                 _ => None,
             });
         let (echo, status, generation) = reply.ok_or(Drop::Malformed)?;
-        if !self.join.awaits(echo) {
+        if !self.join.take_outstanding(echo) {
             return Err(Drop::Replay);
         }
-        self.remember(header, fresh);
+        self.accept_counter(header, new_key);
         match status {
             STATUS_KEY_RETIRES => self.refused_for_key(header.epoch),
-            STATUS_NAME_TAKEN if self.gives_way(generation) => self.end(EventKind::NameLost),
-            _ => self.greeted_back(arrival, header.sid, (status, generation)),
+            STATUS_NAME_TAKEN if self.yields_name(generation) => self.end(EventKind::NameLost),
+            _ => self.on_seed_reply(arrival, header.sid, (status, generation)),
         }
         Ok(())
     }
 
-    /// Whether we are the later of two with one name, and known to nobody yet.
-    fn gives_way(&self, generation: u64) -> bool {
+    /// Whether to give up the name to a seed that has it too: only if the seed's generation is
+    /// older, and this member has not joined yet.
+    fn yields_name(&self, generation: u64) -> bool {
         self.is_alone() && generation < self.profile().generation
     }
 
-    /// Whether nobody has let us join yet.
+    /// Whether this member has not joined yet and knows no other present member.
     pub(super) fn is_alone(&self) -> bool {
         !self.is_joined() && self.table.present() == 1
     }
 
     fn key_for_reply(&self, header: &Header) -> Result<Option<crate::seal::SenderKey>, Drop> {
-        let peer = self.peers.get(&header.sid);
-        if peer.is_some_and(|peer| !peer.window.is_new(header.counter)) {
+        let sender = self.senders.get(&header.sid);
+        if sender.is_some_and(|sender| !sender.window.is_new(header.counter)) {
             return Err(Drop::Replay);
         }
         Ok(self.keyring.sender_key(header.epoch, header.sid))
     }
 
-    fn greeted_back(&mut self, arrival: Arrival, sid: u64, told: (u8, u64)) {
-        let (status, generation) = told;
+    fn on_seed_reply(&mut self, arrival: Arrival, sid: u64, reply: (u8, u64)) {
+        let (status, generation) = reply;
         let own = self.profile().generation;
         if status == STATUS_RENEW || generation >= own {
-            self.renew(arrival.now, generation.max(own));
+            self.start_new_generation(arrival.now, generation.max(own));
             return self.send_by(arrival.via, To::Address(arrival.from), Content::Hello);
         }
-        let lately = |asked: Time| arrival.now.saturating_since(asked) < ASKED_MS * 1_000_000;
-        if self.join.asked.is_some_and(lately) {
+        let is_recent = |view_requested: Time| {
+            arrival.now.saturating_since(view_requested) < VIEW_REQUEST_GAP_MS * 1_000_000
+        };
+        if self.join.view_requested.is_some_and(is_recent) {
             return;
         }
-        self.join.asked = Some(arrival.now);
-        self.ask_contact(arrival.now, arrival.via, To::Contact(sid, arrival.from));
+        self.join.view_requested = Some(arrival.now);
+        self.start_sync(arrival.now, arrival.via, To::Contact(sid, arrival.from));
     }
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::error::Misuse;
-use crate::limits::{INCARNATION_MAX, LEAVE_WAIT_MS, LIFE_BACK_MS, LIVES_MAX};
-use crate::member::{Ended, Profile, Record};
+use crate::limits::{GENERATION_REFILL_MS, GENERATIONS_MAX, INCARNATION_MAX, LEAVE_WAIT_MS};
+use crate::member::{Profile, Record, Tombstone};
 use crate::time::Time;
 use crate::wire::{Properties, State};
 
@@ -13,9 +13,10 @@ use super::rumours::{Rank, Rumour};
 use super::{EventKind, Node, new_sid};
 
 impl Node {
-    /// What others say of us. An accusation of this incarnation is refuted by the next one; an
-    /// older one is answered with what we are.
-    pub(super) fn hear_of_self(&mut self, origin: Origin, incarnation: u32, state: State) {
+    /// Handles a claim about the local member. An accusation of the current incarnation is refuted
+    /// by incrementing it, and an older one by repeating the description. A claim that cannot be
+    /// refuted starts a new generation (G-36).
+    pub(super) fn on_claim_about_self(&mut self, origin: Origin, incarnation: u32, state: State) {
         let now = origin.now;
         let own = self.incarnation();
         if self.leaving || (state == State::Alive && incarnation <= own) {
@@ -23,10 +24,10 @@ impl Node {
         }
         if state == State::Left || incarnation >= INCARNATION_MAX {
             let generation = self.profile().generation;
-            return self.renew(now, generation);
+            return self.start_new_generation(now, generation);
         }
         if incarnation < own {
-            return self.repeat_self(now);
+            return self.reannounce(now);
         }
         self.statistics.refutations += 1;
         self.health.worsen(1);
@@ -35,51 +36,51 @@ impl Node {
         self.refute_to_unknown(origin);
     }
 
-    /// Somebody has our name. If it is a later life than ours, we become a later one still: clocks
-    /// may step back between two starts.
-    pub(super) fn hear_of_rival(&mut self, now: Time, sid: u64, generation: u64) {
+    /// Handles another member that claims the local name. If its generation is later, this member
+    /// moves above it, because the clock may have stepped back between two starts (G-33).
+    pub(super) fn on_name_conflict(&mut self, now: Time, sid: u64, generation: u64) {
         let own = (self.profile().generation, self.sid);
-        if self.leaving || self.retired.is_final(sid) {
+        if self.leaving || self.tombstones.is_final(sid) {
             return;
         }
         if (generation, sid) > own {
-            self.renew(now, generation);
+            self.start_new_generation(now, generation);
         } else {
-            self.repeat_self(now);
+            self.reannounce(now);
         }
     }
 
-    fn repeat_self(&mut self, now: Time) {
-        if self.rumours.get(self.own).is_none() {
+    fn reannounce(&mut self, now: Time) {
+        if self.rumours.get(self.own_slot).is_none() {
             self.announce(now, true);
         }
     }
 
     pub(super) fn set_self(&mut self, change: impl FnOnce(&mut Record)) {
-        self.table.update(self.own, change);
+        self.table.update(self.own_slot, change);
     }
 
-    /// Tells the others what we are now; the whole of it in haste.
-    pub(super) fn announce(&mut self, now: Time, whole: bool) {
+    /// Gossips the local member's current state, with or without its full description.
+    pub(super) fn announce(&mut self, now: Time, with_description: bool) {
         let rumour = Rumour {
             rank: Rank::Own,
-            whole,
+            with_description,
             by: 0,
             health: 0,
         };
-        self.repeat(now, self.own, rumour);
+        self.enqueue_rumour(now, self.own_slot, rumour);
     }
 
-    /// Takes a new life: a new id, a generation above `generation`, and a new sealing key. What was
-    /// said of the old life says nothing of the new one. A member that has to do so again and again
-    /// shares its name with another, and gives it up.
-    pub(super) fn renew(&mut self, now: Time, generation: u64) {
-        self.count_life(now);
-        if self.lives > LIVES_MAX {
+    /// Starts a new generation above `generation`, with a new id and sender key, to which no
+    /// earlier claim applies. Having to do so repeatedly means that another live member has the
+    /// same name, so this member then gives it up (G-35).
+    pub(super) fn start_new_generation(&mut self, now: Time, generation: u64) {
+        self.count_generation(now);
+        if self.recent_generations > GENERATIONS_MAX {
             return self.end(EventKind::NameLost);
         }
         let sid = new_sid(&mut self.random);
-        self.retired.add(self.sid, Ended::Final);
+        self.tombstones.add(self.sid, Tombstone::Final);
         let profile = Profile {
             sid,
             generation: generation.max(self.profile().generation).saturating_add(1),
@@ -93,28 +94,32 @@ impl Node {
             state: State::Alive,
             profile: Arc::new(profile),
         };
-        self.table.replace(self.own, record);
-        self.keyring.rename(sid);
+        self.table.replace(self.own_slot, record);
+        self.keyring.set_sender_id(sid);
         (self.sid, self.counter) = (sid, 0);
         self.announce(now, true);
     }
 
-    /// Names are fought for within seconds. What took a life once in a long while is forgotten.
-    fn count_life(&mut self, now: Time) {
-        let back = now.saturating_since(self.renewed) / (LIFE_BACK_MS * 1_000_000);
-        let taken = u64::from(self.lives).saturating_sub(back).max(1);
-        self.lives = taken as u32 + 1;
-        self.renewed = now;
+    /// Counts a new generation. A name conflict produces many within seconds, so the count decays
+    /// over time, and occasional ones never add up to the limit.
+    fn count_generation(&mut self, now: Time) {
+        let refilled =
+            now.saturating_since(self.generation_started) / (GENERATION_REFILL_MS * 1_000_000);
+        let recent = u64::from(self.recent_generations)
+            .saturating_sub(refilled)
+            .max(1);
+        self.recent_generations = recent as u32 + 1;
+        self.generation_started = now;
     }
 
-    /// Is no member any more, and tells the program alone.
+    /// Stops the local member and reports why to the application, without notifying the cluster.
     pub(super) fn end(&mut self, happened: EventKind) {
         self.report_end(happened);
         self.departed = true;
     }
 
-    /// Changes what we say of ourselves: a new incarnation of the description.
-    pub(super) fn redescribe(&mut self, now: Time, change: impl FnOnce(&mut Profile)) {
+    /// Changes the local description and gossips it in a new incarnation.
+    pub(super) fn update_description(&mut self, now: Time, change: impl FnOnce(&mut Profile)) {
         let mut profile = self.profile().clone();
         change(&mut profile);
         self.set_self(|record| {
@@ -125,10 +130,10 @@ impl Node {
         self.announce(now, true);
     }
 
-    /// Tells all members other properties.
+    /// Replaces the local member's properties and gossips the change.
     ///
     /// # Errors
-    /// [`Misuse`] for properties that break a rule, and after leaving.
+    /// [`Misuse`] for invalid properties, and after leaving.
     pub fn update_properties(&mut self, now: Time, encoded: &[u8]) -> Result<(), Misuse> {
         Properties::new(encoded).map_err(|error| Misuse::Properties(error.0))?;
         if self.leaving || self.departed {
@@ -136,46 +141,49 @@ impl Node {
         }
         if self.incarnation() >= INCARNATION_MAX {
             let generation = self.profile().generation;
-            self.renew(now, generation);
+            self.start_new_generation(now, generation);
         }
-        self.redescribe(now, |profile| profile.properties = encoded.into());
+        self.update_description(now, |profile| profile.properties = encoded.into());
         Ok(())
     }
 
-    /// Says what we are to members we have just come to know, as one more to pass it on.
-    pub(super) fn introduce(&mut self, now: Time) {
+    /// Gossips the local description after joining, in addition to the seed's rumour about it.
+    pub(super) fn announce_join(&mut self, now: Time) {
         let rumour = Rumour {
-            rank: Rank::Arrival,
-            whole: true,
+            rank: Rank::Join,
+            with_description: true,
             by: 0,
             health: 0,
         };
-        self.repeat(now, self.own, rumour);
+        self.enqueue_rumour(now, self.own_slot, rumour);
     }
 
-    /// Leaves for good: told to the others until the budget of the rumour is spent, then
-    /// [`Node::is_departed`]. Alone, it departs at once; while the answer to its joining is awaited,
-    /// it waits for that for up to two seconds, as others may know it already.
+    /// Leaves the cluster permanently. The leave is gossiped until its retransmission budget is
+    /// spent, and then [`Node::is_departed`] becomes true.
+    ///
+    /// A member that is alone departs immediately. One that awaits a seed's view first waits up to
+    /// two seconds for it, because others may already know this member.
     pub fn leave(&mut self, now: Time) {
         if self.leaving || self.leave_by.is_some() {
             return;
         }
-        self.leave_by = Some(if self.is_known_unknowingly() {
+        self.leave_by = Some(if self.awaits_first_view() {
             now.after_millis(LEAVE_WAIT_MS)
         } else {
             now
         });
-        self.tend_leave(now);
+        self.tick_leave(now);
     }
 
-    /// Whether we told a seed of us and know nobody yet whom we could tell that we leave.
-    fn is_known_unknowingly(&self) -> bool {
+    /// Whether a seed may already know this member, while this member knows no one to send its
+    /// leave to.
+    fn awaits_first_view(&self) -> bool {
         self.table.present() == 1 && self.join.awaits_view()
     }
 
-    /// Leaves if that is due, and nothing is worth waiting for any more.
-    pub(super) fn tend_leave(&mut self, now: Time) {
-        let due = |by: Time| by <= now || !self.is_known_unknowingly();
+    /// Starts a requested leave, once the seed's view has arrived or the wait for it has timed out.
+    pub(super) fn tick_leave(&mut self, now: Time) {
+        let due = |by: Time| by <= now || !self.awaits_first_view();
         if self.leaving || !self.leave_by.is_some_and(due) {
             return;
         }
@@ -185,12 +193,12 @@ impl Node {
             self.departed = true;
             return;
         }
-        // Whatever was told a moment ago, this is told now: we shall not be here for long.
-        self.gossiped = None;
+        // Send the leave immediately, however recent the last gossip round was.
+        self.last_gossip = None;
         self.announce(now, true);
     }
 
-    /// The last word of a member that leaves is in the datagram being written.
+    /// Marks the member as departed: the datagram being written is the last to carry its leave.
     pub(super) const fn departed_after_output(&mut self) {
         self.departed = true;
     }

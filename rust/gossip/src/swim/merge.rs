@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::member::{Ended, Profile, Record, Standing};
+use crate::member::{Precedence, Profile, Record, Tombstone};
 use crate::time::Time;
 use crate::wire::{Claim, Description, Message, State};
 
@@ -11,7 +11,7 @@ use super::input::Origin;
 use super::output::{Content, To};
 use super::rumours::{Rank, Rumour};
 
-/// A claim about a member, apart from its description.
+/// A claim about a member's state, without its description.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Update {
     pub(super) sid: u64,
@@ -23,72 +23,76 @@ pub(super) struct Update {
 
 impl Node {
     #[inline]
-    pub(super) fn hear_claim(&mut self, origin: Origin, claim: &Claim) {
+    pub(super) fn merge_claim(&mut self, origin: Origin, claim: &Claim) {
         if claim.version != 0 {
             self.want_newer(origin, claim.sid, claim.version);
         }
-        let told = Update {
+        let update = Update {
             sid: claim.sid,
             incarnation: claim.incarnation,
             state: claim.state,
             by: claim.by,
             health: claim.health,
         };
-        self.hear(origin, &told);
+        self.merge_update(origin, &update);
     }
 
-    /// Takes in a state: of ourselves to refute it, of others to keep the greatest.
-    pub(super) fn hear(&mut self, origin: Origin, told: &Update) {
-        if told.sid == self.sid {
-            return self.hear_of_self(origin, told.incarnation, told.state);
+    /// Merges a claim about a member's state. A claim about the local member may be refuted; for
+    /// any other, the claim with the higher precedence is kept (G-31).
+    pub(super) fn merge_update(&mut self, origin: Origin, update: &Update) {
+        if update.sid == self.sid {
+            return self.on_claim_about_self(origin, update.incarnation, update.state);
         }
-        let Some(slot) = self.table.find(told.sid) else {
-            return self.hear_of_unknown(origin, told);
+        let Some(slot) = self.table.find(update.sid) else {
+            return self.on_claim_about_unknown(origin, update);
         };
         let Some(record) = self.table.get(slot) else {
             return;
         };
-        // Both are of one life, so that its generation need not be looked up.
-        let known = Standing::new(0, record.incarnation, record.state);
-        let state = soften(record.state, told.state, origin.hearsay);
-        let heard = Standing::new(0, told.incarnation, state);
-        if heard > known {
-            let returns = state.is_present() && !record.state.is_present();
-            if returns && !self.has_key_of(record.profile.installed, record.profile.ready) {
+        // The same id implies the same generation, so the comparison can use 0 for both.
+        let known = Precedence::new(0, record.incarnation, record.state);
+        let state = downgrade_synced_death(record.state, update.state, origin.from_sync);
+        let claimed = Precedence::new(0, update.incarnation, state);
+        if claimed > known {
+            let is_returning = state.is_present() && !record.state.is_present();
+            if is_returning && !self.shares_key_with(record.profile.installed, record.profile.ready)
+            {
                 return;
             }
-            self.apply(origin, slot, Update { state, ..*told }, None);
-        } else if heard == known && state == State::Suspect && !origin.hearsay {
-            self.hear_confirmation(origin.now, slot, *told);
+            self.apply(origin, slot, Update { state, ..*update }, None);
+        } else if claimed == known && state == State::Suspect && !origin.from_sync {
+            self.on_confirmation(origin.now, slot, *update);
         }
     }
 
-    /// Takes in a description: of a new member, a later life, or a later incarnation.
-    pub(super) fn hear_alive(&mut self, origin: Origin, description: &Description<'_>) {
+    /// Merges an `alive` message, which may describe a new member, a later generation of a known
+    /// name, or a later incarnation.
+    pub(super) fn merge_description(&mut self, origin: Origin, description: &Description<'_>) {
         let sid = description.sid;
         if sid == self.sid {
-            return self.hear_of_self(origin, description.incarnation, State::Alive);
+            return self.on_claim_about_self(origin, description.incarnation, State::Alive);
         }
         if *description.name == *self.profile().name {
-            return self.hear_of_rival(origin.now, sid, description.generation);
+            return self.on_name_conflict(origin.now, sid, description.generation);
         }
-        // It comes in when we have its key or it has ours.
-        if !self.has_key_of(description.installed, description.ready) && !self.has_present(sid) {
+        // Admit a member only if it shares a key with this one (G-62). It is reconsidered later.
+        if !self.shares_key_with(description.installed, description.ready) && !self.has_present(sid)
+        {
             return;
         }
-        if self.bars(origin, sid, description.incarnation) {
+        if self.is_barred(origin, sid, description.incarnation) {
             return;
         }
         if let Some(slot) = self.table.find(sid) {
-            return self.hear_of_known(origin, slot, description);
+            return self.merge_known_member(origin, slot, description);
         }
         match self.table.find_name(description.name) {
-            Some(slot) => self.hear_of_later_life(origin, slot, description),
-            None => self.hear_of_new(origin, description),
+            Some(slot) => self.merge_later_generation(origin, slot, description),
+            None => self.add_member(origin, description),
         }
     }
 
-    fn hear_of_known(&mut self, origin: Origin, slot: u32, description: &Description<'_>) {
+    fn merge_known_member(&mut self, origin: Origin, slot: u32, description: &Description<'_>) {
         let Some(record) = self.table.get(slot) else {
             return;
         };
@@ -99,21 +103,21 @@ impl Node {
         }
         let newer = description.version > record.profile.version;
         let profile = newer.then(|| Arc::new(Profile::of(description)));
-        let heard = Standing::new(
+        let claimed = Precedence::new(
             description.generation,
             description.incarnation,
             State::Alive,
         );
-        if heard > record.standing() {
-            let told = told_alive(description);
-            self.apply(origin, slot, told, profile);
+        if claimed > record.precedence() {
+            let update = alive_update(description);
+            self.apply(origin, slot, update, profile);
         } else if let Some(profile) = profile {
-            self.reports.before_change(&self.table, slot);
+            self.events.before_change(&self.table, slot);
             self.table.update(slot, |record| record.profile = profile);
         }
     }
 
-    fn hear_of_later_life(&mut self, origin: Origin, slot: u32, description: &Description<'_>) {
+    fn merge_later_generation(&mut self, origin: Origin, slot: u32, description: &Description<'_>) {
         let Some(earlier) = self.table.get(slot) else {
             return;
         };
@@ -121,59 +125,60 @@ impl Node {
         if (description.generation, description.sid) <= known {
             return;
         }
-        self.tell_overtaken(slot, description);
-        self.reports.before_change(&self.table, slot);
-        self.forget_life(slot, known.1, Ended::Final);
-        self.welcome_back(description.sid);
+        self.notify_superseded(slot, description);
+        self.events.before_change(&self.table, slot);
+        self.end_generation(slot, known.1, Tombstone::Final);
+        self.clear_tombstone(description.sid);
         self.table
-            .replace(slot, fresh_record(description, origin.now));
-        self.tell(origin, slot, Rank::Arrival, told_alive(description), true);
+            .replace(slot, new_record(description, origin.now));
+        self.propagate(origin, slot, Rank::Join, alive_update(description), true);
     }
 
-    /// Nothing of an earlier life is taken any more, and no rumour is sent to it: if it lives, and
-    /// somebody took its name, it would not hear of that. So a few of us tell it once.
-    fn tell_overtaken(&mut self, slot: u32, description: &Description<'_>) {
+    /// Notifies a generation that another has claimed its name. A superseded generation receives no
+    /// more gossip, so if it is still alive it could not otherwise reclaim the name. Only a small
+    /// sample of members sends this (G-33).
+    fn notify_superseded(&mut self, slot: u32, description: &Description<'_>) {
         let Some(record) = self.table.get(slot) else {
             return;
         };
         let earlier = To::Contact(record.sid, record.profile.address);
-        if record.state.is_present() && self.is_one_of_few() {
+        if record.state.is_present() && self.is_sampled() {
             let mut body = Vec::new();
             Message::Alive(*description).encode(&mut body);
             self.send(earlier, Content::Body(body));
         }
     }
 
-    fn hear_of_new(&mut self, origin: Origin, description: &Description<'_>) {
-        if self.table.len() >= self.settings.members_max && !self.make_room() {
+    fn add_member(&mut self, origin: Origin, description: &Description<'_>) {
+        if self.table.len() >= self.settings.members_max && !self.evict_one() {
             self.statistics.members_refused += 1;
             return;
         }
-        self.welcome_back(description.sid);
-        // Whoever was alone has never told anybody of itself.
-        if self.table.present() == 1 && !origin.hearsay {
+        self.clear_tombstone(description.sid);
+        // A member that was alone has not announced itself yet.
+        if self.table.present() == 1 && !origin.from_sync {
             self.announce(origin.now, true);
         }
-        let slot = self.table.insert(fresh_record(description, origin.now));
-        self.reports.before_change_of_new(slot);
-        self.tell(origin, slot, Rank::Arrival, told_alive(description), true);
+        let slot = self.table.insert(new_record(description, origin.now));
+        self.events.before_change_of_new(slot);
+        self.propagate(origin, slot, Rank::Join, alive_update(description), true);
     }
 
-    /// Drops what belongs to a life that is over, but for how it ended.
-    fn forget_life(&mut self, slot: u32, sid: u64, ended: Ended) {
+    /// Discards the state kept for an ended generation, and leaves a tombstone.
+    fn end_generation(&mut self, slot: u32, sid: u64, ended: Tombstone) {
         self.suspicions.end(slot);
         self.rumours.remove(slot);
-        self.peers.remove(&sid);
-        self.retired.add(sid, ended);
+        self.senders.remove(&sid);
+        self.tombstones.add(sid, ended);
     }
 
-    /// Forgets one member that has ended, to make room for one that has not.
-    fn make_room(&mut self) -> bool {
-        // A full view of members that are all present is not searched for each that is invented.
+    /// Evicts a random dead or departed member from a full view. Returns whether there was one.
+    fn evict_one(&mut self) -> bool {
+        // Skip the search if all are present, so that a flood of invented members stays cheap.
         if self.table.present() == self.table.len() {
             return false;
         }
-        let own = self.own;
+        let own = self.own_slot;
         let ended = self.table.pick(&mut self.random, |slot, record| {
             slot != own && !record.state.is_present()
         });
@@ -185,77 +190,84 @@ impl Node {
 
     pub(super) fn forget(&mut self, slot: u32) {
         if let Some(sid) = self.table.get(slot).map(|record| record.sid) {
-            self.reports.before_change(&self.table, slot);
-            let ended = self.end_of(slot);
-            self.forget_life(slot, sid, ended);
+            self.events.before_change(&self.table, slot);
+            let ended = self.tombstone_for(slot);
+            self.end_generation(slot, sid, ended);
             self.table.remove(slot);
         }
     }
 
-    /// Keeps a greater standing, with what follows from it.
+    /// Stores an update that has won the merge, starts or ends the suspicion timer, and propagates
+    /// it.
     pub(super) fn apply(
         &mut self,
         origin: Origin,
         slot: u32,
-        told: Update,
+        update: Update,
         profile: Option<Arc<Profile>>,
     ) {
         let was = self.table.get(slot).map(|record| record.state);
-        let whole = profile.is_some() || was.is_some_and(|state| !state.is_present());
-        self.reports.before_change(&self.table, slot);
+        let with_description = profile.is_some() || was.is_some_and(|state| !state.is_present());
+        self.events.before_change(&self.table, slot);
         self.table.update(slot, |record| {
-            record.incarnation = told.incarnation;
-            record.state = told.state;
+            record.incarnation = update.incarnation;
+            record.state = update.state;
             record.since = origin.now;
             if let Some(profile) = profile {
                 record.profile = profile;
             }
         });
-        if told.state == State::Suspect {
-            self.start_suspicion(origin.now, slot, told.by);
-            if told.by != self.sid {
-                self.doubt(slot);
+        if update.state == State::Suspect {
+            self.start_suspicion(origin.now, slot, update.by);
+            if update.by != self.sid {
+                self.maybe_probe_next(slot);
             }
         } else {
             self.suspicions.end(slot);
         }
-        if was == Some(State::Dead) && told.state == State::Alive {
-            self.sync.hurry();
+        if was == Some(State::Dead) && update.state == State::Alive {
+            self.sync.expedite();
         }
-        let whole = whole && told.state == State::Alive;
-        self.tell(origin, slot, rank(told.state, whole), told, whole);
+        let with_description = with_description && update.state == State::Alive;
+        self.propagate(
+            origin,
+            slot,
+            rank(update.state, with_description),
+            update,
+            with_description,
+        );
     }
 
-    /// Passes news on; what anti-entropy told is none.
-    pub(super) fn tell(
+    /// Queues a change for gossip. A change learned through anti-entropy is only counted (G-42).
+    pub(super) fn propagate(
         &mut self,
         origin: Origin,
         slot: u32,
         rank: Rank,
-        told: Update,
-        whole: bool,
+        update: Update,
+        with_description: bool,
     ) {
-        if origin.hearsay {
-            self.sync.told_news();
-            if told.state == State::Alive {
-                self.sync.told_alive(origin.now);
+        if origin.from_sync {
+            self.sync.mark_useful();
+            if update.state == State::Alive {
+                self.sync.count_newly_alive(origin.now);
             }
             self.rumours.remove(slot);
             return;
         }
         let rumour = Rumour {
             rank,
-            whole,
-            by: told.by,
-            health: told.health,
+            with_description,
+            by: update.by,
+            health: update.health,
         };
-        self.repeat(origin.now, slot, rumour);
+        self.enqueue_rumour(origin.now, slot, rumour);
     }
 }
 
-const fn rank(state: State, whole: bool) -> Rank {
+const fn rank(state: State, with_description: bool) -> Rank {
     match state {
-        State::Alive if whole => Rank::Description,
+        State::Alive if with_description => Rank::Description,
         State::Alive => Rank::Refutation,
         State::Suspect => Rank::Suspicion,
         State::Dead => Rank::Death,
@@ -263,17 +275,17 @@ const fn rank(state: State, whole: bool) -> Rank {
     }
 }
 
-/// A death that anti-entropy tells of a member we hold for present may be the other side of a
-/// healed partition: the member gets its time to refute.
-fn soften(known: State, told: State, hearsay: bool) -> State {
-    if hearsay && told == State::Dead && known.is_present() {
+/// Treats the death of a present member, if learned through anti-entropy, as a suspicion. It may
+/// come from the other side of a healed partition, so the member gets time to refute (G-42).
+fn downgrade_synced_death(known: State, claimed: State, from_sync: bool) -> State {
+    if from_sync && claimed == State::Dead && known.is_present() {
         State::Suspect
     } else {
-        told
+        claimed
     }
 }
 
-const fn told_alive(description: &Description<'_>) -> Update {
+const fn alive_update(description: &Description<'_>) -> Update {
     Update {
         sid: description.sid,
         incarnation: description.incarnation,
@@ -283,7 +295,7 @@ const fn told_alive(description: &Description<'_>) -> Update {
     }
 }
 
-fn fresh_record(description: &Description<'_>, now: Time) -> Record {
+fn new_record(description: &Description<'_>, now: Time) -> Record {
     Record {
         sid: description.sid,
         since: now,

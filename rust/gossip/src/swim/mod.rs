@@ -1,8 +1,8 @@
 //! The membership protocol: SWIM (Das, Gupta, Motivala, DSN 2002) with the Lifeguard extensions
 //! (Dadgar, Phillips, Currey, DSN 2018) and digest-based anti-entropy.
 
+mod dissemination;
 mod event;
-mod exchange;
 mod health;
 mod input;
 mod join;
@@ -18,11 +18,11 @@ mod relay;
 mod rotation;
 mod rumours;
 mod slots;
-mod spread;
 mod statistics;
 mod suspects;
 mod suspicion;
 mod sync;
+mod sync_schedule;
 mod timers;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -30,55 +30,57 @@ use std::sync::Arc;
 
 use crate::error::Misuse;
 use crate::limits::{
-    NAME_BYTES_MAX, OBJECTIONS_PER_SECOND, SYNC_DATAGRAMS_PER_SECOND, SYNCS_PER_SECOND, Settings,
+    NAME_BYTES_MAX, SYNC_DATAGRAMS_PER_SECOND, SYNCS_PER_SECOND, Settings,
+    TOMBSTONE_REPLIES_PER_SECOND,
 };
-use crate::member::{Profile, Record, Retired, Table};
+use crate::member::{Profile, Record, Table, Tombstones};
 use crate::random::{Random, mix};
 use crate::seal::{Keyring, Label, ReplayWindow, Sealing, SenderKey, TokenBucket};
 use crate::time::Time;
 use crate::wire::{Address, Properties, State};
 
-use event::Reports;
-use exchange::Sync;
+use event::PendingEvents;
 use health::Health;
 use join::Join;
 use output::Outgoing;
 use probe::Prober;
 use relay::Relay;
-use rotation::Turnover;
+use rotation::KeyRetirement;
 use rumours::Rumours;
 use suspicion::Suspicions;
+use sync_schedule::SyncSchedule;
 
 pub use event::{Event, EventKind};
 pub use output::{Transmit, Via};
 pub use rotation::Rotation;
 pub use statistics::Statistics;
 
-/// A member's name and address.
+/// The identity and credentials with which a member starts.
 #[derive(Debug)]
 pub struct Identity {
-    /// The cluster's name: members of others cannot open our datagrams.
+    /// The cluster's name. Members of other clusters cannot open this member's datagrams.
     pub cluster: String,
-    /// The member's name, 1 to 255 bytes, one of its kind in the cluster.
+    /// The member's name: 1 to 255 bytes, unique in the cluster.
     pub name: String,
-    /// Where others send to.
+    /// The address that other members send to.
     pub address: Address,
-    /// How it is reached: `REACH_DATAGRAM`, `REACH_STREAM` or both.
+    /// The transports on which the member receives gossip: `REACH_DATAGRAM`, `REACH_STREAM` or
+    /// both.
     pub reach: u8,
-    /// Encoded [`Properties`].
+    /// The member's initial [`Properties`], encoded.
     pub properties: Vec<u8>,
-    /// Which life of the name this is: milliseconds of wall-clock time at the start. A clock that
-    /// stepped back is corrected by what others remember.
+    /// Orders the runs of this name; normally the start time in wall-clock milliseconds. If the
+    /// clock has stepped back, the member moves above the generation that others remember.
     pub generation: u64,
-    /// How datagrams are protected.
+    /// The cluster key, or the explicit choice of plaintext.
     pub sealing: Sealing,
-    /// 64 bits of operating-system entropy, different for every start: the member's id comes from
-    /// it, and with it the key it seals under.
+    /// 64 bits of operating-system entropy, which must differ for every start. The member's id, and
+    /// hence its sender key, is derived from it.
     pub seed: u64,
 }
 
 /// A sender's key and replay window.
-struct Peer {
+struct SenderState {
     key: Option<SenderKey>,
     window: ReplayWindow,
 }
@@ -94,38 +96,38 @@ pub struct Node {
     settings: Settings,
     keyring: Keyring,
     random: Random,
-    /// Our id in this life.
+    /// The random id of the current generation.
     sid: u64,
-    /// Of the last datagram sent in this life.
+    /// The counter of the last datagram sent in this generation.
     counter: u64,
-    /// Lives that count: this one, and those before it that were not long ago.
-    lives: u32,
-    /// When this life began.
-    renewed: Time,
+    /// Number of recent generations including the current one, to detect name conflicts (G-35).
+    recent_generations: u32,
+    /// The start time of the current generation.
+    generation_started: Time,
     table: Table,
-    /// Our own slot.
-    own: u32,
-    peers: BTreeMap<u64, Peer>,
-    retired: Retired,
-    answers: TokenBucket,
-    /// Datagrams of answers.
-    told: TokenBucket,
-    objections: TokenBucket,
+    /// The local member's slot in `table`.
+    own_slot: u32,
+    senders: BTreeMap<u64, SenderState>,
+    tombstones: Tombstones,
+    sync_reply_limit: TokenBucket,
+    /// Limits the rate of datagrams in anti-entropy responses.
+    sync_datagram_limit: TokenBucket,
+    tombstone_reply_limit: TokenBucket,
     rumours: Rumours,
     suspicions: Suspicions,
     health: Health,
     prober: Prober,
     relays: Vec<Relay>,
-    /// When the next round of gossip is due, while there are rumours.
+    /// The time of the next gossip round, while there are rumours.
     gossip_at: Option<Time>,
-    /// When the last round was.
-    gossiped: Option<Time>,
-    sync: Sync,
+    /// The time of the last gossip round.
+    last_gossip: Option<Time>,
+    sync: SyncSchedule,
     join: Join,
-    turnover: Turnover,
+    key_retirement: KeyRetirement,
     output: VecDeque<Outgoing>,
-    reports: Reports,
-    /// Until when leaving waits for somebody to tell it to.
+    events: PendingEvents,
+    /// Set once leaving is requested: the time at which to stop waiting for a seed's view.
     leave_by: Option<Time>,
     leaving: bool,
     departed: bool,
@@ -143,19 +145,18 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// A member that knows nobody yet.
+    /// Creates a member whose view contains only itself.
     ///
     /// # Errors
-    /// [`Misuse`] for settings out of range, a name of the wrong length, or properties that break
-    /// a rule.
+    /// [`Misuse`] for settings out of range, a name of the wrong length, or invalid properties.
     pub fn new(settings: Settings, identity: &Identity, now: Time) -> Result<Self, Misuse> {
         let label = Label::of(&identity.cluster);
         let table = Table::new(label.word(), mix(identity.seed ^ 1));
         Self::with_view(settings, identity, table, now)
     }
 
-    /// A member that starts with a view, as another member of the cluster holds it. The views of
-    /// members in one process share memory until they differ.
+    /// Creates a member that starts with an existing view. Cloned views share memory until they
+    /// diverge, which lets the simulator run thousands of members.
     ///
     /// # Errors
     /// As [`Node::new`].
@@ -171,34 +172,34 @@ impl Node {
         let sid = profile.sid;
         let label = Label::of(&identity.cluster);
         let keyring = Keyring::new(label, &identity.sealing, sid);
-        let own = place_own(&mut table, profile, now);
+        let own_slot = insert_own_record(&mut table, profile, now);
         Ok(Self {
             prober: Prober::new(&settings, &mut random, now),
-            sync: Sync::new(&settings),
+            sync: SyncSchedule::new(&settings),
             health: Health::new(settings.health_max),
             settings,
             keyring,
             random,
             sid,
             counter: 0,
-            lives: 1,
-            renewed: now,
+            recent_generations: 1,
+            generation_started: now,
             table,
-            own,
-            peers: BTreeMap::new(),
-            retired: Retired::default(),
-            answers: TokenBucket::new(SYNCS_PER_SECOND, now),
-            told: TokenBucket::new(SYNC_DATAGRAMS_PER_SECOND, now),
-            objections: TokenBucket::new(OBJECTIONS_PER_SECOND, now),
+            own_slot,
+            senders: BTreeMap::new(),
+            tombstones: Tombstones::default(),
+            sync_reply_limit: TokenBucket::new(SYNCS_PER_SECOND, now),
+            sync_datagram_limit: TokenBucket::new(SYNC_DATAGRAMS_PER_SECOND, now),
+            tombstone_reply_limit: TokenBucket::new(TOMBSTONE_REPLIES_PER_SECOND, now),
             rumours: Rumours::default(),
             suspicions: Suspicions::default(),
             relays: Vec::new(),
             gossip_at: None,
-            gossiped: None,
+            last_gossip: None,
             join: Join::default(),
-            turnover: Turnover::default(),
+            key_retirement: KeyRetirement::default(),
             output: VecDeque::new(),
-            reports: Reports::default(),
+            events: PendingEvents::default(),
             leave_by: None,
             leaving: false,
             departed: false,
@@ -206,19 +207,19 @@ impl Node {
         })
     }
 
-    /// Our id in this life.
+    /// The random id of the local member's current generation.
     #[must_use]
     pub const fn sid(&self) -> u64 {
         self.sid
     }
 
-    /// Our incarnation.
+    /// The local member's current incarnation.
     #[must_use]
     pub fn incarnation(&self) -> u32 {
         self.record().incarnation
     }
 
-    /// What we say of ourselves.
+    /// The description that the local member advertises.
     #[must_use]
     pub fn profile(&self) -> &Profile {
         &self.record().profile
@@ -226,47 +227,48 @@ impl Node {
 
     fn record(&self) -> &Record {
         self.table
-            .get(self.own)
+            .get(self.own_slot)
             .expect("a member's own record is never removed")
     }
 
-    /// All members known, ourselves and those that ended among them.
+    /// All known members, including the local one and those that are dead or have left.
     #[must_use]
     pub const fn view(&self) -> &Table {
         &self.table
     }
 
-    /// Our local health: 0 is sound.
+    /// Lifeguard's local health score; 0 is healthy.
     #[must_use]
     pub const fn health(&self) -> u32 {
         self.health.score()
     }
 
-    /// The settings.
+    /// The settings that the member was created with.
     #[must_use]
     pub const fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Counters since the start.
+    /// The member's counters since it was created.
     #[must_use]
     pub const fn statistics(&self) -> &Statistics {
         &self.statistics
     }
 
-    /// Rumours that are still repeated.
+    /// The number of rumours that are queued for retransmission.
     #[must_use]
     pub fn rumours(&self) -> usize {
         self.rumours.len()
     }
 
-    /// Whether all that we hear from has the same view, for as long as a rumour needs to spread.
+    /// Whether all digests received for at least a dissemination time have matched the local view.
     #[must_use]
     pub fn is_converged(&self, now: Time) -> bool {
         self.converges_at().is_some_and(|at| at <= now)
     }
 
-    /// When [`Node::is_converged`] becomes true if nothing changes; `None` while views differ.
+    /// The time at which [`Node::is_converged`] becomes true if nothing changes; `None` while views
+    /// differ.
     #[must_use]
     pub fn converges_at(&self) -> Option<Time> {
         if self.table.present() == 1 {
@@ -274,24 +276,25 @@ impl Node {
         }
         let settling = self.settings.dissemination_nanos(self.table.present());
         self.sync
-            .agrees_since(self.table.digest())
+            .matched_since(self.table.digest())
             .map(|since| since.after_nanos(settling))
     }
 
-    /// Whether datagrams are sealed at all.
+    /// Whether datagrams are sealed, as opposed to plaintext.
     #[must_use]
     pub const fn is_sealed(&self) -> bool {
         self.keyring.is_sealed()
     }
 
-    /// Whether our leaving has been told, or our name was lost: nothing more will be sent.
+    /// Whether the member has finished leaving, or lost its name or key. It then sends nothing
+    /// more.
     #[must_use]
     pub const fn is_departed(&self) -> bool {
         self.departed
     }
 
-    /// Says that the host of this member stood still for `millis`: its program did not run, so what
-    /// it thinks of others is worth less.
+    /// Reports that the application's event loop stalled for `millis`. A stall of at least the
+    /// maximum probe timeout worsens the local health score.
     pub fn report_lag(&mut self, millis: u64) {
         if millis >= u64::from(self.settings.probe_timeout_ms_max) {
             self.health.worsen(1);
@@ -342,8 +345,8 @@ fn own_profile(identity: &Identity, sid: u64) -> Result<Profile, Misuse> {
     })
 }
 
-/// Puts ourselves into the view, unless it holds us already.
-fn place_own(table: &mut Table, profile: Profile, now: Time) -> u32 {
+/// Inserts the local member into the view unless it is already there, and returns its slot.
+fn insert_own_record(table: &mut Table, profile: Profile, now: Time) -> u32 {
     if let Some(slot) = table.find(profile.sid) {
         return slot;
     }

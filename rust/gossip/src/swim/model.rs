@@ -11,79 +11,79 @@ use super::input::Origin;
 use super::merge::Update;
 use super::output::{Content, Via};
 use super::{Identity, Node};
-use crate::limits::{OBJECTIONS_PER_SECOND, Settings};
-use crate::member::{Ended, Profile, REACH_DATAGRAM, Record, Retired, Standing, Table};
+use crate::limits::{Settings, TOMBSTONE_REPLIES_PER_SECOND};
+use crate::member::{Precedence, Profile, REACH_DATAGRAM, Record, Table, Tombstone, Tombstones};
 use crate::seal::{Sealing, TokenBucket};
 use crate::time::Time;
 use crate::wire::{Address, Message, Messages, State};
 
 const NOW: Time = Time::from_nanos(1);
 const END: Time = Time::from_nanos(u64::MAX);
-const LIVES: usize = 2;
+const GENERATIONS: usize = 2;
 const STATES: [State; 4] = [State::Alive, State::Suspect, State::Dead, State::Left];
 
-/// Visits every moment that can come of the first, each once; how many there are. `visit` judges one
-/// and tells those that may follow.
-pub(super) fn exhaust<M: Copy + Eq + Hash>(
+/// Visits every state reachable from `first` once, and returns their number. `visit` checks a
+/// state's invariants and returns its successors.
+pub(super) fn explore_states<M: Copy + Eq + Hash>(
     first: M,
     mut visit: impl FnMut(M) -> Result<Vec<M>, String>,
 ) -> Result<usize, String> {
-    let (mut seen, mut open) = (HashSet::from([first]), vec![first]);
-    while let Some(moment) = open.pop() {
-        let next = visit(moment)?;
-        open.extend(next.into_iter().filter(|next| seen.insert(*next)));
+    let (mut seen, mut frontier) = (HashSet::from([first]), vec![first]);
+    while let Some(state) = frontier.pop() {
+        let next = visit(state)?;
+        frontier.extend(next.into_iter().filter(|next| seen.insert(*next)));
     }
     Ok(seen.len())
 }
 
 /// A deliberate bug that the model check must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+enum InjectedBug {
     None,
-    /// What was heard last is kept, not what is greatest.
-    LastWriter,
-    /// The subject does not hear that it is accused.
-    Deaf,
-    /// Who forgets a member forgets how it ended, too.
-    Amnesia,
+    /// Observers keep the latest claim instead of the one with the highest precedence.
+    LastWriterWins,
+    /// The subject ignores accusations.
+    NeverRefutes,
+    /// Observers forget a member without keeping a tombstone.
+    NoTombstones,
 }
 
-/// How far the exploration goes.
+/// The limits that keep the state space finite.
 #[derive(Clone, Copy, Debug)]
 struct Bounds {
-    /// The subject refutes no more in this incarnation.
-    incarnation_last: u32,
-    /// How often the subject's process starts.
-    lives: usize,
-    /// Whether those that ended are forgotten.
+    /// The subject stops refuting at this incarnation.
+    incarnation_max: u32,
+    /// Number of times that the subject's process starts.
+    generations: usize,
+    /// Whether observers may forget a dead or departed subject.
     forgets: bool,
 }
 
 /// A possible claim about the subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Assertion {
-    life: usize,
+struct ModelClaim {
+    generation: usize,
     incarnation: u32,
     state: State,
 }
 
-impl Assertion {
-    fn standing(self) -> Standing {
-        Standing::new(self.life as u64, self.incarnation, self.state)
+impl ModelClaim {
+    fn precedence(self) -> Precedence {
+        Precedence::new(self.generation as u64, self.incarnation, self.state)
     }
 
     fn bit(self, bounds: Bounds) -> u32 {
-        let row = self.life as u32 * (bounds.incarnation_last + 1) + self.incarnation;
+        let row = self.generation as u32 * (bounds.incarnation_max + 1) + self.incarnation;
         1 << (4 * row + self.state as u32)
     }
 }
 
-fn sayings(bounds: Bounds) -> Vec<Assertion> {
-    let rows =
-        (0..bounds.lives).flat_map(|life| (0..=bounds.incarnation_last).map(move |i| (life, i)));
-    let of = |(life, incarnation)| {
-        STATES.map(|state| Assertion {
-            life,
+fn all_claims(bounds: Bounds) -> Vec<ModelClaim> {
+    let rows = (0..bounds.generations)
+        .flat_map(|generation| (0..=bounds.incarnation_max).map(move |i| (generation, i)));
+    let of = |(generation, incarnation)| {
+        STATES.map(|state| ModelClaim {
+            generation,
             incarnation,
             state,
         })
@@ -93,15 +93,15 @@ fn sayings(bounds: Bounds) -> Vec<Assertion> {
 
 /// The state from which a node is rebuilt.
 #[derive(Clone)]
-struct Kept {
+struct SavedNode {
     number: u64,
     table: Table,
-    retired: Retired,
+    tombstones: Tombstones,
     leaving: bool,
 }
 
 fn identity(number: u64) -> Identity {
-    let subject = number < LIVES as u64;
+    let subject = number < GENERATIONS as u64;
     Identity {
         cluster: "model".to_owned(),
         name: if subject { "subject" } else { "observer" }.to_owned(),
@@ -114,141 +114,150 @@ fn identity(number: u64) -> Identity {
     }
 }
 
-impl Kept {
+impl SavedNode {
     fn new(number: u64) -> Self {
-        Self::of(number, &born(number, Table::new(1, 2)))
+        Self::of(number, &new_node(number, Table::new(1, 2)))
     }
 
     fn of(number: u64, node: &Node) -> Self {
         Self {
             number,
             table: node.table.clone(),
-            retired: node.retired.clone(),
+            tombstones: node.tombstones.clone(),
             leaving: node.leaving,
         }
     }
 
     fn node(&self) -> Node {
-        let mut node = born(self.number, self.table.clone());
-        node.retired = self.retired.clone();
+        let mut node = new_node(self.number, self.table.clone());
+        node.tombstones = self.tombstones.clone();
         node.leaving = self.leaving;
-        node.objections = TokenBucket::new(OBJECTIONS_PER_SECOND, NOW);
+        node.tombstone_reply_limit = TokenBucket::new(TOMBSTONE_REPLIES_PER_SECOND, NOW);
         node
     }
 }
 
-fn born(number: u64, table: Table) -> Node {
+fn new_node(number: u64, table: Table) -> Node {
     Node::with_view(Settings::default(), &identity(number), table, NOW).expect("a member")
 }
 
 /// An observer's state of the subject, and its tombstones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Observer {
-    held: Option<Assertion>,
-    /// The most that was ever held of each life.
-    peaks: [Option<Assertion>; LIVES],
-    ended: [Option<Ended>; LIVES],
+    current: Option<ModelClaim>,
+    /// The highest claim that the observer has ever stored, per generation.
+    peaks: [Option<ModelClaim>; GENERATIONS],
+    tombstones: [Option<Tombstone>; GENERATIONS],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Subject {
     up: bool,
-    own: Assertion,
+    own: ModelClaim,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Act {
-    /// Takes in what was said: as news or not, with the description or not.
-    Hear(Assertion, bool, bool),
+enum Action {
+    /// Receives a claim. The flags are: from anti-entropy, and with the description.
+    Receive(ModelClaim, bool, bool),
     Suspect,
-    Bury,
+    DeclareDead,
     Forget,
 }
 
 /// Every observer state found so far, and its transitions.
 struct Explorer {
-    fault: Fault,
+    bug: InjectedBug,
     bounds: Bounds,
-    lives: Vec<Profile>,
-    subjects: HashMap<Assertion, Kept>,
-    observers: Vec<(Observer, Kept)>,
+    generations: Vec<Profile>,
+    subjects: HashMap<ModelClaim, SavedNode>,
+    observers: Vec<(Observer, SavedNode)>,
     numbers: HashMap<Observer, usize>,
-    became: HashMap<(usize, Act), (usize, u32)>,
+    transitions: HashMap<(usize, Action), (usize, u32)>,
 }
 
-fn origin(hearsay: bool) -> Origin {
+fn origin(from_sync: bool) -> Origin {
     Origin {
         now: NOW,
         sid: 4_242,
         address: Address::v4([10, 0, 0, 99], 1),
         via: Via::Datagram,
-        hearsay,
+        from_sync,
     }
 }
 
 impl Explorer {
-    fn new(fault: Fault, bounds: Bounds) -> Self {
-        let lives = 0..LIVES as u64;
+    fn new(bug: InjectedBug, bounds: Bounds) -> Self {
+        let generations = 0..GENERATIONS as u64;
         Self {
-            fault,
+            bug,
             bounds,
-            lives: lives
-                .map(|life| Kept::new(life).node().profile().clone())
+            generations: generations
+                .map(|generation| SavedNode::new(generation).node().profile().clone())
                 .collect(),
             subjects: HashMap::new(),
             observers: Vec::new(),
             numbers: HashMap::new(),
-            became: HashMap::new(),
+            transitions: HashMap::new(),
         }
     }
 
-    fn told(&self, saying: Assertion) -> Update {
+    fn to_update(&self, claim: ModelClaim) -> Update {
         Update {
-            sid: self.lives[saying.life].sid,
-            incarnation: saying.incarnation,
-            state: saying.state,
+            sid: self.generations[claim.generation].sid,
+            incarnation: claim.incarnation,
+            state: claim.state,
             by: 4_242,
             health: 0,
         }
     }
 
-    fn saying_of(&self, record: &Record) -> Option<Assertion> {
-        let life = self.lives.iter().position(|life| life.sid == record.sid)?;
-        Some(Assertion {
-            life,
+    fn claim_of(&self, record: &Record) -> Option<ModelClaim> {
+        let generation = self
+            .generations
+            .iter()
+            .position(|generation| generation.sid == record.sid)?;
+        Some(ModelClaim {
+            generation,
             incarnation: record.incarnation,
             state: record.state,
         })
     }
 
-    /// Finds or makes the number of an observer's state, and what it says.
+    /// Interns an observer's state. Returns its index, and the claims that it sends as a bit set.
     fn number(
         &mut self,
-        mut peaks: [Option<Assertion>; LIVES],
+        mut peaks: [Option<ModelClaim>; GENERATIONS],
         node: &mut Node,
     ) -> Result<(usize, u32), String> {
-        let held = node
+        let current = node
             .table
             .iter()
-            .find_map(|(_, record)| self.saying_of(record));
-        if let Some(held) = held {
-            judge(peaks, held)?;
-            peaks[held.life] = Some(held);
+            .find_map(|(_, record)| self.claim_of(record));
+        if let Some(current) = current {
+            check_monotonic(peaks, current)?;
+            peaks[current.generation] = Some(current);
         }
-        let ended = [0, 1].map(|life: usize| node.retired.get(self.lives[life].sid));
-        let observer = Observer { held, peaks, ended };
-        let said = held.map_or(0, |held| held.bit(self.bounds)) | self.objections(node);
+        let tombstones =
+            [0, 1].map(|generation: usize| node.tombstones.get(self.generations[generation].sid));
+        let observer = Observer {
+            current,
+            peaks,
+            tombstones,
+        };
+        let sent =
+            current.map_or(0, |current| current.bit(self.bounds)) | self.suspicions_sent(node);
         let next = self.observers.len();
         let number = *self.numbers.entry(observer).or_insert(next);
         if number == next {
-            self.observers.push((observer, Kept::of(9, node)));
+            self.observers.push((observer, SavedNode::of(9, node)));
         }
-        Ok((number, said))
+        Ok((number, sent))
     }
 
-    /// What a node answers besides: that somebody is suspected whom it has forgotten.
-    fn objections(&self, node: &Node) -> u32 {
-        let mut said = 0;
+    /// The suspicions of forgotten members in the node's output queue, as a bit set of claims.
+    fn suspicions_sent(&self, node: &Node) -> u32 {
+        let mut sent = 0;
         for outgoing in &node.output {
             let Content::Body(ref body) = outgoing.content else {
                 continue;
@@ -258,11 +267,14 @@ impl Explorer {
                     sid, incarnation, ..
                 } = message
                 {
-                    let life = self.lives.iter().position(|life| life.sid == sid);
+                    let generation = self
+                        .generations
+                        .iter()
+                        .position(|generation| generation.sid == sid);
                     let state = State::Suspect;
-                    said |= life.map_or(0, |life| {
-                        Assertion {
-                            life,
+                    sent |= generation.map_or(0, |generation| {
+                        ModelClaim {
+                            generation,
                             incarnation,
                             state,
                         }
@@ -271,95 +283,106 @@ impl Explorer {
                 }
             }
         }
-        said
+        sent
     }
 
-    fn act(&mut self, observer: usize, act: Act) -> Result<(usize, u32), String> {
-        if let Some(&became) = self.became.get(&(observer, act)) {
-            return Ok(became);
+    fn step(&mut self, observer: usize, action: Action) -> Result<(usize, u32), String> {
+        if let Some(&result) = self.transitions.get(&(observer, action)) {
+            return Ok(result);
         }
-        let (before, kept) = self.observers[observer].clone();
-        let mut node = kept.node();
-        self.perform(&mut node, act);
-        let became = self
+        let (before, saved) = self.observers[observer].clone();
+        let mut node = saved.node();
+        self.perform(&mut node, action);
+        let result = self
             .number(before.peaks, &mut node)
-            .map_err(|fault| format!("{fault}: {act:?} by {before:?}"))?;
-        self.became.insert((observer, act), became);
-        Ok(became)
+            .map_err(|error| format!("{error}: {action:?} by {before:?}"))?;
+        self.transitions.insert((observer, action), result);
+        Ok(result)
     }
 
-    fn perform(&self, node: &mut Node, act: Act) {
+    fn perform(&self, node: &mut Node, action: Action) {
         let slot = node.table.find_name("subject");
-        match act {
-            Act::Hear(saying, hearsay, whole) => self.hear(node, saying, origin(hearsay), whole),
-            Act::Suspect => slot.into_iter().for_each(|slot| node.accuse(NOW, slot)),
-            Act::Bury => {
-                // The suspicion is not part of the view, and its time is over here.
+        match action {
+            Action::Receive(claim, from_sync, with_description) => {
+                self.receive(node, claim, origin(from_sync), with_description);
+            }
+            Action::Suspect => slot.into_iter().for_each(|slot| node.accuse(NOW, slot)),
+            Action::DeclareDead => {
+                // Timers are not part of the saved state, so restart the suspicion and let it
+                // expire.
                 slot.into_iter()
                     .for_each(|slot| node.start_suspicion(NOW, slot, 1));
-                node.bury_expired(END);
+                node.declare_expired_dead(END);
             }
-            Act::Forget => slot.into_iter().for_each(|slot| node.forget(slot)),
+            Action::Forget => slot.into_iter().for_each(|slot| node.forget(slot)),
         }
-        if act == Act::Forget && self.fault == Fault::Amnesia {
-            node.retired.clear();
-        }
-    }
-
-    fn hear(&self, node: &mut Node, saying: Assertion, origin: Origin, whole: bool) {
-        let (life, told) = (&self.lives[saying.life], self.told(saying));
-        match node.table.find(life.sid) {
-            Some(slot) if self.fault == Fault::LastWriter => node.apply(origin, slot, told, None),
-            _ if whole => node.hear_alive(origin, &life.describe(saying.incarnation)),
-            _ => node.hear(origin, &told),
+        if action == Action::Forget && self.bug == InjectedBug::NoTombstones {
+            node.tombstones.clear();
         }
     }
 
-    /// What the subject does about an accusation.
-    fn accused(&mut self, subject: Subject, saying: Assertion) -> Subject {
+    fn receive(&self, node: &mut Node, claim: ModelClaim, origin: Origin, with_description: bool) {
+        let (generation, update) = (&self.generations[claim.generation], self.to_update(claim));
+        match node.table.find(generation.sid) {
+            Some(slot) if self.bug == InjectedBug::LastWriterWins => {
+                node.apply(origin, slot, update, None);
+            }
+            _ if with_description => {
+                node.merge_description(origin, &generation.describe(claim.incarnation));
+            }
+            _ => node.merge_update(origin, &update),
+        }
+    }
+
+    /// Delivers a claim to the subject, and returns the subject's resulting state.
+    fn deliver_to_subject(&mut self, subject: Subject, claim: ModelClaim) -> Subject {
         let own = subject.own;
-        let reached = saying.life == own.life && saying.incarnation < self.bounds.incarnation_last;
-        if !subject.up || !reached || self.fault == Fault::Deaf {
+        let reached =
+            claim.generation == own.generation && claim.incarnation < self.bounds.incarnation_max;
+        if !subject.up || !reached || self.bug == InjectedBug::NeverRefutes {
             return subject;
         }
         let mut node = self.subjects[&own].node();
-        node.hear(origin(false), &self.told(saying));
-        self.being(own.life, &node)
+        node.merge_update(origin(false), &self.to_update(claim));
+        self.subject_state(own.generation, &node)
     }
 
-    fn being(&mut self, life: usize, node: &Node) -> Subject {
-        let own = Assertion {
-            life,
+    fn subject_state(&mut self, generation: usize, node: &Node) -> Subject {
+        let own = ModelClaim {
+            generation,
             incarnation: node.incarnation(),
             state: node.record().state,
         };
-        let kept = Kept::of(life as u64, node);
-        self.subjects.entry(own).or_insert(kept);
+        let saved = SavedNode::of(generation as u64, node);
+        self.subjects.entry(own).or_insert(saved);
         Subject { up: true, own }
     }
 
-    fn leave(&mut self, own: Assertion) -> Subject {
+    fn leave(&mut self, own: ModelClaim) -> Subject {
         let mut node = self.subjects[&own].node();
         node.leave(NOW);
-        self.being(own.life, &node)
+        self.subject_state(own.generation, &node)
     }
 }
 
-fn heard(bounds: Bounds, said: u32) -> impl Iterator<Item = Assertion> {
-    sayings(bounds)
+fn sent_claims(bounds: Bounds, sent: u32) -> impl Iterator<Item = ModelClaim> {
+    all_claims(bounds)
         .into_iter()
-        .filter(move |saying| said & saying.bit(bounds) != 0)
+        .filter(move |claim| sent & claim.bit(bounds) != 0)
 }
 
-/// Within a life nothing rises without a later incarnation, and a leave is final, whether the
-/// observer has forgotten it meanwhile or not.
-fn judge(peaks: [Option<Assertion>; LIVES], held: Assertion) -> Result<(), String> {
-    match peaks[held.life] {
-        Some(peak) if peak.state == State::Left && held != peak => {
+/// Checks that, within a generation, an observer's state never loses precedence and a leave is
+/// final, even if the observer has forgotten the member in between.
+fn check_monotonic(
+    peaks: [Option<ModelClaim>; GENERATIONS],
+    current: ModelClaim,
+) -> Result<(), String> {
+    match peaks[current.generation] {
+        Some(peak) if peak.state == State::Left && current != peak => {
             Err("a leave is undone".to_owned())
         }
-        Some(peak) if held.standing() < peak.standing() => {
-            Err(format!("{held:?} is risen from {peak:?}"))
+        Some(peak) if current.precedence() < peak.precedence() => {
+            Err(format!("{current:?} regressed from {peak:?}"))
         }
         _ => Ok(()),
     }

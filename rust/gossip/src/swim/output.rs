@@ -7,41 +7,42 @@ use crate::wire::{Address, Kind, Message, State};
 use super::Node;
 use super::rumours::{Rank, Rumour};
 
-/// Bytes of a digest in a body: type, length, which half, and the halves.
+/// Size of a digest message: type, length, half selector and one `u32` per bucket.
 const DIGEST_BYTES: usize = 1 + 2 + 1 + BUCKETS * 4;
 
-/// How a datagram travels.
+/// The transport that carries a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Via {
-    /// As a UDP datagram.
+    /// UDP, the normal path.
     Datagram,
-    /// As one message over the transport's connection to the member.
+    /// The node's connection to the member, one message per datagram; the fallback where UDP is
+    /// blocked.
     Stream,
 }
 
-/// Where the bytes that were just written go.
+/// The destination of the datagram that [`Node::poll_transmit`] has written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transmit {
-    /// Where the receiver takes datagrams.
+    /// The receiver's gossip address.
     pub to: Address,
-    /// How it travels.
+    /// The transport to send the datagram on.
     pub via: Via,
-    /// The receiver, 0 when it is not known.
+    /// The receiver's id, or 0 if it is not known.
     pub sid: u64,
 }
 
 /// A datagram's recipient.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum To {
-    /// A member of the view, in this life.
+    /// A member of the view, by slot and id. The id detects that the slot was reused meanwhile.
     Member(u32, u64),
-    /// One that answered a greeting.
+    /// A known id at an explicit address, such as a seed or a sender that is not in the view.
     Contact(u64, Address),
-    /// Whoever is at an address.
+    /// An address whose member id is not known; only for hellos.
     Address(Address),
 }
 
-/// A datagram's content.
+/// The content of a queued datagram. It is encoded when it is sent, so that rumours are current.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     Ping(u32),
@@ -49,16 +50,16 @@ pub(super) enum Content {
     PingReq(u32, u64),
     Nack(u32),
     Gossip,
-    /// The digest of our view, behind our description if the receiver may not know us.
+    /// An anti-entropy request, preceded by the local description if the receiver may lack it.
     Digest(Introduction),
-    /// A body that is ready.
+    /// A body that is already encoded.
     Body(Vec<u8>),
     Hello,
-    /// Echo, status, generation, and the epoch of the greeting.
+    /// A hello reply: the echoed counter, the status, the generation and the hello's key epoch.
     HelloReply(u64, u8, u64, u8),
 }
 
-/// Whether the local description is included.
+/// Whether a digest is preceded by the local description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Introduction {
     With,
@@ -69,12 +70,12 @@ pub(super) enum Introduction {
 #[derive(Clone, Debug)]
 pub(super) struct Outgoing {
     to: To,
-    /// How it should travel: as a datagram to whoever takes some.
+    /// The preferred transport. UDP falls back to a connection if either member lacks UDP.
     via: Via,
     pub(super) content: Content,
 }
 
-/// Where a datagram goes and how it is sealed.
+/// A datagram's resolved destination and the key epoch to seal it with.
 struct Route {
     transmit: Transmit,
     slot: Option<u32>,
@@ -82,7 +83,7 @@ struct Route {
 }
 
 impl Node {
-    /// Sends as a datagram, or over a connection to whoever takes no datagrams.
+    /// Queues a datagram for UDP, or for a connection if the two members cannot use UDP.
     pub(super) fn send(&mut self, to: To, content: Content) {
         self.send_by(Via::Datagram, to, content);
     }
@@ -102,7 +103,7 @@ impl Node {
         }
     }
 
-    /// Writes the next datagram into `out`, whose former content is lost, and says where it goes.
+    /// Overwrites `out` with the next datagram to send, and returns its destination.
     pub fn poll_transmit(&mut self, out: &mut Vec<u8>) -> Option<Transmit> {
         while let Some(outgoing) = self.output.pop_front() {
             let Some(transmit) = self.write(&outgoing, out) else {
@@ -177,11 +178,12 @@ impl Node {
         })
     }
 
-    /// The newest key that the receiver has: during a rotation nobody is left out. Once we are
-    /// ready all members have the newest, whatever we still know of those that ended.
+    /// Selects the newest key that the receiver has, so that a rotation cuts no member off. Once
+    /// this member is ready, all present members have the newest, so it is also used for dead
+    /// members whose records are stale.
     pub(super) fn epoch_for(&self, record: &Record) -> u8 {
         let oldest = self.keyring.oldest();
-        if record.profile.installed == oldest && !self.retires(oldest) {
+        if record.profile.installed == oldest && !self.is_retiring(oldest) {
             oldest
         } else {
             self.keyring.newest()
@@ -225,8 +227,8 @@ impl Node {
         Message::Alive(record.profile.describe(record.incarnation)).encode(out);
     }
 
-    /// Sends a digest. Whoever does not know us gets to know us first, in the same datagram if our
-    /// description leaves room for it.
+    /// Queues an anti-entropy request. A receiver outside the view may not know this member, so the
+    /// local description goes first, in the same datagram if it fits.
     pub(super) fn send_digest(&mut self, via: Via, to: To) {
         if matches!(to, To::Member(..)) {
             return self.send_by(via, to, Content::Digest(Introduction::Without));
@@ -241,7 +243,7 @@ impl Node {
     }
 
     fn write_hello(&mut self, route: &Route, out: &mut Vec<u8>) {
-        self.join.greeted(self.counter + 1, route.transmit.to);
+        self.join.record_hello(self.counter + 1, route.transmit.to);
         let profile = self.profile();
         let hello = Message::Hello {
             generation: profile.generation,
@@ -250,7 +252,8 @@ impl Node {
         hello.encode(out);
     }
 
-    /// Fills up with rumours: what the receiver has to refute, then the others in their order.
+    /// Fills the datagram with rumours: first any accusation of the receiver, then the queue in
+    /// priority order (G-50).
     fn write_rumours(&mut self, receiver: Option<u32>, out: &mut Vec<u8>) {
         if let Some(slot) = receiver {
             self.write_accusation(slot, out);
@@ -260,7 +263,7 @@ impl Node {
         }
         let limit = self.settings.datagram_bytes_max - TAG_BYTES;
         let mut rumours = std::mem::take(&mut self.rumours);
-        let take = |slot, rumour| {
+        let try_write = |slot, rumour| {
             let end = out.len();
             self.write_rumour(slot, rumour, out);
             let fits = out.len() <= limit;
@@ -269,15 +272,16 @@ impl Node {
             }
             fits
         };
-        let sent = rumours.offer(receiver, take, |rank| self.sends_max(rank));
+        let sent = rumours.offer(receiver, try_write, |rank| self.sends_max(rank));
         self.rumours = rumours;
         self.statistics.rumours_sent += sent;
-        if self.leaving && self.rumours.get(self.own).is_none() {
+        if self.leaving && self.rumours.get(self.own_slot).is_none() {
             self.departed_after_output();
         }
     }
 
-    /// What is held against the receiver, so that it can refute.
+    /// Writes the receiver's own state if that is not alive, so that it can refute. This is
+    /// Lifeguard's buddy system.
     fn write_accusation(&self, slot: u32, out: &mut Vec<u8>) {
         let Some(record) = self.table.get(slot) else {
             return;
@@ -287,7 +291,7 @@ impl Node {
         }
         let rumour = Rumour {
             rank: Rank::Suspicion,
-            whole: false,
+            with_description: false,
             by: self.suspicions.accuser(slot).unwrap_or(self.sid),
             health: 0,
         };
@@ -301,7 +305,9 @@ impl Node {
         let (sid, incarnation) = (record.sid, record.incarnation);
         let by = if rumour.by == 0 { self.sid } else { rumour.by };
         let message = match record.state {
-            State::Alive if rumour.whole => Message::Alive(record.profile.describe(incarnation)),
+            State::Alive if rumour.with_description => {
+                Message::Alive(record.profile.describe(incarnation))
+            }
             State::Alive => Message::Refute {
                 sid,
                 incarnation,

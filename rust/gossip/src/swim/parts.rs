@@ -4,17 +4,17 @@ use crate::limits::{HEADER_BYTES, SYNC_DATAGRAMS_MAX, TAG_BYTES};
 use crate::member::Record;
 use crate::wire::{Message, State, Summaries, Summary};
 
-/// Bodies being filled, each beginning with [`Message::Part`].
+/// Packs members into the datagram bodies of one response. Each body starts with [`Message::Part`].
 pub(super) struct Parts {
     limit: usize,
     bodies: Vec<Vec<u8>>,
     body: Vec<u8>,
-    /// Summaries for the body being filled.
+    /// The encoded summaries that will be appended to the current body.
     summaries: Vec<u8>,
-    more: bool,
+    truncated: bool,
 }
 
-/// Bytes of the type and length of the summaries in a body.
+/// Space reserved for the type and length of a body's summaries message.
 const SUMMARIES_HEAD: usize = 4;
 const SUMMARY_BYTES_MAX: usize = 19;
 
@@ -25,25 +25,25 @@ impl Parts {
             bodies: Vec::new(),
             body: Vec::new(),
             summaries: Vec::new(),
-            more: false,
+            truncated: false,
         }
     }
 
-    /// Adds a member; false when there is no more room.
-    pub(super) fn put(&mut self, record: &Record, whole: bool) -> bool {
-        if self.more {
+    /// Adds a member's description or summary. Returns false once the response is full.
+    pub(super) fn put(&mut self, record: &Record, with_description: bool) -> bool {
+        if self.truncated {
             return false;
         }
         let present = record.state.is_present();
         let mut described = Vec::new();
-        if whole && present {
+        if with_description && present {
             Message::Alive(record.profile.describe(record.incarnation)).encode(&mut described);
         }
         let filled = self.body.len() + self.summaries.len() + SUMMARIES_HEAD;
         if filled + described.len() + SUMMARY_BYTES_MAX > self.limit {
             self.close(false);
             if self.bodies.len() >= SYNC_DATAGRAMS_MAX - 1 {
-                self.more = true;
+                self.truncated = true;
                 return false;
             }
         }
@@ -60,7 +60,7 @@ impl Parts {
     fn close(&mut self, last: bool) {
         if self.body.is_empty() || last {
             let mut body = Vec::new();
-            part(last, self.more && last).encode(&mut body);
+            part(last, self.truncated && last).encode(&mut body);
             body.extend_from_slice(self.body.get(body.len()..).unwrap_or_default());
             self.body = body;
         }
@@ -73,14 +73,14 @@ impl Parts {
         self.bodies.push(std::mem::take(&mut self.body));
     }
 
-    /// All bodies, the last one marked.
+    /// Returns all bodies, with the final one marked as last.
     pub(super) fn finish(mut self) -> Vec<Vec<u8>> {
         self.close(true);
         self.bodies
     }
 
-    /// The bodies of an answer that is not the end of an exchange.
-    pub(super) fn finish_some(mut self) -> Vec<Vec<u8>> {
+    /// Returns all bodies without marking one as last, for the response to a `want` message.
+    pub(super) fn finish_unmarked(mut self) -> Vec<Vec<u8>> {
         if !self.body.is_empty() {
             self.close(false);
         }

@@ -1,4 +1,8 @@
-//! Round-robin failure detection probes.
+//! SWIM's failure detector (G-56).
+//!
+//! In each protocol period the member pings the next target of a shuffled round-robin. Without a
+//! timely ack it probes indirectly through a few helpers, and over the transport's connection. A
+//! target that has not acknowledged by the end of the period is suspected.
 
 use crate::limits::Settings;
 use crate::member::REACH_STREAM;
@@ -17,10 +21,10 @@ struct Probe {
     sid: u64,
     seq: u32,
     sent: Time,
-    /// When to ask others for help; `None` once they were asked.
-    help_at: Option<Time>,
-    /// Helpers that have not answered in any way.
-    silent: u32,
+    /// The time at which to start indirect probes; `None` once they have been sent.
+    indirect_at: Option<Time>,
+    /// Number of helpers that have sent no nack. Their silence suggests a local problem.
+    silent_helpers: u32,
     helpers: u32,
 }
 
@@ -30,48 +34,49 @@ pub(super) struct Prober {
     pass: Permutation,
     index: u32,
     current: Option<Probe>,
-    /// A suspected member to be asked out of turn.
-    doubted: Option<u32>,
+    /// A suspected member to probe next, ahead of the round-robin order.
+    priority_target: Option<u32>,
     next: Time,
     seq: u32,
-    /// The longest round trip lately, in nanoseconds: it fades by 1/64 with each answer.
+    /// The longest recent round trip in nanoseconds. It decays by 1/64 with each measurement.
     round_trip: u64,
 }
 
 impl Prober {
-    /// Members begin at different times within the interval.
+    /// Schedules the first probe at a random offset, so that members do not probe in lockstep.
     pub(super) fn new(settings: &Settings, random: &mut Random, now: Time) -> Self {
         let interval = u64::from(settings.probe_interval_ms) * 1_000_000;
         Self {
             pass: Permutation::new(1, 0),
             index: 1,
             current: None,
-            doubted: None,
+            priority_target: None,
             next: now.after_nanos(random.below(interval)),
             seq: random.word() as u32,
             round_trip: 0,
         }
     }
 
-    /// A number for a ping.
-    pub(super) const fn number(&mut self) -> u32 {
+    /// Allocates the sequence number for a ping.
+    pub(super) const fn next_seq(&mut self) -> u32 {
         self.seq = self.seq.wrapping_add(1);
         self.seq
     }
 
     pub(super) fn deadline(&self) -> Time {
-        let help_at = self.current.as_ref().and_then(|probe| probe.help_at);
-        help_at.map_or(self.next, |help_at| help_at.min(self.next))
+        let indirect_at = self.current.as_ref().and_then(|probe| probe.indirect_at);
+        indirect_at.map_or(self.next, |indirect_at| indirect_at.min(self.next))
     }
 
-    /// A helper is there, and the target did not answer it yet.
+    /// Records a nack: the helper is reachable, although the target has not responded to it.
     pub(super) fn nack(&mut self, seq: u32) {
         if let Some(probe) = self.current.as_mut().filter(|probe| probe.seq == seq) {
-            probe.silent = probe.silent.saturating_sub(1);
+            probe.silent_helpers = probe.silent_helpers.saturating_sub(1);
         }
     }
 
-    /// Three times the longest round trip lately, within the configured bounds.
+    /// The direct probe timeout: three times the longest recent round trip, within the configured
+    /// bounds.
     fn timeout(&self, settings: &Settings) -> u64 {
         let bounds = (settings.probe_timeout_ms_min, settings.probe_timeout_ms_max);
         let (min, max) = (
@@ -90,8 +95,9 @@ impl Prober {
 }
 
 impl Node {
-    /// Ends the probe under way and begins the next; or asks for help.
-    pub(super) fn tend_probe(&mut self, now: Time) {
+    /// At the end of a protocol period, concludes the current probe and starts the next. Before
+    /// that, starts indirect probes if they are due.
+    pub(super) fn tick_probe(&mut self, now: Time) {
         if self.leaving {
             self.prober.current = None;
         }
@@ -99,10 +105,10 @@ impl Node {
             self.end_probe(now);
             let interval = u64::from(self.settings.probe_interval_ms) * 1_000_000;
             self.prober.next = now.after_nanos(self.health.stretch(interval));
-            self.tend_rotation(now);
+            self.tick_rotation(now);
             self.begin_probe(now);
         } else {
-            self.ask_for_help(now);
+            self.probe_indirectly(now);
         }
     }
 
@@ -113,41 +119,45 @@ impl Node {
         let Some(sid) = self.table.get(slot).map(|record| record.sid) else {
             return;
         };
-        let seq = self.prober.number();
+        let seq = self.prober.next_seq();
         let timeout = self.health.stretch(self.prober.timeout(&self.settings));
         self.prober.current = Some(Probe {
             slot,
             sid,
             seq,
             sent: now,
-            help_at: Some(now.after_nanos(timeout)),
-            silent: 0,
+            indirect_at: Some(now.after_nanos(timeout)),
+            silent_helpers: 0,
             helpers: 0,
         });
         self.statistics.probes += 1;
         self.send_to_slot(slot, Content::Ping(seq));
     }
 
-    /// Somebody else suspects the member in `slot`. A few of those who hear it, about twice as many
-    /// as confirm a suspicion, ask next themselves: so a death is confirmed soon whatever the size
-    /// of the cluster, and a living member soon hears what it has to refute.
-    pub(super) fn doubt(&mut self, slot: u32) {
-        if self.is_one_of_few() {
-            self.prober.doubted = Some(slot);
+    /// Called when another member suspects the member in `slot`. A small sample of members probes
+    /// the suspect next, so that a real failure is confirmed quickly at any cluster size, and a
+    /// live suspect soon learns that it must refute.
+    pub(super) fn maybe_probe_next(&mut self, slot: u32) {
+        if self.is_sampled() {
+            self.prober.priority_target = Some(slot);
         }
     }
 
-    /// Whether it falls to us, as to about twice as many members as confirm a suspicion.
-    pub(super) fn is_one_of_few(&mut self) -> bool {
-        let few = u64::from(2 * self.settings.confirmations);
-        self.random.below(self.table.present().max(1).into()) < few
+    /// Decides at random whether this member acts, such that about twice as many members act in the
+    /// whole cluster as a suspicion needs confirmations.
+    pub(super) fn is_sampled(&mut self) -> bool {
+        let sample_size = u64::from(2 * self.settings.confirmations);
+        self.random.below(self.table.present().max(1).into()) < sample_size
     }
 
-    /// A doubted member, or the next in this pass over the view; each pass has an order of its own.
+    /// Selects the priority target if it is still suspected, or else the next present member in the
+    /// round-robin. Each pass is shuffled again.
     fn next_target(&mut self, now: Time) -> Option<u32> {
-        let doubted = self.prober.doubted.take();
+        let priority_target = self.prober.priority_target.take();
         let suspected = |record: &crate::member::Record| record.state == State::Suspect;
-        if let Some(slot) = doubted.filter(|&slot| self.table.get(slot).is_some_and(suspected)) {
+        if let Some(slot) =
+            priority_target.filter(|&slot| self.table.get(slot).is_some_and(suspected))
+        {
             return Some(slot);
         }
         for _ in 0..=self.table.slots().saturating_mul(2) {
@@ -158,24 +168,24 @@ impl Node {
             }
             let slot = self.prober.pass.at(self.prober.index);
             self.prober.index += 1;
-            if slot != self.own && self.is_present(slot) {
+            if slot != self.own_slot && self.is_present(slot) {
                 return Some(slot);
             }
         }
         None
     }
 
-    fn ask_for_help(&mut self, now: Time) {
-        let due = |probe: &&mut Probe| probe.help_at.is_some_and(|at| at <= now);
+    fn probe_indirectly(&mut self, now: Time) {
+        let due = |probe: &&mut Probe| probe.indirect_at.is_some_and(|at| at <= now);
         let Some(probe) = self.prober.current.as_mut().filter(due) else {
             return;
         };
-        probe.help_at = None;
+        probe.indirect_at = None;
         let (slot, sid, seq) = (probe.slot, probe.sid, probe.seq);
         let helpers = self.pick_present(self.settings.helpers, Some(slot));
         if let Some(probe) = self.prober.current.as_mut() {
             probe.helpers = helpers.len() as u32;
-            probe.silent = probe.helpers;
+            probe.silent_helpers = probe.helpers;
         }
         for helper in helpers {
             self.send_to_slot(helper, Content::PingReq(seq, sid));
@@ -187,7 +197,8 @@ impl Node {
         }
     }
 
-    /// A probe that is still open at the end of its interval has failed.
+    /// Fails a probe that is still unacknowledged at the end of its period, and suspects the
+    /// target.
     fn end_probe(&mut self, now: Time) {
         let Some(probe) = self.prober.current.take() else {
             return;
@@ -195,7 +206,7 @@ impl Node {
         self.statistics.probes_failed += 1;
         self.health.worsen(match probe.helpers {
             0 => 1,
-            _ => probe.silent,
+            _ => probe.silent_helpers,
         });
         let same = |record: &crate::member::Record| record.sid == probe.sid;
         if self.table.get(probe.slot).is_some_and(same) && self.is_present(probe.slot) {
@@ -207,7 +218,7 @@ impl Node {
         let current = self.prober.current.as_ref();
         match current.filter(|probe| probe.seq == seq) {
             Some(probe) => {
-                if probe.sid == origin.sid && probe.help_at.is_some() {
+                if probe.sid == origin.sid && probe.indirect_at.is_some() {
                     let nanos = origin.now.saturating_since(probe.sent);
                     self.prober.measure(nanos);
                 }
@@ -219,8 +230,9 @@ impl Node {
         self.compare_digest(origin, digest);
     }
 
-    /// We did not run for `nanos`: what we missed is no fault of others.
-    pub(super) fn stood_still(&mut self, nanos: u64) {
+    /// Compensates for a local stall of `nanos`, during which acks and refutations went unread
+    /// (G-55).
+    pub(super) fn on_local_stall(&mut self, nanos: u64) {
         self.suspicions.extend(nanos);
         self.prober.current = None;
         self.health.worsen(1);

@@ -1,48 +1,49 @@
 //! Readmits live members that were forgotten as dead during a long partition (G-58).
 
-use crate::member::Ended;
+use crate::member::Tombstone;
 use crate::seal::ReplayWindow;
 use crate::wire::{Message, State};
 
 use super::input::Origin;
 use super::merge::Update;
 use super::output::Content;
-use super::{Node, Peer};
+use super::{Node, SenderState};
 
 impl Node {
-    /// Whether the life `sid` is not to be taken in as of `incarnation`. Who was forgotten as dead
-    /// has to refute that first, as it would have had to before.
-    pub(super) fn bars(&mut self, origin: Origin, sid: u64, incarnation: u32) -> bool {
-        match self.retired.get(sid) {
+    /// Whether a tombstone bars `sid` from the view at `incarnation`. A member that was forgotten
+    /// as dead must first refute its death with a later incarnation, and this prompts it to.
+    pub(super) fn is_barred(&mut self, origin: Origin, sid: u64, incarnation: u32) -> bool {
+        match self.tombstones.get(sid) {
             None => false,
-            Some(Ended::Final) => true,
-            Some(Ended::Dead {
+            Some(Tombstone::Final) => true,
+            Some(Tombstone::Dead {
                 incarnation: last, ..
             }) if incarnation <= last => {
-                self.object(origin, sid, last);
+                self.accuse_forgotten(origin, sid, last);
                 true
             }
-            Some(Ended::Dead { .. }) => false,
+            Some(Tombstone::Dead { .. }) => false,
         }
     }
 
-    /// Takes in a state of somebody who is not in the view: only that of a member which was
-    /// forgotten matters, if others hold it for alive.
-    pub(super) fn hear_of_unknown(&mut self, origin: Origin, told: &Update) {
-        if told.state != State::Alive || self.retired.get(told.sid).is_none() {
+    /// Handles a claim about an id that is not in the view. It matters only if it reports a
+    /// forgotten member as alive.
+    pub(super) fn on_claim_about_unknown(&mut self, origin: Origin, update: &Update) {
+        if update.state != State::Alive || self.tombstones.get(update.sid).is_none() {
             return;
         }
-        let barred = self.bars(origin, told.sid, told.incarnation);
-        // In anti-entropy descriptions are asked for together.
-        if !barred && !origin.hearsay && self.objections.take(origin.now) {
-            self.want(origin, &told.sid.to_le_bytes());
+        let barred = self.is_barred(origin, update.sid, update.incarnation);
+        // During anti-entropy, `on_summaries` requests the missing descriptions in one batch.
+        if !barred && !origin.from_sync && self.tombstone_reply_limit.take(origin.now) {
+            self.want(origin, &update.sid.to_le_bytes());
         }
     }
 
-    /// Tells whoever holds a forgotten member for alive what it has to refute. It counts as no
-    /// confirmation, as we have not asked the member.
-    fn object(&mut self, origin: Origin, sid: u64, incarnation: u32) {
-        if !self.objections.take(origin.now) {
+    /// Replies with a suspicion of a forgotten member, which then reaches that member and makes it
+    /// refute. The nonzero health keeps it from counting as a confirmation, since no probe has
+    /// failed.
+    fn accuse_forgotten(&mut self, origin: Origin, sid: u64, incarnation: u32) {
+        if !self.tombstone_reply_limit.take(origin.now) {
             return;
         }
         let accusation = Message::Suspect {
@@ -53,43 +54,46 @@ impl Node {
         };
         let mut body = Vec::new();
         accusation.encode(&mut body);
-        self.answer(origin, Content::Body(body));
+        self.reply(origin, Content::Body(body));
     }
 
-    /// Sends our refutation to who accused us, if it would not hear it otherwise.
+    /// Sends the refutation directly to an accuser that is not in the view, which gossip would
+    /// miss.
     pub(super) fn refute_to_unknown(&mut self, origin: Origin) {
-        if self.table.find(origin.sid).is_none() && self.objections.take(origin.now) {
+        if self.table.find(origin.sid).is_none() && self.tombstone_reply_limit.take(origin.now) {
             let mut body = Vec::new();
             self.write_self(&mut body);
-            self.answer(origin, Content::Body(body));
+            self.reply(origin, Content::Body(body));
         }
     }
 
-    /// How to remember the life in `slot` once its record is forgotten.
-    pub(super) fn end_of(&self, slot: u32) -> Ended {
+    /// Builds the tombstone for the record in `slot`, which is about to be forgotten.
+    pub(super) fn tombstone_for(&self, slot: u32) -> Tombstone {
         match self.table.get(slot) {
-            Some(record) if record.state == State::Dead => Ended::Dead {
+            Some(record) if record.state == State::Dead => Tombstone::Dead {
                 incarnation: record.incarnation,
                 counter: self
-                    .peers
+                    .senders
                     .get(&record.sid)
-                    .map_or(0, |peer| peer.window.highest()),
+                    .map_or(0, |sender| sender.window.highest()),
             },
-            _ => Ended::Final,
+            _ => Tombstone::Final,
         }
     }
 
-    /// Counts `sid` among those that may be present again; copies of what it sent before stay
-    /// worthless.
-    pub(super) fn welcome_back(&mut self, sid: u64) {
-        let Some(Ended::Dead { counter, .. }) = self.retired.get(sid) else {
+    /// Removes the tombstone of a returning member, and restores its replay window so that its old
+    /// datagrams stay invalid.
+    pub(super) fn clear_tombstone(&mut self, sid: u64) {
+        let Some(Tombstone::Dead { counter, .. }) = self.tombstones.get(sid) else {
             return;
         };
-        self.retired.remove(sid);
-        self.sync.hurry();
+        self.tombstones.remove(sid);
+        self.sync.expedite();
         if self.keyring.is_sealed() {
             let window = ReplayWindow::after(counter);
-            self.peers.entry(sid).or_insert(Peer { key: None, window });
+            self.senders
+                .entry(sid)
+                .or_insert(SenderState { key: None, window });
         }
     }
 }

@@ -10,61 +10,66 @@ use super::output::Content;
 /// A probe on behalf of another member.
 #[derive(Clone, Debug)]
 pub(super) struct Relay {
-    /// Who asked, and under which number.
-    asker: Origin,
-    asked: u32,
-    /// Our own number for it.
+    /// The sender of the ping request.
+    requester: Origin,
+    request_seq: u32,
+    /// The sequence number of the ping that this member sent to the target.
     seq: u32,
-    /// When to say that there is no answer yet.
+    /// The time at which to send a nack if no ack has arrived; `None` once it is sent.
     nack_at: Option<Time>,
-    ends: Time,
+    expires_at: Time,
 }
 
 impl Node {
-    pub(super) fn on_ping_req(&mut self, origin: Origin, asked: u32, target: u64) {
-        let slot = self.table.find(target).filter(|&slot| slot != self.own);
+    pub(super) fn on_ping_req(&mut self, origin: Origin, request_seq: u32, target: u64) {
+        let slot = self
+            .table
+            .find(target)
+            .filter(|&slot| slot != self.own_slot);
         let Some(slot) = slot.filter(|_| self.relays.len() < RELAYS_MAX) else {
-            return self.answer(origin, Content::Nack(asked));
+            return self.reply(origin, Content::Nack(request_seq));
         };
         let wait = u64::from(self.settings.probe_timeout_ms_max) * 8 / 10;
-        let seq = self.prober.number();
+        let seq = self.prober.next_seq();
         self.relays.push(Relay {
-            asker: origin,
-            asked,
+            requester: origin,
+            request_seq,
             seq,
             nack_at: Some(origin.now.after_millis(wait)),
-            ends: origin
+            expires_at: origin
                 .now
                 .after_millis(self.settings.probe_interval_ms.into()),
         });
         self.send_to_slot(slot, Content::Ping(seq));
     }
 
-    /// Passes an acknowledgement on to who asked for it.
+    /// Forwards the target's ack to the member that requested the indirect probe.
     pub(super) fn relay_ack(&mut self, seq: u32) {
         let Some(at) = self.relays.iter().position(|relay| relay.seq == seq) else {
             return;
         };
         let relay = self.relays.swap_remove(at);
-        self.answer(relay.asker, Content::Ack(relay.asked));
+        self.reply(relay.requester, Content::Ack(relay.request_seq));
     }
 
     pub(super) fn relay_deadline(&self) -> Option<Time> {
         let times = self.relays.iter();
-        times.map(|relay| relay.nack_at.unwrap_or(relay.ends)).min()
+        times
+            .map(|relay| relay.nack_at.unwrap_or(relay.expires_at))
+            .min()
     }
 
-    pub(super) fn tend_relays(&mut self, now: Time) {
+    pub(super) fn tick_relays(&mut self, now: Time) {
         let mut late = Vec::new();
         for relay in &mut self.relays {
             if relay.nack_at.is_some_and(|at| at <= now) {
                 relay.nack_at = None;
-                late.push((relay.asker, relay.asked));
+                late.push((relay.requester, relay.request_seq));
             }
         }
-        self.relays.retain(|relay| relay.ends > now);
-        for (asker, asked) in late {
-            self.answer(asker, Content::Nack(asked));
+        self.relays.retain(|relay| relay.expires_at > now);
+        for (requester, request_seq) in late {
+            self.reply(requester, Content::Nack(request_seq));
         }
     }
 }

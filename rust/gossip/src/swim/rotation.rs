@@ -9,13 +9,13 @@ use crate::time::Time;
 
 use super::{EventKind, Node};
 
-/// When the old key is discarded.
+/// The timer for discarding the old cluster key.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Turnover {
+pub(super) struct KeyRetirement {
     retire_at: Option<Time>,
 }
 
-impl Turnover {
+impl KeyRetirement {
     pub(super) const fn deadline(&self) -> Option<Time> {
         self.retire_at
     }
@@ -24,32 +24,32 @@ impl Turnover {
 /// The progress of a rotation, as this member sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rotation {
-    /// The epoch of the new key, or of the only one.
+    /// The epoch of the newest installed key.
     pub epoch: u8,
-    /// Whether the old key is still installed here.
+    /// Whether the rotation is in progress here: the old key is still installed.
     pub runs: bool,
-    /// Members present, ourselves among them.
+    /// Number of present members, including the local one.
     pub present: u32,
-    /// Those that have installed the key.
+    /// Number of present members that have installed the newest key.
     pub installed: u32,
-    /// Those that have seen all others install it.
+    /// Number of present members that have seen all others install the newest key.
     pub ready: u32,
-    /// Names of present members that have not installed it, at most 32.
+    /// The names of up to 32 present members that have not installed the newest key.
     pub laggards: Vec<Box<str>>,
 }
 
 const LAGGARDS_MAX: usize = 32;
 
 impl Node {
-    /// Installs the next cluster key and begins to rotate. Give it to every member, over a channel
-    /// that the old key does not protect, in any order and at any time.
+    /// Installs the next cluster key and starts a rotation. Install it on every member, in any
+    /// order and at any time, over a channel that does not depend on the old key.
     ///
-    /// Every member announces that it holds the key, seals to whoever holds it too with it, and
-    /// announces when it has seen all members hold it. The old key is forgotten once all have
-    /// announced that, and a dissemination later.
+    /// Each member advertises that it has the key, and uses it towards members that have it too.
+    /// Once it has seen all members install it, it advertises that it is ready. The old key is
+    /// discarded one dissemination time after all members are ready.
     ///
     /// # Errors
-    /// [`Misuse`] when nothing is sealed, while a rotation runs, or for an epoch that is not one
+    /// [`Misuse`] in plaintext, after leaving, during another rotation, or if `epoch` is not one
     /// above the newest (modulo 256).
     pub fn install_key(
         &mut self,
@@ -61,14 +61,14 @@ impl Node {
             return Err(Misuse::Departed);
         }
         self.keyring.install(epoch, key)?;
-        // Whoever has this key alone was no member to us.
-        self.sync.hurry();
-        self.redescribe(now, |profile| profile.installed = epoch);
-        self.tend_rotation(now);
+        // Members that have only the new key were ignored until now, so fetch them soon.
+        self.sync.expedite();
+        self.update_description(now, |profile| profile.installed = epoch);
+        self.tick_rotation(now);
         Ok(())
     }
 
-    /// How far the rotation is.
+    /// Reports the progress of the current key rotation.
     #[must_use]
     pub fn rotation(&self) -> Rotation {
         let epoch = self.keyring.newest();
@@ -96,58 +96,60 @@ impl Node {
         rotation
     }
 
-    /// Whether we surely have a key in common with who says this of itself. A member has the newest
-    /// key it has installed, and the one before until it is ready: then it may forget that at any
-    /// time. So have we.
+    /// Whether this member certainly shares a key with one that advertises these epochs. A member
+    /// is only sure to hold its `installed` and `ready` keys: once ready, it may discard the old
+    /// key at any time (G-62).
     #[inline]
-    pub(super) fn has_key_of(&self, installed: u8, ready: u8) -> bool {
+    pub(super) fn shares_key_with(&self, installed: u8, ready: u8) -> bool {
         let own = self.profile();
         let has = |epoch| epoch == own.installed || epoch == own.ready;
         has(installed) || has(ready)
     }
 
-    /// Whether what is sealed with the key of `epoch`, which we have, counts from members alone: we
-    /// are ready to forget it.
+    /// Whether the installed key of `epoch` is about to be discarded. Apart from hellos, it is then
+    /// accepted only from present members.
     #[inline]
-    pub(super) fn retires(&self, epoch: u8) -> bool {
+    pub(super) fn is_retiring(&self, epoch: u8) -> bool {
         let newest = self.keyring.newest();
         epoch != newest && self.profile().ready == newest
     }
 
-    /// The members we greet retire the only key we have. As long as we know nobody, nothing comes of
-    /// greeting them again.
+    /// Handles a seed's reply that the key of `epoch` is being retired. A member that has no newer
+    /// key and knows no one can never join, so it stops.
     pub(super) fn refused_for_key(&mut self, epoch: u8) {
         if self.is_alone() && epoch == self.keyring.newest() {
             self.end(EventKind::KeyRetired);
         }
     }
 
-    /// Looks, once a probe interval, whether the next step of a rotation may be done.
-    pub(super) fn tend_rotation(&mut self, now: Time) {
+    /// Advances a rotation, once per probe interval: advertises readiness when all members have the
+    /// new key, and schedules the old key's retirement when all are ready.
+    pub(super) fn tick_rotation(&mut self, now: Time) {
         if self.keyring.oldest() == self.keyring.newest() || self.leaving {
             return;
         }
         let rotation = self.rotation();
         let epoch = rotation.epoch;
         if rotation.installed == rotation.present && self.profile().ready != epoch {
-            self.redescribe(now, |profile| profile.ready = epoch);
+            self.update_description(now, |profile| profile.ready = epoch);
         }
         let all_ready =
             rotation.ready == rotation.present && rotation.installed == rotation.present;
         if !all_ready {
-            self.turnover.retire_at = None;
-        } else if self.turnover.retire_at.is_none() {
+            self.key_retirement.retire_at = None;
+        } else if self.key_retirement.retire_at.is_none() {
             let settling = self.settings.dissemination_nanos(rotation.present);
-            self.turnover.retire_at = Some(now.after_nanos(settling));
+            self.key_retirement.retire_at = Some(now.after_nanos(settling));
         }
     }
 
-    /// Forgets the old key. What was recorded under it is worthless from now on.
-    pub(super) fn tend_turnover(&mut self, now: Time) {
-        if self.turnover.retire_at.is_some_and(|at| at <= now) {
-            self.turnover.retire_at = None;
+    /// Discards the old key when that is due. Recorded datagrams can then no longer be replayed, so
+    /// the tombstones are cleared too.
+    pub(super) fn tick_key_retirement(&mut self, now: Time) {
+        if self.key_retirement.retire_at.is_some_and(|at| at <= now) {
+            self.key_retirement.retire_at = None;
             self.keyring.retire();
-            self.retired.clear();
+            self.tombstones.clear();
         }
     }
 }

@@ -4,83 +4,86 @@ use crate::limits::{FAST_RUMOURS_MAX, MEMBERS_CEILING};
 
 use super::slots::BySlot;
 
-/// A rumour's priority, in sending order.
+/// A rumour's priority. Earlier variants are sent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
-    /// Our own refutation, change or leave.
+    /// The local member's own refutation, update or leave.
     Own,
-    /// A leave.
+    /// Another member has left.
     Leave,
-    /// A death.
+    /// A member was declared dead.
     Death,
-    /// A suspicion.
+    /// A member is newly suspected.
     Suspicion,
-    /// A further accusation of a suspected member.
+    /// A further, independent accusation of a suspected member.
     Confirmation,
-    /// Somebody else's refutation.
+    /// Another member has refuted an accusation.
     Refutation,
-    /// A new member.
-    Arrival,
-    /// A changed description.
+    /// A member has joined.
+    Join,
+    /// A member has changed its description, or returned from the dead.
     Description,
 }
 
-/// A rumour about the current state of the member in its slot. It has no padding, because a
-/// partition produces one for half the cluster.
+/// A queued rumour about one member; the state itself is read from the view when it is sent.
+/// Packed, because a partition produces one for half the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(Rust, packed(4))]
 pub(super) struct Rumour {
     pub(super) rank: Rank,
-    /// Whether the description goes along.
-    pub(super) whole: bool,
-    /// Who accuses, or reports the death.
+    /// Whether to send the member's full description instead of only its state.
+    pub(super) with_description: bool,
+    /// The id of the member that accused it or declared it dead, or 0.
     pub(super) by: u64,
-    /// The accuser's health.
+    /// The accuser's local health score.
     pub(super) health: u8,
 }
 
 impl Rumour {
-    /// Whether somebody waits for it: who came, changed, died or left. Suspicions and refutations
-    /// have seconds, and where members read late there is no end of them.
-    pub(super) const fn is_hasty(&self) -> bool {
-        self.whole || matches!(self.rank, Rank::Death | Rank::Leave)
+    /// Whether to use fast dissemination: for joins, updates, deaths and leaves, which applications
+    /// wait for. Suspicions and refutations have seconds to spread, and CPU-starved members produce
+    /// them continuously.
+    pub(super) const fn needs_fast_dissemination(&self) -> bool {
+        self.with_description || matches!(self.rank, Rank::Death | Rank::Leave)
     }
 }
 
-/// The order of sending: our own first, then what was sent least, then what matters, then the
-/// newest; packed from the highest bit down, and the slot in the lowest 17.
+/// A rumour's sort key; the smallest is sent first. From the top bit down it packs: not about the
+/// local member, times sent, rank, inverted serial number (newest first), and the slot in 17 bits.
 type Key = u64;
 
 const SLOT_BITS: u32 = 17;
 const _: () = assert!(MEMBERS_CEILING < 1 << SLOT_BITS);
-/// What stands in the order for a rumour that has just ended.
-const OVER: Key = u64::MAX;
-/// Rumours that do not fit, after which a datagram counts as full.
-const MISFITS_MAX: u32 = 4;
+/// Placeholder in the send order for a rumour whose budget is spent, until `sort` removes it.
+const EXPIRED: Key = u64::MAX;
+/// A datagram counts as full after this many rumours have not fitted.
+const SKIPS_MAX: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     rumour: Rumour,
     sends: u16,
-    /// So many of its sendings are in haste.
-    haste: u16,
+    /// Number of initial transmissions that use fast dissemination.
+    fast_sends: u16,
     serial: u32,
 }
 
 impl Entry {
-    const fn is_in_haste(&self) -> bool {
-        self.sends < self.haste
+    const fn is_fast(&self) -> bool {
+        self.sends < self.fast_sends
     }
 }
 
-/// At most one rumour per member; a newer one replaces the older.
+/// The queue of rumours to retransmit. It has at most one per member; a newer one replaces the
+/// older.
 #[derive(Debug, Default)]
 pub(super) struct Rumours {
-    /// What is sent next comes last: news is put where little has to move.
+    /// Sort keys in descending order. The next rumour to send is last, so that inserting a new one
+    /// moves few elements.
     order: Vec<Key>,
     entries: BySlot<Entry>,
-    /// How many of them are in haste.
-    hasty: usize,
+    /// Number of rumours that are in their fast dissemination phase.
+    fast_count: usize,
     serial: u32,
 }
 
@@ -104,38 +107,38 @@ impl Rumours {
         self.entries.is_empty()
     }
 
-    /// Whether the next round should come soon. When very many things happen at once nothing does,
-    /// so that what a member sends in a second is bounded then as well.
-    pub(super) fn are_in_haste(&self) -> bool {
-        self.hasty > 0 && self.len() <= FAST_RUMOURS_MAX
+    /// Whether the next gossip round should use the short interval. A long queue disables that, to
+    /// bound the send rate when many members change at once.
+    pub(super) fn needs_fast_rounds(&self) -> bool {
+        self.fast_count > 0 && self.len() <= FAST_RUMOURS_MAX
     }
 
-    /// Takes up a rumour whose first `haste` sendings are in haste.
-    pub(super) fn push(&mut self, slot: u32, rumour: Rumour, haste: u16) {
+    /// Queues a rumour whose first `fast_sends` transmissions use fast dissemination.
+    pub(super) fn push(&mut self, slot: u32, rumour: Rumour, fast_sends: u16) {
         self.remove(slot);
         self.serial = self.serial.wrapping_add(1);
         let entry = Entry {
             rumour,
             sends: 0,
-            haste,
+            fast_sends,
             serial: self.serial,
         };
-        self.hasty += usize::from(entry.is_in_haste());
+        self.fast_count += usize::from(entry.is_fast());
         let key = key(slot, &entry);
-        self.order.insert(self.place(&key), key);
+        self.order.insert(self.position(&key), key);
         self.entries.insert(slot, entry);
     }
 
     pub(super) fn remove(&mut self, slot: u32) {
         if let Some(entry) = self.entries.remove(&slot) {
-            self.hasty -= usize::from(entry.is_in_haste());
-            let place = self.place(&key(slot, &entry));
-            self.order.remove(place);
+            self.fast_count -= usize::from(entry.is_fast());
+            let position = self.position(&key(slot, &entry));
+            self.order.remove(position);
         }
     }
 
-    /// Where in the order a key is or belongs.
-    fn place(&self, key: &Key) -> usize {
+    /// The index in `order` at which `key` is, or would be inserted.
+    fn position(&self, key: &Key) -> usize {
         self.order.partition_point(|other| other > key)
     }
 
@@ -143,68 +146,69 @@ impl Rumours {
         self.entries.get(&slot).map(|entry| entry.rumour)
     }
 
-    /// Offers rumours in the order of sending, except that about the member in `without`, until a
-    /// few were not taken, and counts one sending of each that was. A rumour ends after `sends_max`
-    /// of its rank. Returns how many were taken.
+    /// Offers rumours to `take` in send order, skipping the one about the slot `without`, until a
+    /// few have been refused. Each accepted rumour counts one transmission, and expires at
+    /// `sends_max` of its rank. Returns the number accepted.
     pub(super) fn offer(
         &mut self,
         without: Option<u32>,
         mut take: impl FnMut(u32, Rumour) -> bool,
         sends_max: impl Fn(Rank) -> u16,
     ) -> u64 {
-        let (mut taken, mut misfits, mut looked) = (0, 0, self.order.len());
+        let (mut taken, mut skips, mut lowest_visited) = (0, 0, self.order.len());
         for index in (0..self.order.len()).rev() {
-            looked = index;
+            lowest_visited = index;
             let slot = slot_of(self.order[index]);
             let Some(rumour) = self.get(slot).filter(|_| Some(slot) != without) else {
                 continue;
             };
             if take(slot, rumour) {
                 taken += 1;
-                self.count(index, sends_max(rumour.rank));
+                self.count_send(index, sends_max(rumour.rank));
             } else {
-                misfits += 1;
-                if misfits >= MISFITS_MAX {
+                skips += 1;
+                if skips >= SKIPS_MAX {
                     break;
                 }
             }
         }
         if taken > 0 {
-            self.sort(looked);
+            self.sort(lowest_visited);
         }
         taken
     }
 
-    /// Counts one sending of the rumour at `index` in the order, which is out of order then.
-    fn count(&mut self, index: usize, sends_max: u16) {
+    /// Counts one transmission of the rumour at `index`. This changes its key, so `sort` must
+    /// follow.
+    fn count_send(&mut self, index: usize, sends_max: u16) {
         let slot = slot_of(self.order[index]);
         let Some(entry) = self.entries.get_mut(&slot) else {
             return;
         };
-        self.hasty -= usize::from(entry.is_in_haste());
+        self.fast_count -= usize::from(entry.is_fast());
         entry.sends += 1;
         if entry.sends >= sends_max {
             self.entries.remove(&slot);
-            self.order[index] = OVER;
+            self.order[index] = EXPIRED;
         } else {
-            self.hasty += usize::from(entry.is_in_haste());
+            self.fast_count += usize::from(entry.is_fast());
             self.order[index] = key(slot, entry);
         }
     }
 
-    /// Puts the keys from `start` on, some of which have changed, into their places among those
-    /// before them, which are in order: what lies between two places is moved once, and as a whole.
+    /// Restores the order after keys from `start` on have changed, by merging them into the sorted
+    /// prefix. Each run of unchanged keys is moved once, as a block.
     fn sort(&mut self, start: usize) {
         let mut changed = self.order.split_off(start);
-        changed.retain(|&key| key != OVER);
+        changed.retain(|&key| key != EXPIRED);
         changed.sort_unstable();
         let (mut read, mut write) = (start, start + changed.len());
-        self.order.resize(write, OVER);
+        self.order.resize(write, EXPIRED);
         for key in changed {
-            let place = self.order[..read].partition_point(|&other| other > key);
-            write -= read - place;
-            self.order.copy_within(place..read, write);
-            read = place;
+            let position = self.order[..read].partition_point(|&other| other > key);
+            write -= read - position;
+            self.order.copy_within(position..read, write);
+            read = position;
             write -= 1;
             self.order[write] = key;
         }
@@ -218,7 +222,7 @@ mod tests {
     fn rumour(rank: Rank) -> Rumour {
         Rumour {
             rank,
-            whole: false,
+            with_description: false,
             by: 0,
             health: 0,
         }
@@ -234,13 +238,13 @@ mod tests {
         slots
     }
 
-    /// Sends the rumour in `slot` alone.
+    /// Counts one transmission of only the rumour in `slot`.
     fn send(rumours: &mut Rumours, slot: u32, sends_max: u16) {
         rumours.offer(None, |offered, _| offered == slot, |_| sends_max);
     }
 
     #[test]
-    fn g_50_rumours_leave_in_their_order() {
+    fn g_50_rumours_are_sent_own_first_then_by_send_count_and_rank() {
         let mut rumours = Rumours::default();
         let ranks = [Rank::Suspicion, Rank::Death, Rank::Death, Rank::Own];
         for (slot, rank) in (0..).zip(ranks) {
@@ -256,14 +260,14 @@ mod tests {
     }
 
     #[test]
-    fn g_50_what_was_sent_least_comes_first_however_many_there_are() {
+    fn g_50_the_least_sent_rumours_go_first_in_a_long_queue() {
         let mut rumours = Rumours::default();
         (0..1_000).for_each(|slot| rumours.push(slot, rumour(Rank::Description), 0));
         for _ in 0..200 {
-            let mut room = 7;
+            let mut capacity = 7;
             let take = |_, _| {
-                room -= 1;
-                room >= 0
+                capacity -= 1;
+                capacity >= 0
             };
             assert_eq!(rumours.offer(Some(5), take, |_| 9), 7);
         }
@@ -274,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn g_51_a_rumour_ends_with_its_budget_and_is_replaced_by_news() {
+    fn g_51_a_newer_rumour_replaces_the_older_and_expires_with_its_budget() {
         let mut rumours = Rumours::default();
         rumours.push(7, rumour(Rank::Suspicion), 0);
         send(&mut rumours, 7, 3);
@@ -288,27 +292,27 @@ mod tests {
     }
 
     #[test]
-    fn g_52_a_rumour_is_in_haste_until_it_was_sent_so_often_or_is_over() {
+    fn g_52_fast_dissemination_ends_with_the_fast_sends_or_the_rumour() {
         let mut rumours = Rumours::default();
         rumours.push(1, rumour(Rank::Death), 2);
         send(&mut rumours, 1, 4);
-        assert!(rumours.are_in_haste());
+        assert!(rumours.needs_fast_rounds());
         send(&mut rumours, 1, 4);
-        assert!(!rumours.are_in_haste() && rumours.len() == 1);
+        assert!(!rumours.needs_fast_rounds() && rumours.len() == 1);
         rumours.push(1, rumour(Rank::Death), 2);
-        assert!(rumours.are_in_haste());
+        assert!(rumours.needs_fast_rounds());
         send(&mut rumours, 1, 1);
-        assert!(!rumours.are_in_haste() && rumours.is_empty());
+        assert!(!rumours.needs_fast_rounds() && rumours.is_empty());
     }
 
     #[test]
-    fn g_52_too_many_rumours_are_in_no_haste() {
+    fn g_52_a_long_rumour_queue_disables_fast_dissemination() {
         let mut rumours = Rumours::default();
         (0..FAST_RUMOURS_MAX as u32).for_each(|slot| rumours.push(slot, rumour(Rank::Death), 1));
-        assert!(rumours.are_in_haste());
+        assert!(rumours.needs_fast_rounds());
         rumours.push(u32::MAX, rumour(Rank::Death), 1);
-        assert!(!rumours.are_in_haste());
+        assert!(!rumours.needs_fast_rounds());
         rumours.remove(0);
-        assert!(rumours.are_in_haste());
+        assert!(rumours.needs_fast_rounds());
     }
 }

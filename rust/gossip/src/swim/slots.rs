@@ -1,4 +1,4 @@
-//! Maps by slot.
+//! A hash map keyed by a member's slot in the view.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -26,5 +26,5 @@ impl Hasher for SlotHasher {
     }
 }
 
-/// Something for some slots.
+/// A sparse map from view slots to values.
 pub(super) type BySlot<T> = HashMap<u32, T, BuildHasherDefault<SlotHasher>>;

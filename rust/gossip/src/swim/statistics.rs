@@ -2,36 +2,36 @@
 
 use crate::error::Drop;
 
-/// Counters since the start. Bytes are those of whole datagrams.
+/// A member's counters since its start. Byte counts include headers and tags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
-    /// Datagrams sent, over either way.
+    /// Datagrams sent, over UDP or connections.
     pub datagrams_sent: u64,
-    /// Their bytes.
+    /// Total size of the datagrams sent.
     pub bytes_sent: u64,
-    /// Datagrams that were handed in.
+    /// Datagrams received, including dropped ones.
     pub datagrams_received: u64,
-    /// Their bytes.
+    /// Total size of the datagrams received.
     pub bytes_received: u64,
-    /// Datagrams dropped, by [`Drop`].
+    /// Received datagrams that were dropped, indexed by reason.
     pub dropped: [u64; Drop::ALL.len()],
-    /// Datagrams not sent because too many waited.
+    /// Outgoing datagrams that were discarded because the output queue was full.
     pub output_dropped: u64,
     /// Rumours written into datagrams.
     pub rumours_sent: u64,
-    /// Probes begun.
+    /// Probes started.
     pub probes: u64,
-    /// Probes that nobody answered.
+    /// Probes that got neither a direct nor an indirect ack.
     pub probes_failed: u64,
-    /// Accusations against ourselves that we refuted.
+    /// Accusations that the local member refuted.
     pub refutations: u64,
-    /// Members suspected, by us or on hearing.
+    /// Suspicions started, by a local probe or by a rumour.
     pub suspicions: u64,
-    /// Members taken for dead after their time to refute.
+    /// Members that this member declared dead after their suspicion timed out.
     pub deaths: u64,
     /// Members not added because the view is full.
     pub members_refused: u64,
-    /// Anti-entropy exchanges begun.
+    /// Anti-entropy exchanges started.
     pub syncs: u64,
 }
 
@@ -40,7 +40,7 @@ impl Statistics {
         self.dropped[reason as usize] += 1;
     }
 
-    /// Datagrams dropped for one reason.
+    /// The number of datagrams dropped for `reason`.
     #[must_use]
     pub const fn dropped_for(&self, reason: Drop) -> u64 {
         self.dropped[reason as usize]

@@ -1,4 +1,4 @@
-//! From a failed probe through suspicion to death.
+//! The transitions of a failing member: suspected, declared dead, and finally forgotten.
 
 use crate::time::Time;
 use crate::wire::State;
@@ -11,19 +11,19 @@ use super::rumours::{Rank, Rumour};
 use super::suspicion::Suspicion;
 
 impl Node {
-    /// Suspects the member in `slot`, which did not answer us.
+    /// Suspects the member in `slot` after a local probe of it has failed.
     pub(super) fn accuse(&mut self, now: Time, slot: u32) {
         let Some(record) = self.table.get(slot) else {
             return;
         };
-        let told = Update {
+        let update = Update {
             sid: record.sid,
             incarnation: record.incarnation,
             state: State::Suspect,
             by: self.sid,
             health: self.health.score() as u8,
         };
-        self.hear(self.own_origin(now), &told);
+        self.merge_update(self.own_origin(now), &update);
     }
 
     fn own_origin(&self, now: Time) -> Origin {
@@ -32,7 +32,7 @@ impl Node {
             sid: self.sid,
             address: self.profile().address,
             via: Via::Datagram,
-            hearsay: false,
+            from_sync: false,
         }
     }
 
@@ -46,33 +46,34 @@ impl Node {
             self.settings.suspicion_ceiling
         };
         self.statistics.suspicions += 1;
-        // Both are validated to be small.
+        // The casts are lossless: `Settings::validate` bounds both values.
         let suspicion = Suspicion::new(now, accuser, min, ceiling as u8, needed as u8);
         self.suspicions.start(slot, suspicion);
     }
 
-    /// A further accusation. That of a member in poor health is heard, and counts for nothing.
-    pub(super) fn hear_confirmation(&mut self, now: Time, slot: u32, told: Update) {
-        if told.health > 0 || !self.suspicions.confirm(slot, told.by) {
+    /// Handles a further accusation of a suspect. If it is independent and from a healthy member,
+    /// it shortens the timeout and is gossiped.
+    pub(super) fn on_confirmation(&mut self, now: Time, slot: u32, update: Update) {
+        if update.health > 0 || !self.suspicions.confirm(slot, update.by) {
             return;
         }
         let rumour = Rumour {
             rank: Rank::Confirmation,
-            whole: false,
-            by: told.by,
-            health: told.health,
+            with_description: false,
+            by: update.by,
+            health: update.health,
         };
-        self.repeat(now, slot, rumour);
+        self.enqueue_rumour(now, slot, rumour);
     }
 
-    /// Declares dead who did not refute in time.
-    pub(super) fn bury_expired(&mut self, now: Time) {
+    /// Declares dead every suspect whose timeout has expired.
+    pub(super) fn declare_expired_dead(&mut self, now: Time) {
         while let Some(slot) = self.suspicions.expired(now) {
             self.suspicions.end(slot);
             let Some(record) = self.table.get(slot) else {
                 continue;
             };
-            let told = Update {
+            let update = Update {
                 sid: record.sid,
                 incarnation: record.incarnation,
                 state: State::Dead,
@@ -80,14 +81,14 @@ impl Node {
                 health: 0,
             };
             self.statistics.deaths += 1;
-            self.hear(self.own_origin(now), &told);
+            self.merge_update(self.own_origin(now), &update);
         }
     }
 
-    /// Forgets members that ended long ago.
+    /// Forgets members that have been dead or departed for `remember_ms`.
     pub(super) fn reap(&mut self, now: Time) {
         let keep = u64::from(self.settings.remember_ms) * 1_000_000;
-        let own = self.own;
+        let own = self.own_slot;
         let ended = self
             .table
             .iter()

@@ -6,24 +6,25 @@ use crate::time::Time;
 
 use super::slots::BySlot;
 
-/// Confirming accusers kept of one suspicion: all but the last, after whom nobody counts any more.
+/// Number of confirming members stored per suspicion. At most four count, and the last need not be
+/// stored, since no duplicate check follows it.
 const CONFIRMERS_KEPT: usize = 3;
 
-/// One suspected member, with Lifeguard's dynamic timeout. It has no padding, because a partition
-/// makes half the cluster suspect at once.
+/// One suspected member, with Lifeguard's dynamic timeout. Packed, because a partition makes half
+/// the cluster suspect at once.
 #[derive(Clone, Copy, Debug)]
 #[repr(Rust, packed(4))]
 pub(super) struct Suspicion {
     started: Time,
     min: u64,
-    /// Who accused first.
+    /// The id of the first accuser.
     accuser: u64,
-    /// Half of the random id of each further one, in order; 0 where there is none yet. Of two that
-    /// are alike in it the second does not count.
+    /// The low 32 bits of each confirming member's id, or 0 for an unused entry. On a collision the
+    /// second member's confirmation is ignored.
     confirmers: [u32; CONFIRMERS_KEPT],
-    /// The longest time, as a multiple of the shortest.
+    /// The maximum timeout, as a multiple of `min`.
     ceiling: u8,
-    /// Independent accusations that bring the time down to `min`.
+    /// Number of independent confirmations that reduce the timeout to `min`.
     needed: u8,
     confirmed: u8,
 }
@@ -41,8 +42,8 @@ impl Suspicion {
         }
     }
 
-    /// When it ends in a death: after max - (max - min) · ln(confirmed + 1) / ln(needed + 1), at
-    /// least min.
+    /// The time at which the suspect is declared dead. The timeout is max - (max - min) ·
+    /// ln(confirmed + 1) / ln(needed + 1), and at least min.
     fn deadline(&self) -> Time {
         let (started, min) = (self.started, self.min);
         let max = min.saturating_mul(u64::from(self.ceiling));
@@ -54,16 +55,16 @@ impl Suspicion {
         started.after_nanos(nanos.max(min))
     }
 
-    /// Takes one more accusation; whether it shortens the time, as an independent one does while
-    /// some are needed.
+    /// Records an accusation. Returns whether it shortened the timeout, which needs a new accuser
+    /// and a timeout above its minimum.
     fn confirm(&mut self, accuser: u64) -> bool {
         let (half, first, mut confirmers) = (accuser as u32, self.accuser, self.confirmers);
         let known = accuser == 0 || accuser == first || confirmers.contains(&half);
         if self.confirmed >= self.needed || known {
             return false;
         }
-        if let Some(place) = confirmers.iter_mut().find(|place| **place == 0) {
-            *place = half;
+        if let Some(entry) = confirmers.iter_mut().find(|entry| **entry == 0) {
+            *entry = half;
         }
         self.confirmers = confirmers;
         self.confirmed += 1;
@@ -91,13 +92,14 @@ impl Suspicions {
         }
     }
 
-    /// Takes one more accusation by a member in good health; whether it is news that others should
-    /// hear.
+    /// Records an accusation by a healthy member. Returns whether it shortened the timeout, and so
+    /// is worth gossiping.
     pub(super) fn confirm(&mut self, slot: u32, accuser: u64) -> bool {
         let Some(suspicion) = self.by_slot.get_mut(&slot) else {
             return false;
         };
-        // Most accusations are known, and a deadline takes two logarithms.
+        // Compute deadlines only after a change: most accusations are duplicates, and a deadline
+        // costs two logarithms.
         let before = *suspicion;
         if !suspicion.confirm(accuser) {
             return false;
@@ -107,23 +109,23 @@ impl Suspicions {
         true
     }
 
-    /// Who accused first.
+    /// The id of the first accuser of the member in `slot`.
     pub(super) fn accuser(&self, slot: u32) -> Option<u64> {
         self.by_slot.get(&slot).map(|suspicion| suspicion.accuser)
     }
 
-    /// The earliest deadline.
+    /// The earliest deadline of any suspicion.
     pub(super) fn next(&self) -> Option<Time> {
         self.deadlines.first().map(|&(time, _)| time)
     }
 
-    /// A suspicion whose time is over.
+    /// Returns the slot of a suspect whose timeout has expired, if any.
     pub(super) fn expired(&self, now: Time) -> Option<u32> {
         let &(deadline, slot) = self.deadlines.first()?;
         (deadline <= now).then_some(slot)
     }
 
-    /// Gives everybody `nanos` more: this member stood still and heard no refutation.
+    /// Extends all timeouts by `nanos`, after a local stall during which refutations went unread.
     pub(super) fn extend(&mut self, nanos: u64) {
         self.deadlines.clear();
         for (&slot, suspicion) in &mut self.by_slot {
@@ -143,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn g_54_confirmations_shorten_a_suspicion() {
+    fn g_54_confirmations_shorten_the_suspicion_timeout() {
         let mut suspicions = Suspicions::default();
         let second = 1_000_000_000;
         suspicions.start(3, Suspicion::new(Time::ZERO, 1, 5 * second, 6, 3));
@@ -156,7 +158,7 @@ mod tests {
         assert_eq!(seconds(&suspicions), 5.0);
         assert!(
             !suspicions.confirm(3, 6),
-            "one that shortens nothing is no news"
+            "the timeout is already at its minimum"
         );
         assert_eq!(suspicions.expired(Time::from_nanos(5 * second - 1)), None);
         assert_eq!(suspicions.expired(Time::from_nanos(5 * second)), Some(3));
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_stood_still_gives_time() {
+    fn a_local_stall_extends_suspicion_timeouts() {
         let mut suspicions = Suspicions::default();
         suspicions.start(1, Suspicion::new(Time::ZERO, 1, 5, 1, 0));
         suspicions.extend(10);
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn g_54_each_accuser_confirms_once_and_a_fifth_still_counts() {
+    fn g_54_up_to_four_distinct_members_confirm_a_suspicion_once_each() {
         let mut suspicion = Suspicion::new(Time::ZERO, 1, 5, 6, 4);
         assert!((2..=4).all(|accuser| suspicion.confirm(accuser)));
         assert!(

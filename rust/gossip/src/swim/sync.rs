@@ -1,62 +1,62 @@
 //! Anti-entropy: members whose views keep differing exchange the differences.
 
 use crate::limits::{BUCKETS, DATAGRAM_BYTES_MIN, HEADER_BYTES, TAG_BYTES};
-use crate::member::Ended;
+use crate::member::Tombstone;
 use crate::time::Time;
 use crate::wire::{Message, Summaries, Summary};
 
 use super::Node;
-use super::exchange::half_of;
 use super::input::Origin;
 use super::merge::Update;
 use super::output::{Content, To, Via};
 use super::parts::Parts;
+use super::sync_schedule::half_of;
 
 impl Node {
     pub(super) fn compare_digest(&mut self, origin: Origin, digest: u64) {
         let settling = self.settings.dissemination_nanos(self.table.present());
         if digest == self.table.digest() {
-            return self.sync.agree(origin.now, digest, settling);
+            return self.sync.on_digest_match(origin.now, digest, settling);
         }
-        if self.sync.differ(origin.now, settling) {
-            self.ask_differences(origin);
+        if self.sync.on_digest_mismatch(origin.now, settling) {
+            self.sync_with_sender(origin);
         }
     }
 
-    /// Sends our digest, which asks for what differs.
-    fn ask_differences(&mut self, origin: Origin) {
+    /// Starts an exchange with a message's sender.
+    fn sync_with_sender(&mut self, origin: Origin) {
         self.sync.begin(origin.now);
         self.statistics.syncs += 1;
-        let to = self.back_to(origin);
+        let to = self.reply_destination(origin);
         self.send_digest(origin.via, to);
     }
 
-    /// Asks whoever it is for what differs.
-    pub(super) fn ask_contact(&mut self, now: Time, via: Via, to: To) {
+    /// Starts an exchange by sending the local digest to `to`.
+    pub(super) fn start_sync(&mut self, now: Time, via: Via, to: To) {
         self.sync.begin(now);
         self.statistics.syncs += 1;
         self.send_digest(via, to);
     }
 
-    /// Asks a random member what differs, while we have much to catch up with.
+    /// Starts an exchange with a random member if a catch-up exchange is due (G-43).
     pub(super) fn catch_up(&mut self, now: Time) {
-        if !self.sync.follows(now) || self.leaving {
+        if !self.sync.is_catch_up_due(now) || self.leaving {
             return;
         }
         for slot in self.pick_present(1, None) {
-            self.ask_member(now, slot);
+            self.sync_with_member(now, slot);
         }
     }
 
-    /// Asks the member in `slot` what differs.
-    pub(super) fn ask_member(&mut self, now: Time, slot: u32) {
+    /// Starts an exchange with the member in `slot`.
+    pub(super) fn sync_with_member(&mut self, now: Time, slot: u32) {
         if let Some(sid) = self.table.get(slot).map(|record| record.sid) {
-            self.ask_contact(now, Via::Datagram, To::Member(slot, sid));
+            self.start_sync(now, Via::Datagram, To::Member(slot, sid));
         }
     }
 
     pub(super) fn on_digest(&mut self, origin: Origin, half: u8, theirs: &[u8; BUCKETS * 4]) {
-        if !self.answers.take(origin.now) {
+        if !self.sync_reply_limit.take(origin.now) {
             return;
         }
         let theirs = |bucket: usize| {
@@ -68,21 +68,25 @@ impl Node {
             .map(|bucket| half_of(ours[bucket], half) != theirs(bucket))
             .collect();
         let lacks = |bucket: usize| theirs(bucket) == 0;
-        let bodies = self.tell_differences(&differs, lacks);
-        if !self.told.take_many(origin.now, bodies.len() as u32) {
+        let bodies = self.encode_differences(&differs, lacks);
+        if !self
+            .sync_datagram_limit
+            .take_many(origin.now, bodies.len() as u32)
+        {
             return;
         }
         for body in bodies {
-            self.answer(origin, Content::Body(body));
+            self.reply(origin, Content::Body(body));
         }
-        if differs.contains(&true) && self.sync.asks_back(origin.now) {
-            self.ask_differences(origin);
+        if differs.contains(&true) && self.sync.may_sync_back(origin.now) {
+            self.sync_with_sender(origin);
         }
     }
 
-    /// The bodies that tell all in buckets that differ: descriptions where the other side has
-    /// nothing, states elsewhere. From a random place on, so that answers cut short differ.
-    fn tell_differences(
+    /// Encodes the members of all differing buckets: descriptions where the requester's bucket is
+    /// empty, and summaries elsewhere. It starts at a random slot, so that truncated responses
+    /// cover different members.
+    fn encode_differences(
         &mut self,
         differs: &[bool],
         lacks: impl Fn(usize) -> bool,
@@ -90,14 +94,14 @@ impl Node {
         let mut parts = Parts::new(self.settings.datagram_bytes_max);
         let slots = self.table.slots();
         let start = self.random.below(slots.into()) as u32;
-        // Ourselves first and described: the other side may not know who answers.
-        let order = std::iter::once(self.own)
+        // The local description goes first, because the requester may not know the responder.
+        let order = std::iter::once(self.own_slot)
             .chain(start..slots)
             .chain(0..start);
         for record in order.filter_map(|slot| self.table.get(slot)) {
             let bucket = self.table.bucket_of(record.sid);
-            let whole = lacks(bucket) || record.sid == self.sid;
-            if differs[bucket] && !parts.put(record, whole) {
+            let with_description = lacks(bucket) || record.sid == self.sid;
+            if differs[bucket] && !parts.put(record, with_description) {
                 break;
             }
         }
@@ -109,11 +113,11 @@ impl Node {
             return;
         }
         if more {
-            if self.sync.asks_on() {
-                self.ask_differences(origin);
+            if self.sync.continues_truncated() {
+                self.sync_with_sender(origin);
             }
         } else if self.join.finished(origin.now) {
-            self.introduce(origin.now);
+            self.announce_join(origin.now);
         }
     }
 
@@ -123,14 +127,14 @@ impl Node {
             if self.lacks(&summary) {
                 wanted.extend_from_slice(&summary.sid.to_le_bytes());
             }
-            let told = Update {
+            let update = Update {
                 sid: summary.sid,
                 incarnation: summary.incarnation,
                 state: summary.state,
                 by: origin.sid,
                 health: 0,
             };
-            self.hear(origin, &told);
+            self.merge_update(origin, &update);
         }
         self.want(origin, &wanted);
     }
@@ -142,20 +146,20 @@ impl Node {
             .and_then(|slot| self.table.get(slot));
         summary.state.is_present()
             && summary.sid != self.sid
-            && self.may_be_new(summary)
+            && self.is_admissible(summary)
             && known.is_none_or(|record| record.profile.version < summary.version)
     }
 
-    /// Whether somebody who is not in the view may come into it.
-    fn may_be_new(&self, summary: &Summary) -> bool {
-        match self.retired.get(summary.sid) {
+    /// Whether the summarised member has no tombstone that bars it from the view.
+    fn is_admissible(&self, summary: &Summary) -> bool {
+        match self.tombstones.get(summary.sid) {
             None => true,
-            Some(Ended::Final) => false,
-            Some(Ended::Dead { incarnation, .. }) => summary.incarnation > incarnation,
+            Some(Tombstone::Final) => false,
+            Some(Tombstone::Dead { incarnation, .. }) => summary.incarnation > incarnation,
         }
     }
 
-    /// Asks for a description that is newer than ours.
+    /// Requests a member's description if `version` is newer than the stored one.
     pub(super) fn want_newer(&mut self, origin: Origin, sid: u64, version: u32) {
         let slot = self.table.find(sid);
         let known = slot.and_then(|slot| self.table.get(slot));
@@ -165,11 +169,11 @@ impl Node {
     }
 
     pub(super) fn want(&mut self, origin: Origin, sids: &[u8]) {
-        let room = DATAGRAM_BYTES_MIN - HEADER_BYTES - TAG_BYTES - 8;
-        for sids in sids.chunks(room / 8 * 8) {
+        let capacity = DATAGRAM_BYTES_MIN - HEADER_BYTES - TAG_BYTES - 8;
+        for sids in sids.chunks(capacity / 8 * 8) {
             let mut body = Vec::new();
             Message::Want(sids).encode(&mut body);
-            self.answer(origin, Content::Body(body));
+            self.reply(origin, Content::Body(body));
         }
     }
 
@@ -182,8 +186,8 @@ impl Node {
                 parts.put(record, true);
             }
         }
-        for body in parts.finish_some() {
-            self.answer(origin, Content::Body(body));
+        for body in parts.finish_unmarked() {
+            self.reply(origin, Content::Body(body));
         }
     }
 }

@@ -1,11 +1,11 @@
-//! The node's next deadline.
+//! Computes a member's next deadline, and runs its due timers.
 
 use crate::time::Time;
 
 use super::Node;
 
 impl Node {
-    /// When [`Node::handle_timeout`] wants to be called; `None` once nothing more is to do.
+    /// The time at which to call [`Node::handle_timeout`]; `None` once the member has departed.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Time> {
         if self.departed {
@@ -15,8 +15,8 @@ impl Node {
             self.gossip_at,
             self.suspicions.next(),
             self.relay_deadline(),
-            self.turnover.deadline(),
-            self.sync.follows_at(),
+            self.key_retirement.deadline(),
+            self.sync.catch_up_at(),
             self.leave_by.filter(|_| !self.leaving),
             Some(self.join.deadline()),
         ];
@@ -24,25 +24,25 @@ impl Node {
         Some(others.into_iter().flatten().fold(first, Time::min))
     }
 
-    /// Does what is due. Called late by more than a probe's longest time-out, it takes the host for
-    /// having stood still, and holds nothing against the others.
+    /// Runs all timers that are due. A call that is later than the maximum probe timeout counts as
+    /// a local stall, for which no other member is blamed (G-55).
     pub fn handle_timeout(&mut self, now: Time) {
         let Some(due) = self.poll_timeout().filter(|&due| due <= now) else {
             return;
         };
         let late = now.saturating_since(due);
         if late > u64::from(self.settings.probe_timeout_ms_max) * 1_000_000 {
-            self.stood_still(late);
+            self.on_local_stall(late);
         }
         if self.prober.deadline() <= now {
-            self.tend_probe(now);
+            self.tick_probe(now);
         }
-        self.bury_expired(now);
-        self.tend_relays(now);
-        self.tend_join(now);
-        self.tend_turnover(now);
+        self.declare_expired_dead(now);
+        self.tick_relays(now);
+        self.tick_join(now);
+        self.tick_key_retirement(now);
         self.catch_up(now);
-        self.tend_leave(now);
+        self.tick_leave(now);
         if self.gossip_at.is_some_and(|at| at <= now) {
             self.gossip(now);
         }

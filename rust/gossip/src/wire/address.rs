@@ -15,7 +15,7 @@ pub struct Address {
 }
 
 impl Address {
-    /// An IPv4 address.
+    /// Creates an IPv4 address.
     #[must_use]
     pub const fn v4(octets: [u8; 4], port: u16) -> Self {
         let [a, b, c, d] = octets;
@@ -23,26 +23,26 @@ impl Address {
         Self { octets, port }
     }
 
-    /// An IPv6 address; a mapped one means the IPv4 address.
+    /// Creates an IPv6 address. An IPv4-mapped one equals the corresponding IPv4 address.
     #[must_use]
     pub const fn v6(octets: [u8; 16], port: u16) -> Self {
         Self { octets, port }
     }
 
-    /// The 16 octets, mapped for IPv4.
+    /// The 16 octets of the IP address, in IPv6-mapped form for IPv4.
     #[must_use]
     pub const fn octets(&self) -> [u8; 16] {
         self.octets
     }
 
-    /// The four octets of an IPv4 address.
+    /// The four octets of an IPv4 address; `None` for IPv6.
     #[must_use]
     pub fn v4_octets(&self) -> Option<[u8; 4]> {
         let rest = self.octets.strip_prefix(&V4_MAPPED)?;
         rest.try_into().ok()
     }
 
-    /// The port.
+    /// The UDP port.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn g_13_an_address_has_one_form() {
+    fn g_13_an_address_has_exactly_one_encoding() {
         let mut six = [0; 16];
         six[15] = 1;
         for (address, bytes, text) in [

@@ -55,7 +55,8 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// Seven bits a byte, the lowest first; the shortest form alone is taken.
+    /// Reads a varint: seven bits per byte, least significant first. Only the shortest encoding is
+    /// accepted.
     #[inline]
     pub(super) fn varint(&mut self) -> Result<u32, Malformed> {
         let first = self.u8()?;
@@ -82,7 +83,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Appends the shortest form of `value`.
+/// Appends `value` as a varint in its shortest encoding.
 #[inline]
 pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u32) {
     while value >= 0x80 {
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn g_11_numbers_have_one_form() {
+    fn g_11_a_varint_has_exactly_one_encoding() {
         for value in [0, 1, 127, 128, 16_383, 16_384, 1 << 28, u32::MAX] {
             let mut out = Vec::new();
             put_varint(&mut out, value);

@@ -70,7 +70,7 @@ pub struct Messages<'a> {
 }
 
 impl<'a> Messages<'a> {
-    /// The messages of `body`.
+    /// Starts iterating over the messages in `body`.
     #[must_use]
     pub const fn new(body: &'a [u8]) -> Self {
         Self {
@@ -90,22 +90,24 @@ impl<'a> Messages<'a> {
 /// A rumour's claim about one member. Unlike a [`Message`], it fits in registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The member.
+    /// The id of the member that the claim is about.
     pub sid: u64,
-    /// The incarnation the state belongs to.
+    /// The member's incarnation that the claim refers to.
     pub incarnation: u32,
-    /// The state.
+    /// The claimed state.
     pub state: State,
-    /// Who accuses or reports, 0 for the member itself.
+    /// The id of the member that suspects it or declared it dead; 0 for a refutation or leave.
     pub by: u64,
-    /// The accuser's own health, 0 for sound.
+    /// The accuser's local health score; 0 is healthy.
     pub health: u8,
-    /// Of a refutation: the incarnation in which its description changed last.
+    /// For a refutation, the incarnation in which the member's description last changed; otherwise
+    /// 0.
     pub version: u32,
 }
 
 impl Messages<'_> {
-    /// The next message, if it is a rumour and well formed; otherwise it stays the next.
+    /// Consumes the next message if it is a well-formed suspect, dead, left or refute message.
+    /// Otherwise returns `None` and consumes nothing.
     #[inline(always)]
     pub fn next_claim(&mut self) -> Option<Claim> {
         let mut reader = self.reader;
@@ -124,7 +126,8 @@ impl Messages<'_> {
     }
 }
 
-/// Inlined, as its result would be put into memory and read back in other pieces, which stalls.
+/// Decodes a claim. Always inlined: returning it through memory and reloading it at other widths
+/// stalls the CPU's store forwarding.
 #[inline(always)]
 fn claim(state: State, fields: &mut Reader<'_>) -> Result<Claim, Malformed> {
     let mut claim = Claim {
@@ -254,14 +257,14 @@ fn decode_rare<'a>(code: u8, fields: &mut Reader<'a>) -> Result<Option<Message<'
 }
 
 fn wanted(bytes: &[u8]) -> Result<&[u8], Malformed> {
-    let whole = bytes.len().is_multiple_of(8);
-    whole.then_some(bytes).ok_or(SHORT)
+    let is_aligned = bytes.len().is_multiple_of(8);
+    is_aligned.then_some(bytes).ok_or(SHORT)
 }
 
-/// Checks a whole body without allocating.
+/// Checks that a whole body can be decoded, without allocating.
 ///
 /// # Errors
-/// The first rule it breaks.
+/// The first decoding error.
 #[inline]
 pub fn validate(body: &[u8]) -> Result<(), Malformed> {
     Messages::new(body).try_for_each(|message| message.map(|_| ()))

@@ -10,17 +10,17 @@ const VERSION: u8 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// Messages between members, sealed.
+    /// A sealed datagram between members.
     Sealed = 0,
-    /// A greeting to an address whose member is not known, sealed for nobody.
+    /// A hello to an address whose member id is not known yet, so it is sealed for receiver 0.
     Hello = 1,
-    /// Its answer, sealed for who greeted.
+    /// The reply to a hello, sealed for the hello's sender.
     HelloReply = 2,
-    /// The same three in the clear.
+    /// The plaintext form of [`Kind::Sealed`].
     Plain = 3,
-    /// A greeting in the clear.
+    /// The plaintext form of [`Kind::Hello`].
     PlainHello = 4,
-    /// Its answer in the clear.
+    /// The plaintext form of [`Kind::HelloReply`].
     PlainHelloReply = 5,
 }
 
@@ -34,13 +34,13 @@ impl Kind {
         Self::PlainHelloReply,
     ];
 
-    /// Whether it is in the clear.
+    /// Whether datagrams of this kind are plaintext.
     #[must_use]
     pub const fn is_plain(self) -> bool {
         self as u8 >= Self::Plain as u8
     }
 
-    /// The kind that means the same in the clear.
+    /// The plaintext form of this kind.
     #[must_use]
     pub const fn in_the_clear(self) -> Self {
         match self {
@@ -54,18 +54,19 @@ impl Kind {
 /// A datagram's sender, key epoch and counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// What the datagram is.
+    /// The datagram's kind: ordinary, hello or hello reply, and sealed or plaintext.
     pub kind: Kind,
-    /// The epoch of the key that seals it, modulo 256.
+    /// The epoch of the cluster key that seals the datagram, modulo 256.
     pub epoch: u8,
-    /// The sender's id, not 0.
+    /// The sender's id, which is never 0.
     pub sid: u64,
-    /// Ascends with every datagram of the sender: 1 to 2^48 - 1.
+    /// The sender's datagram counter, 1 to 2^48 - 1. It serves as the nonce and for replay
+    /// protection.
     pub counter: u64,
 }
 
 impl Header {
-    /// The bytes of the header.
+    /// Encodes the header in its 18-byte wire form.
     #[inline]
     #[must_use]
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
@@ -78,8 +79,8 @@ impl Header {
         out
     }
 
-    /// Reads the header of a datagram. `None` stands for another magic byte, version, kind or
-    /// flag, or an id or counter of 0.
+    /// Decodes the header of a datagram. Returns `None` if it is truncated, has an unexpected magic
+    /// byte, version, kind or flag, or has an id or counter of 0.
     #[inline]
     #[must_use]
     pub fn decode(datagram: &[u8]) -> Option<Self> {
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn g_2_a_header_has_eighteen_bytes() {
+    fn g_2_a_header_round_trips_in_eighteen_bytes() {
         for (kind, counter) in Kind::ALL
             .into_iter()
             .zip([1, 2, 255, 256, 1 << 40, COUNTER_MAX])
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn g_3_a_header_of_another_make_is_refused() {
+    fn g_3_a_header_with_an_invalid_field_is_rejected() {
         let header = Header {
             kind: Kind::Sealed,
             epoch: 0,

@@ -1,7 +1,7 @@
 //! The messages of a body, each `type:u8 length:varint fields`.
 //!
-//! A known message may have further fields behind those named here; they are skipped, as are
-//! whole messages of unknown type.
+//! For forward compatibility, decoding skips messages of unknown type, and trailing fields of known
+//! ones.
 
 use crate::limits::{BUCKETS, NAME_BYTES_MAX};
 
@@ -14,13 +14,13 @@ use super::{Address, Properties};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum State {
-    /// It answers, or nobody has found that it does not.
+    /// The member is not known to have failed a probe.
     Alive = 0,
-    /// Somebody had no answer; it may refute.
+    /// The member has failed a probe, and may still refute the suspicion.
     Suspect = 1,
-    /// It did not refute in time.
+    /// The member did not refute a suspicion in time.
     Dead = 2,
-    /// It said that it leaves: final in this life.
+    /// The member announced that it is leaving. This is final for its generation.
     Left = 3,
 }
 
@@ -38,135 +38,142 @@ impl State {
 /// Everything that a member advertises about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Description<'a> {
-    /// Its id, of this life alone.
+    /// The member's random id, which is new in every generation.
     pub sid: u64,
-    /// Which life of the name it is; a later one has a greater number.
+    /// Orders the runs of processes with this name: a later run has a higher generation.
     pub generation: u64,
-    /// How often it has spoken up in this life.
+    /// SWIM's incarnation number. The member raises it to refute an accusation or to publish a
+    /// change.
     pub incarnation: u32,
-    /// The incarnation in which the fields below changed last.
+    /// The incarnation in which the rest of the description last changed.
     pub version: u32,
-    /// How it is reached: bit 0 by datagrams, bit 1 over connections; other bits are kept.
+    /// The transports on which the member receives gossip: bit 0 for UDP, bit 1 for connections.
+    /// Unknown bits are preserved.
     pub reach: u8,
-    /// The newest key epoch it has installed, modulo 256.
+    /// The epoch of the newest cluster key that the member has installed, modulo 256.
     pub installed: u8,
-    /// The newest key epoch that it has seen all members install.
+    /// The newest key epoch that the member has seen all members install.
     pub ready: u8,
-    /// Where it takes datagrams.
+    /// The address at which the member receives datagrams.
     pub address: Address,
-    /// Its name, 1 to 255 bytes.
+    /// The member's name, 1 to 255 bytes.
     pub name: &'a str,
-    /// What it tells about itself.
+    /// The key-value pairs that the member's application advertises.
     pub properties: Properties<'a>,
 }
 
-/// One message of a body.
+/// One message in the body of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Message<'a> {
-    /// Asks for an [`Message::Ack`] with the same number.
+    /// A direct probe, which requests a [`Message::Ack`] with the same sequence number.
     Ping {
-        /// Chosen by who asks.
+        /// The sequence number, chosen by the sender.
         seq: u32,
         /// The digest of the sender's view.
         digest: u64,
     },
-    /// Answers a ping, or says that one was answered that the receiver asked for.
+    /// Acknowledges a ping, or reports that the target of a [`Message::PingReq`] responded.
     Ack {
-        /// The number of the ping or of the request.
+        /// The sequence number of the ping or ping request.
         seq: u32,
         /// The digest of the sender's view.
         digest: u64,
     },
-    /// Asks the receiver to ping a third member.
+    /// An indirect probe: requests that the receiver ping a third member.
     PingReq {
-        /// Chosen by who asks.
+        /// The sequence number, chosen by the sender.
         seq: u32,
-        /// Whom to ping.
+        /// The id of the member to ping.
         target: u64,
     },
-    /// Says that a requested ping was not answered so far.
+    /// Lifeguard's negative ack: the helper received a ping request, but has no ack from the target
+    /// yet.
     Nack {
-        /// The number of the request.
+        /// The sequence number of the ping request.
         seq: u32,
     },
-    /// A member and all it says of itself.
+    /// Announces a live member with its full description.
     Alive(Description<'a>),
-    /// A member did not answer.
+    /// Reports that a member has failed a probe.
     Suspect {
-        /// The member.
+        /// The id of the suspected member.
         sid: u64,
-        /// Its incarnation then.
+        /// The incarnation in which the member is suspected.
         incarnation: u32,
-        /// Who had no answer.
+        /// The id of the member whose probe failed.
         accuser: u64,
-        /// The accuser's own health then, 0 for sound.
+        /// The accuser's local health score at the time; 0 is healthy.
         health: u8,
     },
-    /// A member did not refute.
+    /// Reports that a member did not refute a suspicion in time.
     Dead {
-        /// The member.
+        /// The id of the dead member.
         sid: u64,
-        /// Its incarnation then.
+        /// The incarnation in which the member was declared dead.
         incarnation: u32,
-        /// Who waited for it.
+        /// The id of the member whose suspicion timer expired.
         reporter: u64,
     },
-    /// A member left by its own will.
+    /// Reports that a member has left voluntarily.
     Left {
-        /// The member.
+        /// The id of the departed member.
         sid: u64,
-        /// Its incarnation then.
+        /// The incarnation in which the member left.
         incarnation: u32,
     },
-    /// A member is alive, and its description has not changed.
+    /// Reports that a member is alive in a new incarnation, without repeating its description.
     Refute {
-        /// The member.
+        /// The id of the refuting member.
         sid: u64,
-        /// Its new incarnation.
+        /// The member's new incarnation.
         incarnation: u32,
-        /// The incarnation in which its description changed last.
+        /// The incarnation in which the member's description last changed.
         version: u32,
     },
-    /// One half of every bucket's digest: asks for what differs.
+    /// An anti-entropy request: 32 bits of each bucket's digest. The response covers the buckets
+    /// that differ.
     Digest {
-        /// 0 for the lower 32 bits of each, 1 for the upper.
+        /// Selects the half of each 64-bit digest: 0 for the lower 32 bits, 1 for the upper.
         half: u8,
-        /// The halves, little-endian.
+        /// One little-endian `u32` per bucket.
         buckets: &'a [u8; BUCKETS * 4],
     },
-    /// The datagram is a part of an answer in anti-entropy: what it tells is no news.
+    /// Marks the rest of the datagram as part of an anti-entropy response, whose content is merged
+    /// but not gossiped.
     Part {
-        /// It is the last one.
+        /// Whether this is the response's last datagram.
         last: bool,
-        /// There was more to tell than fits an answer.
+        /// Whether the response was truncated at its size limit.
         more: bool,
     },
-    /// States of members of buckets that differ.
+    /// The states of the members in the digest buckets that differ.
     Summaries(Summaries<'a>),
-    /// Asks for the descriptions of members: their ids, little-endian.
+    /// Requests the descriptions of members, given as a sequence of little-endian ids.
     Want(&'a [u8]),
-    /// Greets an address.
+    /// Starts a join: discovers the id of the member at a seed address.
     Hello {
-        /// Which life of the name greets.
+        /// The sender's generation.
         generation: u64,
-        /// Who greets.
+        /// The sender's name.
         name: &'a str,
     },
-    /// Answers a greeting.
+    /// The reply to a [`Message::Hello`].
     HelloReply {
-        /// The counter of the greeting.
+        /// The datagram counter of the hello, which proves that the reply is fresh.
         echo: u64,
-        /// 0: join. 1: that life has ended, take a new one.
+        /// 0: go ahead and join. 1: the joiner's generation has ended. 2: its key is being retired.
+        /// 3: the seed has the same name.
         status: u8,
-        /// The greatest generation known for the name under another id, or 0.
+        /// The generation that the seed knows for the joiner's name under another id, or 0.
         generation: u64,
     },
 }
 
-/// A greeting's fields are filled up to this, so that its answer is never longer.
+/// A hello's fields are padded to the size of a hello reply's, so that replies cannot amplify
+/// traffic.
 const HELLO_FIELDS_MIN: usize = 8 + 1 + 8;
 impl Message<'_> {
-    /// Appends the message.
+    /// Appends the message's encoding to `out`.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
@@ -220,13 +227,13 @@ impl Message<'_> {
                 incarnation,
                 reporter,
             } => put_accusation(out, sid, incarnation, reporter),
-            Self::Left { sid, incarnation } => put_life(out, sid, incarnation),
+            Self::Left { sid, incarnation } => put_member(out, sid, incarnation),
             Self::Refute {
                 sid,
                 incarnation,
                 version,
             } => {
-                put_life(out, sid, incarnation);
+                put_member(out, sid, incarnation);
                 put_varint(out, version);
             }
             _ => self.encode_rare_fields(out),
@@ -278,14 +285,14 @@ fn put_probe(out: &mut Vec<u8>, seq: u32, word: u64) {
 }
 
 #[inline]
-fn put_life(out: &mut Vec<u8>, sid: u64, incarnation: u32) {
+fn put_member(out: &mut Vec<u8>, sid: u64, incarnation: u32) {
     out.extend_from_slice(&sid.to_le_bytes());
     put_varint(out, incarnation);
 }
 
 #[inline]
 fn put_accusation(out: &mut Vec<u8>, sid: u64, incarnation: u32, by: u64) {
-    put_life(out, sid, incarnation);
+    put_member(out, sid, incarnation);
     out.extend_from_slice(&by.to_le_bytes());
 }
 

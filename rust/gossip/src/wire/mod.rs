@@ -18,7 +18,7 @@ pub use message::{Description, Message, State};
 pub use properties::{Pairs, Properties};
 pub use summary::{Summaries, Summary};
 
-/// What is wrong with a body.
+/// A decoding error, with a description of the violated rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed(pub &'static str);
 

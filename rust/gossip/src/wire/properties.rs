@@ -1,4 +1,4 @@
-//! A member's properties: a small map from short texts to bytes.
+//! A member's properties: a small map from short strings to bytes.
 
 use crate::error::Misuse;
 use crate::limits::PROPERTIES_BYTES_MAX;
@@ -14,7 +14,7 @@ pub struct Properties<'a> {
 }
 
 impl<'a> Properties<'a> {
-    /// Checks encoded properties.
+    /// Validates encoded properties and wraps them.
     pub fn new(bytes: &'a [u8]) -> Result<Self, Malformed> {
         if bytes.len() > PROPERTIES_BYTES_MAX {
             return Err(Malformed("properties have more than 768 bytes"));
@@ -32,17 +32,17 @@ impl<'a> Properties<'a> {
         Ok(Self { bytes })
     }
 
-    /// Properties that were checked when they came.
+    /// Wraps bytes that [`Properties::new`] has already accepted.
     #[inline]
-    pub(crate) const fn kept(bytes: &'a [u8]) -> Self {
+    pub(crate) const fn from_validated(bytes: &'a [u8]) -> Self {
         Self { bytes }
     }
 
-    /// Encodes pairs in any order.
+    /// Encodes key-value pairs, which may be given in any order.
     ///
     /// # Errors
-    /// [`Misuse::Properties`] for a key that is empty, too long or there twice, a value above
-    /// 65,535 bytes, or more than 768 bytes in all.
+    /// [`Misuse::Properties`] for an empty, overlong or duplicate key, a value above 65,535 bytes,
+    /// or more than 768 bytes in total.
     pub fn encode<K: AsRef<str>, V: AsRef<[u8]>>(
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Vec<u8>, Misuse> {
@@ -61,7 +61,7 @@ impl<'a> Properties<'a> {
             .map_err(|error| Misuse::Properties(error.0))
     }
 
-    /// The pairs in the order of their keys.
+    /// Iterates over the key-value pairs in key order.
     #[must_use]
     pub const fn pairs(&self) -> Pairs<'a> {
         Pairs {
@@ -69,14 +69,14 @@ impl<'a> Properties<'a> {
         }
     }
 
-    /// The value of `key`.
+    /// Looks up the value of `key`.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&'a [u8]> {
         let mut pairs = self.pairs();
         pairs.find(|(name, _)| *name == key).map(|(_, value)| value)
     }
 
-    /// As they are on the wire.
+    /// The wire encoding of the properties.
     #[must_use]
     pub const fn as_bytes(&self) -> &'a [u8] {
         self.bytes
@@ -97,7 +97,7 @@ fn pair<'a>(reader: &mut Reader<'a>) -> Result<(&'a [u8], &'a [u8]), Malformed> 
     Ok((reader.bytes(key.into())?, reader.bytes(value.into())?))
 }
 
-/// The pairs of checked properties.
+/// An iterator over the key-value pairs of validated [`Properties`].
 #[derive(Clone, Debug)]
 pub struct Pairs<'a> {
     reader: Reader<'a>,
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn g_14_properties_come_back_in_the_order_of_their_keys() {
+    fn g_14_properties_round_trip_sorted_by_key() {
         let bytes = Properties::encode([("role", "broker"), ("a", ""), ("é", "x")]).unwrap();
         let properties = Properties::new(&bytes).unwrap();
         let keys: Vec<&str> = properties.pairs().map(|(key, _)| key).collect();
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn g_14_properties_at_their_limit() {
+    fn g_14_oversized_properties_and_invalid_keys_are_rejected() {
         let value = |bytes: usize| Properties::encode([("k", vec![7; bytes])]);
         assert!(value(PROPERTIES_BYTES_MAX - 4).is_ok());
         assert!(value(PROPERTIES_BYTES_MAX - 3).is_err());

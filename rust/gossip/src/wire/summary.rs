@@ -7,13 +7,13 @@ use super::{Malformed, State};
 /// One member's state in an anti-entropy response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// The member.
+    /// The member's id.
     pub sid: u64,
-    /// Its state.
+    /// The member's state in the responder's view.
     pub state: State,
-    /// The incarnation the state belongs to.
+    /// The incarnation that the state refers to.
     pub incarnation: u32,
-    /// The incarnation in which its description changed last.
+    /// The incarnation in which the member's description last changed.
     pub version: u32,
 }
 
@@ -32,10 +32,10 @@ impl PartialEq for Summaries<'_> {
 impl Eq for Summaries<'_> {}
 
 impl<'a> Summaries<'a> {
-    /// Checks encoded summaries.
+    /// Validates encoded summaries and wraps them.
     ///
     /// # Errors
-    /// The first rule they break.
+    /// The first decoding error.
     pub fn new(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         while !reader.rest().is_empty() {
@@ -46,13 +46,13 @@ impl<'a> Summaries<'a> {
         })
     }
 
-    /// As they are on the wire.
+    /// The wire encoding of the remaining summaries.
     #[must_use]
     pub const fn as_bytes(&self) -> &'a [u8] {
         self.reader.rest()
     }
 
-    /// Appends one more to encoded summaries.
+    /// Appends the encoding of `summary` to `out`.
     pub fn put(out: &mut Vec<u8>, summary: &Summary) {
         out.extend_from_slice(&summary.sid.to_le_bytes());
         out.push(summary.state as u8);

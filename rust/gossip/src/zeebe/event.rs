@@ -9,38 +9,42 @@ use crate::swim::EventKind;
 /// A change of one member since the last event about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// What happened.
+    /// The kind of change.
     pub happened: EventKind,
-    /// The member as it is, or as it was last known.
+    /// The member's current record, or its last one if it has been removed.
     pub record: Record,
 }
 
 #[derive(Debug)]
 struct Entry {
-    /// What was told of the member before its first change.
-    told: Option<Record>,
-    /// How its last life ended.
+    /// The member's record as last reported to the application, if it was reported.
+    reported: Option<Record>,
+    /// Whether the member's previous run left or failed, if it has ended.
     ended: Option<EventKind>,
 }
 
 /// Unreported changes by member. Memory stays bounded if the application does not read.
 #[derive(Debug, Default)]
-pub(super) struct Reports {
+pub(super) struct PendingEvents {
     entries: BTreeMap<String, Entry>,
-    second: Option<Event>,
+    queued: Option<Event>,
 }
 
-impl Reports {
-    /// Remembers what was told of a member before it changes.
-    pub(super) fn before_change(&mut self, id: &str, told: Option<&Record>) {
+impl PendingEvents {
+    /// Saves the last reported record of a member, unless a change is already pending. Call this
+    /// before modifying the member.
+    pub(super) fn before_change(&mut self, id: &str, reported: Option<&Record>) {
         if !self.entries.contains_key(id) {
-            let told = told.cloned();
-            let entry = Entry { told, ended: None };
+            let reported = reported.cloned();
+            let entry = Entry {
+                reported,
+                ended: None,
+            };
             self.entries.insert(id.to_owned(), entry);
         }
     }
 
-    /// Remembers how a life of a member ended, after `before_change`.
+    /// Records whether a removed member left or failed. Call `before_change` first.
     pub(super) fn ended(&mut self, id: &str, happened: EventKind) {
         if let Some(entry) = self.entries.get_mut(id) {
             entry.ended = Some(happened);
@@ -49,51 +53,53 @@ impl Reports {
 }
 
 impl Node {
-    /// The next change of a member. Several changes of one member become the last of them.
+    /// Returns the next membership event. Unread changes of one member are coalesced.
     pub fn poll_event(&mut self) -> Option<Event> {
-        if let Some(event) = self.reports.second.take() {
+        if let Some(event) = self.events.queued.take() {
             return Some(event);
         }
-        while let Some((id, entry)) = self.reports.entries.pop_first() {
-            let now = self.members.get(&id).map(|member| &member.record);
-            let (first, second) = compare(entry, now);
+        while let Some((id, entry)) = self.events.entries.pop_first() {
+            let current = self.members.get(&id).map(|member| &member.record);
+            let (first, queued) = compare(entry, current);
             if first.is_some() {
-                self.reports.second = second;
+                self.events.queued = queued;
                 return first;
             }
-            if second.is_some() {
-                return second;
+            if queued.is_some() {
+                return queued;
             }
         }
         None
     }
 }
 
-/// What lies between what was told and what is: the end of an earlier life, and the rest.
-fn compare(entry: Entry, now: Option<&Record>) -> (Option<Event>, Option<Event>) {
+/// Turns the difference between a member's reported and current record into up to two events: the
+/// end of a previous run, then the change or arrival of the current one.
+fn compare(entry: Entry, current: Option<&Record>) -> (Option<Event>, Option<Event>) {
     let event = |happened, record| Some(Event { happened, record });
     let ended = entry.ended.unwrap_or(EventKind::Failed);
-    match (entry.told, now) {
+    match (entry.reported, current) {
         (None, None) => (None, None),
-        (None, Some(now)) => (None, event(EventKind::Joined, now.clone())),
-        (Some(told), None) => (event(ended, told), None),
-        (Some(told), Some(now)) if told.timestamp != now.timestamp => {
-            (event(ended, told), event(EventKind::Joined, now.clone()))
-        }
-        (Some(told), Some(now)) => {
-            let happened = change(&told, now);
-            (None, happened.and_then(|what| event(what, now.clone())))
+        (None, Some(current)) => (None, event(EventKind::Joined, current.clone())),
+        (Some(reported), None) => (event(ended, reported), None),
+        (Some(reported), Some(current)) if reported.timestamp != current.timestamp => (
+            event(ended, reported),
+            event(EventKind::Joined, current.clone()),
+        ),
+        (Some(reported), Some(current)) => {
+            let happened = change(&reported, current);
+            (None, happened.and_then(|kind| event(kind, current.clone())))
         }
     }
 }
 
-fn change(told: &Record, now: &Record) -> Option<EventKind> {
-    if told.standing != now.standing && now.standing == Some(Standing::Suspect) {
+fn change(reported: &Record, current: &Record) -> Option<EventKind> {
+    if reported.standing != current.standing && current.standing == Some(Standing::Suspect) {
         return Some(EventKind::Suspected);
     }
-    let same = told.standing == now.standing
-        && told.properties == now.properties
-        && told.address == now.address
-        && told.release == now.release;
+    let same = reported.standing == current.standing
+        && reported.properties == current.properties
+        && reported.address == current.address
+        && reported.release == current.release;
     (!same).then_some(EventKind::Updated)
 }

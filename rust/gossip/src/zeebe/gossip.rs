@@ -7,16 +7,17 @@ use crate::time::Time;
 
 use super::merge::Source;
 
-/// The latest update of one member.
+/// The latest record of one member, queued for gossip.
 #[derive(Debug)]
 pub(super) struct Rumour {
     record: Record,
-    /// Rounds in which it is still told.
+    /// Number of gossip rounds in which the update is still to be sent.
     rounds: u32,
 }
 
 impl Node {
-    /// Takes a datagram. One of another cluster, for something else, or malformed changes nothing.
+    /// Processes a gossip datagram. One that is malformed, or has another cluster or subject, is
+    /// only counted.
     pub fn handle_datagram(&mut self, now: Time, bytes: &[u8]) {
         let datagram = Datagram::decode(self.preamble, bytes);
         let datagram = datagram.ok().filter(|datagram| datagram.subject == GOSSIP);
@@ -27,60 +28,61 @@ impl Node {
         };
         self.statistics.datagrams_taken += 1;
         for record in records {
-            self.learn(now, record, Source::Hearsay);
+            self.merge(now, record, Source::SecondHand);
         }
     }
 
-    /// The next datagram, and where to it goes.
+    /// Returns the next datagram to send, with its destination.
     pub fn poll_transmit(&mut self) -> Option<(Host, Vec<u8>)> {
         self.datagrams.pop_front()
     }
 
-    /// Makes a record news.
-    pub(super) fn spread(&mut self, now: Time, record: Record) {
-        let room = 2 * self.settings.members_max as usize;
-        if self.rumours.len() >= room && !self.rumours.contains_key(&record.id) {
+    /// Queues a record for the next gossip rounds.
+    pub(super) fn enqueue_rumour(&mut self, now: Time, record: Record) {
+        let capacity = 2 * self.settings.members_max as usize;
+        if self.rumours.len() >= capacity && !self.rumours.contains_key(&record.id) {
             return;
         }
         let rounds = RUMOUR_ROUNDS;
         self.rumours
             .insert(record.id.clone(), Rumour { record, rounds });
-        self.wake_gossip(now);
+        self.schedule_gossip(now);
     }
 
-    fn wake_gossip(&mut self, now: Time) {
+    fn schedule_gossip(&mut self, now: Time) {
         let next = now.after_millis(self.settings.gossip_interval_ms.into());
         self.gossip_at.get_or_insert(next);
     }
 
-    /// A round: removes who was suspected for too long, and tells a few members what is new.
-    pub(super) fn tend_gossip(&mut self, now: Time) {
+    /// Runs a gossip round if one is due: removes expired suspects, and sends the queued rumours to
+    /// a few members.
+    pub(super) fn tick_gossip(&mut self, now: Time) {
         if self.gossip_at.is_none_or(|at| now < at) {
             return;
         }
         self.gossip_at = None;
         self.reap(now);
-        if std::mem::take(&mut self.dispute) {
+        if std::mem::take(&mut self.broadcast_pending) {
             let own = self.own.clone();
             self.broadcast(&own);
         }
-        self.tell_rumours();
+        self.send_rumours();
         let suspected = |record: &Record| record.standing == Some(Standing::Suspect);
         if !self.rumours.is_empty() || self.members().any(suspected) {
-            self.wake_gossip(now);
+            self.schedule_gossip(now);
         }
     }
 
-    fn tell_rumours(&mut self) {
+    fn send_rumours(&mut self) {
         let receivers = self.pick(self.settings.gossip_fanout as usize, None);
-        // Without anybody to tell, news waits.
+        // Keep the rumours queued until there is a member to send them to.
         if receivers.is_empty() || self.rumours.is_empty() {
             return;
         }
         let records: Vec<Record> = self.rumours.values().map(|r| r.record.clone()).collect();
         let records: Vec<&Record> = records.iter().collect();
         for receiver in receivers {
-            self.tell(receiver.address.as_ref(), &records);
+            self.send_records(receiver.address.as_ref(), &records);
         }
         self.rumours.retain(|_, rumour| {
             rumour.rounds -= 1;
@@ -88,17 +90,17 @@ impl Node {
         });
     }
 
-    /// Tells all members of one record.
+    /// Sends one record to all members.
     pub(super) fn broadcast(&mut self, record: &Record) {
         let addresses = self.members().map(|member| member.address.clone());
         let addresses: Vec<Option<Host>> = addresses.collect();
         for address in addresses {
-            self.tell(address.as_ref(), &[record]);
+            self.send_records(address.as_ref(), &[record]);
         }
     }
 
-    /// Sends records in as few datagrams as they need.
-    pub(super) fn tell(&mut self, to: Option<&Host>, records: &[&Record]) {
+    /// Sends records to one address, packed into as few datagrams as possible.
+    pub(super) fn send_records(&mut self, to: Option<&Host>, records: &[&Record]) {
         let Some(to) = to else {
             return;
         };
@@ -131,15 +133,15 @@ impl Node {
             .push_back((to.clone(), datagram.encode(self.preamble)));
     }
 
-    /// Up to `count` members, each at most once, without `but`.
-    pub(super) fn pick(&mut self, count: usize, but: Option<&str>) -> Vec<Record> {
-        let candidates = self.members().filter(|record| Some(&*record.id) != but);
+    /// Picks up to `count` distinct members at random, excluding the id `except`.
+    pub(super) fn pick(&mut self, count: usize, except: Option<&str>) -> Vec<Record> {
+        let candidates = self.members().filter(|record| Some(&*record.id) != except);
         let mut candidates: Vec<Record> = candidates.cloned().collect();
         let count = count.min(candidates.len());
-        for place in 0..count {
-            let rest = (candidates.len() - place) as u64;
-            let other = place + self.random.below(rest) as usize;
-            candidates.swap(place, other);
+        for index in 0..count {
+            let rest = (candidates.len() - index) as u64;
+            let other = index + self.random.below(rest) as usize;
+            candidates.swap(index, other);
         }
         candidates.truncate(count);
         candidates

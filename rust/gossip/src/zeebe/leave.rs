@@ -1,14 +1,15 @@
 //! Graceful leave. Zeebe's members leave silently and are removed twelve seconds later, but they
-//! accept a member's own claim to be dead. We send that to all, also over reliable connections.
+//! accept a member's own claim to be dead. This module sends that claim by datagram, and reliably
+//! in probes.
 
 use super::Node;
 use super::request::Pending;
-use super::settings::FAREWELLS_MAX;
+use super::settings::LEAVE_PROBES_MAX;
 use crate::kryo::{Record, Standing};
 
 impl Node {
-    /// Leaves: says so to all members, and takes nothing any more. It is told when
-    /// [`Node::is_departed`] says so.
+    /// Leaves the cluster: notifies all members, and ignores further input. [`Node::is_departed`]
+    /// becomes true once the notifications have completed.
     pub fn leave(&mut self) {
         if std::mem::replace(&mut self.leaving, true) {
             return;
@@ -23,22 +24,22 @@ impl Node {
             .retain(|_, pending| matches!(pending, Pending::Relay(_)));
         let own = self.own.clone();
         self.broadcast(&own);
-        self.bid_farewell();
+        self.send_leave_probes();
     }
 
-    fn bid_farewell(&mut self) {
-        let members: Vec<Record> = self.pick(FAREWELLS_MAX, None);
+    fn send_leave_probes(&mut self) {
+        let members: Vec<Record> = self.pick(LEAVE_PROBES_MAX, None);
         for member in members {
             if let Some(to) = member.address.clone() {
-                self.ask_probe(to, &member, Pending::Farewell);
+                self.send_probe(to, &member, Pending::Leave);
             }
         }
     }
 
-    /// Whether we have left, and all farewells have ended.
+    /// Whether this member has left, and all probes that announce it have completed.
     #[must_use]
     pub fn is_departed(&self) -> bool {
-        let farewell = |pending: &Pending| matches!(pending, Pending::Farewell);
-        self.leaving && !self.pending.values().any(farewell)
+        let is_leave_probe = |pending: &Pending| matches!(pending, Pending::Leave);
+        self.leaving && !self.pending.values().any(is_leave_probe)
     }
 }

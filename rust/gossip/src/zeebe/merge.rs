@@ -6,18 +6,18 @@ use crate::kryo::{Record, Standing};
 use crate::swim::EventKind;
 use crate::time::Time;
 
-/// The source of a record.
+/// Whether a received record comes from its own member, which decides how far it is trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
-    /// The member itself, in a request or a reply.
-    Own,
-    /// Somebody, or whoever can reach our UDP port.
-    Hearsay,
+    /// The member that the record describes sent it, in a request or a reply.
+    FirstHand,
+    /// The record came from a third member, or from an unauthenticated UDP datagram.
+    SecondHand,
 }
 
 impl Node {
-    /// Takes a record in.
-    pub(super) fn learn(&mut self, now: Time, record: Record, word: Source) {
+    /// Merges a received record into the view.
+    pub(super) fn merge(&mut self, now: Time, record: Record, source: Source) {
         if self.leaving {
             return;
         }
@@ -25,25 +25,27 @@ impl Node {
             self.statistics.refused += 1;
             return;
         };
-        // An incarnation is a clock's milliseconds: one from the future could never be topped.
+        // Incarnations start at wall-clock time. Reject one far in the future, which the real
+        // member could never exceed.
         if !(0..=self.wall_now(now) + AHEAD_MS_MAX).contains(&record.incarnation) {
             self.statistics.refused += 1;
         } else if record.id == self.own.id {
-            self.hear_of_ourselves(now, &record);
+            self.on_claim_about_self(now, &record);
         } else if let Some(member) = self.members.get(&record.id) {
             let known = (member.record.incarnation, member.record.timestamp);
-            self.learn_of_known(now, record, standing, known, word);
+            self.merge_known_member(now, record, standing, known, source);
         } else if standing == Standing::Alive {
-            self.learn_of_unknown(now, record, word);
+            self.merge_unknown_member(now, record, source);
         }
     }
 
-    /// Zeebe adds whatever is said to be alive. Here a late rumour of a removed member is checked:
-    /// only the member itself can bring an incarnation back that was over.
-    fn learn_of_unknown(&mut self, now: Time, record: Record, word: Source) {
-        if word == Source::Hearsay && self.tombstones.covers(&record.id, record.incarnation) {
+    /// Adds an unknown member. Zeebe adds any member that is reported alive. Here, a second-hand
+    /// record that a tombstone covers is verified by a probe, so that a late rumour cannot revive a
+    /// removed member.
+    fn merge_unknown_member(&mut self, now: Time, record: Record, source: Source) {
+        if source == Source::SecondHand && self.tombstones.covers(&record.id, record.incarnation) {
             self.statistics.stale += 1;
-            self.check(record, None);
+            self.verify(record, None);
         } else if self.members.len() + 1 >= self.settings.members_max as usize {
             self.statistics.refused += 1;
         } else {
@@ -51,36 +53,36 @@ impl Node {
         }
     }
 
-    fn learn_of_known(
+    fn merge_known_member(
         &mut self,
         now: Time,
         record: Record,
         standing: Standing,
         (incarnation, timestamp): (i64, i64),
-        word: Source,
+        source: Source,
     ) {
         let later = record.incarnation > incarnation;
-        let rank = self.members.get(&record.id).and_then(|m| m.record.standing);
-        let progressed = record.incarnation == incarnation && Some(standing) > rank;
+        let known_state = self.members.get(&record.id).and_then(|m| m.record.standing);
+        let progressed = record.incarnation == incarnation && Some(standing) > known_state;
         match standing {
             Standing::Dead if later || progressed => {
-                // Only the member itself raises its incarnation: so this is its farewell.
-                let left = later || word == Source::Own;
+                // Only a member raises its own incarnation, so a later death is a voluntary leave.
+                let left = later || source == Source::FirstHand;
                 let happened = if left {
                     EventKind::Left
                 } else {
                     EventKind::Failed
                 };
-                if word == Source::Hearsay && rank == Some(Standing::Alive) {
-                    self.check(record, Some(happened));
+                if source == Source::SecondHand && known_state == Some(Standing::Alive) {
+                    self.verify(record, Some(happened));
                 } else {
                     self.remove(now, &record, happened);
                 }
             }
             _ if later => self.replace(now, record),
             Standing::Suspect if progressed => self.suspect(now, &record.id),
-            // What others told of a new life lacked what only the member knows.
-            _ if word == Source::Own
+            // A restarted member's own record corrects the stale fields that others relayed.
+            _ if source == Source::FirstHand
                 && record.incarnation == incarnation
                 && record.timestamp > timestamp =>
             {
@@ -90,33 +92,34 @@ impl Node {
         }
     }
 
-    /// A real member believes a death at once. Here one that is told of a member we hold for alive
-    /// is checked; so nobody is removed by a datagram, and one that did leave is gone as soon.
-    fn check(&mut self, record: Record, removed: Option<EventKind>) {
+    /// Verifies a doubtful rumour by probing its member. Zeebe accepts a reported death
+    /// immediately; here a forged datagram cannot remove a live member, while a real leave is
+    /// confirmed by one failed probe.
+    fn verify(&mut self, record: Record, removed: Option<EventKind>) {
         if self.begin_check(record, removed) {
             self.statistics.checked += 1;
         }
     }
 
     fn add(&mut self, now: Time, record: Record) {
-        self.reports.before_change(&record.id, None);
+        self.events.before_change(&record.id, None);
         self.tombstones.remove(&record.id);
-        let place = self.random.below(self.order.len() as u64 + 1) as usize;
-        self.order.insert(place, record.id.clone());
-        self.spread(now, record.clone());
+        let index = self.random.below(self.order.len() as u64 + 1) as usize;
+        self.order.insert(index, record.id.clone());
+        self.enqueue_rumour(now, record.clone());
         let member = Member { record, since: now };
         self.members.insert(member.record.id.clone(), member);
-        self.sync.unsettle(now);
+        self.sync.on_view_changed(now);
     }
 
-    /// Takes what a member says of itself in a later incarnation. What members pass on of a new
-    /// life has the address and the release of the old one; so those go by the later start.
+    /// Replaces a member's record with a newer one. Zeebe's members relay a restarted member with
+    /// its old address and version, so those fields follow the later start timestamp.
     fn replace(&mut self, now: Time, mut record: Record) {
         let Some(member) = self.members.get_mut(&record.id) else {
             return;
         };
         let old = &mut member.record;
-        self.reports.before_change(&record.id, Some(&*old));
+        self.events.before_change(&record.id, Some(&*old));
         if record.timestamp < old.timestamp {
             record.timestamp = old.timestamp;
             record.address.clone_from(&old.address);
@@ -128,33 +131,33 @@ impl Node {
             self.statistics.suspicions += u64::from(suspected);
         }
         *old = record.clone();
-        self.spread(now, record);
-        self.sync.unsettle(now);
+        self.enqueue_rumour(now, record);
+        self.sync.on_view_changed(now);
     }
 
-    /// Suspects a member in its present incarnation.
+    /// Suspects a member in its current incarnation.
     pub(super) fn suspect(&mut self, now: Time, id: &str) {
         let Some(member) = self.members.get_mut(id) else {
             return;
         };
-        self.reports.before_change(id, Some(&member.record));
+        self.events.before_change(id, Some(&member.record));
         member.record.standing = Some(Standing::Suspect);
         member.since = now;
         self.statistics.suspicions += 1;
         let record = member.record.clone();
         if self.settings.notify_suspect {
-            self.tell(record.address.as_ref(), &[&record]);
+            self.send_records(record.address.as_ref(), &[&record]);
         }
-        self.spread(now, record);
+        self.enqueue_rumour(now, record);
     }
 
-    /// Ends a member's life in `record.incarnation`.
+    /// Removes a member, leaves a tombstone at `record.incarnation`, and gossips the death.
     pub(super) fn remove(&mut self, now: Time, record: &Record, happened: EventKind) {
         let Some(member) = self.members.remove(&record.id) else {
             return;
         };
-        self.reports.before_change(&record.id, Some(&member.record));
-        self.reports.ended(&record.id, happened);
+        self.events.before_change(&record.id, Some(&member.record));
+        self.events.ended(&record.id, happened);
         self.statistics.deaths += u64::from(happened == EventKind::Failed);
         self.order.retain(|id| *id != record.id);
         self.tombstones.insert(&record.id, record.incarnation);
@@ -163,16 +166,16 @@ impl Node {
             standing: Some(Standing::Dead),
             ..member.record
         };
-        self.spread(now, dead);
-        self.sync.unsettle(now);
+        self.enqueue_rumour(now, dead);
+        self.sync.on_view_changed(now);
     }
 
-    /// Removes those that have been suspected for too long.
+    /// Removes the members whose suspicion has outlasted the failure timeout.
     pub(super) fn reap(&mut self, now: Time) {
-        let patience = u64::from(self.settings.failure_timeout_ms) * 1_000_000;
+        let timeout = u64::from(self.settings.failure_timeout_ms) * 1_000_000;
         let expired = |member: &&Member| {
             member.record.standing == Some(Standing::Suspect)
-                && now.saturating_since(member.since) >= patience
+                && now.saturating_since(member.since) >= timeout
         };
         let expired = self.members.values().filter(expired);
         let expired: Vec<Record> = expired.map(|member| member.record.clone()).collect();
@@ -181,9 +184,10 @@ impl Node {
         }
     }
 
-    /// A real member ignores what is said of it until it is probed; here it is refuted at once.
-    pub(super) fn hear_of_ourselves(&mut self, now: Time, record: &Record) {
-        let accused = record.standing.is_some_and(|said| said > Standing::Alive);
+    /// Refutes an accusation of the local member immediately. Zeebe ignores those until it is
+    /// probed.
+    pub(super) fn on_claim_about_self(&mut self, now: Time, record: &Record) {
+        let accused = record.standing.is_some_and(|state| state > Standing::Alive);
         if record.incarnation > self.own.incarnation {
             self.own.incarnation = record.incarnation + 1;
         } else if accused && record.incarnation == self.own.incarnation {
@@ -194,10 +198,10 @@ impl Node {
         self.refute(now);
     }
 
-    /// Tells of our new incarnation.
+    /// Gossips the local record after its incarnation has been raised.
     pub(super) fn refute(&mut self, now: Time) {
         self.statistics.refutations += 1;
-        self.dispute |= self.settings.broadcast_disputes;
-        self.spread(now, self.own.clone());
+        self.broadcast_pending |= self.settings.broadcast_disputes;
+        self.enqueue_rumour(now, self.own.clone());
     }
 }

@@ -24,11 +24,11 @@ use crate::limits::NAME_BYTES_MAX;
 use crate::random::Random;
 use crate::time::Time;
 
-use event::Reports;
+use event::PendingEvents;
 use gossip::Rumour;
 use request::Pending;
 use settings::SEEDS_MAX;
-use sync::Sync;
+use sync::SyncSchedule;
 use tombstones::Tombstones;
 
 pub use event::Event;
@@ -36,42 +36,42 @@ pub use request::{Answer, Refused, Request};
 pub use settings::Settings;
 pub use statistics::Statistics;
 
-/// What is asked of members, by subject.
+/// The request subject of a direct probe.
 pub const PROBE: &str = "atomix-membership-probe";
-/// Somebody asks us to probe for it.
+/// The request subject of an indirect probe: the receiver probes a third member.
 pub const PROBE_REQUEST: &str = "atomix-membership-probe-request";
-/// Somebody asks for all we know.
+/// The request subject that fetches the receiver's full view.
 pub const SYNC: &str = "atomix-membership-sync";
-/// What datagrams are for.
+/// The subject of gossip datagrams.
 pub const GOSSIP: &str = "atomix-membership-gossip";
 
-/// A member's identity.
+/// The identity and contact points with which a member starts.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// The cluster's name.
+    /// The cluster's name, which must match Zeebe's `cluster.clusterName`.
     pub cluster: String,
-    /// The member's id, 1 to 255 bytes; a broker's is its number.
+    /// The member's id, 1 to 255 bytes. A Zeebe broker uses its node number.
     pub id: String,
-    /// Where it takes requests over TCP and datagrams over UDP.
+    /// The address at which the member receives TCP requests and UDP datagrams.
     pub address: Host,
-    /// The release it says it runs. Members take one that changes for another member.
+    /// The Zeebe version to advertise. Zeebe treats a member whose version changes as a new member.
     pub release: Release,
-    /// What it says of itself.
+    /// The key-value pairs to advertise.
     pub properties: BTreeMap<String, String>,
-    /// Contact points.
+    /// The addresses through which to join; Zeebe calls them initial contact points.
     pub seeds: Vec<Host>,
-    /// Milliseconds of wall-clock time at the start: its first incarnation.
+    /// The wall-clock start time in milliseconds, which is also the first incarnation.
     pub wall_ms: i64,
-    /// Chooses whom to ask.
+    /// Seeds the random choice of probe, gossip and sync targets.
     pub seed: u64,
 }
 
 /// Another member that is present.
 #[derive(Debug)]
 struct Member {
-    /// Alive or suspected.
+    /// The member's record, whose state is alive or suspect.
     record: Record,
-    /// How long it has been in this standing.
+    /// The time at which the member entered its current state.
     since: Time,
 }
 
@@ -85,38 +85,38 @@ pub struct Node {
     settings: Settings,
     preamble: [u8; 4],
     random: Random,
-    /// What we say of ourselves.
+    /// The local member's record.
     own: Record,
     started: Time,
-    /// The wall clock at the start.
+    /// The wall-clock time at `started`, in milliseconds.
     wall_ms: i64,
     seeds: Vec<Host>,
     members: BTreeMap<String, Member>,
     tombstones: Tombstones,
-    /// Members in the order in which they are probed.
+    /// Member ids in round-robin probe order.
     order: Vec<String>,
-    turn: usize,
+    probe_index: usize,
     probe_at: Option<Time>,
     gossip_at: Option<Time>,
-    sync: Sync,
+    sync: SyncSchedule,
     rumours: BTreeMap<String, Rumour>,
-    /// Whether all are to hear our own record in the next round.
-    dispute: bool,
+    /// Whether the next gossip round sends the local record to all members, after a refutation.
+    broadcast_pending: bool,
     pending: BTreeMap<u64, Pending>,
     token: u64,
     requests: VecDeque<Request>,
     datagrams: VecDeque<(Host, Vec<u8>)>,
-    reports: Reports,
+    events: PendingEvents,
     leaving: bool,
     statistics: Statistics,
 }
 
 impl Node {
-    /// A member that knows its contact points and asks them at once.
+    /// Creates a member, and queues a probe of each contact point.
     ///
     /// # Errors
     /// [`Misuse`] for settings out of range, an id of the wrong length, too many contact points, or
-    /// properties that break a rule.
+    /// invalid properties.
     pub fn new(settings: Settings, identity: Identity, now: Time) -> Result<Self, Misuse> {
         settings.validate()?;
         check(&identity)?;
@@ -130,72 +130,73 @@ impl Node {
             seeds: identity.seeds,
             members: BTreeMap::new(),
             order: Vec::new(),
-            turn: 0,
+            probe_index: 0,
             probe_at: Some(now.after_millis(settings.probe_interval_ms.into())),
             gossip_at: None,
-            sync: Sync::new(),
+            sync: SyncSchedule::new(),
             rumours: BTreeMap::new(),
-            dispute: false,
+            broadcast_pending: false,
             pending: BTreeMap::new(),
             token: 0,
             requests: VecDeque::new(),
             datagrams: VecDeque::new(),
-            reports: Reports::default(),
+            events: PendingEvents::default(),
             leaving: false,
             statistics: Statistics::default(),
             settings,
             own,
         };
-        node.greet();
+        node.probe_contact_points();
         Ok(node)
     }
 
-    /// What we say of ourselves.
+    /// The local member's record.
     #[must_use]
     pub const fn own(&self) -> &Record {
         &self.own
     }
 
-    /// The other members that are present.
+    /// Iterates over the other members that are alive or suspected.
     pub fn members(&self) -> impl Iterator<Item = &Record> {
         self.members.values().map(|member| &member.record)
     }
 
-    /// Counters since the start.
+    /// The member's counters since it was created.
     #[must_use]
     pub const fn statistics(&self) -> &Statistics {
         &self.statistics
     }
 
-    /// Whether the last list that a member sent is what we know, ourselves included; or we are
-    /// alone and have nobody to ask.
+    /// Whether the last synced view equalled the local one, or this member is alone and has no
+    /// contact point to try.
     #[must_use]
     pub fn is_converged(&self) -> bool {
         let alone = self.members.is_empty() && self.unknown_seeds().next().is_none();
         alone || self.sync.settled
     }
 
-    /// When `handle_timeout` is due; none once we have left.
+    /// The time at which to call `handle_timeout`; `None` once the member has left.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Time> {
         let deadlines = [self.probe_at, self.gossip_at, self.sync.at];
         deadlines.into_iter().flatten().min()
     }
 
-    /// Does what is due.
+    /// Runs the gossip, probe and sync timers that are due.
     pub fn handle_timeout(&mut self, now: Time) {
         if self.leaving {
             return;
         }
-        self.tend_gossip(now);
-        self.tend_probe(now);
-        self.tend_sync(now);
+        self.tick_gossip(now);
+        self.tick_probe(now);
+        self.tick_sync(now);
     }
 
-    /// Says something else of ourselves, in a new incarnation.
+    /// Replaces the local member's properties, and gossips them in a new incarnation if they
+    /// changed.
     ///
     /// # Errors
-    /// [`Misuse`] for properties that break a rule, or after a leave.
+    /// [`Misuse`] for invalid properties, or after leaving.
     pub fn update_properties(
         &mut self,
         now: Time,
@@ -208,13 +209,13 @@ impl Node {
         if self.own.properties != properties {
             self.own.properties = properties;
             self.own.incarnation += 1;
-            self.spread(now, self.own.clone());
-            self.sync.unsettle(now);
+            self.enqueue_rumour(now, self.own.clone());
+            self.sync.on_view_changed(now);
         }
         Ok(())
     }
 
-    /// Milliseconds of wall-clock time, by the start's and the time since.
+    /// Estimates the wall-clock time in milliseconds from the start time and the monotonic clock.
     fn wall_now(&self, now: Time) -> i64 {
         self.wall_ms + (now.saturating_since(self.started) / 1_000_000) as i64
     }

@@ -8,7 +8,7 @@ use crate::time::Time;
 use super::merge::Source;
 
 impl Node {
-    /// Contact points at which no known member is, and we are not.
+    /// The contact points whose address belongs neither to a known member nor to the local one.
     pub(super) fn unknown_seeds(&self) -> impl Iterator<Item = &Host> {
         self.seeds.iter().filter(|seed| {
             let here = |record: &Record| record.address.as_ref() == Some(seed);
@@ -16,40 +16,40 @@ impl Node {
         })
     }
 
-    /// Asks all contact points at the start.
-    pub(super) fn greet(&mut self) {
+    /// Probes all contact points, to join at startup.
+    pub(super) fn probe_contact_points(&mut self) {
         let seeds: Vec<Host> = self.unknown_seeds().cloned().collect();
         for seed in seeds {
-            let said = contact_point(&seed);
-            self.ask_probe(seed, &said, Pending::Greeting);
+            let record = contact_point(&seed);
+            self.send_probe(seed, &record, Pending::ContactPoint);
         }
     }
 
-    pub(super) fn end_greeting(&mut self, now: Time, reply: Option<&[u8]>) {
+    pub(super) fn end_contact_probe(&mut self, now: Time, reply: Option<&[u8]>) {
         match reply.and_then(|bytes| decode_record(bytes).ok()) {
-            Some(record) => self.learn(now, record, Source::Own),
+            Some(record) => self.merge(now, record, Source::FirstHand),
             None => self.statistics.probes_failed += 1,
         }
     }
 
-    /// Probes the next in the row: contact points without a member, then the members. The next one
-    /// is due an interval after this one has ended.
-    pub(super) fn tend_probe(&mut self, now: Time) {
+    /// Probes the next target in the round-robin: unknown contact points, then members. The
+    /// following probe is scheduled when this one completes.
+    pub(super) fn tick_probe(&mut self, now: Time) {
         if self.probe_at.is_none_or(|at| now < at) {
             return;
         }
-        let mut row: Vec<Record> = self.unknown_seeds().map(contact_point).collect();
+        let mut targets: Vec<Record> = self.unknown_seeds().map(contact_point).collect();
         let members = self.order.iter().filter_map(|id| self.members.get(id));
-        row.extend(members.map(|member| member.record.clone()));
-        if row.is_empty() {
+        targets.extend(members.map(|member| member.record.clone()));
+        if targets.is_empty() {
             return self.schedule_probe(now);
         }
-        self.turn = self.turn.wrapping_add(1);
-        let target = row.swap_remove(self.turn % row.len());
+        self.probe_index = self.probe_index.wrapping_add(1);
+        let target = targets.swap_remove(self.probe_index % targets.len());
         match target.address.clone() {
             Some(to) => {
                 self.probe_at = None;
-                self.ask_probe(to, &target.clone(), Pending::Probe(target));
+                self.send_probe(to, &target.clone(), Pending::Probe(target));
             }
             None => self.schedule_probe(now),
         }
@@ -63,18 +63,18 @@ impl Node {
         if !self.leaving {
             self.schedule_probe(now);
         }
-        if !self.is_answered(now, &target.id, reply) && self.is_still(target) {
-            self.ask_for_help(now, target);
+        if !self.merge_probe_reply(now, &target.id, reply) && self.is_current(target) {
+            self.probe_indirectly(now, target);
         }
     }
 
-    /// Whether a member is present in the incarnation that was probed.
-    fn is_still(&self, target: &Record) -> bool {
+    /// Whether the target is still in the view, in the incarnation that was probed.
+    fn is_current(&self, target: &Record) -> bool {
         let known = self.members.get(&target.id);
         known.is_some_and(|member| member.record.incarnation == target.incarnation)
     }
 
-    fn ask_for_help(&mut self, now: Time, suspect: &Record) {
+    fn probe_indirectly(&mut self, now: Time, suspect: &Record) {
         let count = self.settings.suspect_probes.saturating_sub(1) as usize;
         let helpers = self.pick(count, Some(&suspect.id));
         if helpers.is_empty() {
@@ -88,13 +88,14 @@ impl Node {
             let payload = encode_record(suspect);
             let timeout_ms = self.settings.probe_timeout_ms.saturating_mul(2);
             let suspect = suspect.clone();
-            let pending = Pending::Help { suspect, group };
-            self.ask(to, PROBE_REQUEST, payload, timeout_ms, pending);
+            let pending = Pending::Indirect { suspect, group };
+            self.send_request(to, PROBE_REQUEST, payload, timeout_ms, pending);
         }
     }
 
-    /// The first helper that reached the member decides; the last that did not does otherwise.
-    pub(super) fn end_help(
+    /// Handles one helper's result. The first success ends the indirect probe; the target is
+    /// suspected only when the last helper has failed.
+    pub(super) fn end_indirect_probe(
         &mut self,
         now: Time,
         suspect: &Record,
@@ -103,7 +104,7 @@ impl Node {
     ) {
         let reached = reply.is_some_and(|bytes| decode_boolean(bytes) == Ok(true));
         let of_group = |pending: &Pending| match pending {
-            Pending::Help { group: other, .. } => *other == group,
+            Pending::Indirect { group: other, .. } => *other == group,
             _ => false,
         };
         if reached {
@@ -116,7 +117,7 @@ impl Node {
     fn fail(&mut self, now: Time, target: &Record) {
         let alive = |record: &Record| record.standing == Some(Standing::Alive);
         let member = self.members.get(&target.id);
-        if !self.is_still(target) || member.is_none_or(|member| !alive(&member.record)) {
+        if !self.is_current(target) || member.is_none_or(|member| !alive(&member.record)) {
             return;
         }
         self.suspect(now, &target.id);
@@ -129,7 +130,8 @@ impl Node {
     }
 }
 
-/// Who is at a contact point is not known: it is probed under a name that no member has.
+/// Builds a placeholder record for probing a contact point. Its member id is unknown, so the
+/// address serves as the id.
 fn contact_point(seed: &Host) -> Record {
     Record {
         id: format!("{}:{}", seed.name, seed.port),

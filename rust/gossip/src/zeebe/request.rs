@@ -14,33 +14,33 @@ use crate::wire::Malformed;
 /// A request to send over the messaging protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Names it in `handle_reply`.
+    /// Identifies the request in the matching call to `handle_reply`.
     pub token: u64,
-    /// Whom to ask.
+    /// The address to send the request to.
     pub to: Host,
-    /// What it is about.
+    /// The request's subject: probe, probe request or sync.
     pub subject: &'static str,
-    /// The request itself.
+    /// The Kryo-encoded request body.
     pub payload: Vec<u8>,
-    /// When it has failed, connecting included.
+    /// The time after which the driver must fail the request, including the time to connect.
     pub timeout_ms: u32,
 }
 
-/// The outcome of an incoming request.
+/// The way in which the driver must respond to an incoming request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// It is answered with these bytes.
+    /// Reply immediately with these bytes.
     Reply(Vec<u8>),
-    /// It is answered with what `handle_reply` gives for this request of ours.
+    /// Send this request first, and reply with the bytes that `handle_reply` returns for it.
     After(Request),
 }
 
-/// Why a request got no reply.
+/// The reason for rejecting an incoming request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// It breaks a rule of the codec, or its subject is not ours.
+    /// The payload cannot be decoded, or the subject is not a membership subject.
     Malformed(Malformed),
-    /// We have left the cluster.
+    /// The local member has left the cluster.
     Departed,
 }
 
@@ -55,35 +55,37 @@ impl std::fmt::Display for Refused {
 
 impl std::error::Error for Refused {}
 
-/// An outstanding request.
+/// The purpose of an outstanding request.
 #[derive(Debug)]
 pub(super) enum Pending {
-    /// The probe whose turn it is; the next one waits for its end.
+    /// The round-robin probe. The next one is scheduled when it completes.
     Probe(Record),
-    /// A contact point at the start.
-    Greeting,
-    /// Somebody was asked to probe a member for us.
-    Help { suspect: Record, group: u64 },
-    /// All that a member knows.
+    /// The startup probe of a contact point.
+    ContactPoint,
+    /// A request to a helper to probe `suspect`. The requests of one indirect probe share a
+    /// `group`.
+    Indirect { suspect: Record, group: u64 },
+    /// A request for the full view of the member with this id.
     Sync(String),
-    /// A probe of a member of whom something doubtful was said; what it is if it does not answer.
+    /// A probe that verifies a doubtful rumour, and the event with which to remove the member if it
+    /// fails.
     Check(Record, Option<EventKind>),
-    /// A probe for somebody else.
+    /// A probe on behalf of another member.
     Relay(Record),
-    /// Our farewell.
-    Farewell,
+    /// A probe that announces the local member's leave.
+    Leave,
 }
 
 impl Node {
-    /// The next request to make.
+    /// Returns the next request for the driver to send.
     pub fn poll_request(&mut self) -> Option<Request> {
         self.requests.pop_front()
     }
 
-    /// Takes a request of somebody else.
+    /// Handles a membership request from another member.
     ///
     /// # Errors
-    /// [`Refused`]; nothing of the request had an effect.
+    /// [`Refused`], in which case the view is unchanged.
     pub fn handle_request(
         &mut self,
         now: Time,
@@ -93,38 +95,39 @@ impl Node {
         if self.leaving {
             return Err(Refused::Departed);
         }
-        let answer = match subject {
-            PROBE => self.answer_probe(now, payload),
-            SYNC => self.answer_sync(now, payload),
-            PROBE_REQUEST => self.answer_probe_request(payload),
+        let response = match subject {
+            PROBE => self.on_probe(now, payload),
+            SYNC => self.on_sync(now, payload),
+            PROBE_REQUEST => self.on_probe_request(payload),
             _ => Err(Malformed("the subject is not a membership subject")),
         };
-        answer.map_err(|error| {
+        response.map_err(|error| {
             self.statistics.requests_malformed += 1;
             Refused::Malformed(error)
         })
     }
 
-    /// The prober says what it holds us for; if that is later or worse than what we are we refute.
-    fn answer_probe(&mut self, now: Time, payload: &[u8]) -> Result<Answer, Malformed> {
-        let (prober, said) = decode_pair(payload)?;
-        // Contact points are probed by an id of their own, and a new life at an old address by the
-        // old one's.
-        if said.id == self.own.id {
-            self.learn(now, said, Source::Hearsay);
+    /// Replies to a probe with the local record. The probe carries the prober's record of this
+    /// member, which is refuted first if it is an accusation or has a later incarnation.
+    fn on_probe(&mut self, now: Time, payload: &[u8]) -> Result<Answer, Malformed> {
+        let (prober, claim) = decode_pair(payload)?;
+        // The ids differ if the prober used a contact point's placeholder, or meant a previous
+        // member at this address.
+        if claim.id == self.own.id {
+            self.merge(now, claim, Source::SecondHand);
         }
-        self.learn(now, prober, Source::Own);
+        self.merge(now, prober, Source::FirstHand);
         Ok(Answer::Reply(encode_record(&self.own)))
     }
 
-    fn answer_sync(&mut self, now: Time, payload: &[u8]) -> Result<Answer, Malformed> {
-        let asker = decode_record(payload)?;
-        self.learn(now, asker, Source::Own);
+    fn on_sync(&mut self, now: Time, payload: &[u8]) -> Result<Answer, Malformed> {
+        let requester = decode_record(payload)?;
+        self.merge(now, requester, Source::FirstHand);
         let all: Vec<&Record> = self.members().chain([&self.own]).collect();
         Ok(Answer::Reply(encode_list(all.into_iter())))
     }
 
-    fn answer_probe_request(&mut self, payload: &[u8]) -> Result<Answer, Malformed> {
+    fn on_probe_request(&mut self, payload: &[u8]) -> Result<Answer, Malformed> {
         let suspect = decode_record(payload)?;
         let relayed = |pending: &&Pending| matches!(pending, Pending::Relay(_));
         let full = self.pending.values().filter(relayed).count() >= RELAYS_MAX;
@@ -134,7 +137,7 @@ impl Node {
         let payload = encode_pair(&self.own, &suspect);
         let timeout_ms = self.settings.probe_timeout_ms;
         self.statistics.probes += 1;
-        let token = self.expect(Pending::Relay(suspect));
+        let token = self.register(Pending::Relay(suspect));
         Ok(Answer::After(Request {
             token,
             to,
@@ -144,39 +147,42 @@ impl Node {
         }))
     }
 
-    /// Ends a request of ours: with the reply, or with none for a failure of any kind. Gives the
-    /// answer to the request of somebody else that waits for this one.
+    /// Completes an outgoing request; `reply` is `None` after any failure. If the request was a
+    /// probe on behalf of another member, returns the reply to send to that member.
     pub fn handle_reply(&mut self, now: Time, token: u64, reply: Option<&[u8]>) -> Option<Vec<u8>> {
         match self.pending.remove(&token)? {
             Pending::Probe(record) => self.end_probe(now, &record, reply),
-            Pending::Greeting => self.end_greeting(now, reply),
-            Pending::Help { suspect, group } => self.end_help(now, &suspect, group, reply),
+            Pending::ContactPoint => self.end_contact_probe(now, reply),
+            Pending::Indirect { suspect, group } => {
+                self.end_indirect_probe(now, &suspect, group, reply);
+            }
             Pending::Sync(id) => self.end_sync(now, &id, reply),
             Pending::Check(record, removed) => self.end_check(now, &record, removed, reply),
             Pending::Relay(record) => {
-                let answered = self.is_answered(now, &record.id, reply);
-                return Some(encode_boolean(answered));
+                let responded = self.merge_probe_reply(now, &record.id, reply);
+                return Some(encode_boolean(responded));
             }
-            Pending::Farewell => {}
+            Pending::Leave => {}
         }
         None
     }
 
-    /// Whether the member of this id answered a probe; whoever did is learnt of.
-    pub(super) fn is_answered(&mut self, now: Time, id: &str, reply: Option<&[u8]>) -> bool {
+    /// Merges a probe's reply, and returns whether it came from the member `id`.
+    pub(super) fn merge_probe_reply(&mut self, now: Time, id: &str, reply: Option<&[u8]>) -> bool {
         let record = reply.and_then(|bytes| decode_record(bytes).ok());
-        // A real member takes any answer from the address for the member's.
-        let answered = record.as_ref().is_some_and(|record| record.id == id);
+        // Zeebe accepts any reply from the address, even if another member now has it.
+        let responded = record.as_ref().is_some_and(|record| record.id == id);
         if let Some(record) = record {
-            self.learn(now, record, Source::Own);
+            self.merge(now, record, Source::FirstHand);
         }
-        if !answered {
+        if !responded {
             self.statistics.probes_failed += 1;
         }
-        answered
+        responded
     }
 
-    /// Probes a member of whom something doubtful was said. Returns whether that could begin.
+    /// Starts a probe that verifies a doubtful rumour. Returns false if the member has no address
+    /// or is already being verified, or if too many checks are running.
     pub(super) fn begin_check(&mut self, record: Record, removed: Option<EventKind>) -> bool {
         let known = self.members.get(&record.id);
         let known = known.and_then(|member| member.record.address.clone());
@@ -191,12 +197,12 @@ impl Node {
         if ids.len() >= CHECKS_MAX || ids.contains(&&*record.id) {
             return false;
         }
-        // Called suspected, a member that is there takes a later incarnation.
-        let said = Record {
+        // Probe the member as a suspect, so that it raises its incarnation if it is alive.
+        let claim = Record {
             standing: Some(Standing::Suspect),
             ..record.clone()
         };
-        self.ask_probe(to, &said, Pending::Check(record, removed));
+        self.send_probe(to, &claim, Pending::Check(record, removed));
         true
     }
 
@@ -207,7 +213,7 @@ impl Node {
         removed: Option<EventKind>,
         reply: Option<&[u8]>,
     ) {
-        if self.is_answered(now, &record.id, reply) {
+        if self.merge_probe_reply(now, &record.id, reply) {
             return;
         }
         let known = self.members.get(&record.id);
@@ -217,14 +223,14 @@ impl Node {
         }
     }
 
-    /// Probes `to`, saying what we hold it for.
-    pub(super) fn ask_probe(&mut self, to: Host, said: &Record, pending: Pending) {
+    /// Queues a probe of `to` that carries `claim`, the local record of the target.
+    pub(super) fn send_probe(&mut self, to: Host, claim: &Record, pending: Pending) {
         self.statistics.probes += 1;
-        let payload = encode_pair(&self.own, said);
-        self.ask(to, PROBE, payload, self.settings.probe_timeout_ms, pending);
+        let payload = encode_pair(&self.own, claim);
+        self.send_request(to, PROBE, payload, self.settings.probe_timeout_ms, pending);
     }
 
-    pub(super) fn ask(
+    pub(super) fn send_request(
         &mut self,
         to: Host,
         subject: &'static str,
@@ -232,7 +238,7 @@ impl Node {
         timeout_ms: u32,
         pending: Pending,
     ) {
-        let token = self.expect(pending);
+        let token = self.register(pending);
         self.requests.push_back(Request {
             token,
             to,
@@ -242,7 +248,7 @@ impl Node {
         });
     }
 
-    fn expect(&mut self, pending: Pending) -> u64 {
+    fn register(&mut self, pending: Pending) -> u64 {
         self.token += 1;
         self.pending.insert(self.token, pending);
         self.token

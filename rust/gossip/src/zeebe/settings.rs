@@ -3,53 +3,55 @@
 use crate::error::Misuse;
 use crate::kryo::limits::RECORDS_MAX;
 
-/// Contact points of one member at most.
+/// Maximum number of contact points.
 pub const SEEDS_MAX: usize = 64;
-/// Probes made for others at once at most; further ones are answered with "no".
+/// Maximum number of concurrent probes on behalf of others. Further requests get a negative reply.
 pub const RELAYS_MAX: usize = 64;
-/// Rumours that contradict what is known and are checked at once, at most.
+/// Maximum number of concurrent probes that verify doubtful rumours.
 pub const CHECKS_MAX: usize = 16;
-/// Members told of a leave over a connection at most; all are told by datagram.
-pub const FAREWELLS_MAX: usize = 64;
-/// Rounds of gossip in which a change is told. Zeebe has one, and loses a fifth of its rumours.
+/// Maximum number of members that are notified of a leave over a connection. All get a datagram.
+pub const LEAVE_PROBES_MAX: usize = 64;
+/// Number of gossip rounds in which a change is sent. Zeebe uses one, and loses a fifth of its
+/// rumours.
 pub const RUMOUR_ROUNDS: u32 = 3;
-/// Bytes of records in one datagram at most, as long as there are several.
+/// Maximum size of the records in one datagram, unless a single record is larger.
 pub const GOSSIP_BYTES_MAX: usize = 1_300;
-/// Datagrams that wait to be sent at most; further ones are dropped, as a network may.
+/// Capacity of the output queue. Further datagrams are dropped, which the protocol treats as loss.
 pub const DATAGRAMS_MAX: usize = 8_192;
-/// How far an incarnation may lie ahead of the wall clock, in milliseconds.
+/// Maximum lead of an incarnation over the local wall clock.
 pub const AHEAD_MS_MAX: i64 = 24 * 60 * 60 * 1_000;
-/// The first wait between two syncs while views differ; it doubles up to the sync interval.
+/// The initial delay between syncs while views differ. It doubles up to the sync interval.
 pub const UNSETTLED_SYNC_MS: u32 = 250;
-/// The shortest time that a sync is given for its list.
+/// The minimum timeout of a sync request.
 pub const SYNC_TIMEOUT_MS_MIN: u32 = 1_000;
-/// The longest of all configured times.
+/// Upper bound for every configured duration: 24 hours.
 pub const TIME_MS_CEILING: u32 = 24 * 60 * 60 * 1_000;
 
 /// The section `cluster.membership` of a Zeebe broker or gateway.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Whether a suspicion of our own is told to all at once.
+    /// Whether a locally detected suspicion is sent to all members immediately.
     pub broadcast_updates: bool,
-    /// Whether a refutation is told to all at once.
+    /// Whether a refutation is sent to all members, instead of only being gossiped.
     pub broadcast_disputes: bool,
-    /// Whether a suspected member is told so.
+    /// Whether a suspected member is notified directly.
     pub notify_suspect: bool,
-    /// Time between two rounds of gossip: 10 to 60,000.
+    /// Time between gossip rounds: 10 to 60,000.
     pub gossip_interval_ms: u32,
-    /// Members told in one round: 1 to 16.
+    /// Number of members that receive the rumours in each gossip round: 1 to 16.
     pub gossip_fanout: u32,
-    /// Time from the end of a probe to the next: 10 to 60,000.
+    /// Time from the end of one probe to the start of the next: 10 to 60,000.
     pub probe_interval_ms: u32,
-    /// How long a probe waits for its answer: 1 to 60,000.
+    /// The timeout of a direct probe: 1 to 60,000.
     pub probe_timeout_ms: u32,
-    /// Probes that fail before a member is suspected, the own one among them: 0 to 16.
+    /// Number of probes, one direct and the rest indirect, that must fail before a member is
+    /// suspected: 0 to 16.
     pub suspect_probes: u32,
-    /// How long a member is suspected before it is removed: 0 to 24 h.
+    /// Time for which a member is suspected before it is removed: 0 to 24 h.
     pub failure_timeout_ms: u32,
-    /// Time between two syncs: 10 to 24 h.
+    /// Time between syncs while views agree: 10 to 24 h.
     pub sync_interval_ms: u32,
-    /// Members of the view at most: 2 to 4,096.
+    /// Maximum number of members in the view: 2 to 4,096.
     pub members_max: u32,
 }
 
@@ -72,10 +74,10 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Checks every setting; the first that is out of range is told.
+    /// Checks the range of every setting, and reports the first that is invalid.
     ///
     /// # Errors
-    /// [`Misuse::OutOfRange`] with Zeebe's name of the setting.
+    /// [`Misuse::OutOfRange`] with Zeebe's name for the setting.
     pub fn validate(&self) -> Result<(), Misuse> {
         let day = TIME_MS_CEILING;
         for (name, value, min, max) in [
@@ -96,7 +98,7 @@ impl Settings {
         Ok(())
     }
 
-    /// How long a sync waits for its answer.
+    /// The timeout of a sync request: the probe timeout, but at least a second.
     pub(super) fn sync_timeout_ms(&self) -> u32 {
         self.probe_timeout_ms.max(SYNC_TIMEOUT_MS_MIN)
     }
@@ -107,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_at_their_limits() {
+    fn zeebe_settings_accept_their_bounds_and_reject_values_beyond() {
         assert_eq!(Settings::default().validate(), Ok(()));
         type Set = fn(&mut Settings, u32);
         let cases: [(Set, u32, u32); 4] = [

@@ -1,40 +1,41 @@
 //! Counters of one member.
 
-/// Counters since the start.
+/// A member's counters since its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
-    /// Probes begun, those made for others and those of contact points among them.
+    /// Probes started, including those of contact points and on behalf of other members.
     pub probes: u64,
-    /// Probes without an answer of the member that was asked.
+    /// Probes that got no reply from the intended member.
     pub probes_failed: u64,
-    /// Syncs begun.
+    /// Sync requests sent.
     pub syncs: u64,
-    /// Syncs without an answer.
+    /// Sync requests that got no valid reply.
     pub syncs_failed: u64,
-    /// Datagrams handed over to be sent.
+    /// Datagrams queued for sending.
     pub datagrams_sent: u64,
-    /// Datagrams taken.
+    /// Gossip datagrams accepted.
     pub datagrams_taken: u64,
-    /// Datagrams dropped: of another cluster, malformed, or for something else.
+    /// Datagrams dropped for being malformed, or for having another cluster or subject.
     pub datagrams_dropped: u64,
-    /// Requests of others that were malformed.
+    /// Incoming requests that were malformed.
     pub requests_malformed: u64,
-    /// Rumours about removed members that were no news.
+    /// Outdated rumours that reported a removed member as alive.
     pub stale: u64,
-    /// Rumours that were checked by a probe before they were believed.
+    /// Doubtful rumours that were verified by a probe.
     pub checked: u64,
-    /// Rumours refused: no room, no address, or an incarnation from the future.
+    /// Records refused because the view was full, the address or state was missing, or the
+    /// incarnation was implausible.
     pub refused: u64,
-    /// Members suspected, by this one or on hearing.
+    /// Suspicions started, by a local probe or by a rumour.
     pub suspicions: u64,
-    /// Members removed after they did not answer.
+    /// Members removed as failed.
     pub deaths: u64,
-    /// How often this member refuted what was said of it.
+    /// Claims about the local member that it refuted.
     pub refutations: u64,
 }
 
 impl Statistics {
-    /// All counters by name.
+    /// Lists all counters with their names.
     #[must_use]
     pub const fn by_name(&self) -> [(&'static str, u64); 14] {
         [

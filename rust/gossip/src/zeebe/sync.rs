@@ -10,28 +10,28 @@ use super::merge::Source;
 
 /// The next member to sync with, and whether the last view matched ours.
 #[derive(Debug)]
-pub(super) struct Sync {
-    /// When the next is due; none while one is under way, or nobody is there.
+pub(super) struct SyncSchedule {
+    /// The time of the next sync; `None` while one is running, or there is no other member.
     pub(super) at: Option<Time>,
     running: bool,
-    row: Vec<String>,
+    targets: Vec<String>,
     pub(super) settled: bool,
     wait_ms: u32,
 }
 
-impl Sync {
+impl SyncSchedule {
     pub(super) const fn new() -> Self {
         Self {
             at: None,
             running: false,
-            row: Vec::new(),
+            targets: Vec::new(),
             settled: false,
             wait_ms: UNSETTLED_SYNC_MS,
         }
     }
 
-    /// The view has changed: compares it soon. A real member waits for its next turn.
-    pub(super) fn unsettle(&mut self, now: Time) {
+    /// Schedules an early sync, because the view has changed. Zeebe waits for its regular interval.
+    pub(super) fn on_view_changed(&mut self, now: Time) {
         self.settled = false;
         self.wait_ms = UNSETTLED_SYNC_MS;
         if !self.running {
@@ -46,7 +46,7 @@ impl Sync {
 }
 
 impl Node {
-    pub(super) fn tend_sync(&mut self, now: Time) {
+    pub(super) fn tick_sync(&mut self, now: Time) {
         if self.sync.at.is_none_or(|at| now < at) {
             return;
         }
@@ -58,17 +58,17 @@ impl Node {
             self.statistics.syncs += 1;
             let payload = encode_record(&self.own);
             let timeout_ms = self.settings.sync_timeout_ms();
-            self.ask(to, SYNC, payload, timeout_ms, Pending::Sync(member.id));
+            self.send_request(to, SYNC, payload, timeout_ms, Pending::Sync(member.id));
         }
     }
 
-    /// Each member once in a random order before any twice.
+    /// Selects the next member to sync with, in a shuffled round-robin.
     fn next_to_sync(&mut self) -> Option<Record> {
-        if self.sync.row.is_empty() {
+        if self.sync.targets.is_empty() {
             let all = self.pick(usize::MAX, None);
-            self.sync.row = all.into_iter().map(|record| record.id).collect();
+            self.sync.targets = all.into_iter().map(|record| record.id).collect();
         }
-        while let Some(id) = self.sync.row.pop() {
+        while let Some(id) = self.sync.targets.pop() {
             if let Some(member) = self.members.get(&id) {
                 return Some(member.record.clone());
             }
@@ -96,21 +96,21 @@ impl Node {
 
     fn compare_views(&mut self, now: Time, id: &str, records: Vec<Record>) {
         let (count, own) = (records.len(), self.own.id.clone());
-        let mut told = Vec::with_capacity(count);
+        let mut received = Vec::with_capacity(count);
         for record in records {
-            told.push((record.id.clone(), record.incarnation, record.standing));
-            let word = if record.id == id {
-                Source::Own
+            received.push((record.id.clone(), record.incarnation, record.standing));
+            let source = if record.id == id {
+                Source::FirstHand
             } else {
-                Source::Hearsay
+                Source::SecondHand
             };
-            self.learn(now, record, word);
+            self.merge(now, record, source);
         }
         let known = |(id, incarnation, standing): &(String, i64, _)| {
             let member = self.members.get(id).map(|member| &member.record);
             let record = if *id == own { Some(&self.own) } else { member };
             record.is_some_and(|r| (r.incarnation, r.standing) == (*incarnation, *standing))
         };
-        self.sync.settled = count == self.members.len() + 1 && told.iter().all(known);
+        self.sync.settled = count == self.members.len() + 1 && received.iter().all(known);
     }
 }

@@ -36,7 +36,7 @@ impl Tombstones {
         }
     }
 
-    /// Whether this incarnation of the member is over.
+    /// Whether the member was removed at `incarnation` or a later one.
     pub(super) fn covers(&self, id: &str, incarnation: i64) -> bool {
         self.incarnations
             .get(id)
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_is_forgotten() {
+    fn the_oldest_tombstone_is_evicted_when_full() {
         let mut tombstones = Tombstones::new(2);
         tombstones.insert("a", 5);
         tombstones.insert("b", 5);

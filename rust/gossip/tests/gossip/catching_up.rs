@@ -1,31 +1,36 @@
-//! Exchanges of what differs between views that differ by much.
+//! Anti-entropy between views that differ in many members (G-43).
 
 use ztransport_gossip::limits::{BUCKETS, SYNC_DATAGRAMS_MAX, SYNC_DATAGRAMS_PER_SECOND};
 use ztransport_gossip::wire::{Description, Message, State, Summaries, Summary};
 use ztransport_gossip::{Node, Time};
 
-use crate::pair::{Table, Voice, address, sent};
+use crate::support::{FakeSender, TestCluster, address, sent};
 
-/// Members of one datagram of an answer.
-const AT_ONCE: u64 = 16;
+/// Number of member descriptions that the tests pack into one anti-entropy datagram.
+const MEMBERS_PER_DATAGRAM: u64 = 16;
 
-/// One of three members, as another's voice has told it in anti-entropy of `count` more.
-fn told(count: u64) -> (Table, Voice) {
-    let mut table = Table::joined(3);
-    let mut voice = Voice::of(&table.nodes[1]);
-    for first in (1..=count).step_by(AT_ONCE as usize) {
-        tell(
-            &mut table,
-            &mut voice,
-            first..=count.min(first + AT_ONCE - 1),
+/// A cluster of three, whose first member has learned of `count` invented members through
+/// anti-entropy.
+fn after_sync_with(count: u64) -> (TestCluster, FakeSender) {
+    let mut cluster = TestCluster::joined(3);
+    let mut sender = FakeSender::of(&cluster.nodes[1]);
+    for first in (1..=count).step_by(MEMBERS_PER_DATAGRAM as usize) {
+        send_invented(
+            &mut cluster,
+            &mut sender,
+            first..=count.min(first + MEMBERS_PER_DATAGRAM - 1),
         );
     }
-    assert_eq!(u64::from(table.nodes[0].view().present()), 3 + count);
-    (table, voice)
+    assert_eq!(u64::from(cluster.nodes[0].view().present()), 3 + count);
+    (cluster, sender)
 }
 
-fn tell(table: &mut Table, voice: &mut Voice, sids: std::ops::RangeInclusive<u64>) {
-    let profile = table.nodes[1].profile().clone();
+fn send_invented(
+    cluster: &mut TestCluster,
+    sender: &mut FakeSender,
+    sids: std::ops::RangeInclusive<u64>,
+) {
+    let profile = cluster.nodes[1].profile().clone();
     let names: Vec<String> = sids.clone().map(|sid| format!("invented {sid}")).collect();
     let invented = sids.zip(&names).map(|(sid, name)| {
         let described = profile.describe(0);
@@ -40,17 +45,17 @@ fn tell(table: &mut Table, voice: &mut Voice, sids: std::ops::RangeInclusive<u64
         more: false,
     };
     let messages: Vec<Message<'_>> = std::iter::once(part).chain(invented).collect();
-    hear(table, voice, &messages);
+    deliver(cluster, sender, &messages);
 }
 
-fn hear(table: &mut Table, voice: &mut Voice, messages: &[Message<'_>]) {
-    let mut bytes = voice.say(&table.nodes[0], messages);
-    let heard = table.nodes[0].handle_datagram(table.now, address(2), &mut bytes);
-    assert_eq!(heard, Ok(()));
+fn deliver(cluster: &mut TestCluster, sender: &mut FakeSender, messages: &[Message<'_>]) {
+    let mut bytes = sender.seal(&cluster.nodes[0], messages);
+    let result = cluster.nodes[0].handle_datagram(cluster.now, address(2), &mut bytes);
+    assert_eq!(result, Ok(()));
 }
 
-/// Exchanges that a member begins in the next `millis` in which nobody answers it.
-fn begun(node: &mut Node, from: Time, millis: u64) -> u64 {
+/// Counts the exchanges that a member starts in the next `millis`, while none gets a response.
+fn syncs_started(node: &mut Node, from: Time, millis: u64) -> u64 {
     let before = node.statistics().syncs;
     for at in (10..=millis).step_by(10) {
         node.handle_timeout(from.after_millis(at));
@@ -60,25 +65,25 @@ fn begun(node: &mut Node, from: Time, millis: u64) -> u64 {
 }
 
 #[test]
-fn g_43_who_was_told_of_many_asks_on_until_nothing_comes() {
-    let (mut table, _) = told(256);
-    let now = table.now;
-    assert_eq!(begun(&mut table.nodes[0], now, 400), 2);
+fn g_43_a_large_sync_starts_catch_up_that_ends_after_four_empty_syncs() {
+    let (mut cluster, _) = after_sync_with(256);
+    let now = cluster.now;
+    assert_eq!(syncs_started(&mut cluster.nodes[0], now, 400), 2);
     let later = now.after_millis(400);
-    assert_eq!(begun(&mut table.nodes[0], later, 5_000), 2);
+    assert_eq!(syncs_started(&mut cluster.nodes[0], later, 5_000), 2);
 }
 
 #[test]
-fn g_43_who_was_told_of_few_does_not() {
-    let (mut table, _) = told(255);
-    let now = table.now;
-    assert_eq!(begun(&mut table.nodes[0], now, 5_000), 0);
+fn g_43_a_small_sync_skips_catch_up() {
+    let (mut cluster, _) = after_sync_with(255);
+    let now = cluster.now;
+    assert_eq!(syncs_started(&mut cluster.nodes[0], now, 5_000), 0);
 }
 
 #[test]
-fn g_43_suspicions_and_deaths_are_nothing_to_catch_up_with() {
+fn g_43_synced_suspicions_and_deaths_do_not_start_catch_up() {
     for state in [State::Suspect, State::Dead] {
-        let (mut table, mut voice) = told(255);
+        let (mut cluster, mut sender) = after_sync_with(255);
         for sid in 1..=255 {
             let mut bytes = Vec::new();
             let summary = Summary {
@@ -92,38 +97,38 @@ fn g_43_suspicions_and_deaths_are_nothing_to_catch_up_with() {
                 last: false,
                 more: false,
             };
-            let summaries = Summaries::new(&bytes).expect("as they are written");
+            let summaries = Summaries::new(&bytes).expect("valid summaries");
             let messages = [part, Message::Summaries(summaries)];
-            hear(&mut table, &mut voice, &messages);
+            deliver(&mut cluster, &mut sender, &messages);
         }
-        let now = table.now;
-        assert_eq!(begun(&mut table.nodes[0], now, 1_000), 0);
+        let now = cluster.now;
+        assert_eq!(syncs_started(&mut cluster.nodes[0], now, 1_000), 0);
     }
 }
 
 #[test]
-fn g_43_answers_are_bounded_whoever_asks_for_them() {
-    let (mut table, mut voice) = told(2_000);
-    let nothing = [0; BUCKETS * 4];
-    let question = Message::Digest {
+fn g_43_sync_responses_are_limited_in_size_and_rate() {
+    let (mut cluster, mut sender) = after_sync_with(2_000);
+    let empty = [0; BUCKETS * 4];
+    let request = Message::Digest {
         half: 0,
-        buckets: &nothing,
+        buckets: &empty,
     };
     for _ in 0..2 {
-        sent(&mut table.nodes[0]);
-        let (mut answered, mut longest) = (0, 0);
+        sent(&mut cluster.nodes[0]);
+        let (mut total, mut longest) = (0, 0);
         for _ in 0..100 {
-            hear(&mut table, &mut voice, &[question]);
-            let answer = sent(&mut table.nodes[0]).len();
-            (answered, longest) = (answered + answer, longest.max(answer));
+            deliver(&mut cluster, &mut sender, &[request]);
+            let count = sent(&mut cluster.nodes[0]).len();
+            (total, longest) = (total + count, longest.max(count));
         }
-        // The first answer may have a question of its own behind it.
-        let most = SYNC_DATAGRAMS_PER_SECOND as usize;
+        // The first response may be followed by the member's own sync request.
+        let limit = SYNC_DATAGRAMS_PER_SECOND as usize;
         assert!(
-            (most - SYNC_DATAGRAMS_MAX..=most + 1).contains(&answered),
-            "{answered}"
+            (limit - SYNC_DATAGRAMS_MAX..=limit + 1).contains(&total),
+            "{total}"
         );
         assert!((SYNC_DATAGRAMS_MAX..=SYNC_DATAGRAMS_MAX + 1).contains(&longest));
-        table.now = table.now.after_millis(1_000);
+        cluster.now = cluster.now.after_millis(1_000);
     }
 }

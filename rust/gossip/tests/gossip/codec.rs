@@ -1,4 +1,4 @@
-//! Bodies and envelopes, without a member.
+//! The encoding of message bodies, and the sealing of datagrams.
 
 use proptest::prelude::*;
 use ztransport_gossip::error::Misuse;
@@ -26,7 +26,7 @@ fn description<'a>(name: &'a str, properties: &'a [u8]) -> Description<'a> {
         ready: 254,
         address: Address::v4([1, 2, 3, 4], 5_000),
         name,
-        properties: Properties::new(properties).expect("properties as they should be"),
+        properties: Properties::new(properties).expect("valid properties"),
     }
 }
 
@@ -68,7 +68,7 @@ fn every_message<'a>(bytes: &'a [u8; 1024], summaries: &'a [u8]) -> Vec<Message<
             last: true,
             more: false,
         },
-        Message::Summaries(Summaries::new(summaries).expect("summaries as they should be")),
+        Message::Summaries(Summaries::new(summaries).expect("valid summaries")),
         Message::Want(&bytes[..16]),
         Message::Hello {
             generation: 77,
@@ -102,7 +102,7 @@ fn some_summaries() -> Vec<u8> {
 }
 
 #[test]
-fn g_12_every_message_comes_back_as_it_was_written() {
+fn g_12_every_message_round_trips_and_unknown_types_are_skipped() {
     let (bytes, summaries) = ([9; 1024], some_summaries());
     let messages = every_message(&bytes, &summaries);
     let mut body = Vec::new();
@@ -119,18 +119,18 @@ fn g_12_every_message_comes_back_as_it_was_written() {
 }
 
 #[test]
-fn g_12_a_message_cut_anywhere_is_malformed() {
+fn g_12_a_truncated_message_is_malformed() {
     let (bytes, summaries) = ([9; 1024], some_summaries());
     for message in every_message(&bytes, &summaries) {
-        let whole = encoded(&message);
-        for end in 1..whole.len() {
-            assert!(validate(&whole[..end]).is_err(), "{message:?} cut at {end}");
+        let valid = encoded(&message);
+        for end in 1..valid.len() {
+            assert!(validate(&valid[..end]).is_err(), "{message:?} cut at {end}");
         }
     }
 }
 
 #[test]
-fn g_12_further_fields_are_skipped() {
+fn g_12_trailing_fields_of_a_known_message_are_skipped() {
     let message = Message::Suspect {
         sid: 8,
         incarnation: 9,
@@ -144,7 +144,7 @@ fn g_12_further_fields_are_skipped() {
 }
 
 #[test]
-fn g_15_one_bad_message_spoils_the_body() {
+fn g_15_one_malformed_message_invalidates_the_whole_body() {
     let mut body = encoded(&Message::Left {
         sid: 8,
         incarnation: 1,
@@ -171,15 +171,15 @@ fn g_15_one_bad_message_spoils_the_body() {
 }
 
 #[test]
-fn g_16_what_fits_a_datagram() {
+fn g_16_the_smallest_datagram_fits_58_suspicions_or_the_largest_description() {
     let suspect = encoded(&Message::Suspect {
         sid: 1,
         incarnation: 1,
         accuser: 2,
         health: 0,
     });
-    let room = DATAGRAM_BYTES_MIN - ENVELOPE_BYTES;
-    assert_eq!((suspect.len(), room / suspect.len()), (20, 58));
+    let capacity = DATAGRAM_BYTES_MIN - ENVELOPE_BYTES;
+    assert_eq!((suspect.len(), capacity / suspect.len()), (20, 58));
     let ping = encoded(&Message::Ping { seq: 1, digest: 1 });
     assert_eq!(ENVELOPE_BYTES + ping.len(), 48);
     let name = "n".repeat(255);
@@ -190,12 +190,12 @@ fn g_16_what_fits_a_datagram() {
         address: Address::v6([9; 16], 1),
         ..description(&name, &properties)
     }));
-    assert!(ping.len() + longest.len() <= room, "{}", longest.len());
+    assert!(ping.len() + longest.len() <= capacity, "{}", longest.len());
 }
 
 proptest! {
     #[test]
-    fn g_15_arbitrary_bytes_are_read_alike_twice(body in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn g_15_validation_agrees_with_decoding_on_arbitrary_bytes(body in proptest::collection::vec(any::<u8>(), 0..300)) {
         let read: Vec<_> = Messages::new(&body).collect();
         prop_assert_eq!(validate(&body).is_ok(), read.iter().all(Result::is_ok));
         for message in read.into_iter().flatten() {
@@ -216,7 +216,7 @@ fn ring(sid: u64, cluster: &str, key: u8, cipher: Cipher) -> Keyring {
 
 fn opens(to: &Keyring, from: u64, receiver: u64, datagram: &[u8]) -> bool {
     let mut bytes = datagram.to_vec();
-    let header = Header::decode(&bytes).expect("a header as it should be");
+    let header = Header::decode(&bytes).expect("a valid header");
     let key = to.sender_key(header.epoch, from);
     to.open(key.as_ref(), &header, receiver, &mut bytes)
         .is_some()
@@ -230,7 +230,7 @@ fn sealed(ring: &Keyring, counter: u64) -> Vec<u8> {
 }
 
 #[test]
-fn g_4_each_sender_has_a_key_of_its_own() {
+fn g_4_a_datagram_opens_only_with_its_senders_key_and_cipher() {
     for cipher in [Cipher::ChaCha20Poly1305, Cipher::Aes256Gcm] {
         let (one, other) = (ring(11, "c", 1, cipher), ring(22, "c", 1, cipher));
         let datagram = sealed(&one, 1);
@@ -254,13 +254,13 @@ fn g_4_each_sender_has_a_key_of_its_own() {
 }
 
 #[test]
-fn g_5_only_the_receiver_in_the_cluster_opens_it_unchanged() {
+fn g_5_a_datagram_opens_only_unmodified_at_its_receiver_and_cluster() {
     let cipher = Cipher::default();
     let (one, other) = (ring(11, "c", 1, cipher), ring(22, "c", 1, cipher));
     let datagram = sealed(&one, 9);
     assert!(
         !opens(&other, 11, 23, &datagram),
-        "sealed for another member or life"
+        "sealed for another member or generation"
     );
     assert!(
         !opens(&ring(22, "d", 1, cipher), 11, 22, &datagram),
@@ -274,7 +274,7 @@ fn g_5_only_the_receiver_in_the_cluster_opens_it_unchanged() {
 }
 
 #[test]
-fn g_10_no_key_is_an_error_unless_none_is_said() {
+fn g_10_a_missing_key_is_an_error_unless_plaintext_is_explicit() {
     let key = [1; 32];
     let choose = |key: Option<&[u8]>, word| Sealing::choose(key.map(|key| (0, key)), word).err();
     assert_eq!(choose(None, None), Some(Misuse::NoSealing));

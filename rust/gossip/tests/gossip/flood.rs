@@ -1,65 +1,69 @@
-//! Members join and work while their ports are flooded.
+//! Joining succeeds while the members' ports are flooded.
 
-use crate::pair::{Flight, Table, Voice, address, key, node};
+use crate::support::{FakeSender, Packet, TestCluster, address, key, node};
 use ztransport_gossip::limits::HEADER_BYTES;
 use ztransport_gossip::wire::{Kind, Message};
 
-/// Datagrams of one flood: more than were looked at in a second when that was rationed.
+/// Number of datagrams in one flood: enough to exhaust a plausible per-second rate limit.
 const FLOOD: u64 = 5_000;
 
-/// Lets somebody join while `flood` comes to both sides after every exchange, and asserts that it
-/// needs no second attempt.
-fn join_through(table: &mut Table, flood: &[Flight]) {
-    let pour = |table: &mut Table| {
-        for flight in flood {
-            // Only copies of greetings are taken.
-            let _ = table.deliver(flight).expect("it is for a member");
+/// Joins a new member while `flood` is delivered before every step, and asserts that the first
+/// attempt succeeds.
+fn join_through(cluster: &mut TestCluster, flood: &[Packet]) {
+    let deliver_flood = |cluster: &mut TestCluster| {
+        for packet in flood {
+            // Forgeries are dropped and replayed hellos are accepted; either is fine here.
+            let _ = cluster.deliver(packet).expect("it is for a member");
         }
-        table.nodes.iter_mut().for_each(|node| {
-            crate::pair::sent(node);
+        cluster.nodes.iter_mut().for_each(|node| {
+            crate::support::sent(node);
         });
     };
-    let newcomer = table.nodes.len();
-    table.nodes.push(node(newcomer as u8 + 1));
-    pour(table);
-    let now = table.now;
-    let joining = table.nodes[newcomer].join(now, &[address(1)]);
+    let newcomer = cluster.nodes.len();
+    cluster.nodes.push(node(newcomer as u8 + 1));
+    deliver_flood(cluster);
+    let now = cluster.now;
+    let joining = cluster.nodes[newcomer].join(now, &[address(1)]);
     joining.expect("one seed");
     for _ in 0..4 {
-        let flights: Vec<Flight> = table.nodes.iter_mut().flat_map(crate::pair::sent).collect();
-        pour(table);
-        for flight in flights {
-            let _ = table.deliver(&flight);
+        let packets: Vec<Packet> = cluster
+            .nodes
+            .iter_mut()
+            .flat_map(crate::support::sent)
+            .collect();
+        deliver_flood(cluster);
+        for packet in packets {
+            let _ = cluster.deliver(&packet);
         }
     }
-    assert!(table.nodes[newcomer].is_joined());
+    assert!(cluster.nodes[newcomer].is_joined());
 }
 
 #[test]
-fn g_8_forgeries_used_up_what_newcomers_need() {
-    let mut table = Table::joined(2);
+fn g_8_a_flood_of_forgeries_does_not_delay_joining() {
+    let mut cluster = TestCluster::joined(2);
     let forgery = |number: u64| {
         let kinds = [Kind::Hello, Kind::HelloReply, Kind::Sealed];
-        let mut stranger = Voice::new(1 + number, &key(2));
-        let bytes = stranger.say_as(kinds[number as usize % 3], 0, &[]);
+        let mut forger = FakeSender::new(1 + number, &key(2));
+        let bytes = forger.seal_as(kinds[number as usize % 3], 0, &[]);
         let bytes = [&bytes[..HEADER_BYTES], &[0; 60]].concat();
         let (from, to) = (address(99), address([1, 3][number as usize % 2]));
-        Flight { from, to, bytes }
+        Packet { from, to, bytes }
     };
-    let flood: Vec<Flight> = (0..FLOOD).map(forgery).collect();
-    join_through(&mut table, &flood);
+    let flood: Vec<Packet> = (0..FLOOD).map(forgery).collect();
+    join_through(&mut cluster, &flood);
 }
 
 #[test]
-fn g_20_copies_of_a_greeting_used_up_the_answers_for_newcomers() {
-    let mut table = Table::joined(2);
+fn g_20_a_flood_of_replayed_hellos_does_not_delay_joining() {
+    let mut cluster = TestCluster::joined(2);
     let hello = Message::Hello {
         generation: 1,
         name: "recorded",
     };
-    let bytes = Voice::new(77, &key(1)).say_as(Kind::Hello, 0, &[hello]);
+    let bytes = FakeSender::new(77, &key(1)).seal_as(Kind::Hello, 0, &[hello]);
     let (from, to) = (address(99), address(1));
-    let copy = Flight { from, to, bytes };
-    let flood = vec![copy; FLOOD as usize];
-    join_through(&mut table, &flood);
+    let replay = Packet { from, to, bytes };
+    let flood = vec![replay; FLOOD as usize];
+    join_through(&mut cluster, &flood);
 }

@@ -1,4 +1,4 @@
-//! Kryo's bytes as the real Zeebe writes them, and what is refused.
+//! The Kryo codec against bytes captured from Zeebe, and against malformed input.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use ztransport_gossip::kryo::{
     decode_record, encode_boolean, encode_list, encode_pair, encode_record, preamble,
 };
 
-/// A record as a JVM wrote it: version 8.5.4, no properties, held for alive.
+/// A record as a JVM encoded it: version 8.5.4, no properties, state alive.
 const RECORD: &str = "
     f8030b616464726573f3686f73f469e469e4696e6361726e6174696f6e4e756d6265f270726f706572746965f3
     726163eb73746174e574696d657374616df076657273696fee7a6f6ee5
@@ -23,8 +23,8 @@ const DATAGRAM: &str = "
     f603037061796c6f61e4736f757263e57375626a6563f4 0505010203ff00
     0e013132372e302e302eb18667000000 1861746f6d69782d6d656d626572736869702d676f737369f000";
 
-/// What a real member of 8.5.8 sent as a probe of a contact point it did not know: two levels of
-/// fields more deeply nested than in a record by itself.
+/// A probe that Zeebe 8.5.8 sent to an unknown contact point. Its records are nested in a pair, so
+/// their fields are chunked differently from a top-level record's.
 const PROBE: &str = "
     fa03026c6566f472696768f459f8030b616464726573f3686f73f469e469e4696e6361726e6174696f6e4e756d62
     65f270726f706572746965f3726163eb73746174e574696d657374616df076657273696fee7a6f6ee50e01313237
@@ -39,7 +39,7 @@ const PROBE: &str = "
     623038662d3630393735636436383933350201002b0029f6032603a537643566343136382d613764652d34613931
     2d623038662d36303937356364363839333502010003000100040002360103000180030001000300010003000100
     03000180010000";
-/// What the same member answered to a sync: a member of ours, and itself.
+/// A sync reply from Zeebe 8.5.8, with the records of a ztransport member and of itself.
 const LIST: &str = "
     2683f803000b616464726573f3686f73f469e469e4696e6361726e6174696f6e4e756d6265f270726f7065727469
     65f3726163eb73746174e574696d657374616df076657273696fee7a6f6ee50e013132372e302e302eb121870000
@@ -83,7 +83,7 @@ fn record() -> Record {
 }
 
 #[test]
-fn a_record_has_the_bytes_of_a_jvm() {
+fn a_record_is_encoded_byte_for_byte_as_on_the_jvm() {
     let golden = bytes_of(RECORD);
     assert_eq!(golden.len(), 205);
     assert_eq!(decode_record(&golden), Ok(record()));
@@ -91,7 +91,7 @@ fn a_record_has_the_bytes_of_a_jvm() {
 }
 
 #[test]
-fn a_datagram_has_the_bytes_of_a_jvm() {
+fn a_datagram_is_encoded_byte_for_byte_as_on_the_jvm() {
     let cluster = preamble("zeebe-cluster");
     assert_eq!(cluster, [0xEB, 0x6E, 0xEC, 0x8A]);
     let body = bytes_of(DATAGRAM);
@@ -106,25 +106,25 @@ fn a_datagram_has_the_bytes_of_a_jvm() {
 }
 
 #[test]
-fn probes_and_lists_have_the_bytes_of_a_jvm() {
+fn probes_and_lists_are_encoded_byte_for_byte_as_on_the_jvm() {
     let golden = bytes_of(PROBE);
-    let (asker, asked) = decode_pair(&golden).unwrap();
-    assert_eq!((&*asker.id, asker.standing), ("0", Some(Standing::Alive)));
-    assert_eq!(asker.properties["role"], "real");
-    let contact_point = (&asked.release, asked.standing, asked.incarnation);
+    let (prober, target) = decode_pair(&golden).unwrap();
+    assert_eq!((&*prober.id, prober.standing), ("0", Some(Standing::Alive)));
+    assert_eq!(prober.properties["role"], "real");
+    let contact_point = (&target.release, target.standing, target.incarnation);
     assert_eq!(contact_point, (&None, None, 0));
-    assert_eq!(encode_pair(&asker, &asked), golden);
+    assert_eq!(encode_pair(&prober, &target), golden);
 
     let golden = bytes_of(LIST);
     let records = decode_list(&golden).unwrap();
     assert_eq!((&*records[0].id, &*records[1].id), ("9", "0"));
     assert_eq!(records[0].properties["k"], "v");
-    assert_eq!(records[1], asker);
+    assert_eq!(records[1], prober);
     assert_eq!(encode_list(records.iter()), golden);
 }
 
 #[test]
-fn classes_are_named_once() {
+fn field_names_and_list_element_classes_are_written_only_once() {
     let golden = bytes_of(RECORD);
     let bytes = encode_pair(&record(), &record());
     let names = b"incarnationNumbe\xF2";
@@ -144,7 +144,7 @@ fn classes_are_named_once() {
     assert_eq!(
         bytes[..4],
         [0x26, 0x84, 0xF8, 0x03],
-        "four less one, all of one class"
+        "three elements of one class"
     );
     assert_eq!(decode_list(&bytes), Ok(records.into()));
     assert_eq!(encode_list([].iter()), [0x26, 0x01]);
@@ -152,12 +152,12 @@ fn classes_are_named_once() {
     assert_eq!(
         decode_list(b"\x26\x84"),
         decode_list(b"\x26\x85"),
-        "none of them is there"
+        "both lists are truncated"
     );
 }
 
 #[test]
-fn answers_have_two_bytes() {
+fn a_boolean_is_encoded_in_exactly_two_bytes() {
     assert_eq!(encode_boolean(true), [5, 1]);
     assert_eq!(encode_boolean(false), [5, 0]);
     assert_eq!(decode_boolean(&[5, 1]), Ok(true));
@@ -166,8 +166,8 @@ fn answers_have_two_bytes() {
 }
 
 #[test]
-fn a_field_of_a_newer_release_is_passed_over() {
-    // "nodeVersion" in front of "properties", with a long in two chunks.
+fn an_unknown_field_of_a_newer_zeebe_is_skipped() {
+    // Insert a field "nodeVersion" before "properties", whose value is a long in two chunks.
     let golden = bytes_of(RECORD);
     let text = golden.windows(5).position(|part| part == b"prope").unwrap();
     let value = golden
@@ -184,7 +184,7 @@ fn a_field_of_a_newer_release_is_passed_over() {
 }
 
 #[test]
-fn a_contact_point_has_next_to_nothing() {
+fn a_record_needs_only_an_id() {
     let bare = Record {
         id: "c0ffee".into(),
         ..Record::default()
@@ -197,13 +197,13 @@ fn a_contact_point_has_next_to_nothing() {
 }
 
 #[test]
-fn nothing_is_allocated_that_did_not_arrive() {
+fn huge_length_prefixes_are_rejected_before_allocating() {
     let cluster = preamble("zeebe-cluster");
-    // The eight bytes that cost a real member its memory.
+    // A header that claims 2 GiB, which makes Zeebe itself run out of memory.
     let claim = [&cluster[..], &[0x7F, 0xFF, 0xFF, 0xFF]].concat();
     assert!(Datagram::decode(cluster, &claim).is_err());
     assert!(Datagram::decode(preamble("other"), &claim).is_err());
-    // Lists, names, properties and byte arrays of two thousand millions.
+    // Lists, field names, properties and byte arrays that claim 2^31 elements.
     let many = [0xFF, 0xFF, 0xFF, 0xFF, 0x07];
     for head in [&[0x26][..], &[0xF8, 0x03], &[0xFA, 0x03], &[0x05]] {
         let bytes = [head, &many[..]].concat();
@@ -215,17 +215,17 @@ fn nothing_is_allocated_that_did_not_arrive() {
 }
 
 #[test]
-fn every_cut_is_refused() {
-    let whole = encode_pair(&record(), &record());
-    for end in 0..whole.len() {
-        assert!(decode_pair(&whole[..end]).is_err(), "cut at {end}");
+fn a_truncated_or_overlong_pair_is_rejected() {
+    let valid = encode_pair(&record(), &record());
+    for end in 0..valid.len() {
+        assert!(decode_pair(&valid[..end]).is_err(), "cut at {end}");
     }
-    let longer = [&whole[..], &[0]].concat();
+    let longer = [&valid[..], &[0]].concat();
     assert!(decode_pair(&longer).is_err());
 }
 
 #[test]
-fn counts_at_their_limits() {
+fn property_and_record_limits_are_enforced_exactly() {
     let properties = |count: usize| -> BTreeMap<String, String> {
         (0..count).map(|n| (n.to_string(), String::new())).collect()
     };
@@ -234,7 +234,7 @@ fn counts_at_their_limits() {
         let pair = |key: &str, bytes: usize| (key.to_owned(), "v".repeat(bytes - 1));
         BTreeMap::from([pair("a", first), pair("b", bytes - first)])
     };
-    let taken = |properties: BTreeMap<String, String>| {
+    let is_accepted = |properties: BTreeMap<String, String>| {
         let ours = Record::check_properties(&properties).is_ok();
         let theirs = decode_record(&encode_record(&Record {
             properties,
@@ -243,10 +243,12 @@ fn counts_at_their_limits() {
         assert_eq!(ours, theirs.is_ok());
         ours
     };
-    assert!(taken(properties(PROPERTIES_MAX - 1)) && taken(properties(PROPERTIES_MAX)));
-    assert!(!taken(properties(PROPERTIES_MAX + 1)));
-    assert!(taken(sized(PROPERTIES_BYTES_MAX - 1)) && taken(sized(PROPERTIES_BYTES_MAX)));
-    assert!(!taken(sized(PROPERTIES_BYTES_MAX + 1)));
+    assert!(is_accepted(properties(PROPERTIES_MAX - 1)) && is_accepted(properties(PROPERTIES_MAX)));
+    assert!(!is_accepted(properties(PROPERTIES_MAX + 1)));
+    assert!(
+        is_accepted(sized(PROPERTIES_BYTES_MAX - 1)) && is_accepted(sized(PROPERTIES_BYTES_MAX))
+    );
+    assert!(!is_accepted(sized(PROPERTIES_BYTES_MAX + 1)));
     let records = |count| decode_list(&encode_list(vec![record(); count].iter()));
     assert_eq!(records(RECORDS_MAX).unwrap().len(), RECORDS_MAX);
     assert!(records(RECORDS_MAX + 1).is_err());
@@ -258,7 +260,7 @@ fn texts() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn what_is_encoded_is_decoded(
+    fn arbitrary_records_round_trip(
         id in "[a-z]{1,40}", name in "[a-z.]{1,60}", port: u16, incarnation: i64, timestamp: i64,
         properties in proptest::collection::btree_map(texts(), texts(), 0..8),
         zone in proptest::option::of(texts()), patch: i32,
@@ -275,14 +277,14 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_are_refused_or_read(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let _ = decode_pair(&bytes);
         let _ = decode_list(&bytes);
         let _ = decode_record(&bytes);
     }
 
     #[test]
-    fn a_changed_byte_does_no_harm(at in 0_usize..205, value: u8) {
+    fn decoding_a_corrupted_record_never_panics(at in 0_usize..205, value: u8) {
         let mut bytes = bytes_of(RECORD);
         bytes[at] = value;
         let _ = decode_record(&bytes);

@@ -1,15 +1,15 @@
-//! Membership from outside the crate, in virtual time.
+//! Tests of the crate's public API, in virtual time.
 #![allow(unreachable_pub, reason = "tests")]
 
 mod abuse;
 mod catching_up;
 mod codec;
-mod comings;
 mod flood;
 mod hostile;
+mod join_leave;
 mod kryo;
 mod model;
-mod pair;
 mod rotation;
-mod ways;
+mod support;
+mod transports;
 mod zeebe;

@@ -1,32 +1,33 @@
-//! Everything that can happen to what two members hold of a third, explored to the end: messages are
-//! lost, repeated and reordered at will, the third one crashes, starts again, refutes and leaves.
+//! An exhaustive check of the precedence order alone. Two observers track a third member, the
+//! subject, which crashes, restarts, refutes and leaves, while messages are lost, duplicated and
+//! reordered.
 
 use std::collections::HashSet;
 
-use ztransport_gossip::member::Standing;
+use ztransport_gossip::member::Precedence;
 use ztransport_gossip::wire::State;
 
-const LIVES: u64 = 2;
-/// The third member refutes no more in this incarnation, so that the exploration ends.
-const INCARNATION_LAST: u32 = 2;
+const GENERATIONS: u64 = 2;
+/// The subject stops refuting at this incarnation, which keeps the state space finite.
+const LAST_INCARNATION: u32 = 2;
 
-/// What can be said of the third member.
+/// A claim about the subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Assertion {
-    life: u64,
+struct ModelClaim {
+    generation: u64,
     incarnation: u32,
     state: State,
 }
 
-impl Assertion {
-    fn standing(self) -> Standing {
-        Standing::new(self.life, self.incarnation, self.state)
+impl ModelClaim {
+    fn precedence(self) -> Precedence {
+        Precedence::new(self.generation, self.incarnation, self.state)
     }
 
-    /// The merge of the membership itself.
-    fn hear(self, other: Self) -> Self {
-        let merged = self.standing().merge(other.standing());
-        if merged == self.standing() {
+    /// Returns the claim that wins under the production precedence order.
+    fn merge(self, other: Self) -> Self {
+        let merged = self.precedence().merge(other.precedence());
+        if merged == self.precedence() {
             self
         } else {
             other
@@ -38,98 +39,100 @@ impl Assertion {
     }
 }
 
-/// Everything that can be said.
-fn sayings() -> Vec<Assertion> {
+/// Lists every possible claim about the subject.
+fn all_claims() -> Vec<ModelClaim> {
     let states = [State::Alive, State::Suspect, State::Dead, State::Left];
-    let lives = (0..LIVES).flat_map(|life| (0..=INCARNATION_LAST).map(move |i| (life, i)));
-    let of = |(life, incarnation)| {
-        states.map(|state| Assertion {
-            life,
+    let generations = (0..GENERATIONS)
+        .flat_map(|generation| (0..=LAST_INCARNATION).map(move |i| (generation, i)));
+    let of = |(generation, incarnation)| {
+        states.map(|state| ModelClaim {
+            generation,
             incarnation,
             state,
         })
     };
-    lives.flat_map(of).collect()
+    generations.flat_map(of).collect()
 }
 
-/// A set of sayings, one bit for each.
+/// A set of claims, with one bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Said(u32);
+struct ClaimSet(u32);
 
-impl Said {
-    fn add(&mut self, saying: Assertion) {
-        let incarnations = u64::from(INCARNATION_LAST) + 1;
-        let place = saying.life * incarnations + u64::from(saying.incarnation);
-        self.0 |= 1 << (4 * place + saying.state as u64);
+impl ClaimSet {
+    fn add(&mut self, claim: ModelClaim) {
+        let incarnations = u64::from(LAST_INCARNATION) + 1;
+        let index = claim.generation * incarnations + u64::from(claim.incarnation);
+        self.0 |= 1 << (4 * index + claim.state as u64);
     }
 
-    fn each(self) -> impl Iterator<Item = Assertion> {
-        let all = sayings().into_iter().enumerate();
-        all.filter_map(move |(place, saying)| (self.0 >> place & 1 == 1).then_some(saying))
+    fn each(self) -> impl Iterator<Item = ModelClaim> {
+        let all = all_claims().into_iter().enumerate();
+        all.filter_map(move |(index, claim)| (self.0 >> index & 1 == 1).then_some(claim))
     }
 }
 
-/// One moment: the third member, what the others hold, and all that was ever said, which may arrive
-/// at any time, any number of times, or never.
+/// The subject, the two observers' states of it, and all claims sent so far. A sent claim may
+/// arrive at any time, any number of times, or never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct GlobalState {
     up: bool,
-    own: Assertion,
-    held: [Assertion; 2],
-    said: Said,
+    own: ModelClaim,
+    observed: [ModelClaim; 2],
+    sent: ClaimSet,
 }
 
 impl GlobalState {
     fn first() -> Self {
-        let own = Assertion {
-            life: 0,
+        let own = ModelClaim {
+            generation: 0,
             incarnation: 0,
             state: State::Alive,
         };
         Self {
             up: true,
             own,
-            held: [own; 2],
-            said: Said::default(),
+            observed: [own; 2],
+            sent: ClaimSet::default(),
         }
-        .told()
+        .with_claims_sent()
     }
 
-    fn is_in_the_group(&self) -> bool {
+    fn is_subject_alive(&self) -> bool {
         self.up && self.own.state == State::Alive
     }
 
-    /// Whoever holds something says it.
-    fn told(mut self) -> Self {
-        self.said.add(self.own);
-        for saying in self.held {
-            self.said.add(saying);
+    /// Adds the current state of the subject and of each observer to the sent claims.
+    fn with_claims_sent(mut self) -> Self {
+        self.sent.add(self.own);
+        for claim in self.observed {
+            self.sent.add(claim);
         }
         self
     }
 
-    fn holding(&self, other: usize, saying: Assertion) -> Self {
+    fn with_observer(&self, other: usize, claim: ModelClaim) -> Self {
         let mut next = *self;
-        next.held[other] = saying;
-        next.told()
+        next.observed[other] = claim;
+        next.with_claims_sent()
     }
 
-    fn being(&self, up: bool, own: Assertion) -> Self {
+    fn with_subject(&self, up: bool, own: ModelClaim) -> Self {
         let mut next = *self;
         (next.up, next.own) = (up, own);
-        next.told()
+        next.with_claims_sent()
     }
 
-    /// The third member hears of itself.
-    fn accused(&self, saying: Assertion) -> Option<Self> {
-        let accuses = matches!(saying.state, State::Suspect | State::Dead)
-            && (saying.life, saying.incarnation) == (self.own.life, self.own.incarnation);
-        let refutes = self.is_in_the_group() && self.own.incarnation < INCARNATION_LAST;
+    /// The state after the subject has refuted `claim`, if that is an accusation which it can
+    /// refute.
+    fn refute(&self, claim: ModelClaim) -> Option<Self> {
+        let accuses = matches!(claim.state, State::Suspect | State::Dead)
+            && (claim.generation, claim.incarnation) == (self.own.generation, self.own.incarnation);
+        let refutes = self.is_subject_alive() && self.own.incarnation < LAST_INCARNATION;
         (accuses && refutes).then(|| {
             let incarnation = self.own.incarnation + 1;
-            self.being(
+            self.with_subject(
                 true,
-                Assertion {
+                ModelClaim {
                     incarnation,
                     ..self.own
                 },
@@ -137,99 +140,110 @@ impl GlobalState {
         })
     }
 
-    /// All that may happen next.
+    /// Lists all successor states.
     fn next(&self) -> Vec<Self> {
-        let said = || self.said.each();
-        let mut next: Vec<Self> = said().filter_map(|saying| self.accused(saying)).collect();
+        let sent = || self.sent.each();
+        let mut next: Vec<Self> = sent().filter_map(|claim| self.refute(claim)).collect();
         for other in 0..2 {
-            let held = self.held[other];
-            let heard = said().map(|saying| held.hear(saying));
-            next.extend(heard.map(|saying| self.holding(other, saying)));
-            match held.state {
-                State::Alive => next.push(self.holding(other, held.with(State::Suspect))),
-                State::Suspect => next.push(self.holding(other, held.with(State::Dead))),
+            let observed = self.observed[other];
+            let merged = sent().map(|claim| observed.merge(claim));
+            next.extend(merged.map(|claim| self.with_observer(other, claim)));
+            match observed.state {
+                State::Alive => next.push(self.with_observer(other, observed.with(State::Suspect))),
+                State::Suspect => next.push(self.with_observer(other, observed.with(State::Dead))),
                 State::Dead | State::Left => {}
             }
         }
-        if self.is_in_the_group() {
-            next.push(self.being(true, self.own.with(State::Left)));
+        if self.is_subject_alive() {
+            next.push(self.with_subject(true, self.own.with(State::Left)));
         }
         if self.up {
-            next.push(self.being(false, self.own));
-        } else if self.own.life + 1 < LIVES {
-            let life = self.own.life + 1;
-            let again = Assertion {
-                life,
+            next.push(self.with_subject(false, self.own));
+        } else if self.own.generation + 1 < GENERATIONS {
+            let generation = self.own.generation + 1;
+            let restarted = ModelClaim {
+                generation,
                 incarnation: 0,
                 state: State::Alive,
             };
-            next.push(self.being(true, again));
+            next.push(self.with_subject(true, restarted));
         }
         next
     }
 
-    /// The moment in which everything said has arrived everywhere and nobody accuses any more.
-    fn calm(&self) -> Self {
-        let mut calm = *self;
+    /// Delivers every sent claim to every member until nothing changes, and returns that state.
+    fn quiesce(&self) -> Self {
+        let mut settled = *self;
         loop {
-            let before = calm;
-            for saying in before.said.each() {
-                calm = calm.accused(saying).unwrap_or(calm);
-                calm.held = calm.held.map(|held| held.hear(saying));
+            let before = settled;
+            for claim in before.sent.each() {
+                settled = settled.refute(claim).unwrap_or(settled);
+                settled.observed = settled.observed.map(|observed| observed.merge(claim));
             }
-            calm = calm.told();
-            if calm == before {
-                return calm;
+            settled = settled.with_claims_sent();
+            if settled == before {
+                return settled;
             }
         }
     }
 
     fn check(&self) {
-        for held in self.held {
-            let reached = (held.life, held.incarnation) <= (self.own.life, self.own.incarnation);
+        for observed in self.observed {
+            let reached = (observed.generation, observed.incarnation)
+                <= (self.own.generation, self.own.incarnation);
             assert!(reached, "an incarnation that was never reached: {self:?}");
-            let earlier = held.life < self.own.life;
+            let earlier = observed.generation < self.own.generation;
             assert!(
-                held.state != State::Left || earlier || self.own.state == State::Left,
-                "nobody has left: {self:?}"
+                observed.state != State::Left || earlier || self.own.state == State::Left,
+                "a leave was invented: {self:?}"
             );
         }
-        let calm = self.calm();
-        assert_eq!(calm.held[0], calm.held[1], "both hold the same in the end");
-        if self.is_in_the_group() && calm.own.incarnation < INCARNATION_LAST {
-            assert_eq!(calm.held[0], calm.own, "the refutation wins: {self:?}");
+        let settled = self.quiesce();
+        assert_eq!(
+            settled.observed[0], settled.observed[1],
+            "the observers converge"
+        );
+        if self.is_subject_alive() && settled.own.incarnation < LAST_INCARNATION {
+            assert_eq!(
+                settled.observed[0], settled.own,
+                "the refutation wins: {self:?}"
+            );
         }
         if self.up && self.own.state == State::Left {
-            assert_eq!(calm.held[0], calm.own, "the leave wins: {self:?}");
+            assert_eq!(settled.observed[0], settled.own, "the leave wins: {self:?}");
         }
     }
 }
 
-/// Nothing that is held goes back, and a leave is final in its life.
+/// Checks that no observer's state loses precedence in a step, and that a leave is final within its
+/// generation.
 fn check_step(before: &GlobalState, after: &GlobalState) {
-    for (was, is) in before.held.into_iter().zip(after.held) {
-        assert!(is.standing() >= was.standing(), "{before:?} to {after:?}");
-        let final_leave = was.state != State::Left || is == was || is.life > was.life;
+    for (was, is) in before.observed.into_iter().zip(after.observed) {
+        assert!(
+            is.precedence() >= was.precedence(),
+            "{before:?} to {after:?}"
+        );
+        let final_leave = was.state != State::Left || is == was || is.generation > was.generation;
         assert!(final_leave, "{before:?} to {after:?}");
-        let risen = was.state == State::Dead && is.state == State::Alive;
-        let later = (is.life, is.incarnation) > (was.life, was.incarnation);
-        assert!(!risen || later, "{before:?} to {after:?}");
+        let revived = was.state == State::Dead && is.state == State::Alive;
+        let later = (is.generation, is.incarnation) > (was.generation, was.incarnation);
+        assert!(!revived || later, "{before:?} to {after:?}");
     }
 }
 
 #[test]
-fn g_30_g_31_no_order_of_messages_breaks_a_rule() {
+fn g_30_g_31_observers_converge_and_never_regress_in_any_message_order() {
     let mut seen = HashSet::from([GlobalState::first()]);
-    let mut open = vec![GlobalState::first()];
-    while let Some(moment) = open.pop() {
-        moment.check();
-        for next in moment.next() {
-            check_step(&moment, &next);
+    let mut frontier = vec![GlobalState::first()];
+    while let Some(state) = frontier.pop() {
+        state.check();
+        for next in state.next() {
+            check_step(&state, &next);
             if seen.insert(next) {
-                open.push(next);
+                frontier.push(next);
             }
         }
     }
-    println!("{} moments", seen.len());
-    assert!(seen.len() > 10_000, "the exploration has lost its cases");
+    println!("{} states", seen.len());
+    assert!(seen.len() > 10_000, "too few states were explored");
 }

@@ -1,5 +1,4 @@
-//! Zeebe's membership in virtual time: a few members, their requests and datagrams, and what an
-//! attacker or a broken network makes of them.
+//! Zeebe's membership protocol in virtual time, under crashes, partitions and forged datagrams.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,13 +18,13 @@ const SECOND: u64 = 1_000;
 const WALL_MS: i64 = 1_700_000_000_000;
 const LATENCY_MS: u64 = 1;
 
-/// What is under way.
+/// A message in the simulated network. Members are identified by their port.
 #[derive(Debug)]
-enum Flying {
+enum InFlight {
     Datagram(u16, Vec<u8>),
-    /// From whom, and the request.
+    /// The sender's port, and its request.
     Request(u16, Request),
-    /// To whom, for which request, and with what.
+    /// The requester's port, the request's token, and the reply or `None` for a failure.
     Reply(u16, u64, Option<Vec<u8>>),
 }
 
@@ -33,12 +32,13 @@ enum Flying {
 struct World {
     now_ms: u64,
     nodes: BTreeMap<u16, Node>,
-    flying: BTreeMap<(u64, u64), Flying>,
-    count: u64,
-    /// Pairs of ports between which nothing passes, in this direction.
-    cut: BTreeSet<(u16, u16)>,
+    in_flight: BTreeMap<(u64, u64), InFlight>,
+    serial: u64,
+    /// The (source, destination) port pairs between which traffic is dropped.
+    blocked: BTreeSet<(u16, u16)>,
     datagrams_lost: bool,
-    /// Requests that wait for one of ours: by node and token, who asked and under which token.
+    /// Indirect probes in progress: maps the helper's port and token to the requester's port and
+    /// token.
     waiting: BTreeMap<(u16, u64), (u16, u64)>,
     events: BTreeMap<u16, Vec<(u64, Event)>>,
 }
@@ -79,7 +79,7 @@ impl World {
         self.drain(port);
     }
 
-    /// Three members that know one another.
+    /// Starts three members, and runs until they have converged.
     fn of_three() -> Self {
         let mut world = Self::default();
         for port in 1..=3 {
@@ -94,14 +94,14 @@ impl World {
         world
     }
 
-    fn fly(&mut self, after_ms: u64, what: Flying) {
-        self.count += 1;
-        self.flying
-            .insert((self.now_ms + after_ms, self.count), what);
+    fn schedule(&mut self, after_ms: u64, message: InFlight) {
+        self.serial += 1;
+        self.in_flight
+            .insert((self.now_ms + after_ms, self.serial), message);
     }
 
     fn drain(&mut self, port: u16) {
-        let node = self.nodes.get_mut(&port).expect("it is there");
+        let node = self.nodes.get_mut(&port).expect("the node is running");
         let (mut requests, mut datagrams) = (Vec::new(), Vec::new());
         requests.extend(std::iter::from_fn(|| node.poll_request()));
         datagrams.extend(std::iter::from_fn(|| node.poll_transmit()));
@@ -109,21 +109,21 @@ impl World {
         let events = self.events.entry(port).or_default();
         events.extend(std::iter::from_fn(|| node.poll_event()).map(|event| (now_ms, event)));
         for request in requests {
-            self.ask(port, request);
+            self.send_request(port, request);
         }
         for (to, bytes) in datagrams {
-            if !self.datagrams_lost && !self.cut.contains(&(port, to.port)) {
-                self.fly(LATENCY_MS, Flying::Datagram(to.port, bytes));
+            if !self.datagrams_lost && !self.blocked.contains(&(port, to.port)) {
+                self.schedule(LATENCY_MS, InFlight::Datagram(to.port, bytes));
             }
         }
     }
 
-    fn ask(&mut self, from: u16, request: Request) {
-        if self.cut.contains(&(from, request.to.port)) {
+    fn send_request(&mut self, from: u16, request: Request) {
+        if self.blocked.contains(&(from, request.to.port)) {
             let timeout = request.timeout_ms.into();
-            return self.fly(timeout, Flying::Reply(from, request.token, None));
+            return self.schedule(timeout, InFlight::Reply(from, request.token, None));
         }
-        self.fly(LATENCY_MS, Flying::Request(from, request));
+        self.schedule(LATENCY_MS, InFlight::Request(from, request));
     }
 
     fn run(&mut self, millis: u64) {
@@ -134,20 +134,20 @@ impl World {
                 Some((at, *port))
             });
             let timer = timers.min();
-            let flying = self.flying.first_key_value().map(|(key, _)| key.0);
-            let next = timer.map(|(at, _)| at).into_iter().chain(flying).min();
+            let in_flight = self.in_flight.first_key_value().map(|(key, _)| key.0);
+            let next = timer.map(|(at, _)| at).into_iter().chain(in_flight).min();
             let Some(next) = next.filter(|next| *next <= end) else {
                 break;
             };
             self.now_ms = self.now_ms.max(next);
-            if flying == Some(next) {
-                let (_, what) = self.flying.pop_first().expect("it was seen");
-                self.deliver(what);
+            if in_flight == Some(next) {
+                let (_, message) = self.in_flight.pop_first().expect("the queue is not empty");
+                self.deliver(message);
             } else if let Some((_, port)) = timer {
                 let now = self.time();
                 self.nodes
                     .get_mut(&port)
-                    .expect("it is there")
+                    .expect("the node is running")
                     .handle_timeout(now);
                 self.drain(port);
             }
@@ -155,23 +155,23 @@ impl World {
         self.now_ms = end;
     }
 
-    fn deliver(&mut self, what: Flying) {
+    fn deliver(&mut self, message: InFlight) {
         let now = self.time();
-        match what {
-            Flying::Datagram(to, bytes) => {
+        match message {
+            InFlight::Datagram(to, bytes) => {
                 if let Some(node) = self.nodes.get_mut(&to) {
                     node.handle_datagram(now, &bytes);
                     self.drain(to);
                 }
             }
-            Flying::Request(from, request) => self.serve(now, from, &request),
-            Flying::Reply(to, token, reply) => {
+            InFlight::Request(from, request) => self.serve(now, from, &request),
+            InFlight::Reply(to, token, reply) => {
                 let Some(node) = self.nodes.get_mut(&to) else {
                     return;
                 };
-                let answer = node.handle_reply(now, token, reply.as_deref());
-                if let Some((asker, token)) = self.waiting.remove(&(to, token)) {
-                    self.fly(LATENCY_MS, Flying::Reply(asker, token, answer));
+                let response = node.handle_reply(now, token, reply.as_deref());
+                if let Some((requester, token)) = self.waiting.remove(&(to, token)) {
+                    self.schedule(LATENCY_MS, InFlight::Reply(requester, token, response));
                 }
                 self.drain(to);
             }
@@ -180,21 +180,24 @@ impl World {
 
     fn serve(&mut self, now: Time, from: u16, request: &Request) {
         let to = request.to.port;
-        let answer = self
+        let response = self
             .nodes
             .get_mut(&to)
             .map(|node| node.handle_request(now, request.subject, &request.payload));
-        match answer {
+        match response {
             Some(Ok(Answer::Reply(bytes))) => {
-                self.fly(LATENCY_MS, Flying::Reply(from, request.token, Some(bytes)));
+                self.schedule(
+                    LATENCY_MS,
+                    InFlight::Reply(from, request.token, Some(bytes)),
+                );
             }
             Some(Ok(Answer::After(other))) => {
                 self.waiting
                     .insert((to, other.token), (from, request.token));
-                self.ask(to, other);
+                self.send_request(to, other);
             }
-            // Refused: nobody listens there, or it has left.
-            _ => self.fly(LATENCY_MS, Flying::Reply(from, request.token, None)),
+            // The request fails: no member listens on the port, or it has left.
+            _ => self.schedule(LATENCY_MS, InFlight::Reply(from, request.token, None)),
         }
         if self.nodes.contains_key(&to) {
             self.drain(to);
@@ -204,28 +207,28 @@ impl World {
     fn known(&self, port: u16) -> BTreeMap<String, Standing> {
         let members = self.nodes[&port].members();
         members
-            .map(|r| (r.id.clone(), r.standing.expect("members have one")))
+            .map(|r| (r.id.clone(), r.standing.expect("a member has a state")))
             .collect()
     }
 
     fn record(&self, port: u16, of: u16) -> Record {
         let id = format!("m{of}");
         let found = self.nodes[&port].members().find(|record| record.id == id);
-        found.expect("it is known").clone()
+        found.expect("the member is known").clone()
     }
 
-    /// What `port` was told of `of`, with the time.
-    fn told(&self, port: u16, of: u16) -> Vec<(u64, EventKind)> {
+    /// The events that the member at `port` reported about the member at `of`, with their times.
+    fn events_about(&self, port: u16, of: u16) -> Vec<(u64, EventKind)> {
         let id = format!("m{of}");
         let events = self.events.get(&port).into_iter().flatten();
         let events = events.filter(|(_, event)| event.record.id == id);
         events.map(|(at, event)| (*at, event.happened)).collect()
     }
 
-    /// Lets a rumour arrive that nobody real has sent.
+    /// Delivers a forged gossip datagram to the member at port `to`.
     fn inject(&mut self, to: u16, records: &[Record]) {
         let bytes = datagram(CLUSTER, GOSSIP, encode_list(records.iter()));
-        self.deliver(Flying::Datagram(to, bytes));
+        self.deliver(InFlight::Datagram(to, bytes));
     }
 }
 
@@ -238,12 +241,12 @@ fn datagram(cluster: &str, subject: &str, payload: Vec<u8>) -> Vec<u8> {
     datagram.encode(preamble(cluster))
 }
 
-fn only(happened: &[(u64, EventKind)]) -> Vec<EventKind> {
+fn kinds(happened: &[(u64, EventKind)]) -> Vec<EventKind> {
     happened.iter().map(|(_, happened)| *happened).collect()
 }
 
 #[test]
-fn members_meet_at_a_contact_point_and_agree() {
+fn members_join_through_one_contact_point_and_converge() {
     let mut world = World::default();
     for port in 1..=5 {
         world.start(port, &[3]);
@@ -269,7 +272,7 @@ fn members_meet_at_a_contact_point_and_agree() {
 }
 
 #[test]
-fn the_first_member_is_alone_until_another_comes() {
+fn a_lone_member_converges_once_its_contact_point_starts() {
     let mut world = World::default();
     world.start(1, &[1, 2]);
     assert!(
@@ -279,14 +282,17 @@ fn the_first_member_is_alone_until_another_comes() {
     world.run(20 * SECOND);
     assert!(world.known(1).is_empty());
     world.start(2, &[]);
-    assert!(world.nodes[&2].is_converged(), "alone with nobody to ask");
+    assert!(
+        world.nodes[&2].is_converged(),
+        "alone and without contact points"
+    );
     world.run(2 * SECOND);
     assert!(world.nodes[&1].is_converged() && world.nodes[&2].is_converged());
     assert_eq!((world.known(1).len(), world.known(2).len()), (1, 1));
 }
 
 #[test]
-fn lost_datagrams_cost_a_sync() {
+fn syncs_converge_the_cluster_when_all_datagrams_are_lost() {
     let mut world = World {
         datagrams_lost: true,
         ..World::default()
@@ -305,7 +311,7 @@ fn lost_datagrams_cost_a_sync() {
 }
 
 #[test]
-fn a_change_of_properties_is_told_in_the_next_round() {
+fn a_property_update_spreads_in_the_next_gossip_round() {
     let mut world = World::of_three();
     let now = world.time();
     let node = world.nodes.get_mut(&3).unwrap();
@@ -326,22 +332,22 @@ fn a_change_of_properties_is_told_in_the_next_round() {
     world.run(300);
     for port in [1, 2] {
         assert_eq!(world.record(port, 3).properties, properties);
-        assert_eq!(only(&world.told(port, 3)), [EventKind::Updated]);
+        assert_eq!(kinds(&world.events_about(port, 3)), [EventKind::Updated]);
     }
 }
 
 #[test]
-fn a_dead_member_is_suspected_and_removed() {
+fn a_crashed_member_is_suspected_and_then_removed() {
     let mut world = World::of_three();
     let killed = world.now_ms;
     world.nodes.remove(&3);
     world.run(20 * SECOND);
     for port in [1, 2] {
-        let told = world.told(port, 3);
-        assert_eq!(only(&told), [EventKind::Suspected, EventKind::Failed]);
-        // Two members and a contact point are probed in turn.
-        assert!(told[0].0 - killed <= 3 * SECOND + 500, "{told:?}");
-        assert!(told[1].0 - told[0].0 <= 10 * SECOND + 500, "{told:?}");
+        let events = world.events_about(port, 3);
+        assert_eq!(kinds(&events), [EventKind::Suspected, EventKind::Failed]);
+        // Two members and a contact point are probed in round-robin, one per second.
+        assert!(events[0].0 - killed <= 3 * SECOND + 500, "{events:?}");
+        assert!(events[1].0 - events[0].0 <= 10 * SECOND + 500, "{events:?}");
         let statistics = world.nodes[&port].statistics();
         assert_eq!((statistics.suspicions, statistics.deaths), (1, 1));
         assert_eq!(world.known(port).len(), 1);
@@ -349,38 +355,38 @@ fn a_dead_member_is_suspected_and_removed() {
 }
 
 #[test]
-fn helpers_reach_whom_one_member_does_not() {
+fn indirect_probes_prevent_suspicion_when_one_path_is_blocked() {
     let mut world = World::of_three();
-    world.cut.extend([(1, 3)]);
+    world.blocked.extend([(1, 3)]);
     world.run(60 * SECOND);
     assert!(world.nodes[&1].statistics().probes_failed > 5);
-    assert_eq!(world.told(1, 3), []);
-    world.cut.extend([(2, 3)]);
+    assert_eq!(world.events_about(1, 3), []);
+    world.blocked.extend([(2, 3)]);
     world.run(6 * SECOND);
-    assert_eq!(only(&world.told(1, 3))[0], EventKind::Suspected);
+    assert_eq!(kinds(&world.events_about(1, 3))[0], EventKind::Suspected);
 }
 
 #[test]
-fn a_suspicion_that_is_wrong_is_refuted_by_the_next_probe() {
+fn a_false_suspicion_is_refuted_after_the_partition_heals() {
     let mut world = World::of_three();
     let before = world.record(1, 3).incarnation;
     for other in [1, 2] {
-        world.cut.extend([(3, other), (other, 3)]);
+        world.blocked.extend([(3, other), (other, 3)]);
     }
     world.run(6 * SECOND);
     assert_eq!(world.known(1)["m3"], Standing::Suspect);
-    world.cut.clear();
+    world.blocked.clear();
     world.run(6 * SECOND);
     assert_eq!(world.known(1)["m3"], Standing::Alive);
     assert_eq!(
-        only(&world.told(1, 3)),
+        kinds(&world.events_about(1, 3)),
         [EventKind::Suspected, EventKind::Updated]
     );
     assert!(world.record(1, 3).incarnation > before);
 }
 
 #[test]
-fn a_new_life_ends_the_old_one() {
+fn a_restart_is_reported_as_failed_and_then_joined() {
     let mut world = World::of_three();
     world.nodes.remove(&3);
     world.run(5 * SECOND);
@@ -388,9 +394,9 @@ fn a_new_life_ends_the_old_one() {
     world.start(3, &[1, 2]);
     world.run(5 * SECOND);
     for port in [1, 2] {
-        let told = only(&world.told(port, 3));
+        let events = kinds(&world.events_about(port, 3));
         assert_eq!(
-            told,
+            events,
             [EventKind::Suspected, EventKind::Failed, EventKind::Joined]
         );
         assert_eq!(world.known(port)["m3"], Standing::Alive);
@@ -398,7 +404,7 @@ fn a_new_life_ends_the_old_one() {
 }
 
 #[test]
-fn a_clock_that_stepped_back_does_no_harm() {
+fn a_member_rejoins_after_its_clock_stepped_back() {
     let mut world = World::of_three();
     world.nodes.remove(&3);
     let mut identity = identity(3, 0, &[1, 2]);
@@ -408,13 +414,16 @@ fn a_clock_that_stepped_back_does_no_harm() {
     world.drain(3);
     world.run(12 * SECOND);
     let own = world.nodes[&3].own().incarnation;
-    assert!(own > WALL_MS, "it took one above what the others knew");
+    assert!(
+        own > WALL_MS,
+        "the incarnation exceeds the one that the others remember"
+    );
     assert_eq!(world.record(1, 3).incarnation, own);
     assert_eq!(world.known(1)["m3"], Standing::Alive);
 }
 
 #[test]
-fn a_leave_is_known_within_a_round_trip_and_final() {
+fn a_leave_is_known_within_a_round_trip_and_is_final() {
     let mut world = World::of_three();
     world.datagrams_lost = true;
     world.nodes.get_mut(&3).unwrap().leave();
@@ -422,7 +431,7 @@ fn a_leave_is_known_within_a_round_trip_and_final() {
     assert!(!world.nodes[&3].is_departed());
     world.run(3);
     for port in [1, 2] {
-        assert_eq!(only(&world.told(port, 3)), [EventKind::Left]);
+        assert_eq!(kinds(&world.events_about(port, 3)), [EventKind::Left]);
         assert_eq!(world.known(port).len(), 1);
     }
     let now = world.time();
@@ -435,26 +444,26 @@ fn a_leave_is_known_within_a_round_trip_and_final() {
     );
     world.datagrams_lost = false;
     world.run(60 * SECOND);
-    assert_eq!(only(&world.told(1, 3)), [EventKind::Left]);
+    assert_eq!(kinds(&world.events_about(1, 3)), [EventKind::Left]);
 }
 
 #[test]
-fn a_leave_that_others_pass_on_is_checked_and_believed() {
+fn a_relayed_leave_is_verified_and_then_reported_as_left() {
     let mut world = World::of_three();
-    // Only member 2 hears the farewell itself.
-    world.cut.extend([(3, 1)]);
+    // Only member 2 receives the leave directly.
+    world.blocked.extend([(3, 1)]);
     world.nodes.get_mut(&3).unwrap().leave();
     world.drain(3);
     let left = world.now_ms;
     world.run(SECOND);
-    // A probe may have found it gone before the rumour comes.
-    let told = world.told(1, 3);
-    assert_eq!(told.last().unwrap().1, EventKind::Left);
-    assert!(told.last().unwrap().0 - left <= 600, "{told:?}");
+    // A failed probe may report a suspicion before the rumour arrives.
+    let events = world.events_about(1, 3);
+    assert_eq!(events.last().unwrap().1, EventKind::Left);
+    assert!(events.last().unwrap().0 - left <= 600, "{events:?}");
 }
 
 #[test]
-fn a_late_rumour_does_not_bring_a_dead_member_back() {
+fn a_late_rumour_does_not_revive_a_removed_member() {
     let mut world = World::of_three();
     let late = world.record(1, 3);
     world.nodes.remove(&3);
@@ -462,28 +471,31 @@ fn a_late_rumour_does_not_bring_a_dead_member_back() {
     world.events.clear();
     world.inject(1, std::slice::from_ref(&late));
     world.run(5 * SECOND);
-    assert_eq!((world.told(1, 3), world.told(2, 3)), (vec![], vec![]));
+    assert_eq!(
+        (world.events_about(1, 3), world.events_about(2, 3)),
+        (vec![], vec![])
+    );
     let statistics = *world.nodes[&1].statistics();
     assert_eq!((statistics.stale, statistics.checked), (1, 1));
-    // A later incarnation is another life, and nobody's to refuse.
+    // A later incarnation is a restart, which the tombstone does not cover.
     let later = Record {
         incarnation: late.incarnation + 60_000,
         ..late
     };
     world.inject(1, &[later]);
-    assert_eq!(only(&world.told(1, 3)), [EventKind::Joined]);
+    assert_eq!(kinds(&world.events_about(1, 3)), [EventKind::Joined]);
 }
 
 #[test]
-fn a_member_that_was_cut_off_comes_back_by_its_own_word() {
+fn a_removed_member_rejoins_after_the_partition_heals() {
     let mut world = World::of_three();
     let old = world.record(1, 3);
     for other in [1, 2] {
-        world.cut.extend([(3, other), (other, 3)]);
+        world.blocked.extend([(3, other), (other, 3)]);
     }
     world.run(20 * SECOND);
     assert_eq!((world.known(1).len(), world.known(3).len()), (1, 0));
-    world.cut.clear();
+    world.blocked.clear();
     world.run(10 * SECOND);
     for port in 1..=3 {
         assert_eq!(world.known(port).len(), 2, "{port}");
@@ -493,7 +505,7 @@ fn a_member_that_was_cut_off_comes_back_by_its_own_word() {
 }
 
 #[test]
-fn nobody_is_removed_by_a_datagram() {
+fn a_forged_death_datagram_does_not_remove_a_live_member() {
     let mut world = World::of_three();
     let alive = world.record(1, 3);
     for ahead in [0, 1, 50] {
@@ -506,28 +518,31 @@ fn nobody_is_removed_by_a_datagram() {
         world.run(SECOND);
     }
     assert_eq!(world.known(1)["m3"], Standing::Alive);
-    let told = only(&world.told(1, 3));
+    let events = kinds(&world.events_about(1, 3));
     assert!(
-        !told.contains(&EventKind::Failed) && !told.contains(&EventKind::Left),
-        "{told:?}"
+        !events.contains(&EventKind::Failed) && !events.contains(&EventKind::Left),
+        "{events:?}"
     );
     assert_eq!(world.nodes[&1].statistics().checked, 3);
 }
 
 #[test]
-fn what_is_said_of_ourselves_is_refuted() {
+fn a_member_refutes_gossip_that_accuses_it() {
     let mut world = World::of_three();
     let own = world.nodes[&1].own().clone();
-    let said = |standing, ahead| Record {
+    let claim = |standing, ahead| Record {
         standing: Some(standing),
         incarnation: own.incarnation + ahead,
         ..own.clone()
     };
-    world.inject(1, &[said(Standing::Alive, 0), said(Standing::Suspect, -1)]);
+    world.inject(
+        1,
+        &[claim(Standing::Alive, 0), claim(Standing::Suspect, -1)],
+    );
     assert_eq!(world.nodes[&1].own().incarnation, own.incarnation);
-    world.inject(1, &[said(Standing::Suspect, 0)]);
+    world.inject(1, &[claim(Standing::Suspect, 0)]);
     assert_eq!(world.nodes[&1].own().incarnation, own.incarnation + 1);
-    world.inject(1, &[said(Standing::Dead, 7)]);
+    world.inject(1, &[claim(Standing::Dead, 7)]);
     assert_eq!(world.nodes[&1].own().incarnation, own.incarnation + 8);
     world.run(300);
     assert_eq!(world.record(2, 1).incarnation, own.incarnation + 8);
@@ -535,7 +550,7 @@ fn what_is_said_of_ourselves_is_refuted() {
 }
 
 #[test]
-fn incarnations_from_the_future_are_refused() {
+fn far_future_and_negative_incarnations_are_refused() {
     let mut world = World::of_three();
     for of in [1, 3] {
         let mut record = world.record(2, of);
@@ -551,7 +566,7 @@ fn incarnations_from_the_future_are_refused() {
 }
 
 #[test]
-fn another_member_at_the_address_does_not_answer_for_the_old_one() {
+fn a_crashed_member_is_removed_although_another_replies_at_its_address() {
     let mut world = World::of_three();
     world.nodes.remove(&3);
     let mut other = identity(3, world.now_ms, &[1, 2]);
@@ -564,7 +579,7 @@ fn another_member_at_the_address_does_not_answer_for_the_old_one() {
 }
 
 #[test]
-fn a_view_is_bounded() {
+fn records_beyond_the_view_limit_or_without_an_address_are_refused() {
     let mut world = World::default();
     let settings = Settings {
         members_max: 3,
@@ -581,16 +596,16 @@ fn a_view_is_bounded() {
     world.inject(1, &many);
     assert_eq!(world.known(1).len(), 2);
     assert_eq!(world.nodes[&1].statistics().refused, 48);
-    let homeless = Record {
+    let without_address = Record {
         address: None,
         ..record(1)
     };
-    world.inject(1, &[homeless]);
+    world.inject(1, &[without_address]);
     assert_eq!(world.nodes[&1].statistics().refused, 49);
 }
 
 #[test]
-fn datagrams_for_others_change_nothing() {
+fn foreign_and_malformed_datagrams_are_dropped() {
     let mut world = World::default();
     world.start(1, &[]);
     let list = encode_list([Record::default()].iter());
@@ -600,7 +615,7 @@ fn datagrams_for_others_change_nothing() {
         datagram(CLUSTER, GOSSIP, list),
         vec![0; 3],
     ] {
-        world.deliver(Flying::Datagram(1, bytes));
+        world.deliver(InFlight::Datagram(1, bytes));
     }
     let statistics = world.nodes[&1].statistics();
     assert_eq!(
@@ -610,12 +625,12 @@ fn datagrams_for_others_change_nothing() {
 }
 
 #[test]
-fn requests_are_answered_as_zeebe_does() {
+fn sync_and_probe_requests_get_zeebes_replies() {
     let mut world = World::of_three();
-    let (now, asker) = (world.time(), world.nodes[&2].own().clone());
+    let (now, requester) = (world.time(), world.nodes[&2].own().clone());
     let node = world.nodes.get_mut(&1).unwrap();
-    let Ok(Answer::Reply(list)) = node.handle_request(now, SYNC, &encode_record(&asker)) else {
-        panic!("a sync is answered at once");
+    let Ok(Answer::Reply(list)) = node.handle_request(now, SYNC, &encode_record(&requester)) else {
+        panic!("a sync gets an immediate reply");
     };
     let ids: Vec<String> = decode_list(&list)
         .unwrap()
@@ -627,15 +642,15 @@ fn requests_are_answered_as_zeebe_does() {
         standing: Some(Standing::Suspect),
         ..node.own().clone()
     };
-    let probe = encode_pair(&asker, &suspected);
+    let probe = encode_pair(&requester, &suspected);
     let Ok(Answer::Reply(own)) = node.handle_request(now, PROBE, &probe) else {
-        panic!("a probe is answered at once");
+        panic!("a probe gets an immediate reply");
     };
     let own = decode_record(&own).unwrap();
     assert_eq!(
         own.incarnation,
         suspected.incarnation + 1,
-        "refuted in the answer"
+        "refuted in the reply"
     );
     for (subject, payload) in [(PROBE, &b"\x01"[..]), (SYNC, &probe), ("nobody", b"")] {
         let refused = node.handle_request(now, subject, payload);
@@ -645,7 +660,7 @@ fn requests_are_answered_as_zeebe_does() {
 }
 
 #[test]
-fn probes_for_others_are_bounded() {
+fn concurrent_probes_on_behalf_of_others_are_limited() {
     let mut world = World::of_three();
     let (now, target) = (world.time(), encode_record(world.nodes[&3].own()));
     let reply = encode_record(world.nodes[&3].own());
@@ -673,7 +688,7 @@ fn probes_for_others_are_bounded() {
 }
 
 #[test]
-fn events_of_one_member_become_the_last() {
+fn unread_events_of_one_member_are_coalesced() {
     let mut world = World::of_three();
     let (now, mut record) = (world.time(), world.record(1, 3));
     let node = world.nodes.get_mut(&1).unwrap();
@@ -692,7 +707,7 @@ fn events_of_one_member_become_the_last() {
 }
 
 #[test]
-fn what_a_member_cannot_be() {
+fn an_invalid_id_or_too_many_contact_points_are_rejected() {
     let refused = |change: fn(&mut Identity)| {
         let mut identity = identity(1, 0, &[]);
         change(&mut identity);
@@ -712,12 +727,12 @@ fn what_a_member_cannot_be() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run() {
+fn zeebe_membership_is_deterministic_for_a_fixed_seed() {
     let trace = || {
         let mut world = World::of_three();
         world.nodes.remove(&2);
         world.run(30 * SECOND);
-        format!("{:?} {:?}", world.events, world.count)
+        format!("{:?} {:?}", world.events, world.serial)
     };
     assert_eq!(trace(), trace());
 }

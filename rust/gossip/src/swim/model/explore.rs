@@ -1,4 +1,4 @@
-//! The search over all interleavings.
+//! Searches all interleavings of the membership model, and checks its invariants.
 
 use super::*;
 
@@ -7,126 +7,135 @@ use super::*;
 struct GlobalState {
     subject: Subject,
     observers: [usize; 2],
-    said: u32,
+    sent: u32,
 }
 
 impl Explorer {
     fn first(&mut self) -> Result<GlobalState, String> {
-        let own = Assertion {
-            life: 0,
+        let own = ModelClaim {
+            generation: 0,
             incarnation: 0,
             state: State::Alive,
         };
-        let mut node = Kept::new(9).node();
-        node.hear_alive(origin(false), &self.lives[0].describe(0));
-        let observer = self.number([None; LIVES], &mut node)?;
-        self.subjects.insert(own, Kept::new(0));
+        let mut node = SavedNode::new(9).node();
+        node.merge_description(origin(false), &self.generations[0].describe(0));
+        let observer = self.number([None; GENERATIONS], &mut node)?;
+        self.subjects.insert(own, SavedNode::new(0));
         Ok(GlobalState {
             subject: Subject { up: true, own },
             observers: [observer.0; 2],
-            said: own.bit(self.bounds),
+            sent: own.bit(self.bounds),
         })
     }
 
-    fn acts(&self, said: u32, observer: usize) -> Vec<Act> {
-        let mut acts = Vec::new();
-        for saying in heard(self.bounds, said) {
-            for hearsay in [false, true] {
-                acts.push(Act::Hear(saying, hearsay, false));
-                let whole = saying.state == State::Alive;
-                acts.extend(whole.then_some(Act::Hear(saying, hearsay, true)));
+    fn actions(&self, sent: u32, observer: usize) -> Vec<Action> {
+        let mut actions = Vec::new();
+        for claim in sent_claims(self.bounds, sent) {
+            for from_sync in [false, true] {
+                actions.push(Action::Receive(claim, from_sync, false));
+                let with_description = claim.state == State::Alive;
+                actions.extend(with_description.then_some(Action::Receive(claim, from_sync, true)));
             }
         }
-        match self.observers[observer].0.held.map(|held| held.state) {
-            Some(State::Alive) => acts.push(Act::Suspect),
-            Some(State::Suspect) => acts.push(Act::Bury),
-            Some(_) if self.bounds.forgets => acts.push(Act::Forget),
+        match self.observers[observer]
+            .0
+            .current
+            .map(|current| current.state)
+        {
+            Some(State::Alive) => actions.push(Action::Suspect),
+            Some(State::Suspect) => actions.push(Action::DeclareDead),
+            Some(_) if self.bounds.forgets => actions.push(Action::Forget),
             _ => {}
         }
-        acts
+        actions
     }
 
-    fn observed(
+    fn with_observer_action(
         &mut self,
-        moment: GlobalState,
+        state: GlobalState,
         which: usize,
-        act: Act,
+        action: Action,
     ) -> Result<GlobalState, String> {
-        let (observer, said) = self.act(moment.observers[which], act)?;
-        let mut next = moment;
+        let (observer, sent) = self.step(state.observers[which], action)?;
+        let mut next = state;
         next.observers[which] = observer;
-        next.said |= said;
+        next.sent |= sent;
         Ok(next)
     }
 
-    fn being_in(&self, moment: GlobalState, subject: Subject) -> GlobalState {
-        let said = moment.said | subject.own.bit(self.bounds);
+    fn with_subject(&self, state: GlobalState, subject: Subject) -> GlobalState {
+        let sent = state.sent | subject.own.bit(self.bounds);
         GlobalState {
             subject,
-            said,
-            ..moment
+            sent,
+            ..state
         }
     }
 
-    fn next(&mut self, moment: GlobalState) -> Result<Vec<GlobalState>, String> {
+    fn next(&mut self, state: GlobalState) -> Result<Vec<GlobalState>, String> {
         let mut next = Vec::new();
         for which in 0..2 {
-            for act in self.acts(moment.said, moment.observers[which]) {
-                next.push(self.observed(moment, which, act)?);
+            for action in self.actions(state.sent, state.observers[which]) {
+                next.push(self.with_observer_action(state, which, action)?);
             }
         }
-        let Subject { up, own } = moment.subject;
-        let mut beings: Vec<Subject> = heard(self.bounds, moment.said)
-            .map(|saying| self.accused(moment.subject, saying))
+        let Subject { up, own } = state.subject;
+        let mut subjects: Vec<Subject> = sent_claims(self.bounds, state.sent)
+            .map(|claim| self.deliver_to_subject(state.subject, claim))
             .collect();
         if up {
-            beings.push(Subject { up: false, own });
-            beings.push(self.leave(own));
-        } else if own.life + 1 < self.bounds.lives {
-            let node = Kept::new(own.life as u64 + 1).node();
-            beings.push(self.being(own.life + 1, &node));
+            subjects.push(Subject { up: false, own });
+            subjects.push(self.leave(own));
+        } else if own.generation + 1 < self.bounds.generations {
+            let node = SavedNode::new(own.generation as u64 + 1).node();
+            subjects.push(self.subject_state(own.generation + 1, &node));
         }
         next.extend(
-            beings
+            subjects
                 .into_iter()
-                .map(|subject| self.being_in(moment, subject)),
+                .map(|subject| self.with_subject(state, subject)),
         );
-        // Both observers are alike.
+        // The observers are interchangeable, so sorting them merges symmetric states.
         next.iter_mut()
-            .for_each(|moment| moment.observers.sort_unstable());
+            .for_each(|state| state.observers.sort_unstable());
         Ok(next)
     }
 
-    /// The moment in which everything said has arrived everywhere.
-    fn calm(&mut self, mut moment: GlobalState) -> Result<GlobalState, String> {
+    /// Delivers every sent claim to every member until nothing changes, and returns that state.
+    fn quiesce(&mut self, mut state: GlobalState) -> Result<GlobalState, String> {
         loop {
-            let before = moment;
-            for saying in heard(self.bounds, before.said) {
-                let subject = self.accused(moment.subject, saying);
-                moment = self.being_in(moment, subject);
-                let whole = saying.state == State::Alive;
+            let before = state;
+            for claim in sent_claims(self.bounds, before.sent) {
+                let subject = self.deliver_to_subject(state.subject, claim);
+                state = self.with_subject(state, subject);
+                let with_description = claim.state == State::Alive;
                 for which in 0..2 {
-                    moment = self.observed(moment, which, Act::Hear(saying, false, whole))?;
+                    state = self.with_observer_action(
+                        state,
+                        which,
+                        Action::Receive(claim, false, with_description),
+                    )?;
                 }
             }
-            if moment == before {
-                return Ok(moment);
+            if state == before {
+                return Ok(state);
             }
         }
     }
 
-    /// A member that is there is held for alive in the end, and one that left for left.
-    fn check(&mut self, moment: GlobalState) -> Result<(), String> {
-        let Subject { up, own } = moment.subject;
-        if !up || own.state != State::Left && own.incarnation >= self.bounds.incarnation_last {
+    /// Checks that both observers eventually agree with a running subject on whether it is alive or
+    /// has left.
+    fn check(&mut self, state: GlobalState) -> Result<(), String> {
+        let Subject { up, own } = state.subject;
+        if !up || own.state != State::Left && own.incarnation >= self.bounds.incarnation_max {
             return Ok(());
         }
-        let calm = self.calm(moment)?;
-        let forgot = |observer: &Observer| own.state == State::Left && observer.held.is_none();
-        for observer in calm.observers.map(|number| self.observers[number].0) {
-            if observer.held != Some(calm.subject.own) && !forgot(&observer) {
+        let settled = self.quiesce(state)?;
+        let forgot = |observer: &Observer| own.state == State::Left && observer.current.is_none();
+        for observer in settled.observers.map(|number| self.observers[number].0) {
+            if observer.current != Some(settled.subject.own) && !forgot(&observer) {
                 return Err(format!(
-                    "the refutation does not win: {calm:?}, {observer:?}"
+                    "the refutation does not win: {settled:?}, {observer:?}"
                 ));
             }
         }
@@ -134,51 +143,59 @@ impl Explorer {
     }
 }
 
-fn explore(fault: Fault, bounds: Bounds) -> Result<usize, String> {
-    let mut explorer = Explorer::new(fault, bounds);
+fn explore(bug: InjectedBug, bounds: Bounds) -> Result<usize, String> {
+    let mut explorer = Explorer::new(bug, bounds);
     let first = explorer.first()?;
-    let moments = exhaust(first, |moment| {
-        explorer.check(moment)?;
-        explorer.next(moment)
+    let states = explore_states(first, |state| {
+        explorer.check(state)?;
+        explorer.next(state)
     })?;
     let views = explorer.observers.len();
-    println!("{bounds:?}: {moments} moments of {views} views");
-    Ok(moments)
+    println!("{bounds:?}: {states} states of {views} views");
+    Ok(states)
 }
 
-const REMEMBERING: Bounds = Bounds {
-    incarnation_last: 1,
-    lives: 2,
+const WITH_RESTART: Bounds = Bounds {
+    incarnation_max: 1,
+    generations: 2,
     forgets: false,
 };
-const FORGETFUL: Bounds = Bounds {
-    incarnation_last: 2,
-    lives: 1,
+const WITH_FORGETTING: Bounds = Bounds {
+    incarnation_max: 2,
+    generations: 1,
     forgets: true,
 };
 
 #[test]
-fn g_30_g_32_g_34_no_order_of_messages_breaks_a_rule_of_three_members() {
-    for (bounds, least) in [(REMEMBERING, 50_000), (FORGETFUL, 1_500)] {
-        let moments = explore(Fault::None, bounds).unwrap_or_else(|fault| panic!("{fault}"));
+fn g_30_g_32_g_34_merge_invariants_hold_in_every_interleaving_of_three_members() {
+    for (bounds, states_min) in [(WITH_RESTART, 50_000), (WITH_FORGETTING, 1_500)] {
+        let states = explore(InjectedBug::None, bounds).unwrap_or_else(|error| panic!("{error}"));
         assert!(
-            moments > least,
-            "the exploration has lost its cases: {moments}"
+            states > states_min,
+            "too few states were explored: {states}"
         );
     }
 }
 
 #[test]
-fn the_exploration_finds_what_is_broken_on_purpose() {
-    for (fault, bounds, words) in [
-        (Fault::LastWriter, REMEMBERING, "risen|undone"),
-        (Fault::Deaf, REMEMBERING, "does not win"),
-        (Fault::Amnesia, FORGETFUL, "risen|undone"),
+fn the_membership_model_check_finds_injected_bugs() {
+    for (bug, bounds, words) in [
+        (
+            InjectedBug::LastWriterWins,
+            WITH_RESTART,
+            "regressed|undone",
+        ),
+        (InjectedBug::NeverRefutes, WITH_RESTART, "does not win"),
+        (
+            InjectedBug::NoTombstones,
+            WITH_FORGETTING,
+            "regressed|undone",
+        ),
     ] {
-        let found = explore(fault, bounds).expect_err("a fault");
+        let found = explore(bug, bounds).expect_err("the injected bug is found");
         assert!(
             words.split('|').any(|word| found.contains(word)),
-            "{fault:?}: {found}"
+            "{bug:?}: {found}"
         );
     }
 }

@@ -7,10 +7,10 @@ use std::collections::HashMap;
 
 mod explore;
 
-use super::super::model::exhaust;
+use super::super::model::explore_states;
 use super::super::{Identity, Node};
-use crate::limits::{OBJECTIONS_PER_SECOND, Settings};
-use crate::member::{Ended, REACH_DATAGRAM, Record, Retired, Table};
+use crate::limits::{Settings, TOMBSTONE_REPLIES_PER_SECOND};
+use crate::member::{REACH_DATAGRAM, Record, Table, Tombstone, Tombstones};
 use crate::seal::{Cipher, Keyring, Label, Sealing, TokenBucket};
 use crate::time::Time;
 use crate::wire::{Address, Header, Kind, Message, State};
@@ -18,18 +18,18 @@ use crate::wire::{Address, Header, Kind, Message, State};
 const NOW: Time = Time::from_nanos(1);
 const END: Time = Time::from_nanos(u64::MAX);
 const CLUSTER: &str = "model";
-const LIVES_MAX: usize = 4;
+const PROCESSES_MAX: usize = 4;
 
 /// A deliberate bug that the model check must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+enum InjectedBug {
     None,
-    /// Anybody becomes present, whatever keys it has: the protocol as it was.
-    OpenDoor,
-    /// The old key is forgotten as soon as the new one is there.
-    Hasty,
-    /// Nobody looks whether the others have the key.
-    Idle,
+    /// A member is admitted even if it shares no key with the local one.
+    AdmitsAnyKey,
+    /// The old key is discarded as soon as the new one is installed.
+    RetiresEarly,
+    /// Members never check whether the others have the new key.
+    NeverAdvances,
 }
 
 /// One generation of a process: its name, and the epoch of the key it starts with.
@@ -39,28 +39,28 @@ struct Launch {
     epoch: u8,
 }
 
-/// The participants and the number of faults.
+/// The processes of one model check, and the faults that may occur in it.
 #[derive(Clone, Copy, Debug)]
 struct Scenario {
-    /// The first `founders` know each other; the others start at any time, a later life of a name
-    /// when the earlier one is over.
-    births: &'static [Launch],
-    founders: usize,
-    /// How many living members are taken for dead, crash, and leave.
-    mishaps: Mishaps,
+    /// The processes. The first `initial_members` start out knowing each other. The others start at
+    /// any time, but only after earlier processes with the same name have ended.
+    launches: &'static [Launch],
+    initial_members: usize,
+    /// The number of false deaths, crashes and leaves that may occur.
+    faults: FaultBudget,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Mishaps {
-    burials: u8,
+struct FaultBudget {
+    false_deaths: u8,
     crashes: u8,
     leaves: u8,
 }
 
 /// A possible claim about a generation: its state and, if it is alive, its description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-struct Assertion {
-    life: usize,
+struct ModelClaim {
+    process_id: usize,
     incarnation: u32,
     state: State,
     version: u32,
@@ -68,45 +68,45 @@ struct Assertion {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Act {
-    /// Takes in a saying, with its description or not.
-    Hear(usize, bool),
+enum Action {
+    /// Receives the claim with this index, with or without the description.
+    Receive(usize, bool),
     Install,
-    Tend,
-    Forget,
-    /// Takes another life for dead.
-    Bury(usize),
+    Advance,
+    RetireKey,
+    /// Declares another process dead.
+    DeclareDead(usize),
     Leave,
 }
 
-/// What distinguishes one state of a node from another.
+/// The part of a node's state that identifies it in the search.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct View {
-    life: usize,
-    holds: (u8, u8),
-    retires: bool,
+    process_id: usize,
+    key_epochs: (u8, u8),
+    retirement_scheduled: bool,
     leaving: bool,
-    held: Vec<Assertion>,
-    ended: [Option<Ended>; LIVES_MAX],
+    records: Vec<ModelClaim>,
+    tombstones: [Option<Tombstone>; PROCESSES_MAX],
 }
 
 /// The state from which a node is rebuilt.
-struct Kept {
+struct SavedNode {
     view: View,
     table: Table,
-    retired: Retired,
+    tombstones: Tombstones,
 }
 
 /// Every node state found so far, and its transitions.
 struct Explorer {
-    fault: Fault,
-    cast: Scenario,
+    bug: InjectedBug,
+    scenario: Scenario,
     sids: Vec<u64>,
-    nodes: Vec<Kept>,
+    nodes: Vec<SavedNode>,
     numbers: HashMap<View, usize>,
-    sayings: Vec<Assertion>,
-    said_of: HashMap<Assertion, usize>,
-    became: HashMap<(usize, Act), usize>,
+    claims: Vec<ModelClaim>,
+    claim_indices: HashMap<ModelClaim, usize>,
+    transitions: HashMap<(usize, Action), usize>,
 }
 
 fn key(epoch: u8) -> Sealing {
@@ -117,59 +117,68 @@ fn key(epoch: u8) -> Sealing {
     }
 }
 
-fn identity(cast: Scenario, life: usize, epoch: u8) -> Identity {
+fn identity(scenario: Scenario, process_id: usize, epoch: u8) -> Identity {
     Identity {
         cluster: CLUSTER.to_owned(),
-        name: cast.births[life].name.to_owned(),
-        address: Address::v4([10, 0, 0, life as u8], 1),
+        name: scenario.launches[process_id].name.to_owned(),
+        address: Address::v4([10, 0, 0, process_id as u8], 1),
         reach: REACH_DATAGRAM,
         properties: Vec::new(),
-        generation: 1 + life as u64,
+        generation: 1 + process_id as u64,
         sealing: key(epoch),
-        seed: 77 + life as u64,
+        seed: 77 + process_id as u64,
     }
 }
 
-fn born(cast: Scenario, life: usize, epoch: u8, table: Table) -> Node {
-    let identity = identity(cast, life, epoch);
+fn new_node(scenario: Scenario, process_id: usize, epoch: u8, table: Table) -> Node {
+    let identity = identity(scenario, process_id, epoch);
     Node::with_view(Settings::default(), &identity, table, NOW).expect("a member")
 }
 
 impl Explorer {
-    fn new(fault: Fault, cast: Scenario) -> Self {
-        let lives = 0..cast.births.len();
-        let sid = |life| born(cast, life, 0, Table::new(1, 2)).sid();
+    fn new(bug: InjectedBug, scenario: Scenario) -> Self {
+        let process_ids = 0..scenario.launches.len();
+        let sid = |process_id| new_node(scenario, process_id, 0, Table::new(1, 2)).sid();
         Self {
-            fault,
-            cast,
-            sids: lives.map(sid).collect(),
+            bug,
+            scenario,
+            sids: process_ids.map(sid).collect(),
             nodes: Vec::new(),
             numbers: HashMap::new(),
-            sayings: Vec::new(),
-            said_of: HashMap::new(),
-            became: HashMap::new(),
+            claims: Vec::new(),
+            claim_indices: HashMap::new(),
+            transitions: HashMap::new(),
         }
     }
 
     fn node(&self, number: usize) -> Node {
-        let kept = &self.nodes[number];
-        let (oldest, newest) = kept.view.holds;
-        let mut node = born(self.cast, kept.view.life, oldest, kept.table.clone());
+        let saved = &self.nodes[number];
+        let (oldest, newest) = saved.view.key_epochs;
+        let mut node = new_node(
+            self.scenario,
+            saved.view.process_id,
+            oldest,
+            saved.table.clone(),
+        );
         if oldest != newest {
             node.keyring.install(newest, &[newest; 32]).expect("a key");
         }
-        node.retired = kept.retired.clone();
-        node.leaving = kept.view.leaving;
-        node.turnover.retire_at = kept.view.retires.then_some(END);
-        node.objections = TokenBucket::new(OBJECTIONS_PER_SECOND, NOW);
+        node.tombstones = saved.tombstones.clone();
+        node.leaving = saved.view.leaving;
+        node.key_retirement.retire_at = saved.view.retirement_scheduled.then_some(END);
+        node.tombstone_reply_limit = TokenBucket::new(TOMBSTONE_REPLIES_PER_SECOND, NOW);
         node
     }
 
-    fn saying_of(&self, record: &Record) -> Assertion {
+    fn claim_of(&self, record: &Record) -> ModelClaim {
         let of = |sid: &u64| *sid == record.sid;
         let profile = &record.profile;
-        Assertion {
-            life: self.sids.iter().position(of).expect("nobody else"),
+        ModelClaim {
+            process_id: self
+                .sids
+                .iter()
+                .position(of)
+                .expect("only the scenario's processes exist"),
             incarnation: record.incarnation,
             state: record.state,
             version: profile.version,
@@ -177,135 +186,146 @@ impl Explorer {
         }
     }
 
-    fn view_of(&self, life: usize, node: &Node) -> View {
-        assert_eq!(node.sid(), self.sids[life], "nobody takes a new life here");
+    fn view_of(&self, process_id: usize, node: &Node) -> View {
+        assert_eq!(
+            node.sid(),
+            self.sids[process_id],
+            "no process starts a new generation"
+        );
         let records = node.table.iter();
-        let mut held: Vec<Assertion> = records.map(|(_, record)| self.saying_of(record)).collect();
-        held.sort_unstable();
-        let mut ended = [None; LIVES_MAX];
-        for (ended, sid) in ended.iter_mut().zip(&self.sids) {
-            *ended = node.retired.get(*sid);
+        let mut records: Vec<ModelClaim> =
+            records.map(|(_, record)| self.claim_of(record)).collect();
+        records.sort_unstable();
+        let mut tombstones = [None; PROCESSES_MAX];
+        for (tombstone, sid) in tombstones.iter_mut().zip(&self.sids) {
+            *tombstone = node.tombstones.get(*sid);
         }
         View {
-            life,
-            holds: (node.keyring.oldest(), node.keyring.newest()),
-            retires: node.turnover.retire_at.is_some(),
+            process_id,
+            key_epochs: (node.keyring.oldest(), node.keyring.newest()),
+            retirement_scheduled: node.key_retirement.retire_at.is_some(),
             leaving: node.leaving,
-            held,
-            ended,
+            records,
+            tombstones,
         }
     }
 
-    /// Finds or makes the number of a node's state.
-    fn number(&mut self, life: usize, node: &Node) -> usize {
-        let view = self.view_of(life, node);
+    /// Interns a node's state and returns its index.
+    fn number(&mut self, process_id: usize, node: &Node) -> usize {
+        let view = self.view_of(process_id, node);
         if let Some(&number) = self.numbers.get(&view) {
             return number;
         }
         let number = self.nodes.len();
         self.numbers.insert(view.clone(), number);
-        self.nodes.push(Kept {
+        self.nodes.push(SavedNode {
             view,
             table: node.table.clone(),
-            retired: node.retired.clone(),
+            tombstones: node.tombstones.clone(),
         });
         number
     }
 
-    fn intern(&mut self, saying: Assertion) -> usize {
-        let next = self.sayings.len();
-        let index = *self.said_of.entry(saying).or_insert(next);
+    fn intern(&mut self, claim: ModelClaim) -> usize {
+        let next = self.claims.len();
+        let index = *self.claim_indices.entry(claim).or_insert(next);
         if index == next {
-            assert!(next < 128, "too many sayings");
-            self.sayings.push(saying);
+            assert!(next < 128, "too many claims for the bit set");
+            self.claims.push(claim);
         }
         index
     }
 
-    fn act(&mut self, number: usize, act: Act) -> usize {
-        if let Some(&became) = self.became.get(&(number, act)) {
-            return became;
+    fn step(&mut self, number: usize, action: Action) -> usize {
+        if let Some(&result) = self.transitions.get(&(number, action)) {
+            return result;
         }
         let mut node = self.node(number);
-        self.perform(&mut node, act);
-        let became = self.number(self.nodes[number].view.life, &node);
-        self.became.insert((number, act), became);
-        became
+        self.perform(&mut node, action);
+        let result = self.number(self.nodes[number].view.process_id, &node);
+        self.transitions.insert((number, action), result);
+        result
     }
 
-    fn perform(&self, node: &mut Node, act: Act) {
-        match act {
-            Act::Hear(saying, whole) => self.hear(node, self.sayings[saying], whole),
-            Act::Install => {
+    fn perform(&self, node: &mut Node, action: Action) {
+        match action {
+            Action::Receive(claim, with_description) => {
+                self.receive(node, self.claims[claim], with_description);
+            }
+            Action::Install => {
                 node.install_key(NOW, 1, &[1; 32]).expect("the next key");
-                if self.fault == Fault::Hasty {
+                if self.bug == InjectedBug::RetiresEarly {
                     node.keyring.retire();
                 }
             }
-            Act::Tend if self.fault == Fault::Idle => {}
-            Act::Tend => node.tend_rotation(NOW),
-            Act::Forget => node.tend_turnover(END),
-            Act::Bury(life) => self.bury(node, life),
-            Act::Leave => node.leave(NOW),
+            Action::Advance if self.bug == InjectedBug::NeverAdvances => {}
+            Action::Advance => node.tick_rotation(NOW),
+            Action::RetireKey => node.tick_key_retirement(END),
+            Action::DeclareDead(process_id) => self.declare_dead(node, process_id),
+            Action::Leave => node.leave(NOW),
         }
     }
 
-    fn bury(&self, node: &mut Node, life: usize) {
-        let slot = node.table.find(self.sids[life]).expect("a known life");
+    fn declare_dead(&self, node: &mut Node, process_id: usize) {
+        let slot = node
+            .table
+            .find(self.sids[process_id])
+            .expect("a known process");
         node.accuse(NOW, slot);
         node.start_suspicion(NOW, slot, 1);
-        node.bury_expired(END);
+        node.declare_expired_dead(END);
     }
 
-    /// Through the door, from somebody who is present if anybody is, under a key we hold: whoever
-    /// may have passed it on.
-    fn hear(&self, node: &mut Node, saying: Assertion, whole: bool) {
+    /// Delivers a claim in a real datagram, sealed with the node's newest key. The sender is a
+    /// present third member if there is one, since any member may relay a claim.
+    fn receive(&self, node: &mut Node, claim: ModelClaim, with_description: bool) {
         let others = node.table.iter().filter(|(_, record)| {
-            record.state.is_present() && ![node.sid, self.sids[saying.life]].contains(&record.sid)
+            record.state.is_present()
+                && ![node.sid, self.sids[claim.process_id]].contains(&record.sid)
         });
         let sender = others.map(|(_, record)| record.sid).next();
-        let sender = sender.unwrap_or(self.sids[saying.life]);
+        let sender = sender.unwrap_or(self.sids[claim.process_id]);
         if sender == node.sid {
             return;
         }
         let epoch = node.keyring.newest();
         let ring = Keyring::new(Label::of(CLUSTER), &key(epoch), sender);
         let mut datagram = vec![0; 18];
-        self.write(saying, whole, &mut datagram);
+        self.write(claim, with_description, &mut datagram);
         ring.seal(Kind::Sealed, epoch, 1, node.sid, &mut datagram);
-        self.take(node, saying, &mut datagram);
+        self.deliver(node, claim, &mut datagram);
     }
 
-    fn take(&self, node: &mut Node, saying: Assertion, datagram: &mut [u8]) {
+    fn deliver(&self, node: &mut Node, claim: ModelClaim, datagram: &mut [u8]) {
         let own = (node.profile().installed, node.profile().ready);
-        let open = self.fault == Fault::OpenDoor;
-        if open {
-            dress(node, saying.keys);
+        let admits_any_key = self.bug == InjectedBug::AdmitsAnyKey;
+        if admits_any_key {
+            override_epochs(node, claim.keys);
         }
         let from = Address::v4([10, 0, 0, 99], 1);
         let _ = node.handle_datagram(NOW, from, datagram);
-        if open {
-            dress(node, own);
+        if admits_any_key {
+            override_epochs(node, own);
         }
     }
 
-    fn write(&self, saying: Assertion, whole: bool, out: &mut Vec<u8>) {
-        let (sid, incarnation) = (self.sids[saying.life], saying.incarnation);
+    fn write(&self, claim: ModelClaim, with_description: bool, out: &mut Vec<u8>) {
+        let (sid, incarnation) = (self.sids[claim.process_id], claim.incarnation);
         let reporter = 1;
-        let version = saying.version;
-        let mut profile = born(self.cast, saying.life, 0, Table::new(1, 2))
+        let version = claim.version;
+        let mut profile = new_node(self.scenario, claim.process_id, 0, Table::new(1, 2))
             .profile()
             .clone();
         profile.version = version;
-        (profile.installed, profile.ready) = saying.keys;
-        let message = match saying.state {
-            State::Alive if whole => Message::Alive(profile.describe(incarnation)),
+        (profile.installed, profile.ready) = claim.keys;
+        let message = match claim.state {
+            State::Alive if with_description => Message::Alive(profile.describe(incarnation)),
             State::Alive => Message::Refute {
                 sid,
                 incarnation,
                 version,
             },
-            State::Suspect => unreachable!("a suspicion is over at once here"),
+            State::Suspect => unreachable!("suspicions expire immediately in this model"),
             State::Dead => Message::Dead {
                 sid,
                 incarnation,
@@ -316,8 +336,8 @@ impl Explorer {
         message.encode(out);
     }
 
-    /// Whether what one node says to another now is let in: sealed as its record of the other has
-    /// it, or as a greeting.
+    /// Whether the node `to` accepts the header of a datagram from the node `from`, given the key
+    /// that `from` would choose for it.
     fn reaches(&self, from: usize, to: usize) -> bool {
         let (from, to) = (self.node(from), self.node(to));
         let record = from
@@ -325,7 +345,7 @@ impl Explorer {
             .find(to.sid)
             .and_then(|slot| from.table.get(slot));
         let newest = from.keyring.newest();
-        to.admit(&Header {
+        to.check_header(&Header {
             kind: Kind::Sealed,
             epoch: record.map_or(newest, |record| from.epoch_for(record)),
             sid: from.sid,
@@ -335,8 +355,8 @@ impl Explorer {
     }
 }
 
-/// Makes a node take itself for one that has other keys.
-fn dress(node: &mut Node, keys: (u8, u8)) {
+/// Overrides the key epochs that a node advertises, to bypass its check for a common key.
+fn override_epochs(node: &mut Node, keys: (u8, u8)) {
     let mut profile = node.profile().clone();
     (profile.installed, profile.ready) = keys;
     node.set_self(|record| record.profile = std::sync::Arc::new(profile));

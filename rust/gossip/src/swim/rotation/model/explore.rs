@@ -1,13 +1,13 @@
-//! The search over all interleavings.
+//! Searches all interleavings of the key rotation model, and checks its invariants.
 
 use std::collections::{HashMap, HashSet};
 
 use super::*;
 
-/// A process.
+/// The lifecycle of a process. A running one holds the index of its node state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Process {
-    Unborn,
+    NotStarted,
     Up(usize),
     Gone,
 }
@@ -15,183 +15,193 @@ enum Process {
 /// A global state: all processes and all messages sent so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct GlobalState {
-    processes: [Process; LIVES_MAX],
-    said: u128,
-    mishaps: Mishaps,
+    processes: [Process; PROCESSES_MAX],
+    sent: u128,
+    faults: FaultBudget,
 }
 
 impl GlobalState {
-    fn number(&self, life: usize) -> usize {
-        match self.processes[life] {
+    fn number(&self, process_id: usize) -> usize {
+        match self.processes[process_id] {
             Process::Up(number) => number,
-            Process::Unborn | Process::Gone => unreachable!("only who is up is asked"),
+            Process::NotStarted | Process::Gone => unreachable!("the process must be running"),
         }
     }
 
     fn up(&self) -> impl Iterator<Item = (usize, usize)> {
-        let lives = self.processes.into_iter().enumerate();
-        lives.filter_map(|(life, process)| match process {
-            Process::Up(number) => Some((life, number)),
-            Process::Unborn | Process::Gone => None,
+        let process_ids = self.processes.into_iter().enumerate();
+        process_ids.filter_map(|(process_id, process)| match process {
+            Process::Up(number) => Some((process_id, number)),
+            Process::NotStarted | Process::Gone => None,
         })
     }
 }
 
-/// A search and its results so far.
-struct Walk {
+/// The state-space search of one scenario, with its caches.
+struct Search {
     explorer: Explorer,
-    /// What each node says, as bits.
-    tells: HashMap<usize, u128>,
+    /// Cache of the claims that each node state sends, as a bit set.
+    claims_sent: HashMap<usize, u128>,
     reaches: HashMap<(usize, usize), bool>,
-    /// Processes that were found to end their rotation together.
-    ended: HashSet<[Process; LIVES_MAX]>,
+    /// The combinations of process states for which `check_liveness` has already run.
+    checked_for_liveness: HashSet<[Process; PROCESSES_MAX]>,
 }
 
-impl Walk {
-    fn new(fault: Fault, cast: Scenario) -> Self {
+impl Search {
+    fn new(bug: InjectedBug, scenario: Scenario) -> Self {
         Self {
-            explorer: Explorer::new(fault, cast),
-            tells: HashMap::new(),
+            explorer: Explorer::new(bug, scenario),
+            claims_sent: HashMap::new(),
             reaches: HashMap::new(),
-            ended: HashSet::new(),
+            checked_for_liveness: HashSet::new(),
         }
     }
 
-    fn tells(&mut self, number: usize) -> u128 {
-        if let Some(&told) = self.tells.get(&number) {
-            return told;
+    fn claims_sent(&mut self, number: usize) -> u128 {
+        if let Some(&sent) = self.claims_sent.get(&number) {
+            return sent;
         }
-        let held = self.explorer.nodes[number].view.held.clone();
-        let bits = held
+        let records = self.explorer.nodes[number].view.records.clone();
+        let bits = records
             .into_iter()
-            .map(|saying| 1 << self.explorer.intern(saying));
-        let told = bits.fold(0, |told: u128, bit: u128| told | bit);
-        self.tells.insert(number, told);
-        told
+            .map(|claim| 1 << self.explorer.intern(claim));
+        let sent = bits.fold(0, |sent: u128, bit: u128| sent | bit);
+        self.claims_sent.insert(number, sent);
+        sent
     }
 
-    fn put(&mut self, moment: GlobalState, life: usize, number: usize) -> GlobalState {
-        let mut next = moment;
-        next.processes[life] = match self.explorer.nodes[number].view.leaving {
+    fn put(&mut self, state: GlobalState, process_id: usize, number: usize) -> GlobalState {
+        let mut next = state;
+        next.processes[process_id] = match self.explorer.nodes[number].view.leaving {
             true => Process::Gone,
             false => Process::Up(number),
         };
-        next.said |= self.tells(number);
+        next.sent |= self.claims_sent(number);
         next
     }
 
     fn first(&mut self) -> GlobalState {
-        let cast = self.explorer.cast;
-        let mut moment = GlobalState {
-            processes: [Process::Unborn; LIVES_MAX],
-            said: 0,
-            mishaps: cast.mishaps,
+        let scenario = self.explorer.scenario;
+        let mut state = GlobalState {
+            processes: [Process::NotStarted; PROCESSES_MAX],
+            sent: 0,
+            faults: scenario.faults,
         };
-        for life in 0..cast.founders {
+        for process_id in 0..scenario.initial_members {
             let mut table = Table::new(1, 2);
-            for other in 0..cast.founders {
-                let node = born(cast, other, 0, Table::new(1, 2));
+            for other in 0..scenario.initial_members {
+                let node = new_node(scenario, other, 0, Table::new(1, 2));
                 table.insert(node.record().clone());
             }
-            let number = self.explorer.number(life, &born(cast, life, 0, table));
-            moment = self.put(moment, life, number);
+            let number = self
+                .explorer
+                .number(process_id, &new_node(scenario, process_id, 0, table));
+            state = self.put(state, process_id, number);
         }
-        moment
+        state
     }
 
-    /// Words without descriptions matter where somebody was taken for dead.
-    fn heard(&self, moment: GlobalState) -> Vec<Act> {
-        let claims = self.explorer.cast.mishaps.burials > 0;
-        let mut acts = Vec::new();
-        for (index, saying) in self.explorer.sayings.iter().enumerate() {
-            if moment.said >> index & 1 == 1 {
-                let whole = saying.state == State::Alive;
-                acts.push(Act::Hear(index, whole));
-                acts.extend((whole && claims).then_some(Act::Hear(index, false)));
+    /// Lists the deliveries of every claim sent so far. Refutations without a description matter
+    /// only in scenarios with false deaths.
+    fn receive_actions(&self, state: GlobalState) -> Vec<Action> {
+        let can_refute = self.explorer.scenario.faults.false_deaths > 0;
+        let mut actions = Vec::new();
+        for (index, claim) in self.explorer.claims.iter().enumerate() {
+            if state.sent >> index & 1 == 1 {
+                let with_description = claim.state == State::Alive;
+                actions.push(Action::Receive(index, with_description));
+                actions.extend(
+                    (with_description && can_refute).then_some(Action::Receive(index, false)),
+                );
             }
         }
-        acts
+        actions
     }
 
-    fn own_acts(&self, number: usize) -> Vec<Act> {
+    fn local_actions(&self, number: usize) -> Vec<Action> {
         let view = &self.explorer.nodes[number].view;
-        let mut acts = vec![Act::Tend];
-        acts.extend((view.holds == (0, 0)).then_some(Act::Install));
-        acts.extend(view.retires.then_some(Act::Forget));
-        acts
+        let mut actions = vec![Action::Advance];
+        actions.extend((view.key_epochs == (0, 0)).then_some(Action::Install));
+        actions.extend(view.retirement_scheduled.then_some(Action::RetireKey));
+        actions
     }
 
-    fn next(&mut self, moment: GlobalState) -> Vec<GlobalState> {
+    fn next(&mut self, state: GlobalState) -> Vec<GlobalState> {
         let mut next = Vec::new();
-        for (life, number) in moment.up() {
-            let mut acts = self.heard(moment);
-            acts.extend(self.own_acts(number));
-            for act in acts {
-                let number = self.explorer.act(number, act);
-                next.push(self.put(moment, life, number));
+        for (process_id, number) in state.up() {
+            let mut actions = self.receive_actions(state);
+            actions.extend(self.local_actions(number));
+            for action in actions {
+                let number = self.explorer.step(number, action);
+                next.push(self.put(state, process_id, number));
             }
-            self.mishaps_of(moment, life, number, &mut next);
+            self.push_faults(state, process_id, number, &mut next);
         }
-        self.births(moment, &mut next);
+        self.launches(state, &mut next);
         next
     }
 
-    fn mishaps_of(
+    fn push_faults(
         &mut self,
-        moment: GlobalState,
-        life: usize,
+        state: GlobalState,
+        process_id: usize,
         number: usize,
         next: &mut Vec<GlobalState>,
     ) {
-        let held = self.explorer.nodes[number].view.held.clone();
-        let others = held
+        let records = self.explorer.nodes[number].view.records.clone();
+        let others = records
             .iter()
-            .filter(|saying| saying.life != life && saying.state.is_present());
+            .filter(|claim| claim.process_id != process_id && claim.state.is_present());
         for other in others {
-            let gone = moment.processes[other.life] == Process::Gone;
-            if let Some(burials) = moment.mishaps.burials.checked_sub(u8::from(!gone)) {
-                let number = self.explorer.act(number, Act::Bury(other.life));
-                let mut after = self.put(moment, life, number);
-                after.mishaps.burials = burials;
+            let gone = state.processes[other.process_id] == Process::Gone;
+            if let Some(false_deaths) = state.faults.false_deaths.checked_sub(u8::from(!gone)) {
+                let number = self
+                    .explorer
+                    .step(number, Action::DeclareDead(other.process_id));
+                let mut after = self.put(state, process_id, number);
+                after.faults.false_deaths = false_deaths;
                 next.push(after);
             }
         }
-        if let Some(crashes) = moment.mishaps.crashes.checked_sub(1) {
-            let mut after = moment;
-            after.processes[life] = Process::Gone;
-            after.mishaps.crashes = crashes;
+        if let Some(crashes) = state.faults.crashes.checked_sub(1) {
+            let mut after = state;
+            after.processes[process_id] = Process::Gone;
+            after.faults.crashes = crashes;
             next.push(after);
         }
-        if let Some(leaves) = moment.mishaps.leaves.checked_sub(1) {
-            let number = self.explorer.act(number, Act::Leave);
-            let mut after = self.put(moment, life, number);
-            after.processes[life] = Process::Gone;
-            after.mishaps.leaves = leaves;
+        if let Some(leaves) = state.faults.leaves.checked_sub(1) {
+            let number = self.explorer.step(number, Action::Leave);
+            let mut after = self.put(state, process_id, number);
+            after.processes[process_id] = Process::Gone;
+            after.faults.leaves = leaves;
             next.push(after);
         }
     }
 
-    /// Processes that may start now.
-    fn births(&mut self, moment: GlobalState, next: &mut Vec<GlobalState>) {
-        let cast = self.explorer.cast;
-        for (life, birth) in cast.births.iter().enumerate() {
-            let earlier = |other: &usize| cast.births[*other].name == birth.name;
-            let over = |other: usize| moment.processes[other] == Process::Gone;
-            if moment.processes[life] == Process::Unborn && (0..life).filter(earlier).all(over) {
-                let node = born(cast, life, birth.epoch, Table::new(1, 2));
-                let number = self.explorer.number(life, &node);
-                next.push(self.put(moment, life, number));
+    /// Adds a successor state for each process that may start now.
+    fn launches(&mut self, state: GlobalState, next: &mut Vec<GlobalState>) {
+        let scenario = self.explorer.scenario;
+        for (process_id, launch) in scenario.launches.iter().enumerate() {
+            let earlier = |other: &usize| scenario.launches[*other].name == launch.name;
+            let over = |other: usize| state.processes[other] == Process::Gone;
+            if state.processes[process_id] == Process::NotStarted
+                && (0..process_id).filter(earlier).all(over)
+            {
+                let node = new_node(scenario, process_id, launch.epoch, Table::new(1, 2));
+                let number = self.explorer.number(process_id, &node);
+                next.push(self.put(state, process_id, number));
             }
         }
     }
 
-    /// Two members that hold each other for present have a key in common.
-    fn judge(&self, moment: GlobalState) -> Result<(), String> {
-        for (life, number) in moment.up() {
-            for (other, another) in moment.up().filter(|(other, _)| *other > life) {
+    /// Checks that any two members that consider each other present share a key.
+    fn check_common_key(&self, state: GlobalState) -> Result<(), String> {
+        for (process_id, number) in state.up() {
+            for (other, another) in state.up().filter(|(other, _)| *other > process_id) {
                 let (one, two) = (self.view(number), self.view(another));
-                let apart = one.holds.1 < two.holds.0 || two.holds.1 < one.holds.0;
-                if apart && holds_present(one, other) && holds_present(two, life) {
+                let apart =
+                    one.key_epochs.1 < two.key_epochs.0 || two.key_epochs.1 < one.key_epochs.0;
+                if apart && sees_present(one, other) && sees_present(two, process_id) {
                     return Err(format!("no common key: {one:?}, {two:?}"));
                 }
             }
@@ -203,47 +213,48 @@ impl Walk {
         &self.explorer.nodes[number].view
     }
 
-    /// When nothing goes wrong any more and all are given the key, all forget the old one and hold
-    /// each other for present.
-    fn check_end(&mut self, moment: GlobalState) -> Result<(), String> {
-        if !self.ended.insert(moment.processes) {
+    /// Checks that, once faults stop and all members get the new key, all discard the old key and
+    /// consider each other present.
+    fn check_liveness(&mut self, state: GlobalState) -> Result<(), String> {
+        if !self.checked_for_liveness.insert(state.processes) {
             return Ok(());
         }
-        let mut calm = moment;
+        let mut settled = state;
         loop {
-            let before = calm.processes;
-            for (life, _) in moment.up() {
-                calm = self.calmed(calm, life);
+            let before = settled.processes;
+            for (process_id, _) in state.up() {
+                settled = self.step_without_faults(settled, process_id);
             }
-            if calm.processes == before {
-                return self.judge_end(calm);
+            if settled.processes == before {
+                return self.check_rotation_finished(settled);
             }
         }
     }
 
-    /// What becomes of a member that does what is due and hears what it can of the others.
-    fn calmed(&mut self, moment: GlobalState, life: usize) -> GlobalState {
-        let mut own = moment.number(life);
+    /// Lets one member run its pending local actions, and receive the claims of all members that
+    /// can reach it.
+    fn step_without_faults(&mut self, state: GlobalState, process_id: usize) -> GlobalState {
+        let mut own = state.number(process_id);
         let view = self.view(own);
-        let gone = |other: usize| moment.processes[other] == Process::Gone;
-        let mut acts = self.own_acts(own);
-        let lost = (0..LIVES_MAX).filter(|&other| gone(other) && holds_present(view, other));
-        acts.extend(lost.map(Act::Bury));
-        for (_, number) in moment.up().filter(|(other, _)| *other != life) {
+        let gone = |other: usize| state.processes[other] == Process::Gone;
+        let mut actions = self.local_actions(own);
+        let lost = (0..PROCESSES_MAX).filter(|&other| gone(other) && sees_present(view, other));
+        actions.extend(lost.map(Action::DeclareDead));
+        for (_, number) in state.up().filter(|(other, _)| *other != process_id) {
             if self.reaches(number, own) {
-                let told = self.tells(number);
-                let all = (0..self.explorer.sayings.len()).filter(|index| told >> index & 1 == 1);
-                acts.extend(all.map(|index| Act::Hear(index, true)));
+                let sent = self.claims_sent(number);
+                let all = (0..self.explorer.claims.len()).filter(|index| sent >> index & 1 == 1);
+                actions.extend(all.map(|index| Action::Receive(index, true)));
             }
         }
-        for act in acts {
-            let installs = act == Act::Install && self.view(own).holds != (0, 0);
-            let buried = matches!(act, Act::Bury(other) if !holds_present(self.view(own), other));
-            if !installs && !buried {
-                own = self.explorer.act(own, act);
+        for action in actions {
+            let installs = action == Action::Install && self.view(own).key_epochs != (0, 0);
+            let already_dead = matches!(action, Action::DeclareDead(other) if !sees_present(self.view(own), other));
+            if !installs && !already_dead {
+                own = self.explorer.step(own, action);
             }
         }
-        self.put(moment, life, own)
+        self.put(state, process_id, own)
     }
 
     fn reaches(&mut self, from: usize, to: usize) -> bool {
@@ -252,13 +263,13 @@ impl Walk {
         *known.or_insert_with(|| explorer.reaches(from, to))
     }
 
-    fn judge_end(&self, calm: GlobalState) -> Result<(), String> {
-        for (life, number) in calm.up() {
+    fn check_rotation_finished(&self, settled: GlobalState) -> Result<(), String> {
+        for (process_id, number) in settled.up() {
             let view = self.view(number);
-            let apart = calm
+            let apart = settled
                 .up()
-                .any(|(other, _)| other != life && !holds_present(view, other));
-            if view.holds != (1, 1) || apart {
+                .any(|(other, _)| other != process_id && !sees_present(view, other));
+            if view.key_epochs != (1, 1) || apart {
                 return Err(format!("the rotation does not end: {view:?}"));
             }
         }
@@ -271,101 +282,101 @@ impl std::fmt::Debug for View {
         write!(
             f,
             "{} with keys {:?}: {:?}",
-            self.life, self.holds, self.held
+            self.process_id, self.key_epochs, self.records
         )
     }
 }
 
-fn holds_present(view: &View, life: usize) -> bool {
-    let mut held = view.held.iter();
-    held.any(|saying| saying.life == life && saying.state.is_present())
+fn sees_present(view: &View, process_id: usize) -> bool {
+    let mut records = view.records.iter();
+    records.any(|claim| claim.process_id == process_id && claim.state.is_present())
 }
 
-fn explore(fault: Fault, cast: Scenario) -> Result<usize, String> {
-    let mut walk = Walk::new(fault, cast);
-    let first = walk.first();
-    let moments = exhaust(first, |moment| {
-        walk.judge(moment)?;
-        walk.check_end(moment)?;
-        Ok(walk.next(moment))
+fn explore(bug: InjectedBug, scenario: Scenario) -> Result<usize, String> {
+    let mut search = Search::new(bug, scenario);
+    let first = search.first();
+    let states = explore_states(first, |state| {
+        search.check_common_key(state)?;
+        search.check_liveness(state)?;
+        Ok(search.next(state))
     })?;
-    let views = walk.explorer.nodes.len();
-    println!("{cast:?}: {moments} moments of {views} views");
-    Ok(moments)
+    let views = search.explorer.nodes.len();
+    println!("{scenario:?}: {states} states of {views} views");
+    Ok(states)
 }
 
-const fn cast(
-    births: &'static [Launch],
-    founders: usize,
-    (burials, crashes, leaves): (u8, u8, u8),
+const fn scenario(
+    launches: &'static [Launch],
+    initial_members: usize,
+    (false_deaths, crashes, leaves): (u8, u8, u8),
 ) -> Scenario {
-    let mishaps = Mishaps {
-        burials,
+    let faults = FaultBudget {
+        false_deaths,
         crashes,
         leaves,
     };
     Scenario {
-        births,
-        founders,
-        mishaps,
+        launches,
+        initial_members,
+        faults,
     }
 }
 
-const fn birth(name: &'static str, epoch: u8) -> Launch {
+const fn launch(name: &'static str, epoch: u8) -> Launch {
     Launch { name, epoch }
 }
 
-const A: Launch = birth("a", 0);
-const B: Launch = birth("b", 0);
-const OLD: Launch = birth("c", 0);
-const NEW: Launch = birth("c", 1);
-const NEW_TOO: Launch = birth("d", 1);
+const A: Launch = launch("a", 0);
+const B: Launch = launch("b", 0);
+const OLD: Launch = launch("c", 0);
+const NEW: Launch = launch("c", 1);
+const NEW_TOO: Launch = launch("d", 1);
 
-/// Three members of which one leaves, or crashes.
-const ONE_LEAVES: Scenario = cast(&[A, B, OLD], 3, (0, 0, 1));
-const ONE_CRASHES: Scenario = cast(&[A, B, OLD], 3, (0, 1, 0));
-/// A third one comes with the old key, or with the new, while another crashes or leaves.
-const OLD_COMES: Scenario = cast(&[A, B, OLD], 2, (0, 1, 0));
-const NEW_COMES: Scenario = cast(&[A, B, NEW], 2, (0, 1, 1));
-const BOTH_COME: Scenario = cast(&[A, OLD, NEW_TOO], 1, (0, 1, 0));
-/// One crashes and comes back with the old key, or with the new.
-const OLD_RETURNS: Scenario = cast(&[A, OLD, OLD], 2, (0, 1, 0));
-const NEW_RETURNS: Scenario = cast(&[A, B, OLD, NEW], 3, (0, 1, 0));
-/// One is taken for dead and lives.
-const BURIED: Scenario = cast(&[A, B], 2, (1, 0, 0));
+/// Three members, one of which leaves or crashes during the rotation.
+const ONE_LEAVES: Scenario = scenario(&[A, B, OLD], 3, (0, 0, 1));
+const ONE_CRASHES: Scenario = scenario(&[A, B, OLD], 3, (0, 1, 0));
+/// A third member joins with only the old or only the new key, while another crashes or leaves.
+const OLD_KEY_JOINS: Scenario = scenario(&[A, B, OLD], 2, (0, 1, 0));
+const NEW_KEY_JOINS: Scenario = scenario(&[A, B, NEW], 2, (0, 1, 1));
+const BOTH_KEYS_JOIN: Scenario = scenario(&[A, OLD, NEW_TOO], 1, (0, 1, 0));
+/// A member crashes and restarts with only the old or only the new key.
+const OLD_KEY_RESTARTS: Scenario = scenario(&[A, OLD, OLD], 2, (0, 1, 0));
+const NEW_KEY_RESTARTS: Scenario = scenario(&[A, B, OLD, NEW], 3, (0, 1, 0));
+/// A live member is wrongly declared dead.
+const FALSE_DEATH: Scenario = scenario(&[A, B], 2, (1, 0, 0));
 
 #[test]
-fn g_60_g_62_no_order_of_messages_parts_members_by_their_keys() {
-    for (cast, least) in [
+fn g_60_g_62_members_share_a_key_and_finish_rotating_in_every_interleaving() {
+    for (scenario, states_min) in [
         (ONE_LEAVES, 100_000),
         (ONE_CRASHES, 25_000),
-        (OLD_COMES, 150_000),
-        (NEW_COMES, 80_000),
-        (BOTH_COME, 14_000),
-        (OLD_RETURNS, 4_500),
-        (NEW_RETURNS, 180_000),
-        (BURIED, 30_000),
+        (OLD_KEY_JOINS, 150_000),
+        (NEW_KEY_JOINS, 80_000),
+        (BOTH_KEYS_JOIN, 14_000),
+        (OLD_KEY_RESTARTS, 4_500),
+        (NEW_KEY_RESTARTS, 180_000),
+        (FALSE_DEATH, 30_000),
     ] {
-        let moments =
-            explore(Fault::None, cast).unwrap_or_else(|fault| panic!("{cast:?}: {fault}"));
+        let states = explore(InjectedBug::None, scenario)
+            .unwrap_or_else(|error| panic!("{scenario:?}: {error}"));
         assert!(
-            moments > least,
-            "the exploration has lost its cases: {moments}"
+            states > states_min,
+            "too few states were explored: {states}"
         );
     }
 }
 
 #[test]
-fn the_exploration_of_rotations_finds_what_is_broken_on_purpose() {
-    for (fault, cast, words) in [
-        (Fault::OpenDoor, OLD_COMES, "no common key"),
-        (Fault::OpenDoor, NEW_COMES, "no common key"),
-        (Fault::OpenDoor, OLD_RETURNS, "no common key"),
-        (Fault::OpenDoor, BURIED, "no common key"),
-        (Fault::Hasty, ONE_CRASHES, "no common key"),
-        (Fault::Idle, ONE_CRASHES, "does not end"),
+fn the_rotation_model_check_finds_injected_bugs() {
+    for (bug, scenario, words) in [
+        (InjectedBug::AdmitsAnyKey, OLD_KEY_JOINS, "no common key"),
+        (InjectedBug::AdmitsAnyKey, NEW_KEY_JOINS, "no common key"),
+        (InjectedBug::AdmitsAnyKey, OLD_KEY_RESTARTS, "no common key"),
+        (InjectedBug::AdmitsAnyKey, FALSE_DEATH, "no common key"),
+        (InjectedBug::RetiresEarly, ONE_CRASHES, "no common key"),
+        (InjectedBug::NeverAdvances, ONE_CRASHES, "does not end"),
     ] {
-        let found = explore(fault, cast).expect_err("a fault");
-        assert!(found.contains(words), "{fault:?}: {found}");
+        let found = explore(bug, scenario).expect_err("the injected bug is found");
+        assert!(found.contains(words), "{bug:?}: {found}");
     }
 }

@@ -1,4 +1,4 @@
-//! Rounds of gossip.
+//! Disseminates rumours in gossip rounds (G-52).
 
 use crate::limits::FAST_ROUND_FACTOR;
 use crate::time::Time;
@@ -8,18 +8,20 @@ use super::output::Content;
 use super::rumours::{Rank, Rumour};
 
 impl Node {
-    /// Takes up a rumour about the member in `slot`, and has it leave: at once when no round was
-    /// due lately, so that a rumour crosses a quiet cluster at the speed of its network; with the
-    /// next round otherwise.
-    pub(super) fn repeat(&mut self, now: Time, slot: u32, rumour: Rumour) {
-        let haste = if rumour.is_hasty() {
+    /// Queues a rumour about the member in `slot`, and schedules a gossip round. If there was no
+    /// recent round it is due immediately, so that a rumour crosses an idle cluster at network
+    /// speed.
+    pub(super) fn enqueue_rumour(&mut self, now: Time, slot: u32, rumour: Rumour) {
+        let fast_sends = if rumour.needs_fast_dissemination() {
             (2 * self.sends_max(rumour.rank)).div_ceil(3)
         } else {
             0
         };
-        self.rumours.push(slot, rumour, haste);
+        self.rumours.push(slot, rumour, fast_sends);
         let next = if self.settings.gossip_eager {
-            let earliest = self.gossiped.map(|last| last.after_millis(self.pace_ms()));
+            let earliest = self
+                .last_gossip
+                .map(|last| last.after_millis(self.round_interval_ms()));
             earliest.map_or(now, |earliest| earliest.max(now))
         } else {
             now.after_millis(self.settings.gossip_interval_ms.into())
@@ -27,54 +29,58 @@ impl Node {
         self.gossip_at = Some(self.gossip_at.map_or(next, |due| due.min(next)));
     }
 
-    /// Milliseconds from one round to the next: few while a rumour is in haste.
-    fn pace_ms(&self) -> u64 {
+    /// The time between gossip rounds, which is shorter during fast dissemination.
+    fn round_interval_ms(&self) -> u64 {
         let interval = u64::from(self.settings.gossip_interval_ms);
-        if self.settings.gossip_eager && self.rumours.are_in_haste() {
+        if self.settings.gossip_eager && self.rumours.needs_fast_rounds() {
             interval / FAST_ROUND_FACTOR
         } else {
             interval
         }
     }
 
-    /// Datagrams of ours that carry a rumour of this rank. A further accusation only has to reach
-    /// somebody who has heard of the others.
+    /// The retransmission budget for a rumour of this rank. A confirmation gets only a third,
+    /// because it merely shortens a suspicion that is already spreading.
     pub(super) fn sends_max(&self, rank: Rank) -> u16 {
         let count = self.table.present();
         match rank {
             Rank::Own | Rank::Leave | Rank::Death | Rank::Refutation => {
                 self.settings.sends_max(true, count)
             }
-            Rank::Suspicion | Rank::Arrival | Rank::Description => {
+            Rank::Suspicion | Rank::Join | Rank::Description => {
                 self.settings.sends_max(false, count)
             }
             Rank::Confirmation => self.settings.sends_max(false, count).div_ceil(3),
         }
     }
 
-    /// One round: the same few rumours to a few members. Rounds end with the last rumour, and are
-    /// put off when what was in haste is no more.
+    /// Runs a gossip round: sends the queued rumours to a few random members. Rounds stop when the
+    /// queue is empty, and a round is postponed if fast dissemination has ended since it was
+    /// scheduled.
     pub(super) fn gossip(&mut self, now: Time) {
         if self.rumours.is_empty() {
             self.gossip_at = None;
             return;
         }
-        let earliest = self.gossiped.map(|last| last.after_millis(self.pace_ms()));
+        let earliest = self
+            .last_gossip
+            .map(|last| last.after_millis(self.round_interval_ms()));
         if let Some(later) = earliest.filter(|&earliest| earliest > now) {
             self.gossip_at = Some(later);
             return;
         }
-        self.gossiped = Some(now);
-        self.gossip_at = Some(now.after_millis(self.pace_ms()));
+        self.last_gossip = Some(now);
+        self.gossip_at = Some(now.after_millis(self.round_interval_ms()));
         for slot in self.pick_present(self.settings.gossip_fanout, None) {
             self.send_to_slot(slot, Content::Gossip);
         }
     }
 
-    /// Up to `count` different members that are present, without ourselves and `without`.
+    /// Picks up to `count` distinct present members at random, excluding the local one and
+    /// `without`.
     pub(super) fn pick_present(&mut self, count: u32, without: Option<u32>) -> Vec<u32> {
         let mut picked: Vec<u32> = Vec::with_capacity(count as usize);
-        let own = self.own;
+        let own = self.own_slot;
         for _ in 0..count {
             let slot = self.table.pick(&mut self.random, |slot, record| {
                 record.state.is_present()

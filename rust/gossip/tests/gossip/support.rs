@@ -1,4 +1,4 @@
-//! A few members whose datagrams pass through the test's hands.
+//! A small cluster whose datagrams the test delivers, records and forges.
 
 use ztransport_gossip::member::{REACH_DATAGRAM, REACH_STREAM};
 use ztransport_gossip::seal::{Cipher, Keyring, Label, Sealing};
@@ -33,35 +33,34 @@ pub fn identity(number: u8, sealing: Sealing) -> Identity {
 }
 
 pub fn node(number: u8) -> Node {
-    Node::new(Settings::default(), &identity(number, key(1)), Time::ZERO)
-        .expect("a member as it should be")
+    Node::new(Settings::default(), &identity(number, key(1)), Time::ZERO).expect("a valid member")
 }
 
-/// One datagram on its way.
+/// A sent datagram with its source and destination.
 #[derive(Clone, Debug)]
-pub struct Flight {
+pub struct Packet {
     pub from: Address,
     pub to: Address,
     pub bytes: Vec<u8>,
 }
 
-/// Members, a clock, and everything that was ever sent.
-pub struct Table {
+/// The members under test, their virtual clock, and a recording of all exchanged datagrams.
+pub struct TestCluster {
     pub nodes: Vec<Node>,
     pub now: Time,
-    pub recorded: Vec<Flight>,
+    pub recorded: Vec<Packet>,
 }
 
-pub fn sent(node: &mut Node) -> Vec<Flight> {
-    let (from, mut out, mut flights) = (node.profile().address, Vec::new(), Vec::new());
+pub fn sent(node: &mut Node) -> Vec<Packet> {
+    let (from, mut out, mut packets) = (node.profile().address, Vec::new(), Vec::new());
     while let Some(transmit) = node.poll_transmit(&mut out) {
         let (to, bytes) = (transmit.to, out.clone());
-        flights.push(Flight { from, to, bytes });
+        packets.push(Packet { from, to, bytes });
     }
-    flights
+    packets
 }
 
-impl Table {
+impl TestCluster {
     pub fn new(count: u8) -> Self {
         Self::of((1..=count).map(node).collect())
     }
@@ -74,48 +73,48 @@ impl Table {
         }
     }
 
-    /// Members that know each other.
+    /// Creates `count` members, and runs until all know each other.
     pub fn joined(count: u8) -> Self {
-        let mut table = Self::new(count);
-        let seed = table.nodes[0].profile().address;
-        let now = table.now;
-        table.nodes[1..]
+        let mut cluster = Self::new(count);
+        let seed = cluster.nodes[0].profile().address;
+        let now = cluster.now;
+        cluster.nodes[1..]
             .iter_mut()
-            .for_each(|node| node.join(now, &[seed]).expect("a member as it should be"));
-        table.run(3_000);
-        let counts: Vec<u32> = table
+            .for_each(|node| node.join(now, &[seed]).expect("a valid member"));
+        cluster.run(3_000);
+        let counts: Vec<u32> = cluster
             .nodes
             .iter()
             .map(|node| node.view().present())
             .collect();
         assert_eq!(counts, vec![u32::from(count); count.into()]);
-        table
+        cluster
     }
 
-    pub fn deliver(&mut self, flight: &Flight) -> Option<Result<(), ztransport_gossip::Drop>> {
+    pub fn deliver(&mut self, packet: &Packet) -> Option<Result<(), ztransport_gossip::Drop>> {
         let now = self.now;
         let to = self
             .nodes
             .iter_mut()
-            .find(|node| node.profile().address == flight.to)?;
-        Some(to.handle_datagram(now, flight.from, &mut flight.bytes.clone()))
+            .find(|node| node.profile().address == packet.to)?;
+        Some(to.handle_datagram(now, packet.from, &mut packet.bytes.clone()))
     }
 
-    /// Delivers at once whatever is sent, until nobody has anything to say.
+    /// Delivers datagrams without delay until no member has any left to send.
     pub fn exchange(&mut self) {
         loop {
-            let flights: Vec<Flight> = self.nodes.iter_mut().flat_map(sent).collect();
-            if flights.is_empty() {
+            let packets: Vec<Packet> = self.nodes.iter_mut().flat_map(sent).collect();
+            if packets.is_empty() {
                 return;
             }
-            for flight in flights {
-                self.deliver(&flight);
-                self.recorded.push(flight);
+            for packet in packets {
+                self.deliver(&packet);
+                self.recorded.push(packet);
             }
         }
     }
 
-    /// Lets `millis` pass in steps of 10.
+    /// Advances the clock by `millis` in steps of 10 ms, running timers and delivering datagrams.
     pub fn run(&mut self, millis: u64) {
         self.exchange();
         for _ in 0..millis / 10 {
@@ -129,14 +128,14 @@ impl Table {
     }
 }
 
-/// A sender of the cluster that says what the test wants.
-pub struct Voice {
+/// Seals arbitrary messages under a chosen sender id and key.
+pub struct FakeSender {
     pub keyring: Keyring,
     pub sid: u64,
     pub counter: u64,
 }
 
-impl Voice {
+impl FakeSender {
     pub fn new(sid: u64, sealing: &Sealing) -> Self {
         Self {
             keyring: Keyring::new(Label::of(CLUSTER), sealing, sid),
@@ -145,16 +144,17 @@ impl Voice {
         }
     }
 
-    /// That of a member which says no more itself.
+    /// Impersonates `node`. The counter starts far ahead, so the real member's later datagrams are
+    /// rejected as replays.
     pub fn of(node: &Node) -> Self {
         Self::new(node.sid(), &key(1))
     }
 
-    pub fn say(&mut self, receiver: &Node, messages: &[Message<'_>]) -> Vec<u8> {
-        self.say_as(Kind::Sealed, receiver.sid(), messages)
+    pub fn seal(&mut self, receiver: &Node, messages: &[Message<'_>]) -> Vec<u8> {
+        self.seal_as(Kind::Sealed, receiver.sid(), messages)
     }
 
-    pub fn say_as(&mut self, kind: Kind, receiver: u64, messages: &[Message<'_>]) -> Vec<u8> {
+    pub fn seal_as(&mut self, kind: Kind, receiver: u64, messages: &[Message<'_>]) -> Vec<u8> {
         let mut out = vec![0; 18];
         messages.iter().for_each(|message| message.encode(&mut out));
         self.counter += 1;
@@ -163,7 +163,7 @@ impl Voice {
     }
 }
 
-/// Another start of the same member.
+/// The identity of a restarted member: the same name, with a new id and a later generation.
 pub fn identity_with_seed(number: u8, seed: u64) -> Identity {
     Identity {
         seed,

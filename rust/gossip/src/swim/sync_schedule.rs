@@ -1,0 +1,264 @@
+//! Decides when to start an anti-entropy exchange (G-41, G-43).
+//!
+//! Every ping and ack carries the digest of its sender's view. A mismatch is normal while a rumour
+//! spreads, so an exchange starts only once mismatches have persisted for a dissemination time.
+//! Exchanges that bring nothing new back off exponentially.
+//!
+//! An exchange that reports many members as newly alive means that this member is new, or that a
+//! partition has healed. The member then *catches up*: it syncs with a random member every gossip
+//! interval, until several exchanges in a row bring nothing or the digests match.
+
+use crate::limits::{BUCKETS, SYNC_DATAGRAMS_MAX, Settings};
+use crate::member::Table;
+use crate::time::Time;
+use crate::wire::Message;
+
+/// Number of consecutive empty exchanges before backoff starts. The first members tried may lack
+/// the same updates as this one.
+const EMPTY_SYNCS_BEFORE_BACKOFF: u32 = 3;
+/// Maximum number of times that backoff doubles the interval between exchanges.
+const DOUBLINGS_MAX: u32 = 4;
+/// Catching up starts when one exchange reports this many members as newly alive.
+const CATCH_UP_THRESHOLD: u32 = 256;
+
+/// Tracks whether other members' digests match the local one, and when to sync next.
+#[derive(Clone, Debug)]
+pub(super) struct SyncSchedule {
+    /// The start of the current run of matching digests, and the digest that matched.
+    matched: Option<(Time, u64)>,
+    differs_since: Option<Time>,
+    /// The last time that a received digest differed from the local one.
+    last_mismatch: Time,
+    /// The start time of the last exchange.
+    last_start: Option<Time>,
+    /// The earliest time at which a mismatch may start another exchange.
+    next: Time,
+    /// Number of consecutive exchanges that brought nothing new.
+    empty_syncs: u32,
+    /// Whether the current exchange has changed the view.
+    learned_something: bool,
+    /// Number of members that the current exchange has reported as newly alive.
+    newly_alive: u32,
+    /// The time of the next exchange while catching up; otherwise `None`.
+    catch_up_at: Option<Time>,
+    interval_ms: u64,
+    /// Nanoseconds between exchanges while catching up.
+    catch_up_interval: u64,
+    /// The half of each 64-bit bucket digest that is sent. It alternates, so that a collision in
+    /// one half cannot hide a difference permanently.
+    half: u8,
+}
+
+impl SyncSchedule {
+    pub(super) fn new(settings: &Settings) -> Self {
+        let interval_ms = u64::from(settings.sync_interval_ms);
+        let catch_up_interval = u64::from(settings.gossip_interval_ms) * 1_000_000;
+        Self {
+            matched: None,
+            differs_since: None,
+            last_mismatch: Time::ZERO,
+            last_start: None,
+            next: Time::ZERO,
+            empty_syncs: 0,
+            learned_something: false,
+            newly_alive: 0,
+            catch_up_at: None,
+            interval_ms,
+            catch_up_interval,
+            half: 0,
+        }
+    }
+
+    /// The time since which all received digests have equalled `digest`, if they have.
+    pub(super) fn matched_since(&self, digest: u64) -> Option<Time> {
+        let matched = self.matched.filter(|&(_, view)| view == digest);
+        matched.map(|(since, _)| since)
+    }
+
+    /// Lets the next mismatch start an exchange without waiting for a dissemination time, and
+    /// resets the backoff.
+    pub(super) const fn expedite(&mut self) {
+        self.differs_since = Some(Time::ZERO);
+        self.empty_syncs = 0;
+    }
+
+    /// Records a matching digest. One match proves little, since its sender may lack the same
+    /// updates, so a mismatch is forgotten only after `settling` nanoseconds without another.
+    pub(super) fn on_digest_match(&mut self, now: Time, digest: u64, settling: u64) {
+        let since = self.matched_since(digest).unwrap_or(now);
+        self.matched = Some((since, digest));
+        if now.saturating_since(self.last_mismatch) >= settling {
+            self.differs_since = None;
+            self.catch_up_at = None;
+            self.empty_syncs = 0;
+        }
+    }
+
+    /// Records a differing digest, and returns whether to start an exchange: the backoff must have
+    /// passed, and either mismatches have lasted `settling` nanoseconds or the last exchange was
+    /// useful.
+    pub(super) fn on_digest_mismatch(&mut self, now: Time, settling: u64) -> bool {
+        self.matched = None;
+        self.last_mismatch = now;
+        let since = *self.differs_since.get_or_insert(now);
+        (self.learned_something || now.saturating_since(since) >= settling) && now >= self.next
+    }
+
+    /// Records the start of an exchange, and backs off if the previous ones brought nothing.
+    pub(super) fn begin(&mut self, now: Time) {
+        self.empty_syncs = if self.learned_something {
+            0
+        } else {
+            self.empty_syncs.saturating_add(1)
+        };
+        (self.learned_something, self.newly_alive) = (false, 0);
+        self.last_start = Some(now);
+        self.catch_up_at = self
+            .catch_up_at
+            .map(|_| now.after_nanos(self.catch_up_interval));
+        let doublings = self
+            .empty_syncs
+            .saturating_sub(EMPTY_SYNCS_BEFORE_BACKOFF)
+            .min(DOUBLINGS_MAX);
+        self.next = now.after_millis(self.interval_ms << doublings);
+        self.half ^= 1;
+    }
+
+    /// Whether to sync in return with a member whose request showed a difference. The pause keeps
+    /// two members from triggering each other endlessly.
+    pub(super) fn may_sync_back(&self, now: Time) -> bool {
+        self.last_start
+            .is_none_or(|last_start| now.saturating_since(last_start) >= self.catch_up_interval)
+    }
+
+    pub(super) const fn mark_useful(&mut self) {
+        self.learned_something = true;
+    }
+
+    /// Counts a member that the current exchange reported as newly alive, and starts catching up at
+    /// the threshold.
+    pub(super) fn count_newly_alive(&mut self, now: Time) {
+        self.newly_alive += 1;
+        if self.newly_alive == CATCH_UP_THRESHOLD {
+            let earliest = self.last_start.map_or(now, |last_start| {
+                last_start.after_nanos(self.catch_up_interval)
+            });
+            self.catch_up_at = Some(earliest.max(now));
+        }
+    }
+
+    /// Whether to continue a truncated response immediately: only if it averaged one newly alive
+    /// member per datagram, and no catch-up exchange is scheduled anyway.
+    pub(super) const fn continues_truncated(&self) -> bool {
+        self.catch_up_at.is_none() && self.newly_alive >= SYNC_DATAGRAMS_MAX as u32
+    }
+
+    /// The time of the next catch-up exchange, if one is scheduled.
+    pub(super) const fn catch_up_at(&self) -> Option<Time> {
+        self.catch_up_at
+    }
+
+    /// Whether a catch-up exchange is due. Ends catching up after several empty exchanges.
+    pub(super) fn is_catch_up_due(&mut self, now: Time) -> bool {
+        if self.catch_up_at.is_none_or(|at| at > now) {
+            return false;
+        }
+        self.catch_up_at = self
+            .catch_up_at
+            .filter(|_| self.learned_something || self.empty_syncs < EMPTY_SYNCS_BEFORE_BACKOFF);
+        self.catch_up_at.is_some()
+    }
+
+    /// Appends a digest message with the current half of every bucket.
+    pub(super) fn write(&self, table: &Table, out: &mut Vec<u8>) {
+        let mut buckets = [0; BUCKETS * 4];
+        for (chunk, &bucket) in buckets.chunks_exact_mut(4).zip(table.buckets()) {
+            chunk.copy_from_slice(&half_of(bucket, self.half).to_le_bytes());
+        }
+        let half = self.half;
+        let buckets = &buckets;
+        Message::Digest { half, buckets }.encode(out);
+    }
+}
+
+pub(super) const fn half_of(bucket: u64, half: u8) -> u32 {
+    (bucket >> (32 * half as u32)) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A schedule whose exchange began at time 0 and reported `newly_alive` members 20 ms later.
+    fn after_sync_with(newly_alive: u32) -> SyncSchedule {
+        let mut sync = SyncSchedule::new(&Settings::default());
+        sync.begin(Time::ZERO);
+        (0..newly_alive).for_each(|_| sync.count_newly_alive(ms(20)));
+        sync
+    }
+
+    fn ms(millis: u64) -> Time {
+        Time::ZERO.after_millis(millis)
+    }
+
+    #[test]
+    fn g_43_a_sync_with_many_new_members_starts_catch_up() {
+        assert_eq!(after_sync_with(CATCH_UP_THRESHOLD - 1).catch_up_at(), None);
+        let mut sync = after_sync_with(CATCH_UP_THRESHOLD);
+        assert_eq!(sync.catch_up_at(), Some(ms(200)));
+        assert!(!sync.is_catch_up_due(ms(199)) && sync.is_catch_up_due(ms(200)));
+        sync.begin(ms(200));
+        assert_eq!(sync.catch_up_at(), Some(ms(400)), "one interval later");
+    }
+
+    #[test]
+    fn g_43_catch_up_starts_immediately_after_a_slow_response() {
+        let mut sync = SyncSchedule::new(&Settings::default());
+        sync.begin(Time::ZERO);
+        (0..CATCH_UP_THRESHOLD).for_each(|_| sync.count_newly_alive(ms(900)));
+        assert_eq!(sync.catch_up_at(), Some(ms(900)));
+    }
+
+    #[test]
+    fn g_43_catch_up_stops_after_several_empty_syncs() {
+        let mut sync = after_sync_with(CATCH_UP_THRESHOLD);
+        sync.mark_useful();
+        let mut followed = 0;
+        for at in (200..).step_by(200).take(20) {
+            if sync.is_catch_up_due(ms(at)) {
+                sync.begin(ms(at));
+                followed += 1;
+            }
+        }
+        // One extra exchange runs, because the first follows a useful one.
+        assert_eq!(
+            (followed, sync.catch_up_at()),
+            (EMPTY_SYNCS_BEFORE_BACKOFF + 1, None)
+        );
+    }
+
+    #[test]
+    fn g_43_matching_digests_end_catch_up() {
+        let mut sync = after_sync_with(CATCH_UP_THRESHOLD);
+        assert!(!sync.on_digest_mismatch(ms(100), 1_000_000));
+        sync.on_digest_match(ms(100), 7, 1_000_000);
+        assert!(
+            sync.catch_up_at().is_some(),
+            "the last mismatch is too recent"
+        );
+        sync.on_digest_match(ms(101), 7, 1_000_000);
+        assert_eq!(sync.catch_up_at(), None);
+    }
+
+    #[test]
+    fn g_41_a_truncated_response_is_continued_if_it_averaged_one_new_member_per_datagram() {
+        let cut = SYNC_DATAGRAMS_MAX as u32;
+        let continues = [cut - 1, cut, CATCH_UP_THRESHOLD - 1]
+            .map(|newly_alive| after_sync_with(newly_alive).continues_truncated());
+        assert_eq!(continues, [false, true, true]);
+        assert!(
+            !after_sync_with(CATCH_UP_THRESHOLD).continues_truncated(),
+            "catch-up is already scheduled"
+        );
+    }
+}
