@@ -7,51 +7,51 @@ use ztransport_gossip::wire::State;
 
 use crate::world::World;
 
-/// One member's state of one name.
+/// The state that one member's view has for one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Holding {
-    /// Which life.
+pub struct ViewEntry {
+    /// The generation of the name.
     pub generation: u64,
-    /// Which id.
+    /// The id of that generation.
     pub sid: u64,
-    /// Which incarnation.
+    /// The member's incarnation.
     pub incarnation: u32,
-    /// Which state.
+    /// Whether the member is alive, suspected, dead or has left.
     pub state: State,
 }
 
-/// One member's view at one moment.
+/// A copy of one member's view at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Its own id.
-    pub own: u64,
-    /// Whether it has begun to leave.
+    /// The id of the member that owns the view.
+    pub own_sid: u64,
+    /// Whether that member has started to leave.
     pub leaving: bool,
-    /// What it holds by name, itself included.
-    pub names: BTreeMap<String, Holding>,
-    /// Its rumours.
+    /// The entries of the view by name, including the owner's.
+    pub names: BTreeMap<String, ViewEntry>,
+    /// The number of rumours queued for retransmission.
     pub rumours: usize,
-    /// Members it may hold.
+    /// The configured limit on the size of the view.
     pub members_max: usize,
 }
 
 impl Snapshot {
-    /// The present one of a member.
+    /// Copies a member's current view.
     #[must_use]
     pub fn of(node: &Node) -> Self {
         let names = node.view().iter().map(|(_, record)| {
-            let holding = Holding {
+            let entry = ViewEntry {
                 generation: record.profile.generation,
                 sid: record.sid,
                 incarnation: record.incarnation,
                 state: record.state,
             };
-            (record.profile.name.to_string(), holding)
+            (record.profile.name.to_string(), entry)
         });
-        let names: BTreeMap<String, Holding> = names.collect();
-        let own = names.values().find(|holding| holding.sid == node.sid());
+        let names: BTreeMap<String, ViewEntry> = names.collect();
+        let own = names.values().find(|entry| entry.sid == node.sid());
         Self {
-            own: node.sid(),
+            own_sid: node.sid(),
             leaving: own.is_some_and(|own| own.state == State::Left),
             rumours: node.rumours(),
             members_max: node.settings().members_max as usize,
@@ -60,95 +60,102 @@ impl Snapshot {
     }
 }
 
-/// A rule that was broken.
-pub type Fault = String;
+/// The description of a violated invariant.
+pub type Violation = String;
 
-/// What is held of a name never goes back: not to an earlier life, nor from left to anything within
-/// a life, nor to an earlier incarnation, nor from dead to alive within an incarnation.
+/// Checks that no entry regresses between two views of one member: not to an earlier generation or
+/// incarnation, not from left to any other state, and not to a weaker state within an incarnation.
 ///
 /// # Errors
-/// The name and both holdings.
-pub fn never_back(before: &Snapshot, after: &Snapshot) -> Result<(), Fault> {
-    for (name, now) in &after.names {
-        let Some(was) = before.names.get(name) else {
+/// The name, with both entries.
+pub fn check_monotonic(before: &Snapshot, after: &Snapshot) -> Result<(), Violation> {
+    for (name, new) in &after.names {
+        let Some(old) = before.names.get(name) else {
             continue;
         };
-        if goes_back(*was, *now) {
-            return Err(format!("{name} went back from {was:?} to {now:?}"));
+        if regresses(*old, *new) {
+            return Err(format!("{name} went back from {old:?} to {new:?}"));
         }
     }
     Ok(())
 }
 
-fn goes_back(was: Holding, now: Holding) -> bool {
-    if (was.generation, was.sid) != (now.generation, now.sid) {
-        return (now.generation, now.sid) < (was.generation, was.sid);
+fn regresses(before: ViewEntry, after: ViewEntry) -> bool {
+    if (before.generation, before.sid) != (after.generation, after.sid) {
+        return (after.generation, after.sid) < (before.generation, before.sid);
     }
-    match (was.state, now.state) {
+    match (before.state, after.state) {
         (State::Left, state) => state != State::Left,
         (_, State::Left) => false,
-        (was_state, state) => (now.incarnation, state as u8) < (was.incarnation, was_state as u8),
+        (before_state, state) => {
+            (after.incarnation, state as u8) < (before.incarnation, before_state as u8)
+        }
     }
 }
 
-/// A member that does not leave holds itself alive, under its own id.
+/// Checks that a member sees itself as alive under its own id, unless it is leaving.
 ///
 /// # Errors
-/// What it holds instead.
-pub fn alive_to_itself(snapshot: &Snapshot) -> Result<(), Fault> {
+/// The state that it has for itself instead.
+pub fn check_self_alive(snapshot: &Snapshot) -> Result<(), Violation> {
     let own = snapshot
         .names
         .values()
-        .find(|holding| holding.sid == snapshot.own);
+        .find(|entry| entry.sid == snapshot.own_sid);
     match own.map(|own| own.state) {
         Some(State::Alive) => Ok(()),
         Some(State::Left) if snapshot.leaving => Ok(()),
-        other => Err(format!("a member holds itself for {other:?}")),
+        other => Err(format!("a member sees itself as {other:?}")),
     }
 }
 
-/// Nobody holds an incarnation that its member has not reached.
+/// Checks that the view has no incarnation above the one that its member has really reached, as
+/// given by `incarnations`.
 ///
 /// # Errors
 /// The name and the incarnation.
-pub fn nothing_invented(snapshot: &Snapshot, reached: &BTreeMap<u64, u32>) -> Result<(), Fault> {
-    for (name, holding) in &snapshot.names {
-        if reached
-            .get(&holding.sid)
-            .is_none_or(|&own| holding.incarnation > own)
+pub fn check_no_invented_incarnation(
+    snapshot: &Snapshot,
+    incarnations: &BTreeMap<u64, u32>,
+) -> Result<(), Violation> {
+    for (name, entry) in &snapshot.names {
+        if incarnations
+            .get(&entry.sid)
+            .is_none_or(|&reached| entry.incarnation > reached)
         {
             return Err(format!(
                 "{name} never reached incarnation {}",
-                holding.incarnation
+                entry.incarnation
             ));
         }
     }
     Ok(())
 }
 
-/// Views and rumours stay within their bounds.
+/// Checks that the view respects its size limit, and has at most one rumour per member.
 ///
 /// # Errors
-/// What has grown too long.
-pub fn bounded(snapshot: &Snapshot) -> Result<(), Fault> {
-    let (held, max) = (snapshot.names.len(), snapshot.members_max);
-    if held > max || snapshot.rumours > held {
+/// The sizes and the limit.
+pub fn check_bounded(snapshot: &Snapshot) -> Result<(), Violation> {
+    let (count, max) = (snapshot.names.len(), snapshot.members_max);
+    if count > max || snapshot.rumours > count {
         return Err(format!(
-            "{held} members of {max}, {} rumours",
+            "{count} members of {max}, {} rumours",
             snapshot.rumours
         ));
     }
     Ok(())
 }
 
-/// All of `snapshots` hold the same members for present, in the same state.
+/// Checks that all views have the same present members, in the same states.
 ///
 /// # Errors
-/// The first name about which two differ.
-pub fn same_views(snapshots: &[Snapshot]) -> Result<(), Fault> {
-    let present = |snapshot: &Snapshot| -> BTreeMap<String, Holding> {
-        let held = snapshot.names.clone().into_iter();
-        held.filter(|(_, holding)| holding.state.is_present())
+/// The first name on which two views differ.
+pub fn check_same_views(snapshots: &[Snapshot]) -> Result<(), Violation> {
+    let present = |snapshot: &Snapshot| -> BTreeMap<String, ViewEntry> {
+        let entries = snapshot.names.clone().into_iter();
+        entries
+            .filter(|(_, entry)| entry.state.is_present())
             .collect()
     };
     let Some(first) = snapshots.first().map(present) else {
@@ -169,51 +176,58 @@ pub fn same_views(snapshots: &[Snapshot]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Checks the invariants after every step.
+/// Checks the membership invariants after every step of a simulation.
 #[derive(Default)]
-pub struct Watch {
-    /// By host: which life of its process, and the last that it held of every name since.
-    held: BTreeMap<u32, (u64, Snapshot)>,
-    reached: BTreeMap<u64, u32>,
+pub struct InvariantChecker {
+    /// Per node: the generation of its process, and the last entry seen for each name in that
+    /// generation.
+    seen: BTreeMap<u32, (u64, Snapshot)>,
+    incarnations: BTreeMap<u64, u32>,
 }
 
-impl Watch {
-    /// Checks every rule about the host at which something happened, if it runs.
+impl InvariantChecker {
+    /// Checks all invariants for the node that has just taken a step, if it is running.
     ///
     /// # Errors
-    /// The broken rule, with the seed that replays it.
-    pub fn look(&mut self, world: &World, host: u32) -> Result<(), Fault> {
-        let node = &world.hosts[host as usize].node;
-        if !world.hosts[host as usize].up {
+    /// The violated invariant, with the seed that reproduces it.
+    pub fn check(&mut self, world: &World, index: u32) -> Result<(), Violation> {
+        let node = &world.nodes[index as usize].member;
+        if !world.nodes[index as usize].up {
             return Ok(());
         }
-        let incarnation = self.reached.entry(node.sid()).or_default();
+        let incarnation = self.incarnations.entry(node.sid()).or_default();
         *incarnation = (*incarnation).max(node.incarnation());
-        let life = world.hosts[host as usize].life();
-        self.judge(host, life, Snapshot::of(node))
-            .map_err(|fault| format!("seed {}, host {host}: {fault}", world.seed()))
+        let generation = world.nodes[index as usize].generation();
+        self.check_snapshot(index, generation, Snapshot::of(node))
+            .map_err(|violation| format!("seed {}, node {index}: {violation}", world.seed()))
     }
 
-    fn judge(&mut self, host: u32, life: u64, now: Snapshot) -> Result<(), Fault> {
-        alive_to_itself(&now)?;
-        bounded(&now)?;
-        nothing_invented(&now, &self.reached)?;
-        match self.held.get_mut(&host) {
-            Some((same, held)) if *same == life => {
-                never_back(held, &now)?;
-                // What was forgotten stays here, so that it cannot come back as less.
-                held.names.extend(now.names);
+    fn check_snapshot(
+        &mut self,
+        index: u32,
+        generation: u64,
+        after: Snapshot,
+    ) -> Result<(), Violation> {
+        check_self_alive(&after)?;
+        check_bounded(&after)?;
+        check_no_invented_incarnation(&after, &self.incarnations)?;
+        match self.seen.get_mut(&index) {
+            Some((same, seen)) if *same == generation => {
+                check_monotonic(seen, &after)?;
+                // Keep entries that the member has forgotten, to detect their return in an older
+                // state.
+                seen.names.extend(after.names);
             }
-            _ => drop(self.held.insert(host, (life, now))),
+            _ => drop(self.seen.insert(index, (generation, after))),
         }
         Ok(())
     }
 
-    /// Learns the members of a world that was formed at once.
-    pub fn meet(&mut self, world: &World) {
-        for host in &world.hosts {
-            self.reached
-                .insert(host.node.sid(), host.node.incarnation());
+    /// Records the current id and incarnation of every node. Call this before the first check.
+    pub fn register_nodes(&mut self, world: &World) {
+        for node in &world.nodes {
+            self.incarnations
+                .insert(node.member.sid(), node.member.incarnation());
         }
     }
 }
@@ -224,8 +238,8 @@ mod tests {
     use crate::world::Protection;
     use ztransport_gossip::Settings;
 
-    fn holding(generation: u64, incarnation: u32, state: State) -> Holding {
-        Holding {
+    fn entry(generation: u64, incarnation: u32, state: State) -> ViewEntry {
+        ViewEntry {
             generation,
             sid: 10 + generation,
             incarnation,
@@ -233,120 +247,120 @@ mod tests {
         }
     }
 
-    fn snapshot(held: Holding) -> Snapshot {
+    fn snapshot(seen: ViewEntry) -> Snapshot {
         Snapshot {
-            own: 1,
-            names: [("x".to_owned(), held)].into(),
+            own_sid: 1,
+            names: [("x".to_owned(), seen)].into(),
             members_max: 1,
             ..Snapshot::default()
         }
     }
 
     #[test]
-    fn a_history_that_goes_back_is_found() {
-        let back = [
-            (holding(1, 3, State::Dead), holding(1, 3, State::Alive)),
-            (holding(1, 3, State::Left), holding(1, 9, State::Alive)),
-            (holding(1, 3, State::Alive), holding(1, 2, State::Alive)),
-            (holding(2, 0, State::Alive), holding(1, 9, State::Alive)),
+    fn a_regressing_view_entry_is_detected() {
+        let regressions = [
+            (entry(1, 3, State::Dead), entry(1, 3, State::Alive)),
+            (entry(1, 3, State::Left), entry(1, 9, State::Alive)),
+            (entry(1, 3, State::Alive), entry(1, 2, State::Alive)),
+            (entry(2, 0, State::Alive), entry(1, 9, State::Alive)),
         ];
-        for (was, now) in back {
+        for (before, after) in regressions {
             assert!(
-                never_back(&snapshot(was), &snapshot(now)).is_err(),
-                "{was:?} {now:?}"
+                check_monotonic(&snapshot(before), &snapshot(after)).is_err(),
+                "{before:?} {after:?}"
             );
             assert!(
-                never_back(&snapshot(now), &snapshot(was)).is_ok(),
-                "{now:?} {was:?}"
+                check_monotonic(&snapshot(after), &snapshot(before)).is_ok(),
+                "{after:?} {before:?}"
             );
         }
     }
 
     #[test]
-    fn a_member_that_is_not_alive_to_itself_is_found() {
-        let mut own = snapshot(holding(1, 0, State::Alive));
-        own.own = 11;
-        assert!(alive_to_itself(&own).is_ok());
+    fn a_member_that_does_not_see_itself_alive_is_detected() {
+        let mut own = snapshot(entry(1, 0, State::Alive));
+        own.own_sid = 11;
+        assert!(check_self_alive(&own).is_ok());
         for state in [State::Suspect, State::Dead, State::Left] {
-            own.names.insert("x".to_owned(), holding(1, 0, state));
-            assert!(alive_to_itself(&own).is_err());
+            own.names.insert("x".to_owned(), entry(1, 0, state));
+            assert!(check_self_alive(&own).is_err());
         }
         own.leaving = true;
-        assert!(alive_to_itself(&own).is_ok());
-        own.own = 12;
-        assert!(alive_to_itself(&own).is_err());
+        assert!(check_self_alive(&own).is_ok());
+        own.own_sid = 12;
+        assert!(check_self_alive(&own).is_err());
     }
 
     #[test]
-    fn an_invented_incarnation_is_found() {
-        let view = snapshot(holding(1, 3, State::Alive));
-        assert!(nothing_invented(&view, &[(11, 3)].into()).is_ok());
-        assert!(nothing_invented(&view, &[(11, 2)].into()).is_err());
-        assert!(nothing_invented(&view, &BTreeMap::new()).is_err());
+    fn an_incarnation_that_was_never_reached_is_detected() {
+        let view = snapshot(entry(1, 3, State::Alive));
+        assert!(check_no_invented_incarnation(&view, &[(11, 3)].into()).is_ok());
+        assert!(check_no_invented_incarnation(&view, &[(11, 2)].into()).is_err());
+        assert!(check_no_invented_incarnation(&view, &BTreeMap::new()).is_err());
     }
 
     #[test]
-    fn a_view_without_bound_is_found() {
-        let mut view = snapshot(holding(1, 0, State::Alive));
-        assert!(bounded(&view).is_ok());
+    fn an_oversized_view_or_rumour_queue_is_detected() {
+        let mut view = snapshot(entry(1, 0, State::Alive));
+        assert!(check_bounded(&view).is_ok());
         view.rumours = 2;
-        assert!(bounded(&view).is_err());
+        assert!(check_bounded(&view).is_err());
         (view.rumours, view.members_max) = (0, 0);
-        assert!(bounded(&view).is_err());
+        assert!(check_bounded(&view).is_err());
     }
 
     #[test]
-    fn a_watch_finds_what_goes_back_and_names_the_seed() {
+    fn the_checker_reports_a_regression_with_its_seed() {
         let mut world = World::formed(3, 77, &Settings::default(), Protection::Modelled);
-        let mut watch = Watch::default();
-        watch.meet(&world);
-        assert_eq!(watch.look(&world, 1), Ok(()));
-        let held = &mut watch.held.get_mut(&1).unwrap().1;
-        held.names.get_mut("member-00002").unwrap().incarnation = 4;
-        let fault = watch.look(&world, 1).unwrap_err();
+        let mut checker = InvariantChecker::default();
+        checker.register_nodes(&world);
+        assert_eq!(checker.check(&world, 1), Ok(()));
+        let seen = &mut checker.seen.get_mut(&1).unwrap().1;
+        seen.names.get_mut("member-00002").unwrap().incarnation = 4;
+        let violation = checker.check(&world, 1).unwrap_err();
         assert!(
-            fault.starts_with("seed 77, host 1: member-00002 went back"),
-            "{fault}"
+            violation.starts_with("seed 77, node 1: member-00002 went back"),
+            "{violation}"
         );
         world.restart(1, &[]);
         assert_eq!(
-            watch.look(&world, 1),
+            checker.check(&world, 1),
             Ok(()),
-            "a process that started again knows nothing"
+            "a restart resets the history"
         );
     }
 
     #[test]
-    fn a_watch_remembers_what_a_member_forgot() {
-        let mut watch = Watch {
-            reached: [(1, 0), (11, 9)].into(),
-            ..Watch::default()
+    fn the_checker_detects_a_forgotten_member_returning_in_an_older_state() {
+        let mut checker = InvariantChecker {
+            incarnations: [(1, 0), (11, 9)].into(),
+            ..InvariantChecker::default()
         };
-        let mut see = |held: Option<Holding>| {
-            let own = Holding {
+        let mut see = |seen: Option<ViewEntry>| {
+            let own = ViewEntry {
                 sid: 1,
-                ..holding(1, 0, State::Alive)
+                ..entry(1, 0, State::Alive)
             };
-            let mut now = Snapshot {
-                own: 1,
+            let mut after = Snapshot {
+                own_sid: 1,
                 members_max: 2,
                 ..Snapshot::default()
             };
-            now.names.insert("own".to_owned(), own);
-            now.names.extend(held.map(|held| ("x".to_owned(), held)));
-            watch.judge(0, 1, now)
+            after.names.insert("own".to_owned(), own);
+            after.names.extend(seen.map(|seen| ("x".to_owned(), seen)));
+            checker.check_snapshot(0, 1, after)
         };
-        assert_eq!(see(Some(holding(1, 3, State::Dead))), Ok(()));
+        assert_eq!(see(Some(entry(1, 3, State::Dead))), Ok(()));
         assert_eq!(see(None), Ok(()));
-        assert!(see(Some(holding(1, 3, State::Alive))).is_err());
+        assert!(see(Some(entry(1, 3, State::Alive))).is_err());
     }
 
     #[test]
-    fn views_that_differ_are_found() {
-        let view = |state| snapshot(holding(1, 0, state));
-        assert!(same_views(&[view(State::Alive), view(State::Alive)]).is_ok());
-        assert!(same_views(&[view(State::Alive), view(State::Suspect)]).is_err());
-        assert!(same_views(&[view(State::Alive), Snapshot::default()]).is_err());
-        assert!(same_views(&[view(State::Dead), Snapshot::default()]).is_ok());
+    fn views_that_differ_in_present_members_are_detected() {
+        let view = |state| snapshot(entry(1, 0, state));
+        assert!(check_same_views(&[view(State::Alive), view(State::Alive)]).is_ok());
+        assert!(check_same_views(&[view(State::Alive), view(State::Suspect)]).is_err());
+        assert!(check_same_views(&[view(State::Alive), Snapshot::default()]).is_err());
+        assert!(check_same_views(&[view(State::Dead), Snapshot::default()]).is_ok());
     }
 }

@@ -7,8 +7,8 @@
 // The order of imports, total: network, host, world, checks, storm, experiments.
 pub mod checks;
 pub mod experiments;
-pub mod host;
 pub mod network;
+pub mod node;
 pub mod storm;
 pub mod transport;
 pub mod world;

@@ -7,19 +7,21 @@ use ztransport_gossip::random::Random;
 /// A network model: delays in nanoseconds, probabilities from 0 to 1.
 #[derive(Clone, Debug)]
 pub struct Network {
-    /// The shortest delay.
+    /// The minimum one-way delay.
     pub delay_min: u64,
-    /// The longest; a range reorders datagrams.
+    /// The maximum one-way delay. Random delays reorder datagrams.
     pub delay_max: u64,
-    /// The chance that a datagram is lost.
+    /// The probability that a datagram is lost.
     pub loss: f64,
-    /// The chance that a datagram arrives twice.
+    /// The probability that a datagram arrives twice.
     pub duplication: f64,
-    /// The side of each host; hosts of different sides do not hear each other. Empty: one side.
+    /// The side of a partition that each node is on; no traffic crosses sides. Empty means no
+    /// partition.
     pub sides: Vec<u8>,
-    /// Ordered pairs of hosts whose first does not reach the second.
+    /// One-way faults: the (source, destination) pairs of nodes between which traffic is dropped.
     pub cut: BTreeSet<(u32, u32)>,
-    /// The chance that a host's datagrams are lost, either way, besides `loss`. Empty: none.
+    /// An additional loss probability per node, for both directions. Nodes without an entry have
+    /// none.
     pub lossy: Vec<f64>,
 }
 
@@ -37,27 +39,27 @@ impl Default for Network {
     }
 }
 
-/// Whether something of this chance happens.
-pub fn happens(random: &mut Random, chance: f64) -> bool {
-    chance > 0.0 && (random.word() >> 11) as f64 * (1.0 / (1_u64 << 53) as f64) < chance
+/// Returns true with the given probability.
+pub fn happens(random: &mut Random, probability: f64) -> bool {
+    probability > 0.0 && (random.word() >> 11) as f64 * (1.0 / (1_u64 << 53) as f64) < probability
 }
 
 impl Network {
-    /// Whether bytes of `from` can reach `to` at all.
+    /// Whether no partition or one-way fault blocks traffic from `from` to `to`.
     #[must_use]
     pub fn connects(&self, from: u32, to: u32) -> bool {
-        let side = |host: u32| self.sides.get(host as usize).copied().unwrap_or(0);
+        let side = |index: u32| self.sides.get(index as usize).copied().unwrap_or(0);
         side(from) == side(to) && (self.cut.is_empty() || !self.cut.contains(&(from, to)))
     }
 
-    /// Whether a datagram on its way is lost.
+    /// Decides at random whether a datagram from `from` to `to` is lost.
     pub fn loses(&self, random: &mut Random, from: u32, to: u32) -> bool {
-        let own = |host: u32| self.lossy.get(host as usize).copied().unwrap_or(0.0);
+        let own = |index: u32| self.lossy.get(index as usize).copied().unwrap_or(0.0);
         happens(random, self.loss)
             || (!self.lossy.is_empty() && (happens(random, own(from)) || happens(random, own(to))))
     }
 
-    /// How long it takes, in nanoseconds.
+    /// Draws the delay of one datagram, in nanoseconds.
     pub fn delay(&self, random: &mut Random) -> u64 {
         self.delay_min + random.below(self.delay_max - self.delay_min + 1)
     }
@@ -68,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loss_has_its_chance() {
+    fn datagrams_are_lost_at_the_configured_rate() {
         let network = Network {
             loss: 0.25,
             ..Network::default()
@@ -81,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn sides_and_cuts_part_hosts() {
+    fn partitions_block_both_directions_and_cuts_block_one() {
         let network = Network {
             sides: vec![0, 0, 1],
             cut: [(0, 1)].into(),

@@ -1,4 +1,4 @@
-//! The hosts, their network and the event queue.
+//! The simulated cluster: its nodes, their network and the event queue.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -10,14 +10,14 @@ use ztransport_gossip::seal::Label;
 use ztransport_gossip::wire::{Address, State};
 use ztransport_gossip::{Identity, Node, Settings, Time, Transmit, Via};
 
-use crate::host::host_at;
 use crate::network::{Network, happens};
+use crate::node::node_at;
 
-pub use crate::host::{CLUSTER, Heard, Host, Protection, address};
+pub use crate::node::{CLUSTER, Observation, Protection, SimulatedNode, address};
 
-/// A scheduled event.
+/// An entry in the queue of future events: a datagram's arrival or a node's timer.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Occurrence {
+enum Scheduled {
     Arrival {
         to: u32,
         from: u32,
@@ -25,23 +25,23 @@ enum Occurrence {
         bytes: Vec<u8>,
     },
     Timer {
-        host: u32,
+        index: u32,
     },
 }
 
 /// A cluster, its network and its clock.
 pub struct World {
-    /// The hosts by number.
-    pub hosts: Vec<Host>,
-    /// What happens between them; may be changed at any time.
+    /// The simulated nodes, by index.
+    pub nodes: Vec<SimulatedNode>,
+    /// The network model, which may be changed at any time to inject faults.
     pub network: Network,
-    /// The time.
+    /// The current virtual time.
     pub now: Time,
     settings: Settings,
     protection: Protection,
     random: Random,
     seed: u64,
-    queue: BinaryHeap<Reverse<(Time, u64, Occurrence)>>,
+    queue: BinaryHeap<Reverse<(Time, u64, Scheduled)>>,
     serial: u64,
     trace: u64,
     arrivals: u64,
@@ -49,37 +49,37 @@ pub struct World {
 }
 
 impl World {
-    /// Hosts that know nobody.
+    /// Creates `count` nodes that have not joined each other yet.
     #[must_use]
-    pub fn strangers(count: u32, seed: u64, settings: &Settings, protection: Protection) -> Self {
+    pub fn unjoined(count: u32, seed: u64, settings: &Settings, protection: Protection) -> Self {
         let mut world = Self::empty(seed, settings, protection);
-        for host in 0..count {
-            let node = world.new_node(host, 1, None);
-            world.place(node);
+        for index in 0..count {
+            let node = world.new_node(index, 1, None);
+            world.add_node(node);
         }
         world
     }
 
-    /// A cluster in which everybody knows everybody, as after a long quiet time.
+    /// Creates a converged cluster of `count` nodes, without simulating their joins.
     #[must_use]
     pub fn formed(count: u32, seed: u64, settings: &Settings, protection: Protection) -> Self {
         let mut world = Self::empty(seed, settings, protection);
         let mut table = Table::new(Label::of(CLUSTER).word(), mix(seed ^ 3));
-        for host in 0..count {
-            let alone = world.new_node(host, 1, None);
+        for index in 0..count {
+            let alone = world.new_node(index, 1, None);
             let profile = Arc::new(alone.profile().clone());
             table.insert(new_record(profile));
         }
-        for host in 0..count {
-            let node = world.new_node(host, 1, Some(table.clone()));
-            world.place(node);
+        for index in 0..count {
+            let node = world.new_node(index, 1, Some(table.clone()));
+            world.add_node(node);
         }
         world
     }
 
     fn empty(seed: u64, settings: &Settings, protection: Protection) -> Self {
         Self {
-            hosts: Vec::new(),
+            nodes: Vec::new(),
             network: Network::default(),
             now: Time::ZERO,
             settings: settings.clone(),
@@ -94,116 +94,115 @@ impl World {
         }
     }
 
-    fn new_node(&self, host: u32, life: u64, view: Option<Table>) -> Node {
+    fn new_node(&self, index: u32, generation: u64, view: Option<Table>) -> Node {
         let identity = Identity {
             cluster: CLUSTER.to_owned(),
-            name: format!("member-{host:05}"),
-            address: address(host),
+            name: format!("member-{index:05}"),
+            address: address(index),
             reach: REACH_DATAGRAM | REACH_STREAM,
             properties: Vec::new(),
-            generation: life,
+            generation,
             sealing: self.protection.sealing(),
-            seed: mix(self.seed ^ u64::from(host) << 20 ^ life),
+            seed: mix(self.seed ^ u64::from(index) << 20 ^ generation),
         };
-        let made = match view {
+        let node = match view {
             Some(view) => Node::with_view(self.settings.clone(), &identity, view, self.now),
             None => Node::new(self.settings.clone(), &identity, self.now),
         };
-        made.expect("simulated members have settings in range")
+        node.expect("simulated members have settings in range")
     }
 
-    fn place(&mut self, node: Node) {
-        let host = self.hosts.len() as u32;
-        self.hosts.push(Host {
-            node,
+    fn add_node(&mut self, node: Node) {
+        let index = self.nodes.len() as u32;
+        self.nodes.push(SimulatedNode {
+            member: node,
             up: true,
             paused_until: None,
             starved: None,
-            held: Vec::new(),
-            armed: None,
-            life: 1,
+            buffered: Vec::new(),
+            timer_at: None,
+            generation: 1,
         });
-        self.settle(host);
+        self.flush(index);
     }
 
-    /// The seed that made this world.
+    /// The seed that determines this simulation.
     #[must_use]
     pub const fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// A hash of everything that has happened, in its order.
+    /// A hash of all datagram deliveries in order. Equal hashes show that a run was reproduced.
     #[must_use]
     pub const fn trace(&self) -> u64 {
         self.trace
     }
 
-    /// Datagrams that have arrived.
+    /// The number of datagrams delivered so far.
     #[must_use]
     pub const fn arrivals(&self) -> u64 {
         self.arrivals
     }
 
-    /// A random number below `bound`, from this world's seed.
+    /// Draws a random number below `bound` from the simulation's seeded generator.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.random.below(bound)
     }
 
-    /// Stops a host without a word.
-    pub fn crash(&mut self, host: u32) {
-        self.hosts[host as usize].up = false;
+    /// Stops a node without notifying the others.
+    pub fn crash(&mut self, index: u32) {
+        self.nodes[index as usize].up = false;
     }
 
-    /// Starts a host again, which knows nobody, with the next generation, and has it join at
-    /// `seeds`.
-    pub fn restart(&mut self, host: u32, seeds: &[Address]) {
-        let life = self.hosts[host as usize].life + 1;
-        let mut node = self.new_node(host, life, None);
+    /// Restarts a node with an empty view and the next generation, and joins through `seeds`.
+    pub fn restart(&mut self, index: u32, seeds: &[Address]) {
+        let generation = self.nodes[index as usize].generation + 1;
+        let mut node = self.new_node(index, generation, None);
         node.join(self.now, seeds).expect("few seeds, and not left");
-        let place = &mut self.hosts[host as usize];
-        (place.node, place.life, place.up) = (node, life, true);
-        (place.armed, place.paused_until) = (None, None);
-        place.held.clear();
-        self.settle(host);
+        let entry = &mut self.nodes[index as usize];
+        (entry.member, entry.generation, entry.up) = (node, generation, true);
+        (entry.timer_at, entry.paused_until) = (None, None);
+        entry.buffered.clear();
+        self.flush(index);
     }
 
-    /// Holds a host still until a time: it reads nothing and no timer fires.
-    pub fn pause(&mut self, host: u32, until: Time) {
-        self.hosts[host as usize].paused_until = Some(until);
-        self.hosts[host as usize].armed = None;
-        self.arm(host, until);
+    /// Pauses a node until the given time. Its datagrams are buffered, and its timers do not fire.
+    pub fn pause(&mut self, index: u32, until: Time) {
+        self.nodes[index as usize].paused_until = Some(until);
+        self.nodes[index as usize].timer_at = None;
+        self.arm(index, until);
     }
 
-    /// Lets a host go on that is held still, at this moment.
-    pub fn resume(&mut self, host: u32) {
-        if self.hosts[host as usize].paused_until.is_some() {
-            self.pause(host, self.now);
+    /// Resumes a paused node now.
+    pub fn resume(&mut self, index: u32) {
+        if self.nodes[index as usize].paused_until.is_some() {
+            self.pause(index, self.now);
         }
     }
 
-    /// Does something with a member and then sends what it has to say.
-    pub fn with<R>(&mut self, host: u32, act: impl FnOnce(&mut Node, Time) -> R) -> R {
-        let result = act(&mut self.hosts[host as usize].node, self.now);
-        self.settle(host);
+    /// Calls `act` on a node's member, then sends its output and rearms its timer.
+    pub fn with<R>(&mut self, index: u32, act: impl FnOnce(&mut Node, Time) -> R) -> R {
+        let result = act(&mut self.nodes[index as usize].member, self.now);
+        self.flush(index);
         result
     }
 
-    /// Lets everything happen up to `end`, and hands out each event of a member.
-    pub fn run(&mut self, end: Time, mut hear: impl FnMut(Time, Heard)) {
-        while self.step(end, &mut hear).is_some() {}
+    /// Runs the simulation until `end`, passing each membership event to `on_event`.
+    pub fn run(&mut self, end: Time, mut on_event: impl FnMut(Time, Observation)) {
+        while self.step(end, &mut on_event).is_some() {}
         self.now = end;
     }
 
-    /// Lets the next thing happen if it happens before `end`, and says at which host.
-    pub fn step(&mut self, end: Time, hear: &mut impl FnMut(Time, Heard)) -> Option<u32> {
+    /// Processes the next scheduled event if it is before `end`, and returns the index of its node.
+    pub fn step(&mut self, end: Time, on_event: &mut impl FnMut(Time, Observation)) -> Option<u32> {
         let &Reverse((time, _, _)) = self.queue.peek()?;
         if time >= end {
             return None;
         }
-        let Reverse((time, _, occurrence)) = self.queue.pop()?;
+        let Reverse((time, _, event)) = self.queue.pop()?;
         self.now = time;
-        let host = match occurrence {
-            Occurrence::Arrival {
+        let index = match event {
+            Scheduled::Arrival {
                 to,
                 from,
                 via,
@@ -212,94 +211,100 @@ impl World {
                 self.arrive(to, from, via, bytes);
                 to
             }
-            Occurrence::Timer { host } => {
-                self.fire(host);
-                host
+            Scheduled::Timer { index } => {
+                self.fire_timer(index);
+                index
             }
         };
-        while let Some(event) = self.hosts[host as usize].node.poll_event() {
-            hear(time, Heard { host, event });
+        while let Some(event) = self.nodes[index as usize].member.poll_event() {
+            on_event(
+                time,
+                Observation {
+                    observer: index,
+                    event,
+                },
+            );
         }
-        Some(host)
+        Some(index)
     }
 
     fn arrive(&mut self, to: u32, from: u32, via: Via, mut bytes: Vec<u8>) {
-        let host = &mut self.hosts[to as usize];
-        if !host.up {
+        let node = &mut self.nodes[to as usize];
+        if !node.up {
             return;
         }
-        if host.paused_until.is_some() {
-            return host.held.push((from, via, bytes));
+        if node.paused_until.is_some() {
+            return node.buffered.push((from, via, bytes));
         }
         self.arrivals += 1;
         let seen = self.now.as_nanos() ^ u64::from(to) << 40 ^ (bytes.len() as u64) << 20;
         self.trace = mix(self.trace ^ seen ^ u64::from(from));
         let from = address(from);
-        // A datagram may be dropped, as replayed ones are: its counter tells.
+        // Dropped datagrams, such as duplicates, are expected; the member's statistics count them.
         let _ = match via {
-            Via::Datagram => host.node.handle_datagram(self.now, from, &mut bytes),
-            Via::Stream => host.node.handle_streamed(self.now, from, &mut bytes),
+            Via::Datagram => node.member.handle_datagram(self.now, from, &mut bytes),
+            Via::Stream => node.member.handle_streamed(self.now, from, &mut bytes),
         };
-        self.settle(to);
+        self.flush(to);
     }
 
-    fn fire(&mut self, number: u32) {
-        let host = &mut self.hosts[number as usize];
-        if !host.up || host.armed != Some(self.now) {
+    fn fire_timer(&mut self, index: u32) {
+        let node = &mut self.nodes[index as usize];
+        if !node.up || node.timer_at != Some(self.now) {
             return;
         }
-        host.armed = None;
-        if host.paused_until.is_some_and(|until| until <= self.now) {
-            host.paused_until = None;
-            for (from, via, bytes) in std::mem::take(&mut host.held) {
-                self.arrive(number, from, via, bytes);
+        node.timer_at = None;
+        if node.paused_until.is_some_and(|until| until <= self.now) {
+            node.paused_until = None;
+            for (from, via, bytes) in std::mem::take(&mut node.buffered) {
+                self.arrive(index, from, via, bytes);
             }
         }
-        let host = &mut self.hosts[number as usize];
-        if host.paused_until.is_none() {
-            host.node.handle_timeout(self.now);
+        let node = &mut self.nodes[index as usize];
+        if node.paused_until.is_none() {
+            node.member.handle_timeout(self.now);
         }
-        self.settle(number);
+        self.flush(index);
     }
 
-    /// Sends what a member has to say, and arms its timer.
-    fn settle(&mut self, number: u32) {
+    /// Sends a member's queued datagrams, and arms its timer.
+    fn flush(&mut self, index: u32) {
         let mut out = std::mem::take(&mut self.buffer);
-        while let Some(transmit) = self.hosts[number as usize].node.poll_transmit(&mut out) {
-            self.carry(number, transmit, &out);
+        while let Some(transmit) = self.nodes[index as usize].member.poll_transmit(&mut out) {
+            self.transmit(index, transmit, &out);
         }
         self.buffer = out;
-        let host = &self.hosts[number as usize];
-        if host.paused_until.is_none()
-            && let Some(next) = host.node.poll_timeout()
+        let node = &self.nodes[index as usize];
+        if node.paused_until.is_none()
+            && let Some(next) = node.member.poll_timeout()
         {
-            self.arm(number, next.max(self.now));
+            self.arm(index, next.max(self.now));
         }
     }
 
-    /// Timers are only moved earlier; one that fires too early finds nothing to do.
-    fn arm(&mut self, host: u32, at: Time) {
-        let armed = &mut self.hosts[host as usize].armed;
-        if armed.is_none_or(|armed| at < armed) {
-            *armed = Some(at);
-            self.schedule(at, Occurrence::Timer { host });
+    /// Arms a node's timer unless it is already due earlier. A timer that fires early is harmless.
+    fn arm(&mut self, index: u32, at: Time) {
+        let timer_at = &mut self.nodes[index as usize].timer_at;
+        if timer_at.is_none_or(|timer_at| at < timer_at) {
+            *timer_at = Some(at);
+            self.schedule(at, Scheduled::Timer { index });
         }
     }
 
-    fn schedule(&mut self, at: Time, occurrence: Occurrence) {
+    fn schedule(&mut self, at: Time, event: Scheduled) {
         self.serial += 1;
-        self.queue.push(Reverse((at, self.serial, occurrence)));
+        self.queue.push(Reverse((at, self.serial, event)));
     }
 
-    fn carry(&mut self, from: u32, transmit: Transmit, bytes: &[u8]) {
+    fn transmit(&mut self, from: u32, transmit: Transmit, bytes: &[u8]) {
         let longest = self.settings.datagram_bytes_max;
         assert!(
             bytes.len() <= longest,
             "a datagram of {} bytes",
             bytes.len()
         );
-        let to = host_at(transmit.to);
-        let exists = (to as usize) < self.hosts.len();
+        let to = node_at(transmit.to);
+        let exists = (to as usize) < self.nodes.len();
         if !exists || !self.network.connects(from, to) {
             return;
         }
@@ -310,10 +315,10 @@ impl World {
         }
         let twice = datagram && happens(&mut self.random, self.network.duplication);
         for _ in 0..=u32::from(twice) {
-            let delay = self.network.delay(&mut self.random) + self.lateness(to);
+            let delay = self.network.delay(&mut self.random) + self.read_delay(to);
             let bytes = bytes.to_vec();
             let at = self.now.after_nanos(delay);
-            let arrival = Occurrence::Arrival {
+            let arrival = Scheduled::Arrival {
                 to,
                 from,
                 via,
@@ -323,20 +328,20 @@ impl World {
         }
     }
 
-    fn lateness(&mut self, to: u32) -> u64 {
-        match self.hosts[to as usize].starved {
-            Some((least, most)) => least + self.random.below(most - least + 1),
+    fn read_delay(&mut self, to: u32) -> u64 {
+        match self.nodes[to as usize].starved {
+            Some((min, max)) => min + self.random.below(max - min + 1),
             None => 0,
         }
     }
 
-    /// Hosts that run.
+    /// The indices of the running nodes.
     #[must_use]
     pub fn up(&self) -> Vec<u32> {
-        let hosts = (0..).zip(&self.hosts);
-        hosts
-            .filter(|(_, host)| host.up)
-            .map(|(number, _)| number)
+        let nodes = (0..).zip(&self.nodes);
+        nodes
+            .filter(|(_, node)| node.up)
+            .map(|(index, _)| index)
             .collect()
     }
 }

@@ -20,21 +20,21 @@ one run per core
   --table      only print the record's coverage of invariants and faults
   --diary      print the trace of events";
 
-struct Choice {
+struct Options {
     seed: Option<u64>,
     seeds: u64,
     minutes: Option<f64>,
     seconds: u64,
     record: Option<PathBuf>,
     keeps_going: bool,
-    diary: bool,
+    prints_trace: bool,
     table: bool,
 }
 
 fn main() {
     match parse().map_err(|error| error.to_string()) {
         Ok(None) => println!("{HELP}"),
-        Ok(Some(choice)) => match run(&choice) {
+        Ok(Some(options)) => match run(&options) {
             Ok(0) => {}
             Ok(_) => std::process::exit(1),
             Err(text) => fail(&text),
@@ -48,69 +48,72 @@ fn fail(text: &str) {
     std::process::exit(2);
 }
 
-fn parse() -> Result<Option<Choice>, lexopt::Error> {
+fn parse() -> Result<Option<Options>, lexopt::Error> {
     let mut parser = lexopt::Parser::from_env();
-    let mut choice = Choice {
+    let mut options = Options {
         seed: None,
         seeds: 1,
         minutes: None,
         seconds: 20,
         record: None,
         keeps_going: false,
-        diary: false,
+        prints_trace: false,
         table: false,
     };
     while let Some(argument) = parser.next()? {
         match argument {
-            Long("seed") => choice.seed = Some(parser.value()?.parse()?),
-            Long("seeds") => choice.seeds = parser.value()?.parse()?,
-            Long("minutes") => choice.minutes = Some(parser.value()?.parse()?),
-            Long("seconds") => choice.seconds = parser.value()?.parse()?,
-            Long("record") => choice.record = Some(parser.value()?.into()),
-            Long("keep-going") => choice.keeps_going = true,
-            Long("table") => choice.table = true,
-            Long("diary") => choice.diary = true,
+            Long("seed") => options.seed = Some(parser.value()?.parse()?),
+            Long("seeds") => options.seeds = parser.value()?.parse()?,
+            Long("minutes") => options.minutes = Some(parser.value()?.parse()?),
+            Long("seconds") => options.seconds = parser.value()?.parse()?,
+            Long("record") => options.record = Some(parser.value()?.into()),
+            Long("keep-going") => options.keeps_going = true,
+            Long("table") => options.table = true,
+            Long("diary") => options.prints_trace = true,
             Long("help") => return Ok(None),
             other => return Err(other.unexpected()),
         }
     }
-    Ok(Some(choice))
+    Ok(Some(options))
 }
 
-/// Returns how many rules were broken.
-fn run(choice: &Choice) -> Result<usize, String> {
-    let record = choice.record.as_deref();
+/// Runs the simulations, and returns how many of them violated an invariant.
+fn run(options: &Options) -> Result<usize, String> {
+    let record = options.record.as_deref();
     let mut campaign = record.map_or_else(|| Ok(Campaign::default()), Campaign::read)?;
-    if choice.table {
+    if options.table {
         print!("{}", campaign.table());
         return Ok(0);
     }
-    campaign.next_seed = choice.seed.unwrap_or(campaign.next_seed.max(1));
+    campaign.next_seed = options.seed.unwrap_or(campaign.next_seed.max(1));
     let began = Instant::now();
-    let limit = choice
+    let limit = options
         .minutes
         .map(|minutes| Duration::from_secs_f64(minutes * 60.0));
-    let (broken, mut written) = (AtomicUsize::new(0), Ok(()));
-    let may_begin = |storms| {
-        (choice.keeps_going || broken.load(Ordering::Relaxed) == 0)
-            && limit.map_or(storms < choice.seeds, |limit| began.elapsed() < limit)
+    let (violations, mut written) = (AtomicUsize::new(0), Ok(()));
+    let may_begin = |started| {
+        (options.keeps_going || violations.load(Ordering::Relaxed) == 0)
+            && limit.map_or(started < options.seeds, |limit| began.elapsed() < limit)
     };
-    campaign.go_on(choice.seconds, may_begin, |campaign, seed, report| {
-        if choice.diary {
+    campaign.run(options.seconds, may_begin, |campaign, seed, report| {
+        if options.prints_trace {
             report
                 .checker
-                .diary
+                .trace
                 .iter()
                 .for_each(|line| println!("{line}"));
             println!("trace {:016x}", report.trace);
         }
-        if let Some(text) = &report.checker.broken {
-            broken.fetch_add(1, Ordering::Relaxed);
-            eprintln!("{}", Campaign::accusation(seed, choice.seconds, text));
+        if let Some(text) = &report.checker.violation {
+            violations.fetch_add(1, Ordering::Relaxed);
+            eprintln!(
+                "{}",
+                Campaign::describe_violation(seed, options.seconds, text)
+            );
         }
         written = record.map_or(Ok(()), |path| campaign.write(path));
     });
     written?;
     println!("{:#}", campaign.to_json());
-    Ok(broken.into_inner())
+    Ok(violations.into_inner())
 }

@@ -12,15 +12,15 @@ use ztransport_gossip::{Node, Settings, Time};
 use super::{Options, quantile, summary};
 use crate::world::{CLUSTER, Protection, World, address};
 
-/// Operations in one timed batch.
+/// Number of operations in one timed batch.
 const BATCH: usize = 100;
-/// Time between two datagrams at the door: so long that no ration of answers runs out.
+/// Virtual time between received datagrams, long enough that no rate limit is exhausted.
 const PAUSE_MS: u64 = 1;
 
-/// Members that a liar with the key invents; it costs so many datagrams to tell of them.
+/// Number of members that an attacker with the cluster key invents, for the cost of refusing them.
 const INVENTED: u64 = 20_000;
 
-/// The first incarnation of three bytes; there are two million of them.
+/// The first incarnation whose varint has three bytes. The next two million have the same size.
 const INCARNATION_LONG: u32 = 1 << 14;
 
 /// A sender and a receiver of one cluster, and the ids of the members that are suspected.
@@ -29,14 +29,14 @@ struct Bench {
     sender: Keyring,
     sid: u64,
     suspects: Vec<u64>,
-    /// The incarnation in which they are suspected.
+    /// The incarnation in which the suspects are accused.
     incarnation: u32,
     counter: u64,
     now: Time,
     runs: u32,
 }
 
-/// Nanoseconds of one operation, in each of many batches.
+/// The mean nanoseconds per operation, for each timed batch.
 struct Nanos(Vec<f64>);
 
 impl Nanos {
@@ -48,11 +48,12 @@ impl Nanos {
 pub(super) fn run(options: &Options) -> Result<Value, String> {
     let mut bench = Bench::new(options);
     let (rumours, bytes) = (bench.suspects.len(), bench.sealed().len());
-    let mut costs = bench.work();
+    let mut costs = bench.member_costs();
     let new = bench.suspects.len();
-    // What the suspicions made the member say is no reply to what comes now.
+    // Discard the output that the suspicions caused, so that only replies to dropped datagrams
+    // count.
     bench.drain();
-    costs.extend(bench.refusals());
+    costs.extend(bench.drop_costs());
     let replies = bench.drain();
     let (each, refusal) = bench.refuse_invented();
     let all_ms = refusal.median() * INVENTED.div_ceil(each) as f64 / 1e6;
@@ -73,7 +74,7 @@ pub(super) fn run(options: &Options) -> Result<Value, String> {
     Ok(results)
 }
 
-/// Medians divided by the rumours in a datagram; merging is what remains without opening.
+/// The median costs per rumour. The cost of merging is that of receiving minus that of opening.
 fn per_rumour(costs: &[(&str, Nanos)], rumours: f64, new: f64) -> Value {
     let median = |name: &str| {
         let found = costs.iter().find(|(known, _)| *known == name);
@@ -87,13 +88,13 @@ fn per_rumour(costs: &[(&str, Nanos)], rumours: f64, new: f64) -> Value {
     })
 }
 
-/// The first of `members` whose suspicions in an incarnation fill one datagram.
+/// The longest prefix of `members` whose suspicions at `incarnation` fit in one datagram.
 fn suspects(members: &[u64], incarnation: u32) -> Vec<u64> {
-    let room = DATAGRAM_BYTES_MIN - ENVELOPE_BYTES;
+    let capacity = DATAGRAM_BYTES_MIN - ENVELOPE_BYTES;
     let mut body = Vec::new();
     let fits = members.iter().take_while(|&&sid| {
         suspect(sid, incarnation, 1).encode(&mut body);
-        body.len() <= room
+        body.len() <= capacity
     });
     fits.copied().collect()
 }
@@ -109,16 +110,16 @@ const fn suspect(sid: u64, incarnation: u32, accuser: u64) -> Message<'static> {
 
 impl Bench {
     fn new(options: &Options) -> Self {
-        // There is no room for anybody else.
+        // The view is full, so invented members are refused.
         let settings = Settings {
             members_max: options.nodes,
             ..Settings::default()
         };
         let mut world = World::formed(options.nodes, options.seed, &settings, Protection::Sealed);
-        let sids: Vec<u64> = world.hosts.iter().map(|host| host.node.sid()).collect();
+        let sids: Vec<u64> = world.nodes.iter().map(|node| node.member.sid()).collect();
         let sid = sids[1];
         Self {
-            receiver: world.hosts.swap_remove(0).node,
+            receiver: world.nodes.swap_remove(0).member,
             sender: Keyring::new(Label::of(CLUSTER), &Protection::Sealed.sealing(), sid),
             sid,
             suspects: suspects(&sids[2..], 1),
@@ -129,8 +130,8 @@ impl Bench {
         }
     }
 
-    /// What is done for members.
-    fn work(&mut self) -> Vec<(&'static str, Nanos)> {
+    /// Times the processing of legitimate datagrams.
+    fn member_costs(&mut self) -> Vec<(&'static str, Nanos)> {
         vec![
             ("encode_ping", self.encode_ping()),
             ("encode", self.encode()),
@@ -142,23 +143,26 @@ impl Bench {
         ]
     }
 
-    /// What is done for others.
-    fn refusals(&mut self) -> [(&'static str, Nanos); 4] {
+    /// Times the rejection of malformed, forged and replayed datagrams.
+    fn drop_costs(&mut self) -> [(&'static str, Nanos); 4] {
         [
-            ("drop_bad_header", self.door(|datagram| datagram[0] ^= 1)),
+            (
+                "drop_bad_header",
+                self.time_receive(|datagram| datagram[0] ^= 1),
+            ),
             (
                 "drop_forged_member",
-                self.door(|datagram| datagram[40] ^= 1),
+                self.time_receive(|datagram| datagram[40] ^= 1),
             ),
             (
                 "drop_forged_stranger",
-                self.door(|datagram| datagram[5] ^= 1),
+                self.time_receive(|datagram| datagram[5] ^= 1),
             ),
             ("drop_replay", self.replay()),
         ]
     }
 
-    /// Times batches of `act`, which works on what was made beforehand.
+    /// Times `act` over batches of inputs, which `prepare` builds outside the timed section.
     fn time<T>(
         &mut self,
         mut prepare: impl FnMut(&mut Self) -> Vec<T>,
@@ -166,10 +170,10 @@ impl Bench {
     ) -> Nanos {
         let mut nanos = Vec::new();
         for _ in 0..self.runs {
-            let mut work = prepare(self);
-            let begun = Instant::now();
-            work.iter_mut().for_each(|one| act(self, one));
-            nanos.push(begun.elapsed().as_nanos() as f64 / work.len() as f64);
+            let mut inputs = prepare(self);
+            let started = Instant::now();
+            inputs.iter_mut().for_each(|one| act(self, one));
+            nanos.push(started.elapsed().as_nanos() as f64 / inputs.len() as f64);
         }
         Nanos(nanos)
     }
@@ -194,26 +198,29 @@ impl Bench {
         out
     }
 
-    /// Full datagrams, changed before they come to the door.
+    /// Builds a batch of full sealed datagrams, and applies `change` to each.
     fn batch(&mut self, change: impl Fn(&mut Vec<u8>)) -> Vec<Vec<u8>> {
         let mut all: Vec<Vec<u8>> = (0..BATCH).map(|_| self.sealed()).collect();
         all.iter_mut().for_each(change);
         all
     }
 
-    fn take(&mut self, datagram: &mut [u8]) {
+    fn receive(&mut self, datagram: &mut [u8]) {
         self.now = self.now.after_millis(PAUSE_MS);
-        // Dropping is what some of these are for.
+        // Some benchmarks measure dropped datagrams, so an error is expected.
         let _ = self
             .receiver
             .handle_datagram(self.now, address(1), black_box(datagram));
     }
 
-    fn door(&mut self, change: impl Fn(&mut Vec<u8>)) -> Nanos {
-        self.time(|bench| bench.batch(&change), |bench, one| bench.take(one))
+    fn time_receive(&mut self, change: impl Fn(&mut Vec<u8>)) -> Nanos {
+        self.time(
+            |bench| bench.batch(&change),
+            |bench, one| bench.receive(one),
+        )
     }
 
-    /// How many datagrams the receiver wants to send.
+    /// Discards the receiver's queued datagrams, and returns their number.
     fn drain(&mut self) -> usize {
         let mut out = Vec::new();
         std::iter::from_fn(|| self.receiver.poll_transmit(&mut out)).count()
@@ -276,8 +283,8 @@ impl Bench {
         self.time(|bench| bench.batch(|_| {}), open)
     }
 
-    /// Every datagram suspects all its members in a later incarnation than the one before. Later
-    /// incarnations are longer, so that fewer suspicions fit.
+    /// Times merging new suspicions: each datagram uses a later incarnation than the previous one.
+    /// Those have longer varints, so fewer suspicions fit.
     fn merge_new(&mut self) -> Nanos {
         self.suspects = suspects(&self.suspects, INCARNATION_LONG);
         self.incarnation = INCARNATION_LONG;
@@ -288,17 +295,18 @@ impl Bench {
             };
             (0..BATCH).map(next).collect()
         };
-        self.time(fresh, |bench, one: &mut Vec<u8>| bench.take(one))
+        self.time(fresh, |bench, one: &mut Vec<u8>| bench.receive(one))
     }
 
-    /// Rumours that the receiver has heard already.
+    /// Times merging suspicions that the receiver already knows.
     fn merge_known(&mut self) -> Nanos {
         let mut first = self.sealed();
-        self.take(&mut first);
-        self.door(|_| {})
+        self.receive(&mut first);
+        self.time_receive(|_| {})
     }
 
-    /// A full datagram of descriptions of members that do not exist, and how many they are.
+    /// Builds a full datagram that describes invented members. Returns their number, and the
+    /// datagram.
     fn invented(&mut self) -> (u64, Vec<u8>) {
         let own = self.receiver.profile().clone();
         let mut out = vec![0; HEADER_BYTES];
@@ -320,20 +328,20 @@ impl Bench {
         unreachable!("datagrams are bounded")
     }
 
-    /// What telling a full view of members that do not exist costs it, and how many are told at
-    /// once.
+    /// Times how a full view refuses a datagram of invented members. Also returns their number per
+    /// datagram.
     fn refuse_invented(&mut self) -> (u64, Nanos) {
         let (each, _) = self.invented();
-        let told = |bench: &mut Self| (0..BATCH).map(|_| bench.invented().1).collect();
+        let datagrams = |bench: &mut Self| (0..BATCH).map(|_| bench.invented().1).collect();
         let present = self.receiver.view().len();
-        let nanos = self.time(told, |bench, one: &mut Vec<u8>| bench.take(one));
-        assert_eq!(self.receiver.view().len(), present, "nobody was taken in");
+        let nanos = self.time(datagrams, |bench, one: &mut Vec<u8>| bench.receive(one));
+        assert_eq!(self.receiver.view().len(), present, "no member was added");
         (each, nanos)
     }
 
     fn replay(&mut self) -> Nanos {
         let datagram = self.sealed();
-        self.take(&mut datagram.clone());
-        self.door(|other| other.copy_from_slice(&datagram))
+        self.receive(&mut datagram.clone());
+        self.time_receive(|other| other.copy_from_slice(&datagram))
     }
 }

@@ -1,4 +1,4 @@
-//! A rumour among members that are otherwise quiet.
+//! The dissemination time of one rumour in an otherwise idle cluster.
 
 use serde_json::{Value, json};
 use ztransport_gossip::limits::Budget;
@@ -7,14 +7,15 @@ use ztransport_gossip::{Settings, Time};
 use super::{Options, quantile, summary};
 use crate::world::{Protection, World};
 
-/// When each member learned, in rounds; those that did not are missing.
+/// The result of one run: the round in which each member learned the rumour, omitting those that
+/// never did.
 struct Spread {
     rounds: Vec<f64>,
     members: usize,
     sends: u64,
 }
 
-/// Gossip alone: no probes, no anti-entropy.
+/// The settings of an experiment arm. All isolate gossip by making probes and anti-entropy rare.
 fn settings(arm: &str) -> Result<Settings, String> {
     let quiet = Settings {
         probe_interval_ms: 60_000,
@@ -28,14 +29,15 @@ fn settings(arm: &str) -> Result<Settings, String> {
         other: 4,
     };
     match arm {
-        // Rounds at fixed distances, as in the published curves.
+        // Gossip rounds at a fixed interval, as in the published dissemination curves.
         "reference" => Ok(Settings {
             gossip_eager: false,
             budget: four,
             ..quiet
         }),
         "default" => Ok(quiet),
-        // Atomix: each member sends an update once, to two others, every 250 ms.
+        // Zeebe's (Atomix's) gossip: each member sends an update once, to two others, in rounds of
+        // 250 ms.
         "one-shot" => Ok(Settings {
             gossip_eager: false,
             gossip_interval_ms: 250,
@@ -106,20 +108,20 @@ fn spread(options: &Options, settings: &Settings, seed: u64) -> Spread {
     let mut rounds = Vec::new();
     let round = f64::from(settings.gossip_interval_ms) * 1e6;
     let mut silent = false;
-    // One round more than there are rumours: what is found later was not gossip.
+    // Run one round past the last queued rumour. Anything learned later is not due to gossip.
     while !silent {
-        silent = world.hosts.iter().all(|host| host.node.rumours() == 0);
+        silent = world.nodes.iter().all(|node| node.member.rumours() == 0);
         let end = world.now.after_millis(settings.gossip_interval_ms.into());
-        world.run(end, |time, heard| {
-            if heard.member() == source && heard.host != source {
+        world.run(end, |time, observation| {
+            if observation.member() == source && observation.observer != source {
                 rounds.push(time.saturating_since(start) as f64 / round);
             }
         });
     }
     let sends = world
-        .hosts
+        .nodes
         .iter()
-        .map(|host| host.node.statistics().datagrams_sent)
+        .map(|node| node.member.statistics().datagrams_sent)
         .sum();
     Spread {
         rounds,

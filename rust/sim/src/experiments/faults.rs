@@ -1,4 +1,4 @@
-//! Deaths, losses, joins and partitions.
+//! Experiments with crashes, packet loss, joins and partitions.
 
 use serde_json::{Value, json};
 use ztransport_gossip::member::Table;
@@ -6,13 +6,13 @@ use ztransport_gossip::{EventKind, Settings, Time};
 
 use super::load::memory_peak_bytes;
 use super::{Options, at_second, seconds_between, summary};
-use crate::checks::{Snapshot, same_views};
+use crate::checks::{Snapshot, check_same_views};
 use crate::world::{Protection, World, address};
 
-/// Virtual seconds in which a cluster settles before somebody is killed.
-const WARM_SECONDS: u64 = 5;
+/// Virtual seconds for which a cluster runs before a member is killed.
+const WARM_UP_SECONDS: u64 = 5;
 
-/// What was seen of all kills.
+/// The detection times and costs, accumulated over all runs.
 #[derive(Default)]
 struct Kills {
     first: Vec<f64>,
@@ -24,7 +24,7 @@ struct Kills {
     unnoticed: usize,
 }
 
-/// Kills one member and waits until all others have noticed, in a new cluster each time.
+/// Measures how long the other members take to detect a killed member, in a new cluster per run.
 pub(super) fn detection(options: &Options) -> Result<Value, String> {
     let mut kills = Kills::default();
     for seed in options.seeds() {
@@ -47,7 +47,7 @@ impl Kills {
         let mut world = World::formed(options.nodes, seed, &settings, Protection::Modelled);
         world.network.loss = options.loss / 100.0;
         let wait = world.below(u64::from(settings.probe_interval_ms) * 1_000_000);
-        world.run(at_second(WARM_SECONDS).after_nanos(wait), |_, _| {});
+        world.run(at_second(WARM_UP_SECONDS).after_nanos(wait), |_, _| {});
         let victim = world.below(u64::from(options.nodes)) as u32;
         let before = gossip_sent(&world);
         let killed = world.now;
@@ -55,7 +55,7 @@ impl Kills {
         let (mut times, mut false_deaths) = (Vec::new(), 0);
         world.run(
             killed.after_millis(options.seconds * 1_000),
-            |at, heard| match (heard.event.happened, heard.member() == victim) {
+            |at, observation| match (observation.event.happened, observation.member() == victim) {
                 (EventKind::Failed, true) => times.push(seconds_between(killed, at)),
                 (EventKind::Failed, false) => false_deaths += 1,
                 _ => {}
@@ -66,10 +66,10 @@ impl Kills {
             .push((gossip_sent(&world) - before) as f64 / others);
         self.false_deaths += false_deaths;
         self.unnoticed += options.nodes as usize - 1 - times.len();
-        self.notice(times);
+        self.record_detections(times);
     }
 
-    fn notice(&mut self, mut times: Vec<f64>) {
+    fn record_detections(&mut self, mut times: Vec<f64>) {
         times.sort_by(f64::total_cmp);
         if let (Some(&early), Some(&late)) = (times.first(), times.last()) {
             self.first.push(early);
@@ -80,23 +80,24 @@ impl Kills {
     }
 }
 
-/// Datagrams all have sent that are neither a direct probe nor its answer, if none was lost.
+/// The total number of datagrams sent, minus one ping and one ack per probe. This assumes no loss.
 fn gossip_sent(world: &World) -> i64 {
-    let own = world.hosts.iter().map(|host| {
-        let statistics = host.node.statistics();
+    let own = world.nodes.iter().map(|node| {
+        let statistics = node.member.statistics();
         statistics.datagrams_sent as i64 - 2 * statistics.probes as i64
     });
     own.sum()
 }
 
-/// The chance that a probe over a network with this loss fails though its target lives: neither
-/// the ping nor any of `helpers` requests comes back (SWIM, section 3).
-fn chance_of_failure(loss: f64, helpers: i32) -> f64 {
+/// The probability that a probe of a live member fails at this loss rate: the direct ping and all
+/// `helpers` indirect probes are lost (SWIM paper, section 3).
+fn probe_failure_probability(loss: f64, helpers: i32) -> f64 {
     let passes = 1.0 - loss;
     (1.0 - passes.powi(2)) * (1.0 - passes.powi(4)).powi(helpers)
 }
 
-/// Probes over datagrams alone, by members that do not doubt themselves.
+/// Compares the number of failed probes under packet loss with the closed form. Probes over
+/// connections and Lifeguard's local health are off, as the formula assumes.
 pub(super) fn suspicions(options: &Options) -> Result<Value, String> {
     let settings = Settings {
         stream_probes: false,
@@ -107,18 +108,18 @@ pub(super) fn suspicions(options: &Options) -> Result<Value, String> {
     for seed in options.seeds() {
         let mut world = World::formed(options.nodes, seed, &settings, Protection::Modelled);
         world.network.loss = options.loss / 100.0;
-        world.run(at_second(options.seconds), |_, heard| {
-            deaths += u32::from(heard.event.happened == EventKind::Failed);
+        world.run(at_second(options.seconds), |_, observation| {
+            deaths += u32::from(observation.event.happened == EventKind::Failed);
         });
-        for host in &world.hosts {
-            // The last one of each is not decided yet.
-            probes += host.node.statistics().probes.saturating_sub(1);
-            failed += host.node.statistics().probes_failed;
+        for node in &world.nodes {
+            // Each member's last probe may still be in progress.
+            probes += node.member.statistics().probes.saturating_sub(1);
+            failed += node.member.statistics().probes_failed;
         }
     }
-    let chance = chance_of_failure(options.loss / 100.0, settings.helpers as i32);
-    let expected = probes as f64 * chance;
-    let deviation = (expected * (1.0 - chance)).sqrt();
+    let probability = probe_failure_probability(options.loss / 100.0, settings.helpers as i32);
+    let expected = probes as f64 * probability;
+    let deviation = (expected * (1.0 - probability)).sqrt();
     let off = (failed as f64 - expected).abs();
     Ok(json!({
         "probes": probes,
@@ -130,8 +131,8 @@ pub(super) fn suspicions(options: &Options) -> Result<Value, String> {
     }))
 }
 
-/// Members join one after the other under loss, with one helper and a probe every two seconds, as
-/// in figure 4 of the SWIM paper; counts those that all hold present at the end.
+/// Members join one at a time under packet loss, with one helper and a probe every two seconds, as
+/// in figure 4 of the SWIM paper. Reports the size of the smallest view at the end.
 pub(super) fn joins(options: &Options) -> Result<Value, String> {
     let settings = Settings {
         probe_interval_ms: 2_000,
@@ -140,36 +141,36 @@ pub(super) fn joins(options: &Options) -> Result<Value, String> {
     };
     let mut stable = Vec::new();
     for seed in options.seeds() {
-        let mut world = World::strangers(options.nodes, seed, &settings, Protection::Sealed);
+        let mut world = World::unjoined(options.nodes, seed, &settings, Protection::Sealed);
         world.network.loss = options.loss / 100.0;
-        for host in 1..options.nodes {
-            world.run(at_second(2 * u64::from(host)), |_, _| {});
+        for index in 1..options.nodes {
+            world.run(at_second(2 * u64::from(index)), |_, _| {});
             world
-                .with(host, |node, now| node.join(now, &[address(0)]))
+                .with(index, |node, now| node.join(now, &[address(0)]))
                 .expect("one seed");
         }
         let end = 2 * u64::from(options.nodes) + options.seconds;
         world.run(at_second(end), |_, _| {});
         let seen_by_all = world
-            .hosts
+            .nodes
             .iter()
-            .map(|host| host.node.view().present())
+            .map(|node| node.member.view().present())
             .min();
         stable.push(f64::from(seen_by_all.unwrap_or(0)));
     }
     Ok(json!({ "members_present_everywhere": summary(stable) }))
 }
 
-/// All join at once at the same few seeds.
+/// Measures how long a cluster takes to form when all members join at once through two seeds.
 pub(super) fn wave(options: &Options) -> Result<Value, String> {
     let settings = Settings::default();
     let (mut times, mut unfinished) = (Vec::new(), 0);
     for seed in options.seeds() {
-        let mut world = World::strangers(options.nodes, seed, &settings, Protection::Sealed);
+        let mut world = World::unjoined(options.nodes, seed, &settings, Protection::Sealed);
         world.network.loss = options.loss / 100.0;
-        for host in 1..options.nodes {
+        for index in 1..options.nodes {
             world
-                .with(host, |node, now| node.join(now, &[address(0), address(1)]))
+                .with(index, |node, now| node.join(now, &[address(0), address(1)]))
                 .expect("few seeds");
         }
         let all = |_: &World, view: &Table| view.present() == options.nodes;
@@ -181,39 +182,41 @@ pub(super) fn wave(options: &Options) -> Result<Value, String> {
     Ok(json!({ "seconds_to_all_see_all": summary(times), "unfinished": unfinished }))
 }
 
-/// Runs in steps until the view of every member is as it should be.
+/// Runs in steps of `step_ms` until every view satisfies `is_settled`. Returns that time, or `None`
+/// after `seconds`.
 fn settle(
     world: &mut World,
     seconds: u64,
     step_ms: u64,
-    right: impl Fn(&World, &Table) -> bool,
+    is_settled: impl Fn(&World, &Table) -> bool,
 ) -> Option<Time> {
     let end = world.now.after_millis(seconds * 1_000);
     while world.now < end {
         world.run(world.now.after_millis(step_ms), |_, _| {});
-        let mut views = world.hosts.iter().map(|host| host.node.view());
-        if views.all(|view| right(world, view)) {
+        let mut views = world.nodes.iter().map(|node| node.member.view());
+        if views.all(|view| is_settled(world, view)) {
             return Some(world.now);
         }
     }
     None
 }
 
-/// Two halves that do not hear each other for a time, then do.
+/// Partitions the cluster into halves, and measures how long the views take to converge after it
+/// heals.
 pub(super) fn partition(options: &Options) -> Result<Value, String> {
     let settings = Settings::default();
-    let (mut healed, mut unhealed, mut parted) = (Vec::new(), 0, Vec::new());
+    let (mut healed, mut unhealed, mut present_during) = (Vec::new(), 0, Vec::new());
     for seed in options.seeds() {
         let mut world = World::formed(options.nodes, seed, &settings, Protection::Modelled);
         world.network.loss = options.loss / 100.0;
         world.run(at_second(5), |_, _| {});
-        world.network.sides = (0..options.nodes).map(|host| (host % 2) as u8).collect();
+        world.network.sides = (0..options.nodes).map(|index| (index % 2) as u8).collect();
         world.run(at_second(5 + options.seconds), |_, _| {});
-        parted.push(f64::from(world.hosts[0].node.view().present()));
+        present_during.push(f64::from(world.nodes[0].member.view().present()));
         world.network.sides.clear();
         let begin = world.now;
         let all = |world: &World, view: &Table| {
-            let first = world.hosts[0].node.view();
+            let first = world.nodes[0].member.view();
             view.present() == options.nodes && view.digest() == first.digest()
         };
         match settle(&mut world, 120, 100, all) {
@@ -221,16 +224,18 @@ pub(super) fn partition(options: &Options) -> Result<Value, String> {
             None => unhealed += 1,
         }
         let ends: Vec<Snapshot> = [0, options.nodes - 1]
-            .map(|host| Snapshot::of(&world.hosts[host as usize].node))
+            .map(|index| Snapshot::of(&world.nodes[index as usize].member))
             .into();
-        same_views(&ends).map_err(|fault| {
+        check_same_views(&ends).map_err(|violation| {
             let (nodes, loss, seconds) = (options.nodes, options.loss, options.seconds);
             let world = format!("--nodes={nodes} --loss={loss} --seconds={seconds} --seed={seed}");
-            format!("seed {seed}: {fault}\nreplay with: ztransport-sim partition {world} --runs=1")
+            format!(
+                "seed {seed}: {violation}\nreplay with: ztransport-sim partition {world} --runs=1"
+            )
         })?;
     }
     Ok(json!({
-        "present_while_parted": summary(parted),
+        "present_while_parted": summary(present_during),
         "seconds_to_agree": summary(healed),
         "unhealed": unhealed,
         "memory_peak_bytes": memory_peak_bytes()?,
@@ -242,15 +247,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_closed_form_has_its_known_values() {
-        for (loss, chance) in [
+    fn probe_failure_probability_matches_reference_values() {
+        for (loss, probability) in [
             (0.01, 1.2e-6),
             (0.03, 8.9e-5),
             (0.05, 6.2e-4),
             (0.1, 7.7e-3),
         ] {
-            let found = chance_of_failure(loss, 3);
-            assert!((found / chance - 1.0).abs() < 0.03, "{loss}: {found}");
+            let found = probe_failure_probability(loss, 3);
+            assert!((found / probability - 1.0).abs() < 0.03, "{loss}: {found}");
         }
     }
 }

@@ -4,25 +4,26 @@ use serde_json::{Value, json};
 use ztransport_gossip::Settings;
 
 use super::{Options, at_second, summary};
-use crate::world::{Protection, World};
+use crate::world::{Protection, SimulatedNode, World};
 
-/// UDP payload bytes each member sends in a second.
+/// Measures the UDP payload bytes and datagrams that each member of an idle cluster sends per
+/// second.
 pub(super) fn idle(options: &Options) -> Result<Value, String> {
     let settings = Settings::default();
     let mut world = World::formed(options.nodes, options.seed, &settings, Protection::Modelled);
     world.network.loss = options.loss / 100.0;
     world.run(at_second(options.seconds), |_, _| {});
     let per_second = |count: u64| count as f64 / options.seconds as f64;
-    let sent = |host: &crate::world::Host| host.node.statistics().clone();
+    let sent = |node: &SimulatedNode| node.member.statistics().clone();
     let bytes = world
-        .hosts
+        .nodes
         .iter()
-        .map(|host| per_second(sent(host).bytes_sent))
+        .map(|node| per_second(sent(node).bytes_sent))
         .collect();
     let datagrams = world
-        .hosts
+        .nodes
         .iter()
-        .map(|host| per_second(sent(host).datagrams_sent))
+        .map(|node| per_second(sent(node).datagrams_sent))
         .collect();
     Ok(json!({
         "bytes_per_member_second": summary(bytes),
@@ -30,7 +31,7 @@ pub(super) fn idle(options: &Options) -> Result<Value, String> {
     }))
 }
 
-/// Virtual seconds of members per second of one processor, and the trace of the same world.
+/// Measures the simulator's speed, in simulated member-seconds per CPU second.
 pub(super) fn speed(options: &Options) -> Result<Value, String> {
     let settings = Settings::default();
     let mut world = World::formed(options.nodes, options.seed, &settings, Protection::Modelled);
@@ -47,7 +48,8 @@ pub(super) fn speed(options: &Options) -> Result<Value, String> {
     }))
 }
 
-/// The trace of a world in which a member dies at once: the same in every build.
+/// Computes the trace hash of a run in which one member crashes at the start. Every build must give
+/// the same hash.
 pub(super) fn trace(options: &Options) -> Result<Value, String> {
     let settings = Settings::default();
     let mut world = World::formed(options.nodes, options.seed, &settings, Protection::Modelled);
@@ -60,7 +62,7 @@ pub(super) fn trace(options: &Options) -> Result<Value, String> {
     }))
 }
 
-/// The most memory this process ever had.
+/// The peak resident memory of this process.
 pub(super) fn memory_peak_bytes() -> Result<u64, String> {
     let text = std::fs::read_to_string("/proc/self/status")
         .map_err(|error| format!("the process's status cannot be read: {error}"))?;
@@ -71,8 +73,8 @@ pub(super) fn memory_peak_bytes() -> Result<u64, String> {
         .ok_or_else(|| "the process's status has no VmHWM".to_owned())
 }
 
-/// Seconds this thread has run, by the scheduler's count, so that others on the machine do not
-/// matter.
+/// The CPU time of this thread, from the kernel's scheduler, so that other load on the machine does
+/// not count.
 pub(super) fn processor_seconds() -> Result<f64, String> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat")
         .map_err(|error| format!("the scheduler's statistics cannot be read: {error}"))?;

@@ -10,24 +10,24 @@ mod starved;
 use serde_json::{Value, json};
 use ztransport_gossip::Time;
 
-use crate::storm::storm;
+use crate::storm::simulate;
 
 /// The parameters of an experiment; each uses those it needs.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Members of the cluster.
+    /// Number of members in the cluster.
     pub nodes: u32,
-    /// Chance that a datagram is lost, in percent.
+    /// Probability that a datagram is lost, in percent.
     pub loss: f64,
-    /// Repetitions, each with a seed of its own.
+    /// Number of repetitions, each with its own seed.
     pub runs: u32,
-    /// The first seed.
+    /// The seed of the first repetition; the others count up from it.
     pub seed: u64,
-    /// Virtual seconds.
+    /// The duration of a run in virtual seconds.
     pub seconds: u64,
-    /// Share of members that are starved, in percent.
+    /// Percentage of members that are CPU-starved.
     pub starved: f64,
-    /// Which variant.
+    /// The experiment's arm: the variant of settings or faults to run.
     pub arm: String,
 }
 
@@ -46,7 +46,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The seed of each repetition.
+    /// Iterates over the seeds of all repetitions.
     fn seeds(&self) -> impl Iterator<Item = u64> {
         (self.seed..).take(self.runs as usize)
     }
@@ -54,7 +54,7 @@ impl Options {
 
 type Experiment = fn(&Options) -> Result<Value, String>;
 
-/// All experiments with what they show.
+/// The name, function and description of every experiment.
 pub const ALL: [(&str, Experiment, &str); 13] = [
     (
         "dissemination",
@@ -88,7 +88,11 @@ pub const ALL: [(&str, Experiment, &str); 13] = [
         rapid::run,
         "healthy members alongside one-way, flapping or lossy ones",
     ),
-    ("storm", storms, "random faults, with invariant checks"),
+    (
+        "storm",
+        random_faults,
+        "random faults, with invariant checks",
+    ),
     ("idle", load::idle, "traffic of an idle cluster"),
     (
         "codec",
@@ -103,10 +107,10 @@ pub const ALL: [(&str, Experiment, &str); 13] = [
     ("trace", load::trace, "the trace of one small world"),
 ];
 
-/// Runs one experiment.
+/// Runs the experiment `name`, and returns its parameters and results as JSON.
 ///
 /// # Errors
-/// There is none of this name, or the parameters do not fit it.
+/// The name or the arm is unknown, or a run violated an invariant.
 pub fn run(name: &str, options: &Options) -> Result<Value, String> {
     let found = ALL.iter().find(|(known, ..)| *known == name);
     let names: Vec<&str> = ALL.iter().map(|(name, ..)| *name).collect();
@@ -126,11 +130,12 @@ pub fn run(name: &str, options: &Options) -> Result<Value, String> {
     }))
 }
 
-/// Histories full of faults; the first broken rule ends it with the seed that replays it.
-fn storms(options: &Options) -> Result<Value, String> {
+/// Runs random-fault simulations, and stops at the first invariant violation with the seed that
+/// reproduces it.
+fn random_faults(options: &Options) -> Result<Value, String> {
     let (mut arrivals, mut trace) = (0, 0);
     for seed in options.seeds() {
-        let world = storm(options.nodes, seed, options.seconds)?;
+        let world = simulate(options.nodes, seed, options.seconds)?;
         arrivals += world.arrivals();
         trace ^= world.trace();
     }
@@ -141,7 +146,7 @@ fn storms(options: &Options) -> Result<Value, String> {
     }))
 }
 
-/// The value below which a share of `values` lies (nearest rank); `None` without values.
+/// The nearest-rank quantile of `values`, which it sorts; `None` if there are none.
 #[must_use]
 pub fn quantile(values: &mut [f64], share: f64) -> Option<f64> {
     values.sort_by(f64::total_cmp);
@@ -157,7 +162,7 @@ pub(crate) fn seconds_between(from: Time, to: Time) -> f64 {
     to.saturating_since(from) as f64 / 1e9
 }
 
-/// The usual five numbers of a sample.
+/// Summarises a sample by its size, minimum, median, 90th and 99th percentile, and maximum.
 pub(crate) fn summary(mut values: Vec<f64>) -> Value {
     let values = values.as_mut_slice();
     json!({
@@ -175,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_of_the_nearest_rank() {
+    fn quantiles_use_the_nearest_rank() {
         let mut values: Vec<f64> = (1..=100).rev().map(f64::from).collect();
         let found = [0.0, 0.5, 0.99, 1.0].map(|share| quantile(&mut values, share));
         assert_eq!(found, [Some(1.0), Some(50.0), Some(99.0), Some(100.0)]);
@@ -183,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_experiment_is_named() {
+    fn the_error_for_an_unknown_experiment_lists_the_known_ones() {
         let error = run("nothing", &Options::default()).unwrap_err();
         assert!(error.contains("dissemination"), "{error}");
     }

@@ -7,19 +7,19 @@ use ztransport_gossip::{EventKind, Settings};
 use super::{Options, summary};
 use crate::world::{Protection, World};
 
-/// Of how many members one is faulty.
+/// One in this many members is faulty.
 const FAULTY_ONE_IN: u32 = 100;
-/// How long a flapping member is away, and then back.
+/// A flapping member alternates between unreachable and reachable with this period.
 const FLAP_SECONDS: u64 = 20;
-/// Share of its datagrams that a lossy member loses, either way.
+/// The fraction of datagrams that a lossy member loses, in both directions.
 const LOSS: f64 = 0.8;
 
 pub(super) fn run(options: &Options) -> Result<Value, String> {
     let (mut healthy, mut faulty) = (Vec::new(), Vec::new());
     for seed in options.seeds() {
-        let (removed, rightly) = history(options, seed)?;
+        let (removed, faulty_removed) = count_removals(options, seed)?;
         healthy.push(f64::from(removed));
-        faulty.push(f64::from(rightly));
+        faulty.push(f64::from(faulty_removed));
     }
     Ok(json!({
         "healthy_members_removed": summary(healthy),
@@ -27,35 +27,42 @@ pub(super) fn run(options: &Options) -> Result<Value, String> {
     }))
 }
 
-/// How often healthy members took a healthy one for dead, and a faulty one.
-fn history(options: &Options, seed: u64) -> Result<(u32, u32), String> {
+/// Runs one seed. Returns how often a healthy member reported a healthy member as failed, and how
+/// often a faulty one.
+fn count_removals(options: &Options, seed: u64) -> Result<(u32, u32), String> {
     let settings = Settings::default();
     let mut world = World::formed(options.nodes, seed, &settings, Protection::Modelled);
     let faulty = (options.nodes / FAULTY_ONE_IN).max(1);
-    let (mut removed, mut rightly) = (0, 0);
+    let (mut removed, mut faulty_removed) = (0, 0);
     for period in 0..options.seconds.div_ceil(FLAP_SECONDS) {
-        disturb(&mut world, &options.arm, faulty, period)?;
+        inject_fault(&mut world, &options.arm, faulty, period)?;
         let end = world.now.after_millis(FLAP_SECONDS * 1_000);
-        world.run(end, |_, heard| {
-            if heard.event.happened == EventKind::Failed && heard.host >= faulty {
-                removed += u32::from(heard.member() >= faulty);
-                rightly += u32::from(heard.member() < faulty);
+        world.run(end, |_, observation| {
+            if observation.event.happened == EventKind::Failed && observation.observer >= faulty {
+                removed += u32::from(observation.member() >= faulty);
+                faulty_removed += u32::from(observation.member() < faulty);
             }
         });
     }
-    Ok((removed, rightly))
+    Ok((removed, faulty_removed))
 }
 
-fn disturb(world: &mut World, arm: &str, faulty: u32, period: u64) -> Result<(), String> {
-    let count = world.hosts.len() as u32;
+fn inject_fault(world: &mut World, arm: &str, faulty: u32, period: u64) -> Result<(), String> {
+    let count = world.nodes.len() as u32;
     match arm {
         "one-way" => {
-            let deaf = (0..count).flat_map(|from| (0..faulty).map(move |to| (from, to)));
-            world.network.cut = deaf.collect();
+            let inbound = (0..count).flat_map(|from| (0..faulty).map(move |to| (from, to)));
+            world.network.cut = inbound.collect();
         }
         "flip-flop" => {
-            let away = |host: u32| period % 2 == 1 && host < faulty;
-            let side = |host| if away(host) { 1 + host as u8 } else { 0 };
+            let is_isolated = |index: u32| period % 2 == 1 && index < faulty;
+            let side = |index| {
+                if is_isolated(index) {
+                    1 + index as u8
+                } else {
+                    0
+                }
+            };
             world.network.sides = (0..count).map(side).collect();
         }
         "lossy" => world.network.lossy = vec![LOSS; faulty as usize],

@@ -6,14 +6,14 @@ use ztransport_gossip::{EventKind, Settings};
 use super::{Options, at_second, summary};
 use crate::world::{Protection, World};
 
-/// How late a starved member reads, in nanoseconds.
-const LATE: (u64, u64) = (500_000_000, 2_500_000_000);
+/// The minimum and maximum delay with which a CPU-starved member reads a datagram.
+const READ_DELAY_NANOS: (u64, u64) = (500_000_000, 2_500_000_000);
 
 fn settings(arm: &str) -> Result<Settings, String> {
     let lifeguard = Settings::default();
     match arm {
         "default" => Ok(lifeguard),
-        // Neither local health nor confirmations: every suspicion has the shortest time.
+        // SWIM without Lifeguard: no local health, and every suspicion has the minimum timeout.
         "plain" => Ok(Settings {
             health_max: 0,
             confirmations: 0,
@@ -33,20 +33,20 @@ pub(super) fn run(options: &Options) -> Result<Value, String> {
         world.network.loss = options.loss / 100.0;
         let starved = f64::from(options.nodes) * options.starved / 100.0;
         let starved = (starved.round() as u32).max(1);
-        for host in &mut world.hosts[..starved as usize] {
-            host.starved = Some(LATE);
+        for node in &mut world.nodes[..starved as usize] {
+            node.starved = Some(READ_DELAY_NANOS);
         }
         let (mut died, mut healthy) = (0, 0);
-        world.run(at_second(options.seconds), |_, heard| {
-            if heard.event.happened == EventKind::Failed {
+        world.run(at_second(options.seconds), |_, observation| {
+            if observation.event.happened == EventKind::Failed {
                 died += 1;
-                healthy += u32::from(heard.member() >= starved);
+                healthy += u32::from(observation.member() >= starved);
             }
         });
         suspicions += world
-            .hosts
+            .nodes
             .iter()
-            .map(|host| host.node.statistics().suspicions)
+            .map(|node| node.member.statistics().suspicions)
             .sum::<u64>();
         bad_runs += u32::from(died > 0);
         healthy_deaths += healthy;

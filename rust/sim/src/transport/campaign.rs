@@ -9,109 +9,109 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-use super::storm::{Report, replay, storm};
+use super::storm::{Report, replay, simulate};
 use super::table::{Tally, events};
 
 /// The accumulated results of many runs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Campaign {
-    /// The seed after the last.
+    /// The first seed that has not been run.
     pub next_seed: u64,
-    /// Storms that were lived through.
-    pub storms: u64,
-    /// Their virtual time.
+    /// Number of completed runs.
+    pub runs: u64,
+    /// The total virtual time of all runs.
     pub virtual_seconds: f64,
-    /// How often each state and each fault was reached.
-    pub marks: BTreeMap<String, u64>,
-    /// How often each rule was put to the test.
-    pub rules: BTreeMap<String, Tally>,
-    /// Seeds that broke a rule, and which.
-    pub broken: BTreeMap<u64, String>,
+    /// The number of times that each notable state and each fault was reached.
+    pub coverage: BTreeMap<String, u64>,
+    /// The coverage of each invariant.
+    pub invariants: BTreeMap<String, Tally>,
+    /// The violation of each seed that failed.
+    pub violations: BTreeMap<u64, String>,
 }
 
 impl Campaign {
-    /// Lives through the next storms, one on each core, for as long as `may_begin` says so of how
-    /// many have begun. `ended` hears of each, with its seed.
-    pub fn go_on(
+    /// Runs further seeds in parallel, one per core, while `may_begin` accepts the number already
+    /// started. Each finished run is added to the results and passed to `on_report` with its seed.
+    pub fn run(
         &mut self,
         seconds: u64,
         may_begin: impl Fn(u64) -> bool + Sync,
-        mut ended: impl FnMut(&Campaign, u64, &Report),
+        mut on_report: impl FnMut(&Campaign, u64, &Report),
     ) {
-        let (first, begun) = (self.next_seed, AtomicU64::new(0));
+        let (first, started) = (self.next_seed, AtomicU64::new(0));
         let (sender, reports) = mpsc::channel();
-        let live = |sender: mpsc::Sender<_>| {
-            let numbers = std::iter::repeat_with(|| begun.fetch_add(1, Ordering::Relaxed));
+        let worker = |sender: mpsc::Sender<_>| {
+            let numbers = std::iter::repeat_with(|| started.fetch_add(1, Ordering::Relaxed));
             for seed in numbers.take_while(|number| may_begin(*number)) {
                 let seed = first + seed;
-                let _ = sender.send((seed, storm(seed, seconds)));
+                let _ = sender.send((seed, simulate(seed, seconds)));
             }
         };
         thread::scope(|scope| {
             for _ in 0..thread::available_parallelism().map_or(1, NonZero::get) {
                 let sender = sender.clone();
-                scope.spawn(|| live(sender));
+                scope.spawn(|| worker(sender));
             }
             drop(sender);
             for (seed, report) in reports {
                 self.add(seed, &report);
-                ended(self, seed, &report);
+                on_report(self, seed, &report);
             }
         });
     }
 
     fn add(&mut self, seed: u64, report: &Report) {
         self.next_seed = self.next_seed.max(seed + 1);
-        self.storms += 1;
+        self.runs += 1;
         let seconds = report.nanos as f64 / 1e9;
         self.virtual_seconds += seconds;
-        for (rule, count) in events(&report.checker.marks) {
-            let tally = self.rules.entry(rule.to_owned()).or_default();
+        for (invariant, count) in events(&report.checker.coverage) {
+            let tally = self.invariants.entry(invariant.to_owned()).or_default();
             tally.add(count, seconds);
         }
-        for (mark, count) in &report.checker.marks {
-            *self.marks.entry((*mark).to_owned()).or_default() += count;
+        for (cover, count) in &report.checker.coverage {
+            *self.coverage.entry((*cover).to_owned()).or_default() += count;
         }
-        if let Some(text) = &report.checker.broken {
-            self.broken.insert(seed, text.clone());
+        if let Some(text) = &report.checker.violation {
+            self.violations.insert(seed, text.clone());
         }
     }
 
-    /// The rule that a seed broke, and how to see it again.
+    /// Formats a seed's invariant violation, with the command that replays it.
     #[must_use]
-    pub fn accusation(seed: u64, seconds: u64, text: &str) -> String {
+    pub fn describe_violation(seed: u64, seconds: u64, text: &str) -> String {
         format!(
             "seed {seed}: {text}\nreplay with: {}",
             replay(seed, seconds)
         )
     }
 
-    /// The record as JSON.
+    /// Serialises the results as a JSON record.
     #[must_use]
     pub fn to_json(&self) -> Value {
-        let rules = self.rules.iter();
-        let rules = rules.map(|(rule, tally)| {
+        let invariants = self.invariants.iter();
+        let invariants = invariants.map(|(invariant, tally)| {
             let Tally {
                 seeds,
                 events,
                 seconds,
             } = tally;
-            (rule.clone(), json!([seeds, events, seconds]))
+            (invariant.clone(), json!([seeds, events, seconds]))
         });
         json!({
             "next_seed": self.next_seed,
-            "storms": self.storms,
+            "storms": self.runs,
             "virtual_seconds": self.virtual_seconds,
-            "marks": self.marks,
-            "rules": rules.collect::<serde_json::Map<_, _>>(),
-            "broken": self.broken,
+            "marks": self.coverage,
+            "rules": invariants.collect::<serde_json::Map<_, _>>(),
+            "broken": self.violations,
         })
     }
 
-    /// Reads a record; one that does not exist yet is empty.
+    /// Reads a record from a file. A missing file gives an empty campaign.
     ///
     /// # Errors
-    /// The file cannot be read, or is no record.
+    /// The file cannot be read, or is not a simulation record.
     pub fn read(path: &Path) -> Result<Campaign, String> {
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
@@ -126,7 +126,7 @@ impl Campaign {
         found.ok_or_else(|| format!("{} is not a simulation record", path.display()))
     }
 
-    /// Writes the record.
+    /// Writes the results to a file as a JSON record.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -138,21 +138,21 @@ impl Campaign {
 
 fn from_json(value: &Value) -> Option<Campaign> {
     let map = |name: &str| value.get(name)?.as_object();
-    let marks = map("marks")?.iter();
-    // Older records have none.
-    let rules = map("rules").into_iter().flatten();
-    let broken = map("broken")?.iter();
+    let coverage = map("marks")?.iter();
+    // Older records lack this key.
+    let invariants = map("rules").into_iter().flatten();
+    let violations = map("broken")?.iter();
     Some(Campaign {
         next_seed: value.get("next_seed")?.as_u64()?,
-        storms: value.get("storms")?.as_u64()?,
+        runs: value.get("storms")?.as_u64()?,
         virtual_seconds: value.get("virtual_seconds")?.as_f64()?,
-        marks: marks
-            .map(|(mark, count)| Some((mark.clone(), count.as_u64()?)))
+        coverage: coverage
+            .map(|(cover, count)| Some((cover.clone(), count.as_u64()?)))
             .collect::<Option<_>>()?,
-        rules: rules
-            .map(|(rule, tally)| Some((rule.clone(), tally_of(tally)?)))
+        invariants: invariants
+            .map(|(invariant, tally)| Some((invariant.clone(), tally_of(tally)?)))
             .collect::<Option<_>>()?,
-        broken: broken
+        violations: violations
             .map(|(seed, text)| Some((seed.parse().ok()?, text.as_str()?.to_owned())))
             .collect::<Option<_>>()?,
     })
@@ -171,11 +171,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_read_as_it_was_written() {
+    fn a_campaign_round_trips_through_json() {
         let mut campaign = Campaign::default();
-        campaign.go_on(1, |begun| begun < 2, |_, _, _| {});
-        assert_eq!((campaign.next_seed, campaign.storms), (2, 2));
-        campaign.broken.insert(7, "answers: none".to_owned());
+        campaign.run(1, |started| started < 2, |_, _, _| {});
+        assert_eq!((campaign.next_seed, campaign.runs), (2, 2));
+        campaign.violations.insert(7, "answers: none".to_owned());
         assert_eq!(from_json(&campaign.to_json()), Some(campaign));
     }
 }

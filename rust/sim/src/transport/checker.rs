@@ -7,22 +7,22 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use super::flows::{Lane, Stream};
 
 const MILLI: u64 = 1_000_000;
-/// Deadlines are told in whole milliseconds.
+/// A deadline may fire this much early, because deadlines are sent in whole milliseconds.
 const EARLY_NANOS_MAX: u64 = 2 * MILLI;
 
-/// A call that is answered at once takes so long at most where no fault has touched its ends.
+/// The maximum latency of a call with an immediate handler, if no fault affects either end.
 const DELAY_NANOS_MAX: u64 = 2_000 * MILLI;
 
-/// How a call ended for its caller.
+/// The end of a call, as its caller sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// With the answer to this question.
-    Answer(u64),
-    /// With an error.
+    /// A reply arrived, which carries this request number.
+    Reply(u64),
+    /// The call failed with this code and retry advice.
     Error(FaultCode, Retry),
-    /// Its caller gave up.
-    GivenUp,
-    /// Its caller is gone.
+    /// The caller cancelled the call.
+    Cancelled,
+    /// The caller's process ended first.
     Orphaned,
 }
 
@@ -30,16 +30,16 @@ pub(super) enum Outcome {
 #[derive(Debug)]
 struct Call {
     caller: u32,
-    /// Where the caller is.
-    place: u32,
+    /// The slot of the caller's process.
+    slot: u32,
     began: u64,
     timeout: Option<u64>,
     outcome: Option<(u64, Outcome)>,
-    /// The place that answers at once, if it was connected.
-    answers_at: Option<u32>,
-    /// Handlers that ever saw it.
-    seen: u32,
-    /// Processes in which a handler works on it.
+    /// The slot that must reply promptly, for an immediate handler over an established connection.
+    prompt_server: Option<u32>,
+    /// Number of handlers that have started on the request. More than one is a violation.
+    handler_runs: u32,
+    /// The processes in which a handler is currently running for the request.
     running: Vec<u32>,
 }
 
@@ -50,128 +50,135 @@ pub struct Checker {
     calls: BTreeMap<u64, Call>,
     pub(super) lanes: Vec<Lane>,
     pub(super) streams: Vec<Stream>,
-    /// Places whose processes claim to be who they are not.
+    /// The slots whose processes claim an identity that their certificate does not have.
     pub(super) impostors: BTreeSet<u32>,
-    /// Until when the processes of a place come and go in order, which harms no message.
-    pub(super) changing: BTreeMap<u32, u64>,
-    /// Processes whose protocol confirms no one-way messages.
+    /// Per slot, the time until which a graceful restart may delay calls. It must not lose
+    /// messages.
+    pub(super) restarting_until: BTreeMap<u32, u64>,
+    /// The processes that use Zeebe's protocol, which does not confirm one-way messages.
     pub(super) unconfirmed: BTreeSet<u32>,
-    /// Until when a fault may harm what is sent from or to a place.
-    pub(super) harmed: BTreeMap<u32, u64>,
-    /// What was reached, and how often.
-    pub marks: BTreeMap<&'static str, u64>,
-    /// The first rule that was broken.
-    pub broken: Option<String>,
-    /// What happened to the cluster, in order.
-    pub diary: Vec<String>,
+    /// Per slot, the time until which a fault may lose or delay its traffic.
+    pub(super) faulty_until: BTreeMap<u32, u64>,
+    /// The number of times that each notable state and each fault was reached.
+    pub coverage: BTreeMap<&'static str, u64>,
+    /// The first invariant violation, if any.
+    pub violation: Option<String>,
+    /// A readable log of the run's events, in order.
+    pub trace: Vec<String>,
 }
 
 impl Checker {
-    /// Notes that something was reached.
-    pub(super) fn mark(&mut self, what: &'static str) {
-        *self.marks.entry(what).or_default() += 1;
+    /// Counts that a notable state or fault was reached. The label becomes a key of the record.
+    pub(super) fn cover(&mut self, detail: &'static str) {
+        *self.coverage.entry(detail).or_default() += 1;
     }
 
-    /// Writes down what happened.
-    pub(super) fn tell(&mut self, text: &str) {
+    /// Appends a timestamped line to the trace.
+    pub(super) fn log(&mut self, text: &str) {
         let seconds = self.now as f64 / 1e9;
-        self.diary.push(format!("{seconds:12.6} {text}"));
+        self.trace.push(format!("{seconds:12.6} {text}"));
     }
 
-    /// Notes that a rule was broken. The first counts.
-    pub(super) fn accuse(&mut self, rule: &str, what: &str) {
+    /// Records an invariant violation. Only the first is kept as the result of the run.
+    pub(super) fn report_violation(&mut self, invariant: &str, detail: &str) {
         let seconds = self.now as f64 / 1e9;
-        self.tell(&format!("broken: {rule}: {what}"));
-        self.broken
-            .get_or_insert_with(|| format!("{rule}: at {seconds:.6} s {what}"));
+        self.log(&format!("broken: {invariant}: {detail}"));
+        self.violation
+            .get_or_insert_with(|| format!("{invariant}: at {seconds:.6} s {detail}"));
     }
 
-    /// Who claims what its certificate does not hold gets nothing done.
-    pub(super) fn check_standing(&mut self, place: u32, done: &str) {
-        if self.impostors.contains(&place) {
-            let text = format!("the process of place {place} {done}, and nothing proves its claim");
-            self.accuse("identity", &text);
+    /// Reports a violation if the process in `slot`, which has just succeeded at something, is an
+    /// impostor.
+    pub(super) fn check_not_impostor(&mut self, slot: u32, done: &str) {
+        if self.impostors.contains(&slot) {
+            let text = format!(
+                "the process of slot {slot} {done}, but its certificate does not match its claim"
+            );
+            self.report_violation("identity", &text);
         }
     }
 
-    /// A caller is about to ask. Returns the number of its question.
-    pub(super) fn ask(&mut self, caller: u32, place: u32, timeout: Option<u64>) -> u64 {
+    /// Records a call that is about to be sent, and returns its unique request number.
+    pub(super) fn begin_call(&mut self, caller: u32, slot: u32, timeout: Option<u64>) -> u64 {
         let number = self.calls.len() as u64 + 1;
         let call = Call {
             caller,
-            place,
+            slot,
             began: self.now,
             timeout,
             outcome: None,
-            answers_at: None,
-            seen: 0,
+            prompt_server: None,
+            handler_runs: 0,
             running: Vec::new(),
         };
         self.calls.insert(number, call);
         number
     }
 
-    /// The process of a place that is connected answers a question at once.
-    pub(super) fn expect_soon(&mut self, number: u64, place: u32) {
+    /// Requires a prompt reply to a call, whose handler in `slot` is immediate and connected.
+    pub(super) fn expect_prompt_reply(&mut self, number: u64, slot: u32) {
         if let Some(call) = self.calls.get_mut(&number) {
-            call.answers_at = Some(place);
+            call.prompt_server = Some(slot);
         }
     }
 
-    /// A call that no fault has touched ends soon, whatever happens to others.
+    /// Checks isolation: a prompt call whose ends no fault affected must end quickly, whatever
+    /// happens to other processes.
     fn check_delay(&mut self, number: u64) {
         let Some(call) = self.calls.get(&number) else {
             return;
         };
         let (took, since) = (self.now - call.began, call.began);
-        let Some(place) = call.answers_at else {
+        let Some(slot) = call.prompt_server else {
             return;
         };
-        let places = [call.place, place];
-        let is_changing = |place| {
-            self.changing
-                .get(place)
+        let slots = [call.slot, slot];
+        let is_restarting = |slot| {
+            self.restarting_until
+                .get(slot)
                 .is_some_and(|until| *until >= since)
         };
-        if self.is_harmed(&places, since) || places.iter().any(is_changing) {
+        if self.is_affected(&slots, since) || slots.iter().any(is_restarting) {
             return;
         }
-        self.mark("no fault touched a call");
+        self.cover("no fault touched a call");
         if took > DELAY_NANOS_MAX {
             let text = format!(
-                "call {number} between places {places:?} took {} ms",
+                "call {number} between slots {slots:?} took {} ms",
                 took / MILLI
             );
-            self.accuse("others", &text);
+            self.report_violation("others", &text);
         }
     }
 
-    /// A handler begins to work on a question.
-    pub(super) fn begin(&mut self, number: u64, handler: u32) {
+    /// Records that a handler has started, and checks that the request was sent and is handled only
+    /// once.
+    pub(super) fn begin_handler(&mut self, number: u64, handler: u32) {
         let Some(call) = self.calls.get_mut(&number) else {
-            return self.accuse("answers", &format!("nobody asked question {number}"));
+            return self.report_violation("answers", &format!("request {number} was never sent"));
         };
-        call.seen += 1;
+        call.handler_runs += 1;
         call.running.push(handler);
-        let (outcome, place) = (call.outcome, call.place);
-        if call.seen > 1 {
-            self.accuse("answers", &format!("question {number} is handled twice"));
+        let (outcome, slot) = (call.outcome, call.slot);
+        if call.handler_runs > 1 {
+            self.report_violation("answers", &format!("request {number} is handled twice"));
         }
-        self.check_standing(place, "is served");
+        self.check_not_impostor(slot, "is served");
         self.check_not_started(number, outcome);
     }
 
-    /// It works on it no longer.
-    pub(super) fn stop(&mut self, number: u64, handler: u32) {
+    /// Records that a handler has finished or was cancelled.
+    pub(super) fn end_handler(&mut self, number: u64, handler: u32) {
         if let Some(call) = self.calls.get_mut(&number)
-            && let Some(place) = call.running.iter().position(|owner| *owner == handler)
+            && let Some(index) = call.running.iter().position(|pid| *pid == handler)
         {
-            call.running.swap_remove(place);
+            call.running.swap_remove(index);
         }
     }
 
-    /// A call has ended for its caller.
-    pub(super) fn end(&mut self, number: u64, outcome: Outcome) {
+    /// Records a call's outcome, and checks that it is the only one, the right reply and no early
+    /// timeout.
+    pub(super) fn end_call(&mut self, number: u64, outcome: Outcome) {
         let now = self.now;
         let Some(call) = self.calls.get_mut(&number) else {
             return;
@@ -181,14 +188,15 @@ impl Checker {
         if let Some((_, earlier)) = earlier {
             let text =
                 format!("call {number} of process {caller} ended as {earlier:?} and {outcome:?}");
-            self.accuse("answers", &text);
+            self.report_violation("answers", &text);
         }
-        self.mark(name_of(outcome));
+        self.cover(name_of(outcome));
         self.check_delay(number);
         match outcome {
-            Outcome::Answer(other) if other != number => {
-                let text = format!("process {caller} asked {number} and got the answer to {other}");
-                self.accuse("answers", &text);
+            Outcome::Reply(other) if other != number => {
+                let text =
+                    format!("process {caller} sent request {number} and got the reply to {other}");
+                self.report_violation("answers", &text);
             }
             Outcome::Error(FaultCode::DeadlineExceeded, _) => {
                 let due = timeout.map(|timeout| began + timeout);
@@ -197,7 +205,7 @@ impl Checker {
                         "call {number} of process {caller} exceeded its deadline of {timeout:?} ns after {} ns",
                         now - began
                     );
-                    self.accuse("answers", &text);
+                    self.report_violation("answers", &text);
                 }
             }
             _ => {}
@@ -206,36 +214,37 @@ impl Checker {
     }
 
     fn check_not_started(&mut self, number: u64, outcome: Option<(u64, Outcome)>) {
-        let Some(call) = self.calls.get(&number).filter(|call| call.seen > 0) else {
+        let Some(call) = self.calls.get(&number).filter(|call| call.handler_runs > 0) else {
             return;
         };
         if let Some((_, Outcome::Error(code, Retry::NotStarted))) = outcome {
             let text = format!(
                 "call {number} ended as not started ({code}), and a handler saw it: {call:?}"
             );
-            self.accuse("answers", &text);
+            self.report_violation("answers", &text);
         }
     }
 
-    /// A process is gone, and with it its calls and its handlers.
-    pub(super) fn die(&mut self, owner: u32) {
+    /// Records that a process has ended, which orphans its calls and stops its handlers.
+    pub(super) fn end_process(&mut self, pid: u32) {
         let now = self.now;
         for call in self.calls.values_mut() {
-            call.running.retain(|handler| *handler != owner);
-            if call.caller == owner && call.outcome.is_none() {
+            call.running.retain(|handler| *handler != pid);
+            if call.caller == pid && call.outcome.is_none() {
                 call.outcome = Some((now, Outcome::Orphaned));
             }
         }
     }
 
-    /// After a long quiet time no call waits, and nobody works for callers that are gone.
+    /// Checks after quiescence that every call has ended, no handler is running, and no message or
+    /// stream is unaccounted for.
     pub(super) fn check_quiet(&mut self) {
         let unended = self.calls.iter().find(|(_, call)| call.outcome.is_none());
         if let Some((number, call)) = unended {
             let (began, caller) = (call.began as f64 / 1e9, call.caller);
             let text =
-                format!("call {number} of process {caller}, asked at {began:.3} s, never ended");
-            self.accuse("answers", &text);
+                format!("call {number} of process {caller}, sent at {began:.3} s, never ended");
+            self.report_violation("answers", &text);
         }
         let mut running = self
             .calls
@@ -243,13 +252,13 @@ impl Checker {
             .filter(|(_, call)| !call.running.is_empty());
         if let Some((number, call)) = running.next() {
             let text = format!(
-                "process {:?} works on question {number} of process {}, which ended as {:?}; so do {} others",
+                "process {:?} works on request {number} of process {}, which ended as {:?}; so do {} others",
                 call.running,
                 call.caller,
                 call.outcome,
                 running.count()
             );
-            self.accuse("callers that are gone", &text);
+            self.report_violation("callers that are gone", &text);
         }
         self.check_lanes();
         self.check_streams();
@@ -258,11 +267,11 @@ impl Checker {
 
 fn name_of(outcome: Outcome) -> &'static str {
     match outcome {
-        Outcome::Answer(_) => "a call was answered",
+        Outcome::Reply(_) => "a call was answered",
         Outcome::Error(FaultCode::DeadlineExceeded, _) => "a deadline passed",
         Outcome::Error(_, Retry::NotStarted) => "a call was not started",
         Outcome::Error(..) => "a call failed",
-        Outcome::GivenUp => "a caller gave up",
+        Outcome::Cancelled => "a caller gave up",
         Outcome::Orphaned => "a caller died",
     }
 }

@@ -4,68 +4,68 @@ use ztransport_engine::Refusal;
 use ztransport_proto::fault::{FaultCode, Retry};
 
 use super::checker::{Checker, Outcome};
-use super::driver::Link;
-use super::payload::{Behaviour, is_whole, number_of, question};
+use super::driver::PeerHandle;
+use super::payload::{Behaviour, build_payload, is_intact, number_of};
 use super::plan::{ProcessKind, Workload, one_of};
 use super::process::{Activity, Process, Stage, Task};
 
 const MILLI: u64 = 1_000_000;
-/// A question that is answered late is answered after so long.
+/// The delay of a long-polling handler, which outlasts the run unless it is cancelled.
 pub(super) const HOLD_NANOS_MAX: u64 = 600_000 * MILLI;
 
-/// A call of the core must be answered in half of this time.
-const TRIAL_NANOS_MAX: u64 = 4_000 * MILLI;
+/// The timeout of a recovery probe. The reply must arrive within half of it.
+const RECOVERY_TIMEOUT_NANOS: u64 = 4_000 * MILLI;
 
-/// A sender that floods its peer sends about so much.
+/// The approximate number of bytes in a burst that floods the peer.
 const FLOOD_BYTES: u64 = 32 << 20;
 
-/// A call that the engine did not take.
+/// The outcome of a call that the engine refused to send.
 const REFUSED: Outcome = Outcome::Error(FaultCode::Overloaded, Retry::NotStarted);
 
-/// The caller that waits for a call's result.
+/// The origin of a call, which determines what follows its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asker {
-    /// One task that asks, waits, and asks again.
-    Caller(usize),
-    /// A worker that has registered at whom it dials by this number.
+pub(super) enum Caller {
+    /// The client task with this index, which sends one request after another.
+    Task(usize),
+    /// A worker's registration at the gateway with this index in `dials`.
     Registration(usize),
-    /// The storm itself, at a time. The answer must come soon.
-    Trial(u64),
+    /// A recovery probe sent at this time, which must succeed promptly.
+    RecoveryProbe(u64),
 }
 
 /// One task that sends one-way messages to one peer, on one subject.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sender {
     dial: usize,
-    /// Its lane in the book, for as long as the peer lives.
-    lane: Option<(Link, u64)>,
-    /// What it could not send yet of its last burst.
+    /// The sender's current peer, and the checker's lane for it. A new peer gets a new lane.
+    lane: Option<(PeerHandle, u64)>,
+    /// The remainder of a burst that flow control interrupted.
     rest: Option<Burst>,
     is_waiting: bool,
 }
 
-/// Messages that are sent one after the other.
+/// One-way messages that are sent back to back.
 #[derive(Clone, Copy, Debug)]
 struct Burst {
     left: u64,
-    /// Bytes of each at most, where all are long.
+    /// For a flood, the maximum size of each message; otherwise sizes follow the workload.
     bytes: Option<u64>,
 }
 
 impl Process {
-    pub(super) fn hire(&mut self, now: u64) {
+    pub(super) fn start_workload(&mut self, now: u64) {
         let Workload {
             callers, senders, ..
         } = self.plan.workload;
-        let (callers, senders) = match self.trade {
+        let (callers, senders) = match self.kind {
             ProcessKind::Visitor => (0, 1),
             _ => (callers, senders),
         };
-        if self.trade == ProcessKind::Client {
-            self.hire_writers(now);
+        if self.kind == ProcessKind::Client {
+            self.start_stream_writers(now);
         }
         for caller in 0..callers {
-            self.later(now, 0, Task::Ask(caller));
+            self.schedule(now, 0, Task::SendRequest(caller));
         }
         for sender in 0..senders {
             let dial = self.random.below(self.dials.len() as u64) as usize;
@@ -75,35 +75,36 @@ impl Process {
                 rest: None,
                 is_waiting: false,
             });
-            self.later(now, 0, Task::Send(sender));
+            self.schedule(now, 0, Task::Send(sender));
         }
     }
 
-    fn chance(&mut self, percent: u64) -> bool {
+    fn happens(&mut self, percent: u64) -> bool {
         self.random.below(100) < percent
     }
 
-    /// Bytes of the next message.
+    /// Draws a message size: below 100 bytes, except for 2 % of messages.
     pub(super) fn length(&mut self) -> u64 {
-        let longest = match self.chance(2) {
+        let longest = match self.happens(2) {
             true => self.plan.workload.bytes,
             false => 100,
         };
         self.random.below(longest)
     }
 
-    /// What a sender sends at once. Few bursts are long, and few of these fill every window.
+    /// Draws a sender's next burst. Most are short; a few are large enough to exhaust every
+    /// flow-control window.
     fn burst(&mut self) -> Burst {
         let Workload { bytes, burst, .. } = self.plan.workload;
-        if self.activity == Activity::Busy && self.chance(3) {
+        if self.activity == Activity::Busy && self.happens(3) {
             return Burst {
                 left: (FLOOD_BYTES * 2 / bytes).min(2_000),
                 bytes: Some(bytes),
             };
         }
-        let most = if self.chance(2) { burst } else { 10 };
+        let max = if self.happens(2) { burst } else { 10 };
         Burst {
-            left: 1 + self.random.below(most),
+            left: 1 + self.random.below(max),
             bytes: None,
         }
     }
@@ -116,18 +117,19 @@ impl Process {
         self.random.below(2 * pause + 1)
     }
 
-    pub(super) fn ask(&mut self, checker: &mut Checker, caller: usize) {
-        if self.stage != Stage::Working || self.activity == Activity::Silent {
+    pub(super) fn send_request(&mut self, checker: &mut Checker, caller: usize) {
+        if self.stage != Stage::Working || self.activity == Activity::Idle {
             return;
         }
         let dial = self.random.below(self.dials.len() as u64) as usize;
-        let Some(link) = self.dials[dial].1 else {
-            return self.later(checker.now, 50 * MILLI, Task::Ask(caller));
+        let Some(handle) = self.dials[dial].1 else {
+            return self.schedule(checker.now, 50 * MILLI, Task::SendRequest(caller));
         };
         let workload = self.plan.workload;
-        // Who gives up must be able to say so.
-        let may_hold = self.activity == Activity::Busy && workload.holds > 0 && !self.speaks_zeebe;
-        let is_held = may_hold && self.random.below(workload.holds) == 0;
+        // Zeebe's protocol cannot cancel a call, so it gets no long-polling requests.
+        let may_hold =
+            self.activity == Activity::Busy && workload.long_polls > 0 && !self.speaks_zeebe;
+        let is_held = may_hold && self.random.below(workload.long_polls) == 0;
         let behaviour = match is_held {
             true => Behaviour::After(HOLD_NANOS_MAX),
             false => {
@@ -147,140 +149,148 @@ impl Process {
                 )
             }
         };
-        let timeout = self.chance(workload.deadlines).then(|| self.patience());
+        let timeout = self
+            .happens(workload.deadlines)
+            .then(|| self.random_timeout());
         let subject = one_of(&mut self.random, &["work", "work", "job", "ping"]);
         let bytes = self.length();
-        let number = checker.ask(self.owner, self.place, timeout);
-        // A full window of Zeebe's protocol stops everything on its connection.
-        if subject == "ping" && self.driver.is_up(link) && !self.speaks_zeebe {
-            checker.expect_soon(number, self.dials[dial].0);
+        let number = checker.begin_call(self.pid, self.slot, timeout);
+        // In Zeebe's protocol a full window blocks the whole connection, so no promptness is
+        // required.
+        if subject == "ping" && self.driver.is_up(handle) && !self.speaks_zeebe {
+            checker.expect_prompt_reply(number, self.dials[dial].0);
         }
-        let payload = question(number, behaviour, bytes);
-        match self.driver.request(link, subject, &payload, timeout) {
+        let payload = build_payload(number, behaviour, bytes);
+        match self.driver.request(handle, subject, &payload, timeout) {
             Ok(token) => {
-                self.asked.insert(token, (Asker::Caller(caller), number));
-                if is_held || self.chance(workload.impatience) {
-                    let patience = self.patience();
-                    self.later(checker.now, patience, Task::GiveUp(token));
+                self.outstanding
+                    .insert(token, (Caller::Task(caller), number));
+                if is_held || self.happens(workload.cancel_percent) {
+                    let random_timeout = self.random_timeout();
+                    self.schedule(checker.now, random_timeout, Task::Cancel(token));
                 }
             }
             Err(_) => {
-                checker.end(number, REFUSED);
-                self.go_on(checker, Asker::Caller(caller));
+                checker.end_call(number, REFUSED);
+                self.schedule_next(checker, Caller::Task(caller));
             }
         }
     }
 
-    /// Often short, seldom long.
-    fn patience(&mut self) -> u64 {
+    /// Draws a timeout between 1 ms and 10 s, with short ones more likely.
+    fn random_timeout(&mut self) -> u64 {
         let longest = one_of(&mut self.random, &[5, 100, 1_000, 10_000]) * MILLI;
         MILLI + self.random.below(longest)
     }
 
-    /// What an asker does after its call.
-    fn go_on(&mut self, checker: &Checker, asker: Asker) {
+    /// Schedules a caller's next call after its previous one has ended.
+    fn schedule_next(&mut self, checker: &Checker, caller_kind: Caller) {
         let pause = self.pause().max(MILLI / 10);
-        match asker {
-            Asker::Caller(caller) => self.later(checker.now, pause, Task::Ask(caller)),
-            Asker::Registration(dial) => self.later(checker.now, pause, Task::Register(dial)),
-            Asker::Trial(_) => {}
+        match caller_kind {
+            Caller::Task(caller) => self.schedule(checker.now, pause, Task::SendRequest(caller)),
+            Caller::Registration(dial) => self.schedule(checker.now, pause, Task::Register(dial)),
+            Caller::RecoveryProbe(_) => {}
         }
     }
 
-    pub(super) fn give_up(&mut self, checker: &mut Checker, token: u64) {
-        let Some((asker, number)) = self.asked.remove(&token) else {
+    pub(super) fn cancel_call(&mut self, checker: &mut Checker, token: u64) {
+        let Some((caller_kind, number)) = self.outstanding.remove(&token) else {
             return;
         };
         self.driver.withdraw(token);
-        checker.end(number, Outcome::GivenUp);
-        self.go_on(checker, asker);
+        checker.end_call(number, Outcome::Cancelled);
+        self.schedule_next(checker, caller_kind);
     }
 
-    pub(super) fn ended(
+    pub(super) fn on_call_ended(
         &mut self,
         checker: &mut Checker,
         token: u64,
         result: Result<Vec<u8>, (FaultCode, Retry)>,
     ) {
-        let Some((asker, number)) = self.asked.remove(&token) else {
+        let Some((caller_kind, number)) = self.outstanding.remove(&token) else {
             return;
         };
         let outcome = match result {
-            Ok(answer) => {
-                if !is_whole(&answer) {
-                    checker.accuse("answers", &format!("the answer to {number} is damaged"));
+            Ok(reply) => {
+                if !is_intact(&reply) {
+                    checker
+                        .report_violation("answers", &format!("the reply to {number} is corrupt"));
                 }
-                Outcome::Answer(number_of(&answer))
+                Outcome::Reply(number_of(&reply))
             }
             Err((code, retry)) => Outcome::Error(code, retry),
         };
-        if self.speaks_zeebe && matches!(outcome, Outcome::Answer(_)) {
-            checker.mark("a call was answered in Zeebe's protocol");
+        if self.speaks_zeebe && matches!(outcome, Outcome::Reply(_)) {
+            checker.cover("a call was answered in Zeebe's protocol");
         }
-        if let Asker::Trial(began) = asker {
-            self.judge(checker, checker.now - began, outcome);
+        if let Caller::RecoveryProbe(began) = caller_kind {
+            self.check_recovery(checker, checker.now - began, outcome);
         }
-        checker.end(number, outcome);
-        self.go_on(checker, asker);
+        checker.end_call(number, outcome);
+        self.schedule_next(checker, caller_kind);
     }
 
-    /// Asks the core's broker through the core's gateway.
-    pub(super) fn try_core(&mut self, checker: &mut Checker) {
-        let number = checker.ask(self.owner, self.place, Some(TRIAL_NANOS_MAX));
-        let Some(link) = self.dials[0].1 else {
-            return checker.accuse("recovery", "a client of the core has no gateway");
+    /// Sends a recovery probe through the core's gateway to the core's broker.
+    pub(super) fn probe_recovery(&mut self, checker: &mut Checker) {
+        let number = checker.begin_call(self.pid, self.slot, Some(RECOVERY_TIMEOUT_NANOS));
+        let Some(handle) = self.dials[0].1 else {
+            return checker.report_violation("recovery", "a client of the core has no gateway");
         };
-        let payload = question(number, Behaviour::Now, 0);
-        let asked = self
+        let payload = build_payload(number, Behaviour::Now, 0);
+        let sent = self
             .driver
-            .request(link, "core", &payload, Some(TRIAL_NANOS_MAX));
-        match asked {
+            .request(handle, "core", &payload, Some(RECOVERY_TIMEOUT_NANOS));
+        match sent {
             Ok(token) => {
-                let asker = Asker::Trial(checker.now);
-                self.asked.insert(token, (asker, number));
+                let caller_kind = Caller::RecoveryProbe(checker.now);
+                self.outstanding.insert(token, (caller_kind, number));
             }
             Err(refusal) => {
-                checker.accuse("recovery", &format!("a call of the core: {refusal:?}"));
+                checker.report_violation("recovery", &format!("a call of the core: {refusal:?}"));
             }
         }
     }
 
-    fn judge(&self, checker: &mut Checker, took: u64, outcome: Outcome) {
-        let is_late = took > TRIAL_NANOS_MAX / 2;
-        if matches!(outcome, Outcome::Answer(_)) && !is_late {
-            return checker.mark("the core has answered");
+    fn check_recovery(&self, checker: &mut Checker, took: u64, outcome: Outcome) {
+        let is_late = took > RECOVERY_TIMEOUT_NANOS / 2;
+        if matches!(outcome, Outcome::Reply(_)) && !is_late {
+            return checker.cover("the core has answered");
         }
         let text = format!(
-            "a call of the core, from place {}, ended as {outcome:?} after {} ms",
-            self.place,
+            "a call of the core, from slot {}, ended as {outcome:?} after {} ms",
+            self.slot,
             took / MILLI
         );
-        checker.accuse("recovery", &text);
+        checker.report_violation("recovery", &text);
     }
 
-    /// Nobody asks any more, and who waits gives up.
-    pub(super) fn fall_silent(&mut self, checker: &mut Checker) {
-        self.activity = Activity::Silent;
-        for token in self.asked.keys().copied().collect::<Vec<_>>() {
-            self.give_up(checker, token);
+    /// Stops the workload, and cancels all outstanding calls.
+    pub(super) fn stop_workload(&mut self, checker: &mut Checker) {
+        self.activity = Activity::Idle;
+        for token in self.outstanding.keys().copied().collect::<Vec<_>>() {
+            self.cancel_call(checker, token);
         }
     }
 
     // One-way messages.
 
     pub(super) fn send(&mut self, checker: &mut Checker, index: usize) {
-        if self.stage != Stage::Working || self.activity == Activity::Silent {
+        if self.stage != Stage::Working || self.activity == Activity::Idle {
             return;
         }
         let Sender { dial, lane, .. } = self.senders[index];
-        let Some(link) = self.dials[dial].1.filter(|link| self.driver.is_up(*link)) else {
-            return self.later(checker.now, 50 * MILLI, Task::Send(index));
+        let Some(handle) = self.dials[dial]
+            .1
+            .filter(|handle| self.driver.is_up(*handle))
+        else {
+            return self.schedule(checker.now, 50 * MILLI, Task::Send(index));
         };
-        let lane = match lane.filter(|(known, _)| *known == link) {
+        let lane = match lane.filter(|(known, _)| *known == handle) {
             Some((_, lane)) => lane,
-            None => checker.open_lane(self.owner, [self.place, self.dials[dial].0]),
+            None => checker.open_lane(self.pid, [self.slot, self.dials[dial].0]),
         };
-        self.senders[index].lane = Some((link, lane));
+        self.senders[index].lane = Some((handle, lane));
         let subject = format!("event-{index}");
         let rest = self.senders[index].rest.take();
         let mut burst = rest.unwrap_or_else(|| self.burst());
@@ -290,10 +300,10 @@ impl Process {
                 None => self.length(),
             };
             let payload = message(lane, checker.next_on(lane), bytes);
-            match self.driver.send(link, &subject, &payload) {
+            match self.driver.send(handle, &subject, &payload) {
                 Ok(()) => checker.sent(lane),
                 Err(Refusal::WouldBlock) => {
-                    checker.mark("a one-way message had to wait");
+                    checker.cover("a one-way message had to wait");
                     let sender = &mut self.senders[index];
                     (sender.rest, sender.is_waiting) = (Some(burst), true);
                     return;
@@ -302,52 +312,55 @@ impl Process {
             }
             burst.left -= 1;
         }
-        if self.trade == ProcessKind::Visitor {
+        if self.kind == ProcessKind::Visitor {
             return self.leave(checker.now);
         }
         if self.activity == Activity::Busy && self.random.below(200) == 0 {
-            checker.mark("a peer was closed");
-            self.driver.close(link);
+            checker.cover("a peer was closed");
+            self.driver.close(handle);
         }
         let pause = 50 * MILLI + self.pause();
-        self.later(checker.now, pause, Task::Send(index));
+        self.schedule(checker.now, pause, Task::Send(index));
     }
 
-    /// There is room again: who was refused tries.
-    pub(super) fn send_again(&mut self, checker: &Checker, link: Link) {
+    /// Wakes the senders that were waiting for credit from this peer.
+    pub(super) fn send_again(&mut self, checker: &Checker, handle: PeerHandle) {
         for index in 0..self.senders.len() {
             let sender = &mut self.senders[index];
-            if sender.lane.is_some_and(|(known, _)| known == link)
+            if sender.lane.is_some_and(|(known, _)| known == handle)
                 && std::mem::take(&mut sender.is_waiting)
             {
-                self.later(checker.now, 0, Task::Send(index));
+                self.schedule(checker.now, 0, Task::Send(index));
             }
         }
     }
 
-    // Workers.
-
-    /// Asks a gateway for jobs. The answer comes when there are no more.
+    /// Registers a worker at a gateway. The call stays open for as long as the gateway sends it
+    /// jobs.
     pub(super) fn register(&mut self, checker: &mut Checker, dial: usize) {
-        let link = self.dials[dial].1.filter(|_| self.stage == Stage::Working);
-        let Some(link) = link.filter(|_| self.activity != Activity::Silent) else {
+        let handle = self.dials[dial].1.filter(|_| self.stage == Stage::Working);
+        let Some(handle) = handle.filter(|_| self.activity != Activity::Idle) else {
             return;
         };
-        let asker = Asker::Registration(dial);
-        if self.asked.values().any(|(known, _)| *known == asker) {
+        let caller_kind = Caller::Registration(dial);
+        if self
+            .outstanding
+            .values()
+            .any(|(known, _)| *known == caller_kind)
+        {
             return;
         }
-        let number = checker.ask(self.owner, self.place, None);
-        let payload = question(number, Behaviour::After(HOLD_NANOS_MAX), 0);
-        match self.driver.request(link, "register", &payload, None) {
-            Ok(token) => drop(self.asked.insert(token, (asker, number))),
-            Err(_) => checker.end(number, REFUSED),
+        let number = checker.begin_call(self.pid, self.slot, None);
+        let payload = build_payload(number, Behaviour::After(HOLD_NANOS_MAX), 0);
+        match self.driver.request(handle, "register", &payload, None) {
+            Ok(token) => drop(self.outstanding.insert(token, (caller_kind, number))),
+            Err(_) => checker.end_call(number, REFUSED),
         }
     }
 }
 
-/// A one-way message: the number of its lane, then its own.
+/// Builds a one-way message: the lane number, followed by a payload with its sequence number.
 fn message(lane: u64, number: u64, bytes: u64) -> Vec<u8> {
-    let rest = question(number, Behaviour::Now, bytes);
+    let rest = build_payload(number, Behaviour::Now, bytes);
     [&lane.to_le_bytes()[..], &rest].concat()
 }

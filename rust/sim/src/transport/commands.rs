@@ -7,7 +7,7 @@ use ztransport_proto::event::Body;
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
-use super::driver::{Asked, Driver, Link, Place};
+use super::driver::{Driver, MessageCredit, PeerHandle, RequestKey};
 
 impl Driver {
     pub(super) fn connect(
@@ -15,29 +15,31 @@ impl Driver {
         node: NodeKey,
         address: &str,
         protocol: Protocol,
-    ) -> Result<Link, Failure> {
+    ) -> Result<PeerHandle, Failure> {
         let options = DialOptions {
             is_pooled: true,
             protocol,
             ..DialOptions::POOLED
         };
         let peer = self.engine.connect(node, address, &options)?;
-        Ok(self.link_of(peer).unwrap_or_else(|| self.hold(peer)))
+        Ok(self
+            .handle_of(peer)
+            .unwrap_or_else(|| self.register_peer(peer)))
     }
 
-    pub(super) fn is_up(&self, link: Link) -> bool {
-        self.links[link].is_up && !self.links[link].is_gone
+    pub(super) fn is_up(&self, handle: PeerHandle) -> bool {
+        self.peers[handle].is_up && !self.peers[handle].is_gone
     }
 
     pub(super) fn request(
         &mut self,
-        link: Link,
+        handle: PeerHandle,
         subject: &str,
         payload: &[u8],
         timeout: Option<u64>,
     ) -> Result<u64, Refusal> {
         self.token += 1;
-        let (token, peer) = (self.token, self.links[link].peer);
+        let (token, peer) = (self.token, self.peers[handle].peer);
         let (body, timeout) = (Body::Borrowed(payload), timeout.map(Duration::from_nanos));
         let call = self
             .engine
@@ -46,7 +48,7 @@ impl Driver {
         Ok(token)
     }
 
-    /// Nobody waits for a call any more.
+    /// Cancels a call. Returns false if it had already ended.
     pub(super) fn withdraw(&mut self, token: u64) -> bool {
         let Some(call) = self.calls.remove(&token) else {
             return false;
@@ -59,131 +61,131 @@ impl Driver {
 
     pub(super) fn send(
         &mut self,
-        link: Link,
+        handle: PeerHandle,
         subject: &str,
         payload: &[u8],
     ) -> Result<(), Refusal> {
-        let peer = self.links[link].peer;
+        let peer = self.peers[handle].peer;
         self.engine
             .send(peer, subject, Body::Borrowed(payload), &[])
     }
 
-    pub(super) fn consume(&mut self, place: Place) {
+    pub(super) fn consume(&mut self, credit: MessageCredit) {
         self.engine
-            .release(place.connection, place.number, 1, place.bytes);
+            .release(credit.connection, credit.number, 1, credit.bytes);
     }
 
-    /// The handler of a request has ended.
-    fn forget(&mut self, asked: Asked) {
-        self.holdings.drop_all(asked);
-        let place = (asked.connection, asked.id);
-        if self.running.get(&place) == Some(&asked) {
-            self.running.remove(&place);
+    /// Releases the state of an incoming request that was replied to or forwarded.
+    fn finish_request(&mut self, request: RequestKey) {
+        self.held.drop_all(request);
+        let key = (request.connection, request.id);
+        if self.running.get(&key) == Some(&request) {
+            self.running.remove(&key);
         }
     }
 
-    /// Answers a request, unless its caller is gone.
-    pub(super) fn reply(&mut self, asked: Asked, payload: &[u8]) {
-        self.forget(asked);
+    /// Replies to a request. A refusal is ignored, since it means that the caller is gone.
+    pub(super) fn reply(&mut self, request: RequestKey, payload: &[u8]) {
+        self.finish_request(request);
         let _ = self
             .engine
-            .reply(asked.connection, asked.id, Body::Borrowed(payload));
+            .reply(request.connection, request.id, Body::Borrowed(payload));
     }
 
-    /// The same with a fault.
-    pub(super) fn fault(&mut self, asked: Asked, code: FaultCode, retry: Retry) {
-        self.forget(asked);
+    /// Fails a request. A refusal is ignored, since it means that the caller is gone.
+    pub(super) fn fault(&mut self, request: RequestKey, code: FaultCode, retry: Retry) {
+        self.finish_request(request);
         let _ = self
             .engine
-            .fault(asked.connection, asked.id, code, retry, "");
+            .fault(request.connection, request.id, code, retry, "");
     }
 
     pub(super) fn forward(
         &mut self,
-        asked: Asked,
-        to: Link,
+        request: RequestKey,
+        to: PeerHandle,
         subject: &str,
         payload: &[u8],
         deadline: Option<Time>,
     ) -> Result<(), Refusal> {
         let forward = Forward {
-            from: asked.connection,
-            to: self.links[to].peer,
+            from: request.connection,
+            to: self.peers[to].peer,
             subject,
             body: Body::Borrowed(payload),
             metadata: &[],
         };
-        self.engine.forward(forward, asked.id, deadline)?;
-        self.forget(asked);
+        self.engine.forward(forward, request.id, deadline)?;
+        self.finish_request(request);
         Ok(())
     }
 
-    /// Passes a one-way message on. The engine gives its sender the credit back.
+    /// Forwards a one-way message. The engine returns the credit to its sender.
     pub(super) fn forward_send(
         &mut self,
-        place: Place,
-        to: Link,
+        credit: MessageCredit,
+        to: PeerHandle,
         subject: &str,
         payload: &[u8],
     ) -> Result<(), Refusal> {
         let forward = Forward {
-            from: place.connection,
-            to: self.links[to].peer,
+            from: credit.connection,
+            to: self.peers[to].peer,
             subject,
             body: Body::Borrowed(payload),
             metadata: &[],
         };
-        self.engine.forward_send(forward, place.number)
+        self.engine.forward_send(forward, credit.number)
     }
 
-    /// Closes a peer in order.
-    pub(super) fn close(&mut self, link: Link) {
-        self.engine.close_peer(self.links[link].peer);
+    /// Closes a peer gracefully.
+    pub(super) fn close(&mut self, handle: PeerHandle) {
+        self.engine.close_peer(self.peers[handle].peer);
     }
 
     pub(super) fn open_stream(
         &mut self,
-        link: Link,
+        handle: PeerHandle,
         subject: &str,
         payload: &[u8],
-    ) -> Result<Asked, Refusal> {
-        let peer = self.links[link].peer;
+    ) -> Result<RequestKey, Refusal> {
+        let peer = self.peers[handle].peer;
         let body = Body::Borrowed(payload);
         let (connection, id) = self.engine.open_stream(peer, subject, body, &[])?;
-        let stream = self.name(connection, id);
+        let stream = self.new_key(connection, id);
         self.streams.insert((connection, id), stream);
         Ok(stream)
     }
 
-    pub(super) fn stream_send(&mut self, key: Asked, payload: &[u8]) -> Result<(), Refusal> {
+    pub(super) fn stream_send(&mut self, key: RequestKey, payload: &[u8]) -> Result<(), Refusal> {
         self.engine
             .stream_send(key.connection, key.id, Body::Borrowed(payload))
     }
 
-    /// Says that this side sends no more, unless the stream is gone.
-    pub(super) fn finish_stream(&mut self, key: Asked) {
+    /// Ends the sending half of a stream, if the stream still exists.
+    pub(super) fn finish_stream(&mut self, key: RequestKey) {
         let _ = self.engine.stream_finish(key.connection, key.id);
     }
 
-    pub(super) fn reset_stream(&mut self, key: Asked, code: FaultCode) {
-        self.holdings.drop_all(key);
+    pub(super) fn reset_stream(&mut self, key: RequestKey, code: FaultCode) {
+        self.held.drop_all(key);
         self.engine
             .stream_reset(key.connection, key.id, code, Retry::Unknown, "");
     }
 
-    pub(super) fn release_stream(&mut self, key: Asked, count: u32, bytes: u64) {
-        self.holdings.consume(key, bytes);
+    pub(super) fn release_stream(&mut self, key: RequestKey, count: u32, bytes: u64) {
+        self.held.consume(key, bytes);
         self.engine
             .release_stream(key.connection, key.id, count, bytes);
     }
 
-    pub(super) fn await_stream(&mut self, key: Asked) {
+    pub(super) fn await_stream(&mut self, key: RequestKey) {
         self.engine.await_stream(key.connection, key.id);
     }
 
-    /// All peers that are not gone.
+    /// Iterates over the peers that have not been closed permanently.
     pub(super) fn peers(&self) -> impl Iterator<Item = PeerKey> {
-        let held = self.links.iter().filter(|held| !held.is_gone);
-        held.map(|held| held.peer)
+        let open = self.peers.iter().filter(|state| !state.is_gone);
+        open.map(|state| state.peer)
     }
 }

@@ -12,36 +12,36 @@ use ztransport_proto::event::{Event, Payload};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
-use super::holdings::Holdings;
+use super::held_bytes::HeldBytes;
 use super::machine::Machine;
 
-/// A peer as an application holds it.
-pub(super) type Link = usize;
+/// The application's handle to a peer: an index into the driver's table of peers.
+pub(super) type PeerHandle = usize;
 
-/// A peer's request or stream. Unlike wire ids, the serial number is never reused.
+/// Identifies an incoming request, or a stream. Unlike wire ids, its serial number is never reused.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked {
+pub(super) struct RequestKey {
     serial: u64,
     pub(super) connection: ConnectionKey,
     pub(super) id: u64,
 }
 
-impl PartialEq for Asked {
-    fn eq(&self, other: &Asked) -> bool {
+impl PartialEq for RequestKey {
+    fn eq(&self, other: &RequestKey) -> bool {
         self.serial == other.serial
     }
 }
 
-impl Eq for Asked {}
+impl Eq for RequestKey {}
 
-impl PartialOrd for Asked {
-    fn partial_cmp(&self, other: &Asked) -> Option<Ordering> {
+impl PartialOrd for RequestKey {
+    fn partial_cmp(&self, other: &RequestKey) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Asked {
-    fn cmp(&self, other: &Asked) -> Ordering {
+impl Ord for RequestKey {
+    fn cmp(&self, other: &RequestKey) -> Ordering {
         self.serial.cmp(&other.serial)
     }
 }
@@ -49,39 +49,39 @@ impl Ord for Asked {
 /// An event for the application.
 #[derive(Debug)]
 pub(super) enum AppEvent {
-    /// A peer was accepted, or a dialled one is up.
-    Up(Link),
-    /// A peer is gone for good.
-    Gone(Link),
-    /// Refused messages may be sent again.
-    Room(Link),
-    /// A request for a handler.
+    /// A peer was accepted, or a dialled peer has connected.
+    Up(PeerHandle),
+    /// A peer was closed permanently, and will not be redialled.
+    Gone(PeerHandle),
+    /// Sending to this peer may be retried after a refusal.
+    Credit(PeerHandle),
+    /// An incoming request, to be passed to a handler.
     Request {
-        asked: Asked,
-        link: Link,
+        request: RequestKey,
+        handle: PeerHandle,
         subject: String,
         payload: Vec<u8>,
         deadline: Option<Time>,
     },
-    /// The handler of a request is cancelled.
-    Cancelled(Asked),
-    /// A one-way message. It is consumed when `consume` says so.
+    /// The caller of a request has cancelled it or disconnected.
+    Cancelled(RequestKey),
+    /// An incoming one-way message. Its credit is held until `consume` is called.
     Message {
         subject: String,
         payload: Vec<u8>,
-        place: Place,
+        credit: MessageCredit,
     },
-    /// A connection has ended.
+    /// One of the process's connections has closed.
     Closed,
-    /// An impostor was turned away.
+    /// A peer was rejected because its certificate did not match its claim.
     Refused,
-    /// Messages that were passed on are lost, and the engine says so.
+    /// The engine reports that forwarded one-way messages were lost.
     Undelivered,
-    /// Something about a stream.
-    Stream(Asked, StreamEvent),
-    /// A call has ended.
+    /// An event on an open stream.
+    Stream(RequestKey, StreamEvent),
+    /// The outgoing call with this token has ended.
     Ended(u64, Result<Vec<u8>, (FaultCode, Retry)>),
-    /// A node has nothing in flight any more.
+    /// A draining node has no more work in flight.
     Drained(NodeKey),
 }
 
@@ -91,22 +91,22 @@ pub(super) enum StreamEvent {
     Opened(Vec<u8>),
     Data(Vec<u8>),
     End,
-    Room,
-    /// So many messages were consumed since the stream was opened.
+    Credit,
+    /// The total number of messages that the reader has consumed.
     Acknowledged(u64),
     Reset(FaultCode),
     Closed,
 }
 
-/// Where the credit of a one-way message comes from.
+/// The credit that a received one-way message holds: its connection, subject number and size.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct MessageCredit {
     pub(super) connection: ConnectionKey,
     pub(super) number: u16,
     pub(super) bytes: u64,
 }
 
-pub(super) struct Held {
+pub(super) struct PeerState {
     pub(super) peer: PeerKey,
     pub(super) is_up: bool,
     pub(super) is_gone: bool,
@@ -116,23 +116,23 @@ pub(super) struct Held {
 pub(super) struct Driver {
     pub(super) engine: Engine<Machine>,
     pub(super) batch: Batch,
-    /// Subjects by connection and number.
+    /// The subject names that peers have declared, by connection and subject number.
     subjects: BTreeMap<ConnectionKey, BTreeMap<u16, String>>,
-    pub(super) links: Vec<Held>,
+    pub(super) peers: Vec<PeerState>,
     pub(super) calls: BTreeMap<u64, CallKey>,
-    /// Calls that were withdrawn, and of which nothing more may be heard.
+    /// The tokens of cancelled calls, for which the engine must report no result.
     pub(super) withdrawn: BTreeSet<u64>,
-    /// Requests whose handlers run, and streams, by connection and id.
-    pub(super) running: BTreeMap<(ConnectionKey, u64), Asked>,
-    pub(super) streams: BTreeMap<(ConnectionKey, u64), Asked>,
-    /// What the application has and did not answer or consume.
-    pub(super) holdings: Holdings,
+    /// The requests whose handlers are running, by connection and wire id.
+    pub(super) running: BTreeMap<(ConnectionKey, u64), RequestKey>,
+    pub(super) streams: BTreeMap<(ConnectionKey, u64), RequestKey>,
+    /// The received bytes that the application has not replied to or consumed yet.
+    pub(super) held: HeldBytes,
     serial: u64,
     pub(super) token: u64,
-    /// What happened to peers, in words.
-    pub(super) diary: Vec<String>,
-    /// What the engine did that it must not do.
-    pub(super) offence: Option<String>,
+    /// Peer events that have not been copied to the run's trace yet.
+    pub(super) trace: Vec<String>,
+    /// The first breach of the engine's API contract, if any.
+    pub(super) violation: Option<String>,
 }
 
 impl Driver {
@@ -142,16 +142,16 @@ impl Driver {
             engine: engine.expect("a simulated machine has a clock"),
             batch: Batch::new(),
             subjects: BTreeMap::new(),
-            links: Vec::new(),
+            peers: Vec::new(),
             calls: BTreeMap::new(),
             withdrawn: BTreeSet::new(),
             running: BTreeMap::new(),
             streams: BTreeMap::new(),
-            holdings: Holdings::default(),
+            held: HeldBytes::default(),
             serial: 0,
             token: 0,
-            diary: Vec::new(),
-            offence: None,
+            trace: Vec::new(),
+            violation: None,
         }
     }
 
@@ -160,88 +160,88 @@ impl Driver {
         node.expect("the settings of a plan are in range")
     }
 
-    /// The next thing to tell the application; none when the turn is over. `true`: there is more.
-    pub(super) fn poll(&mut self, news: &mut Vec<AppEvent>) -> Poll {
+    /// Polls the engine for one batch, and appends the resulting application events to `events`.
+    pub(super) fn poll(&mut self, events: &mut Vec<AppEvent>) -> Poll {
         let mut batch = std::mem::take(&mut self.batch);
         let polled = self.engine.poll(&mut batch);
         let polled = polled.expect("the simulated poller does not fail");
         if polled == Poll::Work {
-            for notice in std::mem::take(&mut batch.notices) {
-                self.notice(batch.peer, batch.node, notice, news);
+            for event in std::mem::take(&mut batch.notices) {
+                self.on_peer_event(batch.peer, batch.node, event, events);
             }
-            // Names of subjects come with the first message that uses them.
+            // A subject's name arrives with the first message that uses its number.
             let named = self.subjects.entry(batch.connection).or_default();
             named.extend(batch.subjects.drain(..));
             for event in std::mem::take(&mut batch.events) {
-                self.event(&batch, event, news);
+                self.on_protocol_event(&batch, event, events);
             }
         }
         self.batch = batch;
         polled
     }
 
-    fn notice(
+    fn on_peer_event(
         &mut self,
         peer: PeerKey,
         node: NodeKey,
-        notice: PeerEvent,
-        news: &mut Vec<AppEvent>,
+        event: PeerEvent,
+        events: &mut Vec<AppEvent>,
     ) {
-        if !matches!(notice, PeerEvent::Room | PeerEvent::Failed { .. }) {
-            self.diary.push(format!("{peer:?}: {notice:?}"));
+        if !matches!(event, PeerEvent::Room | PeerEvent::Failed { .. }) {
+            self.trace.push(format!("{peer:?}: {event:?}"));
         }
-        match notice {
+        match event {
             PeerEvent::Accepted => {
-                let link = self.hold(peer);
-                self.links[link].is_up = true;
-                news.push(AppEvent::Up(link));
+                let handle = self.register_peer(peer);
+                self.peers[handle].is_up = true;
+                events.push(AppEvent::Up(handle));
             }
             PeerEvent::Up => {
-                if let Some(link) = self.link_of(peer) {
-                    self.links[link].is_up = true;
-                    news.extend([AppEvent::Up(link), AppEvent::Room(link)]);
+                if let Some(handle) = self.handle_of(peer) {
+                    self.peers[handle].is_up = true;
+                    events.extend([AppEvent::Up(handle), AppEvent::Credit(handle)]);
                 }
             }
             PeerEvent::Ended { connection, .. } => {
-                self.end(connection, news);
-                news.push(AppEvent::Closed);
+                self.on_connection_ended(connection, events);
+                events.push(AppEvent::Closed);
             }
-            PeerEvent::Room => news.extend(self.link_of(peer).map(AppEvent::Room)),
-            PeerEvent::ConnectFailed { value, .. } => self.lose(peer, value, news),
+            PeerEvent::Room => events.extend(self.handle_of(peer).map(AppEvent::Credit)),
+            PeerEvent::ConnectFailed { value, .. } => self.on_peer_gone(peer, value, events),
             PeerEvent::Down { gone: None, .. } => {
-                if let Some(link) = self.link_of(peer) {
-                    self.links[link].is_up = false;
-                    news.push(AppEvent::Room(link));
+                if let Some(handle) = self.handle_of(peer) {
+                    self.peers[handle].is_up = false;
+                    events.push(AppEvent::Credit(handle));
                 }
             }
             PeerEvent::Down {
                 gone: Some(value), ..
-            } => self.lose(peer, value, news),
+            } => self.on_peer_gone(peer, value, events),
             PeerEvent::Failed {
                 token,
                 retry,
                 error,
-            } => self.complete(token, Err((code_of(&error), retry)), news),
+            } => self.complete(token, Err((code_of(&error), retry)), events),
             PeerEvent::Refused { error } if matches!(error.kind(), FailureKind::Tls(_)) => {
-                news.push(AppEvent::Refused);
+                events.push(AppEvent::Refused);
             }
-            PeerEvent::Undelivered { .. } => news.push(AppEvent::Undelivered),
-            PeerEvent::Drained => news.push(AppEvent::Drained(node)),
+            PeerEvent::Undelivered { .. } => events.push(AppEvent::Undelivered),
+            PeerEvent::Drained => events.push(AppEvent::Drained(node)),
             _ => {}
         }
     }
 
-    fn event(&mut self, batch: &Batch, event: Event, news: &mut Vec<AppEvent>) {
+    fn on_protocol_event(&mut self, batch: &Batch, event: Event, events: &mut Vec<AppEvent>) {
         match event {
             Event::Reply { token, payload } => {
-                self.complete(token, Ok(batch.bytes(&payload).to_vec()), news);
+                self.complete(token, Ok(batch.bytes(&payload).to_vec()), events);
             }
             Event::Fault {
                 token, code, retry, ..
-            } => self.complete(token, Err((code, retry)), news),
+            } => self.complete(token, Err((code, retry)), events),
             Event::Expired { token } => {
                 let error = (FaultCode::DeadlineExceeded, Retry::Unknown);
-                self.complete(token, Err(error), news);
+                self.complete(token, Err(error), events);
             }
             Event::Request {
                 id,
@@ -251,20 +251,21 @@ impl Driver {
                 ..
             } => {
                 let number = subject;
-                let Some((link, subject)) = self.route(batch, number) else {
+                let Some((handle, subject)) = self.route(batch, number) else {
                     return;
                 };
-                // Zeebe's protocol does not tell them apart.
+                // Zeebe's protocol does not distinguish one-way messages from requests, so the
+                // subject decides.
                 let is_one_way = subject.starts_with("event");
                 if is_one_way && self.engine.take_as_send(batch.connection, id) {
-                    return news.push(message(batch, subject, number, &payload));
+                    return events.push(message(batch, subject, number, &payload));
                 }
-                let asked = self.name(batch.connection, id);
-                self.running.insert((batch.connection, id), asked);
-                self.holdings.add(asked, payload.len() as u64);
-                news.push(AppEvent::Request {
-                    asked,
-                    link,
+                let request = self.new_key(batch.connection, id);
+                self.running.insert((batch.connection, id), request);
+                self.held.add(request, payload.len() as u64);
+                events.push(AppEvent::Request {
+                    request,
+                    handle,
                     subject,
                     payload: batch.bytes(&payload).to_vec(),
                     deadline,
@@ -272,7 +273,7 @@ impl Driver {
             }
             Event::Cancelled { id } => {
                 let cancelled = self.running.remove(&(batch.connection, id));
-                news.extend(cancelled.map(AppEvent::Cancelled));
+                events.extend(cancelled.map(AppEvent::Cancelled));
             }
             Event::Send {
                 subject: number,
@@ -282,17 +283,17 @@ impl Driver {
                 let Some((_, subject)) = self.route(batch, number) else {
                     return;
                 };
-                news.push(message(batch, subject, number, &payload));
+                events.push(message(batch, subject, number, &payload));
             }
             Event::Room { .. } | Event::RequestRoom => {
-                news.extend(self.link_of(batch.peer).map(AppEvent::Room));
+                events.extend(self.handle_of(batch.peer).map(AppEvent::Credit));
             }
-            other => self.stream_event(batch, other, news),
+            other => self.on_stream_event(batch, other, events),
         }
     }
 
-    fn stream_event(&mut self, batch: &Batch, event: Event, news: &mut Vec<AppEvent>) {
-        let (id, said) = match event {
+    fn on_stream_event(&mut self, batch: &Batch, event: Event, events: &mut Vec<AppEvent>) {
+        let (id, stream_event) = match event {
             Event::StreamOpened {
                 id,
                 subject,
@@ -302,7 +303,7 @@ impl Driver {
                 if self.route(batch, subject).is_none() {
                     return;
                 }
-                let stream = self.name(batch.connection, id);
+                let stream = self.new_key(batch.connection, id);
                 self.streams.insert((batch.connection, id), stream);
                 (id, StreamEvent::Opened(batch.bytes(&payload).to_vec()))
             }
@@ -310,103 +311,105 @@ impl Driver {
                 (id, StreamEvent::Data(batch.bytes(&payload).to_vec()))
             }
             Event::StreamEnd { id } => (id, StreamEvent::End),
-            Event::StreamRoom { id } => (id, StreamEvent::Room),
+            Event::StreamRoom { id } => (id, StreamEvent::Credit),
             Event::StreamAcknowledged { id, count } => (id, StreamEvent::Acknowledged(count)),
             Event::StreamReset { id, code, .. } => (id, StreamEvent::Reset(code)),
             Event::StreamClosed { id } => (id, StreamEvent::Closed),
             _ => return,
         };
-        let place = (batch.connection, id);
-        let found = match said {
-            StreamEvent::Reset(_) | StreamEvent::Closed => self.streams.remove(&place),
-            _ => self.streams.get(&place).copied(),
+        let key = (batch.connection, id);
+        let found = match stream_event {
+            StreamEvent::Reset(_) | StreamEvent::Closed => self.streams.remove(&key),
+            _ => self.streams.get(&key).copied(),
         };
         if let Some(stream) = found {
-            match &said {
-                StreamEvent::Data(payload) => self.holdings.add(stream, payload.len() as u64),
-                StreamEvent::Reset(_) | StreamEvent::Closed => self.holdings.drop_all(stream),
+            match &stream_event {
+                StreamEvent::Data(payload) => self.held.add(stream, payload.len() as u64),
+                StreamEvent::Reset(_) | StreamEvent::Closed => self.held.drop_all(stream),
                 _ => {}
             }
         }
-        news.extend(found.map(|stream| AppEvent::Stream(stream, said)));
+        events.extend(found.map(|stream| AppEvent::Stream(stream, stream_event)));
     }
 
-    pub(super) fn name(&mut self, connection: ConnectionKey, id: u64) -> Asked {
+    pub(super) fn new_key(&mut self, connection: ConnectionKey, id: u64) -> RequestKey {
         self.serial += 1;
         let serial = self.serial;
-        Asked {
+        RequestKey {
             serial,
             connection,
             id,
         }
     }
 
-    pub(super) fn hold(&mut self, peer: PeerKey) -> Link {
-        let link = self.links.len();
-        self.links.push(Held {
+    pub(super) fn register_peer(&mut self, peer: PeerKey) -> PeerHandle {
+        let handle = self.peers.len();
+        self.peers.push(PeerState {
             peer,
             is_up: false,
             is_gone: false,
         });
-        let kept = self.engine.peer_value(peer);
-        kept.expect("its end was not told yet").set(link);
-        link
+        let value = self.engine.peer_value(peer);
+        value
+            .expect("the peer's closing event is still to come")
+            .set(handle);
+        handle
     }
 
-    pub(super) fn link_of(&mut self, peer: PeerKey) -> Option<Link> {
+    pub(super) fn handle_of(&mut self, peer: PeerKey) -> Option<PeerHandle> {
         self.engine.peer_value(peer)?.get_mut().copied()
     }
 
-    /// Whose link it is, and the name of the peer's subject.
-    fn route(&mut self, batch: &Batch, number: u16) -> Option<(Link, String)> {
-        let link = self.link_of(batch.peer)?;
+    /// Resolves the batch's peer to its handle, and a subject number to its name.
+    fn route(&mut self, batch: &Batch, number: u16) -> Option<(PeerHandle, String)> {
+        let handle = self.handle_of(batch.peer)?;
         let subjects = self.subjects.get(&batch.connection)?;
-        Some((link, subjects.get(&number)?.clone()))
+        Some((handle, subjects.get(&number)?.clone()))
     }
 
-    /// A connection has ended, and what came by it.
-    fn end(&mut self, connection: ConnectionKey, news: &mut Vec<AppEvent>) {
+    /// Resets the streams and cancels the handlers of a connection that has closed.
+    fn on_connection_ended(&mut self, connection: ConnectionKey, events: &mut Vec<AppEvent>) {
         self.subjects.remove(&connection);
         for stream in take_all(&mut self.streams, connection) {
-            self.holdings.drop_all(stream);
-            news.push(AppEvent::Stream(
+            self.held.drop_all(stream);
+            events.push(AppEvent::Stream(
                 stream,
                 StreamEvent::Reset(FaultCode::Unavailable),
             ));
         }
-        news.extend(take_all(&mut self.running, connection).map(AppEvent::Cancelled));
+        events.extend(take_all(&mut self.running, connection).map(AppEvent::Cancelled));
     }
 
-    /// Bytes that each connection has brought and that this process still holds.
+    /// The received bytes that the engine and the application still hold, per connection.
     pub(super) fn held_bytes(&self) -> impl Iterator<Item = (ConnectionKey, u64)> {
         self.subjects.keys().map(|connection| {
             let in_engine = self.engine.held_bytes(*connection) as u64;
-            (*connection, in_engine + self.holdings.of(*connection))
+            (*connection, in_engine + self.held.of(*connection))
         })
     }
 
-    /// A peer is gone for good, and what was kept with it comes back.
-    fn lose(&mut self, peer: PeerKey, mut value: Value, news: &mut Vec<AppEvent>) {
-        let Some(link) = value.take::<Link>() else {
-            let offence = format!("what was kept with {peer:?} did not come back");
-            self.offence.get_or_insert(offence);
+    /// Handles a peer's permanent close, and checks that the engine returns the attached handle.
+    fn on_peer_gone(&mut self, peer: PeerKey, mut value: Value, events: &mut Vec<AppEvent>) {
+        let Some(handle) = value.take::<PeerHandle>() else {
+            let violation = format!("the value attached to {peer:?} was not returned");
+            self.violation.get_or_insert(violation);
             return;
         };
-        (self.links[link].is_up, self.links[link].is_gone) = (false, true);
-        news.push(AppEvent::Gone(link));
+        (self.peers[handle].is_up, self.peers[handle].is_gone) = (false, true);
+        events.push(AppEvent::Gone(handle));
     }
 
     fn complete(
         &mut self,
         token: u64,
         result: Result<Vec<u8>, (FaultCode, Retry)>,
-        news: &mut Vec<AppEvent>,
+        events: &mut Vec<AppEvent>,
     ) {
         if self.calls.remove(&token).is_some() {
-            news.push(AppEvent::Ended(token, result));
+            events.push(AppEvent::Ended(token, result));
         } else if self.withdrawn.contains(&token) || token == 0 || token > self.token {
-            let offence = format!("token {token} was withdrawn and ends as {result:?}");
-            self.offence.get_or_insert(offence);
+            let violation = format!("token {token} was withdrawn and ends as {result:?}");
+            self.violation.get_or_insert(violation);
         }
     }
 }
@@ -415,7 +418,7 @@ fn message(batch: &Batch, subject: String, number: u16, payload: &Payload) -> Ap
     AppEvent::Message {
         subject,
         payload: batch.bytes(payload).to_vec(),
-        place: Place {
+        credit: MessageCredit {
             connection: batch.connection,
             number,
             bytes: payload.len() as u64,
@@ -423,20 +426,20 @@ fn message(batch: &Batch, subject: String, number: u16, payload: &Payload) -> Ap
     }
 }
 
-/// Takes out what belongs to one connection.
+/// Removes and returns all entries of one connection.
 fn take_all(
-    all: &mut BTreeMap<(ConnectionKey, u64), Asked>,
+    all: &mut BTreeMap<(ConnectionKey, u64), RequestKey>,
     connection: ConnectionKey,
-) -> impl Iterator<Item = Asked> + use<> {
-    let own = all.range((connection, 0)..=(connection, u64::MAX));
-    let own: Vec<_> = own.map(|(place, asked)| (*place, *asked)).collect();
-    for (place, _) in &own {
-        all.remove(place);
+) -> impl Iterator<Item = RequestKey> + use<> {
+    let matching = all.range((connection, 0)..=(connection, u64::MAX));
+    let matching: Vec<_> = matching.map(|(key, request)| (*key, *request)).collect();
+    for (key, _) in &matching {
+        all.remove(key);
     }
-    own.into_iter().map(|(_, asked)| asked)
+    matching.into_iter().map(|(_, request)| request)
 }
 
-/// What a caller is told of a failure.
+/// Maps an engine failure to the fault code that its caller sees.
 fn code_of(error: &Failure) -> FaultCode {
     match error.kind() {
         FailureKind::DeadlineExceeded => FaultCode::DeadlineExceeded,

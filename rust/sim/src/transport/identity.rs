@@ -8,7 +8,7 @@ use ztransport_tls::ErrorKind;
 
 use super::plan::ProcessKind;
 
-/// A name and a role.
+/// The node id and role that a process claims, or that its certificate contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
     pub(super) node_id: String,
@@ -16,17 +16,17 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    pub(super) fn of(trade: ProcessKind, place: u32) -> Identity {
+    pub(super) fn of(kind: ProcessKind, slot: u32) -> Identity {
         Identity {
-            node_id: format!("{trade:?}-{place}"),
-            role: format!("{trade:?}"),
+            node_id: format!("{kind:?}-{slot}"),
+            role: format!("{kind:?}"),
         }
     }
 
-    /// What an impostor says: it is somebody else, or may do more.
-    pub(super) fn feigned(self, turn: u32) -> Identity {
+    /// An impostor's claim: another process's identity, or its own with a more privileged role.
+    pub(super) fn forged(self, variant: u32) -> Identity {
         let other = Identity::of(ProcessKind::Client, 2);
-        match turn % 2 {
+        match variant % 2 {
             0 => other,
             _ => Identity {
                 role: "Authority".to_owned(),
@@ -36,28 +36,28 @@ impl Identity {
     }
 }
 
-/// The certificate of a process. It gets a new one after half of the lifetime.
+/// The certificate of a process, which is renewed after half of its lifetime.
 #[derive(Clone, Debug)]
 pub(super) struct Certificate {
     pub(super) identity: Identity,
-    /// Nanoseconds.
+    /// The validity period in nanoseconds.
     pub(super) lifetime: u64,
-    /// Whether its process dials with Zeebe's protocol, which knows nothing of ALPN.
+    /// Whether the process dials with Zeebe's protocol, which does not negotiate ALPN.
     pub(super) speaks_zeebe: bool,
 }
 
 /// A certificate as presented on a connection.
 #[derive(Clone, Debug)]
-pub(super) struct Shown {
+pub(super) struct PresentedCertificate {
     identity: Identity,
     pub(super) ends_at: u64,
     speaks_zeebe: bool,
 }
 
 impl Certificate {
-    pub(super) fn show(&self, now: u64) -> Shown {
+    pub(super) fn present(&self, now: u64) -> PresentedCertificate {
         let issued = now - now % (self.lifetime / 2);
-        Shown {
+        PresentedCertificate {
             identity: self.identity.clone(),
             ends_at: issued + self.lifetime,
             speaks_zeebe: self.speaks_zeebe,
@@ -65,7 +65,7 @@ impl Certificate {
     }
 }
 
-impl Shown {
+impl PresentedCertificate {
     pub(super) fn is_alpn_agreed(&self) -> bool {
         !self.speaks_zeebe
     }
@@ -74,7 +74,8 @@ impl Shown {
         Duration::from_nanos(self.ends_at.saturating_sub(now))
     }
 
-    /// Checks that it allows this node id, if one is claimed, and these roles.
+    /// Checks that the certificate matches the claimed node id, if there is one, and all claimed
+    /// roles.
     pub(super) fn check_claim(&self, node_id: &str, roles: &[String]) -> Result<(), Failure> {
         let own = &self.identity;
         if (node_id.is_empty() || own.node_id == node_id)

@@ -10,67 +10,68 @@ use ztransport_gossip::random::{Random, mix};
 use super::identity::Certificate;
 use super::schedule::Schedule;
 use super::socket::{
-    EADDRINUSE, EAGAIN, ECONNREFUSED, ECONNRESET, EPIPE, End, EndId, Phase, Segment,
+    EADDRINUSE, EAGAIN, ECONNREFUSED, ECONNRESET, EPIPE, Segment, SimulatedSocket, SocketId,
+    SocketState,
 };
 
-/// A scheduled event.
+/// An entry in the kernel's queue of future events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Occurrence {
-    /// Something reaches an end.
-    Arrival(EndId),
-    /// An attempt to connect reaches its address.
-    Knock(EndId),
-    /// A process has something to do.
+pub(super) enum Scheduled {
+    /// A segment reaches this socket.
+    Arrival(SocketId),
+    /// This socket's connection attempt reaches its destination.
+    Syn(SocketId),
+    /// The process with this id is scheduled to run.
     Run(u32),
 }
 
-/// How the network behaves, times in nanoseconds.
+/// The network's parameters. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Paths {
-    /// The shortest time a segment takes.
+pub(super) struct NetworkModel {
+    /// The minimum one-way delay of a segment.
     pub(super) delay_min: u64,
-    /// The longest.
+    /// The maximum one-way delay of a segment.
     pub(super) delay_max: u64,
-    /// Bytes on their way or unread at most, for each direction of a connection.
-    pub(super) room: usize,
-    /// One write in so many takes only a part, and arrives in pieces; 0 for none.
-    pub(super) pieces: u64,
+    /// The maximum number of bytes in flight or unread, per direction of a connection.
+    pub(super) buffer_bytes: usize,
+    /// One in this many writes is partial and arrives in two segments; 0 for none.
+    pub(super) partial_writes: u64,
 }
 
-/// Every socket of the simulation.
+/// The simulated kernel of all machines: sockets, the network between them, and the event queue.
 pub(super) struct Kernel {
     pub(super) now: u64,
-    pub(super) paths: Paths,
+    pub(super) network: NetworkModel,
     pub(super) random: Random,
-    pub(super) ends: BTreeMap<EndId, End>,
-    /// Where an address leads that is a service's.
+    pub(super) sockets: BTreeMap<SocketId, SimulatedSocket>,
+    /// Maps each stable service address to its current listener.
     pub(super) services: BTreeMap<SocketAddr, SocketAddr>,
-    /// Pairs of machines that do not reach each other, until then.
-    pub(super) parted: BTreeMap<(IpAddr, IpAddr), u64>,
-    /// Machines without power.
-    pub(super) dark: BTreeSet<IpAddr>,
+    /// The time until which each partitioned pair of machines is disconnected.
+    pub(super) partitions: BTreeMap<(IpAddr, IpAddr), u64>,
+    /// The machines that have lost power.
+    pub(super) powered_off: BTreeSet<IpAddr>,
     pub(super) schedules: BTreeMap<u32, Schedule>,
-    /// Certificates of processes; none in plaintext.
+    /// The certificate of each process; empty in plaintext.
     pub(super) certificates: BTreeMap<u32, Certificate>,
-    queue: BinaryHeap<Reverse<(u64, u64, Occurrence)>>,
+    queue: BinaryHeap<Reverse<(u64, u64, Scheduled)>>,
     serial: u64,
-    next: EndId,
+    next: SocketId,
     pub(super) trace: u64,
 }
 
-/// A SYN is sent again after a second.
+/// The interval at which an undeliverable SYN is retransmitted.
 const SYN_NANOS: u64 = 1_000_000_000;
 
 impl Kernel {
-    pub(super) fn new(seed: u64, paths: Paths) -> Kernel {
+    pub(super) fn new(seed: u64, network: NetworkModel) -> Kernel {
         Kernel {
             now: 0,
-            paths,
+            network,
             random: Random::new(mix(seed ^ 0xCAB1E)),
-            ends: BTreeMap::new(),
+            sockets: BTreeMap::new(),
             services: BTreeMap::new(),
-            parted: BTreeMap::new(),
-            dark: BTreeSet::new(),
+            partitions: BTreeMap::new(),
+            powered_off: BTreeSet::new(),
             schedules: BTreeMap::new(),
             certificates: BTreeMap::new(),
             queue: BinaryHeap::new(),
@@ -80,94 +81,122 @@ impl Kernel {
         }
     }
 
-    /// Lets the next thing happen. Returns the process that is to run now, if it is one's turn.
+    /// Processes the next event, or returns `None` if there is none until `end`. The inner value is
+    /// the process that must run now, if any.
     pub(super) fn step(&mut self, end: u64) -> Option<Option<u32>> {
-        let &Reverse((time, _, occurrence)) = self.queue.peek()?;
+        let &Reverse((time, _, event)) = self.queue.peek()?;
         if time > end {
             return None;
         }
         self.queue.pop();
         self.now = self.now.max(time);
-        Some(match occurrence {
-            Occurrence::Arrival(end) => {
-                self.arrive(end);
+        Some(match event {
+            Scheduled::Arrival(socket) => {
+                self.arrive(socket);
                 None
             }
-            Occurrence::Knock(end) => {
-                self.knock(end);
+            Scheduled::Syn(socket) => {
+                self.on_syn(socket);
                 None
             }
-            Occurrence::Run(owner) => self.may_run(owner, time).then_some(owner),
+            Scheduled::Run(pid) => self.may_run(pid, time).then_some(pid),
         })
     }
 
-    pub(super) fn schedule(&mut self, at: u64, occurrence: Occurrence) {
+    pub(super) fn schedule(&mut self, at: u64, event: Scheduled) {
         self.serial += 1;
-        self.queue.push(Reverse((at, self.serial, occurrence)));
+        self.queue.push(Reverse((at, self.serial, event)));
     }
 
     pub(super) fn note(&mut self, word: u64) {
         self.trace = mix(self.trace ^ word).wrapping_add(self.now);
     }
 
-    pub(super) fn end(&mut self, id: EndId) -> Option<&mut End> {
-        self.ends.get_mut(&id)
+    pub(super) fn socket(&mut self, id: SocketId) -> Option<&mut SimulatedSocket> {
+        self.sockets.get_mut(&id)
     }
 
-    fn add(&mut self, end: End) -> EndId {
+    fn add(&mut self, socket: SimulatedSocket) -> SocketId {
         self.next += 1;
-        let room = self.paths.room;
-        self.ends.insert(self.next, End { room, ..end });
+        let buffer_bytes = self.network.buffer_bytes;
+        self.sockets.insert(
+            self.next,
+            SimulatedSocket {
+                buffer_bytes,
+                ..socket
+            },
+        );
         self.next
     }
 
-    pub(super) fn listen(&mut self, owner: u32, address: SocketAddr) -> io::Result<EndId> {
-        let taken = |end: &End| end.phase == Phase::Listening && end.local == address;
-        if self.ends.values().any(taken) {
+    pub(super) fn listen(&mut self, pid: u32, address: SocketAddr) -> io::Result<SocketId> {
+        let taken = |socket: &SimulatedSocket| {
+            socket.state == SocketState::Listening && socket.local == address
+        };
+        if self.sockets.values().any(taken) {
             return Err(io::Error::from_raw_os_error(EADDRINUSE));
         }
-        Ok(self.add(End::new(owner, Phase::Listening, address, address)))
+        Ok(self.add(SimulatedSocket::new(
+            pid,
+            SocketState::Listening,
+            address,
+            address,
+        )))
     }
 
-    pub(super) fn connect(&mut self, owner: u32, from: IpAddr, to: SocketAddr) -> EndId {
+    pub(super) fn connect(&mut self, pid: u32, from: IpAddr, to: SocketAddr) -> SocketId {
         let local = SocketAddr::new(from, 32_768 + (self.next % 28_000) as u16);
-        let end = self.add(End::new(owner, Phase::Connecting, local, to));
+        let socket = self.add(SimulatedSocket::new(
+            pid,
+            SocketState::Connecting,
+            local,
+            to,
+        ));
         let at = self.now + self.delay();
-        self.schedule(at, Occurrence::Knock(end));
-        end
+        self.schedule(at, Scheduled::Syn(socket));
+        socket
     }
 
-    pub(super) fn accept(&mut self, listener: EndId) -> Option<(EndId, IpAddr)> {
-        let id = self.ends.get_mut(&listener)?.backlog.pop_front()?;
-        let from = self.ends.get(&id)?.remote.ip();
+    pub(super) fn accept(&mut self, listener: SocketId) -> Option<(SocketId, IpAddr)> {
+        let id = self.sockets.get_mut(&listener)?.backlog.pop_front()?;
+        let from = self.sockets.get(&id)?.remote.ip();
         Some((id, from))
     }
 
-    pub(super) fn read(&mut self, id: EndId, into: &mut Vec<u8>, room: usize) -> io::Result<usize> {
-        let Some(end) = self.ends.get_mut(&id) else {
+    pub(super) fn read(
+        &mut self,
+        id: SocketId,
+        into: &mut Vec<u8>,
+        bytes_max: usize,
+    ) -> io::Result<usize> {
+        let Some(socket) = self.sockets.get_mut(&id) else {
             return Ok(0);
         };
-        let read = end.read(into, room);
-        // Whoever waits for room to write has some now.
-        if let Some(other) = end.other.and_then(|other| self.ends.get(&other)) {
-            let owner = other.owner;
-            self.wake(owner);
+        let read = socket.read(into, bytes_max);
+        // Reading frees buffer space, so wake a writer that may be waiting for it.
+        if let Some(other) = socket.other.and_then(|other| self.sockets.get(&other)) {
+            let pid = other.pid;
+            self.wake(pid);
         }
         read
     }
 
-    pub(super) fn write(&mut self, id: EndId, bytes: &[u8]) -> io::Result<usize> {
-        let Some(end) = self.ends.get_mut(&id) else {
+    pub(super) fn write(&mut self, id: SocketId, bytes: &[u8]) -> io::Result<usize> {
+        let Some(socket) = self.sockets.get_mut(&id) else {
             return Err(io::Error::from_raw_os_error(EPIPE));
         };
-        end.check_writable()?;
-        let other = end.other;
-        let free = self.ends.get(&id).map_or(0, |end| self.free_of(end));
+        socket.check_writable()?;
+        let other = socket.other;
+        let free = self
+            .sockets
+            .get(&id)
+            .map_or(0, |socket| self.free_of(socket));
         let mut count = free.min(bytes.len());
         if count == 0 {
             return Err(io::Error::from_raw_os_error(EAGAIN));
         }
-        let in_pieces = self.paths.pieces > 0 && self.random.below(self.paths.pieces) == 0;
+        let in_pieces =
+            self.network.partial_writes > 0 && self.random.below(self.network.partial_writes) == 0;
         let mut cut = count;
         if in_pieces {
             count = 1 + self.random.below(count as u64) as usize;
@@ -181,167 +210,175 @@ impl Kernel {
         Ok(count)
     }
 
-    pub(super) fn finish_writing(&mut self, id: EndId) {
-        let Some(end) = self.ends.get_mut(&id) else {
+    pub(super) fn finish_writing(&mut self, id: SocketId) {
+        let Some(socket) = self.sockets.get_mut(&id) else {
             return;
         };
-        if !std::mem::replace(&mut end.finished, true) && !end.is_reset {
-            let other = end.other;
+        if !std::mem::replace(&mut socket.finished, true) && !socket.is_reset {
+            let other = socket.other;
             self.send(other, Segment::Fin);
         }
     }
 
-    /// The owner drops its socket.
-    pub(super) fn close(&mut self, id: EndId) {
-        let Some(end) = self.ends.get_mut(&id) else {
+    /// Closes a socket as Linux does: with a reset if it has unread bytes, and otherwise with a
+    /// FIN.
+    pub(super) fn close(&mut self, id: SocketId) {
+        let Some(socket) = self.sockets.get_mut(&id) else {
             return;
         };
-        end.watch = None;
-        match end.phase {
-            Phase::Closed => {}
-            Phase::Connecting => self.reset(id),
-            Phase::Listening => {
-                let waiting = std::mem::take(&mut end.backlog);
-                self.ends.remove(&id);
-                waiting.into_iter().for_each(|end| self.reset(end));
+        socket.watch = None;
+        match socket.state {
+            SocketState::Closed => {}
+            SocketState::Connecting => self.reset(id),
+            SocketState::Listening => {
+                let waiting = std::mem::take(&mut socket.backlog);
+                self.sockets.remove(&id);
+                waiting.into_iter().for_each(|socket| self.reset(socket));
             }
-            _ if end.is_reset => drop(self.ends.remove(&id)),
-            _ if end.is_abandoned || !end.inbox.is_empty() => self.reset(id),
+            _ if socket.is_reset => drop(self.sockets.remove(&id)),
+            _ if socket.is_abandoned || !socket.inbox.is_empty() => self.reset(id),
             _ => {
-                end.phase = Phase::Closed;
-                let is_over = end.ended;
+                socket.state = SocketState::Closed;
+                let is_over = socket.ended;
                 self.finish_writing(id);
                 if is_over {
-                    self.ends.remove(&id);
+                    self.sockets.remove(&id);
                 }
             }
         }
     }
 
-    /// Takes an end away and tells the other one by a reset.
-    fn reset(&mut self, id: EndId) {
-        if let Some(end) = self.ends.remove(&id) {
-            self.send(end.other, Segment::Reset(ECONNRESET));
+    /// Removes a socket, and sends a reset to its peer.
+    fn reset(&mut self, id: SocketId) {
+        if let Some(socket) = self.sockets.remove(&id) {
+            self.send(socket.other, Segment::Reset(ECONNRESET));
         }
     }
 
-    pub(super) fn free_of(&self, end: &End) -> usize {
-        let other = end.other.and_then(|other| self.ends.get(&other));
-        other.map_or(0, End::free)
+    pub(super) fn free_of(&self, socket: &SimulatedSocket) -> usize {
+        let other = socket.other.and_then(|other| self.sockets.get(&other));
+        other.map_or(0, SimulatedSocket::free)
     }
 
-    // The network.
-
     fn delay(&mut self) -> u64 {
-        let Paths {
+        let NetworkModel {
             delay_min,
             delay_max,
             ..
-        } = self.paths;
+        } = self.network;
         delay_min + self.random.below(delay_max - delay_min + 1)
     }
 
-    /// Sends a segment to an end, behind all that is on its way already.
-    pub(super) fn send(&mut self, to: Option<EndId>, segment: Segment) {
+    /// Sends a segment to a socket. It arrives after a random delay, but never before earlier
+    /// segments.
+    pub(super) fn send(&mut self, to: Option<SocketId>, segment: Segment) {
         let at = self.now + self.delay();
-        let Some((id, end)) = to.and_then(|id| Some((id, self.ends.get_mut(&id)?))) else {
+        let Some((id, socket)) = to.and_then(|id| Some((id, self.sockets.get_mut(&id)?))) else {
             return;
         };
-        let at = end.flight.back().map_or(at, |(last, _)| at.max(*last));
-        end.flight_bytes += segment.len();
-        end.flight.push_back((at, segment));
-        self.schedule(at, Occurrence::Arrival(id));
+        let at = socket
+            .in_flight
+            .back()
+            .map_or(at, |(last, _)| at.max(*last));
+        socket.in_flight_bytes += segment.len();
+        socket.in_flight.push_back((at, segment));
+        self.schedule(at, Scheduled::Arrival(id));
     }
 
-    /// When what is on its way to an end may arrive; never at `u64::MAX`.
-    fn clear_at(&self, end: &End) -> u64 {
-        let [a, b] = end.machines;
-        if self.dark.contains(&a) || self.dark.contains(&b) {
+    /// The earliest time at which faults let segments reach this socket; `u64::MAX` means never.
+    fn clear_at(&self, socket: &SimulatedSocket) -> u64 {
+        let [a, b] = socket.machines;
+        if self.powered_off.contains(&a) || self.powered_off.contains(&b) {
             return u64::MAX;
         }
-        let parted = self.parted.get(&(a.min(b), a.max(b)));
-        end.clear_at.max(parted.copied().unwrap_or(0))
+        let partitions = self.partitions.get(&(a.min(b), a.max(b)));
+        socket.clear_at.max(partitions.copied().unwrap_or(0))
     }
 
-    fn arrive(&mut self, id: EndId) {
+    fn arrive(&mut self, id: SocketId) {
         let now = self.now;
-        let Some(end) = self.ends.get(&id) else {
+        let Some(socket) = self.sockets.get(&id) else {
             return;
         };
-        let clear_at = self.clear_at(end);
+        let clear_at = self.clear_at(socket);
         if clear_at > now {
             if clear_at < u64::MAX {
-                self.schedule(clear_at, Occurrence::Arrival(id));
+                self.schedule(clear_at, Scheduled::Arrival(id));
             }
             return;
         }
-        while let Some(end) = self.ends.get_mut(&id)
-            && end.flight.front().is_some_and(|(at, _)| *at <= now)
-            && let Some((_, segment)) = end.flight.pop_front()
+        while let Some(socket) = self.sockets.get_mut(&id)
+            && socket.in_flight.front().is_some_and(|(at, _)| *at <= now)
+            && let Some((_, segment)) = socket.in_flight.pop_front()
         {
-            end.flight_bytes -= segment.len();
-            self.take(id, segment);
+            socket.in_flight_bytes -= segment.len();
+            self.deliver(id, segment);
         }
     }
 
-    fn take(&mut self, id: EndId, segment: Segment) {
+    fn deliver(&mut self, id: SocketId, segment: Segment) {
         self.note(u64::from(id) << 32 ^ segment.len() as u64);
-        let Some(end) = self.ends.get_mut(&id) else {
+        let Some(socket) = self.sockets.get_mut(&id) else {
             return;
         };
-        match (end.phase, segment) {
-            (Phase::Closed, Segment::Data(_)) => return self.reset(id),
-            (Phase::Closed, Segment::Fin | Segment::Reset(_)) => {
-                self.ends.remove(&id);
+        match (socket.state, segment) {
+            (SocketState::Closed, Segment::Data(_)) => return self.reset(id),
+            (SocketState::Closed, Segment::Fin | Segment::Reset(_)) => {
+                self.sockets.remove(&id);
                 return;
             }
-            (_, Segment::Opened) => end.phase = Phase::Open,
-            // The sender may not know yet that the connection was reset.
-            (_, Segment::Data(_)) if end.is_reset => {}
-            (_, Segment::Data(bytes)) => end.inbox.extend(bytes),
-            (_, Segment::Fin) => end.ended = true,
+            (_, Segment::Opened) => socket.state = SocketState::Open,
+            // Discard data from a sender that has not received the reset yet.
+            (_, Segment::Data(_)) if socket.is_reset => {}
+            (_, Segment::Data(bytes)) => socket.inbox.extend(bytes),
+            (_, Segment::Fin) => socket.ended = true,
             (_, Segment::Reset(errno)) => {
-                (end.error, end.is_reset) = (Some(errno), true);
-                end.flight.clear();
-                end.flight_bytes = 0;
+                (socket.error, socket.is_reset) = (Some(errno), true);
+                socket.in_flight.clear();
+                socket.in_flight_bytes = 0;
             }
         }
-        let owner = end.owner;
-        self.wake(owner);
+        let pid = socket.pid;
+        self.wake(pid);
     }
 
-    fn knock(&mut self, id: EndId) {
-        let Some(end) = self.ends.get_mut(&id) else {
+    fn on_syn(&mut self, id: SocketId) {
+        let Some(socket) = self.sockets.get_mut(&id) else {
             return;
         };
-        let (dialer, from, asked) = (end.owner, end.local, end.remote);
-        let address = self.services.get(&asked).copied().unwrap_or(asked);
-        end.machines[1] = address.ip();
-        let clear_at = self.ends.get(&id).map_or(0, |end| self.clear_at(end));
+        let (dialer, from, requested) = (socket.pid, socket.local, socket.remote);
+        let address = self.services.get(&requested).copied().unwrap_or(requested);
+        socket.machines[1] = address.ip();
+        let clear_at = self
+            .sockets
+            .get(&id)
+            .map_or(0, |socket| self.clear_at(socket));
         if clear_at > self.now {
-            return self.schedule(self.now + SYN_NANOS, Occurrence::Knock(id));
+            return self.schedule(self.now + SYN_NANOS, Scheduled::Syn(id));
         }
-        let listens = |end: &End| end.phase == Phase::Listening && end.local == address;
-        let found = self.ends.iter().find(|(_, end)| listens(end));
-        let Some((listener, owner)) = found.map(|(id, end)| (*id, end.owner)) else {
+        let listens = |socket: &SimulatedSocket| {
+            socket.state == SocketState::Listening && socket.local == address
+        };
+        let found = self.sockets.iter().find(|(_, socket)| listens(socket));
+        let Some((listener, pid)) = found.map(|(id, socket)| (*id, socket.pid)) else {
             return self.send(Some(id), Segment::Reset(ECONNREFUSED));
         };
-        let show = |owner| Some(self.certificates.get(&owner)?.show(self.now));
-        let (of_dialer, of_listener) = (show(dialer), show(owner));
-        let made = self.add(End {
+        let present = |pid| Some(self.certificates.get(&pid)?.present(self.now));
+        let (of_dialer, of_listener) = (present(dialer), present(pid));
+        let accepted = self.add(SimulatedSocket {
             other: Some(id),
             machines: [address.ip(), from.ip()],
-            shown: of_dialer,
-            ..End::new(owner, Phase::Open, asked, from)
+            certificate: of_dialer,
+            ..SimulatedSocket::new(pid, SocketState::Open, requested, from)
         });
-        if let Some(listener) = self.ends.get_mut(&listener) {
-            listener.backlog.push_back(made);
+        if let Some(listener) = self.sockets.get_mut(&listener) {
+            listener.backlog.push_back(accepted);
         }
-        if let Some(end) = self.ends.get_mut(&id) {
-            (end.other, end.shown) = (Some(made), of_listener);
+        if let Some(socket) = self.sockets.get_mut(&id) {
+            (socket.other, socket.certificate) = (Some(accepted), of_listener);
         }
         self.send(Some(id), Segment::Opened);
-        self.wake(owner);
+        self.wake(pid);
     }
 }
 
@@ -354,13 +391,13 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     fn kernel(seed: u64) -> Kernel {
-        let paths = Paths {
+        let network = NetworkModel {
             delay_min: 1_000,
             delay_max: 50_000,
-            room: 100,
-            pieces: 2,
+            buffer_bytes: 100,
+            partial_writes: 2,
         };
-        Kernel::new(seed, paths)
+        Kernel::new(seed, network)
     }
 
     fn run(kernel: &mut Kernel, end: u64) {
@@ -368,18 +405,18 @@ mod tests {
         kernel.wait_until(end);
     }
 
-    /// The two ends of a connection.
-    fn connected(kernel: &mut Kernel) -> (EndId, EndId) {
+    /// Establishes a connection, and returns the client's and the server's socket.
+    fn connected(kernel: &mut Kernel) -> (SocketId, SocketId) {
         let listener = kernel.listen(1, SERVER).unwrap();
         let client = kernel.connect(2, CLIENT, SERVER);
         run(kernel, SECOND);
         (client, kernel.accept(listener).unwrap().0)
     }
 
-    fn read_all(kernel: &mut Kernel, end: EndId) -> (Vec<u8>, Option<i32>) {
+    fn read_all(kernel: &mut Kernel, socket: SocketId) -> (Vec<u8>, Option<i32>) {
         let mut found = Vec::new();
         loop {
-            match kernel.read(end, &mut found, 7) {
+            match kernel.read(socket, &mut found, 7) {
                 Ok(0) => return (found, None),
                 Ok(_) => {}
                 Err(error) => return (found, error.raw_os_error()),
@@ -388,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_arrive_in_order_and_fill_the_room() {
+    fn writes_fill_the_socket_buffer_and_arrive_in_order() {
         for seed in 0..50 {
             let mut kernel = kernel(seed);
             let (client, server) = connected(&mut kernel);
@@ -405,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_leaves_any_part_of_the_bytes() {
+    fn a_cut_delivers_a_random_prefix_and_then_a_reset() {
         let mut lengths = BTreeSet::new();
         for seed in 0..100 {
             let mut kernel = kernel(seed);
@@ -420,22 +457,22 @@ mod tests {
         assert!(lengths.len() > 20, "{lengths:?}");
     }
 
-    /// Faults looked at the service's address, which is that of no machine, and had no effect.
+    /// A service address belongs to no machine, so faults must apply to the listener behind it.
     #[test]
-    fn machines_behind_a_service_are_parted_and_lose_their_power() {
+    fn partitions_and_power_loss_affect_connections_through_a_service_address() {
         let service = SocketAddr::from(([10, 0, 0, 1], 7));
         let faults: [fn(&mut Kernel); 2] = [
-            |kernel| kernel.part(SERVER.ip(), CLIENT, u64::MAX),
-            |kernel| kernel.darken(SERVER.ip()),
+            |kernel| kernel.partition(SERVER.ip(), CLIENT, u64::MAX),
+            |kernel| kernel.power_off(SERVER.ip()),
         ];
-        for harm in faults {
+        for inject in faults {
             let mut kernel = kernel(1);
-            kernel.lead(service, SERVER);
+            kernel.route_service(service, SERVER);
             let listener = kernel.listen(1, SERVER).unwrap();
             let client = kernel.connect(2, CLIENT, service);
             run(&mut kernel, SECOND);
             let (server, _) = kernel.accept(listener).unwrap();
-            harm(&mut kernel);
+            inject(&mut kernel);
             kernel.close(server);
             run(&mut kernel, 2 * SECOND);
             assert_eq!(read_all(&mut kernel, client), (Vec::new(), Some(EAGAIN)));
@@ -443,33 +480,32 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_listens_on_refuses_and_what_has_no_power_is_silent() {
-        for (is_dark, told) in [(false, Some(ECONNREFUSED)), (true, None)] {
+    fn a_closed_port_refuses_connections_and_a_powered_off_machine_is_silent() {
+        for (is_powered_off, expected) in [(false, Some(ECONNREFUSED)), (true, None)] {
             let mut kernel = kernel(1);
-            if is_dark {
-                kernel.darken(SERVER.ip());
+            if is_powered_off {
+                kernel.power_off(SERVER.ip());
             }
             let client = kernel.connect(2, CLIENT, SERVER);
             run(&mut kernel, SECOND);
-            assert_eq!(kernel.end(client).unwrap().error, told);
+            assert_eq!(kernel.socket(client).unwrap().error, expected);
         }
     }
 
     #[test]
-    fn parted_machines_meet_again() {
+    fn bytes_sent_during_a_partition_arrive_after_it_ends() {
         let mut kernel = kernel(1);
         let (client, server) = connected(&mut kernel);
-        kernel.part(CLIENT, SERVER.ip(), 5 * SECOND);
+        kernel.partition(CLIENT, SERVER.ip(), 5 * SECOND);
         kernel.write(client, b"late").unwrap();
         run(&mut kernel, 4 * SECOND);
-        assert!(kernel.end(server).unwrap().inbox.is_empty());
+        assert!(kernel.socket(server).unwrap().inbox.is_empty());
         run(&mut kernel, 6 * SECOND);
-        assert!(!kernel.end(server).unwrap().inbox.is_empty());
+        assert!(!kernel.socket(server).unwrap().inbox.is_empty());
     }
 
-    /// A socket that is closed with unread bytes resets its connection, as Linux does.
     #[test]
-    fn closing_with_unread_bytes_resets() {
+    fn closing_a_socket_with_unread_bytes_resets_the_connection() {
         let mut kernel = kernel(1);
         let (client, server) = connected(&mut kernel);
         kernel.write(client, b"unread").unwrap();
@@ -479,9 +515,10 @@ mod tests {
         assert_eq!(read_all(&mut kernel, client).1, Some(ECONNRESET));
     }
 
-    /// A sender that has not heard of a reset yet writes on, and nobody reads that.
+    /// The sender keeps writing until the reset reaches it. Delivering those bytes would leave a
+    /// gap in the stream.
     #[test]
-    fn nothing_arrives_behind_a_reset() {
+    fn no_bytes_are_delivered_after_a_reset() {
         for seed in 1..=20 {
             let mut kernel = kernel(seed);
             let (client, server) = connected(&mut kernel);
@@ -495,7 +532,13 @@ mod tests {
                 }
                 run(&mut kernel, began + u64::from(step) * 10_000);
             }
-            let read: Vec<u8> = kernel.end(server).unwrap().inbox.iter().copied().collect();
+            let read: Vec<u8> = kernel
+                .socket(server)
+                .unwrap()
+                .inbox
+                .iter()
+                .copied()
+                .collect();
             assert!(sent.starts_with(&read), "seed {seed}: {read:?}");
         }
     }

@@ -10,77 +10,77 @@ use ztransport_engine::Failure;
 use ztransport_engine::os::{Clock, Os, PeerIdentity, Ready, SockAddr, Socket, Source};
 use ztransport_proto::time::Time;
 
-use super::identity::Shown;
+use super::identity::PresentedCertificate;
 use super::kernel::Kernel;
-use super::socket::{EAGAIN, EndId};
+use super::socket::{EAGAIN, SocketId};
 
-/// What one process sees of its machine.
+/// One process's interface to the simulated kernel.
 #[derive(Clone)]
 pub(super) struct Machine {
     pub(super) kernel: Rc<RefCell<Kernel>>,
-    pub(super) owner: u32,
+    pub(super) pid: u32,
     pub(super) ip: IpAddr,
 }
 
-/// A socket of a process. It is closed when it is dropped.
-pub(super) struct Handle {
+/// A process's handle to a simulated socket, which closes it when dropped.
+pub(super) struct SocketHandle {
     kernel: Rc<RefCell<Kernel>>,
-    end: EndId,
+    id: SocketId,
 }
 
-/// The clock of a process.
-pub(super) struct Watch(Machine);
+/// The virtual clock and timer of one process.
+pub(super) struct ProcessClock(Machine);
 
 impl Machine {
-    fn handle(&self, end: EndId) -> Handle {
+    fn handle(&self, id: SocketId) -> SocketHandle {
         let kernel = Rc::clone(&self.kernel);
-        Handle { kernel, end }
+        SocketHandle { kernel, id }
     }
 
-    fn set_watch(&self, socket: &Handle, watch: Option<(Source, bool, bool)>) {
-        if let Some(end) = self.kernel.borrow_mut().end(socket.end) {
-            end.watch = watch;
+    fn set_watch(&self, socket: &SocketHandle, watch: Option<(Source, bool, bool)>) {
+        if let Some(socket) = self.kernel.borrow_mut().socket(socket.id) {
+            socket.watch = watch;
         }
     }
 }
 
-/// Simulated machines have IP addresses only.
+/// Converts an address, failing for Unix sockets, which are not simulated.
 fn ip_of(address: &SockAddr) -> io::Result<SocketAddr> {
     let ip = address.as_socket();
     ip.ok_or_else(|| io::ErrorKind::Unsupported.into())
 }
 
 impl Os for Machine {
-    type Socket = Handle;
-    type Clock = Watch;
+    type Socket = SocketHandle;
+    type Clock = ProcessClock;
 
-    fn clock(&self) -> io::Result<Watch> {
-        Ok(Watch(self.clone()))
+    fn clock(&self) -> io::Result<ProcessClock> {
+        Ok(ProcessClock(self.clone()))
     }
 
     fn seed(&self) -> u64 {
         self.kernel.borrow_mut().random.word() | 1
     }
 
-    fn connect(&self, address: &SockAddr) -> io::Result<Handle> {
+    fn connect(&self, address: &SockAddr) -> io::Result<SocketHandle> {
         let to = ip_of(address)?;
-        let end = self.kernel.borrow_mut().connect(self.owner, self.ip, to);
-        Ok(self.handle(end))
+        let id = self.kernel.borrow_mut().connect(self.pid, self.ip, to);
+        Ok(self.handle(id))
     }
 
-    fn listen(&self, address: &SockAddr) -> io::Result<Handle> {
+    fn listen(&self, address: &SockAddr) -> io::Result<SocketHandle> {
         let at = ip_of(address)?;
-        let end = self.kernel.borrow_mut().listen(self.owner, at)?;
-        Ok(self.handle(end))
+        let id = self.kernel.borrow_mut().listen(self.pid, at)?;
+        Ok(self.handle(id))
     }
 
-    fn add(&self, socket: &Handle, source: Source, writable: bool) -> io::Result<()> {
+    fn add(&self, socket: &SocketHandle, source: Source, writable: bool) -> io::Result<()> {
         self.watch(socket, source, true, writable)
     }
 
     fn watch(
         &self,
-        socket: &Handle,
+        socket: &SocketHandle,
         source: Source,
         readable: bool,
         writable: bool,
@@ -89,38 +89,38 @@ impl Os for Machine {
         Ok(())
     }
 
-    fn remove(&self, socket: &Handle) {
+    fn remove(&self, socket: &SocketHandle) {
         self.set_watch(socket, None);
     }
 
     fn wait(&self, ready: &mut Vec<Ready>) -> io::Result<()> {
-        self.kernel.borrow_mut().wait(self.owner, ready);
+        self.kernel.borrow_mut().wait(self.pid, ready);
         Ok(())
     }
 }
 
-impl Clock for Watch {
+impl Clock for ProcessClock {
     fn now(&self) -> Time {
-        Time::from_nanos(self.0.kernel.borrow_mut().clock(self.0.owner))
+        Time::from_nanos(self.0.kernel.borrow_mut().clock(self.0.pid))
     }
 
     fn wake_after(&mut self, nanos: u64) -> io::Result<()> {
         let mut kernel = self.0.kernel.borrow_mut();
-        kernel.set_alarm(self.0.owner, Some(nanos));
+        kernel.set_alarm(self.0.pid, Some(nanos));
         Ok(())
     }
 
     fn acknowledge(&mut self) {
-        self.0.kernel.borrow_mut().set_alarm(self.0.owner, None);
+        self.0.kernel.borrow_mut().set_alarm(self.0.pid, None);
     }
 }
 
-impl Socket for Handle {
-    fn accept(&self) -> io::Result<(Handle, Option<IpAddr>)> {
-        let accepted = self.kernel.borrow_mut().accept(self.end);
-        let (end, from) = accepted.ok_or_else(|| io::Error::from_raw_os_error(EAGAIN))?;
+impl Socket for SocketHandle {
+    fn accept(&self) -> io::Result<(SocketHandle, Option<IpAddr>)> {
+        let accepted = self.kernel.borrow_mut().accept(self.id);
+        let (id, from) = accepted.ok_or_else(|| io::Error::from_raw_os_error(EAGAIN))?;
         let kernel = Rc::clone(&self.kernel);
-        Ok((Handle { kernel, end }, Some(from)))
+        Ok((SocketHandle { kernel, id }, Some(from)))
     }
 
     fn tune(&self, _dead_after: Duration) -> io::Result<()> {
@@ -129,34 +129,37 @@ impl Socket for Handle {
 
     fn connected(&self) -> io::Result<()> {
         let mut kernel = self.kernel.borrow_mut();
-        match kernel.end(self.end).and_then(|end| end.error.take()) {
+        match kernel
+            .socket(self.id)
+            .and_then(|socket| socket.error.take())
+        {
             Some(errno) => Err(io::Error::from_raw_os_error(errno)),
             None => Ok(()),
         }
     }
 
-    fn read(&self, into: &mut Vec<u8>, room: usize) -> io::Result<usize> {
-        self.kernel.borrow_mut().read(self.end, into, room)
+    fn read(&self, into: &mut Vec<u8>, bytes_max: usize) -> io::Result<usize> {
+        self.kernel.borrow_mut().read(self.id, into, bytes_max)
     }
 
     fn abandon(&self) {
-        if let Some(end) = self.kernel.borrow_mut().end(self.end) {
-            end.is_abandoned = true;
+        if let Some(socket) = self.kernel.borrow_mut().socket(self.id) {
+            socket.is_abandoned = true;
         }
     }
 
     fn finish_writing(&self) {
-        self.kernel.borrow_mut().finish_writing(self.end);
+        self.kernel.borrow_mut().finish_writing(self.id);
     }
 
     fn local_ip(&self) -> Option<SocketAddr> {
         let mut kernel = self.kernel.borrow_mut();
-        kernel.end(self.end).map(|end| end.local)
+        kernel.socket(self.id).map(|socket| socket.local)
     }
 
     fn peer_ip(&self) -> Option<SocketAddr> {
         let mut kernel = self.kernel.borrow_mut();
-        kernel.end(self.end).map(|end| end.remote)
+        kernel.socket(self.id).map(|socket| socket.remote)
     }
 
     fn peer_identity<'a>(&'a self, _tls: &'a dyn PeerIdentity) -> &'a dyn PeerIdentity {
@@ -164,16 +167,16 @@ impl Socket for Handle {
     }
 }
 
-impl Handle {
-    /// Reads the certificate that the peer has presented, if it has one, with the present time.
-    fn certificate<T>(&self, read: impl FnOnce(&Shown, u64) -> T) -> Option<T> {
+impl SocketHandle {
+    /// Calls `read` with the peer's certificate and the current time; `None` in plaintext.
+    fn certificate<T>(&self, read: impl FnOnce(&PresentedCertificate, u64) -> T) -> Option<T> {
         let mut kernel = self.kernel.borrow_mut();
         let now = kernel.now;
-        Some(read(kernel.end(self.end)?.shown.as_ref()?, now))
+        Some(read(kernel.socket(self.id)?.certificate.as_ref()?, now))
     }
 }
 
-impl PeerIdentity for Handle {
+impl PeerIdentity for SocketHandle {
     fn is_plain(&self) -> bool {
         !self.is_proven()
     }
@@ -183,22 +186,22 @@ impl PeerIdentity for Handle {
     }
 
     fn is_alpn_agreed(&self) -> Option<bool> {
-        self.certificate(|shown, _| shown.is_alpn_agreed())
+        self.certificate(|certificate, _| certificate.is_alpn_agreed())
     }
 
     fn expires_in(&self) -> Option<Duration> {
-        self.certificate(Shown::expires_in)
+        self.certificate(PresentedCertificate::expires_in)
     }
 
     fn check_claim(&self, node_id: &str, roles: &[String]) -> Result<(), Failure> {
-        self.certificate(|shown, _| shown.check_claim(node_id, roles))
+        self.certificate(|certificate, _| certificate.check_claim(node_id, roles))
             .unwrap_or(Ok(()))
     }
 }
 
-impl io::Write for Handle {
+impl io::Write for SocketHandle {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.kernel.borrow_mut().write(self.end, bytes)
+        self.kernel.borrow_mut().write(self.id, bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -206,8 +209,8 @@ impl io::Write for Handle {
     }
 }
 
-impl Drop for Handle {
+impl Drop for SocketHandle {
     fn drop(&mut self) {
-        self.kernel.borrow_mut().close(self.end);
+        self.kernel.borrow_mut().close(self.id);
     }
 }

@@ -1,7 +1,10 @@
 //! Simulates clusters of production engines in one thread and virtual time: clients, gateways,
 //! brokers and workers under random faults.
 //!
-//! One seed determines a run. [`storm`] executes it and checks the invariants from outside.
+//! One seed determines a run. [`simulate`] executes it, and a [`Checker`] outside the engines
+//! asserts the invariants. A *slot* is a position in the cluster, whose address survives restarts
+//! of its process. The first four slots are the *core*, which must recover while the others keep
+//! failing.
 
 mod campaign;
 mod checker;
@@ -10,7 +13,7 @@ mod commands;
 mod driver;
 mod faults;
 mod flows;
-mod holdings;
+mod held_bytes;
 mod identity;
 mod kernel;
 mod machine;
@@ -27,5 +30,5 @@ mod world;
 
 pub use campaign::Campaign;
 pub use checker::Checker;
-pub use storm::{Report, replay, storm};
+pub use storm::{Report, replay, simulate};
 pub use table::Tally;

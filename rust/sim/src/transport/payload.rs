@@ -1,22 +1,23 @@
 //! Request and reply payloads, each uniquely identifiable.
 
-/// What the handler of a request should do.
+/// The behaviour that a request's payload prescribes for its handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Behaviour {
-    /// Answer at once.
+    /// Reply immediately.
     Now,
-    /// Answer after so many nanoseconds.
+    /// Reply after this many nanoseconds.
     After(u64),
-    /// Fail.
+    /// Fail with a handler error.
     Fail,
 }
 
 const NUMBER_BYTES: usize = 8;
-const WISH_BYTES: usize = 8;
+const BEHAVIOUR_BYTES: usize = 8;
 const FAIL: u64 = u64::MAX;
 
-/// The payload of a question, with as many bytes as that, if there is room for more than its own.
-pub(super) fn question(number: u64, behaviour: Behaviour, bytes: u64) -> Vec<u8> {
+/// Builds a payload from a number and a behaviour, padded to `bytes` with a pattern derived from
+/// the number.
+pub(super) fn build_payload(number: u64, behaviour: Behaviour, bytes: u64) -> Vec<u8> {
     let behaviour = match behaviour {
         Behaviour::Now => 0,
         Behaviour::After(nanos) => nanos,
@@ -28,14 +29,14 @@ pub(super) fn question(number: u64, behaviour: Behaviour, bytes: u64) -> Vec<u8>
     payload
 }
 
-/// The number of a question or an answer; 0 if it is none.
+/// The number at the start of a payload; 0 if the payload is too short.
 pub(super) fn number_of(payload: &[u8]) -> u64 {
     let bytes = payload.first_chunk::<NUMBER_BYTES>();
     bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-pub(super) fn wish_of(payload: &[u8]) -> Behaviour {
-    let bytes = payload.get(NUMBER_BYTES..NUMBER_BYTES + WISH_BYTES);
+pub(super) fn behaviour_of(payload: &[u8]) -> Behaviour {
+    let bytes = payload.get(NUMBER_BYTES..NUMBER_BYTES + BEHAVIOUR_BYTES);
     let behaviour = bytes.map_or(0, number_of);
     match behaviour {
         0 => Behaviour::Now,
@@ -44,10 +45,12 @@ pub(super) fn wish_of(payload: &[u8]) -> Behaviour {
     }
 }
 
-/// Whether a payload arrived as it was sent.
-pub(super) fn is_whole(payload: &[u8]) -> bool {
-    let filling = payload.get(NUMBER_BYTES + WISH_BYTES..).unwrap_or_default();
-    filling.iter().all(|byte| *byte == number_of(payload) as u8)
+/// Whether a payload's padding matches its number, which detects corruption.
+pub(super) fn is_intact(payload: &[u8]) -> bool {
+    let padding = payload
+        .get(NUMBER_BYTES + BEHAVIOUR_BYTES..)
+        .unwrap_or_default();
+    padding.iter().all(|byte| *byte == number_of(payload) as u8)
 }
 
 #[cfg(test)]
@@ -55,19 +58,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_are_read_as_they_are_written() {
+    fn payloads_round_trip_and_corruption_is_detected() {
         for (behaviour, bytes) in [
             (Behaviour::Now, 0),
             (Behaviour::After(7), 100),
             (Behaviour::Fail, 17),
         ] {
-            let payload = question(300, behaviour, bytes);
+            let payload = build_payload(300, behaviour, bytes);
             assert_eq!(payload.len() as u64, bytes.max(16));
-            assert_eq!((number_of(&payload), wish_of(&payload)), (300, behaviour));
-            assert!(is_whole(&payload));
+            assert_eq!(
+                (number_of(&payload), behaviour_of(&payload)),
+                (300, behaviour)
+            );
+            assert!(is_intact(&payload));
         }
-        assert!(!is_whole(
-            &[question(1, Behaviour::Now, 20), vec![2]].concat()
+        assert!(!is_intact(
+            &[build_payload(1, Behaviour::Now, 20), vec![2]].concat()
         ));
     }
 }

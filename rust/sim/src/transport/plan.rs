@@ -6,88 +6,92 @@ use ztransport_gossip::random::{Random, mix};
 use ztransport_proto::Limits;
 
 use super::identity::Identity;
-use super::kernel::Paths;
+use super::kernel::NetworkModel;
 
 const MILLI: u64 = 1_000_000;
 
 /// The role of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ProcessKind {
-    /// Answers what it is asked.
+    /// Handles requests, one-way messages and streams.
     Broker,
-    /// Passes questions on to brokers and workers.
+    /// Forwards requests to brokers and workers.
     Gateway,
-    /// Dials gateways and brokers, asks and sends.
+    /// Dials gateways and brokers, and sends requests, one-way messages and streams.
     Client,
-    /// Dials a gateway, registers there and answers the jobs it is given.
+    /// Dials a gateway, registers there, and handles the jobs that it forwards.
     Worker,
-    /// Dials, sends a few one-way messages and leaves in order, again and again.
+    /// Dials, sends a few one-way messages and shuts down gracefully, over and over.
     Visitor,
 }
 
 /// The workload of callers and senders. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Workload {
-    /// Callers of each client.
+    /// Number of tasks per client that send requests.
     pub(super) callers: usize,
-    /// Senders of one-way messages of each client.
+    /// Number of tasks per client that send one-way messages.
     pub(super) senders: usize,
-    /// Streams that a client writes at a time, at most.
+    /// Maximum number of streams that a client has open at once.
     pub(super) writers: usize,
-    /// Pause between two calls of a caller.
+    /// The mean pause between two calls of one task.
     pub(super) pause: u64,
-    /// One question in so many is answered only after a long time; 0 for none.
-    pub(super) holds: u64,
-    /// Percent of the calls whose caller may give up.
-    pub(super) impatience: u64,
-    /// Percent of the calls with a deadline.
+    /// One in this many requests is a long poll, which is held until it is cancelled; 0 for none.
+    pub(super) long_polls: u64,
+    /// Percentage of calls that the caller cancels after a random time.
+    pub(super) cancel_percent: u64,
+    /// Percentage of calls that have a deadline.
     pub(super) deadlines: u64,
-    /// The longest that an ordinary handler works.
+    /// The maximum duration of an ordinary handler.
     pub(super) work: u64,
-    /// Bytes of a message at most. Few are longer than 100.
+    /// The maximum message size. Most messages are below 100 bytes.
     pub(super) bytes: u64,
-    /// Messages that a sender sends at once, at most. It seldom sends more than 10.
+    /// The maximum number of one-way messages in a burst. Most bursts have at most 10.
     pub(super) burst: u64,
 }
 
 /// The configuration of one run.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
-    pub(super) trades: Vec<ProcessKind>,
-    pub(super) paths: Paths,
+    pub(super) kinds: Vec<ProcessKind>,
+    pub(super) network: NetworkModel,
     pub(super) workload: Workload,
     pub(super) limits: Limits,
-    pub(super) links: ConnectionLimits,
-    /// How often each deed is done beside the others, in the order of the storm's list.
+    pub(super) connection_limits: ConnectionLimits,
+    /// The relative frequency of each fault, in the order of `FAULTS`.
     pub(super) weights: Vec<u64>,
-    /// The longest pause between two deeds.
-    pub(super) calm: u64,
-    /// How long certificates are valid, in nanoseconds; none in plaintext.
+    /// The mean time between two faults, in nanoseconds.
+    pub(super) fault_interval: u64,
+    /// The lifetime of certificates in nanoseconds; `None` for plaintext.
     pub(super) certificates: Option<u64>,
-    /// One in so many places outside of the core claims what its certificate does not hold.
+    /// One in this many slots outside the core claims an identity that its certificate lacks; 0 for
+    /// none.
     pub(super) impostors: u64,
-    /// One in so many clients and visitors outside of the core speaks Zeebe's protocol.
+    /// One in this many clients and visitors outside the core uses Zeebe's protocol; 0 for none.
     pub(super) zeebe: u64,
 }
 
-/// One of several values, each as likely as the others.
+/// Picks one of `values` uniformly at random.
 pub(super) fn one_of<T: Copy>(random: &mut Random, values: &[T]) -> T {
     values[random.below(values.len() as u64) as usize]
 }
 
 impl Plan {
-    pub(super) fn new(seed: u64, deeds: usize) -> Plan {
+    pub(super) fn new(seed: u64, fault_count: usize) -> Plan {
         let random = &mut Random::new(mix(seed ^ 0x9_1A17));
         let limits = limits(random);
         Plan {
-            trades: trades(random),
-            paths: paths(random),
+            kinds: kinds(random),
+            network: network(random),
             workload: workload(random),
-            links: links(random, &limits),
+            connection_limits: connection_limits(random, &limits),
             limits,
-            // A fault that never comes lets others be seen that need a long quiet time.
-            weights: (0..deeds).map(|_| one_of(random, &[0, 0, 1, 3])).collect(),
-            calm: one_of(random, &[300, 1_000, 4_000]) * MILLI,
+            // Disable about half the faults per run, because some bugs need a long time without the
+            // others.
+            weights: (0..fault_count)
+                .map(|_| one_of(random, &[0, 0, 1, 3]))
+                .collect(),
+            fault_interval: one_of(random, &[300, 1_000, 4_000]) * MILLI,
             certificates: one_of(
                 random,
                 &[None, Some(4_000 * MILLI), Some(3_600_000 * MILLI)],
@@ -97,7 +101,7 @@ impl Plan {
         }
     }
 
-    /// Bytes that one connection may make a process hold, with what it has just read.
+    /// The memory bound per connection: its flow-control limit plus one read.
     pub(super) fn held_bytes_max(&self) -> u64 {
         READ_BYTES_PER_TURN as u64 + self.limits.connection_bytes_max
     }
@@ -112,7 +116,7 @@ impl Plan {
             tls: None,
             accept: None,
             dial: None,
-            links: self.links.clone(),
+            links: self.connection_limits.clone(),
             zeebe: ZeebeSettings {
                 is_accepted: self.zeebe > 0,
                 ..ZeebeSettings::default()
@@ -121,8 +125,8 @@ impl Plan {
     }
 }
 
-fn trades(random: &mut Random) -> Vec<ProcessKind> {
-    let mut trades = vec![
+fn kinds(random: &mut Random) -> Vec<ProcessKind> {
+    let mut kinds = vec![
         ProcessKind::Broker,
         ProcessKind::Gateway,
         ProcessKind::Client,
@@ -135,23 +139,23 @@ fn trades(random: &mut Random) -> Vec<ProcessKind> {
         (ProcessKind::Worker, 3),
         (ProcessKind::Visitor, 3),
     ];
-    for (trade, bound) in more {
+    for (kind, bound) in more {
         let count = random.below(bound) as usize;
-        trades.extend(std::iter::repeat_n(trade, count));
+        kinds.extend(std::iter::repeat_n(kind, count));
     }
-    trades
+    kinds
 }
 
-fn paths(random: &mut Random) -> Paths {
+fn network(random: &mut Random) -> NetworkModel {
     let delay_min = one_of(random, &[20_000, 200_000, 5 * MILLI]);
     let delay_max = delay_min * one_of(random, &[1, 2, 20]);
-    // Little room on a long way would make every message slow.
-    let room_min = if delay_max > MILLI { 1 << 20 } else { 4 << 10 };
-    Paths {
+    // A small socket buffer on a high-latency path would make every message slow.
+    let buffer_min = if delay_max > MILLI { 1 << 20 } else { 4 << 10 };
+    NetworkModel {
         delay_min,
         delay_max,
-        room: one_of(random, &[4 << 10, 64 << 10, 1 << 20]).max(room_min),
-        pieces: one_of(random, &[0, 3, 50]),
+        buffer_bytes: one_of(random, &[4 << 10, 64 << 10, 1 << 20]).max(buffer_min),
+        partial_writes: one_of(random, &[0, 3, 50]),
     }
 }
 
@@ -161,8 +165,8 @@ fn workload(random: &mut Random) -> Workload {
         senders: one_of(random, &[0, 1, 3]),
         writers: one_of(random, &[0, 1, 5]),
         pause: one_of(random, &[5, 50, 300]) * MILLI,
-        holds: one_of(random, &[0, 5, 50]),
-        impatience: one_of(random, &[0, 10, 50]),
+        long_polls: one_of(random, &[0, 5, 50]),
+        cancel_percent: one_of(random, &[0, 10, 50]),
         deadlines: one_of(random, &[0, 50, 100]),
         work: one_of(random, &[1, 50, 400]) * MILLI,
         bytes: one_of(random, &[100, 3_000, 150_000]),
@@ -170,7 +174,7 @@ fn workload(random: &mut Random) -> Workload {
     }
 }
 
-/// Small windows show who does not keep to them.
+/// Draws the default flow-control windows or small ones, which expose senders that exceed them.
 fn windows(random: &mut Random) -> Limits {
     match random.below(2) {
         0 => Limits::default(),
@@ -194,7 +198,7 @@ fn limits(random: &mut Random) -> Limits {
     }
 }
 
-fn links(random: &mut Random, limits: &Limits) -> ConnectionLimits {
+fn connection_limits(random: &mut Random, limits: &Limits) -> ConnectionLimits {
     ConnectionLimits {
         connection_age_max_ms: one_of(random, &[0, 0, 700, 5_000]),
         retire_timeout_ms: one_of(random, &[5_000, 60_000]),

@@ -7,159 +7,163 @@ use ztransport_engine::{NodeKey, Poll, Protocol};
 use ztransport_gossip::random::Random;
 
 use super::checker::Checker;
-use super::clients::{Asker, Sender};
-use super::driver::{AppEvent, Asked, Driver, Link};
+use super::clients::{Caller, Sender};
+use super::driver::{AppEvent, Driver, PeerHandle, RequestKey};
 use super::identity::Identity;
 use super::machine::Machine;
 use super::plan::{Plan, ProcessKind};
-use super::streaming::{Key, Part};
+use super::streaming::{Key, StreamSide};
 
 const MILLI: u64 = 1_000_000;
-/// How long a process waits for what runs before it cuts it, as the programs of the package do.
+/// The grace period of a drain before connections are closed by force, as in the Python package's
+/// servers.
 const DRAIN_NANOS: u64 = 30_000 * MILLI;
 const REDIAL_NANOS: u64 = 500 * MILLI;
-/// So much shows that windows are put to the test.
+/// A connection that holds more than this counts as having exercised flow control.
 const MUCH_BYTES: u64 = 128 << 10;
-/// After quiet no more than part of a greeting is arriving: connections are replaced now and then.
+/// The bytes that a connection may hold after quiescence: part of a HELLO, because connections are
+/// still replaced.
 const HELLO_BYTES_MAX: u64 = 256;
-const WEIGH_NANOS: u64 = 20 * MILLI;
+const MEMORY_CHECK_NANOS: u64 = 20 * MILLI;
 
 /// A scheduled action of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Task {
     Dial(usize),
-    Ask(usize),
-    GiveUp(u64),
-    Answer(Asked),
-    Abort(Asked),
+    SendRequest(usize),
+    Cancel(u64),
+    Reply(RequestKey),
+    Abort(RequestKey),
     Send(usize),
     Register(usize),
-    /// Open the next stream.
+    /// Open the next stream of the writer task with this index.
     Open(usize),
-    /// A reader that has paused goes on.
-    Resume(Asked),
-    /// Ask what must be answered.
-    Try,
-    Cut,
+    /// Resume a stream's reader after a pause.
+    Resume(RequestKey),
+    /// Send a recovery probe, which must succeed.
+    ProbeRecovery,
+    ForceClose,
     Exit,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     Working,
-    /// It takes nothing new and finishes what runs.
-    Leaving,
-    Over,
+    /// The process is draining: it starts no new work, and finishes what is running.
+    Draining,
+    Exited,
 }
 
 /// The current workload of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Activity {
-    /// Everything.
+    /// The full workload.
     Busy,
-    /// Nothing that takes long.
-    Brief,
-    /// Nothing.
-    Silent,
+    /// A light workload without long polls or floods, used during recovery.
+    Light,
+    /// No new work, used during quiescence.
+    Idle,
 }
 
-/// A process and its state.
+/// A simulated application: one engine, its workload and its scheduled tasks.
 pub(super) struct Process {
-    pub(super) owner: u32,
-    pub(super) place: u32,
-    pub(super) trade: ProcessKind,
-    /// Who it says it is.
+    pub(super) pid: u32,
+    pub(super) slot: u32,
+    pub(super) kind: ProcessKind,
+    /// The identity that the process claims in its HELLO.
     claim: Identity,
-    /// Whether it dials with Zeebe's protocol, which cannot cancel, confirm or stream.
+    /// Whether the process dials with Zeebe's protocol, which has no cancellation, confirmations or
+    /// streams.
     pub(super) speaks_zeebe: bool,
     pub(super) stage: Stage,
     pub(super) plan: Rc<Plan>,
     pub(super) random: Random,
     pub(super) driver: Driver,
-    pub(super) back: NodeKey,
-    pub(super) front: Option<NodeKey>,
-    /// Whom it dials, by place, and the peers behind their addresses.
-    pub(super) dials: Vec<(u32, Option<Link>)>,
+    pub(super) dial_node: NodeKey,
+    pub(super) listen_node: Option<NodeKey>,
+    /// The slots that the process dials, each with its current peer if it has one.
+    pub(super) dials: Vec<(u32, Option<PeerHandle>)>,
     pub(super) activity: Activity,
     pub(super) senders: Vec<Sender>,
-    /// Calls by token: who asked and the number of the question.
-    pub(super) asked: BTreeMap<u64, (Asker, u64)>,
-    /// Handlers that run, by request, with the number of the question.
-    pub(super) handling: BTreeMap<Asked, u64>,
-    pub(super) streams: BTreeMap<Key, Part>,
-    /// Workers that have registered here.
-    pub(super) workers: Vec<(Asked, Link)>,
+    /// The outstanding calls by token, each with its origin and request number.
+    pub(super) outstanding: BTreeMap<u64, (Caller, u64)>,
+    /// The running handlers, each with its request number.
+    pub(super) handling: BTreeMap<RequestKey, u64>,
+    pub(super) streams: BTreeMap<Key, StreamSide>,
+    /// The workers that are registered at this gateway, each with its open registration call.
+    pub(super) workers: Vec<(RequestKey, PeerHandle)>,
     tasks: BTreeMap<(u64, u64), Task>,
     serial: u64,
-    /// When it is looked at what others make it hold.
-    weighed_at: u64,
+    /// The time of the next check of the memory invariant.
+    next_memory_check: u64,
 }
 
 impl Process {
     pub(super) fn new(
         machine: Machine,
-        place: u32,
-        trade: ProcessKind,
+        slot: u32,
+        kind: ProcessKind,
         claim: Identity,
         plan: &Rc<Plan>,
         random: Random,
     ) -> Process {
-        let owner = machine.owner;
+        let pid = machine.pid;
         let mut driver = Driver::new(machine);
-        let back = driver.open(plan.settings(&claim));
+        let dial_node = driver.open(plan.settings(&claim));
         Process {
-            owner,
-            place,
-            trade,
+            pid,
+            slot,
+            kind,
             claim,
             speaks_zeebe: false,
             stage: Stage::Working,
             plan: Rc::clone(plan),
             random,
             driver,
-            back,
-            front: None,
+            dial_node,
+            listen_node: None,
             dials: Vec::new(),
             activity: Activity::Busy,
             senders: Vec::new(),
-            asked: BTreeMap::new(),
+            outstanding: BTreeMap::new(),
             handling: BTreeMap::new(),
             streams: BTreeMap::new(),
             workers: Vec::new(),
             tasks: BTreeMap::new(),
             serial: 0,
-            weighed_at: 0,
+            next_memory_check: 0,
         }
     }
 
     pub(super) fn listen(&mut self, address: &str) {
         let node = self.driver.open(self.plan.settings(&self.claim));
         let bound = self.driver.engine.listen(node, address);
-        bound.expect("an address of one's own is free");
-        self.front = Some(node);
+        bound.expect("the process's own address is free");
+        self.listen_node = Some(node);
     }
 
-    pub(super) fn dial(&mut self, now: u64, place: u32) {
+    pub(super) fn dial(&mut self, now: u64, slot: u32) {
         let index = self.dials.len();
-        self.dials.push((place, None));
-        self.later(now, 0, Task::Dial(index));
+        self.dials.push((slot, None));
+        self.schedule(now, 0, Task::Dial(index));
     }
 
-    pub(super) fn later(&mut self, now: u64, nanos: u64, task: Task) {
+    pub(super) fn schedule(&mut self, now: u64, nanos: u64, task: Task) {
         self.serial += 1;
         self.tasks.insert((now + nanos, self.serial), task);
     }
 
-    /// Does everything that there is to do now. Returns when to go on at the latest.
+    /// Runs one event loop iteration: polls the engine and runs due tasks. Returns the time at
+    /// which it must run again.
     pub(super) fn run(&mut self, checker: &mut Checker) -> Option<u64> {
-        let mut news = Vec::new();
+        let mut events = Vec::new();
         let more = loop {
-            let polled = self.driver.poll(&mut news);
-            for text in self.driver.diary.drain(..) {
-                checker.tell(&format!("  {:?} {}: {text}", self.trade, self.owner));
+            let polled = self.driver.poll(&mut events);
+            for text in self.driver.trace.drain(..) {
+                checker.log(&format!("  {:?} {}: {text}", self.kind, self.pid));
             }
-            for said in news.drain(..) {
-                self.hear(checker, said);
+            for event in events.drain(..) {
+                self.on_event(checker, event);
             }
             match polled {
                 Poll::Work => {}
@@ -172,11 +176,11 @@ impl Process {
         if self.driver.engine.wants_flush() {
             self.driver.engine.flush();
         }
-        if let Some(offence) = self.driver.offence.take() {
-            checker.accuse("answers", &offence);
+        if let Some(violation) = self.driver.violation.take() {
+            checker.report_violation("answers", &violation);
         }
-        if checker.now >= self.weighed_at {
-            self.weighed_at = checker.now + WEIGH_NANOS;
+        if checker.now >= self.next_memory_check {
+            self.next_memory_check = checker.now + MEMORY_CHECK_NANOS;
             self.check_memory(checker, self.plan.held_bytes_max());
         }
         match self.tasks.first_key_value() {
@@ -192,24 +196,24 @@ impl Process {
                 return;
             }
             let task = entry.remove();
-            self.act(checker, task);
+            self.run_task(checker, task);
         }
     }
 
-    fn act(&mut self, checker: &mut Checker, task: Task) {
+    fn run_task(&mut self, checker: &mut Checker, task: Task) {
         match task {
             Task::Dial(index) => self.connect(checker, index),
-            Task::Ask(caller) => self.ask(checker, caller),
-            Task::GiveUp(token) => self.give_up(checker, token),
-            Task::Answer(asked) => self.answer(checker, asked),
-            Task::Abort(asked) => self.abort(checker, asked),
+            Task::SendRequest(caller) => self.send_request(checker, caller),
+            Task::Cancel(token) => self.cancel_call(checker, token),
+            Task::Reply(request) => self.reply(checker, request),
+            Task::Abort(request) => self.abort(checker, request),
             Task::Send(sender) => self.send(checker, sender),
             Task::Register(index) => self.register(checker, index),
             Task::Open(writer) => self.open_stream(checker, writer),
             Task::Resume(key) => self.resume_stream(checker, key),
-            Task::Try => self.try_core(checker),
-            Task::Cut => self.cut(checker),
-            Task::Exit => self.stage = Stage::Over,
+            Task::ProbeRecovery => self.probe_recovery(checker),
+            Task::ForceClose => self.force_close(checker),
+            Task::Exit => self.stage = Stage::Exited,
         }
     }
 
@@ -222,96 +226,103 @@ impl Process {
             true => Protocol::Zeebe,
             false => Protocol::Zt,
         };
-        match self.driver.connect(self.back, &address, protocol) {
-            Ok(link) => self.dials[index].1 = Some(link),
-            Err(_) => self.later(checker.now, REDIAL_NANOS, Task::Dial(index)),
+        match self.driver.connect(self.dial_node, &address, protocol) {
+            Ok(handle) => self.dials[index].1 = Some(handle),
+            Err(_) => self.schedule(checker.now, REDIAL_NANOS, Task::Dial(index)),
         }
     }
 
-    fn hear(&mut self, checker: &mut Checker, news: AppEvent) {
-        match news {
-            AppEvent::Up(link) => self.is_up(checker, link),
-            AppEvent::Gone(link) => self.is_gone(checker, link),
-            AppEvent::Room(link) => self.send_again(checker, link),
+    fn on_event(&mut self, checker: &mut Checker, event: AppEvent) {
+        match event {
+            AppEvent::Up(handle) => self.on_peer_up(checker, handle),
+            AppEvent::Gone(handle) => self.on_peer_gone(checker, handle),
+            AppEvent::Credit(handle) => self.send_again(checker, handle),
             AppEvent::Request {
-                asked,
-                link,
+                request,
+                handle,
                 subject,
                 payload,
                 deadline,
-            } => self.serve(checker, asked, link, &subject, &payload, deadline),
-            AppEvent::Cancelled(asked) => {
-                // A cancelled task ends when the loop comes to it.
+            } => self.serve(checker, request, handle, &subject, &payload, deadline),
+            AppEvent::Cancelled(request) => {
+                // Cancellation is asynchronous: the handler ends when the event loop next runs it.
                 let nanos = self.random.below(3 * MILLI);
-                self.later(checker.now, nanos, Task::Abort(asked));
+                self.schedule(checker.now, nanos, Task::Abort(request));
             }
             AppEvent::Message {
                 subject,
                 payload,
-                place,
-            } => self.take(checker, &subject, &payload, place),
-            // Nothing confirms what was on its way, and a listener cannot say that it closes.
-            AppEvent::Closed if self.speaks_zeebe => checker.harm(self.place, checker.now),
+                credit,
+            } => self.on_message(checker, &subject, &payload, credit),
+            // Zeebe's protocol has no confirmations or GOAWAY, so any close may lose messages.
+            AppEvent::Closed if self.speaks_zeebe => checker.mark_fault(self.slot, checker.now),
             AppEvent::Closed => {}
-            AppEvent::Refused => checker.mark("an impostor was refused"),
-            AppEvent::Undelivered => checker.lose(self.place),
-            AppEvent::Stream(key, news) => self.hear_stream(checker, key, news),
-            AppEvent::Ended(token, result) => self.ended(checker, token, result),
-            AppEvent::Drained(node) => self.drained(checker, node),
+            AppEvent::Refused => checker.cover("an impostor was refused"),
+            AppEvent::Undelivered => checker.excuse_loss(self.slot),
+            AppEvent::Stream(key, event) => self.on_stream_event(checker, key, event),
+            AppEvent::Ended(token, result) => self.on_call_ended(checker, token, result),
+            AppEvent::Drained(node) => self.on_drained(checker, node),
         }
     }
 
-    fn is_up(&mut self, checker: &mut Checker, link: Link) {
-        checker.mark("a peer was up");
-        let dialled = self.dials.iter().position(|(_, peer)| *peer == Some(link));
-        // Zeebe's listeners claim nothing.
+    fn on_peer_up(&mut self, checker: &mut Checker, handle: PeerHandle) {
+        checker.cover("a peer was up");
+        let dialled = self
+            .dials
+            .iter()
+            .position(|(_, peer)| *peer == Some(handle));
+        // Zeebe's protocol carries no identity claims to check.
         if let Some(index) = dialled.filter(|_| !self.speaks_zeebe) {
-            checker.check_standing(self.place, "has dialled");
-            checker.check_standing(self.dials[index].0, "was dialled");
+            checker.check_not_impostor(self.slot, "has dialled");
+            checker.check_not_impostor(self.dials[index].0, "was dialled");
         }
-        if let (Some(index), ProcessKind::Worker) = (dialled, self.trade) {
-            self.later(checker.now, 0, Task::Register(index));
+        if let (Some(index), ProcessKind::Worker) = (dialled, self.kind) {
+            self.schedule(checker.now, 0, Task::Register(index));
         }
     }
 
-    fn is_gone(&mut self, checker: &mut Checker, link: Link) {
-        let dialled = self.dials.iter().position(|(_, peer)| *peer == Some(link));
+    fn on_peer_gone(&mut self, checker: &mut Checker, handle: PeerHandle) {
+        let dialled = self
+            .dials
+            .iter()
+            .position(|(_, peer)| *peer == Some(handle));
         if let Some(index) = dialled {
             self.dials[index].1 = None;
-            self.later(checker.now, REDIAL_NANOS, Task::Dial(index));
+            self.schedule(checker.now, REDIAL_NANOS, Task::Dial(index));
         }
     }
 
-    /// No connection makes this process hold more than that.
+    /// Checks that no connection makes this process hold more than `bytes_max`.
     fn check_memory(&self, checker: &mut Checker, bytes_max: u64) {
         for (connection, bytes) in self.driver.held_bytes() {
-            checker.mark("a connection was weighed");
+            checker.cover("a connection was weighed");
             if bytes > bytes_max {
-                let (trade, place) = (self.trade, self.place);
+                let (kind, slot) = (self.kind, self.slot);
                 let text = format!(
-                    "{connection:?} makes the {trade:?} of place {place} hold {bytes} bytes of {bytes_max}"
+                    "{connection:?} makes the {kind:?} of slot {slot} hold {bytes} bytes of {bytes_max}"
                 );
-                checker.accuse("memory", &text);
+                checker.report_violation("memory", &text);
             } else if bytes > MUCH_BYTES {
-                checker.mark("a peer made a node hold much");
+                checker.cover("a peer made a node hold much");
             }
         }
     }
 
-    /// Nothing is left of any work: no credit is held, and nothing waits.
+    /// Checks for leaks after quiescence: no credit is held, and no call, stream or byte is
+    /// pending.
     pub(super) fn check_quiet(&self, checker: &mut Checker) {
-        // A client of Zeebe's that lost its power in a message has left its part: nothing but the pace of
-        // that message ends the connection.
+        // A Zeebe client that lost power in mid-message leaves a partial message behind, until the
+        // timeout for slow messages closes the connection.
         let left = if self.plan.zeebe > 0 {
             self.plan.workload.bytes
         } else {
             0
         };
         self.check_memory(checker, HELLO_BYTES_MAX + left);
-        if let Some(found) = self.driver.engine.node_statistics(self.back) {
-            checker.check_losses(self.owner, found.protocol.unconfirmed);
+        if let Some(found) = self.driver.engine.node_statistics(self.dial_node) {
+            checker.check_losses(self.pid, found.protocol.unconfirmed);
             if found.closed.contains_key("certificate_expired") {
-                checker.mark("a certificate expired");
+                checker.cover("a certificate expired");
             }
         }
         let window = u64::from(self.plan.limits.request_window_count);
@@ -319,7 +330,7 @@ impl Process {
             let Some(found) = self.driver.engine.peer_statistics(peer) else {
                 continue;
             };
-            checker.mark("a peer was looked at after quiet");
+            checker.cover("a peer was looked at after quiet");
             let credit = found.protocol.request_credit;
             let protocol = self.driver.engine.peer_info(peer).map(|info| info.protocol);
             let missing = match protocol {
@@ -329,7 +340,7 @@ impl Process {
             let left = [
                 ("calls wait", found.pending_calls as u64),
                 ("bytes wait to be written", found.queue_bytes as u64),
-                ("requests have no answer", found.protocol.requests_in_flight),
+                ("requests have no reply", found.protocol.requests_in_flight),
                 ("requests run", found.protocol.requests_running),
                 ("streams are open", found.protocol.streams_open),
                 ("requests of credit are missing", missing),
@@ -337,55 +348,56 @@ impl Process {
             let Some((what, count)) = left.into_iter().find(|(_, count)| *count > 0) else {
                 continue;
             };
-            let (trade, place) = (self.trade, self.place);
-            let text = format!("{count} {what} at the {trade:?} of place {place}, with {peer:?}");
-            checker.accuse("credit", &text);
+            let (kind, slot) = (self.kind, self.slot);
+            let text = format!("{count} {what} at the {kind:?} of slot {slot}, with {peer:?}");
+            checker.report_violation("credit", &text);
         }
     }
 
-    // Leaving.
+    // Shutdown.
 
-    /// The program ends in order: what runs may finish.
+    /// Starts a graceful shutdown, in which running work may finish.
     pub(super) fn leave(&mut self, now: u64) {
         if self.stage != Stage::Working {
             return;
         }
-        self.stage = Stage::Leaving;
-        for (asked, _) in std::mem::take(&mut self.workers) {
-            self.later(now, 0, Task::Answer(asked));
+        self.stage = Stage::Draining;
+        for (request, _) in std::mem::take(&mut self.workers) {
+            self.schedule(now, 0, Task::Reply(request));
         }
         self.drain_next();
-        self.later(now, DRAIN_NANOS, Task::Cut);
+        self.schedule(now, DRAIN_NANOS, Task::ForceClose);
     }
 
-    /// Those who dial in are finished with first: a gateway needs its brokers for that.
+    /// Drains the listening node first, then the dialling one: a gateway needs its brokers to
+    /// finish its clients' calls.
     fn drain_next(&mut self) {
-        let node = self.front.unwrap_or(self.back);
+        let node = self.listen_node.unwrap_or(self.dial_node);
         self.driver.engine.drain_node(node);
     }
 
-    fn drained(&mut self, checker: &mut Checker, node: NodeKey) {
-        checker.mark("a node was drained");
+    fn on_drained(&mut self, checker: &mut Checker, node: NodeKey) {
+        checker.cover("a node was drained");
         self.driver.engine.close_node(node);
-        if self.front.take().is_some() {
+        if self.listen_node.take().is_some() {
             return self.drain_next();
         }
         let nanos = self.random.below(50 * MILLI);
-        self.later(checker.now, nanos, Task::Exit);
+        self.schedule(checker.now, nanos, Task::Exit);
     }
 
-    /// What runs has had enough time.
-    fn cut(&mut self, checker: &mut Checker) {
-        checker.mark("a node was cut");
-        self.driver.engine.close_node(self.back);
-        if let Some(front) = self.front {
-            self.driver.engine.close_node(front);
+    /// Closes all connections by force, after the drain's grace period.
+    fn force_close(&mut self, checker: &mut Checker) {
+        checker.cover("a node was cut");
+        self.driver.engine.close_node(self.dial_node);
+        if let Some(listen_node) = self.listen_node {
+            self.driver.engine.close_node(listen_node);
         }
-        self.later(checker.now, MILLI, Task::Exit);
+        self.schedule(checker.now, MILLI, Task::Exit);
     }
 }
 
-/// Where others reach whoever is at a place.
-pub(super) fn address_of(place: u32) -> String {
-    format!("10.0.{place}.1:7000")
+/// The stable service address of a slot, which leads to its current process.
+pub(super) fn address_of(slot: u32) -> String {
+    format!("10.0.{slot}.1:7000")
 }

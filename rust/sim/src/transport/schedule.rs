@@ -2,54 +2,54 @@
 
 use ztransport_engine::os::{Ready, Source};
 
-use super::kernel::{Kernel, Occurrence};
+use super::kernel::{Kernel, Scheduled};
 
-/// A process takes so long to wake up, at most.
+/// The maximum scheduling latency between a wake-up and the process running.
 const WAKE_NANOS_MAX: u64 = 40_000;
 
-/// When a process runs.
+/// The scheduling state and clock of one process.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Schedule {
-    born: u64,
-    /// The run that is planned.
+    started_at: u64,
+    /// The time at which the process is next scheduled to run.
     at: Option<u64>,
-    /// Time that the present run has used.
+    /// The virtual CPU time that the process has used since it last woke up.
     spent: u64,
     busy_until: u64,
     pub(super) frozen_until: u64,
-    /// What looking at the clock costs: the pace of the process.
+    /// The virtual nanoseconds that each clock read costs, which sets the speed of the process.
     step: u64,
     alarm: Option<u64>,
 }
 
 impl Kernel {
-    /// A process starts. Its clock moves on by `step` whenever it looks at it.
-    pub(super) fn start(&mut self, owner: u32, step: u64) {
-        let born = self.now;
+    /// Starts scheduling a process. Its clock advances by `step` on every read.
+    pub(super) fn start(&mut self, pid: u32, step: u64) {
+        let started_at = self.now;
         let schedule = Schedule {
-            born,
+            started_at,
             step,
             ..Schedule::default()
         };
-        self.schedules.insert(owner, schedule);
-        self.run_at(owner, born);
+        self.schedules.insert(pid, schedule);
+        self.run_at(pid, started_at);
     }
 
-    /// Plans a run of a process, unless an earlier one is planned.
-    pub(super) fn run_at(&mut self, owner: u32, at: u64) {
-        let Some(schedule) = self.schedules.get_mut(&owner) else {
+    /// Schedules a process to run at `at`, unless it is already scheduled earlier.
+    pub(super) fn run_at(&mut self, pid: u32, at: u64) {
+        let Some(schedule) = self.schedules.get_mut(&pid) else {
             return;
         };
         let at = at.max(schedule.busy_until).max(schedule.frozen_until);
         let at = at.max(self.now);
         if schedule.at.is_none_or(|planned| at < planned) {
             schedule.at = Some(at);
-            self.schedule(at, Occurrence::Run(owner));
+            self.schedule(at, Scheduled::Run(pid));
         }
     }
 
-    pub(super) fn may_run(&mut self, owner: u32, time: u64) -> bool {
-        let Some(schedule) = self.schedules.get_mut(&owner) else {
+    pub(super) fn may_run(&mut self, pid: u32, time: u64) -> bool {
+        let Some(schedule) = self.schedules.get_mut(&pid) else {
             return false;
         };
         if schedule.at != Some(time) {
@@ -58,70 +58,71 @@ impl Kernel {
         schedule.at = None;
         if schedule.frozen_until > time {
             let until = schedule.frozen_until;
-            self.run_at(owner, until);
+            self.run_at(pid, until);
             return false;
         }
         schedule.spent = 0;
-        self.note(u64::from(owner));
+        self.note(u64::from(pid));
         true
     }
 
-    /// A run has ended. The next follows if anything is ready.
-    pub(super) fn rest(&mut self, owner: u32) {
-        let Some(schedule) = self.schedules.get_mut(&owner) else {
+    /// Puts a process to sleep until its timer fires, or reschedules it at once if a socket is
+    /// ready.
+    pub(super) fn finish_run(&mut self, pid: u32) {
+        let Some(schedule) = self.schedules.get_mut(&pid) else {
             return;
         };
         schedule.busy_until = self.now + schedule.spent;
         let (after, alarm) = (schedule.busy_until, schedule.alarm);
         if let Some(alarm) = alarm {
-            self.run_at(owner, alarm);
+            self.run_at(pid, alarm);
         }
         let mut ready = Vec::new();
-        self.wait(owner, &mut ready);
+        self.wait(pid, &mut ready);
         if !ready.is_empty() {
-            self.run_at(owner, after + 1_000);
+            self.run_at(pid, after + 1_000);
         }
     }
 
-    pub(super) fn wake(&mut self, owner: u32) {
+    pub(super) fn wake(&mut self, pid: u32) {
         let at = self.now + self.random.below(WAKE_NANOS_MAX);
-        self.run_at(owner, at);
+        self.run_at(pid, at);
     }
 
-    pub(super) fn freeze(&mut self, owner: u32, until: u64) {
-        if let Some(schedule) = self.schedules.get_mut(&owner) {
+    pub(super) fn freeze(&mut self, pid: u32, until: u64) {
+        if let Some(schedule) = self.schedules.get_mut(&pid) {
             schedule.frozen_until = until;
             schedule.at = None;
         }
-        self.run_at(owner, until);
+        self.run_at(pid, until);
     }
 
-    /// The time of a process, since it was born.
-    pub(super) fn clock(&mut self, owner: u32) -> u64 {
+    /// Reads a process's clock, in nanoseconds since it started, and charges it for the read.
+    pub(super) fn clock(&mut self, pid: u32) -> u64 {
         let now = self.now;
-        let Some(schedule) = self.schedules.get_mut(&owner) else {
+        let Some(schedule) = self.schedules.get_mut(&pid) else {
             return now;
         };
         schedule.spent += schedule.step;
-        now + schedule.spent - schedule.born
+        now + schedule.spent - schedule.started_at
     }
 
-    pub(super) fn set_alarm(&mut self, owner: u32, nanos: Option<u64>) {
+    pub(super) fn set_alarm(&mut self, pid: u32, nanos: Option<u64>) {
         let now = self.now;
-        if let Some(schedule) = self.schedules.get_mut(&owner) {
+        if let Some(schedule) = self.schedules.get_mut(&pid) {
             schedule.alarm = nanos.map(|nanos| now + schedule.spent + nanos);
         }
     }
 
-    pub(super) fn wait(&mut self, owner: u32, ready: &mut Vec<Ready>) {
+    pub(super) fn wait(&mut self, pid: u32, ready: &mut Vec<Ready>) {
         let first = ready.len();
-        let own = self.ends.values().filter(|end| end.owner == owner);
-        ready.extend(own.filter_map(|end| end.ready(self.free_of(end))));
+        let own = self.sockets.values().filter(|socket| socket.pid == pid);
+        ready.extend(own.filter_map(|socket| socket.ready(self.free_of(socket))));
         if ready.len() > first + 1 {
-            let turned = self.random.below((ready.len() - first) as u64);
-            ready[first..].rotate_left(turned as usize);
+            let rotation = self.random.below((ready.len() - first) as u64);
+            ready[first..].rotate_left(rotation as usize);
         }
-        let Some(schedule) = self.schedules.get(&owner) else {
+        let Some(schedule) = self.schedules.get(&pid) else {
             return;
         };
         let now = self.now + schedule.spent;
@@ -135,9 +136,9 @@ impl Kernel {
         }
     }
 
-    /// A process is gone; its sockets are closed by whoever held them.
-    pub(super) fn stop(&mut self, owner: u32) {
-        self.schedules.remove(&owner);
-        self.certificates.remove(&owner);
+    /// Stops scheduling a process. Its sockets close when their handles are dropped.
+    pub(super) fn stop(&mut self, pid: u32) {
+        self.schedules.remove(&pid);
+        self.certificates.remove(&pid);
     }
 }

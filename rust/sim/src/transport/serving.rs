@@ -5,155 +5,161 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
 use super::checker::Checker;
-use super::driver::{Asked, Link, Place};
-use super::payload::{Behaviour, number_of, question, wish_of};
+use super::driver::{MessageCredit, PeerHandle, RequestKey};
+use super::payload::{Behaviour, behaviour_of, build_payload, number_of};
 use super::plan::ProcessKind;
 use super::process::{Process, Task};
 
 impl Process {
-    /// A request has come.
+    /// Dispatches an incoming request by the process's role and the subject.
     pub(super) fn serve(
         &mut self,
         checker: &mut Checker,
-        asked: Asked,
-        link: Link,
+        request: RequestKey,
+        handle: PeerHandle,
         subject: &str,
         payload: &[u8],
         deadline: Option<Time>,
     ) {
         let number = number_of(payload);
-        match (self.trade, subject) {
+        match (self.kind, subject) {
             (ProcessKind::Gateway, "work") => {
                 let brokers = self.dials.len() as u64;
                 let broker = self.dials[(number % brokers) as usize].1;
-                let broker = broker.filter(|link| self.driver.is_up(*link));
-                self.forward(checker, asked, broker, subject, payload, deadline);
+                let broker = broker.filter(|handle| self.driver.is_up(*handle));
+                self.forward(checker, request, broker, subject, payload, deadline);
             }
             (ProcessKind::Gateway, "core") => {
                 let broker = self.dials[0].1;
-                self.forward(checker, asked, broker, subject, payload, deadline);
+                self.forward(checker, request, broker, subject, payload, deadline);
             }
             (ProcessKind::Gateway, "job") => {
                 let worker = self
                     .workers
                     .get(number as usize % self.workers.len().max(1));
-                let worker = worker.map(|(_, link)| *link);
-                self.forward(checker, asked, worker, subject, payload, deadline);
+                let worker = worker.map(|(_, handle)| *handle);
+                self.forward(checker, request, worker, subject, payload, deadline);
             }
             (ProcessKind::Gateway, "register") => {
-                self.workers.push((asked, link));
+                self.workers.push((request, handle));
                 let nanos = self.random.below(self.plan.workload.work * 100);
-                self.handle(checker, asked, number, Behaviour::After(nanos));
+                self.start_handler(checker, request, number, Behaviour::After(nanos));
             }
-            (_, "ping") => self.handle(checker, asked, number, Behaviour::Now),
+            (_, "ping") => self.start_handler(checker, request, number, Behaviour::Now),
             (ProcessKind::Broker, "work" | "core") | (ProcessKind::Worker, "job") => {
-                self.handle(checker, asked, number, wish_of(payload));
+                self.start_handler(checker, request, number, behaviour_of(payload));
             }
-            _ => self.refuse(asked, FaultCode::NoHandler),
+            _ => self.refuse(request, FaultCode::NoHandler),
         }
     }
 
-    /// Refuses a request that no handler has seen.
-    fn refuse(&mut self, asked: Asked, code: FaultCode) {
-        self.driver.fault(asked, code, Retry::NotStarted);
+    /// Fails a request as not started, without running a handler.
+    fn refuse(&mut self, request: RequestKey, code: FaultCode) {
+        self.driver.fault(request, code, Retry::NotStarted);
     }
 
     fn forward(
         &mut self,
         checker: &mut Checker,
-        asked: Asked,
-        to: Option<Link>,
+        request: RequestKey,
+        to: Option<PeerHandle>,
         subject: &str,
         payload: &[u8],
         deadline: Option<Time>,
     ) {
         let Some(to) = to else {
-            return self.refuse(asked, FaultCode::Unavailable);
+            return self.refuse(request, FaultCode::Unavailable);
         };
-        checker.mark("a call was forwarded");
-        match self.driver.forward(asked, to, subject, payload, deadline) {
+        checker.cover("a call was forwarded");
+        match self.driver.forward(request, to, subject, payload, deadline) {
             Ok(()) => {}
-            Err(Refusal::NoPeer) => self.refuse(asked, FaultCode::Unavailable),
-            Err(_) => self.refuse(asked, FaultCode::Overloaded),
+            Err(Refusal::NoPeer) => self.refuse(request, FaultCode::Unavailable),
+            Err(_) => self.refuse(request, FaultCode::Overloaded),
         }
     }
 
-    fn handle(&mut self, checker: &mut Checker, asked: Asked, number: u64, behaviour: Behaviour) {
-        checker.begin(number, self.owner);
-        self.handling.insert(asked, number);
+    fn start_handler(
+        &mut self,
+        checker: &mut Checker,
+        request: RequestKey,
+        number: u64,
+        behaviour: Behaviour,
+    ) {
+        checker.begin_handler(number, self.pid);
+        self.handling.insert(request, number);
         match behaviour {
-            Behaviour::Now => self.answer(checker, asked),
+            Behaviour::Now => self.reply(checker, request),
             Behaviour::After(nanos) => {
                 self.driver.engine.note_task();
-                self.later(checker.now, nanos, Task::Answer(asked));
+                self.schedule(checker.now, nanos, Task::Reply(request));
             }
             Behaviour::Fail => {
-                self.forget(checker, asked);
+                self.finish_handler(checker, request);
                 self.driver
-                    .fault(asked, FaultCode::HandlerFailure, Retry::Failed);
+                    .fault(request, FaultCode::HandlerFailure, Retry::Failed);
             }
         }
     }
 
-    /// The handler is done, or was cancelled: it works no longer.
-    fn forget(&mut self, checker: &mut Checker, asked: Asked) -> Option<u64> {
+    /// Records that a handler has ended. Returns its request number, unless it had already ended.
+    fn finish_handler(&mut self, checker: &mut Checker, request: RequestKey) -> Option<u64> {
         self.workers
-            .retain(|(registration, _)| *registration != asked);
-        let number = self.handling.remove(&asked)?;
-        checker.stop(number, self.owner);
+            .retain(|(registration, _)| *registration != request);
+        let number = self.handling.remove(&request)?;
+        checker.end_handler(number, self.pid);
         Some(number)
     }
 
-    pub(super) fn answer(&mut self, checker: &mut Checker, asked: Asked) {
-        if let Some(number) = self.forget(checker, asked) {
+    pub(super) fn reply(&mut self, checker: &mut Checker, request: RequestKey) {
+        if let Some(number) = self.finish_handler(checker, request) {
             let bytes = self.length();
             self.driver
-                .reply(asked, &question(number, Behaviour::Now, bytes));
+                .reply(request, &build_payload(number, Behaviour::Now, bytes));
         }
     }
 
-    /// The handler's task was cancelled. It still answers, which frees its place.
-    pub(super) fn abort(&mut self, checker: &mut Checker, asked: Asked) {
-        if self.forget(checker, asked).is_some() {
-            checker.mark("a handler was cancelled");
+    /// Ends a cancelled handler. It still sends a fault, which returns the request's credit.
+    pub(super) fn abort(&mut self, checker: &mut Checker, request: RequestKey) {
+        if self.finish_handler(checker, request).is_some() {
+            checker.cover("a handler was cancelled");
             self.driver
-                .fault(asked, FaultCode::Cancelled, Retry::Unknown);
+                .fault(request, FaultCode::Cancelled, Retry::Unknown);
         }
     }
 
-    /// A one-way message has come. Gateways pass half of the lanes on to their brokers.
-    pub(super) fn take(
+    /// Handles a one-way message. A gateway forwards odd-numbered lanes to a broker.
+    pub(super) fn on_message(
         &mut self,
         checker: &mut Checker,
         subject: &str,
         payload: &[u8],
-        place: Place,
+        credit: MessageCredit,
     ) {
         let (lane, rest) = payload.split_at(payload.len().min(8));
         let lane = number_of(lane);
-        if self.trade == ProcessKind::Gateway && lane % 2 == 1 {
+        if self.kind == ProcessKind::Gateway && lane % 2 == 1 {
             let broker = lane as usize / 2 % self.dials.len();
-            return self.send_on(checker, broker, subject, payload, place);
+            return self.forward_message(checker, broker, subject, payload, credit);
         }
         checker.arrive(lane, number_of(rest));
-        self.driver.consume(place);
+        self.driver.consume(credit);
     }
 
-    fn send_on(
+    fn forward_message(
         &mut self,
         checker: &mut Checker,
         broker: usize,
         subject: &str,
         payload: &[u8],
-        place: Place,
+        credit: MessageCredit,
     ) {
-        let (to, link) = self.dials[broker];
+        let (to, handle) = self.dials[broker];
         let (lane, rest) = payload.split_at(payload.len().min(8));
-        checker.pass_on(self.owner, number_of(lane), number_of(rest), to);
-        let sent = link.map(|link| self.driver.forward_send(place, link, subject, payload));
+        checker.record_forward(self.pid, number_of(lane), number_of(rest), to);
+        let sent = handle.map(|handle| self.driver.forward_send(credit, handle, subject, payload));
         if !matches!(sent, Some(Ok(()))) {
-            checker.lose(self.place);
-            self.driver.consume(place);
+            checker.excuse_loss(self.slot);
+            self.driver.consume(credit);
         }
     }
 }

@@ -6,26 +6,26 @@ use std::net::{IpAddr, SocketAddr};
 
 use ztransport_engine::os::{Ready, Source};
 
-use super::identity::Shown;
+use super::identity::PresentedCertificate;
 
-/// Names an end for good.
-pub(super) type EndId = u32;
+/// Identifies a simulated socket. Ids are never reused.
+pub(super) type SocketId = u32;
 
-/// Errors of the kernel, as numbers of Linux: the engine looks at them.
+/// Linux's errno values, which the engine inspects.
 pub(super) const EPIPE: i32 = 32;
 pub(super) const EAGAIN: i32 = 11;
 pub(super) const EADDRINUSE: i32 = 98;
 pub(super) const ECONNRESET: i32 = 104;
 pub(super) const ECONNREFUSED: i32 = 111;
 
-/// Data in flight to one end.
+/// A TCP segment in flight to a socket.
 #[derive(Debug)]
 pub(super) enum Segment {
-    /// The other side has accepted the connection.
+    /// The SYN-ACK: the other side has accepted the connection.
     Opened,
     Data(Vec<u8>),
     Fin,
-    /// The connection is over, with this errno.
+    /// The connection was reset or refused, with this errno.
     Reset(i32),
 }
 
@@ -39,65 +39,71 @@ impl Segment {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum SocketState {
     Connecting,
     Listening,
     Open,
-    /// Its application is gone: the kernel only answers for it.
+    /// The application has closed the socket; the kernel keeps it only to finish the connection.
     Closed,
 }
 
 /// A socket: one end of a connection, or a listener.
 #[derive(Debug)]
-pub(super) struct End {
-    pub(super) owner: u32,
-    pub(super) phase: Phase,
+pub(super) struct SimulatedSocket {
+    pub(super) pid: u32,
+    pub(super) state: SocketState,
     pub(super) local: SocketAddr,
     pub(super) remote: SocketAddr,
-    /// This machine and the other one, which a service's address does not tell.
+    /// The IP addresses of the local and the remote machine. `remote` may be a service address
+    /// instead.
     pub(super) machines: [IpAddr; 2],
-    pub(super) other: Option<EndId>,
-    /// What has arrived and was not read.
+    pub(super) other: Option<SocketId>,
+    /// The bytes that have arrived but were not read yet.
     pub(super) inbox: VecDeque<u8>,
-    /// What is on its way, with the time of its arrival.
-    pub(super) flight: VecDeque<(u64, Segment)>,
-    /// Its bytes.
-    pub(super) flight_bytes: usize,
-    /// Nothing arrives before.
+    /// The segments in flight to this socket, with their arrival times.
+    pub(super) in_flight: VecDeque<(u64, Segment)>,
+    /// The number of data bytes in `flight`.
+    pub(super) in_flight_bytes: usize,
+    /// A stall: no segment is delivered before this time.
     pub(super) clear_at: u64,
-    /// Bytes that may be on their way or unread.
-    pub(super) room: usize,
-    /// The other side sends no more.
+    /// The maximum number of bytes that may be in flight or unread.
+    pub(super) buffer_bytes: usize,
+    /// Whether the peer's FIN has arrived.
     pub(super) ended: bool,
-    /// This side sends no more.
+    /// Whether this side has sent its FIN.
     pub(super) finished: bool,
-    /// An errno that was not told yet.
+    /// A pending errno, which the next read, write or connection check returns once.
     pub(super) error: Option<i32>,
-    /// The connection is over.
+    /// Whether the connection has been reset.
     pub(super) is_reset: bool,
-    /// Closing it resets the connection.
+    /// Whether closing sends a reset, as with a zero `SO_LINGER`.
     pub(super) is_abandoned: bool,
-    /// Connections that wait to be accepted.
-    pub(super) backlog: VecDeque<EndId>,
+    /// For a listener, the connections that wait to be accepted.
+    pub(super) backlog: VecDeque<SocketId>,
     pub(super) watch: Option<(Source, bool, bool)>,
-    /// The certificate of the other side; none in plaintext.
-    pub(super) shown: Option<Shown>,
+    /// The peer's certificate; `None` in plaintext.
+    pub(super) certificate: Option<PresentedCertificate>,
 }
 
-impl End {
-    pub(super) fn new(owner: u32, phase: Phase, local: SocketAddr, remote: SocketAddr) -> End {
-        End {
-            owner,
-            phase,
+impl SimulatedSocket {
+    pub(super) fn new(
+        pid: u32,
+        state: SocketState,
+        local: SocketAddr,
+        remote: SocketAddr,
+    ) -> SimulatedSocket {
+        SimulatedSocket {
+            pid,
+            state,
             local,
             remote,
             machines: [local.ip(), remote.ip()],
             other: None,
             inbox: VecDeque::new(),
-            flight: VecDeque::new(),
-            flight_bytes: 0,
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
             clear_at: 0,
-            room: 0,
+            buffer_bytes: 0,
             ended: false,
             finished: false,
             error: None,
@@ -105,33 +111,34 @@ impl End {
             is_abandoned: false,
             backlog: VecDeque::new(),
             watch: None,
-            shown: None,
+            certificate: None,
         }
     }
 
-    /// Bytes that may still be sent to this end.
+    /// The number of bytes that the peer may still send before this socket's buffer is full.
     pub(super) fn free(&self) -> usize {
-        let taken = self.inbox.len() + self.flight_bytes;
-        self.room.saturating_sub(taken)
+        let taken = self.inbox.len() + self.in_flight_bytes;
+        self.buffer_bytes.saturating_sub(taken)
     }
 
-    /// What epoll would say of it, where `free` bytes may be sent.
+    /// The readiness that epoll would report, given `free` bytes of space in the peer's buffer.
     pub(super) fn ready(&self, free: usize) -> Option<Ready> {
         let (source, reads, writes) = self.watch?;
         let is_over = self.error.is_some() || self.is_reset || (self.ended && self.finished);
         let has_input = !self.inbox.is_empty() || self.ended || !self.backlog.is_empty();
-        let has_room = self.phase == Phase::Open && (self.finished || free * 3 > self.room);
+        let has_space =
+            self.state == SocketState::Open && (self.finished || free * 3 > self.buffer_bytes);
         let ready = Ready {
             source,
             readable: is_over || (reads && has_input),
-            writable: is_over || (writes && has_room),
+            writable: is_over || (writes && has_space),
             broken: is_over,
         };
         (ready.readable || ready.writable).then_some(ready)
     }
 
-    pub(super) fn read(&mut self, into: &mut Vec<u8>, room: usize) -> io::Result<usize> {
-        let count = self.inbox.len().min(room);
+    pub(super) fn read(&mut self, into: &mut Vec<u8>, bytes_max: usize) -> io::Result<usize> {
+        let count = self.inbox.len().min(bytes_max);
         if count > 0 {
             let (front, back) = self.inbox.as_slices();
             let front = &front[..count.min(front.len())];
@@ -147,7 +154,7 @@ impl End {
         }
     }
 
-    /// Whether bytes may be sent at all.
+    /// Fails with the pending error, or with `EPIPE` after a shutdown or reset.
     pub(super) fn check_writable(&mut self) -> io::Result<()> {
         match self.error.take() {
             Some(errno) => Err(io::Error::from_raw_os_error(errno)),

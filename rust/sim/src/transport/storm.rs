@@ -1,4 +1,4 @@
-//! One run: random faults, then a recovered core that must work, then quiescence without leaks.
+//! One run in three phases: random faults, recovery of the core, and quiescence without leaks.
 
 use std::rc::Rc;
 
@@ -9,51 +9,52 @@ use super::world::{CORE, World};
 
 const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MILLI;
-/// How long the healed ones are asked for answers.
-const TRIAL_NANOS: u64 = 10 * SECOND;
+/// The duration for which recovery probes are sent through the core.
+const RECOVERY_NANOS: u64 = 10 * SECOND;
 
-type Deed = fn(&mut World, place: u32);
+type InjectFault = fn(&mut World, slot: u32);
 
-/// What may happen to a process, with its name.
-const DEEDS: [(&str, Deed); 10] = [
+/// The faults that can be injected. Their names are keys of the record.
+const FAULTS: [(&str, InjectFault); 10] = [
     ("crash", crash),
     ("lose power", lose_power),
     ("freeze", freeze),
     ("cut a connection", cut),
     ("silence a connection", silence),
     ("stall a connection", stall),
-    ("part two places", part),
+    ("part two places", partition),
     ("leave", leave),
     ("deploy anew", deploy),
     ("move", relocate),
 ];
 
 /// The names of all faults.
-pub(super) fn faults() -> impl Iterator<Item = &'static str> {
-    DEEDS.iter().map(|(name, _)| *name)
+pub(super) fn fault_names() -> impl Iterator<Item = &'static str> {
+    FAULTS.iter().map(|(name, _)| *name)
 }
 
 /// The result of a run.
 #[derive(Debug)]
 pub struct Report {
-    /// A hash of everything that happened, in its order.
+    /// A hash of all deliveries and scheduling decisions in order. Equal hashes show that a run was
+    /// reproduced.
     pub trace: u64,
-    /// Virtual nanoseconds.
+    /// The virtual duration of the run in nanoseconds.
     pub nanos: u64,
-    /// What was written down.
+    /// The run's trace, coverage and first invariant violation.
     pub checker: Checker,
 }
 
-/// Lives through one storm with so many seconds of faults.
+/// Runs the simulation of one seed, with `seconds` of faults before recovery and quiescence.
 #[must_use]
-pub fn storm(seed: u64, seconds: u64) -> Report {
-    let mut world = World::new(seed, Plan::new(seed, DEEDS.len()));
+pub fn simulate(seed: u64, seconds: u64) -> Report {
+    let mut world = World::new(seed, Plan::new(seed, FAULTS.len()));
     let plan = Rc::clone(&world.plan);
-    world.tell(&format!("{:?} {:?}", plan.paths, plan.workload));
-    world.tell(&format!("{:?} {:?}", plan.limits, plan.links));
-    let phases: [fn(&mut World, u64); 3] = [rage, heal, rest];
+    world.log(&format!("{:?} {:?}", plan.network, plan.workload));
+    world.log(&format!("{:?} {:?}", plan.limits, plan.connection_limits));
+    let phases: [fn(&mut World, u64); 3] = [fault_phase, recovery_phase, quiescence_phase];
     for phase in phases {
-        if world.checker.broken.is_none() {
+        if world.checker.violation.is_none() {
             phase(&mut world, seconds);
         }
     }
@@ -65,130 +66,134 @@ pub fn storm(seed: u64, seconds: u64) -> Report {
     }
 }
 
-/// The command that lives through a storm again.
+/// The command line that replays a run and prints its trace.
 #[must_use]
 pub fn replay(seed: u64, seconds: u64) -> String {
     format!("ztransport-storm --seed={seed} --seconds={seconds} --diary")
 }
 
-fn rage(world: &mut World, seconds: u64) {
+fn fault_phase(world: &mut World, seconds: u64) {
     let end = seconds * SECOND;
-    while world.now() < end && world.checker.broken.is_none() {
-        let pause = world.random.below(world.plan.calm * 2);
+    while world.now() < end && world.checker.violation.is_none() {
+        let pause = world.random.below(world.plan.fault_interval * 2);
         world.run((world.now() + pause).min(end));
-        let place = world.random.below(world.places.len() as u64) as u32;
-        harm(world, place);
+        let slot = world.random.below(world.slots.len() as u64) as u32;
+        inject_random_fault(world, slot);
     }
 }
 
-/// Does one of the deeds that the plan has chosen.
-fn harm(world: &mut World, place: u32) {
+/// Injects one fault into a slot, chosen by the plan's weights.
+fn inject_random_fault(world: &mut World, slot: u32) {
     let plan = Rc::clone(&world.plan);
     let sum: u64 = plan.weights.iter().sum();
     if sum == 0 {
         return;
     }
     let mut drawn = world.random.below(sum);
-    for ((name, deed), weight) in DEEDS.iter().zip(&plan.weights) {
+    for ((name, inject), weight) in FAULTS.iter().zip(&plan.weights) {
         if drawn < *weight {
-            world.tell(&format!("{name}: place {place}"));
-            world.checker.mark(name);
-            return deed(world, place);
+            world.log(&format!("{name}: slot {slot}"));
+            world.checker.cover(name);
+            return inject(world, slot);
         }
         drawn -= weight;
     }
 }
 
-/// The core is healed and must answer. The others go on to break down.
-fn heal(world: &mut World, _: u64) {
-    world.tell("the core is healed");
+/// Heals the core and checks that its calls succeed, while the other processes keep failing.
+fn recovery_phase(world: &mut World, _: u64) {
+    world.log("the core is healed");
     world.kernel.borrow_mut().heal();
-    // A process of the core that still leaves would keep its place empty for too long.
-    for place in 0..CORE {
-        let owner = owner_at(world, place);
-        let process = owner.and_then(|owner| world.processes.get(&owner));
+    // Kill core processes that are still draining, which would keep their slots empty for too long.
+    for slot in 0..CORE {
+        let pid = pid_at(world, slot);
+        let process = pid.and_then(|pid| world.processes.get(&pid));
         if process.is_some_and(|process| process.stage != Stage::Working) {
-            crash(world, place);
+            crash(world, slot);
         }
     }
-    for place in 0..world.places.len() {
-        let entry = &mut world.places[place];
-        if entry.owner.is_none() && entry.returns.is_some() {
-            entry.returns = Some(0);
+    for slot in 0..world.slots.len() {
+        let entry = &mut world.slots[slot];
+        if entry.pid.is_none() && entry.restart_at.is_some() {
+            entry.restart_at = Some(0);
         }
     }
-    world.activity = Activity::Brief;
+    world.activity = Activity::Light;
     for process in world.processes.values_mut() {
-        process.activity = Activity::Brief;
+        process.activity = Activity::Light;
     }
-    break_for_good(world);
+    break_permanently(world);
     let liveness = u64::from(world.plan.limits.liveness_timeout_ms) * MILLI;
-    // What was held before is given up, and the last back-off passes.
+    // Wait until dead connections have timed out and the longest redial backoff has passed.
     world.run(world.now() + liveness + 15 * SECOND);
-    world.tell("every call of the core must succeed");
-    let (end, mut asked) = (world.now() + TRIAL_NANOS, 0);
-    while world.now() < end && world.checker.broken.is_none() {
-        asked += 1;
-        ask_core(world, asked);
+    world.log("every call of the core must succeed");
+    let (end, mut probes) = (world.now() + RECOVERY_NANOS, 0);
+    while world.now() < end && world.checker.violation.is_none() {
+        probes += 1;
+        probe_core(world, probes);
         world.run(world.now() + 100 * MILLI);
-        let others = world.places.len() as u64 - u64::from(CORE);
-        if others > 0 && asked % 10 == 0 {
-            let place = CORE + world.random.below(others) as u32;
-            let deed = one_of(&mut world.random, &[crash as Deed, leave, lose_power]);
-            if !world.places[place as usize].is_broken {
-                world.tell(&format!("place {place} of the others breaks down"));
-                deed(world, place);
+        let others = world.slots.len() as u64 - u64::from(CORE);
+        if others > 0 && probes % 10 == 0 {
+            let slot = CORE + world.random.below(others) as u32;
+            let inject = one_of(
+                &mut world.random,
+                &[crash as InjectFault, leave, lose_power],
+            );
+            if !world.slots[slot as usize].is_broken {
+                world.log(&format!("slot {slot} of the others breaks down"));
+                inject(world, slot);
             }
         }
     }
 }
 
-/// One place of the others stays dead, and a process of another never reads again.
-fn break_for_good(world: &mut World) {
-    let others = CORE..world.places.len() as u32;
+/// Kills or freezes up to two processes outside the core for the rest of the recovery phase.
+fn break_permanently(world: &mut World) {
+    let others = CORE..world.slots.len() as u32;
     let mut chosen = others.collect::<Vec<_>>();
     for _ in 0..2.min(chosen.len()) {
         let drawn = world.random.below(chosen.len() as u64) as usize;
-        let place = chosen.swap_remove(drawn);
-        let Some(owner) = owner_at(world, place) else {
+        let slot = chosen.swap_remove(drawn);
+        let Some(pid) = pid_at(world, slot) else {
             continue;
         };
-        harmed(world, place, u64::MAX / 2);
-        world.tell(&format!("place {place} is broken for good"));
+        mark_affected(world, slot, u64::MAX / 2);
+        world.log(&format!("slot {slot} is broken permanently"));
         match world.random.below(2) {
-            0 => world.kernel.borrow_mut().freeze(owner, u64::MAX),
-            _ => world.end(owner),
+            0 => world.kernel.borrow_mut().freeze(pid, u64::MAX),
+            _ => world.end_process(pid),
         }
-        world.places[place as usize].is_broken = true;
+        world.slots[slot as usize].is_broken = true;
     }
 }
 
-fn ask_core(world: &mut World, asked: u32) {
-    let client = 2 + asked % 2;
+fn probe_core(world: &mut World, probes: u32) {
+    let client = 2 + probes % 2;
     let now = world.now();
-    let owner = world.places[client as usize].owner;
-    if let Some(process) = owner.and_then(|owner| world.processes.get_mut(&owner)) {
-        process.later(now, 0, Task::Try);
-        let owner = process.owner;
-        world.kernel.borrow_mut().run_at(owner, now);
+    let pid = world.slots[client as usize].pid;
+    if let Some(process) = pid.and_then(|pid| world.processes.get_mut(&pid)) {
+        process.schedule(now, 0, Task::ProbeRecovery);
+        let pid = process.pid;
+        world.kernel.borrow_mut().run_at(pid, now);
     }
 }
 
-/// All return, and nobody asks any more. After a while nothing is left of all the work.
-fn rest(world: &mut World, _: u64) {
-    world.tell("all is quiet");
-    for place in CORE..world.places.len() as u32 {
-        if std::mem::take(&mut world.places[place as usize].is_broken) {
-            // One-way messages may wait for it at a gateway.
-            crash(world, place);
-            world.places[place as usize].returns = Some(world.now());
+/// Restarts all processes and stops the workload, then checks that no work or memory is left.
+fn quiescence_phase(world: &mut World, _: u64) {
+    world.log("all is quiet");
+    for slot in CORE..world.slots.len() as u32 {
+        if std::mem::take(&mut world.slots[slot as usize].is_broken) {
+            // Count this as a fault, because a gateway may still hold one-way messages for the
+            // process.
+            crash(world, slot);
+            world.slots[slot as usize].restart_at = Some(world.now());
         }
     }
     world.checker.now = world.now();
-    world.activity = Activity::Silent;
+    world.activity = Activity::Idle;
     for process in world.processes.values_mut() {
-        process.fall_silent(&mut world.checker);
-        world.kernel.borrow_mut().run_at(process.owner, 0);
+        process.stop_workload(&mut world.checker);
+        world.kernel.borrow_mut().run_at(process.pid, 0);
     }
     let liveness = u64::from(world.plan.limits.liveness_timeout_ms) * MILLI;
     world.run(world.now() + 2 * liveness + 5 * SECOND);
@@ -196,7 +201,7 @@ fn rest(world: &mut World, _: u64) {
         world.run(world.now() + SECOND / 2);
         world.check_certificates();
     }
-    if world.checker.broken.is_some() {
+    if world.checker.violation.is_some() {
         return;
     }
     world.checker.now = world.now();
@@ -206,125 +211,125 @@ fn rest(world: &mut World, _: u64) {
     }
 }
 
-// Deeds.
+// Faults.
 
-fn owner_at(world: &World, place: u32) -> Option<u32> {
-    world.places[place as usize].owner
+fn pid_at(world: &World, slot: u32) -> Option<u32> {
+    world.slots[slot as usize].pid
 }
 
-/// A time below a bound, seldom near it.
+/// Draws a duration up to `bound`, with short ones more likely.
 fn time_below(world: &mut World, bound: u64) -> u64 {
     let share = world.random.below(1_000) + 1;
     bound / 1_000 * share * share / 1_000
 }
 
-fn harmed(world: &mut World, place: u32, nanos: u64) {
+fn mark_affected(world: &mut World, slot: u32, nanos: u64) {
     let until = world.now() + nanos;
-    world.checker.harm(place, until);
+    world.checker.mark_fault(slot, until);
 }
 
-fn crash(world: &mut World, place: u32) {
-    if let Some(owner) = owner_at(world, place) {
-        // Others do not know at once.
-        harmed(world, place, SECOND);
-        world.end(owner);
+fn crash(world: &mut World, slot: u32) {
+    if let Some(pid) = pid_at(world, slot) {
+        // Peers need a moment to detect the crash, and may lose messages meanwhile.
+        mark_affected(world, slot, SECOND);
+        world.end_process(pid);
     }
 }
 
-/// The machine is gone: nobody closes its connections.
-fn lose_power(world: &mut World, place: u32) {
-    if let Some(owner) = owner_at(world, place) {
+/// Powers a process's machine off, so that its connections go silent instead of closing.
+fn lose_power(world: &mut World, slot: u32) {
+    if let Some(pid) = pid_at(world, slot) {
         let liveness = u64::from(world.plan.limits.liveness_timeout_ms) * MILLI;
-        harmed(world, place, 2 * liveness);
-        let ip = world.ip_of(place);
-        world.kernel.borrow_mut().darken(ip);
-        world.end(owner);
-        world.places[place as usize].machine += 1;
+        mark_affected(world, slot, 2 * liveness);
+        let ip = world.ip_of(slot);
+        world.kernel.borrow_mut().power_off(ip);
+        world.end_process(pid);
+        world.slots[slot as usize].machine += 1;
     }
 }
 
-fn freeze(world: &mut World, place: u32) {
-    let Some(owner) = owner_at(world, place) else {
+fn freeze(world: &mut World, slot: u32) {
+    let Some(pid) = pid_at(world, slot) else {
         return;
     };
     let liveness = u64::from(world.plan.limits.liveness_timeout_ms) * MILLI;
     let nanos = time_below(world, 2 * liveness);
-    harmed(world, place, nanos);
+    mark_affected(world, slot, nanos);
     let until = world.now() + nanos;
-    world.kernel.borrow_mut().freeze(owner, until);
+    world.kernel.borrow_mut().freeze(pid, until);
 }
 
-/// One of the connections of a process, if it has any.
-fn connection(world: &mut World, place: u32) -> Option<u32> {
-    let owner = owner_at(world, place)?;
-    world.kernel.borrow_mut().any_connection(owner)
+/// Picks a random open connection of the process in a slot.
+fn connection(world: &mut World, slot: u32) -> Option<u32> {
+    let pid = pid_at(world, slot)?;
+    world.kernel.borrow_mut().any_connection(pid)
 }
 
-fn cut(world: &mut World, place: u32) {
-    if let Some(end) = connection(world, place) {
-        harmed(world, place, SECOND);
+fn cut(world: &mut World, slot: u32) {
+    if let Some(end) = connection(world, slot) {
+        mark_affected(world, slot, SECOND);
         world.kernel.borrow_mut().cut(end);
     }
 }
 
-fn silence(world: &mut World, place: u32) {
-    if let Some(end) = connection(world, place) {
+fn silence(world: &mut World, slot: u32) {
+    if let Some(end) = connection(world, slot) {
         let liveness = u64::from(world.plan.limits.liveness_timeout_ms) * MILLI;
-        harmed(world, place, 2 * liveness);
+        mark_affected(world, slot, 2 * liveness);
         world.kernel.borrow_mut().stall(end, u64::MAX);
     }
 }
 
-fn stall(world: &mut World, place: u32) {
-    if let Some(end) = connection(world, place) {
+fn stall(world: &mut World, slot: u32) {
+    if let Some(end) = connection(world, slot) {
         let liveness = u64::from(world.plan.limits.liveness_timeout_ms) * MILLI;
         let nanos = time_below(world, 2 * liveness);
-        harmed(world, place, nanos);
+        mark_affected(world, slot, nanos);
         let until = world.now() + nanos;
         world.kernel.borrow_mut().stall(end, until);
     }
 }
 
-fn part(world: &mut World, place: u32) {
-    let other = world.random.below(world.places.len() as u64) as u32;
+fn partition(world: &mut World, slot: u32) {
+    let other = world.random.below(world.slots.len() as u64) as u32;
     let nanos = time_below(world, 10 * SECOND);
-    harmed(world, place, nanos);
-    harmed(world, other, nanos);
-    let (a, b) = (world.ip_of(place), world.ip_of(other));
+    mark_affected(world, slot, nanos);
+    mark_affected(world, other, nanos);
+    let (a, b) = (world.ip_of(slot), world.ip_of(other));
     let until = world.now() + nanos;
-    world.kernel.borrow_mut().part(a, b, until);
+    world.kernel.borrow_mut().partition(a, b, until);
 }
 
-fn leave(world: &mut World, place: u32) {
+fn leave(world: &mut World, slot: u32) {
     let now = world.now();
-    let Some(owner) = owner_at(world, place) else {
+    let Some(pid) = pid_at(world, slot) else {
         return;
     };
-    if let Some(process) = world.processes.get_mut(&owner) {
-        world.checker.changing.insert(place, u64::MAX);
+    if let Some(process) = world.processes.get_mut(&pid) {
+        world.checker.restarting_until.insert(slot, u64::MAX);
         process.leave(now);
-        world.kernel.borrow_mut().run_at(owner, now);
+        world.kernel.borrow_mut().run_at(pid, now);
     }
 }
 
-/// A new process serves at the place's address before the old one leaves.
-fn deploy(world: &mut World, place: u32) {
-    let old = owner_at(world, place);
-    let trade = world.places[place as usize].trade;
-    if old.is_none() || !matches!(trade, ProcessKind::Broker | ProcessKind::Gateway) {
+/// A rolling deployment: a new process takes over the slot's address, then the old one drains.
+fn deploy(world: &mut World, slot: u32) {
+    let old = pid_at(world, slot);
+    let kind = world.slots[slot as usize].kind;
+    if old.is_none() || !matches!(kind, ProcessKind::Broker | ProcessKind::Gateway) {
         return;
     }
-    world.places[place as usize].machine += 1;
-    world.start(place);
+    world.slots[slot as usize].machine += 1;
+    world.start(slot);
     let now = world.now();
     if let Some(process) = old.and_then(|old| world.processes.get_mut(&old)) {
         Process::leave(process, now);
-        world.kernel.borrow_mut().run_at(process.owner, now);
+        world.kernel.borrow_mut().run_at(process.pid, now);
     }
 }
 
-/// The process dies, and the next starts on another machine.
-fn relocate(world: &mut World, place: u32) {
-    crash(world, place);
-    world.places[place as usize].machine += 1;
+/// Crashes a process, and starts its successor on another machine.
+fn relocate(world: &mut World, slot: u32) {
+    crash(world, slot);
+    world.slots[slot as usize].machine += 1;
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::campaign::Campaign;
-use super::storm::faults;
+use super::storm::fault_names;
 
-/// The rules, and the marks that count what each was checked against.
-pub(super) const RULES: [(&str, &[&str]); 9] = [
+/// Each invariant, with the coverage labels that count how often it was exercised.
+pub(super) const INVARIANTS: [(&str, &[&str]); 9] = [
     (
         "answers",
         &[
@@ -41,19 +41,19 @@ pub(super) const RULES: [(&str, &[&str]); 9] = [
     ("memory", &["a connection was weighed"]),
 ];
 
-/// How often an invariant was exercised.
+/// The coverage of one invariant over many runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Tally {
-    /// Storms in which it was.
+    /// Number of runs that exercised the invariant.
     pub seeds: u64,
-    /// What it was checked against in them.
+    /// Number of events that the invariant was checked against.
     pub events: u64,
-    /// Their virtual time.
+    /// The total virtual time of those runs.
     pub seconds: f64,
 }
 
 impl Tally {
-    /// Adds a storm with so many events.
+    /// Adds a run, unless it had no events for this invariant.
     pub(super) fn add(&mut self, events: u64, seconds: f64) {
         if events > 0 {
             self.seeds += 1;
@@ -64,36 +64,38 @@ impl Tally {
 }
 
 impl Campaign {
-    /// The rules and the faults, as two tables.
+    /// Formats the coverage of invariants and of faults as two Markdown tables.
     #[must_use]
     pub fn table(&self) -> String {
         let mut text =
             "| rule | seeds | events | simulated hours | seeds that broke it |\n".to_owned();
         text += "|---|---:|---:|---:|---:|\n";
-        for (rule, _) in RULES {
-            let tally = self.rules.get(rule).copied().unwrap_or_default();
-            let is_own = |text: &&String| text.starts_with(&format!("{rule}:"));
-            let broken = self.broken.values().filter(is_own).count();
+        for (invariant, _) in INVARIANTS {
+            let tally = self.invariants.get(invariant).copied().unwrap_or_default();
+            let is_own = |text: &&String| text.starts_with(&format!("{invariant}:"));
+            let violations = self.violations.values().filter(is_own).count();
             let (seeds, events, hours) = (tally.seeds, tally.events, tally.seconds / 3_600.0);
             let _ = writeln!(
                 text,
-                "| {rule} | {seeds} | {events} | {hours:.1} | {broken} |"
+                "| {invariant} | {seeds} | {events} | {hours:.1} | {violations} |"
             );
         }
         text += "\n| fault | times |\n|---|---:|\n";
-        for fault in faults() {
-            let times = self.marks.get(fault).copied().unwrap_or_default();
+        for fault in fault_names() {
+            let times = self.coverage.get(fault).copied().unwrap_or_default();
             let _ = writeln!(text, "| {fault} | {times} |");
         }
         text
     }
 }
 
-/// What the marks of one storm count for each rule.
-pub(super) fn events(marks: &BTreeMap<&'static str, u64>) -> [(&'static str, u64); RULES.len()] {
-    RULES.map(|(rule, names)| {
-        let counts = names.iter().filter_map(|name| marks.get(name));
-        (rule, counts.sum())
+/// Sums one run's coverage counters into a number of events per invariant.
+pub(super) fn events(
+    coverage: &BTreeMap<&'static str, u64>,
+) -> [(&'static str, u64); INVARIANTS.len()] {
+    INVARIANTS.map(|(invariant, names)| {
+        let counts = names.iter().filter_map(|name| coverage.get(name));
+        (invariant, counts.sum())
     })
 }
 
@@ -102,20 +104,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_counts_the_storms_that_tested_a_rule() {
+    fn the_coverage_table_counts_runs_and_violations_per_invariant() {
         let mut campaign = Campaign {
             next_seed: 1,
             ..Campaign::default()
         };
-        campaign.go_on(1, |begun| begun < 1, |_, _, _| {});
+        campaign.run(1, |started| started < 1, |_, _, _| {});
         campaign
-            .broken
+            .violations
             .insert(7, "streams: at 1 s one is lost".to_owned());
         let table = campaign.table();
-        let row = |rule: &str| {
+        let row = |invariant: &str| {
             let row = table
                 .lines()
-                .find(|line| line.starts_with(&format!("| {rule} |")));
+                .find(|line| line.starts_with(&format!("| {invariant} |")));
             let cells = row.unwrap().split('|').map(|cell| cell.trim().to_owned());
             cells.skip(2).collect::<Vec<_>>()
         };

@@ -8,40 +8,41 @@ use std::rc::Rc;
 use ztransport_gossip::random::{Random, mix};
 
 use super::checker::Checker;
-use super::identity::{Certificate, Identity, Shown};
+use super::identity::{Certificate, Identity, PresentedCertificate};
 use super::kernel::Kernel;
 use super::machine::Machine;
 use super::plan::{Plan, ProcessKind, one_of};
 use super::process::{Activity, Process, Stage};
-use super::socket::{End, Phase};
+use super::socket::{SimulatedSocket, SocketState};
 
 const MILLI: u64 = 1_000_000;
 const PORT: u16 = 7_000;
-/// The first places are the core: a broker, a gateway and two clients, healed in the end.
+/// The first four slots are the core: a broker, a gateway and two clients, which must recover after
+/// the faults.
 pub(super) const CORE: u32 = 4;
-/// An idle connection ends so soon after the certificate of its peer.
+/// An idle connection must close within this time after its peer's certificate expires.
 const EXPIRED_NANOS_MAX: u64 = 1_000 * MILLI;
-/// After a process has started, others find it in this time.
-const CHANGE_NANOS: u64 = 3_000 * MILLI;
-/// What looking at the clock costs a process of ordinary pace.
-const PACE_NANOS: u64 = 500;
+/// The time that peers are given to connect to a newly started process.
+const STARTUP_NANOS: u64 = 3_000 * MILLI;
+/// The virtual time that each clock read costs a process.
+const CLOCK_READ_NANOS: u64 = 500;
 
 /// A position in the cluster. It keeps its address when its process restarts.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
-    pub(super) trade: ProcessKind,
-    /// The process that its address leads to.
-    pub(super) owner: Option<u32>,
-    /// How often it moved to another machine.
+pub(super) struct Slot {
+    pub(super) kind: ProcessKind,
+    /// The id of the process that currently has the slot's address.
+    pub(super) pid: Option<u32>,
+    /// The last octet of the slot's machine address, incremented when it moves to another machine.
     pub(super) machine: u8,
-    /// Whether it stays as it is for good.
+    /// Whether the slot stays dead or frozen until the quiescence phase.
     pub(super) is_broken: bool,
-    /// Whether its processes claim to be who they are not.
+    /// Whether the slot's processes claim an identity that their certificate does not have.
     pub(super) is_impostor: bool,
-    /// Whether its processes dial with Zeebe's protocol.
+    /// Whether the slot's processes dial with Zeebe's protocol.
     pub(super) speaks_zeebe: bool,
-    /// When a process starts here again.
-    pub(super) returns: Option<u64>,
+    /// The time at which the slot's next process starts, while it has none.
+    pub(super) restart_at: Option<u64>,
 }
 
 /// The cluster, its network and its invariant checker.
@@ -50,42 +51,42 @@ pub(super) struct World {
     pub(super) checker: Checker,
     pub(super) plan: Rc<Plan>,
     pub(super) random: Random,
-    pub(super) places: Vec<Place>,
+    pub(super) slots: Vec<Slot>,
     pub(super) processes: BTreeMap<u32, Process>,
     pub(super) activity: Activity,
-    owners: u32,
+    last_pid: u32,
 }
 
 impl World {
     pub(super) fn new(seed: u64, plan: Plan) -> World {
         let mut random = Random::new(mix(seed ^ 0x1D));
-        let mut lies = |number| {
+        let mut is_impostor = |number| {
             let is_possible = plan.certificates.is_some() && plan.impostors > 0 && number >= CORE;
             is_possible && random.below(plan.impostors) == 0
         };
-        let mut dice = Random::new(mix(seed ^ 0x2EEB));
-        let mut is_zeebe = |number, trade: &ProcessKind| {
+        let mut zeebe_random = Random::new(mix(seed ^ 0x2EEB));
+        let mut is_zeebe = |number, kind: &ProcessKind| {
             let is_possible = plan.zeebe > 0 && number >= CORE;
-            let dials = matches!(trade, ProcessKind::Client | ProcessKind::Visitor);
-            is_possible && dials && dice.below(plan.zeebe) == 0
+            let dials = matches!(kind, ProcessKind::Client | ProcessKind::Visitor);
+            is_possible && dials && zeebe_random.below(plan.zeebe) == 0
         };
-        let place = |(number, trade): (u32, &ProcessKind)| Place {
-            is_impostor: lies(number),
-            speaks_zeebe: is_zeebe(number, trade),
-            trade: *trade,
-            owner: None,
+        let slot = |(number, kind): (u32, &ProcessKind)| Slot {
+            is_impostor: is_impostor(number),
+            speaks_zeebe: is_zeebe(number, kind),
+            kind: *kind,
+            pid: None,
             machine: 1,
             is_broken: false,
-            returns: Some(0),
+            restart_at: Some(0),
         };
         World {
-            kernel: Rc::new(RefCell::new(Kernel::new(seed, plan.paths))),
+            kernel: Rc::new(RefCell::new(Kernel::new(seed, plan.network))),
             checker: Checker::default(),
             random: Random::new(mix(seed ^ 0x57_0431)),
-            places: (0..).zip(&plan.trades).map(place).collect(),
+            slots: (0..).zip(&plan.kinds).map(slot).collect(),
             processes: BTreeMap::new(),
             activity: Activity::Busy,
-            owners: 0,
+            last_pid: 0,
             plan: Rc::new(plan),
         }
     }
@@ -94,22 +95,22 @@ impl World {
         self.kernel.borrow().now
     }
 
-    /// Writes down what happened.
-    pub(super) fn tell(&mut self, text: &str) {
+    /// Appends a line to the run's trace, at the current time.
+    pub(super) fn log(&mut self, text: &str) {
         self.checker.now = self.now();
-        self.checker.tell(text);
+        self.checker.log(text);
     }
 
-    /// Lets everything happen up to a time, or to the first broken rule.
+    /// Runs the simulation until `end`, or until an invariant is violated.
     pub(super) fn run(&mut self, end: u64) {
-        while self.checker.broken.is_none() {
-            let returns = self.places.iter().filter_map(|place| place.returns).min();
-            let until = returns.map_or(end, |at| at.min(end));
+        while self.checker.violation.is_none() {
+            let restart_at = self.slots.iter().filter_map(|slot| slot.restart_at).min();
+            let until = restart_at.map_or(end, |at| at.min(end));
             let step = self.kernel.borrow_mut().step(until);
             match step {
-                Some(Some(owner)) => self.run_process(owner),
+                Some(Some(pid)) => self.run_process(pid),
                 Some(None) => {}
-                None if until < end || returns == Some(end) => self.start_due(until),
+                None if until < end || restart_at == Some(end) => self.start_due(until),
                 None => return self.kernel.borrow_mut().wait_until(end),
             }
         }
@@ -117,99 +118,101 @@ impl World {
 
     fn start_due(&mut self, now: u64) {
         self.kernel.borrow_mut().wait_until(now);
-        for place in 0..self.places.len() {
-            if self.places[place].returns.is_some_and(|at| at <= now) {
-                self.places[place].returns = None;
-                if !self.places[place].is_broken {
-                    self.start(place as u32);
+        for slot in 0..self.slots.len() {
+            if self.slots[slot].restart_at.is_some_and(|at| at <= now) {
+                self.slots[slot].restart_at = None;
+                if !self.slots[slot].is_broken {
+                    self.start(slot as u32);
                 }
             }
         }
     }
 
-    fn run_process(&mut self, owner: u32) {
-        let Some(process) = self.processes.get_mut(&owner) else {
+    fn run_process(&mut self, pid: u32) {
+        let Some(process) = self.processes.get_mut(&pid) else {
             return;
         };
         self.checker.now = self.kernel.borrow().now;
         let next = process.run(&mut self.checker);
-        if process.stage == Stage::Over {
-            return self.end(owner);
+        if process.stage == Stage::Exited {
+            return self.end_process(pid);
         }
         let mut kernel = self.kernel.borrow_mut();
-        kernel.rest(owner);
+        kernel.finish_run(pid);
         if let Some(next) = next {
-            kernel.run_at(owner, next);
+            kernel.run_at(pid, next);
         }
     }
 
-    /// While all is quiet nothing keeps a connection from ending with its certificate.
+    /// Checks during quiescence that no connection has outlived its peer's certificate.
     pub(super) fn check_certificates(&mut self) {
         let kernel = self.kernel.borrow();
-        // Nobody closes what waited at the listener of a machine that lost its power.
-        let lives = |end: &&End| self.processes.contains_key(&end.owner);
-        let open = kernel.ends.values().filter(lives);
-        let open = open.filter(|end| end.phase == Phase::Open);
-        let is_over = |shown: &&Shown| shown.ends_at + EXPIRED_NANOS_MAX < kernel.now;
-        let found = open.filter_map(|end| end.shown.as_ref().filter(is_over));
-        let found = found.map(|shown| format!("a connection has outlived {shown:?}"));
+        // Skip sockets of ended processes: the backlog of a powered-off listener is never closed.
+        let is_running = |socket: &&SimulatedSocket| self.processes.contains_key(&socket.pid);
+        let open = kernel.sockets.values().filter(is_running);
+        let open = open.filter(|socket| socket.state == SocketState::Open);
+        let is_over = |certificate: &&PresentedCertificate| {
+            certificate.ends_at + EXPIRED_NANOS_MAX < kernel.now
+        };
+        let found = open.filter_map(|socket| socket.certificate.as_ref().filter(is_over));
+        let found = found.map(|certificate| format!("a connection has outlived {certificate:?}"));
         if let Some(text) = found.min() {
-            self.checker.accuse("identity", &text);
+            self.checker.report_violation("identity", &text);
         }
     }
 
-    // Processes come and go.
+    // Process lifecycle.
 
-    /// The address of a machine at a place.
-    pub(super) fn ip_of(&self, place: u32) -> IpAddr {
-        let machine = self.places[place as usize].machine;
-        Ipv4Addr::new(10, 1, place as u8, machine).into()
+    /// The IP address of the machine that currently hosts a slot.
+    pub(super) fn ip_of(&self, slot: u32) -> IpAddr {
+        let machine = self.slots[slot as usize].machine;
+        Ipv4Addr::new(10, 1, slot as u8, machine).into()
     }
 
-    /// Starts a process, to which the place's address leads from now on.
-    pub(super) fn start(&mut self, place: u32) -> u32 {
-        self.owners += 1;
-        let (owner, now, ip) = (self.owners, self.now(), self.ip_of(place));
-        self.kernel.borrow_mut().start(owner, PACE_NANOS);
+    /// Starts a process in a slot, and routes the slot's service address to it if it listens.
+    pub(super) fn start(&mut self, slot: u32) -> u32 {
+        self.last_pid += 1;
+        let (pid, now, ip) = (self.last_pid, self.now(), self.ip_of(slot));
+        self.kernel.borrow_mut().start(pid, CLOCK_READ_NANOS);
         let kernel = Rc::clone(&self.kernel);
-        let machine = Machine { kernel, owner, ip };
-        let trade = self.places[place as usize].trade;
+        let machine = Machine { kernel, pid, ip };
+        let kind = self.slots[slot as usize].kind;
         let random = Random::new(self.random.word());
-        let claim = self.certify(owner, place);
-        let mut process = Process::new(machine, place, trade, claim, &self.plan, random);
-        if matches!(trade, ProcessKind::Broker | ProcessKind::Gateway) {
+        let claim = self.certify(pid, slot);
+        let mut process = Process::new(machine, slot, kind, claim, &self.plan, random);
+        if matches!(kind, ProcessKind::Broker | ProcessKind::Gateway) {
             process.listen(&format!("{ip}:{PORT}"));
-            let service = Ipv4Addr::new(10, 0, place as u8, 1);
+            let service = Ipv4Addr::new(10, 0, slot as u8, 1);
             let (service, own) = (service.into(), SocketAddr::new(ip, PORT));
             let mut kernel = self.kernel.borrow_mut();
-            kernel.lead(SocketAddr::new(service, PORT), own);
+            kernel.route_service(SocketAddr::new(service, PORT), own);
         }
-        process.speaks_zeebe = self.places[place as usize].speaks_zeebe;
-        for dialled in self.dialled_by(place, trade) {
+        process.speaks_zeebe = self.slots[slot as usize].speaks_zeebe;
+        for dialled in self.dialled_by(slot, kind) {
             process.dial(now, dialled);
         }
-        if matches!(trade, ProcessKind::Client | ProcessKind::Visitor) {
-            process.hire(now);
+        if matches!(kind, ProcessKind::Client | ProcessKind::Visitor) {
+            process.start_workload(now);
         }
         process.activity = self.activity;
-        self.checker.changing.insert(place, now + CHANGE_NANOS);
-        self.processes.insert(owner, process);
-        self.places[place as usize].owner = Some(owner);
-        self.tell(&format!(
-            "process {owner} starts as {trade:?} at place {place}"
-        ));
-        owner
+        self.checker
+            .restarting_until
+            .insert(slot, now + STARTUP_NANOS);
+        self.processes.insert(pid, process);
+        self.slots[slot as usize].pid = Some(pid);
+        self.log(&format!("process {pid} starts as {kind:?} at slot {slot}"));
+        pid
     }
 
-    /// Gives a process its certificate. Returns who it says it is.
-    fn certify(&mut self, owner: u32, place: u32) -> Identity {
-        let Place {
-            trade,
+    /// Issues a process's certificate, and returns the identity that the process will claim.
+    fn certify(&mut self, pid: u32, slot: u32) -> Identity {
+        let Slot {
+            kind,
             is_impostor,
             speaks_zeebe,
             ..
-        } = self.places[place as usize];
-        let identity = Identity::of(trade, place);
+        } = self.slots[slot as usize];
+        let identity = Identity::of(kind, slot);
         if let Some(lifetime) = self.plan.certificates {
             let certificate = Certificate {
                 identity: identity.clone(),
@@ -217,34 +220,35 @@ impl World {
                 speaks_zeebe,
             };
             let mut kernel = self.kernel.borrow_mut();
-            kernel.certificates.insert(owner, certificate);
+            kernel.certificates.insert(pid, certificate);
         }
         if speaks_zeebe {
-            self.checker.unconfirmed.insert(owner);
+            self.checker.unconfirmed.insert(pid);
         }
-        // Zeebe's protocol claims nothing.
+        // Zeebe's protocol carries no identity claim, so its clients cannot be impostors.
         if !is_impostor || speaks_zeebe {
             return identity;
         }
-        self.checker.impostors.insert(place);
-        identity.feigned(owner)
+        self.checker.impostors.insert(slot);
+        identity.forged(pid)
     }
 
-    /// Gateways dial all brokers. Clients dial one gateway and perhaps a broker, workers a gateway.
-    fn dialled_by(&mut self, place: u32, trade: ProcessKind) -> Vec<u32> {
-        let all = |trade: ProcessKind| {
-            let places = (0..).zip(&self.places);
-            places.filter(move |(_, place)| place.trade == trade)
+    /// Selects the slots that a process dials. Gateways dial all brokers, clients a gateway and
+    /// perhaps a broker, workers a gateway, and visitors either.
+    fn dialled_by(&mut self, slot: u32, kind: ProcessKind) -> Vec<u32> {
+        let all = |kind: ProcessKind| {
+            let slots = (0..).zip(&self.slots);
+            slots.filter(move |(_, slot)| slot.kind == kind)
         };
         let gateways: Vec<u32> = all(ProcessKind::Gateway)
             .map(|(number, _)| number)
             .collect();
         let brokers: Vec<u32> = all(ProcessKind::Broker).map(|(number, _)| number).collect();
-        // Those of the core depend on nobody else.
-        let choice = if place < CORE { 0 } else { place as usize };
+        // Core clients dial only the core, so that their recovery depends on no other slot.
+        let choice = if slot < CORE { 0 } else { slot as usize };
         let gateway = gateways[choice % gateways.len()];
         let broker = brokers[choice % brokers.len()];
-        match trade {
+        match kind {
             ProcessKind::Broker => Vec::new(),
             ProcessKind::Gateway => brokers,
             ProcessKind::Worker => vec![gateway],
@@ -254,21 +258,22 @@ impl World {
         }
     }
 
-    /// A process has ended, one way or another. Its kernel closes its sockets.
-    pub(super) fn end(&mut self, owner: u32) {
-        let Some(process) = self.processes.remove(&owner) else {
+    /// Removes a process that has exited or crashed, closes its sockets, and schedules its
+    /// successor.
+    pub(super) fn end_process(&mut self, pid: u32) {
+        let Some(process) = self.processes.remove(&pid) else {
             return;
         };
         self.checker.now = self.now();
-        self.checker.die(owner);
-        self.tell(&format!("process {owner} ends"));
-        let place = process.place as usize;
+        self.checker.end_process(pid);
+        self.log(&format!("process {pid} ends"));
+        let slot = process.slot as usize;
         drop(process);
-        self.kernel.borrow_mut().stop(owner);
-        if self.places[place].owner == Some(owner) {
-            self.places[place].owner = None;
+        self.kernel.borrow_mut().stop(pid);
+        if self.slots[slot].pid == Some(pid) {
+            self.slots[slot].pid = None;
             let pause = self.random.below(3_000 * MILLI);
-            self.places[place].returns = Some(self.now() + pause);
+            self.slots[slot].restart_at = Some(self.now() + pause);
         }
     }
 }

@@ -1,21 +1,22 @@
-//! Clusters in single situations: rotation, standstill, anti-entropy, probing.
+//! Simulated clusters in specific scenarios: key rotation, stalls, forgery, anti-entropy and
+//! probing.
 
 use ztransport_gossip::seal::{Cipher, Keyring, Label, Sealing};
 use ztransport_gossip::wire::{Kind, Message, State};
 use ztransport_gossip::{Drop, EventKind, Misuse, Settings, Time};
 use ztransport_sim::World;
-use ztransport_sim::world::{CLUSTER, Host, Protection, address};
+use ztransport_sim::world::{CLUSTER, Protection, SimulatedNode, address};
 
 fn seconds(count: u64) -> Time {
     Time::ZERO.after_millis(count * 1_000)
 }
 
-/// Runs to `end` and gives the names that failed.
+/// Runs until second `end`, and returns the member's name for every failure event.
 fn failures(world: &mut World, end: u64) -> Vec<String> {
     let mut failed = Vec::new();
-    world.run(seconds(end), |_, heard| {
-        if heard.event.happened == EventKind::Failed {
-            failed.push(heard.event.profile.name.to_string());
+    world.run(seconds(end), |_, observation| {
+        if observation.event.happened == EventKind::Failed {
+            failed.push(observation.event.profile.name.to_string());
         }
     });
     failed
@@ -26,104 +27,105 @@ fn sealed(count: u32, seed: u64) -> World {
 }
 
 #[test]
-fn g_60_u8_a_rotation_ends_when_all_hold_the_key() {
+fn g_60_a_rotation_finishes_once_all_members_have_the_new_key() {
     let mut world = sealed(20, 3);
     world.network.loss = 0.05;
     world.run(seconds(2), |_, _| {});
-    for host in 0..20 {
+    for index in 0..20 {
         let at = world.now.after_millis(700);
         world.run(at, |_, _| {});
         world
-            .with(host, |node, now| node.install_key(now, 1, &[8; 32]))
+            .with(index, |node, now| node.install_key(now, 1, &[8; 32]))
             .unwrap();
-        let again = world.with(host, |node, now| node.install_key(now, 2, &[9; 32]));
+        let again = world.with(index, |node, now| node.install_key(now, 2, &[9; 32]));
         assert_eq!(again, Err(Misuse::RotationRuns));
     }
     assert!(failures(&mut world, 40).is_empty());
-    for host in &world.hosts {
-        let rotation = host.node.rotation();
+    for node in &world.nodes {
+        let rotation = node.member.rotation();
         assert_eq!(
             (rotation.epoch, rotation.runs, rotation.ready),
             (1, false, 20)
         );
-        assert_eq!(host.node.view().present(), 20);
+        assert_eq!(node.member.view().present(), 20);
     }
     let gone = world.with(0, |node, now| node.install_key(now, 1, &[8; 32]));
     assert_eq!(gone, Err(Misuse::Epoch(1)));
 }
 
 #[test]
-fn g_61_u8_a_laggard_is_named_and_not_cut_off() {
+fn g_61_a_member_without_the_new_key_is_reported_but_not_cut_off() {
     let mut world = sealed(10, 4);
-    for host in 0..9 {
+    for index in 0..9 {
         world
-            .with(host, |node, now| node.install_key(now, 1, &[8; 32]))
+            .with(index, |node, now| node.install_key(now, 1, &[8; 32]))
             .unwrap();
     }
     assert!(failures(&mut world, 60).is_empty());
-    let rotation = world.hosts[0].node.rotation();
+    let rotation = world.nodes[0].member.rotation();
     assert!(rotation.runs && rotation.installed == 9 && rotation.ready == 0);
     assert_eq!(*rotation.laggards, ["member-00009".into()]);
     world
         .with(9, |node, now| node.install_key(now, 1, &[8; 32]))
         .unwrap();
     assert!(failures(&mut world, 90).is_empty());
-    assert!(world.hosts.iter().all(|host| !host.node.rotation().runs));
+    assert!(world.nodes.iter().all(|node| !node.member.rotation().runs));
 }
 
-/// Newest and oldest key of a member.
-fn keys(world: &World, host: usize) -> (u8, u8) {
-    let rotation = world.hosts[host].node.rotation();
+/// The epochs of a member's newest and oldest key.
+fn keys(world: &World, index: usize) -> (u8, u8) {
+    let rotation = world.nodes[index].member.rotation();
     (rotation.epoch, rotation.epoch - u8::from(rotation.runs))
 }
 
-/// Two members of which one has no key of the other.
-fn strangers_by_key(keys: &[(u8, u8)]) -> Option<(usize, usize)> {
-    let oldest = (0..keys.len()).max_by_key(|&host| keys[host].1)?;
-    let newest = (0..keys.len()).min_by_key(|&host| keys[host].0)?;
+/// Finds two members that have no key in common, given each one's newest and oldest epoch.
+fn without_common_key(keys: &[(u8, u8)]) -> Option<(usize, usize)> {
+    let oldest = (0..keys.len()).max_by_key(|&index| keys[index].1)?;
+    let newest = (0..keys.len()).min_by_key(|&index| keys[index].0)?;
     (keys[newest].0 < keys[oldest].1).then_some((newest, oldest))
 }
 
 #[test]
-fn two_members_without_a_common_key_are_found() {
-    assert_eq!(strangers_by_key(&[(1, 0), (0, 0), (1, 0)]), None);
-    assert_eq!(strangers_by_key(&[(1, 1), (1, 0), (0, 0)]), Some((2, 0)));
+fn the_common_key_check_detects_disjoint_keys() {
+    assert_eq!(without_common_key(&[(1, 0), (0, 0), (1, 0)]), None);
+    assert_eq!(without_common_key(&[(1, 1), (1, 0), (0, 0)]), Some((2, 0)));
 }
 
 #[test]
-fn g_60_u8_never_are_two_members_without_a_common_key() {
+fn g_60_any_two_members_share_a_key_throughout_a_rotation() {
     for seed in 1..=5 {
         let mut world = sealed(12, seed);
         world.network.loss = 0.1;
         let mut times: Vec<(Time, u32)> = (0..12)
-            .map(|host| (seconds(1).after_millis(world.below(8_000)), host))
+            .map(|index| (seconds(1).after_millis(world.below(8_000)), index))
             .collect();
         times.sort();
         world.pause(times[3].1, seconds(7));
-        for (at, host) in times.into_iter().chain([(seconds(60), 0)]) {
+        for (at, index) in times.into_iter().chain([(seconds(60), 0)]) {
             while world.step(at, &mut |_, _| {}).is_some() {
-                let keys: Vec<(u8, u8)> = (0..12).map(|host| keys(&world, host)).collect();
-                assert_eq!(strangers_by_key(&keys), None, "seed {seed}: {keys:?}");
+                let keys: Vec<(u8, u8)> = (0..12).map(|index| keys(&world, index)).collect();
+                assert_eq!(without_common_key(&keys), None, "seed {seed}: {keys:?}");
             }
             world.now = at;
             if at < seconds(60) {
                 world
-                    .with(host, |node, now| node.install_key(now, 1, &[8; 32]))
+                    .with(index, |node, now| node.install_key(now, 1, &[8; 32]))
                     .unwrap();
             }
         }
         assert!(
-            (0..12).all(|host| keys(&world, host) == (1, 1)),
+            (0..12).all(|index| keys(&world, index) == (1, 1)),
             "seed {seed}"
         );
     }
 }
 
-/// Datagrams of the right shape under a wrong key, in the name of members and of strangers.
+/// The forgeries are well formed but sealed with a wrong key, and use both real and unknown sender
+/// ids.
 #[test]
-fn g_8_u2_a_flood_of_forgeries_buries_nobody() {
+fn g_8_a_flood_of_forgeries_causes_no_membership_events() {
     let mut world = sealed(10, 8);
-    let sids: Vec<u64> = world.hosts.iter().map(|host| host.node.sid()).collect();
+    let sids: Vec<u64> = world.nodes.iter().map(|node| node.member.sid()).collect();
     let forged = Sealing::ClusterKey {
         epoch: 0,
         key: [9; 32],
@@ -132,64 +134,64 @@ fn g_8_u2_a_flood_of_forgeries_buries_nobody() {
     let mut failed = Vec::new();
     for milli in 1..5_000 {
         let claimed = [sids[milli as usize % 10], milli << 20];
-        for (host, &receiver) in (0..).zip(&sids) {
+        for (index, &receiver) in (0..).zip(&sids) {
             for sid in claimed.into_iter().filter(|&sid| sid != receiver) {
                 let ring = Keyring::new(Label::of(CLUSTER), &forged, sid);
                 let mut bytes = vec![0; 18 + 15];
                 ring.seal(Kind::Sealed, 0, milli, receiver, &mut bytes);
-                world.with(host, |node, now| {
+                world.with(index, |node, now| {
                     node.handle_datagram(now, address(77), &mut bytes)
                         .unwrap_err()
                 });
             }
         }
-        world.run(Time::ZERO.after_millis(milli), |_, heard| {
-            failed.push(heard.event.happened);
+        world.run(Time::ZERO.after_millis(milli), |_, observation| {
+            failed.push(observation.event.happened);
         });
     }
     assert!(failed.is_empty(), "{failed:?}");
-    let forged = |host: &Host| host.node.statistics().dropped_for(Drop::Forged);
-    assert!(world.hosts.iter().all(|host| forged(host) > 4_000));
+    let forged = |node: &SimulatedNode| node.member.statistics().dropped_for(Drop::Forged);
+    assert!(world.nodes.iter().all(|node| forged(node) > 4_000));
 }
 
 #[test]
-fn g_32_u6_a_death_that_was_forged_is_refuted_within_a_period() {
+fn g_32_a_forged_death_is_refuted_within_one_protocol_period() {
     let mut world = World::formed(20, 4, &Settings::default(), Protection::Sealed);
-    let (victim, liar) = (world.hosts[5].node.sid(), world.hosts[6].node.sid());
-    let ring = Keyring::new(Label::of(CLUSTER), &Protection::Sealed.sealing(), liar);
+    let (victim, forger) = (world.nodes[5].member.sid(), world.nodes[6].member.sid());
+    let ring = Keyring::new(Label::of(CLUSTER), &Protection::Sealed.sealing(), forger);
     world.run(seconds(2), |_, _| {});
-    for host in (0..20).filter(|&host| host != 5 && host != 6) {
+    for index in (0..20).filter(|&index| index != 5 && index != 6) {
         let mut bytes = vec![0; 18];
         Message::Dead {
             sid: victim,
             incarnation: 0,
-            reporter: liar,
+            reporter: forger,
         }
         .encode(&mut bytes);
-        let receiver = world.hosts[host as usize].node.sid();
+        let receiver = world.nodes[index as usize].member.sid();
         ring.seal(Kind::Sealed, 0, 1 << 40, receiver, &mut bytes);
         world
-            .with(host, |node, now| {
+            .with(index, |node, now| {
                 node.handle_datagram(now, address(6), &mut bytes)
             })
             .unwrap();
     }
     assert_eq!(
-        world.hosts[0].node.view().present(),
+        world.nodes[0].member.view().present(),
         19,
-        "the lie is believed"
+        "the forged death is accepted at first"
     );
     world.run(seconds(3), |_, _| {});
-    let present = world.hosts.iter().map(|host| host.node.view().present());
+    let present = world.nodes.iter().map(|node| node.member.view().present());
     assert_eq!(present.collect::<Vec<u32>>(), vec![20; 20]);
 }
 
 #[test]
-fn g_55_u7_a_member_that_stood_still_buries_nobody() {
+fn g_55_a_short_stall_causes_no_false_deaths() {
     for seed in 1..10 {
         let mut world = sealed(20, seed);
         world.run(seconds(5), |_, _| {});
-        // Shorter than the time to refute: the sleeper itself must live as well.
+        // The pause is shorter than the suspicion timeout, so the paused member must survive too.
         world.pause(7, seconds(8));
         let failed = failures(&mut world, 40);
         assert!(failed.is_empty(), "seed {seed}: {failed:?}");
@@ -197,7 +199,7 @@ fn g_55_u7_a_member_that_stood_still_buries_nobody() {
 }
 
 #[test]
-fn g_55_u7_a_long_sleeper_is_back_and_has_buried_nobody() {
+fn g_55_a_member_rejoins_after_a_long_stall_without_declaring_others_dead() {
     let mut world = sealed(20, 2);
     world.run(seconds(5), |_, _| {});
     world.pause(7, seconds(40));
@@ -208,26 +210,27 @@ fn g_55_u7_a_long_sleeper_is_back_and_has_buried_nobody() {
     );
     assert!(
         world
-            .hosts
+            .nodes
             .iter()
-            .all(|host| host.node.view().present() == 20)
+            .all(|node| node.member.view().present() == 20)
     );
 }
 
 #[test]
-fn g_41_only_what_differs_is_exchanged() {
+fn g_41_anti_entropy_transfers_only_the_differences() {
     let mut world = World::formed(200, 5, &Settings::default(), Protection::Modelled);
-    // One member hears nothing of a change, and its peers do not repeat it any more.
-    world.network.sides = (0..200).map(|host| u8::from(host == 9)).collect();
+    // Isolate one member until gossip about a change has ended, so that only anti-entropy can
+    // deliver it.
+    world.network.sides = (0..200).map(|index| u8::from(index == 9)).collect();
     world
         .with(3, |node, now| node.update_properties(now, &[1, 0, 0, b'x']))
         .unwrap();
     world.run(seconds(3), |_, _| {});
     world.network.sides.clear();
-    let before = world.hosts[9].node.statistics().bytes_received;
+    let before = world.nodes[9].member.statistics().bytes_received;
     world.run(seconds(12), |_, _| {});
-    let node = &world.hosts[9].node;
-    let changed = node.view().find(world.hosts[3].node.sid()).unwrap();
+    let node = &world.nodes[9].member;
+    let changed = node.view().find(world.nodes[3].member.sid()).unwrap();
     assert_eq!(node.view().get(changed).unwrap().profile.version, 1);
     let bytes = node.statistics().bytes_received - before;
     assert!(
@@ -237,24 +240,24 @@ fn g_41_only_what_differs_is_exchanged() {
 }
 
 #[test]
-fn g_56_every_member_is_probed_in_every_pass() {
+fn g_56_a_member_that_receives_nothing_fails_every_probe_and_reaches_the_worst_health() {
     let mut world = World::formed(30, 6, &Settings::default(), Protection::Modelled);
-    // Nobody is heard by host 0 alone, so that it must find every other one itself.
-    world.network.cut = (1..30).map(|host| (host, 0)).collect();
+    // Node 0 receives no datagrams, so only its own probes can make it suspect others.
+    world.network.cut = (1..30).map(|index| (index, 0)).collect();
     world.run(seconds(40), |_, _| {});
-    let probes = world.hosts[0].node.statistics();
+    let probes = world.nodes[0].member.statistics();
     assert_eq!(probes.probes, probes.probes_failed + 1);
-    let suspected = (1..30).filter(|&host| {
-        let sid = world.hosts[host].node.sid();
-        let view = world.hosts[0].node.view();
+    let suspected = (1..30).filter(|&index| {
+        let sid = world.nodes[index].member.sid();
+        let view = world.nodes[0].member.view();
         let slot = view.find(sid).unwrap();
         view.get(slot).unwrap().state != State::Alive
     });
-    assert!(suspected.count() > 0 && world.hosts[0].node.health() == 8);
+    assert!(suspected.count() > 0 && world.nodes[0].member.health() == 8);
 }
 
 #[test]
-fn a_killed_member_fails_once_everywhere() {
+fn every_member_reports_a_crash_exactly_once_and_accepts_the_restart() {
     let mut world = sealed(30, 9);
     world.run(seconds(3), |_, _| {});
     world.crash(4);
@@ -264,14 +267,14 @@ fn a_killed_member_fails_once_everywhere() {
     world.run(seconds(35), |_, _| {});
     assert!(
         world
-            .hosts
+            .nodes
             .iter()
-            .all(|host| host.node.view().present() == 30)
+            .all(|node| node.member.view().present() == 30)
     );
 }
 
 #[test]
-fn g_17_a_member_that_loses_datagrams_buries_nobody_and_lives() {
+fn g_17_one_member_with_80_percent_loss_causes_no_false_deaths() {
     for seed in 1..=3 {
         let mut world = World::formed(60, seed, &Settings::default(), Protection::Modelled);
         world.network.lossy = vec![0.8];
@@ -281,7 +284,7 @@ fn g_17_a_member_that_loses_datagrams_buries_nobody_and_lives() {
 }
 
 #[test]
-fn g_52_a_leave_crosses_a_busy_cluster_in_haste() {
+fn g_52_a_leave_spreads_quickly_while_other_rumours_circulate() {
     for seed in 1..=5 {
         let mut world = World::formed(100, seed, &Settings::default(), Protection::Modelled);
         world.run(seconds(3), |_, _| {});
@@ -289,14 +292,14 @@ fn g_52_a_leave_crosses_a_busy_cluster_in_haste() {
         world.run(seconds(6), |_, _| {});
         let begun = world.now;
         world.with(4, ztransport_gossip::Node::leave);
-        let mut heard = 0;
+        let mut informed = 0;
         for (millis, least) in [(60, 96), (500, 98)] {
-            world.run(begun.after_millis(millis), |_, told| {
-                heard += u32::from(told.event.happened == EventKind::Left);
+            world.run(begun.after_millis(millis), |_, observation| {
+                informed += u32::from(observation.event.happened == EventKind::Left);
             });
             assert!(
-                heard >= least,
-                "seed {seed}: {heard} of 98 after {millis} ms"
+                informed >= least,
+                "seed {seed}: {informed} of 98 after {millis} ms"
             );
         }
     }

@@ -1,18 +1,18 @@
-//! Whole clusters through bad times. A failure names the seed that replays it.
+//! Simulated clusters under random faults. A failure prints the seed that replays it.
 
 use std::process::Command;
 
 use ztransport_gossip::{Settings, Time};
-use ztransport_sim::checks::Watch;
+use ztransport_sim::checks::InvariantChecker;
 use ztransport_sim::experiments::{Options, run};
-use ztransport_sim::storm::{converged, replay, storm};
+use ztransport_sim::storm::{check_converged, replay, simulate};
 use ztransport_sim::world::{Protection, World, address};
 
-fn watched(world: &mut World, watch: &mut Watch, end: Time) {
-    while let Some(host) = world.step(end, &mut |_, _| {}) {
-        watch
-            .look(world, host)
-            .unwrap_or_else(|fault| panic!("{fault}"));
+fn run_checked(world: &mut World, checker: &mut InvariantChecker, end: Time) {
+    while let Some(index) = world.step(end, &mut |_, _| {}) {
+        checker
+            .check(world, index)
+            .unwrap_or_else(|violation| panic!("{violation}"));
     }
     world.now = end;
 }
@@ -22,40 +22,42 @@ fn seconds(count: u64) -> Time {
 }
 
 #[test]
-fn strangers_find_each_other() {
+fn members_join_through_one_seed_and_converge_despite_loss() {
     for seed in 1..20 {
-        let mut world = World::strangers(12, seed, &Settings::default(), Protection::Sealed);
+        let mut world = World::unjoined(12, seed, &Settings::default(), Protection::Sealed);
         world.network.loss = 0.05;
-        for host in 1..12 {
+        for index in 1..12 {
             world
-                .with(host, |node, now| node.join(now, &[address(0)]))
+                .with(index, |node, now| node.join(now, &[address(0)]))
                 .unwrap();
         }
-        let mut watch = Watch::default();
-        watch.meet(&world);
-        watched(&mut world, &mut watch, seconds(10));
-        converged(&world).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
+        let mut checker = InvariantChecker::default();
+        checker.register_nodes(&world);
+        run_checked(&mut world, &mut checker, seconds(10));
+        check_converged(&world).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
 }
 
-/// Whatever may go wrong, for a minute and more; a failure says how to live through it again.
 #[test]
-fn g_40_after_a_storm_all_views_are_the_same() {
+fn g_40_all_views_converge_after_random_faults() {
     for seed in 1..=20 {
-        storm(10, seed, 60).unwrap_or_else(|fault| panic!("{fault}"));
+        simulate(10, seed, 60).unwrap_or_else(|violation| panic!("{violation}"));
     }
 }
 
 #[test]
-fn a_seed_replays_its_history() {
-    let trace = |seed| storm(6, seed, 20).expect("no rule is broken").trace();
+fn a_seed_determines_the_membership_trace() {
+    let trace = |seed| {
+        simulate(6, seed, 20)
+            .expect("no invariant is violated")
+            .trace()
+    };
     assert_eq!(trace(5), trace(5));
     assert_ne!(trace(5), trace(6));
 }
 
-/// The command that a broken rule names lives through the very same history.
 #[test]
-fn the_command_of_a_broken_rule_replays_its_history() {
+fn the_replay_command_reproduces_the_same_trace() {
     let command = replay(6, 5, 20);
     let (name, arguments) = command.split_once(' ').expect("a name and arguments");
     assert_eq!(name, "ztransport-sim");
@@ -65,20 +67,20 @@ fn the_command_of_a_broken_rule_replays_its_history() {
         .expect("the simulator starts");
     let printed: serde_json::Value =
         serde_json::from_slice(&called.stdout).expect("a record on the standard output");
-    let lived = storm(6, 5, 20).expect("no rule is broken");
-    assert_eq!(printed["results"]["arrivals"], lived.arrivals());
+    let world = simulate(6, 5, 20).expect("no invariant is violated");
+    assert_eq!(printed["results"]["arrivals"], world.arrivals());
     assert_eq!(
         printed["results"]["trace"],
-        format!("{:016x}", lived.trace())
+        format!("{:016x}", world.trace())
     );
 }
 
-/// The trace of one small world, the same in every build. Whoever changes the protocol changes it.
-/// `make sim` compares builds with and without optimization.
+/// The expected trace hash of one small simulation. A change to the protocol's behaviour changes
+/// it. `make sim` compares optimised and unoptimised builds.
 const TRACE: &str = "2627c78c6ac7b190";
 
 #[test]
-fn every_build_lives_through_the_same_history() {
+fn the_trace_of_a_fixed_seed_is_the_same_in_every_build() {
     let options = Options {
         nodes: 100,
         seed: 7,

@@ -1,4 +1,5 @@
-//! Simulated clusters and transports. A failure names the seed that replays it.
+//! Deterministic simulations of membership and of the engine. A failure prints the seed that
+//! replays it.
 
 mod clusters;
 mod histories;

@@ -1,13 +1,13 @@
-//! A fixed share of the storms over the real engine. `make storm` lives through more.
+//! A fixed set of seeds of the engine's simulation. `make storm` runs more.
 
-use ztransport_sim::transport::{Campaign, storm};
+use ztransport_sim::transport::{Campaign, simulate};
 
-/// So many that the whole test takes less than a minute.
-const STORMS: u64 = 24;
-/// Virtual seconds of faults in each.
+/// Number of seeds, chosen so that the test takes less than a minute.
+const RUNS: u64 = 24;
+/// Virtual seconds of faults in each run.
 const SECONDS: u64 = 20;
-/// What storms must reach, or they prove nothing.
-const MARKS: [&str; 36] = [
+/// The states and faults that the runs must reach, so that the invariants are really exercised.
+const REQUIRED_COVERAGE: [&str; 36] = [
     "a call failed",
     "a call was answered",
     "a call was answered in Zeebe's protocol",
@@ -47,27 +47,27 @@ const MARKS: [&str; 36] = [
 ];
 
 #[test]
-fn storms_break_no_rule_and_reach_every_state() {
+fn random_faults_violate_no_invariant_and_cover_every_required_state() {
     let mut campaign = Campaign {
         next_seed: 1,
         ..Campaign::default()
     };
-    campaign.go_on(SECONDS, |begun| begun < STORMS, |_, _, _| {});
-    if let Some((seed, text)) = campaign.broken.first_key_value() {
-        panic!("{}", Campaign::accusation(*seed, SECONDS, text));
+    campaign.run(SECONDS, |started| started < RUNS, |_, _, _| {});
+    if let Some((seed, text)) = campaign.violations.first_key_value() {
+        panic!("{}", Campaign::describe_violation(*seed, SECONDS, text));
     }
-    let missing = MARKS
+    let missing = REQUIRED_COVERAGE
         .iter()
-        .filter(|mark| !campaign.marks.contains_key(**mark));
+        .filter(|cover| !campaign.coverage.contains_key(**cover));
     let missing: Vec<_> = missing.collect();
     assert!(missing.is_empty(), "never reached: {missing:?}");
 }
 
 #[test]
-fn the_same_seed_is_the_same_storm() {
+fn a_seed_determines_the_engine_trace() {
     for seed in 1..=5 {
-        let traces = [storm(seed, 8).trace, storm(seed, 8).trace];
+        let traces = [simulate(seed, 8).trace, simulate(seed, 8).trace];
         assert_eq!(traces[0], traces[1], "seed {seed}");
     }
-    assert_ne!(storm(1, 1).trace, storm(2, 1).trace);
+    assert_ne!(simulate(1, 1).trace, simulate(2, 1).trace);
 }
