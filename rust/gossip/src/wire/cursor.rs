@@ -1,5 +1,7 @@
 //! A bounded reader of little-endian fields, and canonical variable-length integers.
 
+use crate::limits::INCARNATION_MAX;
+
 use super::Malformed;
 
 pub(super) const SHORT: Malformed = Malformed("a field is truncated");
@@ -80,6 +82,24 @@ impl<'a> Reader<'a> {
             }
         }
         Err(Malformed("a number has more than 32 bits"))
+    }
+}
+
+/// Reads a member id, which must not be 0.
+#[inline]
+pub(super) fn sid(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
+    match reader.u64()? {
+        0 => Err(Malformed("a member's id is 0")),
+        sid => Ok(sid),
+    }
+}
+
+/// Reads an incarnation, which must fit in 31 bits.
+#[inline]
+pub(super) fn incarnation(reader: &mut Reader<'_>) -> Result<u32, Malformed> {
+    match reader.varint()? {
+        value if value <= INCARNATION_MAX => Ok(value),
+        _ => Err(Malformed("an incarnation has more than 31 bits")),
     }
 }
 

@@ -1,9 +1,9 @@
 //! Decodes and validates a body without allocating.
 
-use crate::limits::{BUCKETS, INCARNATION_MAX};
+use crate::limits::BUCKETS;
 
 use super::code::*;
-use super::cursor::{Reader, SHORT};
+use super::cursor::{Reader, SHORT, incarnation, sid};
 use super::summary::Summaries;
 use super::{Address, Description, Malformed, Message, Properties, State};
 
@@ -25,22 +25,6 @@ impl<'a> Description<'a> {
             name: name(reader)?,
             properties: properties(reader)?,
         })
-    }
-}
-
-#[inline]
-pub(super) fn sid(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
-    match reader.u64()? {
-        0 => Err(Malformed("a member's id is 0")),
-        sid => Ok(sid),
-    }
-}
-
-#[inline]
-pub(super) fn incarnation(reader: &mut Reader<'_>) -> Result<u32, Malformed> {
-    match reader.varint()? {
-        value if value <= INCARNATION_MAX => Ok(value),
-        _ => Err(Malformed("an incarnation has more than 31 bits")),
     }
 }
 

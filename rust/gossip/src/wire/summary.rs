@@ -1,7 +1,6 @@
 //! Member states in anti-entropy responses.
 
-use super::cursor::{Reader, put_varint};
-use super::decode::{incarnation, sid};
+use super::cursor::{Reader, incarnation, put_varint, sid};
 use super::{Malformed, State};
 
 /// One member's state in an anti-entropy response.

@@ -1,23 +1,38 @@
-//! Replay, reflection and forgery, and how members defend their names and generations.
+//! Hostile input: random, forged, replayed, truncated and oversized datagrams, and amplification.
+
+use ztransport_gossip::limits::DATAGRAM_BYTES_MIN;
+use ztransport_gossip::random::Random;
+use ztransport_gossip::wire::{Description, Kind, Message};
+use ztransport_gossip::{Drop, Node, Settings, Time};
 
 use crate::support::{
-    CLUSTER, FakeSender, Packet, TestCluster, address, identity, key, node, sent,
+    CLUSTER, FakeSender, Packet, TestCluster, address, deliver_to, digests, identity, key, node,
+    sent,
 };
-use ztransport_gossip::limits::{GENERATION_REFILL_MS, GENERATIONS_MAX, INCARNATION_MAX};
-use ztransport_gossip::random::Random;
-use ztransport_gossip::wire::{Description, Kind, Message, State};
-use ztransport_gossip::{Drop, EventKind, Node, Settings, Time};
 
-fn digests(cluster: &TestCluster) -> Vec<u64> {
-    cluster
-        .nodes
-        .iter()
-        .map(|node| node.view().digest())
-        .collect()
+/// The maximum UDP payload over IPv4.
+const UDP_BYTES_MAX: usize = 65_507;
+
+fn is_hello(packet: &Packet) -> bool {
+    packet.bytes[1] & 0x0F == 1
 }
 
-fn deliver_to(node: &mut Node, now: Time, bytes: &[u8]) -> Result<(), Drop> {
-    node.handle_datagram(now, address(99), &mut bytes.to_vec())
+/// A joined cluster whose members forget a departed member after one second.
+fn cluster_with_short_memory(count: u8) -> TestCluster {
+    let settings = Settings {
+        remember_ms: 1_000,
+        ..Settings::default()
+    };
+    let member = |number| {
+        let identity = identity(number, key(1));
+        Node::new(settings.clone(), &identity, Time::ZERO).expect("settings in range")
+    };
+    let mut cluster = TestCluster::of((1..=count).map(member).collect());
+    for node in &mut cluster.nodes[1..] {
+        node.join(Time::ZERO, &[address(1)]).expect("one seed");
+    }
+    cluster.run(3_000);
+    cluster
 }
 
 #[test]
@@ -164,21 +179,6 @@ fn g_21_a_hello_reply_is_accepted_once_and_only_with_the_right_echo() {
 }
 
 #[test]
-fn g_22_every_member_gets_a_joined_event_for_every_other() {
-    let mut cluster = TestCluster::joined(4);
-    assert!(cluster.nodes[1..].iter().all(Node::is_joined));
-    for node in &mut cluster.nodes {
-        let events: Vec<EventKind> = std::iter::from_fn(|| node.poll_event())
-            .map(|event| event.happened)
-            .collect();
-        assert_eq!(events, [EventKind::Joined; 3]);
-    }
-    cluster.run(5_000);
-    let now = cluster.now;
-    assert!(cluster.nodes.iter().all(|node| node.is_converged(now)));
-}
-
-#[test]
 fn g_15_valid_messages_in_a_malformed_body_have_no_effect() {
     let mut cluster = TestCluster::joined(2);
     let before = digests(&cluster);
@@ -200,182 +200,6 @@ fn g_15_valid_messages_in_a_malformed_body_have_no_effect() {
         Err(Drop::Malformed)
     );
     assert_eq!(digests(&cluster), before);
-}
-
-#[test]
-fn g_32_an_accused_member_refutes_with_the_next_incarnation() {
-    let mut cluster = TestCluster::joined(2);
-    let sid = cluster.nodes[0].sid();
-    let mut sender = FakeSender::of(&cluster.nodes[1]);
-    for (state, expected) in [(State::Suspect, 1), (State::Dead, 2)] {
-        let incarnation = cluster.nodes[0].incarnation();
-        let message = match state {
-            State::Suspect => Message::Suspect {
-                sid,
-                incarnation,
-                accuser: sender.sid,
-                health: 0,
-            },
-            _ => Message::Dead {
-                sid,
-                incarnation,
-                reporter: sender.sid,
-            },
-        };
-        let bytes = sender.seal(&cluster.nodes[0], &[message]);
-        deliver_to(&mut cluster.nodes[0], cluster.now, &bytes).unwrap();
-        assert_eq!(cluster.nodes[0].incarnation(), expected);
-        assert!(
-            !sent_after_tick(&mut cluster).is_empty(),
-            "the refutation is sent"
-        );
-    }
-    assert_eq!(cluster.nodes[0].statistics().refutations, 2);
-}
-
-fn sent_after_tick(cluster: &mut TestCluster) -> Vec<Packet> {
-    cluster.now = cluster.now.after_millis(200);
-    let now = cluster.now;
-    cluster.nodes[0].handle_timeout(now);
-    sent(&mut cluster.nodes[0])
-}
-
-#[test]
-fn g_36_an_irrefutable_claim_starts_a_new_generation() {
-    let last = |sid, by| Message::Dead {
-        sid,
-        incarnation: INCARNATION_MAX,
-        reporter: by,
-    };
-    let left = |sid, _| Message::Left {
-        sid,
-        incarnation: 0,
-    };
-    for forgery in [last as fn(u64, u64) -> Message<'static>, left] {
-        let mut cluster = TestCluster::joined(2);
-        let (sid, generation) = (
-            cluster.nodes[0].sid(),
-            cluster.nodes[0].profile().generation,
-        );
-        let mut sender = FakeSender::new(4_242, &key(1));
-        let bytes = sender.seal(&cluster.nodes[0], &[forgery(sid, sender.sid)]);
-        deliver_to(&mut cluster.nodes[0], cluster.now, &bytes).unwrap();
-        assert_ne!(cluster.nodes[0].sid(), sid);
-        assert_eq!(cluster.nodes[0].profile().generation, generation + 1);
-        cluster.run(5_000);
-        let digests = digests(&cluster);
-        assert_eq!(digests[0], digests[1], "the new generation is known");
-    }
-}
-
-fn alive<'a>(of: &'a Node, sid: u64, generation: u64) -> Message<'a> {
-    Message::Alive(Description {
-        sid,
-        generation,
-        ..of.profile().describe(0)
-    })
-}
-
-#[test]
-fn g_33_a_member_moves_above_a_later_generation_of_its_own_name() {
-    let mut cluster = TestCluster::joined(2);
-    let duplicate = node(1);
-    let mut sender = FakeSender::of(&cluster.nodes[1]);
-    let bytes = sender.seal(&cluster.nodes[0], &[alive(&duplicate, 5, 7_000)]);
-    deliver_to(&mut cluster.nodes[0], cluster.now, &bytes).unwrap();
-    assert_eq!(cluster.nodes[0].profile().generation, 7_001);
-    let bytes = sender.seal(&cluster.nodes[0], &[alive(&duplicate, 6, 7_000)]);
-    deliver_to(&mut cluster.nodes[0], cluster.now, &bytes).unwrap();
-    assert_eq!(
-        cluster.nodes[0].profile().generation,
-        7_001,
-        "an earlier one changes nothing"
-    );
-}
-
-#[test]
-fn g_33_a_member_rejoins_after_its_clock_stepped_back() {
-    let mut cluster = TestCluster::joined(3);
-    let mut restarted = crate::support::identity_with_seed(3, 99);
-    restarted.generation = 4;
-    cluster.nodes[2] = Node::new(Settings::default(), &restarted, cluster.now).unwrap();
-    let now = cluster.now;
-    cluster.nodes[2].join(now, &[address(1)]).unwrap();
-    cluster.run(3_000);
-    assert_eq!(cluster.nodes[2].profile().generation, 101);
-    let digests = digests(&cluster);
-    assert_eq!((digests[0], digests[1]), (digests[2], digests[2]));
-    assert_eq!(cluster.nodes[0].view().present(), 3);
-}
-
-#[test]
-fn g_35_a_member_gives_up_its_name_after_repeated_conflicts() {
-    let mut cluster = TestCluster::joined(2);
-    let duplicate = node(1);
-    let mut sender = FakeSender::of(&cluster.nodes[1]);
-    for round in 0..u64::from(GENERATIONS_MAX) {
-        assert!(!cluster.nodes[0].is_departed(), "round {round}");
-        let conflict = alive(&duplicate, 50 + round, 10_000 + 10 * round);
-        let bytes = sender.seal(&cluster.nodes[0], &[conflict]);
-        deliver_to(&mut cluster.nodes[0], cluster.now, &bytes).unwrap();
-    }
-    assert!(cluster.nodes[0].is_departed());
-    let happened: Vec<EventKind> = std::iter::from_fn(|| cluster.nodes[0].poll_event())
-        .map(|event| event.happened)
-        .collect();
-    assert!(happened.contains(&EventKind::NameLost), "{happened:?}");
-    assert!(sent(&mut cluster.nodes[0]).is_empty());
-}
-
-#[test]
-fn g_35_ten_quiet_minutes_allow_one_more_generation() {
-    // The sixteenth conflict exceeds the limit, unless a quiet period has restored one generation.
-    for (millis, lost) in [
-        (GENERATION_REFILL_MS - 1, true),
-        (GENERATION_REFILL_MS, false),
-    ] {
-        let mut member = node(1);
-        let duplicate = node(1);
-        let mut sender = FakeSender::new(4_242, &key(1));
-        let mut now = Time::ZERO;
-        for round in 0..u64::from(GENERATIONS_MAX) {
-            assert!(!member.is_departed(), "round {round}");
-            now = now.after_millis(if round == 3 { millis } else { 0 });
-            let conflict = alive(&duplicate, 50 + round, 10_000 + 10 * round);
-            let bytes = sender.seal(&member, &[conflict]);
-            deliver_to(&mut member, now, &bytes).unwrap();
-        }
-        assert_eq!(member.is_departed(), lost, "after {millis} ms");
-    }
-}
-
-#[test]
-fn g_34_a_leave_spreads_immediately_and_cannot_be_refuted() {
-    let mut cluster = TestCluster::joined(3);
-    let now = cluster.now;
-    let sid = cluster.nodes[2].sid();
-    cluster
-        .nodes
-        .iter_mut()
-        .for_each(|node| while node.poll_event().is_some() {});
-    cluster.nodes[2].leave(now);
-    cluster.nodes[2].handle_timeout(now);
-    cluster.exchange();
-    cluster.nodes[..2].iter_mut().for_each(|node| {
-        let last = std::iter::from_fn(|| node.poll_event()).last().unwrap();
-        assert_eq!((last.happened, last.profile.sid), (EventKind::Left, sid));
-    });
-    let mut sender = FakeSender::of(&cluster.nodes[1]);
-    let refute = Message::Refute {
-        sid,
-        incarnation: 50,
-        version: 0,
-    };
-    let bytes = sender.seal(&cluster.nodes[0], &[refute]);
-    deliver_to(&mut cluster.nodes[0], now, &bytes).unwrap();
-    assert_eq!(cluster.nodes[0].view().present(), 2);
-    cluster.run(3_000);
-    assert!(cluster.nodes[2].is_departed() && cluster.nodes[2].poll_timeout().is_none());
 }
 
 #[test]
@@ -402,32 +226,6 @@ fn g_57_a_full_view_refuses_new_members() {
     }
     assert_eq!(cluster.nodes[0].view().len(), 4);
     assert_eq!(cluster.nodes[0].statistics().members_refused, 18);
-}
-
-#[test]
-fn g_42_a_death_learned_through_anti_entropy_is_only_a_suspicion() {
-    let mut cluster = TestCluster::joined(3);
-    let sid = cluster.nodes[2].sid();
-    let dead = Message::Dead {
-        sid,
-        incarnation: 0,
-        reporter: 1,
-    };
-    let part = Message::Part {
-        last: false,
-        more: false,
-    };
-    let mut sender = FakeSender::of(&cluster.nodes[1]);
-    let bytes = sender.seal(&cluster.nodes[0], &[part, dead]);
-    deliver_to(&mut cluster.nodes[0], cluster.now, &bytes).unwrap();
-    let state = |node: &Node| {
-        let slot = node.view().find(sid).unwrap();
-        node.view().get(slot).unwrap().state
-    };
-    assert_eq!(state(&cluster.nodes[0]), State::Suspect);
-    let bytes = sender.seal(&cluster.nodes[0], &[dead]);
-    deliver_to(&mut cluster.nodes[0], cluster.now, &bytes).unwrap();
-    assert_eq!(state(&cluster.nodes[0]), State::Dead);
 }
 
 #[test]
@@ -460,4 +258,127 @@ fn g_60_datagrams_recorded_before_a_key_rotation_are_rejected() {
         }
     }
     assert_eq!(digests(&cluster), before);
+}
+
+#[test]
+fn g_1_random_datagrams_of_every_udp_length_get_no_reply() {
+    let mut member = node(1);
+    let mut random = Random::new(2);
+    let mut bytes: Vec<u8> = (0..UDP_BYTES_MAX).map(|_| random.word() as u8).collect();
+    let before = member.view().digest();
+    for length in 0..=UDP_BYTES_MAX {
+        let first = random.below((UDP_BYTES_MAX - length + 1) as u64) as usize;
+        let datagram = &mut bytes[first..first + length];
+        let result = member.handle_datagram(Time::ZERO, address(99), datagram);
+        assert!(result.is_err(), "{length} bytes from {first}, seed 2");
+    }
+    assert!(sent(&mut member).is_empty());
+    assert_eq!((member.view().digest(), member.view().len()), (before, 1));
+}
+
+#[test]
+fn g_7_a_late_joiner_rejects_replayed_earlier_traffic() {
+    let mut cluster = TestCluster::joined(3);
+    let recorded = cluster.recorded.clone();
+    let mut late = node(4);
+    late.join(cluster.now, &[address(1)]).unwrap();
+    cluster.nodes.push(late);
+    cluster.run(3_000);
+    let before = digests(&cluster);
+    for packet in recorded.iter().filter(|packet| !is_hello(packet)) {
+        let packet = Packet {
+            to: address(4),
+            ..packet.clone()
+        };
+        assert!(cluster.deliver(&packet).unwrap().is_err(), "{packet:x?}");
+    }
+    assert!(sent(&mut cluster.nodes[3]).is_empty());
+    assert_eq!(digests(&cluster), before);
+}
+
+#[test]
+fn g_9_replayed_datagrams_of_a_forgotten_member_are_dropped() {
+    let mut cluster = cluster_with_short_memory(3);
+    let now = cluster.now;
+    cluster.nodes[2].leave(now);
+    cluster.run(10_000);
+    assert_eq!(cluster.nodes[0].view().len(), 2, "it was forgotten");
+    let gone = cluster.nodes.pop().unwrap().profile().address;
+    let before = digests(&cluster);
+    let recorded = cluster.recorded.clone();
+    let is_from_gone = |packet: &&Packet| packet.from == gone && !is_hello(packet);
+    for packet in recorded.iter().filter(is_from_gone) {
+        assert!(cluster.deliver(packet).unwrap().is_err(), "{packet:x?}");
+    }
+    assert!(cluster.nodes[0].statistics().dropped_for(Drop::Retired) > 0);
+    assert_eq!(digests(&cluster), before);
+    assert!(cluster.nodes.iter_mut().all(|node| sent(node).is_empty()));
+}
+
+#[test]
+fn g_56_a_ping_request_does_not_amplify_traffic() {
+    let mut cluster = TestCluster::joined(3);
+    let mut sender = FakeSender::of(&cluster.nodes[1]);
+    let third = cluster.nodes[2].sid();
+    for (target, to) in [(third, address(3)), (4_242, address(2))] {
+        let request = Message::PingReq { seq: 1, target };
+        let bytes = sender.seal(&cluster.nodes[0], &[request]);
+        let packet = Packet {
+            from: address(2),
+            to: address(1),
+            bytes,
+        };
+        cluster.deliver(&packet).unwrap().unwrap();
+        let replies = sent(&mut cluster.nodes[0]);
+        assert_eq!(replies.len(), 1, "one ping to a member, or one nack");
+        assert_eq!(replies[0].to, to);
+        assert!(replies[0].bytes.len() <= packet.bytes.len());
+    }
+}
+
+#[test]
+fn g_1_truncated_and_oversized_datagrams_are_dropped_and_counted() {
+    let mut cluster = TestCluster::joined(2);
+    let before = digests(&cluster);
+    let digest = cluster.nodes[1].view().digest();
+    let mut sender = FakeSender::of(&cluster.nodes[1]);
+    let valid = sender.seal(&cluster.nodes[0], &[Message::Ping { seq: 1, digest }]);
+    let now = cluster.now;
+    let mut deliver = |bytes: &[u8]| {
+        let member = &mut cluster.nodes[0];
+        member.handle_datagram(now, address(2), &mut bytes.to_vec())
+    };
+    for end in 0..valid.len() {
+        assert!(deliver(&valid[..end]).is_err(), "cut to {end} bytes");
+    }
+    assert_eq!(deliver(&[0x5A; 8_953]), Err(Drop::Length));
+    assert_eq!(deliver(&valid), Ok(()), "the counter is still unused");
+    let dropped = cluster.nodes[0].statistics().dropped_for(Drop::Length);
+    assert_eq!(
+        dropped,
+        34 + 1,
+        "34 shorter than the envelope, and the oversized one"
+    );
+    assert_eq!(digests(&cluster), before);
+}
+
+#[test]
+fn g_1_datagrams_stay_within_the_size_limit_with_large_properties() {
+    let mut cluster = TestCluster::new(40);
+    let now = cluster.now;
+    for number in 1..40 {
+        let node = &mut cluster.nodes[number];
+        let long = [&[1, 0, 2, b'k'][..], &[7; 512]].concat();
+        node.update_properties(now, &long).unwrap();
+        node.join(now, &[address(1)]).unwrap();
+    }
+    cluster.run(4_000);
+    assert!(cluster.nodes.iter().all(|node| node.view().present() == 40));
+    let longest = cluster
+        .recorded
+        .iter()
+        .map(|packet| packet.bytes.len())
+        .max();
+    let longest = longest.unwrap_or_default();
+    assert!((1_000..=DATAGRAM_BYTES_MIN).contains(&longest), "{longest}");
 }

@@ -196,3 +196,18 @@ fn g_35_a_joiner_with_the_seeds_name_gives_up_immediately() {
         assert_eq!(cluster.nodes[0].view().present(), 1);
     }
 }
+
+#[test]
+fn g_22_every_member_gets_a_joined_event_for_every_other() {
+    let mut cluster = TestCluster::joined(4);
+    assert!(cluster.nodes[1..].iter().all(Node::is_joined));
+    for node in &mut cluster.nodes {
+        let events: Vec<EventKind> = std::iter::from_fn(|| node.poll_event())
+            .map(|event| event.happened)
+            .collect();
+        assert_eq!(events, [EventKind::Joined; 3]);
+    }
+    cluster.run(5_000);
+    let now = cluster.now;
+    assert!(cluster.nodes.iter().all(|node| node.is_converged(now)));
+}

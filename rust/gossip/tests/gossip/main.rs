@@ -1,7 +1,6 @@
 //! Tests of the crate's public API, in virtual time.
 #![allow(unreachable_pub, reason = "tests")]
 
-mod abuse;
 mod catching_up;
 mod codec;
 mod flood;
@@ -9,7 +8,9 @@ mod hostile;
 mod join_leave;
 mod kryo;
 mod model;
+mod refutation;
 mod rotation;
+mod sealing;
 mod support;
 mod transports;
 mod zeebe;

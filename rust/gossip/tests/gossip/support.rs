@@ -171,3 +171,17 @@ pub fn identity_with_seed(number: u8, seed: u64) -> Identity {
         ..identity(number, key(1))
     }
 }
+
+/// The digest of each member's view.
+pub fn digests(cluster: &TestCluster) -> Vec<u64> {
+    cluster
+        .nodes
+        .iter()
+        .map(|node| node.view().digest())
+        .collect()
+}
+
+/// Delivers bytes to a member from an address outside the cluster.
+pub fn deliver_to(node: &mut Node, now: Time, bytes: &[u8]) -> Result<(), ztransport_gossip::Drop> {
+    node.handle_datagram(now, address(99), &mut bytes.to_vec())
+}
