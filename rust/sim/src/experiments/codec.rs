@@ -10,7 +10,7 @@ use ztransport_gossip::wire::{Description, Header, Kind, Message, validate};
 use ztransport_gossip::{Node, Settings, Time};
 
 use super::{Options, quantile, summary};
-use crate::world::{CLUSTER, Protection, World, address};
+use crate::membership::{CLUSTER, Protection, World, address};
 
 /// Number of operations in one timed batch.
 const BATCH: usize = 100;

@@ -5,7 +5,7 @@ use ztransport_gossip::limits::Budget;
 use ztransport_gossip::{Settings, Time};
 
 use super::{Options, quantile, summary};
-use crate::world::{Protection, World};
+use crate::membership::{Protection, World};
 
 /// The result of one run: the round in which each member learned the rumour, omitting those that
 /// never did.

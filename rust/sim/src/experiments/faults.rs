@@ -6,8 +6,8 @@ use ztransport_gossip::{EventKind, Settings, Time};
 
 use super::load::memory_peak_bytes;
 use super::{Options, at_second, seconds_between, summary};
-use crate::checks::{Snapshot, check_same_views};
-use crate::world::{Protection, World, address};
+use crate::membership::invariants::{Snapshot, check_same_views};
+use crate::membership::{Protection, World, address};
 
 /// Virtual seconds for which a cluster runs before a member is killed.
 const WARM_UP_SECONDS: u64 = 5;

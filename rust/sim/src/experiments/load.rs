@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use ztransport_gossip::Settings;
 
 use super::{Options, at_second, summary};
-use crate::world::{Protection, SimulatedNode, World};
+use crate::membership::{Protection, SimulatedNode, World};
 
 /// Measures the UDP payload bytes and datagrams that each member of an idle cluster sends per
 /// second.

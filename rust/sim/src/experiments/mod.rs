@@ -10,7 +10,7 @@ mod starved;
 use serde_json::{Value, json};
 use ztransport_gossip::Time;
 
-use crate::storm::simulate;
+use crate::membership::simulate;
 
 /// The parameters of an experiment; each uses those it needs.
 #[derive(Clone, Debug)]

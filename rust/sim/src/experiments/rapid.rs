@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use ztransport_gossip::{EventKind, Settings};
 
 use super::{Options, summary};
-use crate::world::{Protection, World};
+use crate::membership::{Protection, World};
 
 /// One in this many members is faulty.
 const FAULTY_ONE_IN: u32 = 100;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use ztransport_gossip::{EventKind, Settings};
 
 use super::{Options, at_second, summary};
-use crate::world::{Protection, World};
+use crate::membership::{Protection, World};
 
 /// The minimum and maximum delay with which a CPU-starved member reads a datagram.
 const READ_DELAY_NANOS: (u64, u64) = (500_000_000, 2_500_000_000);

@@ -9,8 +9,8 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-use super::storm::{Report, replay, simulate};
-use super::table::{Tally, events};
+use super::coverage::{Tally, events};
+use super::simulation::{Report, replay, simulate};
 
 /// The accumulated results of many runs.
 #[derive(Clone, Debug, Default, PartialEq)]

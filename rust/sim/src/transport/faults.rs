@@ -1,87 +1,170 @@
-//! Faults of machines and the network.
+//! The faults that a run injects into processes and their connections.
 
-use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
 
-use super::kernel::Kernel;
-use super::socket::{ECONNRESET, Segment, SimulatedSocket, SocketId, SocketState};
+use super::identity::ProcessKind;
+use super::process::Process;
+use super::world::World;
 
-impl Kernel {
-    /// Advances the clock to `time`, without processing events.
-    pub(super) fn wait_until(&mut self, time: u64) {
-        self.now = self.now.max(time);
+const MILLI: u64 = 1_000_000;
+const SECOND: u64 = 1_000 * MILLI;
+
+pub(super) type InjectFault = fn(&mut World, slot: u32);
+
+/// The faults that can be injected. Their names are keys of the record.
+pub(super) const FAULTS: [(&str, InjectFault); 10] = [
+    ("crash", crash),
+    ("lose power", lose_power),
+    ("freeze", freeze),
+    ("cut a connection", cut),
+    ("silence a connection", silence),
+    ("stall a connection", stall),
+    ("part two places", partition),
+    ("leave", leave),
+    ("deploy anew", deploy),
+    ("move", relocate),
+];
+
+/// The names of all faults.
+pub(super) fn fault_names() -> impl Iterator<Item = &'static str> {
+    FAULTS.iter().map(|(name, _)| *name)
+}
+
+/// Injects one fault into a slot, chosen by the plan's weights.
+pub(super) fn inject_random_fault(world: &mut World, slot: u32) {
+    let plan = Rc::clone(&world.plan);
+    let sum: u64 = plan.weights.iter().sum();
+    if sum == 0 {
+        return;
     }
-
-    /// Routes a stable service address to a listener, like a load balancer's virtual IP.
-    pub(super) fn route_service(&mut self, service: SocketAddr, to: SocketAddr) {
-        self.services.insert(service, to);
-    }
-
-    /// Powers a machine off permanently. Its connections go silent, without a FIN or reset.
-    pub(super) fn power_off(&mut self, ip: IpAddr) {
-        self.powered_off.insert(ip);
-        let is_there = |socket: &&mut SimulatedSocket| socket.machines[0] == ip;
-        for socket in self.sockets.values_mut().filter(is_there) {
-            (socket.state, socket.watch) = (SocketState::Closed, None);
+    let mut drawn = world.random.below(sum);
+    for ((name, inject), weight) in FAULTS.iter().zip(&plan.weights) {
+        if drawn < *weight {
+            world.log(&format!("{name}: slot {slot}"));
+            world.checker.cover(name);
+            return inject(world, slot);
         }
+        drawn -= weight;
     }
+}
 
-    /// Blocks traffic between two machines until the given time.
-    pub(super) fn partition(&mut self, a: IpAddr, b: IpAddr, until: u64) {
-        self.partitions.insert((a.min(b), a.max(b)), until);
-    }
+pub(super) fn pid_at(world: &World, slot: u32) -> Option<u32> {
+    world.slots[slot as usize].pid
+}
 
-    /// Ends all partitions, and resumes all frozen processes.
-    pub(super) fn heal(&mut self) {
-        self.partitions.clear();
-        let now = self.now;
-        let frozen = self.schedules.iter_mut();
-        let frozen: Vec<u32> = frozen
-            .filter(|(_, schedule)| schedule.frozen_until > now)
-            .map(|(pid, _)| *pid)
-            .collect();
-        frozen.into_iter().for_each(|pid| self.freeze(pid, now));
-    }
+/// Draws a duration up to `bound`, with short ones more likely.
+fn time_below(world: &mut World, bound: u64) -> u64 {
+    let share = world.random.below(1_000) + 1;
+    bound / 1_000 * share * share / 1_000
+}
 
-    /// Picks a random open connection of a process, and returns that process's socket.
-    pub(super) fn any_connection(&mut self, pid: u32) -> Option<SocketId> {
-        let is_own =
-            |socket: &SimulatedSocket| socket.pid == pid && socket.state == SocketState::Open;
-        let own = self.sockets.iter().filter(|(_, socket)| is_own(socket));
-        let own: Vec<SocketId> = own.map(|(id, _)| *id).collect();
-        let drawn = self.random.below(own.len().max(1) as u64);
-        own.get(drawn as usize).copied()
-    }
+pub(super) fn mark_affected(world: &mut World, slot: u32, nanos: u64) {
+    let until = world.now() + nanos;
+    world.checker.mark_fault(slot, until);
+}
 
-    /// Delays all traffic of a connection, in both directions, until the given time.
-    pub(super) fn stall(&mut self, id: SocketId, until: u64) {
-        let other = self.sockets.get(&id).and_then(|socket| socket.other);
-        for id in [Some(id), other].into_iter().flatten() {
-            if let Some(socket) = self.sockets.get_mut(&id) {
-                socket.clear_at = until;
-            }
-        }
+pub(super) fn crash(world: &mut World, slot: u32) {
+    if let Some(pid) = pid_at(world, slot) {
+        // Peers need a moment to detect the crash, and may lose messages meanwhile.
+        mark_affected(world, slot, SECOND);
+        world.end_process(pid);
     }
+}
 
-    /// Resets a connection at both ends. Each first receives a random prefix of the bytes in
-    /// flight.
-    pub(super) fn cut(&mut self, id: SocketId) {
-        let other = self.sockets.get(&id).and_then(|socket| socket.other);
-        for id in [Some(id), other].into_iter().flatten() {
-            let Some(socket) = self.sockets.get_mut(&id) else {
-                continue;
-            };
-            let kept = self.random.below(socket.in_flight.len() as u64 + 1) as usize;
-            socket.in_flight.truncate(kept);
-            if let Some((_, Segment::Data(bytes))) = socket.in_flight.back_mut() {
-                let kept = self.random.below(bytes.len() as u64 + 1) as usize;
-                bytes.truncate(kept);
-            }
-            socket.in_flight_bytes = socket
-                .in_flight
-                .iter()
-                .map(|(_, segment)| segment.len())
-                .sum();
-            self.send(Some(id), Segment::Reset(ECONNRESET));
-        }
+/// Powers a process's machine off, so that its connections go silent instead of closing.
+pub(super) fn lose_power(world: &mut World, slot: u32) {
+    if let Some(pid) = pid_at(world, slot) {
+        let liveness = u64::from(world.plan.limits.liveness_timeout_ms) * MILLI;
+        mark_affected(world, slot, 2 * liveness);
+        let ip = world.ip_of(slot);
+        world.kernel.borrow_mut().power_off(ip);
+        world.end_process(pid);
+        world.slots[slot as usize].machine += 1;
     }
+}
+
+fn freeze(world: &mut World, slot: u32) {
+    let Some(pid) = pid_at(world, slot) else {
+        return;
+    };
+    let liveness = u64::from(world.plan.limits.liveness_timeout_ms) * MILLI;
+    let nanos = time_below(world, 2 * liveness);
+    mark_affected(world, slot, nanos);
+    let until = world.now() + nanos;
+    world.kernel.borrow_mut().freeze(pid, until);
+}
+
+/// Picks a random open connection of the process in a slot.
+fn connection(world: &mut World, slot: u32) -> Option<u32> {
+    let pid = pid_at(world, slot)?;
+    world.kernel.borrow_mut().any_connection(pid)
+}
+
+fn cut(world: &mut World, slot: u32) {
+    if let Some(end) = connection(world, slot) {
+        mark_affected(world, slot, SECOND);
+        world.kernel.borrow_mut().cut(end);
+    }
+}
+
+fn silence(world: &mut World, slot: u32) {
+    if let Some(end) = connection(world, slot) {
+        let liveness = u64::from(world.plan.limits.liveness_timeout_ms) * MILLI;
+        mark_affected(world, slot, 2 * liveness);
+        world.kernel.borrow_mut().stall(end, u64::MAX);
+    }
+}
+
+fn stall(world: &mut World, slot: u32) {
+    if let Some(end) = connection(world, slot) {
+        let liveness = u64::from(world.plan.limits.liveness_timeout_ms) * MILLI;
+        let nanos = time_below(world, 2 * liveness);
+        mark_affected(world, slot, nanos);
+        let until = world.now() + nanos;
+        world.kernel.borrow_mut().stall(end, until);
+    }
+}
+
+fn partition(world: &mut World, slot: u32) {
+    let other = world.random.below(world.slots.len() as u64) as u32;
+    let nanos = time_below(world, 10 * SECOND);
+    mark_affected(world, slot, nanos);
+    mark_affected(world, other, nanos);
+    let (a, b) = (world.ip_of(slot), world.ip_of(other));
+    let until = world.now() + nanos;
+    world.kernel.borrow_mut().partition(a, b, until);
+}
+
+pub(super) fn leave(world: &mut World, slot: u32) {
+    let now = world.now();
+    let Some(pid) = pid_at(world, slot) else {
+        return;
+    };
+    if let Some(process) = world.processes.get_mut(&pid) {
+        world.checker.restarting_until.insert(slot, u64::MAX);
+        process.leave(now);
+        world.kernel.borrow_mut().run_at(pid, now);
+    }
+}
+
+/// A rolling deployment: a new process takes over the slot's address, then the old one drains.
+fn deploy(world: &mut World, slot: u32) {
+    let old = pid_at(world, slot);
+    let kind = world.slots[slot as usize].kind;
+    if old.is_none() || !matches!(kind, ProcessKind::Broker | ProcessKind::Gateway) {
+        return;
+    }
+    world.slots[slot as usize].machine += 1;
+    world.start(slot);
+    let now = world.now();
+    if let Some(process) = old.and_then(|old| world.processes.get_mut(&old)) {
+        Process::leave(process, now);
+        world.kernel.borrow_mut().run_at(process.pid, now);
+    }
+}
+
+/// Crashes a process, and starts its successor on another machine.
+fn relocate(world: &mut World, slot: u32) {
+    crash(world, slot);
+    world.slots[slot as usize].machine += 1;
 }

@@ -6,17 +6,30 @@ use std::time::Duration;
 use ztransport_engine::{Failure, FailureKind};
 use ztransport_tls::ErrorKind;
 
-use super::plan::ProcessKind;
+/// The role of a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProcessKind {
+    /// Handles requests, one-way messages and streams.
+    Broker,
+    /// Forwards requests to brokers and workers.
+    Gateway,
+    /// Dials gateways and brokers, and sends requests, one-way messages and streams.
+    Client,
+    /// Dials a gateway, registers there, and handles the jobs that it forwards.
+    Worker,
+    /// Dials, sends a few one-way messages and shuts down gracefully, over and over.
+    Visitor,
+}
 
 /// The node id and role that a process claims, or that its certificate contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Identity {
-    pub(super) node_id: String,
-    pub(super) role: String,
+pub(crate) struct Identity {
+    pub(crate) node_id: String,
+    pub(crate) role: String,
 }
 
 impl Identity {
-    pub(super) fn of(kind: ProcessKind, slot: u32) -> Identity {
+    pub(crate) fn of(kind: ProcessKind, slot: u32) -> Identity {
         Identity {
             node_id: format!("{kind:?}-{slot}"),
             role: format!("{kind:?}"),
@@ -24,7 +37,7 @@ impl Identity {
     }
 
     /// An impostor's claim: another process's identity, or its own with a more privileged role.
-    pub(super) fn forged(self, variant: u32) -> Identity {
+    pub(crate) fn forged(self, variant: u32) -> Identity {
         let other = Identity::of(ProcessKind::Client, 2);
         match variant % 2 {
             0 => other,
@@ -38,24 +51,24 @@ impl Identity {
 
 /// The certificate of a process, which is renewed after half of its lifetime.
 #[derive(Clone, Debug)]
-pub(super) struct Certificate {
-    pub(super) identity: Identity,
+pub(crate) struct Certificate {
+    pub(crate) identity: Identity,
     /// The validity period in nanoseconds.
-    pub(super) lifetime: u64,
+    pub(crate) lifetime: u64,
     /// Whether the process dials with Zeebe's protocol, which does not negotiate ALPN.
-    pub(super) speaks_zeebe: bool,
+    pub(crate) speaks_zeebe: bool,
 }
 
 /// A certificate as presented on a connection.
 #[derive(Clone, Debug)]
-pub(super) struct PresentedCertificate {
+pub(crate) struct PresentedCertificate {
     identity: Identity,
-    pub(super) ends_at: u64,
+    pub(crate) ends_at: u64,
     speaks_zeebe: bool,
 }
 
 impl Certificate {
-    pub(super) fn present(&self, now: u64) -> PresentedCertificate {
+    pub(crate) fn present(&self, now: u64) -> PresentedCertificate {
         let issued = now - now % (self.lifetime / 2);
         PresentedCertificate {
             identity: self.identity.clone(),
@@ -66,17 +79,17 @@ impl Certificate {
 }
 
 impl PresentedCertificate {
-    pub(super) fn is_alpn_agreed(&self) -> bool {
+    pub(crate) fn is_alpn_agreed(&self) -> bool {
         !self.speaks_zeebe
     }
 
-    pub(super) fn expires_in(&self, now: u64) -> Duration {
+    pub(crate) fn expires_in(&self, now: u64) -> Duration {
         Duration::from_nanos(self.ends_at.saturating_sub(now))
     }
 
     /// Checks that the certificate matches the claimed node id, if there is one, and all claimed
     /// roles.
-    pub(super) fn check_claim(&self, node_id: &str, roles: &[String]) -> Result<(), Failure> {
+    pub(crate) fn check_claim(&self, node_id: &str, roles: &[String]) -> Result<(), Failure> {
         let own = &self.identity;
         if (node_id.is_empty() || own.node_id == node_id)
             && roles.iter().all(|role| *role == own.role)

@@ -8,27 +8,19 @@
 
 mod campaign;
 mod checker;
-mod clients;
-mod commands;
+mod coverage;
 mod driver;
 mod faults;
-mod flows;
-mod held_bytes;
 mod identity;
 mod kernel;
-mod machine;
 mod payload;
 mod plan;
 mod process;
-mod schedule;
-mod serving;
-mod socket;
-mod storm;
-mod streaming;
+mod simulation;
 mod table;
 mod world;
 
 pub use campaign::Campaign;
 pub use checker::Checker;
-pub use storm::{Report, replay, simulate};
-pub use table::Tally;
+pub use coverage::Tally;
+pub use simulation::{Report, replay, simulate};

@@ -2,7 +2,7 @@
 
 /// The behaviour that a request's payload prescribes for its handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Behaviour {
+pub(crate) enum Behaviour {
     /// Reply immediately.
     Now,
     /// Reply after this many nanoseconds.
@@ -17,7 +17,7 @@ const FAIL: u64 = u64::MAX;
 
 /// Builds a payload from a number and a behaviour, padded to `bytes` with a pattern derived from
 /// the number.
-pub(super) fn build_payload(number: u64, behaviour: Behaviour, bytes: u64) -> Vec<u8> {
+pub(crate) fn build_payload(number: u64, behaviour: Behaviour, bytes: u64) -> Vec<u8> {
     let behaviour = match behaviour {
         Behaviour::Now => 0,
         Behaviour::After(nanos) => nanos,
@@ -30,12 +30,12 @@ pub(super) fn build_payload(number: u64, behaviour: Behaviour, bytes: u64) -> Ve
 }
 
 /// The number at the start of a payload; 0 if the payload is too short.
-pub(super) fn number_of(payload: &[u8]) -> u64 {
+pub(crate) fn number_of(payload: &[u8]) -> u64 {
     let bytes = payload.first_chunk::<NUMBER_BYTES>();
     bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
-pub(super) fn behaviour_of(payload: &[u8]) -> Behaviour {
+pub(crate) fn behaviour_of(payload: &[u8]) -> Behaviour {
     let bytes = payload.get(NUMBER_BYTES..NUMBER_BYTES + BEHAVIOUR_BYTES);
     let behaviour = bytes.map_or(0, number_of);
     match behaviour {
@@ -46,7 +46,7 @@ pub(super) fn behaviour_of(payload: &[u8]) -> Behaviour {
 }
 
 /// Whether a payload's padding matches its number, which detects corruption.
-pub(super) fn is_intact(payload: &[u8]) -> bool {
+pub(crate) fn is_intact(payload: &[u8]) -> bool {
     let padding = payload
         .get(NUMBER_BYTES + BEHAVIOUR_BYTES..)
         .unwrap_or_default();

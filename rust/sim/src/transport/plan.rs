@@ -5,79 +5,64 @@ use ztransport_engine::{ConnectionLimits, NodeSettings, ZeebeSettings};
 use ztransport_gossip::random::{Random, mix};
 use ztransport_proto::Limits;
 
-use super::identity::Identity;
+use super::identity::{Identity, ProcessKind};
 use super::kernel::NetworkModel;
 
 const MILLI: u64 = 1_000_000;
 
-/// The role of a process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ProcessKind {
-    /// Handles requests, one-way messages and streams.
-    Broker,
-    /// Forwards requests to brokers and workers.
-    Gateway,
-    /// Dials gateways and brokers, and sends requests, one-way messages and streams.
-    Client,
-    /// Dials a gateway, registers there, and handles the jobs that it forwards.
-    Worker,
-    /// Dials, sends a few one-way messages and shuts down gracefully, over and over.
-    Visitor,
-}
-
 /// The workload of callers and senders. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Workload {
+pub(crate) struct Workload {
     /// Number of tasks per client that send requests.
-    pub(super) callers: usize,
+    pub(crate) callers: usize,
     /// Number of tasks per client that send one-way messages.
-    pub(super) senders: usize,
+    pub(crate) senders: usize,
     /// Maximum number of streams that a client has open at once.
-    pub(super) writers: usize,
+    pub(crate) writers: usize,
     /// The mean pause between two calls of one task.
-    pub(super) pause: u64,
+    pub(crate) pause: u64,
     /// One in this many requests is a long poll, which is held until it is cancelled; 0 for none.
-    pub(super) long_polls: u64,
+    pub(crate) long_polls: u64,
     /// Percentage of calls that the caller cancels after a random time.
-    pub(super) cancel_percent: u64,
+    pub(crate) cancel_percent: u64,
     /// Percentage of calls that have a deadline.
-    pub(super) deadlines: u64,
+    pub(crate) deadlines: u64,
     /// The maximum duration of an ordinary handler.
-    pub(super) work: u64,
+    pub(crate) work: u64,
     /// The maximum message size. Most messages are below 100 bytes.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// The maximum number of one-way messages in a burst. Most bursts have at most 10.
-    pub(super) burst: u64,
+    pub(crate) burst: u64,
 }
 
 /// The configuration of one run.
 #[derive(Clone, Debug)]
-pub(super) struct Plan {
-    pub(super) kinds: Vec<ProcessKind>,
-    pub(super) network: NetworkModel,
-    pub(super) workload: Workload,
-    pub(super) limits: Limits,
-    pub(super) connection_limits: ConnectionLimits,
+pub(crate) struct Plan {
+    pub(crate) kinds: Vec<ProcessKind>,
+    pub(crate) network: NetworkModel,
+    pub(crate) workload: Workload,
+    pub(crate) limits: Limits,
+    pub(crate) connection_limits: ConnectionLimits,
     /// The relative frequency of each fault, in the order of `FAULTS`.
-    pub(super) weights: Vec<u64>,
+    pub(crate) weights: Vec<u64>,
     /// The mean time between two faults, in nanoseconds.
-    pub(super) fault_interval: u64,
+    pub(crate) fault_interval: u64,
     /// The lifetime of certificates in nanoseconds; `None` for plaintext.
-    pub(super) certificates: Option<u64>,
+    pub(crate) certificates: Option<u64>,
     /// One in this many slots outside the core claims an identity that its certificate lacks; 0 for
     /// none.
-    pub(super) impostors: u64,
+    pub(crate) impostors: u64,
     /// One in this many clients and visitors outside the core uses Zeebe's protocol; 0 for none.
-    pub(super) zeebe: u64,
+    pub(crate) zeebe: u64,
 }
 
 /// Picks one of `values` uniformly at random.
-pub(super) fn one_of<T: Copy>(random: &mut Random, values: &[T]) -> T {
+pub(crate) fn one_of<T: Copy>(random: &mut Random, values: &[T]) -> T {
     values[random.below(values.len() as u64) as usize]
 }
 
 impl Plan {
-    pub(super) fn new(seed: u64, fault_count: usize) -> Plan {
+    pub(crate) fn new(seed: u64, fault_count: usize) -> Plan {
         let random = &mut Random::new(mix(seed ^ 0x9_1A17));
         let limits = limits(random);
         Plan {
@@ -102,11 +87,11 @@ impl Plan {
     }
 
     /// The memory bound per connection: its flow-control limit plus one read.
-    pub(super) fn held_bytes_max(&self) -> u64 {
+    pub(crate) fn held_bytes_max(&self) -> u64 {
         READ_BYTES_PER_TURN as u64 + self.limits.connection_bytes_max
     }
 
-    pub(super) fn settings(&self, claim: &Identity) -> NodeSettings {
+    pub(crate) fn settings(&self, claim: &Identity) -> NodeSettings {
         NodeSettings {
             cluster: "storm".to_owned(),
             node_id: claim.node_id.clone(),

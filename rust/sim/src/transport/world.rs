@@ -8,12 +8,10 @@ use std::rc::Rc;
 use ztransport_gossip::random::{Random, mix};
 
 use super::checker::Checker;
-use super::identity::{Certificate, Identity, PresentedCertificate};
-use super::kernel::Kernel;
-use super::machine::Machine;
-use super::plan::{Plan, ProcessKind, one_of};
+use super::identity::{Certificate, Identity, PresentedCertificate, ProcessKind};
+use super::kernel::{Kernel, Machine, SimulatedSocket, SocketState};
+use super::plan::{Plan, one_of};
 use super::process::{Activity, Process, Stage};
-use super::socket::{SimulatedSocket, SocketState};
 
 const MILLI: u64 = 1_000_000;
 const PORT: u16 = 7_000;

@@ -4,8 +4,8 @@
 use ztransport_gossip::seal::{Cipher, Keyring, Label, Sealing};
 use ztransport_gossip::wire::{Kind, Message, State};
 use ztransport_gossip::{Drop, EventKind, Misuse, Settings, Time};
-use ztransport_sim::World;
-use ztransport_sim::world::{CLUSTER, Protection, SimulatedNode, address};
+use ztransport_sim::membership::World;
+use ztransport_sim::membership::{CLUSTER, Protection, SimulatedNode, address};
 
 fn seconds(count: u64) -> Time {
     Time::ZERO.after_millis(count * 1_000)

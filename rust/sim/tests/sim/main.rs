@@ -2,6 +2,6 @@
 //! replays it.
 
 mod clusters;
-mod histories;
-mod parted;
+mod partitions;
+mod random_faults;
 mod transport;

@@ -1,5 +1,10 @@
 //! The simulated kernels and network: sockets, connections with latency, and process scheduling.
 
+mod faults;
+mod machine;
+mod schedule;
+mod socket;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::io;
@@ -7,16 +12,17 @@ use std::net::{IpAddr, SocketAddr};
 
 use ztransport_gossip::random::{Random, mix};
 
-use super::identity::Certificate;
-use super::schedule::Schedule;
-use super::socket::{
-    EADDRINUSE, EAGAIN, ECONNREFUSED, ECONNRESET, EPIPE, Segment, SimulatedSocket, SocketId,
-    SocketState,
-};
+use crate::transport::identity::Certificate;
+
+pub(crate) use machine::Machine;
+pub(crate) use socket::{SimulatedSocket, SocketState};
+
+use schedule::Schedule;
+use socket::{EADDRINUSE, EAGAIN, ECONNREFUSED, ECONNRESET, EPIPE, Segment, SocketId};
 
 /// An entry in the kernel's queue of future events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Scheduled {
+pub(crate) enum Scheduled {
     /// A segment reaches this socket.
     Arrival(SocketId),
     /// This socket's connection attempt reaches its destination.
@@ -27,43 +33,43 @@ pub(super) enum Scheduled {
 
 /// The network's parameters. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NetworkModel {
+pub(crate) struct NetworkModel {
     /// The minimum one-way delay of a segment.
-    pub(super) delay_min: u64,
+    pub(crate) delay_min: u64,
     /// The maximum one-way delay of a segment.
-    pub(super) delay_max: u64,
+    pub(crate) delay_max: u64,
     /// The maximum number of bytes in flight or unread, per direction of a connection.
-    pub(super) buffer_bytes: usize,
+    pub(crate) buffer_bytes: usize,
     /// One in this many writes is partial and arrives in two segments; 0 for none.
-    pub(super) partial_writes: u64,
+    pub(crate) partial_writes: u64,
 }
 
 /// The simulated kernel of all machines: sockets, the network between them, and the event queue.
-pub(super) struct Kernel {
-    pub(super) now: u64,
-    pub(super) network: NetworkModel,
-    pub(super) random: Random,
-    pub(super) sockets: BTreeMap<SocketId, SimulatedSocket>,
+pub(crate) struct Kernel {
+    pub(crate) now: u64,
+    pub(crate) network: NetworkModel,
+    pub(crate) random: Random,
+    pub(crate) sockets: BTreeMap<SocketId, SimulatedSocket>,
     /// Maps each stable service address to its current listener.
-    pub(super) services: BTreeMap<SocketAddr, SocketAddr>,
+    pub(crate) services: BTreeMap<SocketAddr, SocketAddr>,
     /// The time until which each partitioned pair of machines is disconnected.
-    pub(super) partitions: BTreeMap<(IpAddr, IpAddr), u64>,
+    pub(crate) partitions: BTreeMap<(IpAddr, IpAddr), u64>,
     /// The machines that have lost power.
-    pub(super) powered_off: BTreeSet<IpAddr>,
-    pub(super) schedules: BTreeMap<u32, Schedule>,
+    pub(crate) powered_off: BTreeSet<IpAddr>,
+    pub(crate) schedules: BTreeMap<u32, Schedule>,
     /// The certificate of each process; empty in plaintext.
-    pub(super) certificates: BTreeMap<u32, Certificate>,
+    pub(crate) certificates: BTreeMap<u32, Certificate>,
     queue: BinaryHeap<Reverse<(u64, u64, Scheduled)>>,
     serial: u64,
     next: SocketId,
-    pub(super) trace: u64,
+    pub(crate) trace: u64,
 }
 
 /// The interval at which an undeliverable SYN is retransmitted.
 const SYN_NANOS: u64 = 1_000_000_000;
 
 impl Kernel {
-    pub(super) fn new(seed: u64, network: NetworkModel) -> Kernel {
+    pub(crate) fn new(seed: u64, network: NetworkModel) -> Kernel {
         Kernel {
             now: 0,
             network,
@@ -83,7 +89,7 @@ impl Kernel {
 
     /// Processes the next event, or returns `None` if there is none until `end`. The inner value is
     /// the process that must run now, if any.
-    pub(super) fn step(&mut self, end: u64) -> Option<Option<u32>> {
+    pub(crate) fn step(&mut self, end: u64) -> Option<Option<u32>> {
         let &Reverse((time, _, event)) = self.queue.peek()?;
         if time > end {
             return None;
@@ -103,16 +109,16 @@ impl Kernel {
         })
     }
 
-    pub(super) fn schedule(&mut self, at: u64, event: Scheduled) {
+    pub(crate) fn schedule(&mut self, at: u64, event: Scheduled) {
         self.serial += 1;
         self.queue.push(Reverse((at, self.serial, event)));
     }
 
-    pub(super) fn note(&mut self, word: u64) {
+    pub(crate) fn note(&mut self, word: u64) {
         self.trace = mix(self.trace ^ word).wrapping_add(self.now);
     }
 
-    pub(super) fn socket(&mut self, id: SocketId) -> Option<&mut SimulatedSocket> {
+    pub(crate) fn socket(&mut self, id: SocketId) -> Option<&mut SimulatedSocket> {
         self.sockets.get_mut(&id)
     }
 
@@ -129,7 +135,7 @@ impl Kernel {
         self.next
     }
 
-    pub(super) fn listen(&mut self, pid: u32, address: SocketAddr) -> io::Result<SocketId> {
+    pub(crate) fn listen(&mut self, pid: u32, address: SocketAddr) -> io::Result<SocketId> {
         let taken = |socket: &SimulatedSocket| {
             socket.state == SocketState::Listening && socket.local == address
         };
@@ -144,7 +150,7 @@ impl Kernel {
         )))
     }
 
-    pub(super) fn connect(&mut self, pid: u32, from: IpAddr, to: SocketAddr) -> SocketId {
+    pub(crate) fn connect(&mut self, pid: u32, from: IpAddr, to: SocketAddr) -> SocketId {
         let local = SocketAddr::new(from, 32_768 + (self.next % 28_000) as u16);
         let socket = self.add(SimulatedSocket::new(
             pid,
@@ -157,13 +163,13 @@ impl Kernel {
         socket
     }
 
-    pub(super) fn accept(&mut self, listener: SocketId) -> Option<(SocketId, IpAddr)> {
+    pub(crate) fn accept(&mut self, listener: SocketId) -> Option<(SocketId, IpAddr)> {
         let id = self.sockets.get_mut(&listener)?.backlog.pop_front()?;
         let from = self.sockets.get(&id)?.remote.ip();
         Some((id, from))
     }
 
-    pub(super) fn read(
+    pub(crate) fn read(
         &mut self,
         id: SocketId,
         into: &mut Vec<u8>,
@@ -181,7 +187,7 @@ impl Kernel {
         read
     }
 
-    pub(super) fn write(&mut self, id: SocketId, bytes: &[u8]) -> io::Result<usize> {
+    pub(crate) fn write(&mut self, id: SocketId, bytes: &[u8]) -> io::Result<usize> {
         let Some(socket) = self.sockets.get_mut(&id) else {
             return Err(io::Error::from_raw_os_error(EPIPE));
         };
@@ -210,7 +216,7 @@ impl Kernel {
         Ok(count)
     }
 
-    pub(super) fn finish_writing(&mut self, id: SocketId) {
+    pub(crate) fn finish_writing(&mut self, id: SocketId) {
         let Some(socket) = self.sockets.get_mut(&id) else {
             return;
         };
@@ -222,7 +228,7 @@ impl Kernel {
 
     /// Closes a socket as Linux does: with a reset if it has unread bytes, and otherwise with a
     /// FIN.
-    pub(super) fn close(&mut self, id: SocketId) {
+    pub(crate) fn close(&mut self, id: SocketId) {
         let Some(socket) = self.sockets.get_mut(&id) else {
             return;
         };
@@ -255,7 +261,7 @@ impl Kernel {
         }
     }
 
-    pub(super) fn free_of(&self, socket: &SimulatedSocket) -> usize {
+    pub(crate) fn free_of(&self, socket: &SimulatedSocket) -> usize {
         let other = socket.other.and_then(|other| self.sockets.get(&other));
         other.map_or(0, SimulatedSocket::free)
     }
@@ -271,7 +277,7 @@ impl Kernel {
 
     /// Sends a segment to a socket. It arrives after a random delay, but never before earlier
     /// segments.
-    pub(super) fn send(&mut self, to: Option<SocketId>, segment: Segment) {
+    pub(crate) fn send(&mut self, to: Option<SocketId>, segment: Segment) {
         let at = self.now + self.delay();
         let Some((id, socket)) = to.and_then(|id| Some((id, self.sockets.get_mut(&id)?))) else {
             return;

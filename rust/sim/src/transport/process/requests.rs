@@ -1,30 +1,26 @@
-//! The client workload: requests and one-way messages.
+//! The workload of requests: client calls, worker registrations and recovery probes.
 
-use ztransport_engine::Refusal;
 use ztransport_proto::fault::{FaultCode, Retry};
 
-use super::checker::{Checker, Outcome};
-use super::driver::PeerHandle;
-use super::payload::{Behaviour, build_payload, is_intact, number_of};
-use super::plan::{ProcessKind, Workload, one_of};
-use super::process::{Activity, Process, Stage, Task};
+use crate::transport::checker::{Checker, Outcome};
+use crate::transport::payload::{Behaviour, build_payload, is_intact, number_of};
+use crate::transport::plan::one_of;
+
+use super::{Activity, Process, Stage, Task};
 
 const MILLI: u64 = 1_000_000;
 /// The delay of a long-polling handler, which outlasts the run unless it is cancelled.
-pub(super) const HOLD_NANOS_MAX: u64 = 600_000 * MILLI;
+pub(crate) const HOLD_NANOS_MAX: u64 = 600_000 * MILLI;
 
 /// The timeout of a recovery probe. The reply must arrive within half of it.
 const RECOVERY_TIMEOUT_NANOS: u64 = 4_000 * MILLI;
-
-/// The approximate number of bytes in a burst that floods the peer.
-const FLOOD_BYTES: u64 = 32 << 20;
 
 /// The outcome of a call that the engine refused to send.
 const REFUSED: Outcome = Outcome::Error(FaultCode::Overloaded, Retry::NotStarted);
 
 /// The origin of a call, which determines what follows its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Caller {
+pub(crate) enum Caller {
     /// The client task with this index, which sends one request after another.
     Task(usize),
     /// A worker's registration at the gateway with this index in `dials`.
@@ -33,91 +29,8 @@ pub(super) enum Caller {
     RecoveryProbe(u64),
 }
 
-/// One task that sends one-way messages to one peer, on one subject.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Sender {
-    dial: usize,
-    /// The sender's current peer, and the checker's lane for it. A new peer gets a new lane.
-    lane: Option<(PeerHandle, u64)>,
-    /// The remainder of a burst that flow control interrupted.
-    rest: Option<Burst>,
-    is_waiting: bool,
-}
-
-/// One-way messages that are sent back to back.
-#[derive(Clone, Copy, Debug)]
-struct Burst {
-    left: u64,
-    /// For a flood, the maximum size of each message; otherwise sizes follow the workload.
-    bytes: Option<u64>,
-}
-
 impl Process {
-    pub(super) fn start_workload(&mut self, now: u64) {
-        let Workload {
-            callers, senders, ..
-        } = self.plan.workload;
-        let (callers, senders) = match self.kind {
-            ProcessKind::Visitor => (0, 1),
-            _ => (callers, senders),
-        };
-        if self.kind == ProcessKind::Client {
-            self.start_stream_writers(now);
-        }
-        for caller in 0..callers {
-            self.schedule(now, 0, Task::SendRequest(caller));
-        }
-        for sender in 0..senders {
-            let dial = self.random.below(self.dials.len() as u64) as usize;
-            self.senders.push(Sender {
-                dial,
-                lane: None,
-                rest: None,
-                is_waiting: false,
-            });
-            self.schedule(now, 0, Task::Send(sender));
-        }
-    }
-
-    fn happens(&mut self, percent: u64) -> bool {
-        self.random.below(100) < percent
-    }
-
-    /// Draws a message size: below 100 bytes, except for 2 % of messages.
-    pub(super) fn length(&mut self) -> u64 {
-        let longest = match self.happens(2) {
-            true => self.plan.workload.bytes,
-            false => 100,
-        };
-        self.random.below(longest)
-    }
-
-    /// Draws a sender's next burst. Most are short; a few are large enough to exhaust every
-    /// flow-control window.
-    fn burst(&mut self) -> Burst {
-        let Workload { bytes, burst, .. } = self.plan.workload;
-        if self.activity == Activity::Busy && self.happens(3) {
-            return Burst {
-                left: (FLOOD_BYTES * 2 / bytes).min(2_000),
-                bytes: Some(bytes),
-            };
-        }
-        let max = if self.happens(2) { burst } else { 10 };
-        Burst {
-            left: 1 + self.random.below(max),
-            bytes: None,
-        }
-    }
-
-    fn pause(&mut self) -> u64 {
-        let pause = match self.activity {
-            Activity::Busy => self.plan.workload.pause,
-            _ => 100 * MILLI,
-        };
-        self.random.below(2 * pause + 1)
-    }
-
-    pub(super) fn send_request(&mut self, checker: &mut Checker, caller: usize) {
+    pub(crate) fn send_request(&mut self, checker: &mut Checker, caller: usize) {
         if self.stage != Stage::Working || self.activity == Activity::Idle {
             return;
         }
@@ -193,7 +106,7 @@ impl Process {
         }
     }
 
-    pub(super) fn cancel_call(&mut self, checker: &mut Checker, token: u64) {
+    pub(crate) fn cancel_call(&mut self, checker: &mut Checker, token: u64) {
         let Some((caller_kind, number)) = self.outstanding.remove(&token) else {
             return;
         };
@@ -202,7 +115,7 @@ impl Process {
         self.schedule_next(checker, caller_kind);
     }
 
-    pub(super) fn on_call_ended(
+    pub(crate) fn on_call_ended(
         &mut self,
         checker: &mut Checker,
         token: u64,
@@ -232,7 +145,7 @@ impl Process {
     }
 
     /// Sends a recovery probe through the core's gateway to the core's broker.
-    pub(super) fn probe_recovery(&mut self, checker: &mut Checker) {
+    pub(crate) fn probe_recovery(&mut self, checker: &mut Checker) {
         let number = checker.begin_call(self.pid, self.slot, Some(RECOVERY_TIMEOUT_NANOS));
         let Some(handle) = self.dials[0].1 else {
             return checker.report_violation("recovery", "a client of the core has no gateway");
@@ -265,79 +178,9 @@ impl Process {
         checker.report_violation("recovery", &text);
     }
 
-    /// Stops the workload, and cancels all outstanding calls.
-    pub(super) fn stop_workload(&mut self, checker: &mut Checker) {
-        self.activity = Activity::Idle;
-        for token in self.outstanding.keys().copied().collect::<Vec<_>>() {
-            self.cancel_call(checker, token);
-        }
-    }
-
-    // One-way messages.
-
-    pub(super) fn send(&mut self, checker: &mut Checker, index: usize) {
-        if self.stage != Stage::Working || self.activity == Activity::Idle {
-            return;
-        }
-        let Sender { dial, lane, .. } = self.senders[index];
-        let Some(handle) = self.dials[dial]
-            .1
-            .filter(|handle| self.driver.is_up(*handle))
-        else {
-            return self.schedule(checker.now, 50 * MILLI, Task::Send(index));
-        };
-        let lane = match lane.filter(|(known, _)| *known == handle) {
-            Some((_, lane)) => lane,
-            None => checker.open_lane(self.pid, [self.slot, self.dials[dial].0]),
-        };
-        self.senders[index].lane = Some((handle, lane));
-        let subject = format!("event-{index}");
-        let rest = self.senders[index].rest.take();
-        let mut burst = rest.unwrap_or_else(|| self.burst());
-        while burst.left > 0 {
-            let bytes = match burst.bytes {
-                Some(longest) => self.random.below(longest),
-                None => self.length(),
-            };
-            let payload = message(lane, checker.next_on(lane), bytes);
-            match self.driver.send(handle, &subject, &payload) {
-                Ok(()) => checker.sent(lane),
-                Err(Refusal::WouldBlock) => {
-                    checker.cover("a one-way message had to wait");
-                    let sender = &mut self.senders[index];
-                    (sender.rest, sender.is_waiting) = (Some(burst), true);
-                    return;
-                }
-                Err(_) => break,
-            }
-            burst.left -= 1;
-        }
-        if self.kind == ProcessKind::Visitor {
-            return self.leave(checker.now);
-        }
-        if self.activity == Activity::Busy && self.random.below(200) == 0 {
-            checker.cover("a peer was closed");
-            self.driver.close(handle);
-        }
-        let pause = 50 * MILLI + self.pause();
-        self.schedule(checker.now, pause, Task::Send(index));
-    }
-
-    /// Wakes the senders that were waiting for credit from this peer.
-    pub(super) fn send_again(&mut self, checker: &Checker, handle: PeerHandle) {
-        for index in 0..self.senders.len() {
-            let sender = &mut self.senders[index];
-            if sender.lane.is_some_and(|(known, _)| known == handle)
-                && std::mem::take(&mut sender.is_waiting)
-            {
-                self.schedule(checker.now, 0, Task::Send(index));
-            }
-        }
-    }
-
     /// Registers a worker at a gateway. The call stays open for as long as the gateway sends it
     /// jobs.
-    pub(super) fn register(&mut self, checker: &mut Checker, dial: usize) {
+    pub(crate) fn register(&mut self, checker: &mut Checker, dial: usize) {
         let handle = self.dials[dial].1.filter(|_| self.stage == Stage::Working);
         let Some(handle) = handle.filter(|_| self.activity != Activity::Idle) else {
             return;
@@ -357,10 +200,4 @@ impl Process {
             Err(_) => checker.end_call(number, REFUSED),
         }
     }
-}
-
-/// Builds a one-way message: the lane number, followed by a payload with its sequence number.
-fn message(lane: u64, number: u64, bytes: u64) -> Vec<u8> {
-    let rest = build_payload(number, Behaviour::Now, bytes);
-    [&lane.to_le_bytes()[..], &rest].concat()
 }

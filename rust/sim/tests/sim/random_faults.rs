@@ -3,10 +3,10 @@
 use std::process::Command;
 
 use ztransport_gossip::{Settings, Time};
-use ztransport_sim::checks::InvariantChecker;
 use ztransport_sim::experiments::{Options, run};
-use ztransport_sim::storm::{check_converged, replay, simulate};
-use ztransport_sim::world::{Protection, World, address};
+use ztransport_sim::membership::invariants::InvariantChecker;
+use ztransport_sim::membership::{Protection, World, address};
+use ztransport_sim::membership::{check_converged, replay, simulate};
 
 fn run_checked(world: &mut World, checker: &mut InvariantChecker, end: Time) {
     while let Some(index) = world.step(end, &mut |_, _| {}) {

@@ -40,7 +40,7 @@ impl Default for Network {
 }
 
 /// Returns true with the given probability.
-pub fn happens(random: &mut Random, probability: f64) -> bool {
+pub(super) fn happens(random: &mut Random, probability: f64) -> bool {
     probability > 0.0 && (random.word() >> 11) as f64 * (1.0 / (1_u64 << 53) as f64) < probability
 }
 

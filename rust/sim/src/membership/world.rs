@@ -10,10 +10,8 @@ use ztransport_gossip::seal::Label;
 use ztransport_gossip::wire::{Address, State};
 use ztransport_gossip::{Identity, Node, Settings, Time, Transmit, Via};
 
-use crate::network::{Network, happens};
-use crate::node::node_at;
-
-pub use crate::node::{CLUSTER, Observation, Protection, SimulatedNode, address};
+use super::network::{Network, happens};
+use super::node::{CLUSTER, Observation, Protection, SimulatedNode, address, node_at};
 
 /// An entry in the queue of future events: a datagram's arrival or a node's timer.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]

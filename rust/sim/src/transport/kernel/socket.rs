@@ -6,21 +6,21 @@ use std::net::{IpAddr, SocketAddr};
 
 use ztransport_engine::os::{Ready, Source};
 
-use super::identity::PresentedCertificate;
+use crate::transport::identity::PresentedCertificate;
 
 /// Identifies a simulated socket. Ids are never reused.
-pub(super) type SocketId = u32;
+pub(crate) type SocketId = u32;
 
 /// Linux's errno values, which the engine inspects.
-pub(super) const EPIPE: i32 = 32;
-pub(super) const EAGAIN: i32 = 11;
-pub(super) const EADDRINUSE: i32 = 98;
-pub(super) const ECONNRESET: i32 = 104;
-pub(super) const ECONNREFUSED: i32 = 111;
+pub(crate) const EPIPE: i32 = 32;
+pub(crate) const EAGAIN: i32 = 11;
+pub(crate) const EADDRINUSE: i32 = 98;
+pub(crate) const ECONNRESET: i32 = 104;
+pub(crate) const ECONNREFUSED: i32 = 111;
 
 /// A TCP segment in flight to a socket.
 #[derive(Debug)]
-pub(super) enum Segment {
+pub(crate) enum Segment {
     /// The SYN-ACK: the other side has accepted the connection.
     Opened,
     Data(Vec<u8>),
@@ -30,7 +30,7 @@ pub(super) enum Segment {
 }
 
 impl Segment {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Segment::Data(bytes) => bytes.len(),
             _ => 0,
@@ -39,7 +39,7 @@ impl Segment {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SocketState {
+pub(crate) enum SocketState {
     Connecting,
     Listening,
     Open,
@@ -49,44 +49,44 @@ pub(super) enum SocketState {
 
 /// A socket: one end of a connection, or a listener.
 #[derive(Debug)]
-pub(super) struct SimulatedSocket {
-    pub(super) pid: u32,
-    pub(super) state: SocketState,
-    pub(super) local: SocketAddr,
-    pub(super) remote: SocketAddr,
+pub(crate) struct SimulatedSocket {
+    pub(crate) pid: u32,
+    pub(crate) state: SocketState,
+    pub(crate) local: SocketAddr,
+    pub(crate) remote: SocketAddr,
     /// The IP addresses of the local and the remote machine. `remote` may be a service address
     /// instead.
-    pub(super) machines: [IpAddr; 2],
-    pub(super) other: Option<SocketId>,
+    pub(crate) machines: [IpAddr; 2],
+    pub(crate) other: Option<SocketId>,
     /// The bytes that have arrived but were not read yet.
-    pub(super) inbox: VecDeque<u8>,
+    pub(crate) inbox: VecDeque<u8>,
     /// The segments in flight to this socket, with their arrival times.
-    pub(super) in_flight: VecDeque<(u64, Segment)>,
+    pub(crate) in_flight: VecDeque<(u64, Segment)>,
     /// The number of data bytes in `flight`.
-    pub(super) in_flight_bytes: usize,
+    pub(crate) in_flight_bytes: usize,
     /// A stall: no segment is delivered before this time.
-    pub(super) clear_at: u64,
+    pub(crate) clear_at: u64,
     /// The maximum number of bytes that may be in flight or unread.
-    pub(super) buffer_bytes: usize,
+    pub(crate) buffer_bytes: usize,
     /// Whether the peer's FIN has arrived.
-    pub(super) ended: bool,
+    pub(crate) ended: bool,
     /// Whether this side has sent its FIN.
-    pub(super) finished: bool,
+    pub(crate) finished: bool,
     /// A pending errno, which the next read, write or connection check returns once.
-    pub(super) error: Option<i32>,
+    pub(crate) error: Option<i32>,
     /// Whether the connection has been reset.
-    pub(super) is_reset: bool,
+    pub(crate) is_reset: bool,
     /// Whether closing sends a reset, as with a zero `SO_LINGER`.
-    pub(super) is_abandoned: bool,
+    pub(crate) is_abandoned: bool,
     /// For a listener, the connections that wait to be accepted.
-    pub(super) backlog: VecDeque<SocketId>,
-    pub(super) watch: Option<(Source, bool, bool)>,
+    pub(crate) backlog: VecDeque<SocketId>,
+    pub(crate) watch: Option<(Source, bool, bool)>,
     /// The peer's certificate; `None` in plaintext.
-    pub(super) certificate: Option<PresentedCertificate>,
+    pub(crate) certificate: Option<PresentedCertificate>,
 }
 
 impl SimulatedSocket {
-    pub(super) fn new(
+    pub(crate) fn new(
         pid: u32,
         state: SocketState,
         local: SocketAddr,
@@ -116,13 +116,13 @@ impl SimulatedSocket {
     }
 
     /// The number of bytes that the peer may still send before this socket's buffer is full.
-    pub(super) fn free(&self) -> usize {
+    pub(crate) fn free(&self) -> usize {
         let taken = self.inbox.len() + self.in_flight_bytes;
         self.buffer_bytes.saturating_sub(taken)
     }
 
     /// The readiness that epoll would report, given `free` bytes of space in the peer's buffer.
-    pub(super) fn ready(&self, free: usize) -> Option<Ready> {
+    pub(crate) fn ready(&self, free: usize) -> Option<Ready> {
         let (source, reads, writes) = self.watch?;
         let is_over = self.error.is_some() || self.is_reset || (self.ended && self.finished);
         let has_input = !self.inbox.is_empty() || self.ended || !self.backlog.is_empty();
@@ -137,7 +137,7 @@ impl SimulatedSocket {
         (ready.readable || ready.writable).then_some(ready)
     }
 
-    pub(super) fn read(&mut self, into: &mut Vec<u8>, bytes_max: usize) -> io::Result<usize> {
+    pub(crate) fn read(&mut self, into: &mut Vec<u8>, bytes_max: usize) -> io::Result<usize> {
         let count = self.inbox.len().min(bytes_max);
         if count > 0 {
             let (front, back) = self.inbox.as_slices();
@@ -155,7 +155,7 @@ impl SimulatedSocket {
     }
 
     /// Fails with the pending error, or with `EPIPE` after a shutdown or reset.
-    pub(super) fn check_writable(&mut self) -> io::Result<()> {
+    pub(crate) fn check_writable(&mut self) -> io::Result<()> {
         match self.error.take() {
             Some(errno) => Err(io::Error::from_raw_os_error(errno)),
             None if self.finished || self.is_reset => Err(io::Error::from_raw_os_error(EPIPE)),

@@ -1,5 +1,12 @@
 //! One process: its engine, its tasks and its lifecycle.
 
+mod leaks;
+mod one_way;
+mod requests;
+mod serving;
+mod streaming;
+mod workload;
+
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -7,28 +14,24 @@ use ztransport_engine::{NodeKey, Poll, Protocol};
 use ztransport_gossip::random::Random;
 
 use super::checker::Checker;
-use super::clients::{Caller, Sender};
 use super::driver::{AppEvent, Driver, PeerHandle, RequestKey};
-use super::identity::Identity;
-use super::machine::Machine;
-use super::plan::{Plan, ProcessKind};
-use super::streaming::{Key, StreamSide};
+use super::identity::{Identity, ProcessKind};
+use super::kernel::Machine;
+use super::plan::Plan;
+use one_way::Sender;
+use requests::Caller;
+use streaming::{Key, StreamSide};
 
 const MILLI: u64 = 1_000_000;
 /// The grace period of a drain before connections are closed by force, as in the Python package's
 /// servers.
 const DRAIN_NANOS: u64 = 30_000 * MILLI;
 const REDIAL_NANOS: u64 = 500 * MILLI;
-/// A connection that holds more than this counts as having exercised flow control.
-const MUCH_BYTES: u64 = 128 << 10;
-/// The bytes that a connection may hold after quiescence: part of a HELLO, because connections are
-/// still replaced.
-const HELLO_BYTES_MAX: u64 = 256;
 const MEMORY_CHECK_NANOS: u64 = 20 * MILLI;
 
 /// A scheduled action of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Task {
+pub(crate) enum Task {
     Dial(usize),
     SendRequest(usize),
     Cancel(u64),
@@ -47,7 +50,7 @@ pub(super) enum Task {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     Working,
     /// The process is draining: it starts no new work, and finishes what is running.
     Draining,
@@ -56,7 +59,7 @@ pub(super) enum Stage {
 
 /// The current workload of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Activity {
+pub(crate) enum Activity {
     /// The full workload.
     Busy,
     /// A light workload without long polls or floods, used during recovery.
@@ -66,32 +69,32 @@ pub(super) enum Activity {
 }
 
 /// A simulated application: one engine, its workload and its scheduled tasks.
-pub(super) struct Process {
-    pub(super) pid: u32,
-    pub(super) slot: u32,
-    pub(super) kind: ProcessKind,
+pub(crate) struct Process {
+    pub(crate) pid: u32,
+    pub(crate) slot: u32,
+    pub(crate) kind: ProcessKind,
     /// The identity that the process claims in its HELLO.
     claim: Identity,
     /// Whether the process dials with Zeebe's protocol, which has no cancellation, confirmations or
     /// streams.
-    pub(super) speaks_zeebe: bool,
-    pub(super) stage: Stage,
-    pub(super) plan: Rc<Plan>,
-    pub(super) random: Random,
-    pub(super) driver: Driver,
-    pub(super) dial_node: NodeKey,
-    pub(super) listen_node: Option<NodeKey>,
+    pub(crate) speaks_zeebe: bool,
+    pub(crate) stage: Stage,
+    pub(crate) plan: Rc<Plan>,
+    pub(crate) random: Random,
+    pub(crate) driver: Driver,
+    pub(crate) dial_node: NodeKey,
+    pub(crate) listen_node: Option<NodeKey>,
     /// The slots that the process dials, each with its current peer if it has one.
-    pub(super) dials: Vec<(u32, Option<PeerHandle>)>,
-    pub(super) activity: Activity,
-    pub(super) senders: Vec<Sender>,
+    pub(crate) dials: Vec<(u32, Option<PeerHandle>)>,
+    pub(crate) activity: Activity,
+    pub(crate) senders: Vec<Sender>,
     /// The outstanding calls by token, each with its origin and request number.
-    pub(super) outstanding: BTreeMap<u64, (Caller, u64)>,
+    pub(crate) outstanding: BTreeMap<u64, (Caller, u64)>,
     /// The running handlers, each with its request number.
-    pub(super) handling: BTreeMap<RequestKey, u64>,
-    pub(super) streams: BTreeMap<Key, StreamSide>,
+    pub(crate) handling: BTreeMap<RequestKey, u64>,
+    pub(crate) streams: BTreeMap<Key, StreamSide>,
     /// The workers that are registered at this gateway, each with its open registration call.
-    pub(super) workers: Vec<(RequestKey, PeerHandle)>,
+    pub(crate) workers: Vec<(RequestKey, PeerHandle)>,
     tasks: BTreeMap<(u64, u64), Task>,
     serial: u64,
     /// The time of the next check of the memory invariant.
@@ -99,7 +102,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn new(
+    pub(crate) fn new(
         machine: Machine,
         slot: u32,
         kind: ProcessKind,
@@ -135,27 +138,27 @@ impl Process {
         }
     }
 
-    pub(super) fn listen(&mut self, address: &str) {
+    pub(crate) fn listen(&mut self, address: &str) {
         let node = self.driver.open(self.plan.settings(&self.claim));
         let bound = self.driver.engine.listen(node, address);
         bound.expect("the process's own address is free");
         self.listen_node = Some(node);
     }
 
-    pub(super) fn dial(&mut self, now: u64, slot: u32) {
+    pub(crate) fn dial(&mut self, now: u64, slot: u32) {
         let index = self.dials.len();
         self.dials.push((slot, None));
         self.schedule(now, 0, Task::Dial(index));
     }
 
-    pub(super) fn schedule(&mut self, now: u64, nanos: u64, task: Task) {
+    pub(crate) fn schedule(&mut self, now: u64, nanos: u64, task: Task) {
         self.serial += 1;
         self.tasks.insert((now + nanos, self.serial), task);
     }
 
     /// Runs one event loop iteration: polls the engine and runs due tasks. Returns the time at
     /// which it must run again.
-    pub(super) fn run(&mut self, checker: &mut Checker) -> Option<u64> {
+    pub(crate) fn run(&mut self, checker: &mut Checker) -> Option<u64> {
         let mut events = Vec::new();
         let more = loop {
             let polled = self.driver.poll(&mut events);
@@ -292,72 +295,10 @@ impl Process {
         }
     }
 
-    /// Checks that no connection makes this process hold more than `bytes_max`.
-    fn check_memory(&self, checker: &mut Checker, bytes_max: u64) {
-        for (connection, bytes) in self.driver.held_bytes() {
-            checker.cover("a connection was weighed");
-            if bytes > bytes_max {
-                let (kind, slot) = (self.kind, self.slot);
-                let text = format!(
-                    "{connection:?} makes the {kind:?} of slot {slot} hold {bytes} bytes of {bytes_max}"
-                );
-                checker.report_violation("memory", &text);
-            } else if bytes > MUCH_BYTES {
-                checker.cover("a peer made a node hold much");
-            }
-        }
-    }
-
-    /// Checks for leaks after quiescence: no credit is held, and no call, stream or byte is
-    /// pending.
-    pub(super) fn check_quiet(&self, checker: &mut Checker) {
-        // A Zeebe client that lost power in mid-message leaves a partial message behind, until the
-        // timeout for slow messages closes the connection.
-        let left = if self.plan.zeebe > 0 {
-            self.plan.workload.bytes
-        } else {
-            0
-        };
-        self.check_memory(checker, HELLO_BYTES_MAX + left);
-        if let Some(found) = self.driver.engine.node_statistics(self.dial_node) {
-            checker.check_losses(self.pid, found.protocol.unconfirmed);
-            if found.closed.contains_key("certificate_expired") {
-                checker.cover("a certificate expired");
-            }
-        }
-        let window = u64::from(self.plan.limits.request_window_count);
-        for peer in self.driver.peers() {
-            let Some(found) = self.driver.engine.peer_statistics(peer) else {
-                continue;
-            };
-            checker.cover("a peer was looked at after quiet");
-            let credit = found.protocol.request_credit;
-            let protocol = self.driver.engine.peer_info(peer).map(|info| info.protocol);
-            let missing = match protocol {
-                Some("zt/1") if self.driver.engine.is_up(peer) => window.saturating_sub(credit),
-                _ => 0,
-            };
-            let left = [
-                ("calls wait", found.pending_calls as u64),
-                ("bytes wait to be written", found.queue_bytes as u64),
-                ("requests have no reply", found.protocol.requests_in_flight),
-                ("requests run", found.protocol.requests_running),
-                ("streams are open", found.protocol.streams_open),
-                ("requests of credit are missing", missing),
-            ];
-            let Some((what, count)) = left.into_iter().find(|(_, count)| *count > 0) else {
-                continue;
-            };
-            let (kind, slot) = (self.kind, self.slot);
-            let text = format!("{count} {what} at the {kind:?} of slot {slot}, with {peer:?}");
-            checker.report_violation("credit", &text);
-        }
-    }
-
     // Shutdown.
 
     /// Starts a graceful shutdown, in which running work may finish.
-    pub(super) fn leave(&mut self, now: u64) {
+    pub(crate) fn leave(&mut self, now: u64) {
         if self.stage != Stage::Working {
             return;
         }
@@ -398,6 +339,6 @@ impl Process {
 }
 
 /// The stable service address of a slot, which leads to its current process.
-pub(super) fn address_of(slot: u32) -> String {
+pub(crate) fn address_of(slot: u32) -> String {
     format!("10.0.{slot}.1:7000")
 }

@@ -4,15 +4,16 @@ use ztransport_engine::Refusal;
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
-use super::checker::Checker;
-use super::driver::{MessageCredit, PeerHandle, RequestKey};
-use super::payload::{Behaviour, behaviour_of, build_payload, number_of};
-use super::plan::ProcessKind;
-use super::process::{Process, Task};
+use crate::transport::checker::Checker;
+use crate::transport::driver::{MessageCredit, PeerHandle, RequestKey};
+use crate::transport::identity::ProcessKind;
+use crate::transport::payload::{Behaviour, behaviour_of, build_payload, number_of};
+
+use super::{Process, Task};
 
 impl Process {
     /// Dispatches an incoming request by the process's role and the subject.
-    pub(super) fn serve(
+    pub(crate) fn serve(
         &mut self,
         checker: &mut Checker,
         request: RequestKey,
@@ -110,7 +111,7 @@ impl Process {
         Some(number)
     }
 
-    pub(super) fn reply(&mut self, checker: &mut Checker, request: RequestKey) {
+    pub(crate) fn reply(&mut self, checker: &mut Checker, request: RequestKey) {
         if let Some(number) = self.finish_handler(checker, request) {
             let bytes = self.length();
             self.driver
@@ -119,7 +120,7 @@ impl Process {
     }
 
     /// Ends a cancelled handler. It still sends a fault, which returns the request's credit.
-    pub(super) fn abort(&mut self, checker: &mut Checker, request: RequestKey) {
+    pub(crate) fn abort(&mut self, checker: &mut Checker, request: RequestKey) {
         if self.finish_handler(checker, request).is_some() {
             checker.cover("a handler was cancelled");
             self.driver
@@ -128,7 +129,7 @@ impl Process {
     }
 
     /// Handles a one-way message. A gateway forwards odd-numbered lanes to a broker.
-    pub(super) fn on_message(
+    pub(crate) fn on_message(
         &mut self,
         checker: &mut Checker,
         subject: &str,

@@ -5,12 +5,13 @@ use std::collections::VecDeque;
 
 use ztransport_proto::fault::FaultCode;
 
-use super::checker::Checker;
-use super::driver::{RequestKey, StreamEvent};
-use super::flows::opposite;
-use super::payload::{Behaviour, build_payload, number_of};
-use super::plan::{ProcessKind, one_of};
-use super::process::{Activity, Process, Stage, Task};
+use crate::transport::checker::{Checker, opposite};
+use crate::transport::driver::{RequestKey, StreamEvent};
+use crate::transport::identity::ProcessKind;
+use crate::transport::payload::{Behaviour, build_payload, number_of};
+use crate::transport::plan::one_of;
+
+use super::{Activity, Process, Stage, Task};
 
 const MILLI: u64 = 1_000_000;
 
@@ -18,11 +19,11 @@ const MILLI: u64 = 1_000_000;
 const READER_QUIT: FaultCode = FaultCode::Rejected(FaultCode::REJECTED_MIN);
 
 /// Identifies a stream within one process.
-pub(super) type Key = RequestKey;
+pub(crate) type Key = RequestKey;
 
 /// One process's side of a stream.
 #[derive(Debug)]
-pub(super) struct StreamSide {
+pub(crate) struct StreamSide {
     /// The messages that have arrived but were not read yet.
     unread: VecDeque<Vec<u8>>,
     has_ended: bool,
@@ -62,13 +63,13 @@ enum ReaderFault {
 }
 
 impl Process {
-    pub(super) fn start_stream_writers(&mut self, now: u64) {
+    pub(crate) fn start_stream_writers(&mut self, now: u64) {
         for opener in 0..self.plan.workload.writers {
             self.schedule(now, 0, Task::Open(opener));
         }
     }
 
-    pub(super) fn open_stream(&mut self, checker: &mut Checker, opener: usize) {
+    pub(crate) fn open_stream(&mut self, checker: &mut Checker, opener: usize) {
         if self.stage != Stage::Working || self.activity == Activity::Idle {
             return;
         }
@@ -160,7 +161,7 @@ impl Process {
         }
     }
 
-    pub(super) fn on_stream_event(&mut self, checker: &mut Checker, key: Key, event: StreamEvent) {
+    pub(crate) fn on_stream_event(&mut self, checker: &mut Checker, key: Key, event: StreamEvent) {
         let Some(side) = self.streams.get_mut(&key) else {
             if let StreamEvent::Opened(opening) = event {
                 self.on_stream_opened(checker, key, &opening);
@@ -227,7 +228,7 @@ impl Process {
         self.driver.finish_stream(key);
     }
 
-    pub(super) fn resume_stream(&mut self, checker: &mut Checker, key: Key) {
+    pub(crate) fn resume_stream(&mut self, checker: &mut Checker, key: Key) {
         if let Some(Role::Endpoint(end)) = self.streams.get_mut(&key).map(|side| &mut side.role) {
             end.is_paused = false;
             self.read_messages(checker, key);

@@ -7,10 +7,10 @@ use ztransport_proto::event::Body;
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
-use super::driver::{Driver, MessageCredit, PeerHandle, RequestKey};
+use super::{Driver, MessageCredit, PeerHandle, RequestKey};
 
 impl Driver {
-    pub(super) fn connect(
+    pub(crate) fn connect(
         &mut self,
         node: NodeKey,
         address: &str,
@@ -27,11 +27,11 @@ impl Driver {
             .unwrap_or_else(|| self.register_peer(peer)))
     }
 
-    pub(super) fn is_up(&self, handle: PeerHandle) -> bool {
+    pub(crate) fn is_up(&self, handle: PeerHandle) -> bool {
         self.peers[handle].is_up && !self.peers[handle].is_gone
     }
 
-    pub(super) fn request(
+    pub(crate) fn request(
         &mut self,
         handle: PeerHandle,
         subject: &str,
@@ -49,7 +49,7 @@ impl Driver {
     }
 
     /// Cancels a call. Returns false if it had already ended.
-    pub(super) fn withdraw(&mut self, token: u64) -> bool {
+    pub(crate) fn withdraw(&mut self, token: u64) -> bool {
         let Some(call) = self.calls.remove(&token) else {
             return false;
         };
@@ -59,7 +59,7 @@ impl Driver {
         true
     }
 
-    pub(super) fn send(
+    pub(crate) fn send(
         &mut self,
         handle: PeerHandle,
         subject: &str,
@@ -70,7 +70,7 @@ impl Driver {
             .send(peer, subject, Body::Borrowed(payload), &[])
     }
 
-    pub(super) fn consume(&mut self, credit: MessageCredit) {
+    pub(crate) fn consume(&mut self, credit: MessageCredit) {
         self.engine
             .release(credit.connection, credit.number, 1, credit.bytes);
     }
@@ -85,7 +85,7 @@ impl Driver {
     }
 
     /// Replies to a request. A refusal is ignored, since it means that the caller is gone.
-    pub(super) fn reply(&mut self, request: RequestKey, payload: &[u8]) {
+    pub(crate) fn reply(&mut self, request: RequestKey, payload: &[u8]) {
         self.finish_request(request);
         let _ = self
             .engine
@@ -93,14 +93,14 @@ impl Driver {
     }
 
     /// Fails a request. A refusal is ignored, since it means that the caller is gone.
-    pub(super) fn fault(&mut self, request: RequestKey, code: FaultCode, retry: Retry) {
+    pub(crate) fn fault(&mut self, request: RequestKey, code: FaultCode, retry: Retry) {
         self.finish_request(request);
         let _ = self
             .engine
             .fault(request.connection, request.id, code, retry, "");
     }
 
-    pub(super) fn forward(
+    pub(crate) fn forward(
         &mut self,
         request: RequestKey,
         to: PeerHandle,
@@ -121,7 +121,7 @@ impl Driver {
     }
 
     /// Forwards a one-way message. The engine returns the credit to its sender.
-    pub(super) fn forward_send(
+    pub(crate) fn forward_send(
         &mut self,
         credit: MessageCredit,
         to: PeerHandle,
@@ -139,11 +139,11 @@ impl Driver {
     }
 
     /// Closes a peer gracefully.
-    pub(super) fn close(&mut self, handle: PeerHandle) {
+    pub(crate) fn close(&mut self, handle: PeerHandle) {
         self.engine.close_peer(self.peers[handle].peer);
     }
 
-    pub(super) fn open_stream(
+    pub(crate) fn open_stream(
         &mut self,
         handle: PeerHandle,
         subject: &str,
@@ -157,34 +157,34 @@ impl Driver {
         Ok(stream)
     }
 
-    pub(super) fn stream_send(&mut self, key: RequestKey, payload: &[u8]) -> Result<(), Refusal> {
+    pub(crate) fn stream_send(&mut self, key: RequestKey, payload: &[u8]) -> Result<(), Refusal> {
         self.engine
             .stream_send(key.connection, key.id, Body::Borrowed(payload))
     }
 
     /// Ends the sending half of a stream, if the stream still exists.
-    pub(super) fn finish_stream(&mut self, key: RequestKey) {
+    pub(crate) fn finish_stream(&mut self, key: RequestKey) {
         let _ = self.engine.stream_finish(key.connection, key.id);
     }
 
-    pub(super) fn reset_stream(&mut self, key: RequestKey, code: FaultCode) {
+    pub(crate) fn reset_stream(&mut self, key: RequestKey, code: FaultCode) {
         self.held.drop_all(key);
         self.engine
             .stream_reset(key.connection, key.id, code, Retry::Unknown, "");
     }
 
-    pub(super) fn release_stream(&mut self, key: RequestKey, count: u32, bytes: u64) {
+    pub(crate) fn release_stream(&mut self, key: RequestKey, count: u32, bytes: u64) {
         self.held.consume(key, bytes);
         self.engine
             .release_stream(key.connection, key.id, count, bytes);
     }
 
-    pub(super) fn await_stream(&mut self, key: RequestKey) {
+    pub(crate) fn await_stream(&mut self, key: RequestKey) {
         self.engine.await_stream(key.connection, key.id);
     }
 
     /// Iterates over the peers that have not been closed permanently.
-    pub(super) fn peers(&self) -> impl Iterator<Item = PeerKey> {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = PeerKey> {
         let open = self.peers.iter().filter(|state| !state.is_gone);
         open.map(|state| state.peer)
     }

@@ -1,10 +1,16 @@
 //! The invariant checker: an independent record of what was sent, handled and replied to.
 
+mod one_way;
+mod streams;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use ztransport_proto::fault::{FaultCode, Retry};
 
-use super::flows::{Lane, Stream};
+use one_way::Lane;
+use streams::Stream;
+
+pub(crate) use streams::opposite;
 
 const MILLI: u64 = 1_000_000;
 /// A deadline may fire this much early, because deadlines are sent in whole milliseconds.
@@ -15,7 +21,7 @@ const DELAY_NANOS_MAX: u64 = 2_000 * MILLI;
 
 /// The end of a call, as its caller sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     /// A reply arrived, which carries this request number.
     Reply(u64),
     /// The call failed with this code and retry advice.
@@ -46,19 +52,19 @@ struct Call {
 /// The history of a run, and its first invariant violation.
 #[derive(Debug, Default)]
 pub struct Checker {
-    pub(super) now: u64,
+    pub(crate) now: u64,
     calls: BTreeMap<u64, Call>,
-    pub(super) lanes: Vec<Lane>,
-    pub(super) streams: Vec<Stream>,
+    pub(crate) lanes: Vec<Lane>,
+    pub(crate) streams: Vec<Stream>,
     /// The slots whose processes claim an identity that their certificate does not have.
-    pub(super) impostors: BTreeSet<u32>,
+    pub(crate) impostors: BTreeSet<u32>,
     /// Per slot, the time until which a graceful restart may delay calls. It must not lose
     /// messages.
-    pub(super) restarting_until: BTreeMap<u32, u64>,
+    pub(crate) restarting_until: BTreeMap<u32, u64>,
     /// The processes that use Zeebe's protocol, which does not confirm one-way messages.
-    pub(super) unconfirmed: BTreeSet<u32>,
+    pub(crate) unconfirmed: BTreeSet<u32>,
     /// Per slot, the time until which a fault may lose or delay its traffic.
-    pub(super) faulty_until: BTreeMap<u32, u64>,
+    pub(crate) faulty_until: BTreeMap<u32, u64>,
     /// The number of times that each notable state and each fault was reached.
     pub coverage: BTreeMap<&'static str, u64>,
     /// The first invariant violation, if any.
@@ -69,18 +75,18 @@ pub struct Checker {
 
 impl Checker {
     /// Counts that a notable state or fault was reached. The label becomes a key of the record.
-    pub(super) fn cover(&mut self, detail: &'static str) {
+    pub(crate) fn cover(&mut self, detail: &'static str) {
         *self.coverage.entry(detail).or_default() += 1;
     }
 
     /// Appends a timestamped line to the trace.
-    pub(super) fn log(&mut self, text: &str) {
+    pub(crate) fn log(&mut self, text: &str) {
         let seconds = self.now as f64 / 1e9;
         self.trace.push(format!("{seconds:12.6} {text}"));
     }
 
     /// Records an invariant violation. Only the first is kept as the result of the run.
-    pub(super) fn report_violation(&mut self, invariant: &str, detail: &str) {
+    pub(crate) fn report_violation(&mut self, invariant: &str, detail: &str) {
         let seconds = self.now as f64 / 1e9;
         self.log(&format!("broken: {invariant}: {detail}"));
         self.violation
@@ -89,7 +95,7 @@ impl Checker {
 
     /// Reports a violation if the process in `slot`, which has just succeeded at something, is an
     /// impostor.
-    pub(super) fn check_not_impostor(&mut self, slot: u32, done: &str) {
+    pub(crate) fn check_not_impostor(&mut self, slot: u32, done: &str) {
         if self.impostors.contains(&slot) {
             let text = format!(
                 "the process of slot {slot} {done}, but its certificate does not match its claim"
@@ -98,8 +104,20 @@ impl Checker {
         }
     }
 
+    /// Records that a fault may lose or delay a slot's traffic until the given time.
+    pub(crate) fn mark_fault(&mut self, slot: u32, until: u64) {
+        let faulty_until = self.faulty_until.entry(slot).or_default();
+        *faulty_until = until.max(*faulty_until);
+    }
+
+    /// Whether a fault has affected any of `slots` at or after the time `since`.
+    pub(crate) fn is_affected(&self, slots: &[u32], since: u64) -> bool {
+        let mut faulty_until = slots.iter().filter_map(|slot| self.faulty_until.get(slot));
+        faulty_until.any(|until| *until >= since)
+    }
+
     /// Records a call that is about to be sent, and returns its unique request number.
-    pub(super) fn begin_call(&mut self, caller: u32, slot: u32, timeout: Option<u64>) -> u64 {
+    pub(crate) fn begin_call(&mut self, caller: u32, slot: u32, timeout: Option<u64>) -> u64 {
         let number = self.calls.len() as u64 + 1;
         let call = Call {
             caller,
@@ -116,7 +134,7 @@ impl Checker {
     }
 
     /// Requires a prompt reply to a call, whose handler in `slot` is immediate and connected.
-    pub(super) fn expect_prompt_reply(&mut self, number: u64, slot: u32) {
+    pub(crate) fn expect_prompt_reply(&mut self, number: u64, slot: u32) {
         if let Some(call) = self.calls.get_mut(&number) {
             call.prompt_server = Some(slot);
         }
@@ -153,7 +171,7 @@ impl Checker {
 
     /// Records that a handler has started, and checks that the request was sent and is handled only
     /// once.
-    pub(super) fn begin_handler(&mut self, number: u64, handler: u32) {
+    pub(crate) fn begin_handler(&mut self, number: u64, handler: u32) {
         let Some(call) = self.calls.get_mut(&number) else {
             return self.report_violation("answers", &format!("request {number} was never sent"));
         };
@@ -168,7 +186,7 @@ impl Checker {
     }
 
     /// Records that a handler has finished or was cancelled.
-    pub(super) fn end_handler(&mut self, number: u64, handler: u32) {
+    pub(crate) fn end_handler(&mut self, number: u64, handler: u32) {
         if let Some(call) = self.calls.get_mut(&number)
             && let Some(index) = call.running.iter().position(|pid| *pid == handler)
         {
@@ -178,7 +196,7 @@ impl Checker {
 
     /// Records a call's outcome, and checks that it is the only one, the right reply and no early
     /// timeout.
-    pub(super) fn end_call(&mut self, number: u64, outcome: Outcome) {
+    pub(crate) fn end_call(&mut self, number: u64, outcome: Outcome) {
         let now = self.now;
         let Some(call) = self.calls.get_mut(&number) else {
             return;
@@ -226,7 +244,7 @@ impl Checker {
     }
 
     /// Records that a process has ended, which orphans its calls and stops its handlers.
-    pub(super) fn end_process(&mut self, pid: u32) {
+    pub(crate) fn end_process(&mut self, pid: u32) {
         let now = self.now;
         for call in self.calls.values_mut() {
             call.running.retain(|handler| *handler != pid);
@@ -238,7 +256,7 @@ impl Checker {
 
     /// Checks after quiescence that every call has ended, no handler is running, and no message or
     /// stream is unaccounted for.
-    pub(super) fn check_quiet(&mut self) {
+    pub(crate) fn check_quiet(&mut self) {
         let unended = self.calls.iter().find(|(_, call)| call.outcome.is_none());
         if let Some((number, call)) = unended {
             let (began, caller) = (call.began as f64 / 1e9, call.caller);

@@ -1,8 +1,8 @@
 //! Partitions that last longer than dead members are remembered (G-58).
 
 use ztransport_gossip::{EventKind, Settings, Time};
-use ztransport_sim::checks::{InvariantChecker, Snapshot, check_same_views};
-use ztransport_sim::world::{Protection, World, address};
+use ztransport_sim::membership::invariants::{InvariantChecker, Snapshot, check_same_views};
+use ztransport_sim::membership::{Protection, World, address};
 
 fn seconds(count: u64) -> Time {
     Time::ZERO.after_millis(count * 1_000)

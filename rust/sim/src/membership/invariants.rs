@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ztransport_gossip::Node;
 use ztransport_gossip::wire::State;
 
-use crate::world::World;
+use super::world::World;
 
 /// The state that one member's view has for one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -235,7 +235,7 @@ impl InvariantChecker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::Protection;
+    use crate::membership::Protection;
     use ztransport_gossip::Settings;
 
     fn entry(generation: u64, incarnation: u32, state: State) -> ViewEntry {

@@ -2,21 +2,21 @@
 
 use ztransport_engine::os::{Ready, Source};
 
-use super::kernel::{Kernel, Scheduled};
+use super::{Kernel, Scheduled};
 
 /// The maximum scheduling latency between a wake-up and the process running.
 const WAKE_NANOS_MAX: u64 = 40_000;
 
 /// The scheduling state and clock of one process.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Schedule {
+pub(crate) struct Schedule {
     started_at: u64,
     /// The time at which the process is next scheduled to run.
     at: Option<u64>,
     /// The virtual CPU time that the process has used since it last woke up.
     spent: u64,
     busy_until: u64,
-    pub(super) frozen_until: u64,
+    pub(crate) frozen_until: u64,
     /// The virtual nanoseconds that each clock read costs, which sets the speed of the process.
     step: u64,
     alarm: Option<u64>,
@@ -24,7 +24,7 @@ pub(super) struct Schedule {
 
 impl Kernel {
     /// Starts scheduling a process. Its clock advances by `step` on every read.
-    pub(super) fn start(&mut self, pid: u32, step: u64) {
+    pub(crate) fn start(&mut self, pid: u32, step: u64) {
         let started_at = self.now;
         let schedule = Schedule {
             started_at,
@@ -36,7 +36,7 @@ impl Kernel {
     }
 
     /// Schedules a process to run at `at`, unless it is already scheduled earlier.
-    pub(super) fn run_at(&mut self, pid: u32, at: u64) {
+    pub(crate) fn run_at(&mut self, pid: u32, at: u64) {
         let Some(schedule) = self.schedules.get_mut(&pid) else {
             return;
         };
@@ -48,7 +48,7 @@ impl Kernel {
         }
     }
 
-    pub(super) fn may_run(&mut self, pid: u32, time: u64) -> bool {
+    pub(crate) fn may_run(&mut self, pid: u32, time: u64) -> bool {
         let Some(schedule) = self.schedules.get_mut(&pid) else {
             return false;
         };
@@ -68,7 +68,7 @@ impl Kernel {
 
     /// Puts a process to sleep until its timer fires, or reschedules it at once if a socket is
     /// ready.
-    pub(super) fn finish_run(&mut self, pid: u32) {
+    pub(crate) fn finish_run(&mut self, pid: u32) {
         let Some(schedule) = self.schedules.get_mut(&pid) else {
             return;
         };
@@ -84,12 +84,12 @@ impl Kernel {
         }
     }
 
-    pub(super) fn wake(&mut self, pid: u32) {
+    pub(crate) fn wake(&mut self, pid: u32) {
         let at = self.now + self.random.below(WAKE_NANOS_MAX);
         self.run_at(pid, at);
     }
 
-    pub(super) fn freeze(&mut self, pid: u32, until: u64) {
+    pub(crate) fn freeze(&mut self, pid: u32, until: u64) {
         if let Some(schedule) = self.schedules.get_mut(&pid) {
             schedule.frozen_until = until;
             schedule.at = None;
@@ -98,7 +98,7 @@ impl Kernel {
     }
 
     /// Reads a process's clock, in nanoseconds since it started, and charges it for the read.
-    pub(super) fn clock(&mut self, pid: u32) -> u64 {
+    pub(crate) fn clock(&mut self, pid: u32) -> u64 {
         let now = self.now;
         let Some(schedule) = self.schedules.get_mut(&pid) else {
             return now;
@@ -107,14 +107,14 @@ impl Kernel {
         now + schedule.spent - schedule.started_at
     }
 
-    pub(super) fn set_alarm(&mut self, pid: u32, nanos: Option<u64>) {
+    pub(crate) fn set_alarm(&mut self, pid: u32, nanos: Option<u64>) {
         let now = self.now;
         if let Some(schedule) = self.schedules.get_mut(&pid) {
             schedule.alarm = nanos.map(|nanos| now + schedule.spent + nanos);
         }
     }
 
-    pub(super) fn wait(&mut self, pid: u32, ready: &mut Vec<Ready>) {
+    pub(crate) fn wait(&mut self, pid: u32, ready: &mut Vec<Ready>) {
         let first = ready.len();
         let own = self.sockets.values().filter(|socket| socket.pid == pid);
         ready.extend(own.filter_map(|socket| socket.ready(self.free_of(socket))));
@@ -137,7 +137,7 @@ impl Kernel {
     }
 
     /// Stops scheduling a process. Its sockets close when their handles are dropped.
-    pub(super) fn stop(&mut self, pid: u32) {
+    pub(crate) fn stop(&mut self, pid: u32) {
         self.schedules.remove(&pid);
         self.certificates.remove(&pid);
     }

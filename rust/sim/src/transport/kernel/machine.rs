@@ -10,26 +10,26 @@ use ztransport_engine::Failure;
 use ztransport_engine::os::{Clock, Os, PeerIdentity, Ready, SockAddr, Socket, Source};
 use ztransport_proto::time::Time;
 
-use super::identity::PresentedCertificate;
-use super::kernel::Kernel;
+use super::Kernel;
 use super::socket::{EAGAIN, SocketId};
+use crate::transport::identity::PresentedCertificate;
 
 /// One process's interface to the simulated kernel.
 #[derive(Clone)]
-pub(super) struct Machine {
-    pub(super) kernel: Rc<RefCell<Kernel>>,
-    pub(super) pid: u32,
-    pub(super) ip: IpAddr,
+pub(crate) struct Machine {
+    pub(crate) kernel: Rc<RefCell<Kernel>>,
+    pub(crate) pid: u32,
+    pub(crate) ip: IpAddr,
 }
 
 /// A process's handle to a simulated socket, which closes it when dropped.
-pub(super) struct SocketHandle {
+pub(crate) struct SocketHandle {
     kernel: Rc<RefCell<Kernel>>,
     id: SocketId,
 }
 
 /// The virtual clock and timer of one process.
-pub(super) struct ProcessClock(Machine);
+pub(crate) struct ProcessClock(Machine);
 
 impl Machine {
     fn handle(&self, id: SocketId) -> SocketHandle {

@@ -1,7 +1,10 @@
 //! The simulator's counterpart of the Python binding. It drives one engine like an event loop and
 //! maps names to keys, without protocol rules of its own.
 
-use std::cmp::Ordering;
+mod commands;
+mod events;
+mod held_bytes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use ztransport_engine::{
@@ -10,133 +13,43 @@ use ztransport_engine::{
 };
 use ztransport_proto::event::{Event, Payload};
 use ztransport_proto::fault::{FaultCode, Retry};
-use ztransport_proto::time::Time;
 
-use super::held_bytes::HeldBytes;
-use super::machine::Machine;
+use super::kernel::Machine;
+use held_bytes::HeldBytes;
 
-/// The application's handle to a peer: an index into the driver's table of peers.
-pub(super) type PeerHandle = usize;
+pub(crate) use events::{AppEvent, MessageCredit, PeerHandle, RequestKey, StreamEvent};
 
-/// Identifies an incoming request, or a stream. Unlike wire ids, its serial number is never reused.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RequestKey {
-    serial: u64,
-    pub(super) connection: ConnectionKey,
-    pub(super) id: u64,
-}
-
-impl PartialEq for RequestKey {
-    fn eq(&self, other: &RequestKey) -> bool {
-        self.serial == other.serial
-    }
-}
-
-impl Eq for RequestKey {}
-
-impl PartialOrd for RequestKey {
-    fn partial_cmp(&self, other: &RequestKey) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for RequestKey {
-    fn cmp(&self, other: &RequestKey) -> Ordering {
-        self.serial.cmp(&other.serial)
-    }
-}
-
-/// An event for the application.
-#[derive(Debug)]
-pub(super) enum AppEvent {
-    /// A peer was accepted, or a dialled peer has connected.
-    Up(PeerHandle),
-    /// A peer was closed permanently, and will not be redialled.
-    Gone(PeerHandle),
-    /// Sending to this peer may be retried after a refusal.
-    Credit(PeerHandle),
-    /// An incoming request, to be passed to a handler.
-    Request {
-        request: RequestKey,
-        handle: PeerHandle,
-        subject: String,
-        payload: Vec<u8>,
-        deadline: Option<Time>,
-    },
-    /// The caller of a request has cancelled it or disconnected.
-    Cancelled(RequestKey),
-    /// An incoming one-way message. Its credit is held until `consume` is called.
-    Message {
-        subject: String,
-        payload: Vec<u8>,
-        credit: MessageCredit,
-    },
-    /// One of the process's connections has closed.
-    Closed,
-    /// A peer was rejected because its certificate did not match its claim.
-    Refused,
-    /// The engine reports that forwarded one-way messages were lost.
-    Undelivered,
-    /// An event on an open stream.
-    Stream(RequestKey, StreamEvent),
-    /// The outgoing call with this token has ended.
-    Ended(u64, Result<Vec<u8>, (FaultCode, Retry)>),
-    /// A draining node has no more work in flight.
-    Drained(NodeKey),
-}
-
-/// An event for a stream's owner.
-#[derive(Debug)]
-pub(super) enum StreamEvent {
-    Opened(Vec<u8>),
-    Data(Vec<u8>),
-    End,
-    Credit,
-    /// The total number of messages that the reader has consumed.
-    Acknowledged(u64),
-    Reset(FaultCode),
-    Closed,
-}
-
-/// The credit that a received one-way message holds: its connection, subject number and size.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct MessageCredit {
-    pub(super) connection: ConnectionKey,
-    pub(super) number: u16,
-    pub(super) bytes: u64,
-}
-
-pub(super) struct PeerState {
-    pub(super) peer: PeerKey,
-    pub(super) is_up: bool,
-    pub(super) is_gone: bool,
+pub(crate) struct PeerState {
+    pub(crate) peer: PeerKey,
+    pub(crate) is_up: bool,
+    pub(crate) is_gone: bool,
 }
 
 /// An engine and the binding's state for it.
-pub(super) struct Driver {
-    pub(super) engine: Engine<Machine>,
-    pub(super) batch: Batch,
+pub(crate) struct Driver {
+    pub(crate) engine: Engine<Machine>,
+    pub(crate) batch: Batch,
     /// The subject names that peers have declared, by connection and subject number.
     subjects: BTreeMap<ConnectionKey, BTreeMap<u16, String>>,
-    pub(super) peers: Vec<PeerState>,
-    pub(super) calls: BTreeMap<u64, CallKey>,
+    pub(crate) peers: Vec<PeerState>,
+    pub(crate) calls: BTreeMap<u64, CallKey>,
     /// The tokens of cancelled calls, for which the engine must report no result.
-    pub(super) withdrawn: BTreeSet<u64>,
+    pub(crate) withdrawn: BTreeSet<u64>,
     /// The requests whose handlers are running, by connection and wire id.
-    pub(super) running: BTreeMap<(ConnectionKey, u64), RequestKey>,
-    pub(super) streams: BTreeMap<(ConnectionKey, u64), RequestKey>,
+    pub(crate) running: BTreeMap<(ConnectionKey, u64), RequestKey>,
+    pub(crate) streams: BTreeMap<(ConnectionKey, u64), RequestKey>,
     /// The received bytes that the application has not replied to or consumed yet.
-    pub(super) held: HeldBytes,
+    pub(crate) held: HeldBytes,
     serial: u64,
-    pub(super) token: u64,
+    pub(crate) token: u64,
     /// Peer events that have not been copied to the run's trace yet.
-    pub(super) trace: Vec<String>,
+    pub(crate) trace: Vec<String>,
     /// The first breach of the engine's API contract, if any.
-    pub(super) violation: Option<String>,
+    pub(crate) violation: Option<String>,
 }
 
 impl Driver {
-    pub(super) fn new(machine: Machine) -> Driver {
+    pub(crate) fn new(machine: Machine) -> Driver {
         let engine = Engine::on(machine, EngineSettings::default());
         Driver {
             engine: engine.expect("a simulated machine has a clock"),
@@ -155,13 +68,13 @@ impl Driver {
         }
     }
 
-    pub(super) fn open(&mut self, settings: NodeSettings) -> NodeKey {
+    pub(crate) fn open(&mut self, settings: NodeSettings) -> NodeKey {
         let node = self.engine.open_node(settings);
         node.expect("the settings of a plan are in range")
     }
 
     /// Polls the engine for one batch, and appends the resulting application events to `events`.
-    pub(super) fn poll(&mut self, events: &mut Vec<AppEvent>) -> Poll {
+    pub(crate) fn poll(&mut self, events: &mut Vec<AppEvent>) -> Poll {
         let mut batch = std::mem::take(&mut self.batch);
         let polled = self.engine.poll(&mut batch);
         let polled = polled.expect("the simulated poller does not fail");
@@ -332,7 +245,7 @@ impl Driver {
         events.extend(found.map(|stream| AppEvent::Stream(stream, stream_event)));
     }
 
-    pub(super) fn new_key(&mut self, connection: ConnectionKey, id: u64) -> RequestKey {
+    pub(crate) fn new_key(&mut self, connection: ConnectionKey, id: u64) -> RequestKey {
         self.serial += 1;
         let serial = self.serial;
         RequestKey {
@@ -342,7 +255,7 @@ impl Driver {
         }
     }
 
-    pub(super) fn register_peer(&mut self, peer: PeerKey) -> PeerHandle {
+    pub(crate) fn register_peer(&mut self, peer: PeerKey) -> PeerHandle {
         let handle = self.peers.len();
         self.peers.push(PeerState {
             peer,
@@ -356,7 +269,7 @@ impl Driver {
         handle
     }
 
-    pub(super) fn handle_of(&mut self, peer: PeerKey) -> Option<PeerHandle> {
+    pub(crate) fn handle_of(&mut self, peer: PeerKey) -> Option<PeerHandle> {
         self.engine.peer_value(peer)?.get_mut().copied()
     }
 
@@ -381,7 +294,7 @@ impl Driver {
     }
 
     /// The received bytes that the engine and the application still hold, per connection.
-    pub(super) fn held_bytes(&self) -> impl Iterator<Item = (ConnectionKey, u64)> {
+    pub(crate) fn held_bytes(&self) -> impl Iterator<Item = (ConnectionKey, u64)> {
         self.subjects.keys().map(|connection| {
             let in_engine = self.engine.held_bytes(*connection) as u64;
             (*connection, in_engine + self.held.of(*connection))

@@ -3,9 +3,10 @@
 use ztransport_gossip::wire::Address;
 use ztransport_gossip::{Node, Settings, Time};
 
-use crate::checks::{InvariantChecker, Snapshot, Violation, check_same_views};
-use crate::network::Network;
-use crate::world::{Protection, World, address};
+use super::invariants::{InvariantChecker, Snapshot, Violation, check_same_views};
+use super::network::Network;
+use super::node::{Protection, address};
+use super::world::World;
 
 /// Virtual seconds that the cluster gets to form before faults start.
 const FORMING_SECONDS: u64 = 10;
