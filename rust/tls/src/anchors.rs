@@ -1,13 +1,14 @@
-//! The trust store: CAs, and certificates that are pinned by their bytes.
+//! The trust store: CAs, and pinned certificates, which are trusted by their exact bytes.
 //!
-//! webpki accepts any certificate as an anchor, with or without the CA flag. A trust file often has
-//! nodes' own certificates, and a node's chain always starts with one; as anchors, they would let
-//! any node's key issue identities. So only version 3 certificates with CA:TRUE become anchors,
-//! never one with the node's own key. All others are pins. The profile `Grpcio` follows OpenSSL
-//! instead: a self-issued version 1 certificate is a CA too, and a CA may have the node's key.
+//! webpki accepts any certificate as a trust anchor, with or without the CA flag. A trust file
+//! often contains nodes' own certificates, and a node's chain always starts with one; as anchors,
+//! they would let any node's key issue identities. So only version 3 certificates with CA:TRUE
+//! become anchors, and never one with this node's own key. All others are pins. The profile
+//! `Grpcio` follows OpenSSL instead: a self-issued version 1 certificate is a CA too, and a CA may
+//! have the node's key.
 //!
-//! A CA whose issuer is also trusted is not an anchor. webpki ends a path at the first anchor
-//! without checking its revocation. Here the path continues to the issuer, whose CRLs and
+//! A CA whose issuer is also trusted is not an anchor, because webpki ends a path at the first
+//! anchor without checking its revocation. Here the path continues to the issuer, whose CRLs and
 //! constraints apply, as in OpenSSL.
 
 use std::sync::Arc;
@@ -26,17 +27,18 @@ use crate::source;
 
 const TRUST_OPTION: &str = "trust";
 
-/// A CA certificate.
+/// A trusted CA certificate.
 #[derive(Debug)]
-pub(crate) struct Authority {
+pub(crate) struct Ca {
     der: CertificateDer<'static>,
     pub(crate) certificate: Certificate,
-    /// It had expired when it was loaded, and vouches for nobody.
+    /// Whether the certificate had expired at load time. CAs that it issued are then trust anchors
+    /// themselves.
     has_expired: bool,
 }
 
-impl Authority {
-    /// Whether it issued `der`, which parses to `certificate`.
+impl Ca {
+    /// Whether this CA issued and signed `certificate`, whose encoding is `der`.
     fn issued(
         &self,
         der: &[u8],
@@ -51,19 +53,19 @@ impl Authority {
 /// The trusted CAs and pins.
 #[derive(Debug, Default)]
 pub(crate) struct Anchors {
-    /// Where paths end, as webpki takes them: the first of `authorities`, in the same order.
+    /// The trust anchors in webpki's form. `roots[i]` belongs to `cas[i]`.
     roots: Vec<TrustAnchor<'static>>,
-    /// All authorities. Those behind the roots have an issuer among the others.
-    authorities: Vec<Arc<Authority>>,
-    /// Sorted, for a binary search. Holds the authorities too: whoever can present an authority's
-    /// own certificate has its key and could sign itself any other.
-    known: Vec<CertificateDer<'static>>,
-    /// What was left out, and why.
+    /// All trusted CAs: first the anchors, then those issued by another trusted CA.
+    cas: Vec<Arc<Ca>>,
+    /// Every trusted certificate, sorted for binary search. CAs are included: a peer that can
+    /// present a CA's own certificate has its key, and could issue itself any other.
+    pins: Vec<CertificateDer<'static>>,
+    /// One message for each certificate that was ignored, with the reason.
     pub(crate) warnings: Vec<String>,
 }
 
 impl Anchors {
-    /// Collects the trust that `options` name.
+    /// Loads the certificates of every source in `options.trust`.
     pub(crate) fn load(
         options: &Options,
         own: &[Credentials],
@@ -72,28 +74,29 @@ impl Anchors {
         let mut anchors = Self::default();
         for source in &options.trust {
             let (certificates, name) = collect(source, options, own)?;
-            for (place, der) in certificates.into_iter().enumerate() {
+            for (index, der) in certificates.into_iter().enumerate() {
                 let subject = subject_of(&der).map_or(String::new(), |name| format!(" ({name})"));
                 let problem = anchors.add(der, options, own)?;
-                // Nobody here chose those of the machine.
+                // The user did not choose the system's CAs, so their defects are not reported.
                 let problem = problem.filter(|_| !matches!(source, TrustSource::System));
                 let warning =
-                    problem.map(|it| format!("{name}: certificate {}{subject} {it}", place + 1));
+                    problem.map(|it| format!("{name}: certificate {}{subject} {it}", index + 1));
                 anchors.warnings.extend(warning);
             }
         }
-        if anchors.known.is_empty() {
-            return Err(nobody(&anchors.warnings));
+        if anchors.pins.is_empty() {
+            return Err(empty_trust_error(&anchors.warnings));
         }
         anchors
-            .known
+            .pins
             .sort_unstable_by(|one, other| one.as_ref().cmp(other.as_ref()));
-        anchors.settle(algorithms);
+        anchors.order_roots_first(algorithms);
         Ok(anchors)
     }
 
-    /// Takes a certificate in. Returns what is wrong with it: trust files are collected over years,
-    /// and one certificate in them that cannot be used must not spoil the others.
+    /// Adds a certificate as a pin, and as a CA if it qualifies. A defect is returned as warning
+    /// text, not as an error: trust files grow over years, and one unusable certificate must not
+    /// invalidate the others.
     fn add(
         &mut self,
         der: CertificateDer<'static>,
@@ -106,21 +109,21 @@ impl Anchors {
         let is_own = own
             .iter()
             .any(|own| own.leaf.key_der() == certificate.key_der());
-        self.known.push(der.clone());
-        let is_old_root = !certificate.is_version_3() && certificate.is_self_issued();
-        let is_authority = match options.profile {
-            Profile::Grpcio => certificate.is_authority() || is_old_root,
-            _ => certificate.is_authority() && !is_own,
+        self.pins.push(der.clone());
+        let is_v1_root = !certificate.is_version_3() && certificate.is_self_issued();
+        let is_ca = match options.profile {
+            Profile::Grpcio => certificate.is_ca() || is_v1_root,
+            _ => certificate.is_ca() && !is_own,
         };
-        if !is_authority {
+        if !is_ca {
             return Ok(None);
         }
         if webpki::anchor_from_trusted_cert(&der).is_err() {
             return Ok(Some("is left out: it cannot be used as a CA; remove it"));
         }
-        let is_over = certificate.not_after() < keys::now(options)?;
-        let has_expired = is_over && options.profile != Profile::Zeebe;
-        self.authorities.push(Arc::new(Authority {
+        let is_past_end = certificate.not_after() < keys::now(options)?;
+        let has_expired = is_past_end && options.profile != Profile::Zeebe;
+        self.cas.push(Arc::new(Ca {
             der,
             certificate,
             has_expired,
@@ -128,20 +131,18 @@ impl Anchors {
         Ok(has_expired.then_some("has expired and is ignored; remove it"))
     }
 
-    /// Puts those authorities first in which paths end: who issued themselves, or have no trusted
-    /// issuer.
-    fn settle(&mut self, algorithms: &WebPkiSupportedAlgorithms) {
-        let issued = |by: &Arc<Authority>, one: &Arc<Authority>| {
+    /// Moves the trust anchors to the front of `cas` and fills `roots`. An anchor is a CA that is
+    /// self-signed or has no unexpired trusted issuer.
+    fn order_roots_first(&mut self, algorithms: &WebPkiSupportedAlgorithms) {
+        let issued = |by: &Arc<Ca>, one: &Arc<Ca>| {
             !by.has_expired && by.issued(&one.der, &one.certificate, algorithms)
         };
-        let all = std::mem::take(&mut self.authorities);
-        let is_root =
-            |one: &Arc<Authority>| issued(one, one) || !all.iter().any(|by| issued(by, one));
+        let all = std::mem::take(&mut self.cas);
+        let is_root = |one: &Arc<Ca>| issued(one, one) || !all.iter().any(|by| issued(by, one));
         let (mut roots, mut rest): (Vec<_>, Vec<_>) = all.iter().cloned().partition(is_root);
-        let mut below: Vec<Arc<Authority>> = Vec::new();
+        let mut below: Vec<Arc<Ca>> = Vec::new();
         loop {
-            let has_issuer =
-                |one: &Arc<Authority>| roots.iter().chain(&below).any(|by| issued(by, one));
+            let has_issuer = |one: &Arc<Ca>| roots.iter().chain(&below).any(|by| issued(by, one));
             let (found, left): (Vec<_>, Vec<_>) = rest.into_iter().partition(has_issuer);
             rest = left;
             if found.is_empty() {
@@ -149,81 +150,77 @@ impl Anchors {
             }
             below.extend(found);
         }
-        // Those that are left issued one another.
+        // The remaining CAs descend from a cycle of cross-signatures, so they are anchors too.
         roots.append(&mut rest);
-        let anchor = |one: &Arc<Authority>| {
+        let anchor = |one: &Arc<Ca>| {
             let anchor = webpki::anchor_from_trusted_cert(&one.der);
             anchor.ok().map(|anchor| anchor.to_owned())
         };
         self.roots = roots.iter().filter_map(anchor).collect();
-        self.authorities = roots.into_iter().chain(below).collect();
+        self.cas = roots.into_iter().chain(below).collect();
     }
 
-    /// Where paths end.
+    /// The trust anchors at which a certification path may end.
     pub(crate) fn roots(&self) -> &[TrustAnchor<'static>] {
         &self.roots
     }
 
-    /// The authority of an anchor out of [`roots`](Self::roots). Renewed authorities have the name
-    /// and the key of the old one, so that only its place tells which it is.
-    pub(crate) fn authority_of(&self, anchor: &TrustAnchor<'_>) -> Option<&Arc<Authority>> {
-        let place = self
+    /// The CA of `anchor`, which must be borrowed from [`roots`](Self::roots). It is found by
+    /// address, because a renewed CA has the same name and key as the old one.
+    pub(crate) fn ca_of(&self, anchor: &TrustAnchor<'_>) -> Option<&Arc<Ca>> {
+        let index = self
             .roots
             .iter()
             .position(|root| std::ptr::eq(root, anchor))?;
-        self.authorities.get(place)
+        self.cas.get(index)
     }
 
-    /// What a path may lead over: the issuers that a peer presents, and trusted ones.
+    /// The intermediates available to path building: those that the peer presented, and the trusted
+    /// CAs that are not anchors.
     pub(crate) fn issuers<'a>(
         &'a self,
         presented: &'a [CertificateDer<'a>],
     ) -> Vec<CertificateDer<'a>> {
-        let trusted = self.authorities[self.roots.len()..]
-            .iter()
-            .map(|one| &one.der);
+        let trusted = self.cas[self.roots.len()..].iter().map(|one| &one.der);
         let others = trusted.filter(|der| !presented.contains(der));
         let all = presented.iter().chain(others);
         all.map(|der| CertificateDer::from(der.as_ref())).collect()
     }
 
-    /// All authorities with this name: a renewed one keeps it.
-    pub(crate) fn authorities_named<'a>(
-        &'a self,
-        name: &'a Name,
-    ) -> impl Iterator<Item = &'a Certificate> {
-        let all = self.authorities.iter().map(|one| &one.certificate);
-        all.filter(|authority| authority.is_named(name))
+    /// The trusted CAs with subject `name`. A renewed CA keeps its name, so there may be several.
+    pub(crate) fn cas_named<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = &'a Certificate> {
+        let all = self.cas.iter().map(|one| &one.certificate);
+        all.filter(|ca| ca.is_named(name))
     }
 
-    /// All authorities that a certificate of `chain` names as its issuer.
+    /// The trusted CAs that a certificate of `chain` names as its issuer.
     pub(crate) fn issuers_of<'a>(
         &'a self,
         chain: &'a [&Certificate],
     ) -> impl Iterator<Item = &'a Certificate> {
-        let all = self.authorities.iter().map(|one| &one.certificate);
-        all.filter(|authority| chain.iter().any(|one| one.names_issuer(authority)))
+        let all = self.cas.iter().map(|one| &one.certificate);
+        all.filter(|ca| chain.iter().any(|one| one.names_issuer(ca)))
     }
 
-    /// The authority that issued a leaf directly.
+    /// The trusted CA that signed `leaf` directly, if any.
     pub(crate) fn issuer_of(
         &self,
         der: &[u8],
         leaf: &Certificate,
         algorithms: &WebPkiSupportedAlgorithms,
-    ) -> Option<&Arc<Authority>> {
-        let all = self.authorities.iter();
+    ) -> Option<&Arc<Ca>> {
+        let all = self.cas.iter();
         all.clone().find(|one| one.issued(der, leaf, algorithms))
     }
 
-    /// Whether a presented leaf is one of the certificates, byte for byte.
-    pub(crate) fn is_known(&self, leaf: &CertificateDer<'_>) -> bool {
-        let by_bytes = |known: &CertificateDer<'_>| known.as_ref().cmp(leaf.as_ref());
-        self.known.binary_search_by(by_bytes).is_ok()
+    /// Whether `leaf` equals a trusted certificate byte for byte.
+    pub(crate) fn is_pinned(&self, leaf: &CertificateDer<'_>) -> bool {
+        let by_bytes = |pin: &CertificateDer<'_>| pin.as_ref().cmp(leaf.as_ref());
+        self.pins.binary_search_by(by_bytes).is_ok()
     }
 }
 
-fn nobody(warnings: &[String]) -> Error {
+fn empty_trust_error(warnings: &[String]) -> Error {
     let reason = match warnings.first() {
         None => "is empty, so no peer could be verified; name a CA file".to_owned(),
         Some(first) => format!("holds no certificate that can be used: {first}"),
@@ -249,21 +246,21 @@ fn collect(
         TrustSource::System => Ok((system()?, "system".to_owned())),
         TrustSource::Source(source) => {
             let name = source::name(source, TRUST_OPTION);
-            let has_lists = !options.revocation_lists.is_empty();
+            let has_crls = !options.revocation_lists.is_empty();
             let password = options.private_key_password.as_ref();
-            let trusted = certificates::read_trusted(source, TRUST_OPTION, has_lists, password)?;
+            let trusted = certificates::read_trusted(source, TRUST_OPTION, has_crls, password)?;
             Ok((trusted, name))
         }
     }
 }
 
-/// The machine's authorities. Those that cannot be read by us are left out: nobody here chose them.
+/// Loads the operating system's CAs. Unusable ones are skipped silently, because the user did not
+/// choose them.
 fn system() -> Result<Vec<CertificateDer<'static>>, Error> {
     let mut found = rustls_native_certs::load_native_certs().certs;
     found.retain(|der| {
         let parsed = Certificate::parse(der);
-        parsed.is_some_and(|parsed| parsed.is_authority())
-            && webpki::anchor_from_trusted_cert(der).is_ok()
+        parsed.is_some_and(|parsed| parsed.is_ca()) && webpki::anchor_from_trusted_cert(der).is_ok()
     });
     match found.is_empty() {
         true => Err(Error::configuration(

@@ -19,17 +19,17 @@ use crate::error::{Error, ErrorKind};
 const ID_KP_SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
 const ID_KP_CLIENT_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2");
 
-/// What a presented certificate is used for.
+/// The TLS role for which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// Authenticating a listener.
+    /// Server authentication (`id-kp-serverAuth`).
     Server,
-    /// Authenticating a dialer.
+    /// Client authentication (`id-kp-clientAuth`).
     Client,
 }
 
 impl Purpose {
-    /// The same for path building.
+    /// The extended key usage that webpki must require for this role.
     pub(crate) fn key_usage(self) -> webpki::KeyUsage {
         match self {
             Self::Server => webpki::KeyUsage::server_auth(),
@@ -54,8 +54,8 @@ pub(crate) struct Certificate {
 }
 
 impl Certificate {
-    /// Parses DER; `None` if it is malformed, or if its alternative names are: nobody could say whom
-    /// it names.
+    /// Parses DER. Returns `None` if it is malformed. That includes a malformed subjectAltName,
+    /// which could hide a denied name.
     pub(crate) fn parse(der: &[u8]) -> Option<Self> {
         let parsed = x509_cert::Certificate::from_der(der).ok()?;
         let names = parsed.tbs_certificate().get_extension::<Names>().ok()?;
@@ -73,24 +73,24 @@ impl Certificate {
         self.fields().version() == Version::V3
     }
 
-    /// Whether basicConstraints say CA:TRUE.
-    pub(crate) fn has_authority_flag(&self) -> bool {
+    /// Whether the basicConstraints extension has CA:TRUE.
+    pub(crate) fn has_ca_flag(&self) -> bool {
         let constraints = self.fields().get_extension::<BasicConstraints>();
         matches!(constraints, Ok(Some((_, constraints))) if constraints.ca)
     }
 
-    /// Whether it may issue others: version 3 with basicConstraints CA:TRUE.
-    pub(crate) fn is_authority(&self) -> bool {
-        self.has_authority_flag() && self.is_version_3()
+    /// Whether this is a CA certificate: version 3 with basicConstraints CA:TRUE.
+    pub(crate) fn is_ca(&self) -> bool {
+        self.has_ca_flag() && self.is_version_3()
     }
 
-    /// Most authorities that may stand between it and a leaf, if there is a limit.
+    /// The pathLenConstraint, if any: the maximum number of intermediate CAs below this one.
     pub(crate) fn path_length(&self) -> Option<usize> {
         let constraints = self.fields().get_extension::<BasicConstraints>().ok()??;
         constraints.1.path_len_constraint.map(usize::from)
     }
 
-    /// End of validity in seconds since 1970 (notAfter, inclusive).
+    /// The last second of the validity period (notAfter).
     pub(crate) fn not_after(&self) -> UnixTime {
         UnixTime::since_unix_epoch(self.fields().validity().not_after.to_unix_duration())
     }
@@ -99,7 +99,7 @@ impl Certificate {
         UnixTime::since_unix_epoch(self.fields().validity().not_before.to_unix_duration())
     }
 
-    /// Errs unless `time` lies within the validity, ends included.
+    /// Fails unless `time` is within the validity period, both ends included.
     pub(crate) fn check_validity(&self, time: UnixTime) -> Result<(), Error> {
         let validity = self.fields().validity();
         if time < self.not_before() {
@@ -120,8 +120,8 @@ impl Certificate {
         Ok(())
     }
 
-    /// Whether the extended key usage names `purpose`; `None` without that extension. A malformed
-    /// one names nothing.
+    /// Whether the extended key usage includes `purpose`; `None` if the extension is absent. A
+    /// malformed extension allows no purpose.
     pub(crate) fn allows(&self, purpose: Purpose) -> Option<bool> {
         match self.fields().get_extension::<ExtendedKeyUsage>() {
             Ok(None) => None,
@@ -130,7 +130,7 @@ impl Certificate {
         }
     }
 
-    /// The key usage; `None` if it is absent. A malformed one allows nothing.
+    /// The keyUsage extension; `None` if it is absent. A malformed extension allows no usage.
     pub(crate) fn key_usage(&self) -> Option<KeyUsage> {
         match self.fields().get_extension::<KeyUsage>() {
             Ok(usage) => usage.map(|(_, usage)| usage),
@@ -138,48 +138,49 @@ impl Certificate {
         }
     }
 
-    /// Whether its key usage, if it has one, lets it sign certificates (RFC 5280 section 6.1.4 (n)).
+    /// Whether keyUsage is absent or includes keyCertSign (RFC 5280 section 6.1.4 (n)).
     pub(crate) fn may_sign_certificates(&self) -> bool {
         self.key_usage().is_none_or(|usage| usage.key_cert_sign())
     }
 
-    /// Who it is for, as text (RFC 4514).
+    /// The subject's distinguished name as text (RFC 4514).
     pub(crate) fn subject(&self) -> String {
         self.fields().subject().to_string()
     }
 
-    /// Who issued it, as text (RFC 4514).
+    /// The issuer's distinguished name as text (RFC 4514).
     pub(crate) fn issuer(&self) -> String {
         self.fields().issuer().to_string()
     }
 
-    /// Whether `self` says that `other` issued it.
+    /// Whether this certificate's issuer name is the subject of `other`. No signature is checked.
     pub(crate) fn names_issuer(&self, other: &Self) -> bool {
         self.fields().issuer() == other.fields().subject()
     }
 
-    /// Whether it says that it issued itself.
+    /// Whether issuer and subject are the same name.
     pub(crate) fn is_self_issued(&self) -> bool {
         self.names_issuer(self)
     }
 
-    /// Whether it is for `name`.
+    /// Whether the subject is `name`.
     pub(crate) fn is_named(&self, name: &x509_cert::name::Name) -> bool {
         self.fields().subject() == name
     }
 
-    /// Who it is for, for comparisons.
+    /// The subject name in DER.
     pub(crate) fn subject_der(&self) -> Vec<u8> {
         self.fields().subject().to_der().unwrap_or_default()
     }
 
-    /// The content of the subject's name, as revocation lists compare it.
+    /// The subject name in DER without its outer tag and length, the form in which webpki gives a
+    /// CRL's issuer.
     pub(crate) fn subject_content(&self) -> Vec<u8> {
         content(&self.subject_der())
     }
 
-    /// The same of the issuer's name.
-    pub(crate) fn issuer_der(&self) -> Vec<u8> {
+    /// The issuer name in DER without its outer tag and length.
+    pub(crate) fn issuer_content(&self) -> Vec<u8> {
         content(&self.fields().issuer().to_der().unwrap_or_default())
     }
 
@@ -191,7 +192,7 @@ impl Certificate {
         self.fields().subject_public_key_info()
     }
 
-    /// The key as DER, for signatures and comparisons.
+    /// The SubjectPublicKeyInfo in DER.
     pub(crate) fn key_der(&self) -> SubjectPublicKeyInfoDer<'static> {
         self.key().to_der().unwrap_or_default().into()
     }
@@ -205,21 +206,21 @@ impl Certificate {
         self.names.as_deref().unwrap_or_default()
     }
 
-    /// Whether there is a mail address among the alternative names, which identifies nobody here.
-    pub(crate) fn has_mail_address(&self) -> bool {
+    /// Whether the subject alternative names include an email address, which `names` omits.
+    pub(crate) fn has_email_address(&self) -> bool {
         let names = self.fields().get_extension::<SubjectAltName>();
         let is_mail = |name: &GeneralName| matches!(name, GeneralName::Rfc822Name(_));
         matches!(names, Ok(Some((_, names))) if names.0.iter().any(is_mail))
     }
 
-    /// The extensions that nobody may ignore.
+    /// The OIDs of the extensions that are marked critical.
     pub(crate) fn critical(&self) -> impl Iterator<Item = ObjectIdentifier> {
         let extensions = self.fields().extensions().into_iter().flatten();
         extensions.filter(|one| one.critical).map(|one| one.extn_id)
     }
 
-    /// What its name constraints speak of, permitted or excluded.
-    pub(crate) fn limited_names(&self) -> Vec<GeneralName> {
+    /// The base names of all permitted and excluded subtrees in the nameConstraints extension.
+    pub(crate) fn constrained_names(&self) -> Vec<GeneralName> {
         let Ok(Some((_, limits))) = self.fields().get_extension::<NameConstraints>() else {
             return Vec::new();
         };
@@ -231,7 +232,7 @@ impl Certificate {
             .collect()
     }
 
-    /// Whether there is an extension of subject alternative names at all.
+    /// Whether the subjectAltName extension is present, even if empty.
     pub(crate) fn has_names(&self) -> bool {
         self.names.is_some()
     }
@@ -250,7 +251,8 @@ pub(crate) fn malformed() -> Error {
     Error::with_detail(ErrorKind::BadCertificate, "it is malformed")
 }
 
-/// The subject of a certificate that [`Certificate::parse`] may refuse, for messages.
+/// The subject as text for messages. Also works on some certificates that [`Certificate::parse`]
+/// rejects.
 pub(crate) fn subject_of(der: &CertificateDer<'_>) -> Option<String> {
     let anchor = webpki::anchor_from_trusted_cert(der).ok()?;
     let name = AnyRef::new(Tag::Sequence, &anchor.subject).ok()?;
@@ -259,7 +261,7 @@ pub(crate) fn subject_of(der: &CertificateDer<'_>) -> Option<String> {
         .map(|name| name.to_string())
 }
 
-/// What stands behind the tag and the length of a DER element.
+/// The content octets of a DER element, without tag and length.
 fn content(der: &[u8]) -> Vec<u8> {
     let any = AnyRef::from_der(der);
     any.map(|any| any.value().to_vec()).unwrap_or_default()
@@ -287,20 +289,20 @@ impl<'a> Decode<'a> for Names {
     }
 }
 
-/// One subject alternative name, as text. Bytes that are not printable ASCII are escaped, so that no
-/// two names read alike.
+/// One subject alternative name, as text. Bytes that are not printable ASCII are escaped, so
+/// different names never have the same text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Name {
-    /// dNSName.
+    /// A dNSName entry.
     Dns(String),
-    /// uniformResourceIdentifier.
+    /// A uniformResourceIdentifier entry.
     Uri(String),
-    /// iPAddress.
+    /// An iPAddress entry, in canonical text form.
     Ip(String),
 }
 
 impl Name {
-    /// Other kinds of name identify nobody.
+    /// Decodes a GeneralName. Returns `None` for kinds that are not used as identities.
     fn read(name: AnyRef<'_>) -> Option<Self> {
         let Tag::ContextSpecific { number, .. } = name.tag() else {
             return None;
@@ -321,7 +323,7 @@ impl Name {
     }
 }
 
-/// Names in one line, for errors.
+/// Joins `names` with commas for an error message.
 pub(crate) fn listed(names: &[Name]) -> String {
     match names {
         [] => "none".to_owned(),
@@ -350,13 +352,13 @@ mod tests {
 
     fn read_everything(der: &[u8]) -> Option<String> {
         let leaf = Certificate::parse(der)?;
-        let flags = [leaf.is_authority(), leaf.has_names(), leaf.is_version_3()];
+        let flags = [leaf.is_ca(), leaf.has_names(), leaf.is_version_3()];
         let usages = (leaf.allows(Purpose::Client), leaf.key_usage());
         let dates = (leaf.not_after(), leaf.check_validity(leaf.not_before()));
         let who = (
             leaf.subject(),
             leaf.issuer(),
-            leaf.issuer_der(),
+            leaf.issuer_content(),
             leaf.serial(),
         );
         let key = (leaf.key_der(), crate::weakness::of_key(leaf.key()));
@@ -366,18 +368,17 @@ mod tests {
         ))
     }
 
-    /// A peer may present any bytes.
     #[test]
-    fn damaged_certificates_are_read_or_refused() {
+    fn parsing_corrupted_certificates_never_panics() {
         let der = leaf();
         assert!(read_everything(&der).is_some());
         for length in 0..der.len() {
             assert!(read_everything(&der[..length]).is_none());
         }
-        for place in 0..der.len() {
+        for index in 0..der.len() {
             for flip in [0x01, 0x20, 0x80, 0xff] {
                 let mut damaged = der.clone();
-                damaged[place] ^= flip;
+                damaged[index] ^= flip;
                 read_everything(&damaged);
             }
         }

@@ -6,12 +6,12 @@ use x509_cert::der::{Encode, Header, Reader, SliceReader};
 use crate::config::{Password, Source};
 use crate::error::Error;
 use crate::pem::{self, Section};
-use crate::private_key::{check_not_java_store, is_store, store_certificates};
+use crate::private_key::{check_not_java_store, is_pkcs12, pkcs12_certificates};
 use crate::source::Content;
 
-const LIST_LABEL: &str = "X509 CRL";
+const CRL_LABEL: &str = "X509 CRL";
 
-/// All certificates of a source, in order; an error if there is none.
+/// Reads all certificates of `source`, in order. Fails if there is none.
 pub(crate) fn read(
     source: &Source,
     option: &str,
@@ -21,10 +21,11 @@ pub(crate) fn read(
     parse(&content.bytes, password).map_err(|reason| content.error(reason))
 }
 
-/// The certificates of a source as DER, read as a node reads its chain.
+/// Reads the certificates of `source` as DER, accepting the same formats as `certificate_chain`.
 ///
 /// # Errors
-/// [`ErrorKind::Configuration`](crate::ErrorKind::Configuration) if it is unreadable or has none.
+/// [`ErrorKind::Configuration`](crate::ErrorKind::Configuration) if the source is unreadable or has
+/// no certificate.
 pub fn read_certificates(
     source: &Source,
     password: Option<&Password>,
@@ -33,21 +34,21 @@ pub fn read_certificates(
     Ok(certificates.iter().map(|der| der.to_vec()).collect())
 }
 
-/// The certificates of a trust source. A revocation list in it has no effect, so it is refused
-/// unless revocation lists are configured.
+/// Reads the certificates of a trust source. A CRL in it has no effect, so it is an error unless
+/// CRLs are also configured (`has_crls`).
 pub(crate) fn read_trusted(
     source: &Source,
     option: &str,
-    has_lists: bool,
+    has_crls: bool,
     password: Option<&Password>,
 ) -> Result<Vec<CertificateDer<'static>>, Error> {
     let content = Content::read(source, option)?;
     let sections = pem::sections(&content.bytes).unwrap_or_default();
-    if !has_lists && sections.iter().any(|section| section.label == LIST_LABEL) {
+    if !has_crls && sections.iter().any(|section| section.label == CRL_LABEL) {
         let reason = "holds a revocation list, which has no effect here; also name it in crl_paths";
         return Err(content.error(reason));
     }
-    // A store without a password also opens beside a key that has one.
+    // Try without the password first: it may be meant only for the private key.
     let opened = parse(&content.bytes, None).or_else(|reason| match password {
         Some(_) => parse(&content.bytes, password),
         None => Err(reason),
@@ -60,8 +61,8 @@ fn parse(
     password: Option<&Password>,
 ) -> Result<Vec<CertificateDer<'static>>, &'static str> {
     check_not_java_store(bytes)?;
-    if !pem::is_pem(bytes) && is_store(bytes) {
-        return store_certificates(bytes, password);
+    if !pem::is_pem(bytes) && is_pkcs12(bytes) {
+        return pkcs12_certificates(bytes, password);
     }
     if !pem::is_pem(bytes) && first_element(bytes) == Some(bytes) {
         return Ok(vec![bytes.to_vec().into()]);
@@ -77,8 +78,8 @@ fn parse(
 fn certificate(section: &Section) -> Option<CertificateDer<'static>> {
     match section.label.as_str() {
         "CERTIFICATE" | "X509 CERTIFICATE" => Some(section.der.to_vec().into()),
-        // OpenSSL puts its own opinion on what the certificate is good for behind it. Trust is
-        // ours to give, so only the certificate is read.
+        // OpenSSL appends its own trust settings to the certificate. They are ignored, because our
+        // options decide what is trusted.
         "TRUSTED CERTIFICATE" => {
             let der = first_element(&section.der).unwrap_or(&section.der);
             Some(der.to_vec().into())
@@ -95,15 +96,15 @@ fn first_element(der: &[u8]) -> Option<&[u8]> {
     reader.read_slice(length).ok()
 }
 
-/// All revocation lists of a source as DER; an error if there is none.
-pub(crate) fn read_lists(content: &Content) -> Result<Vec<Vec<u8>>, Error> {
+/// Reads all CRLs of a source as DER. Fails if there is none.
+pub(crate) fn read_crls(content: &Content) -> Result<Vec<Vec<u8>>, Error> {
     if !pem::is_pem(&content.bytes) {
         return Ok(vec![content.bytes.to_vec()]);
     }
     let mut sections = pem::sections(&content.bytes).map_err(|reason| content.error(reason))?;
-    sections.retain(|section| section.label == LIST_LABEL);
+    sections.retain(|section| section.label == CRL_LABEL);
     match sections.is_empty() {
-        true => Err(content.error(format!("holds no PEM section {LIST_LABEL}"))),
+        true => Err(content.error(format!("holds no PEM section {CRL_LABEL}"))),
         false => Ok(sections.iter().map(|one| one.der.to_vec()).collect()),
     }
 }

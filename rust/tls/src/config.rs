@@ -7,29 +7,31 @@ use std::sync::Arc;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use zeroize::{Zeroize, Zeroizing};
 
-/// The one application protocol spoken over these connections (RFC 7301).
+/// The ALPN identifier of ZT/1 (RFC 7301).
 pub const ALPN_PROTOCOL: &[u8] = b"zt/1";
 
-/// The name of HTTP/2 (RFC 9113 section 3.2).
+/// The ALPN identifier of HTTP/2 (RFC 9113 section 3.2).
 pub const ALPN_HTTP2: &[u8] = b"h2";
 
-/// The name of HTTP/1.1 (RFC 7301 section 6).
+/// The ALPN identifier of HTTP/1.1 (RFC 7301 section 6).
 pub(crate) const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 /// Largest certificate, key or trust source accepted, in bytes. A full public CA bundle is a
 /// quarter of this.
 pub const SOURCE_BYTES_MAX: usize = 1 << 20;
 
-/// Most certificates a chain may have, the leaf included.
+/// Maximum number of certificates in a chain, including the leaf.
 pub const CHAIN_CERTIFICATES_MAX: usize = 16;
 
-/// Most issuers of one name among them: each could have issued each, and every path is tried.
+/// Maximum number of intermediates with the same subject in a chain. Each could have issued the
+/// others, so the paths to try grow factorially.
 pub const CHAIN_NAMESAKES_MAX: usize = 3;
 
-/// Records sealed under one key before it is replaced, unless told otherwise.
+/// Default number of records encrypted under one traffic key before a KeyUpdate.
 pub const REKEY_RECORDS_DEFAULT: u64 = 1 << 23;
 
-/// Most records that may be sealed under one key. RFC 8446 section 5.5 allows AES-GCM 2^24.5.
+/// Upper limit of [`Options::rekey_records`]. RFC 8446 section 5.5 allows 2^24.5 records per
+/// AES-GCM key.
 pub const REKEY_RECORDS_MAX: u64 = 1 << 24;
 
 const _: () = assert!(REKEY_RECORDS_DEFAULT < REKEY_RECORDS_MAX);
@@ -39,7 +41,7 @@ const _: () = assert!(REKEY_RECORDS_DEFAULT < REKEY_RECORDS_MAX);
 pub enum Source {
     /// A regular file of at most [`SOURCE_BYTES_MAX`] bytes, read when the material is loaded.
     Path(PathBuf),
-    /// The bytes themselves, wiped when dropped.
+    /// The content in memory, zeroized when dropped.
     Bytes(Vec<u8>),
 }
 
@@ -52,7 +54,7 @@ impl Drop for Source {
 }
 
 impl fmt::Debug for Source {
-    /// Names the file, or counts the bytes: these may be a private key.
+    /// Shows only the path or the length, because the bytes may be a private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Path(path) => f.debug_tuple("Path").field(path).finish(),
@@ -61,12 +63,12 @@ impl fmt::Debug for Source {
     }
 }
 
-/// A password, wiped when dropped and never shown.
+/// A password that is zeroized when dropped and hidden from `Debug`.
 #[derive(Clone)]
 pub struct Password(Zeroizing<Vec<u8>>);
 
 impl Password {
-    /// Takes the bytes over.
+    /// Takes ownership of `bytes`, leaving no copy.
     pub fn new(bytes: Vec<u8>) -> Self {
         Self(Zeroizing::new(bytes))
     }
@@ -85,62 +87,64 @@ impl fmt::Debug for Password {
 /// A set of certificates to verify peers against.
 #[derive(Clone, Debug)]
 pub enum TrustSource {
-    /// The certificates of one's own chain.
+    /// The certificates of this node's own chains.
     Chain,
-    /// The authorities of the machine, such as those of its distribution.
+    /// The operating system's CA store.
     System,
-    /// The certificates of a source.
+    /// The certificates in a file or in memory.
     Source(Source),
 }
 
 /// The certificate policy beyond a valid path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
-    /// X.509 version 3, sound key sizes and algorithms, and an extended key usage, where there is
-    /// one, that allows the role. What most tools issue passes.
+    /// Requires X.509 version 3 and strong keys and signatures. An extended key usage, if present,
+    /// must allow the peer's role. Most tools issue such certificates.
     #[default]
     Standard,
-    /// Also: an extended key usage for the role and a key usage for signatures must be there, and
-    /// trust must be named; one's own chain is not enough.
+    /// `Standard`, and a leaf must have an extended key usage for its role and the key usage
+    /// digitalSignature. [`TrustSource::Chain`] is not allowed.
     Strict,
-    /// What a Zeebe cluster accepts: also version 1 leaves directly below a trusted authority, and
-    /// host names are compared only if the certificate holds alternative names.
+    /// Compatible with a Zeebe cluster: also accepts version 1 leaves issued directly by a trusted
+    /// CA, and verifies the host name only if the certificate has subject alternative names.
     Zeebe,
-    /// X.509-SVIDs: exactly one SPIFFE id, of one's own trust domain unless identities are
-    /// allowed by name; host names are not compared.
+    /// Requires an X.509-SVID with exactly one SPIFFE id, in this node's trust domain unless
+    /// `allowed_identities` has an allow pattern. Host names are not verified.
     Spiffe,
-    /// What grpcio accepts: also version 1 leaves directly below a trusted CA, and version 1 roots.
-    /// The node's own certificate is for its peers to verify, so its faults are only warnings.
+    /// Compatible with grpcio: also accepts version 1 leaves issued directly by a trusted CA, and
+    /// version 1 roots. Defects of the node's own certificate are only warnings, since its peers
+    /// verify it.
     Grpcio,
 }
 
-/// Whether a listener asks dialers for a certificate.
+/// Whether a server requests client certificates (mutual TLS).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// It does not ask.
+    /// No client certificate is requested.
     #[default]
     None,
-    /// It asks; a dialer may have none, but one that is presented must be valid.
+    /// A client may send no certificate, but one that it sends must be valid.
     Optional,
-    /// It asks, and refuses a dialer without a valid one.
+    /// A client without a valid certificate is rejected.
     Required,
 }
 
-/// The requirements on the peer's ALPN.
+/// The application protocols that one connection offers or accepts through ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alpn {
-    /// `zt/1`, unless the options say otherwise.
+    /// Only `zt/1`, unless `require_alpn` or `accept_absent_alpn` relax this.
     Expected,
-    /// A dialer offers none; a listener also takes dialers that offer none. For protocols that
-    /// predate ALPN.
+    /// For protocols that predate ALPN: a client offers none, and a server accepts `zt/1` or no
+    /// offer.
     MayBeAbsent,
-    /// A listener also takes dialers that offer `h2`.
+    /// A server accepts `zt/1` or `h2`.
     OrHttp2,
-    /// A listener takes dialers that offer `zt/1`, `h2` or nothing.
+    /// A server accepts `zt/1`, `h2` or no offer.
     Any,
-    /// A dialer offers `h2` alone. The HTTP/2 preface shows whether the listener speaks it.
+    /// A client offers only `h2`. It does not require the server to select it, because the HTTP/2
+    /// preface detects other protocols.
     Http2,
-    /// A listener accepts dialers that offer `http/1.1` or nothing, and no others.
+    /// A server accepts only `http/1.1` or no offer.
     Http1,
 }
 
@@ -149,58 +153,63 @@ impl Alpn {
         matches!(self, Self::MayBeAbsent | Self::Any | Self::Http1)
     }
 
-    pub(crate) fn takes_http2(self) -> bool {
+    pub(crate) fn accepts_http2(self) -> bool {
         matches!(self, Self::OrHttp2 | Self::Any)
     }
 }
 
-/// Everything a [`Material`](crate::Material) is loaded from.
+/// The settings from which a [`Material`](crate::Material) is loaded.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// One's own certificate chain, leaf first. Needed to listen.
+    /// This node's certificate chain, leaf first. Required to accept connections.
     pub certificate_chain: Option<Source>,
     /// The leaf's key: PKCS#8, PKCS#1 or SEC1, or a PKCS#12 store, whose certificates serve as the
     /// chain if no other is given.
     pub private_key: Option<Source>,
-    /// Further chains for listening, each with its key. A client gets the first chain that has the
-    /// server name that it sent, or else `certificate_chain`.
+    /// Additional server chains, each with its key, selected by SNI. A client gets the first chain
+    /// that is valid for its server name, or else `certificate_chain`.
     pub other_certificates: Vec<(Source, Source)>,
-    /// Another chain for dialling, as public authorities issue certificates for listeners alone. Given
-    /// with its key, or inside of it, like the one above.
+    /// A separate chain for client authentication, since public CAs issue only server certificates.
+    /// May be omitted if `client_private_key` is a PKCS#12 store that contains it.
     pub client_certificate_chain: Option<Source>,
-    /// The key of that chain's leaf.
+    /// The private key for `client_certificate_chain`.
     pub client_private_key: Option<Source>,
-    /// Opens encrypted PKCS#8 keys and PKCS#12 stores.
+    /// The password of encrypted PKCS#8 keys and PKCS#12 stores.
     pub private_key_password: Option<Password>,
-    /// How much is asked of certificates.
+    /// The certificate policy.
     pub profile: Profile,
-    /// Globs of the names that peers must have one of; with a leading `!`, must have none of.
-    /// Empty: everybody whose certificate is sound. `*` is any part of a DNS label or of a URI's
-    /// path segment, `**` anything. If there are any, a listener insists on a certificate.
+    /// Glob patterns for the peer's subject alternative names. One name must match an allow
+    /// pattern, if there are any, and none may match a deny pattern, which starts with `!`. `*`
+    /// matches within a DNS label or a URI's path segment, and `**` matches anything. With any
+    /// pattern, a server requires client certificates.
     pub allowed_identities: Vec<String>,
-    /// By node id, the glob that one name of the node's certificate must match; `*` stands for
-    /// nodes without an entry, `{node_id}` in a glob for the id. Empty: ids are not compared.
-    /// Otherwise a node without an entry is refused, and listeners insist on a certificate.
+    /// Pairs of a node id and a glob that a name in that node's certificate must match. The id `*`
+    /// is the fallback entry, and `{node_id}` in a glob expands to the claimed id. If the list is
+    /// not empty, a node without an entry is rejected, and a server requires client certificates.
     pub node_identities: Vec<(String, String)>,
-    /// By role, the glob that one name of the certificate must match whose owner claims the role;
-    /// `*` stands for roles without an entry, `{role}` and `{node_id}` in a glob for what is
-    /// claimed. Empty: roles are not compared, unless node ids are: then nobody has one.
+    /// Pairs of a role and a glob that a name in the certificate must match for a peer to claim the
+    /// role. The role `*` is the fallback entry, and `{role}` and `{node_id}` in a glob expand to
+    /// the claimed values. If the list is empty, any role may be claimed, unless `node_identities`
+    /// is set: then none may.
     pub role_identities: Vec<(String, String)>,
-    /// Revocation lists. If there are any, a certificate that none covers is refused.
+    /// Certificate revocation lists. If any is given, a certificate whose issuer has no CRL here is
+    /// rejected.
     pub revocation_lists: Vec<Source>,
-    /// What time it is when certificates are judged.
+    /// The clock against which validity periods are checked.
     pub clock: Arc<dyn TimeProvider>,
-    /// What peers are judged by. Default: one's own chain.
+    /// The CAs and pinned certificates that peers are verified against. Default: this node's own
+    /// chain.
     pub trust: Vec<TrustSource>,
-    /// Whether a listener asks for certificates. Default: no.
+    /// Whether a server requests client certificates. Default: no.
     pub client_auth: ClientAuth,
-    /// Whether a dialer compares the listener's name with its certificate (RFC 9525). Default: yes.
+    /// Whether a client checks the server's certificate against the dialled host (RFC 9525).
+    /// Default: yes.
     pub verify_hostname: bool,
-    /// Whether a dialer refuses a listener that does not answer `zt/1`. Default: yes. `false` is
-    /// for dialling through a proxy that ends TLS and cannot answer ALPN.
+    /// Whether a client rejects a server that does not select `zt/1` by ALPN. Default: yes. Turn it
+    /// off for a TLS-terminating proxy without ALPN.
     pub require_alpn: bool,
-    /// Whether a listener also accepts a dialer that offers no ALPN at all. Default: no. An offer
-    /// of other protocols is refused either way. Only for protocols that predate ALPN.
+    /// Whether a server also accepts a client that offers no ALPN, as older protocols do. Default:
+    /// no. A client that offers only other protocols is always rejected.
     pub accept_absent_alpn: bool,
     /// Cipher suites in order of preference, by IANA name. Empty: `TLS_AES_128_GCM_SHA256`,
     /// `TLS_AES_256_GCM_SHA384`, `TLS_CHACHA20_POLY1305_SHA256`.
@@ -208,10 +217,10 @@ pub struct Options {
     /// Key exchange groups in order of preference, by IANA name, upper or lower case. Empty:
     /// `X25519MLKEM768`, `X25519`, `SECP256R1`.
     pub groups: Vec<String>,
-    /// Records sealed before the sending key is replaced, 1 to [`REKEY_RECORDS_MAX`].
+    /// Records encrypted before the sending key is updated, 1 to [`REKEY_RECORDS_MAX`].
     pub rekey_records: u64,
-    /// Whether a connection should not outlive the peer's certificate. Default: no. Acted on by
-    /// whoever drives the filter: see [`Filter::expires_in`](crate::Filter::expires_in).
+    /// Whether a connection should close when the peer's certificate expires. Default: no. The
+    /// caller enforces this with [`Filter::expires_in`](crate::Filter::expires_in).
     pub close_at_expiry: bool,
 }
 

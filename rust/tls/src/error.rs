@@ -4,54 +4,54 @@ use std::fmt;
 
 use rustls::{AlertDescription, CertificateError, PeerIncompatible, PeerMisbehaved};
 
-/// Most bytes of text a peer can put into one error.
+/// Maximum length of an error's detail, which may quote the peer.
 const DETAIL_BYTES_MAX: usize = 256;
 
-/// On which side the remedy lies.
+/// The party that has to act on an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The peer presented or did something unacceptable.
     Peer,
-    /// One's own certificates, key, trust or options need mending.
+    /// This node's certificates, key, trust or options need fixing.
     Configuration,
-    /// The connection ended before it was finished.
+    /// The connection ended without `close_notify`.
     Closed,
-    /// The caller used the filter wrongly.
+    /// The caller misused the [`Filter`](crate::Filter).
     Local,
 }
 
 /// The cause of an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// A certificate is not signed by any trusted authority.
+    /// A certificate does not chain to a trusted CA.
     UntrustedIssuer,
-    /// A certificate's validity has ended.
+    /// A certificate is past its notAfter time.
     CertificateExpired,
-    /// A certificate's validity has not begun.
+    /// A certificate's notBefore time is in the future.
     CertificateNotYetValid,
-    /// The listener's certificate is for other names than the one dialled.
+    /// The server's certificate is not valid for the dialled host.
     NameMismatch,
     /// A certificate was revoked by its issuer.
     CertificateRevoked,
-    /// A certificate is not for this use: listening, dialling or signing.
+    /// A certificate's key usage or extended key usage does not allow its role.
     WrongKeyUsage,
-    /// A certificate's X.509 version is too old to say what it is for.
+    /// A certificate is older than X.509 version 3, so it has no extensions to restrict its use.
     CertificateVersion,
-    /// A certificate is sound, but nobody of its names is let in.
+    /// A certificate is valid, but the identity rules reject its names.
     IdentityNotAllowed,
-    /// The listener insists on a certificate and the dialer presented none.
+    /// The server requires a client certificate, and the client sent none.
     ClientCertificateRequired,
     /// The peer does not speak TLS at all.
     PlaintextPeer,
-    /// The peer speaks TLS to a plaintext door. Raised by whoever opens such doors.
+    /// The peer started TLS on a plaintext listener. Only callers of this crate raise this.
     TLSPeer,
     /// The two sides share no TLS version.
     ProtocolVersionRefused,
     /// The two sides share no application protocol.
     ALPNRefused,
-    /// The handshake took too long. Raised by whoever has the clock.
+    /// The handshake exceeded the caller's timeout, or the peer cancelled it.
     HandshakeTimeout,
-    /// The two sides share no key exchange group, no cipher suite, or no kind of signature.
+    /// The two sides have no key exchange group, cipher suite or signature algorithm in common.
     NothingShared,
     /// The stream ended without `close_notify` (RFC 8446 section 6.1).
     Truncated,
@@ -61,28 +61,29 @@ pub enum ErrorKind {
     Configuration {
         /// The file, or the option when its bytes were given directly.
         path: String,
-        /// What is wrong with it.
+        /// The defect, worded to follow `path` in a sentence.
         reason: String,
     },
-    /// The peer gave up with an alert that says nothing more precise; its number.
+    /// The peer sent an alert that maps to no other kind. Holds the alert's code.
     PeerAlert(u8),
-    /// The peer broke a rule of TLS, or offered nothing usable.
+    /// The peer violated the TLS protocol, or offered no usable parameters.
     Protocol,
-    /// More plaintext was sealed before the handshake ended than the filter keeps.
+    /// More than [`EARLY_BYTES_MAX`](crate::EARLY_BYTES_MAX) of plaintext was queued during the
+    /// handshake.
     EarlyBytesExceeded,
     /// The filter was used after it closed.
     Closed,
 }
 
-/// A failed connection or configuration. `Display` is one sentence with cause and remedy and never
-/// holds key bytes; whatever the peer wrote into it is escaped and cut short.
+/// A connection or configuration error. `Display` gives cause and remedy in one sentence. It never
+/// contains key material, and text from the peer is escaped and truncated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
     kind: ErrorKind,
-    /// The peer decided, and an alert told us.
-    told: bool,
+    /// Whether the error was received as an alert, not detected locally.
+    from_peer: bool,
     detail: String,
-    /// What can be done, where more is known than the kind says.
+    /// Advice that replaces the kind's generic remedy.
     remedy: Option<&'static str>,
 }
 
@@ -103,13 +104,13 @@ impl Error {
         }
     }
 
-    pub(crate) fn remedied(mut self, remedy: &'static str) -> Self {
+    pub(crate) fn with_remedy(mut self, remedy: &'static str) -> Self {
         self.remedy = Some(remedy);
         self
     }
 
-    /// The same error with what `other` knows of the reason.
-    pub(crate) fn explained(self, other: Self) -> Self {
+    /// Replaces this error's detail and remedy with those of `other`.
+    pub(crate) fn with_details_of(self, other: Self) -> Self {
         let (detail, remedy) = (other.detail, other.remedy);
         Self {
             detail,
@@ -118,36 +119,36 @@ impl Error {
         }
     }
 
-    /// What happened.
+    /// The cause of the error, for matching.
     pub fn kind(&self) -> &ErrorKind {
         &self.kind
     }
 
-    /// On which side the remedy lies. A certificate or protocol the peer refused by alert is ours
-    /// to mend.
+    /// The party that has to act. If the peer rejected our certificate or protocol with an alert,
+    /// that is our configuration.
     pub fn fault(&self) -> Fault {
         match self.kind {
             ErrorKind::Configuration { .. } => Fault::Configuration,
             ErrorKind::Truncated => Fault::Closed,
             ErrorKind::Closed | ErrorKind::EarlyBytesExceeded => Fault::Local,
             ErrorKind::PeerAlert(_) => Fault::Peer,
-            _ if self.told => Fault::Configuration,
+            _ if self.from_peer => Fault::Configuration,
             _ => Fault::Peer,
         }
     }
 
-    /// Whether the peer decided and told us by an alert, rather than this side deciding.
+    /// Whether the error was received from the peer as an alert, not detected locally.
     pub fn told_by_peer(&self) -> bool {
-        self.told
+        self.from_peer
     }
 
-    /// What happened, in one line and without the remedy.
+    /// A one-line description of the error, without the remedy.
     pub fn cause(&self) -> String {
         let mut cause = match &self.kind {
             ErrorKind::Configuration { path, reason } => format!("{path}: {reason}"),
-            ErrorKind::PeerAlert(number) => format!("{} with TLS alert {number}", self.what()),
-            _ if self.told => format!("the peer reports by alert: {}", self.what()),
-            _ => self.what().to_owned(),
+            ErrorKind::PeerAlert(number) => format!("{} with TLS alert {number}", self.summary()),
+            _ if self.from_peer => format!("the peer reports by alert: {}", self.summary()),
+            _ => self.summary().to_owned(),
         };
         if !self.detail.is_empty() {
             cause = format!("{cause} ({})", self.detail);
@@ -155,11 +156,13 @@ impl Error {
         cause
     }
 
-    fn what(&self) -> &'static str {
+    fn summary(&self) -> &'static str {
         match &self.kind {
             ErrorKind::UntrustedIssuer => "certificate is not signed by a trusted CA",
-            // One alert stands for both ends of the validity (RFC 8446 section 6.2).
-            ErrorKind::CertificateExpired if self.told => "certificate is not valid at this time",
+            // `certificate_expired` also covers "not yet valid" (RFC 8446 section 6.2).
+            ErrorKind::CertificateExpired if self.from_peer => {
+                "certificate is not valid at this time"
+            }
             ErrorKind::CertificateExpired => "certificate has expired",
             ErrorKind::CertificateNotYetValid => "certificate is not valid yet",
             ErrorKind::NameMismatch => "certificate is for another name",
@@ -175,9 +178,9 @@ impl Error {
             ErrorKind::NothingShared => {
                 "the two sides share no key exchange group, cipher suite or signature algorithm"
             }
-            // No alert says so; the one that stands for it has the meaning (RFC 8446 section 6.1)
-            // that the peer wanted no more of the handshake, whatever it was.
-            ErrorKind::HandshakeTimeout if self.told => {
+            // TLS has no timeout alert. We send `user_canceled` (RFC 8446 section 6.1), but other
+            // peers may send it for other reasons.
+            ErrorKind::HandshakeTimeout if self.from_peer => {
                 "the TLS handshake was cancelled, probably after a timeout"
             }
             ErrorKind::HandshakeTimeout => "the TLS handshake took too long",
@@ -191,7 +194,7 @@ impl Error {
         }
     }
 
-    /// What can be done about it.
+    /// Advice on how to fix the error.
     pub fn remedy(&self) -> &'static str {
         self.remedy.unwrap_or_else(|| self.kind.remedy())
     }
@@ -247,7 +250,7 @@ impl From<ErrorKind> for Error {
     fn from(kind: ErrorKind) -> Self {
         Self {
             kind,
-            told: false,
+            from_peer: false,
             detail: String::new(),
             remedy: None,
         }
@@ -307,7 +310,7 @@ impl Error {
             other => ErrorKind::PeerAlert(u8::from(other)),
         };
         Self {
-            told: true,
+            from_peer: true,
             ..kind.into()
         }
     }
@@ -315,7 +318,7 @@ impl Error {
     fn from_certificate(reason: &CertificateError) -> Self {
         let kind = match reason {
             CertificateError::UnknownIssuer => return ErrorKind::UntrustedIssuer.into(),
-            // Paths are judged elsewhere: what rustls itself finds is the handshake's signature.
+            // Our verifier checks the chain, so this can only be the CertificateVerify signature.
             CertificateError::BadSignature => {
                 let detail = "the peer does not prove that it has the key";
                 return Self::with_detail(ErrorKind::BadCertificate, detail);
@@ -346,7 +349,7 @@ fn is_version(why: &PeerIncompatible) -> bool {
     )
 }
 
-/// Text that may hold what a peer wrote (names in a certificate), fit for one line of a log.
+/// Escapes and truncates text that may come from a peer, so that it is safe in one log line.
 fn printable(text: &str) -> String {
     let is_plain = |c: &char| c.is_ascii_graphic() || *c == ' ';
     let mut line = String::new();
@@ -368,31 +371,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_alert_determines_one_kind() {
-        let told = |number: u8| {
+    fn each_alert_maps_to_its_error_kind() {
+        let kind_of = |number: u8| {
             Error::from_alert(AlertDescription::from(number))
                 .kind()
                 .clone()
         };
-        assert_eq!(told(40), ErrorKind::NothingShared);
-        assert_eq!(told(42), ErrorKind::BadCertificate);
-        assert_eq!(told(43), ErrorKind::WrongKeyUsage);
-        assert_eq!(told(44), ErrorKind::CertificateRevoked);
-        assert_eq!(told(45), ErrorKind::CertificateExpired);
-        assert_eq!(told(46), ErrorKind::BadCertificate);
-        assert_eq!(told(48), ErrorKind::UntrustedIssuer);
-        assert_eq!(told(49), ErrorKind::IdentityNotAllowed);
-        assert_eq!(told(70), ErrorKind::ProtocolVersionRefused);
-        assert_eq!(told(90), ErrorKind::HandshakeTimeout);
-        assert_eq!(told(116), ErrorKind::ClientCertificateRequired);
-        assert_eq!(told(120), ErrorKind::ALPNRefused);
+        assert_eq!(kind_of(40), ErrorKind::NothingShared);
+        assert_eq!(kind_of(42), ErrorKind::BadCertificate);
+        assert_eq!(kind_of(43), ErrorKind::WrongKeyUsage);
+        assert_eq!(kind_of(44), ErrorKind::CertificateRevoked);
+        assert_eq!(kind_of(45), ErrorKind::CertificateExpired);
+        assert_eq!(kind_of(46), ErrorKind::BadCertificate);
+        assert_eq!(kind_of(48), ErrorKind::UntrustedIssuer);
+        assert_eq!(kind_of(49), ErrorKind::IdentityNotAllowed);
+        assert_eq!(kind_of(70), ErrorKind::ProtocolVersionRefused);
+        assert_eq!(kind_of(90), ErrorKind::HandshakeTimeout);
+        assert_eq!(kind_of(116), ErrorKind::ClientCertificateRequired);
+        assert_eq!(kind_of(120), ErrorKind::ALPNRefused);
         for other in [10, 20, 22, 47, 50, 51, 71, 80, 109, 112, 255] {
-            assert_eq!(told(other), ErrorKind::PeerAlert(other));
+            assert_eq!(kind_of(other), ErrorKind::PeerAlert(other));
         }
     }
 
     #[test]
-    fn peer_text_is_escaped_and_cut() {
+    fn text_from_the_peer_is_escaped_and_truncated() {
         let hostile = format!("a\n\u{1b}[31m\u{202e}{}", "x".repeat(1 << 20));
         let error = Error::protocol(hostile);
         assert!(error.detail.starts_with("a\\n\\u{1b}[31m\\u{202e}xxx"));
@@ -401,11 +404,11 @@ mod tests {
     }
 
     #[test]
-    fn fault_follows_who_decided() {
+    fn fault_depends_on_which_side_rejected() {
         assert_eq!(Error::from(ErrorKind::UntrustedIssuer).fault(), Fault::Peer);
-        let told = Error::from_alert(AlertDescription::UnknownCA);
-        assert_eq!(told.fault(), Fault::Configuration);
-        assert!(told.told_by_peer() && told.to_string().starts_with("the peer reports"));
+        let from_peer = Error::from_alert(AlertDescription::UnknownCA);
+        assert_eq!(from_peer.fault(), Fault::Configuration);
+        assert!(from_peer.told_by_peer() && from_peer.to_string().starts_with("the peer reports"));
         assert_eq!(Error::from(ErrorKind::Truncated).fault(), Fault::Closed);
     }
 }

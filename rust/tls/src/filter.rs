@@ -13,63 +13,64 @@ use crate::error::{Error, ErrorKind};
 use crate::framing::Framing;
 use crate::hello::{self, Refusal};
 use crate::material::Material;
-use crate::path::Issuers;
+use crate::path::VerifiedIssuers;
 use crate::plaintext::take_plaintext;
 use crate::sealing::Sealing;
 use crate::session::Session;
-use crate::verdict;
+use crate::verifier_state;
 
-/// Most records in a row that may open to no plaintext once the handshake is over. KeyUpdates and
-/// empty records cost their receiver work and bring nothing.
+/// Maximum number of consecutive records without application data after the handshake. This limits
+/// floods of KeyUpdates and empty records, which cost the receiver CPU time.
 pub const BLANK_RECORDS_MAX: u32 = 32;
 
-/// Most plaintext kept for sealing until the handshake is over, in bytes.
+/// Maximum plaintext buffered while the handshake is in progress, in bytes.
 pub const EARLY_BYTES_MAX: usize = 4 << 20;
 
-/// One connection's encryption.
+/// The TLS state of one connection, without I/O.
 ///
-/// The driver reads a socket into [`handle_input`](Self::handle_input), and after every call writes
-/// with [`write_to`](Self::write_to) while [`pending_bytes`](Self::pending_bytes) is not zero:
-/// handshake messages and alerts leave that way too. When the socket ends it calls
-/// [`handle_end`](Self::handle_end).
+/// Pass the bytes read from the socket to [`handle_input`](Self::handle_input), and call
+/// [`handle_end`](Self::handle_end) at end of file. After every call, use
+/// [`write_to`](Self::write_to) until [`pending_bytes`](Self::pending_bytes) is zero, since any
+/// call may queue handshake messages or alerts.
 ///
 /// The first error is final: every later call that can fail returns it again.
 pub struct Filter {
     pub(crate) stage: Stage,
     pub(crate) material: Arc<Material>,
-    /// Over whom the peer's certificate was believed, if it presented one.
-    pub(crate) issuers: Option<Issuers>,
-    /// A second name that the listener's certificate may hold.
+    /// The CAs on the peer's verified path, kept for later revocation checks. `None` if the peer
+    /// presented no certificate.
+    pub(crate) issuers: Option<VerifiedIssuers>,
+    /// An alias of the dialled host, which the server's certificate may match instead.
     pub(crate) known_as: Option<Arc<str>>,
     alpn: Alpn,
     framing: Framing,
-    /// Leading bytes of the stream found to be a TLS record's, 0 to 2.
-    recognised: usize,
+    /// The number of leading input bytes, 0 to 2, found to match a TLS record header.
+    checked_prefix_bytes: usize,
     established: bool,
     closing: bool,
     peer_has_closed: bool,
     /// Plaintext to be sealed once the handshake is over.
     early: Vec<u8>,
-    /// Clear alerts, written when there is no rustls connection to write them.
-    clear: Vec<u8>,
+    /// An alert to send when the ClientHello is rejected, before a rustls connection exists.
+    unencrypted_alert: Vec<u8>,
     sealing: Sealing,
-    /// Records without plaintext in a row, 0 to [`BLANK_RECORDS_MAX`].
+    /// Consecutive records without application data, 0 to [`BLANK_RECORDS_MAX`].
     blank_records: u32,
     failure: Option<Error>,
 }
 
 pub(crate) enum Stage {
-    /// A listener waiting for the whole ClientHello.
+    /// A server is waiting for the complete ClientHello.
     Accepting(Box<Acceptor>),
-    /// From ClientHello on.
+    /// The rustls connection exists; its handshake may still be in progress.
     Open(Box<Connection>),
-    /// A listener that refused the ClientHello.
+    /// A server rejected the ClientHello, or was closed before it arrived.
     Refused,
 }
 
 impl Filter {
-    /// Starts a connection to `host`, a DNS name or an IP address without port; it is what the
-    /// listener's certificate must be for. The ClientHello is ready to be written at once.
+    /// Starts a client connection and queues its ClientHello. The server's certificate must be
+    /// valid for `host`, a DNS name or an IP address without port.
     ///
     /// # Errors
     /// [`ErrorKind::Configuration`] if `host` is neither.
@@ -77,7 +78,7 @@ impl Filter {
         Self::dial_with(material, host, Alpn::Expected)
     }
 
-    /// The same, with a choice of ALPN.
+    /// Like [`dial`](Self::dial), but `alpn` selects the protocols to offer.
     ///
     /// # Errors
     /// [`ErrorKind::Configuration`] if `host` is neither a DNS name nor an IP address.
@@ -97,12 +98,13 @@ impl Filter {
         Ok(filter)
     }
 
-    /// Takes part as the listener. A material that cannot listen fails on the first input.
+    /// Starts a server connection. If `material` has no server certificate, it fails at the
+    /// ClientHello.
     pub fn accept(material: &Arc<Material>) -> Self {
         Self::accept_with(material, Alpn::Expected)
     }
 
-    /// The same, with a choice of ALPN.
+    /// Like [`accept`](Self::accept), but `alpn` selects the protocols to accept.
     pub fn accept_with(material: &Arc<Material>, alpn: Alpn) -> Self {
         Self::new(material, alpn, Stage::Accepting(Box::default()))
     }
@@ -115,35 +117,35 @@ impl Filter {
             known_as: None,
             alpn,
             framing: Framing::default(),
-            recognised: 0,
+            checked_prefix_bytes: 0,
             established: false,
             closing: false,
             peer_has_closed: false,
             early: Vec::new(),
-            clear: Vec::new(),
+            unencrypted_alert: Vec::new(),
             sealing: Sealing::new(material.rekey_records),
             blank_records: 0,
             failure: None,
         }
     }
 
-    /// Takes all of `cipher` and appends what it opens to, to `plain`. Input that follows the
-    /// peer's `close_notify` is ignored (RFC 8446 section 6.1).
+    /// Consumes all of `cipher` and appends the decrypted data to `plain`. Input after the peer's
+    /// `close_notify` is ignored (RFC 8446 section 6.1).
     ///
     /// # Errors
-    /// Why the connection cannot go on. `plain` keeps what was opened before, and an alert may be
-    /// waiting to be written.
+    /// Any handshake or record error, all of which are fatal. `plain` keeps the data decrypted
+    /// before it, and an alert may be queued for writing.
     pub fn handle_input(&mut self, cipher: &[u8], plain: &mut Vec<u8>) -> Result<(), Error> {
         self.check_failure()?;
-        self.open_records(cipher, plain)
+        self.decrypt_records(cipher, plain)
             .inspect_err(|error| self.failure = Some(error.clone()))
     }
 
-    /// Takes the end of the socket's stream.
+    /// Handles end of file on the socket.
     ///
     /// # Errors
-    /// [`ErrorKind::Truncated`] unless the peer sent `close_notify` first, or the error the
-    /// connection had failed with.
+    /// [`ErrorKind::Truncated`] unless the peer sent `close_notify` first, or an earlier fatal
+    /// error.
     pub fn handle_end(&mut self) -> Result<(), Error> {
         self.check_failure()?;
         if self.peer_has_closed {
@@ -154,13 +156,13 @@ impl Filter {
         Err(error)
     }
 
-    /// Seals `plain` into records and queues them. One call with much is cheaper than many with
-    /// little: every call begins a new record. Before the handshake is over the bytes are kept,
-    /// up to [`EARLY_BYTES_MAX`], and sealed as soon as it is. The key is replaced when due.
+    /// Encrypts `plain` into records and queues them, updating the traffic key when due. Every call
+    /// starts a new record, so few large calls are cheaper than many small ones. During the
+    /// handshake, up to [`EARLY_BYTES_MAX`] are buffered and encrypted when it completes.
     ///
     /// # Errors
-    /// [`ErrorKind::Closed`] after [`close`](Self::close), [`ErrorKind::EarlyBytesExceeded`], or
-    /// the error the connection had failed with. Nothing of `plain` is taken then.
+    /// [`ErrorKind::Closed`] after [`close`](Self::close), [`ErrorKind::EarlyBytesExceeded`], or an
+    /// earlier fatal error. None of `plain` is queued in these cases.
     pub fn seal(&mut self, plain: &[u8]) -> Result<(), Error> {
         self.check_failure()?;
         if self.closing {
@@ -176,32 +178,33 @@ impl Filter {
         Ok(())
     }
 
-    /// Writes queued bytes with one vectored write; returns how many were taken, 0 if none wait.
+    /// Writes queued ciphertext with one vectored write. Returns the bytes written, 0 if none are
+    /// queued.
     ///
     /// # Errors
-    /// Those of `io`; nothing is lost then.
+    /// Any error of `io`. The data then stays queued.
     pub fn write_to(&mut self, io: &mut dyn Write) -> io::Result<usize> {
         match &mut self.stage {
             Stage::Open(connection) => self.sealing.write_to(connection, io),
-            _ if self.clear.is_empty() => Ok(0),
+            _ if self.unencrypted_alert.is_empty() => Ok(0),
             _ => {
-                let written = io.write(&self.clear)?;
-                self.clear.drain(..written);
+                let written = io.write(&self.unencrypted_alert)?;
+                self.unencrypted_alert.drain(..written);
                 Ok(written)
             }
         }
     }
 
-    /// Bytes that wait to be written: zero exactly when there are none, otherwise right to within
-    /// one alert or KeyUpdate.
+    /// The number of bytes queued for writing. Zero is exact; other values may be off by one alert
+    /// or KeyUpdate.
     pub fn pending_bytes(&self) -> usize {
         match &self.stage {
             Stage::Open(connection) => self.sealing.queued(connection),
-            _ => self.clear.len(),
+            _ => self.unencrypted_alert.len(),
         }
     }
 
-    /// Whether the handshake is still under way, the peer's certificate included.
+    /// Whether the handshake, including verification of the peer's certificate, is incomplete.
     pub fn is_handshaking(&self) -> bool {
         !self.established
     }
@@ -211,8 +214,8 @@ impl Filter {
         self.peer_has_closed
     }
 
-    /// Queues `close_notify`, behind what was sealed before. Plaintext still kept for the end of
-    /// the handshake is dropped. The peer may go on sending.
+    /// Queues `close_notify` after the data already sealed. Plaintext buffered during the handshake
+    /// is dropped. The peer may continue to send.
     pub fn close(&mut self) {
         if mem::replace(&mut self.closing, true) || self.failure.is_some() {
             return;
@@ -224,9 +227,9 @@ impl Filter {
         }
     }
 
-    /// Ends a listener's part in a handshake that takes too long. A dialer that has not been
-    /// answered is told by an alert; one that has sees `close_notify` in place of a greeting, for
-    /// which the caller closes.
+    /// Cancels a server's handshake after a timeout. Until the ClientHello is complete, this queues
+    /// a `user_canceled` alert. Later it does nothing, because rustls cannot send a chosen alert;
+    /// the caller's [`close`](Self::close) then sends `close_notify`.
     pub fn give_up(&mut self) {
         if let Stage::Accepting(_) = self.stage {
             self.failure = Some(self.refuse(Refusal::timeout()));
@@ -249,7 +252,7 @@ impl Filter {
         }
     }
 
-    /// What the handshake agreed on; `None` before it is over.
+    /// The negotiated parameters and the peer's identity; `None` during the handshake.
     pub fn session(&self) -> Option<Session> {
         let (Stage::Open(connection), true) = (&self.stage, self.established) else {
             return None;
@@ -268,15 +271,16 @@ impl Filter {
     }
 }
 
-/// The way in.
+/// Processing of received records.
 impl Filter {
-    fn open_records(&mut self, mut cipher: &[u8], plain: &mut Vec<u8>) -> Result<(), Error> {
-        self.recognise(cipher)?;
+    fn decrypt_records(&mut self, mut cipher: &[u8], plain: &mut Vec<u8>) -> Result<(), Error> {
+        self.check_tls_prefix(cipher)?;
         while !cipher.is_empty() && !self.peer_has_closed {
             let (taken, complete) = self.framing.advance(cipher);
             let (record, rest) = cipher.split_at(taken);
             self.feed(record)?;
-            // A part is shown to rustls too, when there is no more: it may be refused already.
+            // A trailing partial record is processed too, because its header may already be
+            // invalid.
             if complete || rest.is_empty() {
                 self.process(complete, plain)?;
             }
@@ -285,22 +289,24 @@ impl Filter {
         Ok(())
     }
 
-    /// Any TLS record begins with a content type of 20 to 23 and a version of 3.x.
-    fn recognise(&mut self, cipher: &[u8]) -> Result<(), Error> {
-        for byte in cipher.iter().take(2 - self.recognised) {
-            let is_tls = match self.recognised {
+    /// Detects a plaintext peer by its first two bytes. A TLS record starts with a content type of
+    /// 20 to 23 and the major version 3.
+    fn check_tls_prefix(&mut self, cipher: &[u8]) -> Result<(), Error> {
+        for byte in cipher.iter().take(2 - self.checked_prefix_bytes) {
+            let is_tls = match self.checked_prefix_bytes {
                 0 => (20..=23).contains(byte),
                 _ => *byte == 3,
             };
             if !is_tls {
                 return Err(self.refuse_plaintext());
             }
-            self.recognised += 1;
+            self.checked_prefix_bytes += 1;
         }
         Ok(())
     }
 
-    /// A listener says so with an alert; a dialer, which has spoken already, ends in silence.
+    /// Fails the connection to a plaintext peer. Only a server queues an alert; a client has
+    /// already sent its ClientHello.
     fn refuse_plaintext(&mut self) -> Error {
         match self.stage {
             Stage::Accepting(_) => self.refuse(Refusal::plaintext()),
@@ -312,7 +318,7 @@ impl Filter {
         let Stage::Accepting(acceptor) = &mut self.stage else {
             return Ok(());
         };
-        match hello::answer(acceptor, &self.material, self.alpn) {
+        match hello::accept(acceptor, &self.material, self.alpn) {
             Ok(None) => Ok(()),
             Ok(Some(connection)) => self.open(connection),
             Err(refusal) => Err(self.refuse(refusal)),
@@ -321,12 +327,12 @@ impl Filter {
 
     fn refuse(&mut self, refusal: Refusal) -> Error {
         self.stage = Stage::Refused;
-        self.clear = refusal.alert;
+        self.unencrypted_alert = refusal.alert;
         refusal.error
     }
 
     fn open(&mut self, mut connection: Connection) -> Result<(), Error> {
-        // The driver bounds what it seals; a limit here would cut a message short.
+        // The caller limits how much it seals. A limit in rustls would truncate a message.
         connection.set_buffer_limit(None);
         let state = connection.process_new_packets()?;
         self.sealing.set_queued(state.tls_bytes_to_write());
@@ -341,7 +347,7 @@ impl Filter {
                 Stage::Open(connection) => connection.read_tls(&mut record),
                 Stage::Refused => Ok(0),
             };
-            // The only errors are rustls' own limits on unprocessed bytes: `record` is memory.
+            // Reading from memory cannot fail, so an error means that a rustls buffer is full.
             if taken.map_err(Error::protocol)? == 0 {
                 break;
             }
@@ -357,18 +363,20 @@ impl Filter {
             return Ok(());
         };
         if !self.established {
-            verdict::expect(self.known_as.clone());
+            verifier_state::set_alias(self.known_as.clone());
         }
         let processed = connection.process_new_packets();
-        self.issuers = verdict::accepted().or(self.issuers.take());
-        let state = processed.map_err(|error| self.material.explain(verdict::take(error)))?;
+        self.issuers = verifier_state::take_issuers().or(self.issuers.take());
+        let state = processed
+            .map_err(|error| self.material.explain(verifier_state::recover_error(error)))?;
         self.sealing.set_queued(state.tls_bytes_to_write());
         self.peer_has_closed = state.peer_has_closed();
         if state.plaintext_bytes_to_read() > 0 {
             self.blank_records = 0;
             return take_plaintext(connection, plain);
         }
-        // Only a record of its own ends a handshake, so this one holds no plaintext.
+        // Records are fed one at a time, so the one that completes the handshake has no application
+        // data and always gets here.
         match self.established {
             false if !connection.is_handshaking() => self.establish(),
             true if complete && !self.peer_has_closed => self.count_blank_record(),
@@ -402,7 +410,7 @@ impl Filter {
 }
 
 impl fmt::Debug for Filter {
-    /// Says nothing of keys or data.
+    /// Omits keys and application data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Filter")
             .field("is_handshaking", &self.is_handshaking())

@@ -1,12 +1,12 @@
-//! Where records begin and end in the ciphertext (RFC 8446 section 5.1).
+//! Finds record boundaries in the ciphertext (RFC 8446 section 5.1).
 //!
-//! rustls would find the boundaries itself, but handing it one record at a time tells how many
-//! records brought no data, and spares it from moving the rest of its buffer after each of them.
+//! rustls could find them itself. Feeding it one record at a time lets the filter count records
+//! without data, and saves rustls from shifting the rest of its buffer after each record.
 
-/// Content type, version and length.
+/// Size of a record header: content type, version and length.
 const HEADER_BYTES: usize = 5;
 
-/// Longest body rustls takes: 2^14 bytes and the expansion TLS 1.2 allowed.
+/// The longest record body that rustls accepts: 2^14 bytes plus the expansion allowed in TLS 1.2.
 const BODY_BYTES_MAX: usize = (1 << 14) + 2048;
 
 /// Tracks the record boundaries of one direction.
@@ -18,11 +18,11 @@ pub(crate) struct Framing {
 }
 
 impl Framing {
-    /// How many bytes of `input`, which is not empty, belong to the present record, and whether
+    /// Returns how many bytes of the non-empty `input` belong to the current record, and whether
     /// they complete it.
     ///
-    /// A body longer than allowed counts as complete with its header, so that it is refused before
-    /// it is waited for.
+    /// An oversized record counts as complete after its header, so that rustls rejects it without
+    /// waiting for the body.
     pub(crate) fn advance(&mut self, input: &[u8]) -> (usize, bool) {
         let mut taken = 0;
         if self.body_left == 0 {
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn boundaries_are_the_same_however_the_stream_is_cut() {
+    fn record_boundaries_do_not_depend_on_read_sizes() {
         let stream = [record(7), record(0), record(300), record(1)].concat();
         for piece in 1..=stream.len() {
             let (mut framing, mut ends, mut offset) = (Framing::default(), Vec::new(), 0);
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn longest_body_is_waited_for_and_a_longer_one_is_not() {
+    fn oversized_record_ends_at_its_header() {
         let longest = record(BODY_BYTES_MAX as u16);
         assert_eq!(Framing::default().advance(&longest), (longest.len(), true));
         let cut = &longest[..longest.len() - 1];

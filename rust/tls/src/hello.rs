@@ -1,4 +1,4 @@
-//! A listener's check of the ClientHello.
+//! The server's check of the ClientHello.
 //!
 //! ALPN is checked here, before any cryptography, because rustls accepts a client that offers none.
 //! That would allow cross-protocol attacks (RFC 9325 section 3.8).
@@ -12,14 +12,14 @@ use crate::config::{ALPN_HTTP1, ALPN_HTTP2, ALPN_PROTOCOL, Alpn};
 use crate::error::{Error, ErrorKind};
 use crate::material::Material;
 
-/// Sent in the clear, as there is no key before ServerHello (RFC 8446 section 6).
+// Alert codes (RFC 8446 section 6). They are sent unencrypted: no key exists before ServerHello.
 const ALERT_UNEXPECTED_MESSAGE: u8 = 10;
 const ALERT_DECODE_ERROR: u8 = 50;
 const ALERT_INTERNAL_ERROR: u8 = 80;
 const ALERT_USER_CANCELED: u8 = 90;
 const ALERT_NO_APPLICATION_PROTOCOL: u8 = 120;
 
-/// Why a dialer is refused, and the alert record to send.
+/// The reason for rejecting a client, and the alert record to send to it.
 pub(crate) struct Refusal {
     pub(crate) error: Error,
     pub(crate) alert: Vec<u8>,
@@ -33,13 +33,13 @@ impl Refusal {
         }
     }
 
-    /// The dialer does not speak TLS.
+    /// Rejects a client that does not speak TLS.
     pub(crate) fn plaintext() -> Self {
         Self::new(ErrorKind::PlaintextPeer, ALERT_UNEXPECTED_MESSAGE)
     }
 
-    /// The dialer takes too long. No alert says that; this one says that the handshake ends for a
-    /// reason that is no failure of the protocol (RFC 8446 section 6.1).
+    /// Rejects a client that is too slow. TLS has no timeout alert, so this uses `user_canceled`,
+    /// which means a reason other than a protocol failure (RFC 8446 section 6.1).
     pub(crate) fn timeout() -> Self {
         Self::new(ErrorKind::HandshakeTimeout, ALERT_USER_CANCELED)
     }
@@ -55,8 +55,9 @@ impl Refusal {
     }
 }
 
-/// Answers the ClientHello once all of it has arrived; `None` until then.
-pub(crate) fn answer(
+/// Checks the ClientHello and creates the server connection. Returns `None` while the ClientHello
+/// is incomplete.
+pub(crate) fn accept(
     acceptor: &mut Acceptor,
     material: &Material,
     alpn: Alpn,
@@ -68,7 +69,7 @@ pub(crate) fn answer(
     };
     let mut config = server_config(material)?;
     check_alpn(&accepted, material.accept_absent_alpn, alpn)?;
-    if alpn.takes_http2() {
+    if alpn.accepts_http2() {
         Arc::make_mut(&mut config)
             .alpn_protocols
             .push(ALPN_HTTP2.to_vec());
@@ -92,11 +93,11 @@ fn server_config(material: &Material) -> Result<Arc<ServerConfig>, Refusal> {
 fn check_alpn(accepted: &Accepted, may_be_absent: bool, alpn: Alpn) -> Result<(), Refusal> {
     let is_ours = |offer| match alpn {
         Alpn::Http1 => offer == ALPN_HTTP1,
-        _ => offer == ALPN_PROTOCOL || alpn.takes_http2() && offer == ALPN_HTTP2,
+        _ => offer == ALPN_PROTOCOL || alpn.accepts_http2() && offer == ALPN_HTTP2,
     };
     let hello = accepted.client_hello();
     let is_acceptable = match hello.alpn() {
-        // Its version is refused next, which tells more than its ALPN.
+        // Let rustls reject the TLS version, which is a more useful error than ALPN.
         _ if !offers_tls13(&hello) => true,
         Some(mut offers) => offers.any(is_ours),
         None => may_be_absent || alpn.may_be_absent(),
@@ -110,7 +111,7 @@ fn check_alpn(accepted: &Accepted, may_be_absent: bool, alpn: Alpn) -> Result<()
     }
 }
 
-/// Whether any cipher suite is one of TLS 1.3, 0x13xx (RFC 8446 appendix B.4).
+/// Whether the client offers a TLS 1.3 cipher suite, 0x13xx (RFC 8446 appendix B.4).
 fn offers_tls13(hello: &ClientHello<'_>) -> bool {
     let is_tls13 = |suite: &CipherSuite| u16::from(*suite) >> 8 == 0x13;
     hello.cipher_suites().iter().any(is_tls13)

@@ -9,23 +9,23 @@ use crate::pattern::is_uri;
 const IDENTITIES_OPTION: &str = "allowed_identities";
 const NODES_OPTION: &str = "node_identities";
 const ROLES_OPTION: &str = "role_identities";
-/// What stands for a node's id and for a role in a pattern.
+// Placeholders that a pattern may contain for the claimed node id and role.
 const NODE_ID: &str = "{node_id}";
 const ROLE: &str = "{role}";
-/// The key of all nodes, or roles, that have no entry.
+/// The key of the fallback entry for node ids or roles that have none of their own.
 const ANY: &str = "*";
 const SCHEME: &str = "spiffe://";
 /// Longest SPIFFE id, in bytes (SPIFFE-ID section 2.3).
 const ID_BYTES_MAX: usize = 2048;
 
-/// The allow and deny lists. A denial wins.
+/// The allow and deny patterns of `allowed_identities`. A deny pattern takes precedence.
 #[derive(Debug)]
-pub(crate) struct Allowed {
+pub(crate) struct IdentityFilter {
     allow: Vec<Glob>,
     deny: Vec<Glob>,
 }
 
-impl Allowed {
+impl IdentityFilter {
     pub(crate) fn parse(patterns: &[String]) -> Result<Self, Error> {
         let (mut allow, mut deny) = (Vec::new(), Vec::new());
         for pattern in patterns {
@@ -37,14 +37,14 @@ impl Allowed {
         Ok(Self { allow, deny })
     }
 
-    /// Whether only those are let in who are named.
+    /// Whether there is an allow list, so that unlisted peers are rejected.
     pub(crate) fn is_restricted(&self) -> bool {
         !self.allow.is_empty()
     }
 
-    /// Whether names are compared at all. A peer without a certificate has none that could be: it
-    /// may be on no list of whom to let in, and it may be anybody on a list of whom not.
-    pub(crate) fn are_compared(&self) -> bool {
+    /// Whether there is any allow or deny pattern. If so, peers need a certificate: without one, a
+    /// denied peer could not be recognized.
+    pub(crate) fn has_rules(&self) -> bool {
         !self.allow.is_empty() || !self.deny.is_empty()
     }
 
@@ -62,14 +62,14 @@ impl Allowed {
     }
 }
 
-/// The names that a certificate needs for a claimed node id and roles.
+/// The patterns that a peer's certificate must match for it to claim a node id and roles.
 #[derive(Debug)]
-pub(crate) struct Claims {
+pub(crate) struct ClaimRules {
     nodes: Vec<(String, String)>,
     roles: Vec<(String, String)>,
 }
 
-impl Claims {
+impl ClaimRules {
     pub(crate) fn parse(
         nodes: &[(String, String)],
         roles: &[(String, String)],
@@ -85,13 +85,13 @@ impl Claims {
         })
     }
 
-    /// Whether claims are compared at all.
-    pub(crate) fn are_compared(&self) -> bool {
+    /// Whether node ids or roles are restricted.
+    pub(crate) fn has_rules(&self) -> bool {
         !self.nodes.is_empty() || !self.roles.is_empty()
     }
 
-    /// Errs unless `names` hold the one that `node_id` must have, and one for each of `roles`.
-    /// Where only one of the two is asked for, roles are still nobody's who cannot prove them.
+    /// Fails unless `names` match the pattern for `node_id` and the pattern for each of `roles`. If
+    /// only node ids have patterns, every role is rejected.
     pub(crate) fn check(
         &self,
         node_id: &str,
@@ -104,13 +104,13 @@ impl Claims {
         };
         let is_node = || entry(&self.nodes, node_id).is_some_and(|one| has(one, "", NODES_OPTION));
         if !self.nodes.is_empty() && !is_node() {
-            return Err(unproven(&format!("to be node {node_id}"), names));
+            return Err(claim_error(&format!("to be node {node_id}"), names));
         }
         let is_role = |role: &String| {
             entry(&self.roles, role).is_some_and(|one| has(one, role, ROLES_OPTION))
         };
         match roles.iter().find(|role| !is_role(role)) {
-            Some(role) if self.are_compared() => Err(unproven(&format!("the role {role}"), names)),
+            Some(role) if self.has_rules() => Err(claim_error(&format!("the role {role}"), names)),
             _ => Ok(()),
         }
     }
@@ -122,12 +122,13 @@ fn entry<'a>(patterns: &'a [(String, String)], wanted: &str) -> Option<&'a str> 
     found.map(|(_, pattern)| pattern.as_str())
 }
 
-fn unproven(claim: &str, names: &[Name]) -> Error {
+fn claim_error(claim: &str, names: &[Name]) -> Error {
     let detail = format!("it claims {claim}, its names: {}", listed(names));
     Error::with_detail(ErrorKind::IdentityNotAllowed, detail)
 }
 
-/// A pattern: `*` is any part of a DNS label or of a URI's path segment, `**` anything.
+/// A compiled name pattern. `*` matches within a DNS label or a URI's path segment, and `**`
+/// matches anything.
 #[derive(Debug)]
 struct Glob {
     is_uri: bool,
@@ -137,9 +138,9 @@ struct Glob {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Token {
     Byte(u8),
-    /// Any bytes but the separator.
+    /// `*`: any bytes except the separator, `.` in host names and `/` in URIs.
     Part,
-    /// Any bytes.
+    /// `**`: any bytes.
     All,
 }
 
@@ -148,7 +149,8 @@ impl Glob {
         Self::parse_for(pattern, NODE_ID, ROLE, IDENTITIES_OPTION)
     }
 
-    /// A pattern in which a node's id and a role may stand; a star in them is no pattern.
+    /// Compiles `pattern` with its placeholders replaced by `node_id` and `role`. These come from
+    /// the peer, so a `*` in them is literal.
     fn parse_for(pattern: &str, node_id: &str, role: &str, option: &str) -> Result<Self, Error> {
         if pattern.is_empty() {
             return Err(Error::configuration(option, "holds an empty pattern"));
@@ -188,7 +190,8 @@ impl Glob {
         Ok(Self { is_uri, tokens })
     }
 
-    /// An empty name is nobody's, whatever a star may stand for.
+    /// Whether `name` is of the kind that the pattern is for, and matches it. An empty name never
+    /// matches.
     fn matches(&self, name: &Name) -> bool {
         let is_of_kind = match name {
             Name::Uri(_) => self.is_uri,
@@ -203,13 +206,14 @@ impl Glob {
         is_of_kind && !name.text().is_empty() && self.matches_bytes(text, separator)
     }
 
-    /// Whether host names are meant: `10.0.*.*` must not let `10.0.attacker.example` in.
+    /// Whether the pattern applies to host names. `10.0.*.*` must not match
+    /// `10.0.attacker.example`.
     fn may_be_host(&self) -> bool {
         let has_digit = self.literals().any(|byte| byte.is_ascii_digit());
         !self.has_stars() || !self.may_be_address() || !has_digit
     }
 
-    /// Whether addresses are meant: `fe*` must not let `fe80::1` in.
+    /// Whether the pattern applies to IP addresses. `fe*` must not match `fe80::1`.
     fn may_be_address(&self) -> bool {
         let crosses_dots =
             self.tokens.contains(&Token::All) || self.tokens.contains(&Token::Byte(b'.'));
@@ -231,41 +235,42 @@ impl Glob {
         })
     }
 
-    /// Follows all places in the pattern at once, so that no name, however long, takes more than
-    /// its length times the pattern's.
+    /// Matches by simulating an NFA, tracking all positions in the pattern at once. There is no
+    /// backtracking, so the time is O(name length * pattern length) for any name.
     fn matches_bytes(&self, text: impl Iterator<Item = u8>, separator: u8) -> bool {
-        let mut places = vec![false; self.tokens.len() + 1];
-        places[0] = true;
-        self.skip_stars(&mut places);
+        let mut states = vec![false; self.tokens.len() + 1];
+        states[0] = true;
+        self.skip_stars(&mut states);
         for byte in text {
-            let mut next = vec![false; places.len()];
-            for (place, token) in self.tokens.iter().enumerate().filter(|(at, _)| places[*at]) {
+            let mut next = vec![false; states.len()];
+            for (index, token) in self.tokens.iter().enumerate().filter(|(at, _)| states[*at]) {
                 match token {
-                    Token::Byte(wanted) => next[place + 1] |= *wanted == byte,
-                    Token::Part => next[place] |= byte != separator,
-                    Token::All => next[place] = true,
+                    Token::Byte(wanted) => next[index + 1] |= *wanted == byte,
+                    Token::Part => next[index] |= byte != separator,
+                    Token::All => next[index] = true,
                 }
             }
             self.skip_stars(&mut next);
-            places = next;
+            states = next;
         }
-        places.last().copied().unwrap_or_default()
+        states.last().copied().unwrap_or_default()
     }
 
-    /// A star may stand for nothing.
-    fn skip_stars(&self, places: &mut [bool]) {
-        for (place, token) in self.tokens.iter().enumerate() {
-            places[place + 1] |= places[place] && !matches!(token, Token::Byte(_));
+    /// Also activates the position after each active wildcard, which may match zero bytes.
+    fn skip_stars(&self, states: &mut [bool]) {
+        for (index, token) in self.tokens.iter().enumerate() {
+            states[index + 1] |= states[index] && !matches!(token, Token::Byte(_));
         }
     }
 }
 
-/// Whether a DNS name holds an address, which is a common slip and no host's name.
+/// Whether a dNSName is really an IP address, a common mistake in certificates.
 fn is_address(text: &str) -> bool {
     text.parse::<IpAddr>().is_ok()
 }
 
-/// The trust domain of a SPIFFE id (SPIFFE-ID section 2); `None` if it is no id of a workload.
+/// The trust domain of a SPIFFE id (SPIFFE-ID section 2); `None` if `uri` is not a valid workload
+/// id.
 pub(crate) fn trust_domain(uri: &str) -> Option<&str> {
     let rest = uri
         .strip_prefix(SCHEME)
@@ -274,11 +279,11 @@ pub(crate) fn trust_domain(uri: &str) -> Option<&str> {
     let is_domain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_');
     let is_path = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
     let segment = |text: &str| !matches!(text, "" | "." | "..") && text.bytes().all(is_path);
-    let is_sound = !domain.is_empty() && domain.bytes().all(is_domain);
-    (is_sound && path.split('/').all(segment)).then_some(domain)
+    let is_valid = !domain.is_empty() && domain.bytes().all(is_domain);
+    (is_valid && path.split('/').all(segment)).then_some(domain)
 }
 
-/// The one SPIFFE id among a certificate's names, and its trust domain.
+/// The trust domain of a certificate's SPIFFE id. Fails unless that is its only URI name.
 pub(crate) fn spiffe_domain(names: &[Name]) -> Result<&str, Error> {
     let mut uris = names.iter().filter_map(|name| match name {
         Name::Uri(uri) => Some(uri.as_str()),
@@ -301,9 +306,9 @@ pub(crate) fn spiffe_domain(names: &[Name]) -> Result<&str, Error> {
 mod tests {
     use super::*;
 
-    fn lets_in(patterns: &[&str], name: &Name) -> bool {
+    fn allows(patterns: &[&str], name: &Name) -> bool {
         let patterns: Vec<_> = patterns.iter().map(ToString::to_string).collect();
-        let allowed = Allowed::parse(&patterns).unwrap();
+        let allowed = IdentityFilter::parse(&patterns).unwrap();
         allowed.check(std::slice::from_ref(name)).is_ok()
     }
 
@@ -316,34 +321,34 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stays_within_its_part_and_two_cross_it() {
-        assert!(lets_in(&["*.example"], &dns("a.example")));
-        assert!(!lets_in(&["*.example"], &dns("a.b.example")));
-        assert!(lets_in(&["**.example"], &dns("a.b.example")));
-        assert!(lets_in(&["node-*.example"], &dns("NODE-7.Example")));
-        assert!(lets_in(
+    fn single_star_matches_within_a_label_and_double_star_across_labels() {
+        assert!(allows(&["*.example"], &dns("a.example")));
+        assert!(!allows(&["*.example"], &dns("a.b.example")));
+        assert!(allows(&["**.example"], &dns("a.b.example")));
+        assert!(allows(&["node-*.example"], &dns("NODE-7.Example")));
+        assert!(allows(
             &["spiffe://d/broker/*"],
             &uri("spiffe://d/broker/1.2")
         ));
-        assert!(!lets_in(
+        assert!(!allows(
             &["spiffe://d/broker/*"],
             &uri("spiffe://d/broker/1/2")
         ));
-        assert!(lets_in(&["spiffe://d/**"], &uri("spiffe://d/broker/1/2")));
-        assert!(!lets_in(&["spiffe://d/Broker"], &uri("spiffe://d/broker")));
-        assert!(lets_in(&["10.0.*.*"], &Name::Ip("10.0.3.4".to_owned())));
+        assert!(allows(&["spiffe://d/**"], &uri("spiffe://d/broker/1/2")));
+        assert!(!allows(&["spiffe://d/Broker"], &uri("spiffe://d/broker")));
+        assert!(allows(&["10.0.*.*"], &Name::Ip("10.0.3.4".to_owned())));
     }
 
     #[test]
-    fn kinds_of_names_are_kept_apart() {
-        assert!(!lets_in(&["**"], &uri("spiffe://d/x")));
-        assert!(!lets_in(&["**://**"], &dns("d.example")));
-        assert!(lets_in(&["**://**"], &uri("spiffe://d/x")));
-        assert!(lets_in(&["urn:node:*"], &uri("urn:node:7")));
+    fn uri_patterns_and_dns_patterns_match_only_their_own_kind_of_name() {
+        assert!(!allows(&["**"], &uri("spiffe://d/x")));
+        assert!(!allows(&["**://**"], &dns("d.example")));
+        assert!(allows(&["**://**"], &uri("spiffe://d/x")));
+        assert!(allows(&["urn:node:*"], &uri("urn:node:7")));
     }
 
     #[test]
-    fn a_pattern_for_addresses_lets_no_host_name_in() {
+    fn ip_pattern_does_not_match_host_names() {
         let ip = |text: &str| Name::Ip(text.to_owned());
         for (pattern, host) in [
             ("10.0.*.*", "10.0.attacker.example"),
@@ -351,93 +356,93 @@ mod tests {
             ("10.0.*", "10.0.example"),
             ("fd00:*", "fd00:x"),
         ] {
-            assert!(!lets_in(&[pattern], &dns(host)), "{host} by {pattern}");
+            assert!(!allows(&[pattern], &dns(host)), "{host} by {pattern}");
         }
         for pattern in ["10.0.*.*", "10.**", "10.0.3.4", "*.*.*.*", "**"] {
-            assert!(lets_in(&[pattern], &ip("10.0.3.4")), "{pattern}");
-            assert!(lets_in(&[pattern], &dns("10.0.3.4")), "{pattern}");
+            assert!(allows(&[pattern], &ip("10.0.3.4")), "{pattern}");
+            assert!(allows(&[pattern], &dns("10.0.3.4")), "{pattern}");
         }
-        assert!(lets_in(&["fd00:*"], &ip("fd00::1:2")));
-        assert!(lets_in(&["7"], &dns("7")) && lets_in(&["*.*"], &dns("a.example")));
+        assert!(allows(&["fd00:*"], &ip("fd00::1:2")));
+        assert!(allows(&["7"], &dns("7")) && allows(&["*.*"], &dns("a.example")));
     }
 
     #[test]
-    fn a_pattern_for_host_names_lets_no_address_in() {
+    fn host_name_pattern_does_not_match_ip_addresses() {
         for pattern in ["fe*", "*", "2*", "**.example"] {
             for address in ["fe80::1", "2001:db8::1"] {
                 let address = Name::Ip(address.to_owned());
-                assert!(!lets_in(&[pattern], &address), "{address:?} by {pattern}");
+                assert!(!allows(&[pattern], &address), "{address:?} by {pattern}");
             }
         }
-        assert!(lets_in(&["fe*"], &dns("fe80")) && lets_in(&["2*"], &dns("2")));
+        assert!(allows(&["fe*"], &dns("fe80")) && allows(&["2*"], &dns("2")));
     }
 
     #[test]
-    fn an_empty_name_is_nobodys() {
+    fn wildcards_do_not_match_an_empty_name() {
         for pattern in ["*", "**"] {
-            assert!(!lets_in(&[pattern], &dns("")));
+            assert!(!allows(&[pattern], &dns("")));
         }
     }
 
     #[test]
-    fn a_denial_wins_and_denials_alone_let_others_in() {
-        assert!(lets_in(&["!a.example"], &dns("b.example")));
-        assert!(!lets_in(&["!a.example"], &dns("a.example")));
-        assert!(!lets_in(&["*.example", "!a.example"], &dns("a.example")));
-        assert!(!lets_in(&["*.example", "!a.example"], &dns("a.other")));
-        let allowed = Allowed::parse(&["a".to_owned()]).unwrap();
-        assert!(allowed.check(&[]).is_err() && allowed.are_compared());
-        let denying = Allowed::parse(&["!a".to_owned()]).unwrap();
-        assert!(denying.are_compared() && !denying.is_restricted());
-        assert!(Allowed::parse(&[String::new()]).is_err());
-        assert!(Allowed::parse(&["!".to_owned()]).is_err());
+    fn deny_pattern_overrides_allow_and_alone_admits_other_names() {
+        assert!(allows(&["!a.example"], &dns("b.example")));
+        assert!(!allows(&["!a.example"], &dns("a.example")));
+        assert!(!allows(&["*.example", "!a.example"], &dns("a.example")));
+        assert!(!allows(&["*.example", "!a.example"], &dns("a.other")));
+        let allowed = IdentityFilter::parse(&["a".to_owned()]).unwrap();
+        assert!(allowed.check(&[]).is_err() && allowed.has_rules());
+        let denying = IdentityFilter::parse(&["!a".to_owned()]).unwrap();
+        assert!(denying.has_rules() && !denying.is_restricted());
+        assert!(IdentityFilter::parse(&[String::new()]).is_err());
+        assert!(IdentityFilter::parse(&["!".to_owned()]).is_err());
     }
 
     #[test]
-    fn a_node_id_is_proven_by_the_name_it_must_have() {
+    fn claimed_node_id_requires_a_matching_certificate_name() {
         let entry = |id: &str, pattern: &str| (id.to_owned(), pattern.to_owned());
         let nodes = [
             entry("special", "odd.example"),
             entry("*", "spiffe://d/{node_id}"),
         ];
-        let claims = Claims::parse(&nodes, &[]).unwrap();
+        let claims = ClaimRules::parse(&nodes, &[]).unwrap();
         let check = |id: &str, name: Name| claims.check(id, &[], &[name]).is_ok();
         assert!(check("a", uri("spiffe://d/a")) && check("special", dns("odd.example")));
         assert!(!check("a", uri("spiffe://d/b")) && !check("special", uri("spiffe://d/special")));
         assert!(!check("*", uri("spiffe://d/b")) && check("*", uri("spiffe://d/*")));
         assert!(claims.check("a", &[], &[]).is_err());
-        let nothing = Claims::parse(&[], &[]).unwrap();
-        assert!(nothing.check("a", &[], &[]).is_ok() && !nothing.are_compared());
-        assert!(Claims::parse(&[entry("a", "")], &[]).is_err());
-        assert!(Claims::parse(&[], &[entry("a", "")]).is_err());
+        let nothing = ClaimRules::parse(&[], &[]).unwrap();
+        assert!(nothing.check("a", &[], &[]).is_ok() && !nothing.has_rules());
+        assert!(ClaimRules::parse(&[entry("a", "")], &[]).is_err());
+        assert!(ClaimRules::parse(&[], &[entry("a", "")]).is_err());
     }
 
     #[test]
-    fn each_role_is_proven_by_a_name_of_its_own() {
+    fn each_claimed_role_requires_a_matching_certificate_name() {
         let entry = |key: &str, pattern: &str| (key.to_owned(), pattern.to_owned());
         let roles = |roles: &[&str]| roles.iter().map(ToString::to_string).collect::<Vec<_>>();
         let by_role = [
             entry("*", "spiffe://d/{role}/{node_id}"),
             entry("gateway", "gw-*.example"),
         ];
-        let claims = Claims::parse(&[], &by_role).unwrap();
+        let claims = ClaimRules::parse(&[], &by_role).unwrap();
         let names = [uri("spiffe://d/broker/a"), dns("gw-1.example")];
         let check = |id: &str, given: &[&str]| claims.check(id, &roles(given), &names).is_ok();
         assert!(check("a", &[]) && check("b", &[]));
         assert!(check("a", &["broker"]) && check("a", &["broker", "gateway"]));
         assert!(!check("b", &["broker"]) && !check("a", &["broker", "admin"]));
-        // Where node ids are asked for and roles are not, nobody has a role.
-        let claims = Claims::parse(&[entry("*", "**")], &[]).unwrap();
+        // With patterns for node ids but none for roles, no role may be claimed.
+        let claims = ClaimRules::parse(&[entry("*", "**")], &[]).unwrap();
         let names = [dns("a.example")];
         assert!(claims.check("a", &[], &names).is_ok());
         assert!(claims.check("a", &roles(&["broker"]), &names).is_err());
-        // Where nothing is asked for, both are taken as they are claimed.
-        let claims = Claims::parse(&[], &[]).unwrap();
+        // Without patterns, every claim is accepted.
+        let claims = ClaimRules::parse(&[], &[]).unwrap();
         assert!(claims.check("a", &roles(&["broker"]), &[]).is_ok());
     }
 
     #[test]
-    fn only_ids_of_workloads_have_a_trust_domain() {
+    fn only_valid_spiffe_workload_ids_have_a_trust_domain() {
         assert_eq!(trust_domain("spiffe://a.b/c/d"), Some("a.b"));
         for wrong in [
             "spiffe://a.b",

@@ -17,10 +17,10 @@ use crate::unsupported;
 
 const CHAIN_OPTION: &str = "certificate_chain";
 const KEY_OPTION: &str = "private_key";
-const READ_BY_OTHERS: &str = "can be read by everybody on this machine; restrict it with chmod \
+const WORLD_READABLE: &str = "can be read by everybody on this machine; restrict it with chmod \
      600, or give the mounted secret the mode 0440";
-const CHANGED_BY_OTHERS: &str = "can be changed by everybody on this machine; chmod 600 it";
-const OPEN_TO_GROUP: &str = "can be read or changed by its group; chmod 600 it";
+const WORLD_WRITABLE: &str = "can be changed by everybody on this machine; chmod 600 it";
+const GROUP_ACCESSIBLE: &str = "can be read or changed by its group; chmod 600 it";
 
 const TOO_MANY: &str = "has more than 16 certificates, which peers refuse; keep only the leaf and \
      its issuers, and put other CAs into trust";
@@ -28,23 +28,25 @@ const TOO_LONG: &str =
     "has more than 64 KiB of certificates, which peers refuse; keep only the leaf and its issuers";
 const TOO_DEEP: &str = "has more than 6 intermediate CAs, which peers refuse; let a higher one \
      issue the leaf, or omit those that every peer trusts";
-/// Most of them that path building follows.
-const ISSUERS_MAX: usize = 6;
-/// Most bytes of a handshake message that rustls takes, less what stands before the chain.
+/// Maximum number of intermediate CAs on a path that webpki builds.
+const INTERMEDIATES_MAX: usize = 6;
+/// Maximum encoded size of a chain: rustls' limit on a handshake message, less the fields before
+/// the certificate list.
 const CHAIN_BYTES_MAX: usize = 0xffff - 4;
-/// What stands around each certificate (RFC 8446 section 4.4.2).
+/// Length fields around each certificate in the Certificate message (RFC 8446 section 4.4.2).
 const ENTRY_BYTES: usize = 5;
 
-/// The chains and keys that a node presents.
+/// One certificate chain of this node, with its private key.
 #[derive(Debug)]
 pub(crate) struct Credentials {
     pub(crate) certified: Arc<CertifiedKey>,
     pub(crate) leaf: Certificate,
-    /// In which roles it is shown.
+    /// The TLS roles in which the chain is presented.
     pub(crate) purposes: &'static [Purpose],
-    /// Why peers of ours refuse the chain, though nothing is wrong with it.
+    /// The error that ztransport peers will raise for this chain, if it uses an extension that
+    /// webpki does not support.
     pub(crate) unsupported: Option<Error>,
-    /// What is in order, but should not stay so.
+    /// Defects that do not prevent loading but should be fixed.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -55,24 +57,24 @@ impl Credentials {
     }
 }
 
-/// One chain and its key as the options name them.
-struct Given<'a> {
+/// The sources of one chain and its key, with their option names for error messages.
+struct ChainSources<'a> {
     chain: Option<&'a Source>,
     key: Option<&'a Source>,
     names: [&'static str; 2],
     purposes: &'static [Purpose],
 }
 
-/// Reads each chain with its key, and checks that they belong together: one for both roles, or one
-/// for each, or none.
+/// Loads every configured chain with its key, and checks that they match. The main chain serves
+/// both TLS roles unless a client chain is configured.
 pub(crate) fn load(options: &Options) -> Result<Vec<Credentials>, Error> {
-    let dialling = Given {
+    let dialling = ChainSources {
         chain: options.client_certificate_chain.as_ref(),
         key: options.client_private_key.as_ref(),
         names: ["client_certificate_chain", "client_private_key"],
         purposes: &[Purpose::Client],
     };
-    let listening = Given {
+    let listening = ChainSources {
         chain: options.certificate_chain.as_ref(),
         key: options.private_key.as_ref(),
         names: [CHAIN_OPTION, KEY_OPTION],
@@ -81,46 +83,55 @@ pub(crate) fn load(options: &Options) -> Result<Vec<Credentials>, Error> {
             Some(_) => &[Purpose::Server],
         },
     };
-    let others = options.other_certificates.iter().map(|(chain, key)| Given {
-        chain: Some(chain),
-        key: Some(key),
-        names: ["a further certificate_chain", "a further private_key"],
-        purposes: &[Purpose::Server],
-    });
+    let others = options
+        .other_certificates
+        .iter()
+        .map(|(chain, key)| ChainSources {
+            chain: Some(chain),
+            key: Some(key),
+            names: ["a further certificate_chain", "a further private_key"],
+            purposes: &[Purpose::Server],
+        });
     let all = [listening, dialling].into_iter().chain(others);
-    all.map(|given| load_one(&given, options))
+    all.map(|sources| load_one(&sources, options))
         .filter_map(Result::transpose)
         .collect()
 }
 
-fn load_one(given: &Given<'_>, options: &Options) -> Result<Option<Credentials>, Error> {
-    let [chain_option, key_option] = given.names;
-    let Some(source) = given.key else {
-        return match given.chain {
+fn load_one(sources: &ChainSources<'_>, options: &Options) -> Result<Option<Credentials>, Error> {
+    let [chain_option, key_option] = sources.names;
+    let Some(source) = sources.key else {
+        return match sources.chain {
             Some(_) => Err(missing(key_option, chain_option)),
             None => Ok(None),
         };
     };
     let mut warnings = Vec::new();
     let content = Content::read(source, key_option)?;
-    check_rights(&content, options.profile, &mut warnings)?;
+    check_permissions(&content, options.profile, &mut warnings)?;
     let mut key = PrivateKey::open(&content, options.private_key_password.as_ref())?;
     let in_store = std::mem::take(&mut key.certificates);
-    let (chain, name) = chain(given, options, in_store, &content)?;
+    let (chain, name) = chain(sources, options, in_store, &content)?;
     let signing = signing_key(&key, &content)?;
     let leaf = parsed(&chain[0], &name)?;
     check_pair(&leaf, &*signing, &content, &name)?;
     check_chain(&chain, &name, options, &mut warnings)?;
     if options.profile == Profile::Grpcio {
-        let fault = profile::check_own(options.profile, &leaf, &given.purposes[..1]).err();
+        let fault = profile::check_own(options.profile, &leaf, &sources.purposes[..1]).err();
         warnings.extend(fault.map(|error| format!("{name}: {error}")));
     } else {
-        check_leaf(&leaf, &name, options.profile, given.purposes, &mut warnings)?;
+        check_leaf(
+            &leaf,
+            &name,
+            options.profile,
+            sources.purposes,
+            &mut warnings,
+        )?;
     }
     let unsupported = find_unsupported(&leaf, &chain);
     warnings.extend(unsupported.iter().map(|error| format!("{name}: {error}")));
     Ok(Some(Credentials {
-        purposes: given.purposes,
+        purposes: sources.purposes,
         certified: Arc::new(CertifiedKey::new(chain, signing)),
         leaf,
         unsupported,
@@ -139,13 +150,17 @@ fn missing(absent: &str, present: &str) -> Error {
     Error::configuration(absent, format!("is missing although {present} is given"))
 }
 
-/// Kubernetes and Docker mount secrets so that everybody can read them, on volumes that nobody can
-/// change. So that is a warning, except where the profile is strict.
-fn check_rights(key: &Content, profile: Profile, warnings: &mut Vec<String>) -> Result<(), Error> {
+/// Checks the key file's permissions. Kubernetes and Docker mount secrets world-readable on
+/// read-only volumes, so that is only a warning, except under the strict profile.
+fn check_permissions(
+    key: &Content,
+    profile: Profile,
+    warnings: &mut Vec<String>,
+) -> Result<(), Error> {
     let (reason, is_allowed) = match profile {
-        _ if key.is_changed_by_others() => (CHANGED_BY_OTHERS, profile == Profile::Zeebe),
-        _ if key.is_open_to_others() => (READ_BY_OTHERS, profile != Profile::Strict),
-        Profile::Strict if key.is_open_to_group() => (OPEN_TO_GROUP, false),
+        _ if key.is_world_writable() => (WORLD_WRITABLE, profile == Profile::Zeebe),
+        _ if key.is_world_accessible() => (WORLD_READABLE, profile != Profile::Strict),
+        Profile::Strict if key.is_group_accessible() => (GROUP_ACCESSIBLE, false),
         _ => return Ok(()),
     };
     if !is_allowed {
@@ -158,13 +173,13 @@ fn check_rights(key: &Content, profile: Profile, warnings: &mut Vec<String>) -> 
 type Chain = (Vec<CertificateDer<'static>>, String);
 
 fn chain(
-    given: &Given<'_>,
+    sources: &ChainSources<'_>,
     options: &Options,
     in_store: Vec<CertificateDer<'static>>,
     key: &Content,
 ) -> Result<Chain, Error> {
-    let [chain_option, key_option] = given.names;
-    match given.chain {
+    let [chain_option, key_option] = sources.names;
+    match sources.chain {
         Some(source) => {
             let password = options.private_key_password.as_ref();
             let chain = certificates::read(source, chain_option, password)?;
@@ -203,8 +218,8 @@ fn check_pair(
     }
 }
 
-/// The leaf must be valid now, and peers must be able to take the chain. Whether they need an issuer
-/// that has expired is theirs to say: spare ones stay in such files for years.
+/// Checks that the leaf is valid now and that the chain is within peers' limits. An expired issuer
+/// is only a warning: chain files keep unused ones for years, and peers may not need it.
 fn check_chain(
     chain: &[CertificateDer<'static>],
     name: &str,
@@ -226,38 +241,40 @@ fn check_chain(
     let now = now(options)?;
     let leaf = parsed(&chain[0], name)?;
     match leaf.check_validity(now) {
-        Err(error) if options.profile != Profile::Grpcio => return Err(unfit(name, &error)),
+        Err(error) if options.profile != Profile::Grpcio => {
+            return Err(own_certificate_error(name, &error));
+        }
         checked => warnings.extend(checked.err().map(|error| format!("{name}: {error}"))),
     }
     let mut issuers = Vec::new();
-    for (place, der) in chain.iter().enumerate().skip(1) {
+    for (index, der) in chain.iter().enumerate().skip(1) {
         let found = Certificate::parse(der).ok_or_else(malformed);
         let checked = found.and_then(|one| one.check_validity(now).map(|()| issuers.push(one)));
         warnings.extend(checked.err().map(|error| {
             let needed = "peers that need it refuse this node";
-            format!("{name}: certificate {}: {error}; {needed}", place + 1)
+            format!("{name}: certificate {}: {error}; {needed}", index + 1)
         }));
     }
-    match depth(&leaf, issuers) > ISSUERS_MAX {
+    match depth(&leaf, issuers) > INTERMEDIATES_MAX {
         true => refused(TOO_DEEP),
         false => Ok(()),
     }
 }
 
-/// How many authorities lead from the leaf towards a root.
+/// Counts the intermediate CAs between `leaf` and its root, by following issuer names.
 fn depth(leaf: &Certificate, mut issuers: Vec<Certificate>) -> usize {
     issuers.retain(|one| !one.is_self_issued());
     let (all, mut last) = (issuers.len(), None);
-    while let Some(place) = issuers
+    while let Some(index) = issuers
         .iter()
         .position(|one| last.as_ref().unwrap_or(leaf).names_issuer(one))
     {
-        last = Some(issuers.swap_remove(place));
+        last = Some(issuers.swap_remove(index));
     }
     all - issuers.len()
 }
 
-/// What time certificates are judged at.
+/// The current time on the configured clock.
 pub(crate) fn now(options: &Options) -> Result<UnixTime, Error> {
     let unknown = || Error::configuration("clock", "cannot be read");
     options.clock.current_time().ok_or_else(unknown)
@@ -270,20 +287,21 @@ fn check_leaf(
     purposes: &[Purpose],
     warnings: &mut Vec<String>,
 ) -> Result<(), Error> {
-    profile::check_own(profile, leaf, purposes).map_err(|error| unfit(name, &error))?;
+    profile::check_own(profile, leaf, purposes)
+        .map_err(|error| own_certificate_error(name, &error))?;
     if !leaf.is_version_3() {
         let old = Error::from(ErrorKind::CertificateVersion);
         warnings.push(format!("{name}: {old}"));
     }
     for purpose in purposes {
         if leaf.allows(*purpose) == Some(false) {
-            warnings.push(format!("{name}: {}", unfit_for(*purpose)));
+            warnings.push(format!("{name}: {}", usage_warning(*purpose)));
         }
     }
     Ok(())
 }
 
-fn unfit_for(purpose: Purpose) -> &'static str {
+fn usage_warning(purpose: Purpose) -> &'static str {
     match purpose {
         Purpose::Server => {
             "by its extended key usage the certificate is not fit to listen; issue it with serverAuth"
@@ -295,7 +313,7 @@ fn unfit_for(purpose: Purpose) -> &'static str {
     }
 }
 
-/// One's own certificate as a peer of the same profile would judge it.
-fn unfit(name: &str, error: &Error) -> Error {
+/// Turns a verification error about this node's own certificate into a configuration error.
+fn own_certificate_error(name: &str, error: &Error) -> Error {
     Error::configuration(name, error.to_string())
 }

@@ -1,19 +1,43 @@
-//! TLS 1.3 as a byte filter.
+//! TLS 1.3 as a sans-I/O byte filter over rustls, with certificate loading and verification policy.
 //!
-//! A [`Filter`] is one connection's encryption and nothing else: ciphertext read from a socket goes
-//! into [`Filter::handle_input`] and comes out as plaintext, plaintext goes into [`Filter::seal`]
-//! and leaves through [`Filter::write_to`]. The filter owns no socket, clock or thread; whoever
-//! drives it decides when to read, when to write and how long to wait.
+//! A [`Filter`] holds one connection's TLS state. Ciphertext from the socket goes into
+//! [`Filter::handle_input`] and comes out as plaintext. Plaintext goes into [`Filter::seal`] and
+//! leaves through [`Filter::write_to`]. The caller owns the socket and the timeouts. The side that
+//! dials is the TLS client, and the listener is the TLS server.
 //!
-//! [`Material`] is what connections share: certificate chain, key, trust and the choices of
-//! [`Options`], read and checked once. Every failure is an [`Error`] whose [`ErrorKind`] says what
-//! happened and whose [`Fault`] says on which side.
+//! A [`Material`] holds what connections share: certificates, keys, the trust store and the policy,
+//! loaded once from [`Options`].
 //!
-//! Fixed, whatever the options: TLS 1.3 and no other version, ALPN `zt/1` (a listener may also
-//! take `h2`), no session resumption,
-//! no early data, no key log, and an end without `close_notify` is an error.
+//! No option changes these rules: only TLS 1.3, no session resumption, no 0-RTT data, no key log,
+//! and end of file without `close_notify` is an error.
+//!
+//! ```
+//! use ztransport_tls::{Filter, Material, Options, Source};
+//!
+//! // By default a node trusts its own chain, so one self-signed certificate serves both sides.
+//! let own = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
+//! let material = Material::load(&Options {
+//!     certificate_chain: Some(Source::Bytes(own.cert.pem().into())),
+//!     private_key: Some(Source::Bytes(own.signing_key.serialize_pem().into())),
+//!     ..Options::default()
+//! })?;
+//! let mut client = Filter::dial(&material, "localhost")?;
+//! let mut server = Filter::accept(&material);
+//! client.seal(b"hello")?; // buffered until the handshake completes
+//!
+//! let mut received = Vec::new();
+//! while client.pending_bytes() + server.pending_bytes() > 0 {
+//!     let (mut to_server, mut to_client) = (Vec::new(), Vec::new());
+//!     client.write_to(&mut to_server)?;
+//!     server.handle_input(&to_server, &mut received)?;
+//!     server.write_to(&mut to_client)?;
+//!     client.handle_input(&to_client, &mut Vec::new())?;
+//! }
+//! assert_eq!(received, b"hello");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
-// No clock, socket or thread: clippy.toml lists what this bans.
+// This crate is sans-I/O. clippy.toml lists the banned clock, socket and thread APIs.
 #![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod error;
@@ -50,7 +74,7 @@ mod revocation;
 
 mod path;
 
-mod verdict;
+mod verifier_state;
 
 mod verify;
 

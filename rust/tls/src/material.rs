@@ -18,23 +18,25 @@ use crate::anchors::Anchors;
 use crate::certificate::{Certificate, Name, Presented, Purpose, malformed};
 use crate::config::{ALPN_PROTOCOL, Options, REKEY_RECORDS_MAX};
 use crate::error::Error;
-use crate::identity::{Allowed, Claims};
+use crate::identity::{ClaimRules, IdentityFilter};
 use crate::keys;
-use crate::path::{Issuers, Trust};
+use crate::path::{Trust, VerifiedIssuers};
 use crate::pattern;
-use crate::revocation::Lists;
+use crate::revocation::Crls;
 use crate::server_names::ByServerName;
 use crate::session::{group_name, suite_name};
-use crate::verify::{PeerVerifier, is_for};
+use crate::verify::{PeerVerifier, is_valid_for_host};
 
-/// Preferred first. AES-128 before AES-256: as safe for the life of one key, and faster.
+/// The cipher suites in order of preference. AES-128 comes first: it is faster than AES-256, and
+/// safe for the lifetime of a traffic key.
 const SUITES: [SupportedCipherSuite; 3] = [
     aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256,
     aws_lc_rs::cipher_suite::TLS13_AES_256_GCM_SHA384,
     aws_lc_rs::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
 ];
 
-/// The same by ring, whose AES is twice as fast on processors with VAES and without AVX-512.
+/// `SUITES` as implemented by ring, whose AES is twice as fast on processors with VAES but without
+/// AVX-512.
 const SUITES_OF_RING: [SupportedCipherSuite; 3] = [
     ring::cipher_suite::TLS13_AES_128_GCM_SHA256,
     ring::cipher_suite::TLS13_AES_256_GCM_SHA384,
@@ -46,53 +48,62 @@ const SUITES_OF_RING: [SupportedCipherSuite; 3] = [
 pub struct Material {
     pub(crate) server: Option<Arc<ServerConfig>>,
     pub(crate) client: Arc<ClientConfig>,
-    /// The same for protocols that predate ALPN.
+    /// A copy of `client` that offers no ALPN, for protocols that predate it.
     pub(crate) client_without_alpn: Arc<ClientConfig>,
     pub(crate) require_alpn: bool,
     pub(crate) accept_absent_alpn: bool,
     pub(crate) rekey_records: u64,
-    allowed: Allowed,
-    pub(crate) claims: Claims,
+    allowed: IdentityFilter,
+    pub(crate) claims: ClaimRules,
     pub(crate) close_at_expiry: bool,
     pub(crate) clock: Arc<dyn TimeProvider>,
     verifier: Arc<PeerVerifier>,
-    /// What a listener shows.
-    shown: Option<Arc<CertifiedKey>>,
+    /// The default server certificate.
+    server_certificate: Option<Arc<CertifiedKey>>,
     pub(crate) by_name: Arc<ByServerName>,
-    /// Why peers of ours refuse this node's chain, though nothing is wrong with it.
+    /// The error that ztransport peers will raise for this node's chain, if it uses an extension
+    /// that webpki does not support.
     unsupported: Option<Error>,
     warnings: Vec<String>,
 }
 
 impl Material {
-    /// Reads and checks everything `options` name.
+    /// Loads and validates the certificates, keys and CRLs in `options`.
     ///
     /// # Errors
-    /// [`ErrorKind::Configuration`](crate::ErrorKind::Configuration), naming the file or option, if
-    /// a source cannot be read, is over [`SOURCE_BYTES_MAX`](crate::SOURCE_BYTES_MAX), or holds
-    /// nothing usable; if key and certificate do not match, the chain is not valid now or the
-    /// profile refuses it; if others may read the key; if there is nothing to verify peers with;
-    /// or if an option is out of its range.
+    /// [`ErrorKind::Configuration`](crate::ErrorKind::Configuration), naming the file or option,
+    /// if:
+    /// - a source is unreadable, exceeds [`SOURCE_BYTES_MAX`](crate::SOURCE_BYTES_MAX) or has
+    ///   nothing usable;
+    /// - key and certificate do not match, or the certificate is not valid now or violates the
+    ///   profile;
+    /// - the key file's permissions are too open for the profile;
+    /// - the trust store is empty, or an option is out of range.
     pub fn load(options: &Options) -> Result<Arc<Self>, Error> {
         check_rekey(options.rekey_records)?;
         let provider = Arc::new(provider(options)?);
         let own = keys::load(options)?;
         let trust = trust(options, &own, &provider)?;
-        let mut warnings = [&trust.anchors.warnings[..], &trust.lists.warnings].concat();
+        let mut warnings = [&trust.anchors.warnings[..], &trust.crls.warnings].concat();
         let verifier = Arc::new(PeerVerifier::new(options, trust, &own)?);
         warnings.extend(own.iter().flat_map(|own| own.warnings.clone()));
         warnings.extend(pattern::check(options)?);
-        let shown = |purpose: Purpose| {
+        let presented_chain = |purpose: Purpose| {
             let mut fit = own.iter().filter(|own| own.purposes.contains(&purpose));
             fit.next().map(|own| own.certified.clone())
         };
-        let listening = shown(Purpose::Server);
+        let listening = presented_chain(Purpose::Server);
         let by_name = Arc::new(ByServerName::new(&own));
         let server = listening
             .is_some()
             .then(|| server(options, &provider, &verifier, by_name.clone()))
             .transpose()?;
-        let client = client(options, &provider, &verifier, shown(Purpose::Client))?;
+        let client = client(
+            options,
+            &provider,
+            &verifier,
+            presented_chain(Purpose::Client),
+        )?;
         let mut client_without_alpn = ClientConfig::clone(&client);
         client_without_alpn.alpn_protocols = Vec::new();
         Ok(Arc::new(Self {
@@ -102,34 +113,34 @@ impl Material {
             require_alpn: options.require_alpn,
             accept_absent_alpn: options.accept_absent_alpn,
             rekey_records: options.rekey_records,
-            allowed: Allowed::parse(&options.allowed_identities)?,
-            claims: Claims::parse(&options.node_identities, &options.role_identities)?,
+            allowed: IdentityFilter::parse(&options.allowed_identities)?,
+            claims: ClaimRules::parse(&options.node_identities, &options.role_identities)?,
             close_at_expiry: options.close_at_expiry,
             clock: options.clock.clone(),
             verifier,
-            shown: listening,
+            server_certificate: listening,
             by_name,
             unsupported: own.into_iter().find_map(|own| own.unsupported),
             warnings,
         }))
     }
 
-    /// What works, but should be mended; a sentence each, naming the file or option.
+    /// Non-fatal defects found while loading, one sentence each, naming the file or option.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
 
-    /// Whether a peer without a certificate may stay. It may not where names are compared, with
-    /// `allowed_identities`, `node_identities` or `role_identities`: it has none.
+    /// Whether peers without a certificate are allowed. They are not if `allowed_identities`,
+    /// `node_identities` or `role_identities` is set.
     pub fn admits_unproven(&self) -> bool {
-        !self.allowed.are_compared() && !self.claims.are_compared()
+        !self.allowed.has_rules() && !self.claims.has_rules()
     }
 
     /// Verifies a chain of DER certificates, leaf first, as a handshake does, but without a host
-    /// name. It must be good for a listener or for a dialer.
+    /// name. It must be valid for server or for client authentication.
     ///
     /// # Errors
-    /// What a handshake with a listener that presents this chain would fail with.
+    /// The error that a client would raise if a server presented this chain.
     pub fn verify_chain(&self, chain: &[Vec<u8>]) -> Result<(), Error> {
         let chain: Vec<_> = chain
             .iter()
@@ -147,52 +158,56 @@ impl Material {
                 purpose,
                 now,
             };
-            self.verifier.judge(&presented, None).map(drop)
+            self.verifier.verify(&presented, None).map(drop)
         };
         verify(Purpose::Client).or_else(|_| verify(Purpose::Server))
     }
 
-    /// Judges the certificates of a connection that stands against the lists of this material.
+    /// Checks an established connection's leaf and issuers against this material's CRLs.
     pub(crate) fn check_revocation(
         &self,
         leaf: &CertificateDer<'_>,
-        issuers: &Issuers,
+        issuers: &VerifiedIssuers,
     ) -> Result<(), Error> {
         self.verifier.check_revocation(leaf, issuers)
     }
 
-    /// The name that others must look for in the listener's certificate, if that does not hold its
-    /// `address`: the first of `preferred` that it holds, or its first name that is no wildcard.
+    /// The name under which peers can verify this node's server certificate if it is not valid for
+    /// `address`: the first of `preferred` that it covers, or else its first non-wildcard name.
+    /// `None` if it covers `address` or has no usable name.
     pub fn name_instead_of(&self, address: IpAddr, preferred: &[&str]) -> Option<String> {
-        let shown = self.shown.as_ref()?;
-        let der = shown.cert.first()?;
-        if is_for(der, &address.to_string()) {
+        let presented_chain = self.server_certificate.as_ref()?;
+        let der = presented_chain.cert.first()?;
+        if is_valid_for_host(der, &address.to_string()) {
             return None;
         }
         let leaf = Certificate::parse(der)?;
         let own = leaf.names().iter().map(Name::text);
         let mut names = preferred.iter().copied().chain(own);
-        names.find(|name| is_for(der, name)).map(str::to_owned)
+        names
+            .find(|name| is_valid_for_host(der, name))
+            .map(str::to_owned)
     }
 
-    /// Adds to an alert over this node's certificate what is known of the reason.
+    /// Adds the likely reason to an alert from the peer, if this node's chain is known to use an
+    /// unsupported extension.
     pub(crate) fn explain(&self, error: Error) -> Error {
         match &self.unsupported {
             Some(reason) if error.told_by_peer() && error.kind() == reason.kind() => {
-                error.explained(reason.clone())
+                error.with_details_of(reason.clone())
             }
             _ => error,
         }
     }
 
-    /// Whether connections can be accepted: it takes a certificate to listen.
+    /// Whether there is a server certificate, which accepting connections requires.
     pub fn can_listen(&self) -> bool {
         self.server.is_some()
     }
 }
 
 impl fmt::Debug for Material {
-    /// Says nothing of keys.
+    /// Omits keys.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Material")
             .field("can_listen", &self.can_listen())
@@ -210,7 +225,7 @@ fn trust(
     let algorithms = provider.signature_verification_algorithms;
     let anchors = Anchors::load(options, own, &algorithms)?;
     Ok(Trust {
-        lists: Lists::load(options, &anchors, &algorithms)?,
+        crls: Crls::load(options, &anchors, &algorithms)?,
         anchors,
         algorithms,
         profile: options.profile,
@@ -232,7 +247,7 @@ fn provider(options: &Options) -> Result<CryptoProvider, Error> {
     Ok(provider)
 }
 
-/// The suites in their fastest make for this processor.
+/// The fastest implementation of the cipher suites for this processor.
 fn fastest_suites() -> [SupportedCipherSuite; 3] {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("vaes") && !is_x86_feature_detected!("avx512f") {
@@ -256,8 +271,8 @@ fn suites(names: &[String]) -> Result<Vec<SupportedCipherSuite>, Error> {
 
 fn groups(names: &[String]) -> Result<Vec<&'static dyn SupportedKxGroup>, Error> {
     if names.is_empty() {
-        // The hybrid first: what is recorded today must stay secret once quantum computers exist.
-        // Its dialer sends an X25519 share along, so that peers without it need no second try.
+        // Prefer the post-quantum hybrid, so that traffic recorded today stays secret. A client
+        // also sends an X25519 share, so a server without the hybrid needs no HelloRetryRequest.
         return Ok(vec![
             kx_group::X25519MLKEM768,
             kx_group::X25519,
@@ -288,7 +303,7 @@ fn server(
         .with_client_cert_verifier(verifier.clone())
         .with_cert_resolver(by_name);
     config.alpn_protocols = vec![ALPN_PROTOCOL.to_vec()];
-    // A resumed session is not verified again: an authority removed in the meantime would live on.
+    // Resumption skips verification, so a peer of a CA removed from the trust store could return.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_tls13_tickets = 0;

@@ -7,98 +7,94 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::CertificateDer;
 use webpki::{Cert, CertRevocationList, EndEntityCert, Error as PathError, VerifiedPath};
 
-use crate::anchors::{Anchors, Authority};
+use crate::anchors::{Anchors, Ca};
 use crate::certificate::{Certificate, Presented, malformed};
 use crate::config::{CHAIN_CERTIFICATES_MAX, CHAIN_NAMESAKES_MAX, Profile};
 use crate::error::{Error, ErrorKind};
-use crate::profile::{check_authority, check_form, check_issuer};
-use crate::revocation::{self, Lists};
+use crate::profile::{check_ca, check_issuer, check_version_and_strength};
+use crate::revocation::{self, Crls};
 use crate::unsupported;
 
 /// A node's trust anchors and its path policy.
 #[derive(Debug)]
 pub(crate) struct Trust {
     pub(crate) anchors: Anchors,
-    pub(crate) lists: Lists,
+    pub(crate) crls: Crls,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
     pub(crate) profile: Profile,
 }
 
-/// The issuers on a leaf's verified path. Later CRLs are checked against only these, not against
-/// everything that the peer presented.
+/// The issuers on a leaf's verified path. CRLs loaded later are checked against only these, not
+/// against everything that the peer presented.
 #[derive(Debug, Default)]
-pub(crate) struct Issuers {
-    between: Vec<CertificateDer<'static>>,
-    /// Where the path ends; `None` for a leaf that is known by its bytes and has no trusted issuer.
-    authority: Option<Arc<Authority>>,
+pub(crate) struct VerifiedIssuers {
+    intermediates: Vec<CertificateDer<'static>>,
+    /// The CA at the end of the path; `None` for a pinned leaf that has no trusted issuer.
+    ca: Option<Arc<Ca>>,
 }
 
-impl Issuers {
-    /// Whether no list says that one of the path was revoked, the authority at its end included.
-    pub(crate) fn check(&self, leaf: &Certificate, lists: &Lists) -> Result<(), Error> {
-        let between = self
-            .between
+impl VerifiedIssuers {
+    /// Fails if a CRL revokes any certificate on the path, including the final CA.
+    pub(crate) fn check(&self, leaf: &Certificate, crls: &Crls) -> Result<(), Error> {
+        let intermediates = self
+            .intermediates
             .iter()
             .filter_map(|der| Certificate::parse(der));
-        let between: Vec<_> = between.collect();
-        let authority = self.authority.as_ref().map(|one| &one.certificate);
-        let path: Vec<_> = [leaf]
-            .into_iter()
-            .chain(&between)
-            .chain(authority)
-            .collect();
-        for (place, certificate) in path.iter().enumerate() {
+        let intermediates: Vec<_> = intermediates.collect();
+        let ca = self.ca.as_ref().map(|one| &one.certificate);
+        let path: Vec<_> = [leaf].into_iter().chain(&intermediates).chain(ca).collect();
+        for (index, certificate) in path.iter().enumerate() {
             let own = certificate.is_self_issued().then_some(certificate);
-            lists.check(certificate, path.get(place + 1).or(own).copied())?;
+            crls.check(certificate, path.get(index + 1).or(own).copied())?;
         }
         Ok(())
     }
 }
 
 impl Trust {
-    /// Checks issuer, signatures, dates and revocation. A leaf that is known by its bytes needs no
-    /// issuer.
-    pub(crate) fn check(&self, presented: &Presented<'_>) -> Result<Issuers, Error> {
+    /// Checks issuer, signatures, validity periods and revocation. A pinned leaf needs no issuer.
+    pub(crate) fn check(&self, presented: &Presented<'_>) -> Result<VerifiedIssuers, Error> {
         match presented.leaf.is_version_3() {
-            _ if self.anchors.is_known(presented.der) => self.check_known(presented),
+            _ if self.anchors.is_pinned(presented.der) => self.check_pinned(presented),
             true => self.check_path(presented),
-            false => self.check_old(presented),
+            false => self.check_version_1(presented),
         }
     }
 
-    fn check_known(&self, presented: &Presented<'_>) -> Result<Issuers, Error> {
+    fn check_pinned(&self, presented: &Presented<'_>) -> Result<VerifiedIssuers, Error> {
         presented.leaf.check_validity(presented.now)?;
-        let issuers = Issuers {
-            between: Vec::new(),
-            authority: self.issuer_of(presented),
+        let issuers = VerifiedIssuers {
+            intermediates: Vec::new(),
+            ca: self.issuer_of(presented),
         };
-        issuers.check(&presented.leaf, &self.lists)?;
+        issuers.check(&presented.leaf, &self.crls)?;
         Ok(issuers)
     }
 
-    /// The trusted authority that issued the leaf itself.
-    fn issuer_of(&self, presented: &Presented<'_>) -> Option<Arc<Authority>> {
+    /// The trusted CA that signed the leaf directly, if any.
+    fn issuer_of(&self, presented: &Presented<'_>) -> Option<Arc<Ca>> {
         self.anchors
             .issuer_of(presented.der, &presented.leaf, &self.algorithms)
             .cloned()
     }
 
-    /// Finds a path on which every certificate holds up. webpki finds those with sound signatures and
-    /// hands each over to be judged.
-    fn check_path(&self, presented: &Presented<'_>) -> Result<Issuers, Error> {
-        check_shape(presented.intermediates)?;
+    /// Builds a valid certification path. webpki finds candidates with correct signatures and
+    /// passes each to `check_candidate_path`. If all fail, a revocation is reported in preference
+    /// to other errors.
+    fn check_path(&self, presented: &Presented<'_>) -> Result<VerifiedIssuers, Error> {
+        check_chain_limits(presented.intermediates)?;
         let end_entity = EndEntityCert::try_from(presented.der)
             .map_err(|error| self.explain(&error, presented))?;
         let issuers = self.anchors.issuers(presented.intermediates);
-        let judgement = RefCell::new(None);
-        let judge = |path: &VerifiedPath<'_>| {
-            let found = self.check_members(presented, path);
-            let is_sound = found.is_ok();
-            let mut kept = judgement.borrow_mut();
-            if !matches!(&*kept, Some(Err(error)) if is_revocation(error)) || is_sound {
+        let outcome = RefCell::new(None);
+        let check_candidate = |path: &VerifiedPath<'_>| {
+            let found = self.check_candidate_path(presented, path);
+            let is_valid = found.is_ok();
+            let mut kept = outcome.borrow_mut();
+            if !matches!(&*kept, Some(Err(error)) if is_revocation(error)) || is_valid {
                 *kept = Some(found);
             }
-            is_sound.then_some(()).ok_or(PathError::UnknownIssuer)
+            is_valid.then_some(()).ok_or(PathError::UnknownIssuer)
         };
         let found = end_entity.verify_for_usage(
             self.algorithms.all,
@@ -107,16 +103,17 @@ impl Trust {
             presented.now,
             presented.purpose.key_usage(),
             None,
-            Some(&judge),
+            Some(&check_candidate),
         );
-        match (found, judgement.into_inner()) {
-            (Ok(_), Some(judgement)) | (Err(_), Some(judgement @ Err(_))) => judgement,
+        match (found, outcome.into_inner()) {
+            (Ok(_), Some(outcome)) | (Err(_), Some(outcome @ Err(_))) => outcome,
             (Err(error), _) => Err(self.explain(&error, presented)),
             (Ok(_), None) => Err(malformed()),
         }
     }
 
-    /// Looks for what webpki does not support, which it does not name.
+    /// Converts a webpki error, adding the unsupported extension or missing issuer that webpki does
+    /// not name.
     fn explain(&self, error: &PathError, presented: &Presented<'_>) -> Error {
         let leaf = &presented.leaf;
         let issuers = presented.intermediates.iter();
@@ -125,71 +122,73 @@ impl Trust {
         let mut trusted = self.anchors.issuers_of(&chain);
         let found = match error {
             PathError::UnsupportedCriticalExtension | PathError::NameConstraintViolation => {
-                let limits = || trusted.find_map(|root| unsupported::limit(root, leaf));
+                let limits = || trusted.find_map(|root| unsupported::name_constraint(root, leaf));
                 unsupported::of_chain(&chain).or_else(limits)
             }
             PathError::UnknownIssuer => {
                 let is_there = issuers.iter().any(|one| leaf.names_issuer(one));
-                (!is_there && trusted.next().is_none()).then(|| without_issuer(leaf))
+                (!is_there && trusted.next().is_none()).then(|| missing_issuer(leaf))
             }
             _ => None,
         };
         found.unwrap_or_else(|| describe(error, leaf))
     }
 
-    /// What webpki lets pass on a path: keys, signatures and usages of issuers, and the authority at
-    /// its end.
-    fn check_members(
+    /// Applies the checks that webpki omits: the key strength, signature algorithm and key usage of
+    /// each intermediate, the constraints of the trust anchor, and revocation.
+    fn check_candidate_path(
         &self,
         presented: &Presented<'_>,
         path: &VerifiedPath<'_>,
-    ) -> Result<Issuers, Error> {
-        let between = path.intermediate_certificates().map(Cert::der);
-        let between: Vec<_> = between.map(CertificateDer::into_owned).collect();
-        let parsed = between.iter().map(|der| self.check_between(der));
+    ) -> Result<VerifiedIssuers, Error> {
+        let intermediates = path.intermediate_certificates().map(Cert::der);
+        let intermediates: Vec<_> = intermediates.map(CertificateDer::into_owned).collect();
+        let parsed = intermediates.iter().map(|der| self.check_intermediate(der));
         let parsed = parsed.collect::<Result<Vec<_>, _>>()?;
-        let authority = self.anchors.authority_of(path.anchor());
-        let authority = authority.ok_or_else(malformed)?;
-        check_authority(self.profile, &authority.certificate, &parsed, presented)?;
-        let signers: Vec<_> = parsed.iter().chain([&authority.certificate]).collect();
-        let covered = self.check_covered(presented, path, &self.lists.of(&signers));
-        let issuers = Issuers {
-            between,
-            authority: Some(authority.clone()),
+        let ca = self.anchors.ca_of(path.anchor());
+        let ca = ca.ok_or_else(malformed)?;
+        check_ca(self.profile, &ca.certificate, &parsed, presented)?;
+        let signers: Vec<_> = parsed.iter().chain([&ca.certificate]).collect();
+        let covered = self.check_crl_coverage(presented, path, &self.crls.of(&signers));
+        let issuers = VerifiedIssuers {
+            intermediates,
+            ca: Some(ca.clone()),
         };
-        // webpki does not say which certificate was revoked, and looks at no authority.
+        // webpki does not report which certificate was revoked, and does not check the anchor.
         if matches!(covered, Ok(()) | Err(PathError::CertRevoked)) {
-            issuers.check(&presented.leaf, &self.lists)?;
+            issuers.check(&presented.leaf, &self.crls)?;
         }
         covered.map_err(|error| describe(&error, &presented.leaf))?;
         Ok(issuers)
     }
 
-    fn check_between(&self, der: &CertificateDer<'_>) -> Result<Certificate, Error> {
+    fn check_intermediate(&self, der: &CertificateDer<'_>) -> Result<Certificate, Error> {
         let issuer = Certificate::parse(der).ok_or_else(malformed)?;
         check_issuer(&issuer)?;
-        check_form(self.profile, &issuer)?;
+        check_version_and_strength(self.profile, &issuer)?;
         Ok(issuer)
     }
 
-    /// Whether current lists cover the path and revoke nobody on it. webpki looks only at the first
-    /// list of an issuer's name, which a renewed authority shares with the old one. So it walks the
-    /// path that it found once more, with the lists that were signed by the issuers on it.
-    fn check_covered(
+    /// Checks that current CRLs cover every certificate on the path and revoke none.
+    ///
+    /// webpki uses only the first CRL with the issuer's name, which a renewed CA shares with the
+    /// old one. So the path is verified a second time, with only the CRLs that its own issuers
+    /// signed.
+    fn check_crl_coverage(
         &self,
         presented: &Presented<'_>,
         path: &VerifiedPath<'_>,
-        lists: &[&CertRevocationList<'_>],
+        crls: &[&CertRevocationList<'_>],
     ) -> Result<(), PathError> {
-        if self.lists.are_none() {
+        if self.crls.is_empty() {
             return Ok(());
         }
-        let options = revocation::along_path(lists).ok_or(PathError::UnknownRevocationStatus)?;
-        let between: Vec<_> = path.intermediate_certificates().map(Cert::der).collect();
+        let options = revocation::path_options(crls).ok_or(PathError::UnknownRevocationStatus)?;
+        let intermediates: Vec<_> = path.intermediate_certificates().map(Cert::der).collect();
         let again = path.end_entity().verify_for_usage(
             self.algorithms.all,
             std::slice::from_ref(path.anchor()),
-            &between,
+            &intermediates,
             presented.now,
             presented.purpose.key_usage(),
             Some(options),
@@ -198,26 +197,26 @@ impl Trust {
         again.map(|_| ())
     }
 
-    /// A leaf of X.509 version 1, which OpenSSL makes when it is given no extensions. It cannot
-    /// say what it is for, so only the profiles for compatibility take it, and only directly below
-    /// a trusted authority.
-    fn check_old(&self, presented: &Presented<'_>) -> Result<Issuers, Error> {
+    /// Verifies an X.509 version 1 leaf, which OpenSSL issues when given no extensions. Nothing
+    /// restricts its use, so only the compatibility profiles accept it, and only directly below a
+    /// trusted CA.
+    fn check_version_1(&self, presented: &Presented<'_>) -> Result<VerifiedIssuers, Error> {
         let leaf = &presented.leaf;
         if !matches!(self.profile, Profile::Zeebe | Profile::Grpcio) {
             return Err(ErrorKind::CertificateVersion.into());
         }
-        let authority = self.issuer_of(presented).ok_or_else(|| untrusted(leaf))?;
-        check_issuer(&authority.certificate)?;
-        check_authority(self.profile, &authority.certificate, &[], presented)?;
+        let ca = self.issuer_of(presented).ok_or_else(|| untrusted(leaf))?;
+        check_issuer(&ca.certificate)?;
+        check_ca(self.profile, &ca.certificate, &[], presented)?;
         leaf.check_validity(presented.now)?;
-        if !self.lists.are_none() && self.lists.of(&[&authority.certificate]).is_empty() {
+        if !self.crls.is_empty() && self.crls.of(&[&ca.certificate]).is_empty() {
             return Err(revocation::unknown_status(leaf));
         }
-        let issuers = Issuers {
-            between: Vec::new(),
-            authority: Some(authority),
+        let issuers = VerifiedIssuers {
+            intermediates: Vec::new(),
+            ca: Some(ca),
         };
-        issuers.check(leaf, &self.lists)?;
+        issuers.check(leaf, &self.crls)?;
         Ok(issuers)
     }
 }
@@ -226,9 +225,9 @@ fn is_revocation(error: &Error) -> bool {
     *error.kind() == ErrorKind::CertificateRevoked
 }
 
-/// Bounds the paths there are to try. webpki stops after 200,000 steps, which strangers could make
-/// it take for every handshake; within these bounds there are about a thousand.
-fn check_shape(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
+/// Limits the number of candidate paths. An unauthenticated peer could otherwise make webpki spend
+/// its full budget of 200,000 steps in every handshake; these limits allow about a thousand.
+fn check_chain_limits(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
     let too_many = |what: &str| Err(Error::with_detail(ErrorKind::BadCertificate, what));
     if intermediates.len() >= CHAIN_CERTIFICATES_MAX {
         return too_many("its chain has more than 16 certificates");
@@ -252,19 +251,19 @@ fn untrusted(leaf: &Certificate) -> Error {
     )
 }
 
-/// Either side may have to mend this, and only they know who issued whom.
-fn without_issuer(leaf: &Certificate) -> Error {
+/// The error for a leaf whose issuer is neither trusted nor presented. Either side could be
+/// misconfigured, so the remedy names both.
+fn missing_issuer(leaf: &Certificate) -> Error {
     let issuer = leaf.issuer();
     let detail = format!("issued by {issuer}, which is neither trusted nor in the chain");
-    Error::with_detail(ErrorKind::UntrustedIssuer, detail).remedied(
+    Error::with_detail(ErrorKind::UntrustedIssuer, detail).with_remedy(
         "add the issuing CA to the verifier's trust, or, if a trusted one issued it, to the \
          chain of the certificate's owner",
     )
 }
 
-/// An issuer that does not hold up is an untrusted one: a key that did not make the signature,
-/// though an authority of its name is trusted, or a certificate that may not issue. webpki keeps
-/// these apart.
+/// Maps a webpki error to ours. A wrong signature under a trusted CA's name, and an issuer that may
+/// not issue certificates, both count as an untrusted issuer.
 fn describe(error: &PathError, leaf: &Certificate) -> Error {
     let dated = |kind| Error::with_detail(kind, format!("issued for {}", leaf.subject()));
     match error {
@@ -290,12 +289,12 @@ fn describe(error: &PathError, leaf: &Certificate) -> Error {
         PathError::NameConstraintViolation => {
             let detail = "its names are outside the name constraints of a CA above it";
             Error::with_detail(ErrorKind::BadCertificate, detail)
-                .remedied("issue it for names that its CAs may sign for")
+                .with_remedy("issue it for names that its CAs may sign for")
         }
         PathError::MaximumPathDepthExceeded => {
             let detail = "more than 6 intermediate CAs lead from it to a trusted one";
             Error::with_detail(ErrorKind::BadCertificate, detail)
-                .remedied("put one of them into the verifiers' trust, in place of its root")
+                .with_remedy("put one of them into the verifiers' trust, in place of its root")
         }
         PathError::UnsupportedCertVersion => ErrorKind::CertificateVersion.into(),
         other => Error::with_detail(ErrorKind::BadCertificate, other),

@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use crate::config::Options;
 use crate::error::Error;
 
-/// Returns a warning for each grant that can never match.
+/// Returns a warning for each allow pattern that can never match.
 ///
-/// A denial that can never match is an error: it would admit the peer that it is meant to keep out.
+/// A deny pattern that can never match is an error: it would admit the peer that it is meant to
+/// keep out.
 pub(crate) fn check(options: &Options) -> Result<Vec<String>, Error> {
     let never = |pattern: &str, flaw: &str| format!("{pattern:?} can never match; {flaw}");
     let mut warnings = Vec::new();
@@ -38,7 +39,7 @@ pub(crate) fn is_uri(pattern: &str) -> bool {
     pattern.contains("://") || pattern.starts_with("urn:")
 }
 
-/// The remedy for a pattern that can never match.
+/// Returns advice on fixing `pattern` if it can never match, and `None` otherwise.
 fn flaw(pattern: &str) -> Option<&'static str> {
     if !pattern.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Some("remove spaces and line breaks, and write international names as xn--");

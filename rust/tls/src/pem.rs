@@ -12,35 +12,35 @@ const END: &str = "-----END ";
 const DASHES: &str = "-----";
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// One section of PEM.
+/// One PEM section, from its BEGIN line to its END line.
 pub(crate) struct Section {
     pub(crate) label: String,
-    /// Its headers say that it is encrypted in the way of RFC 1421.
+    /// Whether its headers declare legacy RFC 1421 encryption.
     pub(crate) is_encrypted: bool,
     pub(crate) der: Zeroizing<Vec<u8>>,
 }
 
-/// Whether bytes are PEM at all, rather than DER.
+/// Whether `bytes` look like PEM, not DER.
 pub(crate) fn is_pem(bytes: &[u8]) -> bool {
     bytes
         .windows(DASHES.len())
         .any(|window| window == DASHES.as_bytes())
 }
 
-/// All sections, in order. What stands between them is ignored.
+/// Parses all sections, in order. Text between them is ignored.
 pub(crate) fn sections(bytes: &[u8]) -> Result<Vec<Section>, &'static str> {
     let mut lines = bytes.split(|byte| *byte == b'\n');
     let mut sections = Vec::new();
     while let Some(line) = lines.next() {
-        if let Some(label) = begins(line)? {
+        if let Some(label) = begin_label(line)? {
             sections.push(section(&label, &mut lines)?);
         }
     }
     Ok(sections)
 }
 
-fn begins(line: &[u8]) -> Result<Option<String>, &'static str> {
-    // Files that were put together from others have such marks in the middle, too.
+fn begin_label(line: &[u8]) -> Result<Option<String>, &'static str> {
+    // Concatenated files can have a byte order mark at the start of any section.
     let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
     let Ok(line) = std::str::from_utf8(line.trim_ascii()) else {
         return Ok(None);
@@ -78,7 +78,8 @@ fn section<'a>(
     Err("holds a PEM section without its END line")
 }
 
-/// Joins the lines and decodes them. Room is made at once: a vector that grows leaves copies.
+/// Decodes base64 lines. The buffers are allocated at full size, because reallocation would leave
+/// copies of a key that are not zeroized.
 fn decode(lines: &[&[u8]]) -> Result<Zeroizing<Vec<u8>>, &'static str> {
     let mut text = Zeroizing::new(Vec::with_capacity(lines.iter().map(|l| l.len()).sum()));
     lines.iter().for_each(|line| text.extend_from_slice(line));

@@ -6,10 +6,10 @@ use rustls::Connection;
 
 use crate::error::Error;
 
-/// Bytes copied at once.
+/// Size of each copy in `append`.
 const COPY_BYTES: usize = 2 * 1024;
 
-/// Moves everything that is opened behind `plain`.
+/// Appends all of the connection's decrypted data to `plain`.
 pub(crate) fn take_plaintext(
     connection: &mut Connection,
     plain: &mut Vec<u8>,
@@ -29,9 +29,9 @@ pub(crate) fn take_plaintext(
     }
 }
 
-/// Appends in pieces below the length from which the C library copies with one repeated string
-/// instruction: on some processors that is many times slower when target and source lie less than
-/// 32 bytes apart modulo a page.
+/// Appends in pieces small enough that `memcpy` does not use `rep movsb`. On some processors that
+/// instruction is many times slower when source and destination are less than 32 bytes apart modulo
+/// the page size.
 fn append(plain: &mut Vec<u8>, chunk: &[u8]) {
     plain.reserve(chunk.len());
     for piece in chunk.chunks(COPY_BYTES) {

@@ -15,11 +15,11 @@ use crate::error::Error;
 use crate::pem::{self, Section};
 use crate::source::Content;
 
-/// Most rounds of PBKDF2 a password-protected key may ask for.
+/// Maximum PBKDF2 iteration count of an encrypted key.
 const PBKDF2_ROUNDS_MAX: u32 = 10_000_000;
-/// Most memory scrypt may ask for, in bytes.
+/// Maximum scrypt memory cost of an encrypted key, in bytes.
 const SCRYPT_BYTES_MAX: u64 = 256 << 20;
-/// Most work scrypt may ask for, in passes over its memory.
+/// Maximum scrypt parallelization parameter, which is the number of passes over its memory.
 const SCRYPT_PASSES_MAX: u16 = 16;
 
 const ID_DSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10040.4.1");
@@ -43,22 +43,23 @@ const RSASSA_PSS: &str = "is an RSASSA-PSS key, which is not supported; make a p
      TLS 1.3 uses with PSS as well, or an ECDSA one";
 const OPENSSH: &str = "is an OpenSSH key; convert a copy with ssh-keygen -p -m PKCS8";
 
-/// A decrypted key, and the certificates from the same store, leaf first.
+/// A decrypted private key. If it came from a PKCS#12 store, also that store's certificates, leaf
+/// first.
 pub(crate) struct PrivateKey {
-    form: Form,
+    format: KeyFormat,
     der: Zeroizing<Vec<u8>>,
     pub(crate) certificates: Vec<CertificateDer<'static>>,
 }
 
 #[derive(Clone, Copy)]
-enum Form {
+enum KeyFormat {
     Pkcs8,
     Pkcs1,
     Sec1,
 }
 
 impl PrivateKey {
-    /// Opens the one key of `content`.
+    /// Parses the single private key in `content`, decrypting it if necessary.
     pub(crate) fn open(content: &Content, password: Option<&Password>) -> Result<Self, Error> {
         let opened = match pem::is_pem(&content.bytes) {
             true => from_pem(&content.bytes, password),
@@ -67,19 +68,19 @@ impl PrivateKey {
         opened.map_err(|reason| content.error(reason))
     }
 
-    /// The key, borrowed for whoever turns it into one that signs.
+    /// Borrows the key in the form from which rustls makes a signing key.
     pub(crate) fn der(&self) -> PrivateKeyDer<'_> {
-        match self.form {
-            Form::Pkcs8 => PrivateKeyDer::Pkcs8(self.der[..].into()),
-            Form::Pkcs1 => PrivateKeyDer::Pkcs1(self.der[..].into()),
-            Form::Sec1 => PrivateKeyDer::Sec1(self.der[..].into()),
+        match self.format {
+            KeyFormat::Pkcs8 => PrivateKeyDer::Pkcs8(self.der[..].into()),
+            KeyFormat::Pkcs1 => PrivateKeyDer::Pkcs1(self.der[..].into()),
+            KeyFormat::Sec1 => PrivateKeyDer::Sec1(self.der[..].into()),
         }
     }
 
-    fn new(form: Form, der: Zeroizing<Vec<u8>>) -> Self {
+    fn new(format: KeyFormat, der: Zeroizing<Vec<u8>>) -> Self {
         let certificates = Vec::new();
         Self {
-            form,
+            format,
             der,
             certificates,
         }
@@ -94,20 +95,21 @@ pub(crate) fn check_not_java_store(bytes: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// Whether DER is a PKCS#12 store: a sequence that begins with version 3.
-pub(crate) fn is_store(der: &[u8]) -> bool {
+/// Whether `der` is a PKCS#12 store: a SEQUENCE that begins with version 3.
+pub(crate) fn is_pkcs12(der: &[u8]) -> bool {
     matches!(first_element(der), Some((Tag::Integer, [3])))
 }
 
-/// The certificates of a PKCS#12 store, the key's first.
-pub(crate) fn store_certificates(
+/// The certificates of a PKCS#12 store, leaf first.
+pub(crate) fn pkcs12_certificates(
     der: &[u8],
     password: Option<&Password>,
 ) -> Result<Vec<CertificateDer<'static>>, &'static str> {
     open_store(der, password).map(|store| leaf_first(&store))
 }
 
-/// The leaf carries the key's id; without one, certificates stay in the store's order.
+/// Lists the store's certificates, starting with the one that has the key's localKeyID. Without
+/// that attribute, the order is the store's.
 fn leaf_first(store: &Pkcs12Archive) -> Vec<CertificateDer<'static>> {
     let key = store.keys.first();
     let key_id = key
@@ -148,13 +150,13 @@ fn from_section(section: Section, password: Option<&Password>) -> Result<Private
         _ if section.is_encrypted => Err(OLD_PASSWORD_FORMAT),
         "ENCRYPTED PRIVATE KEY" => decrypt(&section.der, password),
         "PRIVATE KEY" => from_pkcs8(section.der),
-        "RSA PRIVATE KEY" => Ok(PrivateKey::new(Form::Pkcs1, section.der)),
-        "EC PRIVATE KEY" => Ok(PrivateKey::new(Form::Sec1, section.der)),
+        "RSA PRIVATE KEY" => Ok(PrivateKey::new(KeyFormat::Pkcs1, section.der)),
+        "EC PRIVATE KEY" => Ok(PrivateKey::new(KeyFormat::Sec1, section.der)),
         _ => Err("holds a private key of an unknown kind"),
     }
 }
 
-/// DER has no label: the first two elements tell the form.
+/// Parses a key in DER, which has no label. The first two elements identify the format.
 fn from_der(der: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'static str> {
     check_not_java_store(der)?;
     let copy = || Zeroizing::new(der.to_vec());
@@ -162,9 +164,11 @@ fn from_der(der: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'sta
         (Some((Tag::Integer, [3])), _) => from_store(der, password),
         (Some((Tag::Sequence, _)), Some(Tag::OctetString)) => decrypt(der, password),
         (Some((Tag::Integer, _)), Some(Tag::Sequence)) => from_pkcs8(copy()),
-        (Some((Tag::Integer, _)), Some(Tag::Integer)) => Ok(PrivateKey::new(Form::Pkcs1, copy())),
+        (Some((Tag::Integer, _)), Some(Tag::Integer)) => {
+            Ok(PrivateKey::new(KeyFormat::Pkcs1, copy()))
+        }
         (Some((Tag::Integer, [1])), Some(Tag::OctetString)) => {
-            Ok(PrivateKey::new(Form::Sec1, copy()))
+            Ok(PrivateKey::new(KeyFormat::Sec1, copy()))
         }
         _ => Err(NO_KEY),
     }
@@ -206,11 +210,11 @@ fn from_pkcs8(der: Zeroizing<Vec<u8>>) -> Result<PrivateKey, &'static str> {
     match algorithm {
         ID_DSA => Err(DSA),
         ID_RSASSA_PSS => Err(RSASSA_PSS),
-        _ => Ok(PrivateKey::new(Form::Pkcs8, der)),
+        _ => Ok(PrivateKey::new(KeyFormat::Pkcs8, der)),
     }
 }
 
-/// Opens an `EncryptedPrivateKeyInfo` (RFC 5958 section 3).
+/// Decrypts an `EncryptedPrivateKeyInfo` (RFC 5958 section 3).
 fn decrypt(der: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'static str> {
     let (algorithm, sealed) = encrypted_info(der).map_err(|_| NOT_DER)?;
     let parameters = match algorithm.parameters {
@@ -220,13 +224,13 @@ fn decrypt(der: &[u8], password: Option<&Password>) -> Result<PrivateKey, &'stat
     let parameters: Parameters = parameters
         .decode_as()
         .map_err(|_| "is encrypted with a cipher other than AES, or a digest older than SHA-2")?;
-    check_work(&parameters.kdf)?;
+    check_kdf_cost(&parameters.kdf)?;
     let password = password.ok_or(NO_PASSWORD)?;
     let opened = parameters
         .decrypt(password.as_bytes(), sealed)
         .map(Zeroizing::new)
         .map_err(|_| WRONG_PASSWORD)?;
-    // About one wrong password in 256 leaves sound padding behind, and then no key.
+    // About one wrong password in 256 yields valid padding, and fails only when parsed.
     from_pkcs8(opened).map_err(|reason| match reason {
         NOT_DER => WRONG_PASSWORD,
         other => other,
@@ -241,20 +245,20 @@ fn encrypted_info(der: &[u8]) -> Result<(AlgorithmIdentifierRef<'_>, &[u8]), pkc
     })
 }
 
-/// A file may ask for work without end.
-fn check_work(kdf: &Kdf) -> Result<(), &'static str> {
-    let is_bearable = match kdf {
-        Kdf::Pbkdf2(asked) => asked.iteration_count <= PBKDF2_ROUNDS_MAX,
-        Kdf::Scrypt(asked) => {
-            let bytes = asked
+/// Limits the cost of key derivation, which the key file could set arbitrarily high.
+fn check_kdf_cost(kdf: &Kdf) -> Result<(), &'static str> {
+    let is_within_limits = match kdf {
+        Kdf::Pbkdf2(params) => params.iteration_count <= PBKDF2_ROUNDS_MAX,
+        Kdf::Scrypt(params) => {
+            let bytes = params
                 .cost_parameter
-                .checked_mul(128 * u64::from(asked.block_size));
+                .checked_mul(128 * u64::from(params.block_size));
             bytes.is_some_and(|bytes| bytes <= SCRYPT_BYTES_MAX)
-                && asked.parallelization <= SCRYPT_PASSES_MAX
+                && params.parallelization <= SCRYPT_PASSES_MAX
         }
         _ => false,
     };
-    match is_bearable {
+    match is_within_limits {
         true => Ok(()),
         false => Err("asks for more work to open it than is allowed"),
     }

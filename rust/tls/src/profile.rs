@@ -18,7 +18,7 @@ pub(crate) fn check_leaf(
             Purpose::Client => "its extended key usage lacks clientAuth",
         }));
     }
-    check_form(profile, leaf)?;
+    check_version_and_strength(profile, leaf)?;
     match profile {
         Profile::Standard | Profile::Zeebe | Profile::Grpcio => Ok(()),
         Profile::Strict => check_strict(leaf, purpose),
@@ -26,8 +26,11 @@ pub(crate) fn check_leaf(
     }
 }
 
-/// What holds for any certificate of a path but the authority it ends in.
-pub(crate) fn check_form(profile: Profile, certificate: &Certificate) -> Result<(), Error> {
+/// Checks the X.509 version, key strength and signature algorithm of a leaf or an intermediate.
+pub(crate) fn check_version_and_strength(
+    profile: Profile,
+    certificate: &Certificate,
+) -> Result<(), Error> {
     if profile == Profile::Zeebe {
         return Ok(());
     }
@@ -41,7 +44,7 @@ pub(crate) fn check_form(profile: Profile, certificate: &Certificate) -> Result<
     }
 }
 
-/// Checks that a certificate that issued another may do so. Path building looks at CA:TRUE alone.
+/// Checks that an issuer's key usage allows signing certificates. webpki checks only CA:TRUE.
 pub(crate) fn check_issuer(issuer: &Certificate) -> Result<(), Error> {
     if issuer.may_sign_certificates() {
         return Ok(());
@@ -50,39 +53,42 @@ pub(crate) fn check_issuer(issuer: &Certificate) -> Result<(), Error> {
     Err(Error::with_detail(ErrorKind::UntrustedIssuer, detail))
 }
 
-/// Checks one's own leaf, which must be for one of the `purposes` it is shown for.
+/// Checks this node's own leaf, which must be valid for at least one of `purposes`.
 pub(crate) fn check_own(
     profile: Profile,
     leaf: &Certificate,
     purposes: &[Purpose],
 ) -> Result<(), Error> {
-    let judged = purposes.iter().map(|one| check_leaf(profile, leaf, *one));
-    let best = judged.reduce(|first, next| first.or_else(|error| next.map_err(|_| error)));
+    let results = purposes.iter().map(|one| check_leaf(profile, leaf, *one));
+    let best = results.reduce(|first, next| first.or_else(|error| next.map_err(|_| error)));
     best.unwrap_or(Ok(()))
 }
 
-/// Checks the authority at the end of a path, over the issuers `between` it and the leaf: path
-/// building takes it as it is handed over.
-pub(crate) fn check_authority(
+/// Checks the trust anchor's key usage, validity period, path length and extended key usage, all of
+/// which webpki ignores for anchors.
+pub(crate) fn check_ca(
     profile: Profile,
-    authority: &Certificate,
-    between: &[Certificate],
+    ca: &Certificate,
+    intermediates: &[Certificate],
     presented: &Presented<'_>,
 ) -> Result<(), Error> {
     if profile == Profile::Zeebe {
         return Ok(());
     }
-    check_issuer(authority)?;
-    authority.check_validity(presented.now)?;
+    check_issuer(ca)?;
+    ca.check_validity(presented.now)?;
     let refused = |why: &str| {
-        let detail = format!("{} {why}", authority.subject());
+        let detail = format!("{} {why}", ca.subject());
         Err(Error::with_detail(ErrorKind::UntrustedIssuer, detail))
     };
-    let depth = between.iter().filter(|one| !one.is_self_issued()).count();
-    if authority.path_length().is_some_and(|most| depth > most) {
+    let depth = intermediates
+        .iter()
+        .filter(|one| !one.is_self_issued())
+        .count();
+    if ca.path_length().is_some_and(|most| depth > most) {
         return refused("allows fewer CAs below it");
     }
-    match authority.allows(presented.purpose) {
+    match ca.allows(presented.purpose) {
         Some(false) => refused("may not issue for this role, by its extended key usage"),
         _ => Ok(()),
     }
@@ -92,7 +98,7 @@ fn check_strict(leaf: &Certificate, purpose: Purpose) -> Result<(), Error> {
     if leaf.allows(purpose).is_none() {
         return Err(wrong_usage("it has no extended key usage"));
     }
-    check_not_authority(leaf)?;
+    check_not_ca(leaf)?;
     match leaf.key_usage() {
         None => Err(wrong_usage("it has no key usage")),
         Some(usage) if usage.digital_signature() => Ok(()),
@@ -100,9 +106,10 @@ fn check_strict(leaf: &Certificate, purpose: Purpose) -> Result<(), Error> {
     }
 }
 
-/// X.509-SVID section 4: a leaf signs handshakes and nothing else.
+/// Checks an X.509-SVID leaf, which may sign handshakes but not certificates or CRLs (section 4 of
+/// its specification).
 fn check_svid(leaf: &Certificate) -> Result<(), Error> {
-    check_not_authority(leaf)?;
+    check_not_ca(leaf)?;
     let roles = [Purpose::Server, Purpose::Client].map(|role| leaf.allows(role));
     if roles.contains(&Some(false)) {
         return Err(wrong_usage(
@@ -119,8 +126,8 @@ fn check_svid(leaf: &Certificate) -> Result<(), Error> {
     spiffe_domain(leaf.names()).map(|_| ())
 }
 
-fn check_not_authority(leaf: &Certificate) -> Result<(), Error> {
-    match leaf.has_authority_flag() {
+fn check_not_ca(leaf: &Certificate) -> Result<(), Error> {
+    match leaf.has_ca_flag() {
         true => Err(wrong_usage("it is a CA certificate (CA:TRUE)")),
         false => Ok(()),
     }

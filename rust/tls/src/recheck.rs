@@ -10,15 +10,15 @@ use crate::material::Material;
 use crate::session::presented_names;
 
 impl Filter {
-    /// Lets the listener's certificate be for `name`, too: the dialled host is also called so.
+    /// Also accepts a server certificate that is valid for `name`, an alias of the dialled host.
     #[must_use]
     pub fn known_as(mut self, name: &str) -> Self {
         self.known_as = Some(name.into());
         self
     }
 
-    /// Whether the peer's certificate, and those over which it was believed, are still good by the
-    /// revocation lists of `material`, which may be newer than the one this connection was made with.
+    /// Checks the peer's certificate and its issuers against the CRLs of `material`, which may have
+    /// been loaded after this connection's handshake.
     ///
     /// # Errors
     /// [`ErrorKind::CertificateRevoked`](crate::ErrorKind::CertificateRevoked).
@@ -33,13 +33,13 @@ impl Filter {
         }
     }
 
-    /// Whether the connection was made with this very material.
+    /// Whether the connection was created from this instance of `material`.
     pub fn is_made_with(&self, material: &Arc<Material>) -> bool {
         Arc::ptr_eq(&self.material, material)
     }
 
-    /// How long the peer's certificate is still valid, if the options say that the connection
-    /// should end with it.
+    /// The time until the peer's certificate expires. `None` unless `close_at_expiry` is set and
+    /// the peer is authenticated.
     pub fn expires_in(&self) -> Option<Duration> {
         if !self.material.close_at_expiry {
             return None;
@@ -49,11 +49,11 @@ impl Filter {
         Some(Duration::from_secs(end.saturating_sub(now.as_secs())))
     }
 
-    /// Whether the peer, which has greeted as `node_id` with `roles`, may say so.
+    /// Checks that the peer's certificate entitles it to the `node_id` and `roles` in its HELLO.
     ///
     /// # Errors
-    /// [`ErrorKind::IdentityNotAllowed`](crate::ErrorKind::IdentityNotAllowed), with the names its
-    /// certificate has.
+    /// [`ErrorKind::IdentityNotAllowed`](crate::ErrorKind::IdentityNotAllowed), listing the
+    /// certificate's names.
     pub fn check_claim(&self, node_id: &str, roles: &[String]) -> Result<(), Error> {
         let names = match &self.stage {
             Stage::Open(connection) => presented_names(connection),
@@ -62,7 +62,7 @@ impl Filter {
         self.material.claims.check(node_id, roles, &names)
     }
 
-    /// Whether the peer has shown a certificate and proven that it has its key.
+    /// Whether the handshake has authenticated the peer by a certificate.
     pub fn is_peer_proven(&self) -> bool {
         let presented = match &self.stage {
             Stage::Open(connection) if !self.is_handshaking() => connection.peer_certificates(),

@@ -19,117 +19,117 @@ use x509_cert::time::Time;
 
 use crate::anchors::Anchors;
 use crate::certificate::Certificate;
-use crate::certificates::read_lists;
+use crate::certificates::read_crls;
 use crate::config::Options;
 use crate::error::{Error, ErrorKind};
 use crate::keys;
 use crate::signed::is_signed_by;
 use crate::source::Content;
 
-const LISTS_OPTION: &str = "crl_paths";
+const CRLS_OPTION: &str = "crl_paths";
 
 /// The CRLs of one node.
 #[derive(Debug)]
-pub(crate) struct Lists {
-    /// The newest first: of several that cover a certificate webpki looks at the first.
-    lists: Vec<List>,
+pub(crate) struct Crls {
+    /// Sorted newest first, because webpki uses the first CRL that covers a certificate.
+    crls: Vec<Crl>,
     algorithms: WebPkiSupportedAlgorithms,
-    /// What is in order, but may not be what was meant.
+    /// One message for each CRL whose issuer is not a trusted CA.
     pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Debug)]
-struct List {
+struct Crl {
     content: CertRevocationList<'static>,
     signer: Signer,
-    since: Duration,
+    this_update: Duration,
 }
 
 /// The CA that signed a CRL. Its name is not enough, because a renewed CA keeps the old name.
 #[derive(Debug)]
 enum Signer {
-    /// The key of a trusted authority.
+    /// The public key of a trusted CA.
     Known(SubjectPublicKeyInfoOwned),
-    /// Somebody whose certificate peers may present; the list itself, to be compared with it.
+    /// An issuer outside the trust store, such as an intermediate that peers present. Holds the
+    /// CRL's DER, so that its signature can be verified then.
     Unknown(Vec<u8>),
 }
 
-impl Lists {
-    /// Reads all lists and checks dates, issuers and signatures as far as issuers are known.
+impl Crls {
+    /// Loads all CRLs and checks that they are current. Signatures of trusted CAs are verified now.
     pub(crate) fn load(
         options: &Options,
         anchors: &Anchors,
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Result<Self, Error> {
-        let mut lists = Self {
-            lists: Vec::new(),
+        let mut crls = Self {
+            crls: Vec::new(),
             algorithms: *algorithms,
             warnings: Vec::new(),
         };
         let now = keys::now(options)?;
         for source in &options.revocation_lists {
-            let content = Content::read(source, LISTS_OPTION)?;
-            for der in read_lists(&content)? {
-                let (list, warning) =
+            let content = Content::read(source, CRLS_OPTION)?;
+            for der in read_crls(&content)? {
+                let (crl, warning) =
                     read(der, anchors, algorithms, now).map_err(|reason| content.error(reason))?;
-                lists.lists.push(list);
-                lists
-                    .warnings
+                crls.crls.push(crl);
+                crls.warnings
                     .extend(warning.map(|w| format!("{}: {w}", content.name)));
             }
         }
-        lists.lists.sort_by_key(|list| Reverse(list.since));
-        Ok(lists)
+        crls.crls.sort_by_key(|crl| Reverse(crl.this_update));
+        Ok(crls)
     }
 
-    /// Whether nothing is asked about revocation.
-    pub(crate) fn are_none(&self) -> bool {
-        self.lists.is_empty()
+    /// Whether no CRL is configured, which disables revocation checks.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.crls.is_empty()
     }
 
-    /// The lists that any of `issuers` signed, as webpki takes them.
+    /// The CRLs signed by any of `issuers`, in webpki's form.
     pub(crate) fn of(&self, issuers: &[&Certificate]) -> Vec<&CertRevocationList<'static>> {
-        let is_of = |list: &&List| issuers.iter().any(|issuer| self.is_by(list, issuer));
-        self.lists
+        let is_of = |crl: &&Crl| issuers.iter().any(|issuer| self.is_issued_by(crl, issuer));
+        self.crls
             .iter()
             .filter(is_of)
-            .map(|list| &list.content)
+            .map(|crl| &crl.content)
             .collect()
     }
 
-    /// Errs if a list of its issuer has `certificate` on it. Where the issuer's certificate is not at
-    /// hand, its name has to do.
+    /// Fails if a CRL of its issuer revokes `certificate`. Without the `issuer` certificate, CRLs
+    /// are matched by name only.
     pub(crate) fn check(
         &self,
         certificate: &Certificate,
         issuer: Option<&Certificate>,
     ) -> Result<(), Error> {
-        let name = certificate.issuer_der();
-        let revokes = |list: &List| {
-            list.content.issuer() == name
-                && is_listed(&list.content, certificate.serial())
-                && issuer.is_none_or(|issuer| self.is_by(list, issuer))
+        let name = certificate.issuer_content();
+        let revokes = |crl: &Crl| {
+            crl.content.issuer() == name
+                && is_listed(&crl.content, certificate.serial())
+                && issuer.is_none_or(|issuer| self.is_issued_by(crl, issuer))
         };
-        match self.lists.iter().any(revokes) {
+        match self.crls.iter().any(revokes) {
             true => Err(revoked(certificate)),
             false => Ok(()),
         }
     }
 
-    fn is_by(&self, list: &List, issuer: &Certificate) -> bool {
-        list.content.issuer() == issuer.subject_content()
-            && match &list.signer {
+    fn is_issued_by(&self, crl: &Crl, issuer: &Certificate) -> bool {
+        crl.content.issuer() == issuer.subject_content()
+            && match &crl.signer {
                 Signer::Known(key) => key == issuer.key(),
                 Signer::Unknown(der) => is_signed_by(der, issuer.key(), &self.algorithms),
             }
     }
 }
 
-/// What webpki asks of the lists: every certificate of the path is covered by a current one.
-pub(crate) fn along_path<'a>(
-    lists: &'a [&'a CertRevocationList<'a>],
+/// webpki options that require a current CRL for every certificate on the path.
+pub(crate) fn path_options<'a>(
+    crls: &'a [&'a CertRevocationList<'a>],
 ) -> Option<RevocationOptions<'a>> {
-    let builder = RevocationOptionsBuilder::new(lists).ok()?;
+    let builder = RevocationOptionsBuilder::new(crls).ok()?;
     Some(
         builder
             .with_depth(RevocationCheckDepth::Chain)
@@ -149,9 +149,10 @@ pub(crate) fn unknown_status(leaf: &Certificate) -> Error {
     Error::with_detail(ErrorKind::BadCertificate, detail)
 }
 
-/// Serial numbers are compared as encoded, where a leading zero byte may keep them positive.
-fn is_listed(list: &CertRevocationList<'_>, serial: &[u8]) -> bool {
-    let found = |serial: &[u8]| !matches!(list.find_serial(serial), Ok(None));
+/// Whether `serial` is on the CRL. webpki compares encoded serial numbers, which may have a leading
+/// zero byte to stay positive, so both forms are tried.
+fn is_listed(crl: &CertRevocationList<'_>, serial: &[u8]) -> bool {
+    let found = |serial: &[u8]| !matches!(crl.find_serial(serial), Ok(None));
     found(serial) || found(&[&[0], serial].concat())
 }
 
@@ -160,14 +161,14 @@ fn read(
     anchors: &Anchors,
     algorithms: &WebPkiSupportedAlgorithms,
     now: UnixTime,
-) -> Result<(List, Option<String>), String> {
+) -> Result<(Crl, Option<String>), String> {
     let parsed: CertificateList =
         CertificateList::from_der(&der).map_err(|_| "holds a malformed list".to_owned())?;
     let fields = &parsed.tbs_cert_list;
-    check_end(fields.next_update.as_ref(), now)?;
+    check_next_update(fields.next_update.as_ref(), now)?;
     let content = OwnedCertRevocationList::from_der(&der).map_err(|error| unusable(&error))?;
-    let named: Vec<_> = anchors.authorities_named(&fields.issuer).collect();
-    let signed = |authority: &&&Certificate| is_signed_by(&der, authority.key(), algorithms);
+    let named: Vec<_> = anchors.cas_named(&fields.issuer).collect();
+    let signed = |ca: &&&Certificate| is_signed_by(&der, ca.key(), algorithms);
     let (signer, issuer) = (named.iter().find(signed), &fields.issuer);
     if signer.is_none() && !named.is_empty() {
         return Err(format!("holds a list that {issuer} did not sign"));
@@ -181,18 +182,18 @@ fn read(
         "holds a list of {issuer}, which is not a trusted CA; trust it, or remove the list"
     );
     let warning = signer.is_none().then_some(warning);
-    let list = List {
+    let crl = Crl {
         content: content.into(),
-        since: fields.this_update.to_unix_duration(),
+        this_update: fields.this_update.to_unix_duration(),
         signer: match signer {
             Some(signer) => Signer::Known(signer.key().clone()),
             None => Signer::Unknown(der),
         },
     };
-    Ok((list, warning))
+    Ok((crl, warning))
 }
 
-fn check_end(next_update: Option<&Time>, now: UnixTime) -> Result<(), String> {
+fn check_next_update(next_update: Option<&Time>, now: UnixTime) -> Result<(), String> {
     match next_update {
         None => Err("holds a list without a nextUpdate time".to_owned()),
         Some(end) if end.to_unix_duration().as_secs() < now.as_secs() => Err(format!(

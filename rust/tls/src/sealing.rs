@@ -1,4 +1,4 @@
-//! Outgoing records in a rustls connection, counted in bytes and per key.
+//! Encrypts outgoing records, counts the queued bytes, and updates the traffic key.
 
 use std::io::{self, Write};
 
@@ -6,30 +6,31 @@ use rustls::Connection;
 
 use crate::error::Error;
 
-/// Most plaintext one record carries, in bytes (RFC 8446 section 5.1).
+/// Maximum plaintext per record, in bytes (RFC 8446 section 5.1).
 pub const RECORD_PLAINTEXT_BYTES_MAX: usize = 1 << 14;
 
-/// What sealing adds to a record, in bytes: header, inner content type and tag.
+/// Bytes that encryption adds to a record: header, inner content type and AEAD tag.
 pub const RECORD_OVERHEAD_BYTES: usize = 5 + 1 + 16;
 
-/// A sealed KeyUpdate: a handshake header and one byte.
+/// Size of an encrypted KeyUpdate, whose body is a handshake header and one byte.
 const KEY_UPDATE_BYTES: usize = RECORD_OVERHEAD_BYTES + 5;
 
-/// A sealed alert: level and description.
+/// Size of an encrypted alert, whose body is a level and a description.
 const ALERT_BYTES: usize = RECORD_OVERHEAD_BYTES + 2;
 
-/// Encrypts, and counts the pending bytes, for which rustls would walk its queue.
+/// The sending side's counters. Queued bytes are tracked here because rustls would walk its queue
+/// to count them.
 #[derive(Debug)]
 pub(crate) struct Sealing {
     rekey_records: u64,
-    /// Records sealed under the present key, 0 to `rekey_records`.
+    /// Records encrypted under the current key, 0 to `rekey_records`.
     sealed_records: u64,
-    /// Bytes queued, right to within a KeyUpdate or an alert.
+    /// Ciphertext bytes queued in rustls; may be off by one KeyUpdate or alert.
     queued: usize,
 }
 
 impl Sealing {
-    /// `rekey_records` is at least 1.
+    /// Creates counters for a key update every `rekey_records` records, at least 1.
     pub(crate) fn new(rekey_records: u64) -> Self {
         Self {
             rekey_records,
@@ -38,7 +39,7 @@ impl Sealing {
         }
     }
 
-    /// Seals and queues all of `plain`, replacing the key whenever it is used up.
+    /// Encrypts and queues all of `plain`, updating the key whenever it reaches its record limit.
     pub(crate) fn seal(
         &mut self,
         connection: &mut Connection,
@@ -47,11 +48,11 @@ impl Sealing {
         while !plain.is_empty() {
             let left = self.rekey_records - self.sealed_records;
             if left == 0 {
-                self.replace_key(connection)?;
+                self.update_key(connection)?;
                 continue;
             }
-            let room = usize::try_from(left).unwrap_or(usize::MAX);
-            let bytes = room.saturating_mul(RECORD_PLAINTEXT_BYTES_MAX);
+            let records_left = usize::try_from(left).unwrap_or(usize::MAX);
+            let bytes = records_left.saturating_mul(RECORD_PLAINTEXT_BYTES_MAX);
             let (now, later) = plain.split_at(bytes.min(plain.len()));
             self.seal_under_one_key(connection, now)?;
             plain = later;
@@ -72,7 +73,7 @@ impl Sealing {
         Ok(())
     }
 
-    fn replace_key(&mut self, connection: &mut Connection) -> Result<(), Error> {
+    fn update_key(&mut self, connection: &mut Connection) -> Result<(), Error> {
         connection.refresh_traffic_keys()?;
         self.sealed_records = 0;
         self.queued += KEY_UPDATE_BYTES;
@@ -85,12 +86,12 @@ impl Sealing {
         self.queued += ALERT_BYTES;
     }
 
-    /// Takes the exact count, which rustls tells after it has processed input.
+    /// Replaces the estimate with the exact count, which rustls reports after processing input.
     pub(crate) fn set_queued(&mut self, bytes: usize) {
         self.queued = bytes;
     }
 
-    /// Zero exactly when nothing is queued.
+    /// The estimated number of queued bytes; zero exactly when nothing is queued.
     pub(crate) fn queued(&self, connection: &Connection) -> usize {
         match connection.wants_write() {
             true => self.queued.max(1),
@@ -98,7 +99,7 @@ impl Sealing {
         }
     }
 
-    /// Writes queued bytes once.
+    /// Makes one write of queued ciphertext to `io`.
     pub(crate) fn write_to(
         &mut self,
         connection: &mut Connection,

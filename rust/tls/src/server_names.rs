@@ -1,4 +1,4 @@
-//! Chooses a listener's certificate by the server name that the client sends (RFC 6066 section 3).
+//! Selects the server certificate by the client's Server Name Indication (RFC 6066 section 3).
 
 use std::sync::Arc;
 
@@ -7,9 +7,9 @@ use rustls::sign::CertifiedKey;
 
 use crate::certificate::Purpose;
 use crate::keys::Credentials;
-use crate::verify::is_for;
+use crate::verify::is_valid_for_host;
 
-/// The certificates of a listener. The first is for clients whose name no certificate has.
+/// The server's certificates. The first is the default, used when none matches the client's SNI.
 #[derive(Debug)]
 pub(crate) struct ByServerName(Vec<Choice>);
 
@@ -42,7 +42,7 @@ impl ByServerName {
         named.or(self.0.first())
     }
 
-    /// The subject of the certificate that a client with this name gets.
+    /// The subject of the certificate that is presented for the SNI `name`.
     pub(crate) fn subject_for(&self, name: Option<&str>) -> Option<&str> {
         Some(&self.choose(name)?.subject)
     }
@@ -52,7 +52,7 @@ impl Choice {
     fn has_name(&self, name: &str) -> bool {
         match &self.common_name {
             Some(own) => own.eq_ignore_ascii_case(name),
-            None => is_for(&self.certified.cert[0], name),
+            None => is_valid_for_host(&self.certified.cert[0], name),
         }
     }
 }

@@ -15,15 +15,15 @@ pub struct Session {
     pub group: String,
     /// The application protocol, absent if none was agreed.
     pub alpn: Option<Vec<u8>>,
-    /// What the peer presented, leaf first, in DER; empty if it presented nothing.
+    /// The chain that the peer presented, leaf first, in DER; empty if it sent none.
     pub peer_certificates: Vec<Vec<u8>>,
-    /// When the peer's leaf ends to be valid, in seconds since 1970.
+    /// The expiry of the peer's leaf, in seconds since the Unix epoch.
     pub certificate_not_after: Option<u64>,
-    /// Whom the peer's leaf names; present only if a certificate was presented and verified.
+    /// The names in the peer's leaf; `None` if it presented no certificate.
     pub identity: Option<Identity>,
-    /// On a listener: the server name that the dialer sent.
+    /// On a server: the name that the client sent by SNI.
     pub server_name: Option<String>,
-    /// On a listener: the subject of the certificate that it presented (RFC 4514).
+    /// On a server: the subject of the certificate that it presented (RFC 4514).
     pub own_subject: Option<String>,
 }
 
@@ -40,8 +40,8 @@ pub struct Identity {
 }
 
 impl Session {
-    /// Reads a connection whose handshake is over; rustls ends none without verifying what the
-    /// peer presented.
+    /// Describes a completed handshake. rustls completes none without verifying the certificates
+    /// that the peer presented.
     pub(crate) fn read(connection: &CommonState) -> Option<Self> {
         let suite = connection.negotiated_cipher_suite()?.suite();
         let group = connection.negotiated_key_exchange_group()?.name();
@@ -75,19 +75,19 @@ impl Identity {
     }
 }
 
-/// The names of what the peer of an established connection has presented.
+/// The subject alternative names of the peer's leaf; empty if it presented none.
 pub(crate) fn presented_names(connection: &CommonState) -> Vec<Name> {
     let leaf = connection.peer_certificates().and_then(<[_]>::first);
     let parsed = leaf.and_then(|der| Certificate::parse(der));
     parsed.map(|leaf| leaf.names().to_vec()).unwrap_or_default()
 }
 
-/// The IANA name: rustls spells TLS 1.3 suites `TLS13_…`.
+/// The suite's IANA name. rustls uses the prefix `TLS13_` where IANA has `TLS_`.
 pub(crate) fn suite_name(suite: CipherSuite) -> String {
     format!("{suite:?}").replacen("TLS13_", "TLS_", 1)
 }
 
-/// The group's name, in upper case whatever its registry entry.
+/// The key exchange group's name in upper case; IANA's names have mixed case.
 pub(crate) fn group_name(group: NamedGroup) -> String {
     format!("{group:?}").to_ascii_uppercase()
 }

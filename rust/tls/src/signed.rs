@@ -42,7 +42,7 @@ fn parts(der: &[u8]) -> Result<Parts<'_>, x509_cert::der::Error> {
     })
 }
 
-/// An algorithm identifier without its outer tag and length, which is how providers name it.
+/// Encodes an AlgorithmIdentifier without its outer tag and length, as rustls' providers do.
 fn content(algorithm: &impl Encode) -> Option<Vec<u8>> {
     let der = algorithm.to_der().ok()?;
     Some(AnyRef::from_der(&der).ok()?.value().to_vec())

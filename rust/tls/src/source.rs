@@ -1,4 +1,4 @@
-//! Reads files and bytes completely, within a size limit, into memory that is wiped.
+//! Reads a source completely, within a size limit, into memory that is zeroized on drop.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
@@ -10,16 +10,16 @@ use zeroize::Zeroizing;
 use crate::config::{SOURCE_BYTES_MAX, Source};
 use crate::error::Error;
 
-/// Permission bits of everybody but the owner and the group.
+/// The file permission bits for "others".
 const MODE_OTHERS: u32 = 0o007;
-/// The one of them for writing.
+/// The write permission bit for "others".
 const MODE_OTHERS_WRITE: u32 = 0o002;
-/// Permission bits of the group.
+/// The file permission bits for the group.
 const MODE_GROUP: u32 = 0o070;
 
-/// What a source held.
+/// The bytes read from a [`Source`].
 pub(crate) struct Content {
-    /// The file, or the option when its bytes were given directly.
+    /// The name for error messages: the file's path, or the option if bytes were given.
     pub(crate) name: String,
     pub(crate) bytes: Zeroizing<Vec<u8>>,
     /// Permission bits of the file.
@@ -50,20 +50,20 @@ impl Content {
         Error::configuration(&self.name, reason)
     }
 
-    pub(crate) fn is_open_to_others(&self) -> bool {
+    pub(crate) fn is_world_accessible(&self) -> bool {
         self.mode.is_some_and(|mode| mode & MODE_OTHERS != 0)
     }
 
-    pub(crate) fn is_changed_by_others(&self) -> bool {
+    pub(crate) fn is_world_writable(&self) -> bool {
         self.mode.is_some_and(|mode| mode & MODE_OTHERS_WRITE != 0)
     }
 
-    pub(crate) fn is_open_to_group(&self) -> bool {
+    pub(crate) fn is_group_accessible(&self) -> bool {
         self.mode.is_some_and(|mode| mode & MODE_GROUP != 0)
     }
 }
 
-/// What to call a source in an error.
+/// The name of `source` in error messages: its path, or `option` if it is bytes.
 pub(crate) fn name(source: &Source, option: &str) -> String {
     match source {
         Source::Path(path) => path.display().to_string(),
@@ -71,8 +71,9 @@ pub(crate) fn name(source: &Source, option: &str) -> String {
     }
 }
 
-/// A pipe would block and a device may be endless, so only regular files are opened, wherever
-/// symlinks lead. A file that changed while it was read may be half old and half new.
+/// Reads a file and its permission bits, following symlinks. Only regular files are opened, because
+/// a pipe would block and a device may be endless. A file that changes during the read is an error,
+/// since the bytes could mix two versions.
 fn read_file(path: &Path) -> Result<(Zeroizing<Vec<u8>>, u32), String> {
     let text = |error: io::Error| error.to_string();
     check_regular(&path.metadata().map_err(text)?)?;
@@ -96,8 +97,8 @@ fn check_regular(metadata: &Metadata) -> Result<(), String> {
     }
 }
 
-/// Reads one byte past the limit at most, so that growth is noticed and not swallowed. The room is
-/// made at once: a vector that grows leaves copies behind that nobody wipes.
+/// Reads at most one byte past the size limit, so that the caller can detect an oversized file. The
+/// buffer is allocated once, because reallocation would leave copies that are not zeroized.
 fn read_capped(file: &mut File, metadata: &Metadata) -> io::Result<Zeroizing<Vec<u8>>> {
     let most = SOURCE_BYTES_MAX + 1;
     let expected = usize::try_from(metadata.len()).unwrap_or(most).min(most);

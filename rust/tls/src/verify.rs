@@ -17,18 +17,18 @@ use webpki::EndEntityCert;
 use crate::certificate::{Certificate, Name, Presented, Purpose, listed, malformed};
 use crate::config::{ClientAuth, Options, Profile};
 use crate::error::{Error, ErrorKind};
-use crate::identity::{Allowed, spiffe_domain};
+use crate::identity::{IdentityFilter, spiffe_domain};
 use crate::keys::Credentials;
-use crate::path::{Issuers, Trust};
+use crate::path::{Trust, VerifiedIssuers};
 use crate::profile::check_leaf;
-use crate::verdict;
+use crate::verifier_state;
 
-/// Verifies listeners for dialers, and dialers for listeners.
+/// The certificate verifier for both TLS roles.
 #[derive(Debug)]
 pub(crate) struct PeerVerifier {
     trust: Trust,
-    allowed: Allowed,
-    /// The SPIFFE trust domain peers must be of, when no identities are named.
+    allowed: IdentityFilter,
+    /// The SPIFFE trust domain required of peers, unless `allowed_identities` has an allow pattern.
     domain: Option<String>,
     client_auth: ClientAuth,
     verify_hostname: bool,
@@ -36,11 +36,11 @@ pub(crate) struct PeerVerifier {
 
 impl PeerVerifier {
     pub(crate) fn new(options: &Options, trust: Trust, own: &[Credentials]) -> Result<Self, Error> {
-        let allowed = Allowed::parse(&options.allowed_identities)?;
+        let allowed = IdentityFilter::parse(&options.allowed_identities)?;
         Ok(Self {
             domain: domain(options, &allowed, own)?,
             trust,
-            client_auth: match allowed.are_compared() || asks_for_claims(options) {
+            client_auth: match allowed.has_rules() || has_claim_rules(options) {
                 // A peer without a certificate has no names to compare.
                 true => ClientAuth::Required,
                 false => options.client_auth,
@@ -50,15 +50,15 @@ impl PeerVerifier {
         })
     }
 
-    pub(crate) fn judge(
+    pub(crate) fn verify(
         &self,
         presented: &Presented<'_>,
         name: Option<&ServerName<'_>>,
-    ) -> Result<Issuers, Error> {
+    ) -> Result<VerifiedIssuers, Error> {
         let issuers = self.trust.check(presented)?;
         check_leaf(self.trust.profile, &presented.leaf, presented.purpose)?;
         if let Some(name) = name
-            && !self.trust.anchors.is_known(presented.der)
+            && !self.trust.anchors.is_pinned(presented.der)
         {
             self.check_name(presented, name)?;
         }
@@ -66,16 +66,15 @@ impl PeerVerifier {
         Ok(issuers)
     }
 
-    /// Whether a leaf that was believed over `issuers` has been revoked by now, or one of them. Only
-    /// that: a list that ran out, or an authority that went, ends no connection that was verified
-    /// when it began.
+    /// Checks a verified leaf and its `issuers` for revocation only. An expired CRL or a CA removed
+    /// from the trust store does not end an established connection.
     pub(crate) fn check_revocation(
         &self,
         leaf: &CertificateDer<'_>,
-        issuers: &Issuers,
+        issuers: &VerifiedIssuers,
     ) -> Result<(), Error> {
         let leaf = Certificate::parse(leaf).ok_or_else(malformed)?;
-        issuers.check(&leaf, &self.trust.lists)
+        issuers.check(&leaf, &self.trust.crls)
     }
 
     fn check_name(&self, presented: &Presented<'_>, name: &ServerName<'_>) -> Result<(), Error> {
@@ -84,14 +83,14 @@ impl PeerVerifier {
             Profile::Zeebe => self.verify_hostname && presented.leaf.has_names(),
             Profile::Standard | Profile::Strict | Profile::Grpcio => self.verify_hostname,
         };
-        let also = verdict::expected();
-        let names = [Some(name.to_str()), also.as_deref().map(Into::into)];
+        let alias = verifier_state::alias();
+        let names = [Some(name.to_str()), alias.as_deref().map(Into::into)];
         let is_named = names
             .iter()
             .flatten()
-            .any(|name| is_for(presented.der, name));
+            .any(|name| is_valid_for_host(presented.der, name));
         match is_compared && !is_named {
-            true => Err(other_name(&name.to_str(), presented.leaf.names())),
+            true => Err(name_mismatch(&name.to_str(), presented.leaf.names())),
             false => Ok(()),
         }
     }
@@ -107,14 +106,15 @@ impl PeerVerifier {
         self.allowed.check(names)
     }
 
-    fn judge_der(
+    fn verify_der(
         &self,
         der: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         role: (Purpose, Option<&ServerName<'_>>),
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        let leaf = Certificate::parse(der).ok_or_else(|| verdict::give(malformed()))?;
+        let leaf =
+            Certificate::parse(der).ok_or_else(|| verifier_state::stash_error(malformed()))?;
         let presented = Presented {
             der,
             leaf,
@@ -122,13 +122,16 @@ impl PeerVerifier {
             purpose: role.0,
             now,
         };
-        let issuers = self.judge(&presented, role.1).map_err(verdict::give)?;
-        verdict::accept(issuers);
+        let issuers = self
+            .verify(&presented, role.1)
+            .map_err(verifier_state::stash_error)?;
+        verifier_state::set_issuers(issuers);
         Ok(())
     }
 
-    /// rustls reads keys only out of certificates of version 3.
-    fn verify_proof(
+    /// Verifies the CertificateVerify signature. rustls parses only version 3 certificates, so
+    /// older ones are passed as a raw public key.
+    fn verify_handshake_signature(
         &self,
         message: &[u8],
         der: &CertificateDer<'_>,
@@ -144,20 +147,20 @@ impl PeerVerifier {
     }
 }
 
-/// Whether a certificate holds a host's name or address (RFC 9525).
-pub(crate) fn is_for(der: &CertificateDer<'_>, host: &str) -> bool {
+/// Whether the certificate is valid for `host`, a DNS name or IP address (RFC 9525).
+pub(crate) fn is_valid_for_host(der: &CertificateDer<'_>, host: &str) -> bool {
     let (Ok(leaf), Ok(name)) = (EndEntityCert::try_from(der), ServerName::try_from(host)) else {
         return false;
     };
     leaf.verify_is_valid_for_subject_name(&name).is_ok()
 }
 
-fn other_name(dialled: &str, names: &[Name]) -> Error {
-    let is_slip = |name: &Name| matches!(name, Name::Dns(text) if text == dialled);
-    if names.iter().any(is_slip) && dialled.parse::<IpAddr>().is_ok() {
+fn name_mismatch(dialled: &str, names: &[Name]) -> Error {
+    let is_dns_entry = |name: &Name| matches!(name, Name::Dns(text) if text == dialled);
+    if names.iter().any(is_dns_entry) && dialled.parse::<IpAddr>().is_ok() {
         let detail = format!("it holds {dialled} as a DNS name, not as an address");
         return Error::with_detail(ErrorKind::NameMismatch, detail)
-            .remedied("issue it with IP: before the address, not with DNS:");
+            .with_remedy("issue it with IP: before the address, not with DNS:");
     }
     let detail = format!("dialled: {dialled}, its names: {}", listed(names));
     Error::with_detail(ErrorKind::NameMismatch, detail)
@@ -165,7 +168,7 @@ fn other_name(dialled: &str, names: &[Name]) -> Error {
 
 fn domain(
     options: &Options,
-    allowed: &Allowed,
+    allowed: &IdentityFilter,
     own: &[Credentials],
 ) -> Result<Option<String>, Error> {
     if options.profile != Profile::Spiffe || allowed.is_restricted() {
@@ -178,7 +181,7 @@ fn domain(
     spiffe_domain(own.leaf.names()).map(|domain| Some(domain.to_owned()))
 }
 
-fn asks_for_claims(options: &Options) -> bool {
+fn has_claim_rules(options: &Options) -> bool {
     !options.node_identities.is_empty() || !options.role_identities.is_empty()
 }
 
@@ -192,7 +195,7 @@ impl ServerCertVerifier for PeerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let role = (Purpose::Server, Some(server_name));
-        self.judge_der(end_entity, intermediates, role, now)?;
+        self.verify_der(end_entity, intermediates, role, now)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -211,7 +214,7 @@ impl ServerCertVerifier for PeerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verify_proof(message, certificate, signed)
+        self.verify_handshake_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -228,8 +231,8 @@ impl ClientCertVerifier for PeerVerifier {
         self.client_auth == ClientAuth::Required
     }
 
-    /// No hints: they would tell strangers whom we trust, and cannot describe a certificate that
-    /// is known by its bytes.
+    /// Sends no CA names: they would reveal the trust store to unauthenticated clients, and cannot
+    /// describe a pinned certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -240,7 +243,7 @@ impl ClientCertVerifier for PeerVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.judge_der(end_entity, intermediates, (Purpose::Client, None), now)?;
+        self.verify_der(end_entity, intermediates, (Purpose::Client, None), now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -259,7 +262,7 @@ impl ClientCertVerifier for PeerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verify_proof(message, certificate, signed)
+        self.verify_handshake_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -31,7 +31,7 @@ const RSA_BITS_MIN: usize = 2048;
 const RSA_BITS_MAX: usize = 8192;
 const RSA_EXPONENT_MIN: &[u8] = &[1, 0, 1];
 
-/// Why nobody should sign with this key; `None` if it is sound.
+/// Describes why `key` is weak or unsupported; `None` if it is acceptable.
 pub(crate) fn of_key(key: &SubjectPublicKeyInfoOwned) -> Option<String> {
     match key.algorithm.oid {
         RSA => of_rsa(key.subject_public_key.raw_bytes()),
@@ -49,7 +49,7 @@ pub(crate) fn of_key(key: &SubjectPublicKeyInfoOwned) -> Option<String> {
     }
 }
 
-/// Why nobody should believe signatures of this algorithm.
+/// Describes why a signature algorithm is weak; `None` if it is acceptable.
 pub(crate) fn of_signature(algorithm: ObjectIdentifier) -> Option<String> {
     let is_old = OLD_SIGNATURES.contains(&algorithm);
     is_old.then(|| "its signature uses SHA-1 or MD5".to_owned())
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn rsa_is_judged_at_each_limit() {
+    fn rsa_key_size_and_exponent_limits_are_enforced() {
         for bits in [2048, 2056, 3072, 4096, 8192] {
             assert_eq!(rsa(bits, &[1, 0, 1]), None, "{bits} bits");
         }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn curves_and_kinds_are_those_of_tls_1_3() {
+    fn only_nist_curves_and_ed25519_are_accepted_as_elliptic_keys() {
         for curve in CURVES {
             assert_eq!(of_key(&key(EC, Some(curve), &[4])), None);
         }

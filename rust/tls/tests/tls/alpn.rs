@@ -1,52 +1,57 @@
-//! ALPN: `zt/1`, or `h2` where a listener takes it, or nothing.
+//! ALPN negotiation of `zt/1` and `h2`, and peers that offer no protocol.
 
 use ztransport_tls::{Alpn, ErrorKind, Filter, Options};
 
-use crate::authority::{Authority, dialer_options, load};
 use crate::pair::drain;
 use crate::peer;
+use crate::pki::{Ca, dialer_options, load};
 
 const REFUSED: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
 
-/// What a listener does with an offer: its error, what it wrote, and what the dialer made of it.
+/// Offers `protocols` to a server. Returns its error, its response bytes, and the client's error on
+/// reading them.
 fn offer(
     protocols: &[&[u8]],
     options: impl FnOnce(&mut Options),
 ) -> (Option<ErrorKind>, Vec<u8>, Option<rustls::Error>) {
-    let authority = Authority::new("ca");
-    let mut listening = authority.issue().options();
+    let ca = Ca::new("ca");
+    let mut listening = ca.issue().options();
     options(&mut listening);
     let mut listener = Filter::accept(&load(&listening));
-    let mut dialer = peer::dial(peer::client_config(&authority, protocols)).into();
+    let mut dialer = peer::dial(peer::client_config(&ca, protocols)).into();
     let hello = peer::written(&mut dialer);
     let error = listener.handle_input(&hello, &mut Vec::new()).err();
-    let answer = drain(&mut listener);
-    let heard = peer::give(&mut dialer, &answer);
-    (error.map(|error| error.kind().clone()), answer, heard)
+    let response = drain(&mut listener);
+    let dialer_error = peer::feed(&mut dialer, &response);
+    (
+        error.map(|error| error.kind().clone()),
+        response,
+        dialer_error,
+    )
 }
 
 #[test]
 fn listener_refuses_absent_and_other_alpn_with_alert_120() {
     let offers: [&[&[u8]]; 4] = [&[], &[b"h2"], &[b"http/1.1", b"h2"], &[b"zt/2", b"zt"]];
     for protocols in offers {
-        let (error, answer, heard) = offer(protocols, |_| {});
+        let (error, response, dialer_error) = offer(protocols, |_| {});
         assert_eq!(error, Some(ErrorKind::ALPNRefused), "{protocols:?}");
-        assert_eq!(answer, REFUSED);
+        assert_eq!(response, REFUSED);
         let alert = rustls::AlertDescription::NoApplicationProtocol;
-        assert_eq!(heard, Some(rustls::Error::AlertReceived(alert)));
+        assert_eq!(dialer_error, Some(rustls::Error::AlertReceived(alert)));
     }
 }
 
 #[test]
-fn listener_takes_zt1_among_others() {
-    let (error, _, heard) = offer(&[b"h2", b"zt/1"], |_| {});
-    assert_eq!((error, heard), (None, None));
+fn server_accepts_zt1_among_other_alpn_offers() {
+    let (error, _, dialer_error) = offer(&[b"h2", b"zt/1"], |_| {});
+    assert_eq!((error, dialer_error), (None, None));
 }
 
 #[test]
-fn listener_agrees_on_http2_only_where_it_is_taken() {
-    let authority = Authority::new("ca");
-    let material = load(&authority.issue().options());
+fn server_selects_h2_only_when_enabled() {
+    let ca = Ca::new("ca");
+    let material = load(&ca.issue().options());
     let offers: [(Alpn, &[&[u8]], bool, bool); 6] = [
         (Alpn::OrHttp2, &[b"h2"], false, true),
         (Alpn::OrHttp2, &[b"h2", b"zt/1"], true, false),
@@ -57,39 +62,39 @@ fn listener_agrees_on_http2_only_where_it_is_taken() {
     ];
     for (alpn, protocols, is_zt, is_http2) in offers {
         let mut listener = Filter::accept_with(&material, alpn);
-        let mut dialer = peer::dial(peer::client_config(&authority, protocols)).into();
+        let mut dialer = peer::dial(peer::client_config(&ca, protocols)).into();
         let (error, _) = peer::exchange(&mut listener, &mut Vec::new(), &mut dialer);
-        let is_taken = is_zt || is_http2 || alpn == Alpn::Any;
-        assert_eq!(error.is_none(), is_taken, "{alpn:?} {protocols:?}");
+        let is_accepted = is_zt || is_http2 || alpn == Alpn::Any;
+        assert_eq!(error.is_none(), is_accepted, "{alpn:?} {protocols:?}");
         let agreed = (listener.is_alpn_agreed(), listener.is_http2_agreed());
         assert_eq!(agreed, (is_zt, is_http2), "{alpn:?} {protocols:?}");
     }
 }
 
 #[test]
-fn absent_alpn_can_be_allowed_and_other_alpn_cannot() {
-    let (error, _, heard) = offer(&[], |options| options.accept_absent_alpn = true);
-    assert_eq!((error, heard), (None, None));
-    let (error, answer, _) = offer(&[b"h2"], |options| options.accept_absent_alpn = true);
+fn accept_absent_alpn_still_rejects_other_protocols() {
+    let (error, _, dialer_error) = offer(&[], |options| options.accept_absent_alpn = true);
+    assert_eq!((error, dialer_error), (None, None));
+    let (error, response, _) = offer(&[b"h2"], |options| options.accept_absent_alpn = true);
     assert_eq!(error, Some(ErrorKind::ALPNRefused));
-    assert_eq!(answer, REFUSED);
+    assert_eq!(response, REFUSED);
 }
 
 #[test]
-fn dialer_that_is_told_alert_120_raises_alpn_refused() {
-    let material = Authority::new("ca").issue().material();
+fn client_maps_alert_120_to_alpn_refused() {
+    let material = Ca::new("ca").issue().material();
     let mut dialer = Filter::dial(&material, "localhost").unwrap();
     let error = dialer.handle_input(&REFUSED, &mut Vec::new()).unwrap_err();
     assert_eq!(*error.kind(), ErrorKind::ALPNRefused);
     assert!(error.told_by_peer());
 }
 
-/// Nothing may be said to a listener of another protocol, not even what was sealed early.
+/// Data queued during the handshake must not reach a server of another protocol.
 #[test]
-fn dialer_refuses_a_listener_without_zt1_and_tells_it_nothing() {
-    let authority = Authority::new("ca");
-    let node = authority.issue();
-    let mut dialer = Filter::dial(&load(&dialer_options(authority.trust())), "localhost").unwrap();
+fn client_sends_no_data_to_a_server_without_zt1() {
+    let ca = Ca::new("ca");
+    let node = ca.issue();
+    let mut dialer = Filter::dial(&load(&dialer_options(ca.trust())), "localhost").unwrap();
     dialer.seal(b"secret").unwrap();
     let mut listener = peer::listen(&node, &node, &[]).into();
     let (error, _) = peer::exchange(&mut dialer, &mut Vec::new(), &mut listener);
@@ -100,12 +105,12 @@ fn dialer_refuses_a_listener_without_zt1_and_tells_it_nothing() {
 }
 
 #[test]
-fn dialer_without_require_alpn_takes_any_listener() {
-    let authority = Authority::new("ca");
-    let node = authority.issue();
+fn client_without_require_alpn_accepts_a_server_without_alpn() {
+    let ca = Ca::new("ca");
+    let node = ca.issue();
     let dialer = load(&Options {
         require_alpn: false,
-        ..dialer_options(authority.trust())
+        ..dialer_options(ca.trust())
     });
     let mut dialer = Filter::dial(&dialer, "localhost").unwrap();
     dialer.seal(b"hello").unwrap();

@@ -1,95 +1,95 @@
-//! C7 and C8: chains that lead nowhere, that are made to be long, and leaves for another use.
+//! Chains that reach no trusted CA, oversized chains, and leaves issued for another purpose.
 
 use rcgen::{CustomExtension, ExtendedKeyUsagePurpose as Usage, GeneralSubtree, NameConstraints};
 use ztransport_tls::{
     CHAIN_CERTIFICATES_MAX, CHAIN_NAMESAKES_MAX, ClientAuth, ErrorKind, Filter, Options,
 };
 
-use crate::authority::{Authority, Node, dialer_options, dns, load};
 use crate::pair::Pair;
 use crate::peer;
+use crate::pki::{Ca, Node, dialer_options, dns, load};
 
-/// More than rustls takes for a handshake message, 64 KiB.
+/// A chain size above rustls' limit of 64 KiB per handshake message.
 const LONG_CHAIN_BYTES: usize = 100_000;
-/// Authorities of one name that all could have issued one another.
-const NAMESAKES: usize = 24;
+/// The number of CAs with one subject in the chain that attacks path building.
+const SAME_NAME_CAS: usize = 24;
 
-fn asking(authority: &Authority, node: &Node) -> Options {
+fn mutual_tls(ca: &Ca, node: &Node) -> Options {
     Options {
-        trust: vec![authority.trust()],
+        trust: vec![ca.trust()],
         client_auth: ClientAuth::Required,
         ..node.options()
     }
 }
 
-/// What a node that trusts `authority` says of `shown`, as dialer and as listener.
-fn verdicts(authority: &Authority, shown: &Node) -> [Option<ErrorKind>; 2] {
-    let judge = load(&asking(authority, &authority.issue()));
-    let mut dialer = Filter::dial(&judge, "localhost").unwrap();
-    let mut listener = peer::listen(shown, shown, &[b"zt/1"]).into();
+/// The errors that a node trusting `ca` raises for `presented`, as client and as server.
+fn rejections(ca: &Ca, presented: &Node) -> [Option<ErrorKind>; 2] {
+    let verifier = load(&mutual_tls(ca, &ca.issue()));
+    let mut dialer = Filter::dial(&verifier, "localhost").unwrap();
+    let mut listener = peer::listen(presented, presented, &[b"zt/1"]).into();
     let (dialled, _) = peer::exchange(&mut dialer, &mut Vec::new(), &mut listener);
-    let mut listener = Filter::accept(&judge);
-    let config = peer::client_config_showing(authority, shown, shown);
+    let mut listener = Filter::accept(&verifier);
+    let config = peer::client_config_presenting(ca, presented, presented);
     let mut dialer = peer::dial(config).into();
     let (dialling, _) = peer::exchange(&mut listener, &mut Vec::new(), &mut dialer);
     [dialled, dialling].map(|error| error.map(|error| error.kind().clone()))
 }
 
-pub(crate) fn assert_refused(authority: &Authority, shown: &Node, expected: &ErrorKind) {
-    for verdict in verdicts(authority, shown) {
-        assert_eq!(verdict.as_ref(), Some(expected));
+pub(crate) fn assert_refused(ca: &Ca, presented: &Node, expected: &ErrorKind) {
+    for rejection in rejections(ca, presented) {
+        assert_eq!(rejection.as_ref(), Some(expected));
     }
 }
 
 #[test]
-fn a_leaf_that_vouches_for_itself_is_untrusted() {
-    let authority = Authority::new("ca");
-    for is_authority in [false, true] {
-        let shown = Node::self_signed(is_authority, |_| {});
-        let verdicts = verdicts(&authority, &shown);
-        assert!(verdicts.iter().all(Option::is_some), "{verdicts:?}");
+fn self_signed_leaf_is_untrusted() {
+    let ca = Ca::new("ca");
+    for is_ca in [false, true] {
+        let presented = Node::self_signed(is_ca, |_| {});
+        let rejections = rejections(&ca, &presented);
+        assert!(rejections.iter().all(Option::is_some), "{rejections:?}");
     }
-    let shown = Node::self_signed(false, |_| {});
-    assert_refused(&authority, &shown, &ErrorKind::UntrustedIssuer);
+    let presented = Node::self_signed(false, |_| {});
+    assert_refused(&ca, &presented, &ErrorKind::UntrustedIssuer);
 }
 
 #[test]
 fn a_missing_intermediate_is_an_untrusted_issuer() {
-    let root = Authority::new("root");
+    let root = Ca::new("root");
     let middle = root.intermediate("middle", |_| {});
-    let mut shown = middle.issue();
-    assert_eq!(verdicts(&root, &shown), [None, None]);
-    shown.chain.clone_from(&shown.leaf);
-    assert_refused(&root, &shown, &ErrorKind::UntrustedIssuer);
+    let mut presented = middle.issue();
+    assert_eq!(rejections(&root, &presented), [None, None]);
+    presented.chain.clone_from(&presented.leaf);
+    assert_refused(&root, &presented, &ErrorKind::UntrustedIssuer);
 }
 
 #[test]
 fn a_chain_of_100_kilobytes_is_refused() {
-    let authority = Authority::new("ca");
-    let mut shown = authority.issue();
-    let stranger = Authority::new("stranger").pem();
-    let der_bytes = pem::parse(&stranger).unwrap().contents().len();
-    shown.chain += &stranger.repeat(LONG_CHAIN_BYTES.div_ceil(der_bytes));
-    let verdicts = verdicts(&authority, &shown);
-    assert!(verdicts.iter().all(Option::is_some), "{verdicts:?}");
+    let ca = Ca::new("ca");
+    let mut presented = ca.issue();
+    let unrelated = Ca::new("unrelated").pem();
+    let der_bytes = pem::parse(&unrelated).unwrap().contents().len();
+    presented.chain += &unrelated.repeat(LONG_CHAIN_BYTES.div_ceil(der_bytes));
+    let rejections = rejections(&ca, &presented);
+    assert!(rejections.iter().all(Option::is_some), "{rejections:?}");
 }
 
-/// Each of the namesakes could have issued each other one, so the paths through them are without
-/// number; how much time that takes is measured in tests/abuse.
+/// CAs with one subject could all have issued each other, so the candidate paths explode.
+/// tests/abuse measures the time that this costs.
 #[test]
-fn a_maze_of_namesakes_is_refused() {
-    let root = Authority::new("root");
-    let mut namesakes = vec![Authority::new("maze")];
-    for _ in 1..NAMESAKES {
-        namesakes.push(namesakes[0].intermediate("maze", |_| {}));
+fn chain_of_many_cas_with_one_subject_is_refused() {
+    let root = Ca::new("root");
+    let mut same_name_cas = vec![Ca::new("same name")];
+    for _ in 1..SAME_NAME_CAS {
+        same_name_cas.push(same_name_cas[0].intermediate("same name", |_| {}));
     }
-    let mut shown = namesakes[NAMESAKES - 1].issue();
-    shown.chain = shown.leaf.clone();
-    for namesake in &namesakes {
-        shown.chain += &namesake.pem();
+    let mut presented = same_name_cas[SAME_NAME_CAS - 1].issue();
+    presented.chain = presented.leaf.clone();
+    for same_name in &same_name_cas {
+        presented.chain += &same_name.pem();
     }
-    for verdict in verdicts(&root, &shown) {
-        let kind = verdict.expect("it was let in");
+    for rejection in rejections(&root, &presented) {
+        let kind = rejection.expect("the handshake must fail");
         assert!(
             matches!(kind, ErrorKind::UntrustedIssuer | ErrorKind::BadCertificate),
             "{kind:?}"
@@ -97,20 +97,20 @@ fn a_maze_of_namesakes_is_refused() {
     }
 }
 
-/// One step below, at and above each bound of a chain.
+/// Tests each limit at n-1, n and n+1.
 #[test]
-fn the_bounds_of_a_chain_are_exact() {
-    let root = Authority::new("root");
-    let with = |others: usize, namesakes: usize| {
-        let mut shown = root.issue();
-        shown.chain.clone_from(&shown.leaf);
+fn chain_length_and_repeated_subject_limits_are_exact() {
+    let root = Ca::new("root");
+    let with = |others: usize, same_name_cas: usize| {
+        let mut presented = root.issue();
+        presented.chain.clone_from(&presented.leaf);
         for number in 0..others {
-            shown.chain += &Authority::new(&format!("other {number}")).pem();
+            presented.chain += &Ca::new(&format!("other {number}")).pem();
         }
-        for _ in 0..namesakes {
-            shown.chain += &Authority::new("namesake").pem();
+        for _ in 0..same_name_cas {
+            presented.chain += &Ca::new("same name").pem();
         }
-        verdicts(&root, &shown)
+        rejections(&root, &presented)
     };
     let refused = || {
         [
@@ -128,22 +128,22 @@ fn the_bounds_of_a_chain_are_exact() {
 }
 
 #[test]
-fn any_usage_is_not_this_usage() {
-    let authority = Authority::new("ca");
-    let shown = authority.issue_with(|params| params.extended_key_usages = vec![Usage::Any]);
-    assert_refused(&authority, &shown, &ErrorKind::WrongKeyUsage);
+fn any_extended_key_usage_does_not_allow_tls_authentication() {
+    let ca = Ca::new("ca");
+    let presented = ca.issue_with(|params| params.extended_key_usages = vec![Usage::Any]);
+    assert_refused(&ca, &presented, &ErrorKind::WrongKeyUsage);
 }
 
 #[test]
-fn an_authority_is_no_leaf() {
-    let root = Authority::new("root");
-    let shown = root.intermediate("middle", |_| {}).as_node();
-    assert_refused(&root, &shown, &ErrorKind::WrongKeyUsage);
+fn ca_certificate_is_refused_as_a_leaf() {
+    let root = Ca::new("root");
+    let presented = root.intermediate("middle", |_| {}).as_node();
+    assert_refused(&root, &presented, &ErrorKind::WrongKeyUsage);
 }
 
 #[test]
-fn an_authority_for_some_names_issues_no_others() {
-    let root = Authority::new("root");
+fn name_constrained_ca_is_trusted_only_for_permitted_names() {
+    let root = Ca::new("root");
     let limited = root.intermediate("limited", |params| {
         params.name_constraints = Some(NameConstraints {
             permitted_subtrees: vec![GeneralSubtree::DnsName("example.org".into())],
@@ -152,21 +152,25 @@ fn an_authority_for_some_names_issues_no_others() {
     });
     assert_refused(&root, &limited.issue(), &ErrorKind::BadCertificate);
     let inside = limited.issue_with(|params| params.subject_alt_names = vec![dns("a.example.org")]);
-    let judge = load(&asking(&root, &root.issue()));
-    let mut pair = Pair::to_host(&judge, &load(&asking(&root, &inside)), "a.example.org");
+    let verifier = load(&mutual_tls(&root, &root.issue()));
+    let mut pair = Pair::to_host(
+        &verifier,
+        &load(&mutual_tls(&root, &inside)),
+        "a.example.org",
+    );
     pair.exchange();
     pair.assert_established();
 }
 
-/// Says what `shown`'s peers answer, and what it is told itself.
-fn texts(authority: &Authority, shown: &Node) -> [String; 2] {
-    let mut pair = Pair::new(&load(&dialer_options(authority.trust())), &shown.material());
+/// The client's and the server's error messages when a server presents `presented`.
+fn error_texts(ca: &Ca, presented: &Node) -> [String; 2] {
+    let mut pair = Pair::new(&load(&dialer_options(ca.trust())), &presented.material());
     pair.exchange();
     [pair.dialer, pair.listener].map(|end| end.error.unwrap().to_string())
 }
 
 #[test]
-fn what_path_building_does_not_support_is_named_at_both_ends_and_at_the_start() {
+fn unsupported_extension_is_named_in_both_errors_and_in_a_load_warning() {
     let policies = |params: &mut rcgen::CertificateParams| {
         let mut extension = CustomExtension::from_oid_content(&[2, 5, 29, 36], vec![0x30, 0]);
         extension.set_criticality(true);
@@ -183,16 +187,16 @@ fn what_path_building_does_not_support_is_named_at_both_ends_and_at_the_start() 
         (policies as fn(&mut _), "policyConstraints"),
         (subjects, "name constraints for subjects"),
     ] {
-        let root = Authority::new("root");
+        let root = Ca::new("root");
         let middle = root.intermediate("middle", change);
-        let shown = middle.issue();
-        for text in texts(&root, &shown) {
+        let presented = middle.issue();
+        for text in error_texts(&root, &presented) {
             assert!(text.contains(word) && text.contains("CN=middle"), "{text}");
         }
-        let material = shown.material();
+        let material = presented.material();
         let warned = material.warnings().iter().any(|text| text.contains(word));
         assert!(warned, "{:?}", material.warnings());
-        // The remedy for the first of them.
+        // The suggested remedy works: trust the intermediate instead of its root.
         if word == "policyConstraints" {
             Pair::established(&load(&dialer_options(middle.trust())), &material);
         }
@@ -200,24 +204,24 @@ fn what_path_building_does_not_support_is_named_at_both_ends_and_at_the_start() 
 }
 
 #[test]
-fn names_outside_of_an_authoritys_limits_are_told_so() {
-    let root = Authority::new("root");
+fn name_constraint_violation_is_named_in_the_error() {
+    let root = Ca::new("root");
     let middle = root.intermediate("middle", |params| {
         params.name_constraints = Some(NameConstraints {
             permitted_subtrees: vec![GeneralSubtree::DnsName("a.example".to_owned())],
             excluded_subtrees: Vec::new(),
         });
     });
-    let [text, _] = texts(&root, &middle.issue());
+    let [text, _] = error_texts(&root, &middle.issue());
     assert!(text.contains("outside the name constraints"), "{text}");
 }
 
 #[test]
-fn a_chain_without_its_issuer_is_told_so() {
-    let root = Authority::new("root");
-    let mut shown = root.intermediate("middle", |_| {}).issue();
-    shown.chain.clone_from(&shown.leaf);
-    let [text, _] = texts(&root, &shown);
+fn missing_intermediate_is_named_in_the_error() {
+    let root = Ca::new("root");
+    let mut presented = root.intermediate("middle", |_| {}).issue();
+    presented.chain.clone_from(&presented.leaf);
+    let [text, _] = error_texts(&root, &presented);
     assert!(
         text.contains("CN=middle, which is neither trusted"),
         "{text}"

@@ -1,9 +1,9 @@
-//! How a stream ends.
+//! Closing a connection: `close_notify`, truncation and handshake timeouts.
 
 use ztransport_tls::{Error, ErrorKind, Fault, Filter};
 
-use crate::authority::{Authority, Node};
 use crate::pair::{Pair, drain};
+use crate::pki::{Ca, Node};
 
 fn established(node: &Node) -> Pair {
     let material = node.material();
@@ -12,7 +12,7 @@ fn established(node: &Node) -> Pair {
 
 #[test]
 fn close_notify_is_a_clean_end() {
-    let mut pair = established(&Authority::new("ca").issue());
+    let mut pair = established(&Ca::new("ca").issue());
     pair.dialer.filter.seal(b"last words").unwrap();
     pair.dialer.filter.close();
     pair.dialer.filter.close();
@@ -24,7 +24,7 @@ fn close_notify_is_a_clean_end() {
 
 #[test]
 fn the_other_half_stays_open_after_close_notify() {
-    let mut pair = established(&Authority::new("ca").issue());
+    let mut pair = established(&Ca::new("ca").issue());
     pair.dialer.filter.close();
     pair.exchange();
     pair.listener.filter.seal(b"answer").unwrap();
@@ -37,22 +37,22 @@ fn the_other_half_stays_open_after_close_notify() {
 }
 
 #[test]
-fn input_behind_close_notify_is_ignored() {
-    let mut pair = established(&Authority::new("ca").issue());
+fn input_after_close_notify_is_ignored() {
+    let mut pair = established(&Ca::new("ca").issue());
     pair.dialer.filter.close();
     let mut bytes = drain(&mut pair.dialer.filter);
     bytes.extend(b"anything at all");
-    pair.listener.take(&bytes);
-    pair.listener.take(b"and more of it");
+    pair.listener.receive(&bytes);
+    pair.listener.receive(b"and more of it");
     assert_eq!(pair.listener.error, None);
     assert!(pair.listener.plain.is_empty());
     assert_eq!(pair.listener.filter.handle_end(), Ok(()));
 }
 
-/// T15: a stream of three records and its close_notify, cut at every offset.
+/// Truncation attack: cuts a stream of three records and a `close_notify` at every offset.
 #[test]
-fn end_without_close_notify_is_truncated_at_every_offset() {
-    let node = Authority::new("ca").issue();
+fn eof_without_close_notify_is_truncated_at_every_offset() {
+    let node = Ca::new("ca").issue();
     let payloads: [&[u8]; 3] = [b"one", &[2; 300], b"three"];
     let mut pair = established(&node);
     for payload in payloads {
@@ -69,7 +69,7 @@ fn end_without_close_notify_is_truncated_at_every_offset() {
         }
         pair.dialer.filter.close();
         stream.extend(drain(&mut pair.dialer.filter));
-        pair.listener.take(&stream[..cut]);
+        pair.listener.receive(&stream[..cut]);
 
         let mut whole = Vec::new();
         let mut end = 0;
@@ -87,8 +87,8 @@ fn end_without_close_notify_is_truncated_at_every_offset() {
 }
 
 #[test]
-fn end_within_the_handshake_is_truncated() {
-    let material = Authority::new("ca").issue().material();
+fn eof_during_the_handshake_is_a_truncation_error() {
+    let material = Ca::new("ca").issue().material();
     let mut fresh = [
         Filter::accept(&material),
         Filter::dial(&material, "localhost").unwrap(),
@@ -102,21 +102,21 @@ fn end_within_the_handshake_is_truncated() {
 
 #[test]
 fn tampered_record_is_refused_with_an_alert() {
-    let mut pair = established(&Authority::new("ca").issue());
+    let mut pair = established(&Ca::new("ca").issue());
     pair.dialer.filter.seal(b"payload").unwrap();
     let mut record = drain(&mut pair.dialer.filter);
     record[9] ^= 1;
-    pair.listener.take(&record);
+    pair.listener.receive(&record);
     assert_eq!(pair.listener.kind(), Some(&ErrorKind::Protocol));
     assert!(pair.listener.plain.is_empty());
     let alert = drain(&mut pair.listener.filter);
-    pair.dialer.take(&alert);
+    pair.dialer.receive(&alert);
     assert_eq!(pair.dialer.kind(), Some(&ErrorKind::PeerAlert(20)));
 }
 
 #[test]
-fn close_before_the_hello_ends_the_listener() {
-    let material = Authority::new("ca").issue().material();
+fn server_closed_before_the_client_hello_never_completes_the_handshake() {
+    let material = Ca::new("ca").issue().material();
     let mut pair = Pair::new(&material, &material);
     pair.listener.filter.close();
     pair.exchange();
@@ -125,18 +125,18 @@ fn close_before_the_hello_ends_the_listener() {
     assert!(pair.dialer.filter.handle_end().is_err());
 }
 
-/// The alert is in the clear, and the only one that a cancelled handshake has.
+/// The `user_canceled` alert (90) is unencrypted, and is all that the server sends.
 #[test]
-fn a_listener_that_waited_too_long_says_so_before_there_are_keys() {
-    let material = Authority::new("ca").issue().material();
+fn timeout_before_server_hello_sends_user_canceled() {
+    let material = Ca::new("ca").issue().material();
     let mut pair = Pair::new(&material, &material);
     let hello = drain(&mut pair.dialer.filter);
-    pair.listener.take(&hello[..hello.len() / 2]);
+    pair.listener.receive(&hello[..hello.len() / 2]);
     pair.listener.filter.give_up();
-    let told = drain(&mut pair.listener.filter);
-    assert_eq!(told, [21, 3, 3, 0, 2, 2, 90]);
-    pair.listener.take(&hello[hello.len() / 2..]);
-    pair.dialer.take(&told);
+    let alert = drain(&mut pair.listener.filter);
+    assert_eq!(alert, [21, 3, 3, 0, 2, 2, 90]);
+    pair.listener.receive(&hello[hello.len() / 2..]);
+    pair.dialer.receive(&alert);
     for end in [&pair.listener, &pair.dialer] {
         assert_eq!(end.kind(), Some(&ErrorKind::HandshakeTimeout));
     }
@@ -144,15 +144,16 @@ fn a_listener_that_waited_too_long_says_so_before_there_are_keys() {
     assert!(error.told_by_peer() && error.cause().contains("was cancelled"));
 }
 
-/// Behind ServerHello rustls sends no alert of our choice: an orderly end before any greeting.
+/// After ServerHello, rustls cannot send a chosen alert, so the client sees a clean close without
+/// data.
 #[test]
-fn a_listener_that_waited_too_long_closes_in_order_once_there_are_keys() {
-    let material = Authority::new("ca").issue().material();
+fn timeout_after_server_hello_sends_close_notify() {
+    let material = Ca::new("ca").issue().material();
     let mut pair = Pair::new(&material, &material);
-    pair.listener.take(&drain(&mut pair.dialer.filter));
+    pair.listener.receive(&drain(&mut pair.dialer.filter));
     pair.listener.filter.give_up();
     pair.listener.filter.close();
-    pair.dialer.take(&drain(&mut pair.listener.filter));
+    pair.dialer.receive(&drain(&mut pair.listener.filter));
     assert_eq!(pair.dialer.error, None);
     assert!(pair.dialer.filter.peer_has_closed() && pair.dialer.plain.is_empty());
     assert!(pair.listener.filter.is_handshaking());

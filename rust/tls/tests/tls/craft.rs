@@ -1,13 +1,14 @@
-//! Certificates no generator makes: one field of a sound one is replaced, and it is signed anew.
+//! Builds certificates that rcgen cannot generate, by replacing one field of a valid certificate
+//! and signing it again.
 
 use rcgen::SigningKey;
 
-/// The SubjectPublicKeyInfo among the fields of a TBSCertificate (RFC 5280 section 4.1).
+/// The index of subjectPublicKeyInfo in a TBSCertificate (RFC 5280 section 4.1).
 pub(crate) const PUBLIC_KEY: usize = 6;
-/// The signature algorithm there.
+/// The index of the signature algorithm in a TBSCertificate.
 pub(crate) const ALGORITHM: usize = 2;
 
-/// A DER element.
+/// Encodes a DER element.
 pub(crate) fn element(tag: u8, body: &[u8]) -> Vec<u8> {
     let [high, low] = u16::try_from(body.len()).unwrap().to_be_bytes();
     let header = match body.len() {
@@ -22,25 +23,25 @@ pub(crate) fn sequence(parts: &[&[u8]]) -> Vec<u8> {
     element(0x30, &parts.concat())
 }
 
-/// An AlgorithmIdentifier by the content of its object identifier, with parameters as they stand.
+/// Encodes an AlgorithmIdentifier from the content of its OID and already encoded parameters.
 pub(crate) fn algorithm(oid: &[u8], parameters: &[u8]) -> Vec<u8> {
     sequence(&[&element(6, oid), parameters])
 }
 
-/// A SubjectPublicKeyInfo.
+/// Encodes a SubjectPublicKeyInfo.
 pub(crate) fn public_key(algorithm: &[u8], key: &[u8]) -> Vec<u8> {
     sequence(&[algorithm, &element(3, &[&[0], key].concat())])
 }
 
-/// The certificate of `pem` with field `place` replaced, signed by `issuer`.
-pub(crate) fn replaced(pem: &str, place: usize, field: &[u8], issuer: &impl SigningKey) -> String {
+/// Returns the certificate `pem` with its field at `index` replaced, signed by `issuer`.
+pub(crate) fn replaced(pem: &str, index: usize, field: &[u8], issuer: &impl SigningKey) -> String {
     let der = pem::parse(pem).unwrap().into_contents();
     let [signed, outer, _signature] = &elements(body(&der))[..] else {
         panic!("a certificate has three parts");
     };
     let mut fields: Vec<&[u8]> = elements(body(signed));
-    fields[place] = field;
-    let outer = if place == ALGORITHM { field } else { *outer };
+    fields[index] = field;
+    let outer = if index == ALGORITHM { field } else { *outer };
     let signed = sequence(&fields);
     let signature = issuer.sign(&signed).unwrap();
     let signature = element(3, &[&[0], &signature[..]].concat());
@@ -48,7 +49,7 @@ pub(crate) fn replaced(pem: &str, place: usize, field: &[u8], issuer: &impl Sign
     pem::encode(&pem::Pem::new("CERTIFICATE", forged))
 }
 
-/// The elements of a constructed one, each with its header.
+/// Splits the content of a constructed DER element into its children, each with its header.
 fn elements(mut body: &[u8]) -> Vec<&[u8]> {
     let mut found = Vec::new();
     while !body.is_empty() {

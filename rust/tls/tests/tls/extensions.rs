@@ -1,12 +1,12 @@
-//! Security regressions in names and other extensions of certificates.
+//! Attacks through subject alternative names and key usage extensions.
 
 use rcgen::{CertificateParams, CustomExtension, KeyUsagePurpose};
 use ztransport_tls::{ErrorKind, Options, Profile};
 
-use crate::authority::{Authority, Node, dialer_options, load};
 use crate::chains;
 use crate::craft::{element, sequence};
 use crate::pair::Pair;
+use crate::pki::{Ca, Node, dialer_options, load};
 
 const ALTERNATIVE_NAMES: &[u64] = &[2, 5, 29, 17];
 const KEY_USAGE: &[u64] = &[2, 5, 29, 15];
@@ -14,20 +14,20 @@ const DNS: u8 = 0x82;
 const MAIL: u8 = 0x81;
 const X400: u8 = 0xa3;
 
-/// What a listener with these identities says of a dialer.
-fn verdict(authority: &Authority, patterns: &[&str], dialer: &Options) -> Option<ErrorKind> {
+/// The error that a server with `patterns` as `allowed_identities` raises for a client.
+fn rejection(ca: &Ca, patterns: &[&str], dialer: &Options) -> Option<ErrorKind> {
     let listener = load(&Options {
         allowed_identities: patterns.iter().map(ToString::to_string).collect(),
-        ..authority.issue().options()
+        ..ca.issue().options()
     });
     let mut pair = Pair::new(&load(dialer), &listener);
     pair.exchange();
     pair.listener.kind().cloned()
 }
 
-/// A node with alternative names as they are encoded.
-fn named(authority: &Authority, names: &[u8]) -> Node {
-    authority.issue_with(|params| {
+/// Issues a node whose subjectAltName extension contains the DER elements `names`.
+fn with_raw_names(ca: &Ca, names: &[u8]) -> Node {
+    ca.issue_with(|params| {
         params.subject_alt_names = Vec::new();
         params.custom_extensions = vec![CustomExtension::from_oid_content(
             ALTERNATIVE_NAMES,
@@ -37,24 +37,24 @@ fn named(authority: &Authority, names: &[u8]) -> Node {
 }
 
 #[test]
-fn a_list_of_denials_let_a_denied_node_in_that_showed_no_certificate() {
-    let authority = Authority::new("ca");
-    let silent = dialer_options(authority.trust());
+fn deny_list_requires_a_client_certificate() {
+    let ca = Ca::new("ca");
+    let anonymous = dialer_options(ca.trust());
     let wanted = Some(ErrorKind::ClientCertificateRequired);
-    assert_eq!(verdict(&authority, &["!localhost"], &silent), wanted);
-    assert_eq!(verdict(&authority, &[], &silent), None);
+    assert_eq!(rejection(&ca, &["!localhost"], &anonymous), wanted);
+    assert_eq!(rejection(&ca, &[], &anonymous), None);
     let refused = Some(ErrorKind::IdentityNotAllowed);
-    let denied = authority.issue().options();
-    assert_eq!(verdict(&authority, &["!localhost"], &denied), refused);
-    assert_eq!(verdict(&authority, &["!a.example"], &denied), None);
+    let denied = ca.issue().options();
+    assert_eq!(rejection(&ca, &["!localhost"], &denied), refused);
+    assert_eq!(rejection(&ca, &["!a.example"], &denied), None);
 }
 
 #[test]
-fn a_list_of_denials_let_a_denied_node_in_that_spoke_plaintext() {
+fn deny_list_forbids_unauthenticated_peers() {
     let with = |patterns: &[&str]| {
         load(&Options {
             allowed_identities: patterns.iter().map(ToString::to_string).collect(),
-            ..Authority::new("ca").issue().options()
+            ..Ca::new("ca").issue().options()
         })
     };
     assert!(with(&[]).admits_unproven());
@@ -62,33 +62,33 @@ fn a_list_of_denials_let_a_denied_node_in_that_spoke_plaintext() {
 }
 
 #[test]
-fn a_name_that_could_not_be_read_hid_the_others() {
-    let authority = Authority::new("ca");
-    for beside in [
+fn identity_rules_apply_despite_an_unreadable_alternative_name() {
+    let ca = Ca::new("ca");
+    for unreadable in [
         element(X400, &sequence(&[])),
         element(MAIL, b"\xe9@example"),
         element(DNS, b"\xe9.example"),
         element(0x88, &[42, 3]),
     ] {
-        let names = [element(DNS, b"a.example"), beside].concat();
-        let node = named(&authority, &names).options();
+        let names = [element(DNS, b"a.example"), unreadable].concat();
+        let node = with_raw_names(&ca, &names).options();
         let refused = Some(ErrorKind::IdentityNotAllowed);
-        assert_eq!(verdict(&authority, &["!a.example"], &node), refused);
-        assert_eq!(verdict(&authority, &["a.example"], &node), None);
+        assert_eq!(rejection(&ca, &["!a.example"], &node), refused);
+        assert_eq!(rejection(&ca, &["a.example"], &node), None);
     }
 }
 
-/// It may hold any name, a denied one too.
+/// A malformed extension could hide a denied name.
 #[test]
-fn names_that_do_not_parse_passed_for_none() {
-    let authority = Authority::new("ca");
+fn malformed_subject_alt_name_extension_is_refused() {
+    let ca = Ca::new("ca");
     let broken = [element(DNS, b"a.example"), vec![DNS, 9]].concat();
-    let node = named(&authority, &broken);
-    chains::assert_refused(&authority, &node, &ErrorKind::BadCertificate);
+    let node = with_raw_names(&ca, &broken);
+    chains::assert_refused(&ca, &node, &ErrorKind::BadCertificate);
 }
 
 #[test]
-fn an_authority_that_may_not_sign_certificates_signed_one() {
+fn issuer_without_key_cert_sign_is_untrusted() {
     let without = |params: &mut CertificateParams| {
         params.key_usages = vec![KeyUsagePurpose::CrlSign];
     };
@@ -96,28 +96,37 @@ fn an_authority_that_may_not_sign_certificates_signed_one() {
         let junk = CustomExtension::from_oid_content(KEY_USAGE, vec![4, 0]);
         params.custom_extensions = vec![junk];
     };
-    let root = Authority::new("root");
+    let root = Ca::new("root");
     for middle in [
         root.intermediate("middle", without),
         root.intermediate("middle", malformed),
     ] {
         for profile in [Profile::Standard, Profile::Zeebe] {
-            let judge = Options {
+            let verifier = Options {
                 profile,
                 ..dialer_options(root.trust())
             };
-            assert_eq!(judged(&judge, &middle), Some(ErrorKind::UntrustedIssuer));
+            assert_eq!(
+                client_rejection(&verifier, &middle),
+                Some(ErrorKind::UntrustedIssuer)
+            );
         }
-        // As an anchor it is no better.
-        let judge = dialer_options(middle.trust());
-        assert_eq!(judged(&judge, &middle), Some(ErrorKind::UntrustedIssuer));
+        // The same CA is also rejected as a trust anchor.
+        let verifier = dialer_options(middle.trust());
+        assert_eq!(
+            client_rejection(&verifier, &middle),
+            Some(ErrorKind::UntrustedIssuer)
+        );
     }
-    let sound = root.intermediate("middle", |_| {});
-    assert_eq!(judged(&dialer_options(root.trust()), &sound), None);
+    let valid = root.intermediate("middle", |_| {});
+    assert_eq!(
+        client_rejection(&dialer_options(root.trust()), &valid),
+        None
+    );
 }
 
-/// What a dialer says of a node of `issuer`.
-fn judged(dialer: &Options, issuer: &Authority) -> Option<ErrorKind> {
+/// The error that a client raises for a server certificate from `issuer`.
+fn client_rejection(dialer: &Options, issuer: &Ca) -> Option<ErrorKind> {
     let mut pair = Pair::new(&load(dialer), &issuer.issue().material());
     pair.exchange();
     pair.dialer.kind().cloned()

@@ -1,12 +1,12 @@
-//! T12: records that cost work and bring nothing.
+//! Floods of KeyUpdates and empty records, which cost CPU time but carry no data.
 
 use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use rustls::{Connection, ConnectionTrafficSecrets};
 use ztransport_tls::{BLANK_RECORDS_MAX, ErrorKind, Filter};
 
-use crate::authority::Authority;
 use crate::pair::drain;
 use crate::peer;
+use crate::pki::Ca;
 
 struct Flood {
     listener: Filter,
@@ -16,11 +16,11 @@ struct Flood {
 
 impl Flood {
     fn established() -> Self {
-        let authority = Authority::new("ca");
-        let mut config = peer::client_config(&authority, &[b"zt/1"]);
+        let ca = Ca::new("ca");
+        let mut config = peer::client_config(&ca, &[b"zt/1"]);
         config.enable_secret_extraction = true;
         let mut flood = Self {
-            listener: Filter::accept(&authority.issue().material()),
+            listener: Filter::accept(&ca.issue().material()),
             plain: Vec::new(),
             dialer: peer::dial(config).into(),
         };
@@ -41,7 +41,7 @@ impl Flood {
         peer::written(&mut self.dialer)
     }
 
-    fn take(&mut self, cipher: &[u8]) -> Option<ErrorKind> {
+    fn receive(&mut self, cipher: &[u8]) -> Option<ErrorKind> {
         let outcome = self.listener.handle_input(cipher, &mut self.plain);
         outcome.err().map(|error| error.kind().clone())
     }
@@ -52,53 +52,54 @@ fn thirty_two_key_updates_in_a_row_pass_and_one_more_is_fatal() {
     let mut flood = Flood::established();
     for _ in 0..3 {
         let updates = flood.key_updates(BLANK_RECORDS_MAX);
-        assert_eq!(flood.take(&updates), None);
+        assert_eq!(flood.receive(&updates), None);
         let data = flood.data();
-        assert_eq!(flood.take(&data), None);
+        assert_eq!(flood.receive(&data), None);
     }
     assert_eq!(flood.plain, b"datadatadata");
     let updates = flood.key_updates(BLANK_RECORDS_MAX + 1);
-    assert_eq!(flood.take(&updates), Some(ErrorKind::Protocol));
+    assert_eq!(flood.receive(&updates), Some(ErrorKind::Protocol));
 }
 
-/// Every KeyUpdate asks for one in return; one answers them all.
+/// Each KeyUpdate requests one in return, but a single one before the next data satisfies them all.
 #[test]
-fn key_updates_are_answered_once_per_flush() {
+fn many_key_update_requests_get_one_key_update_in_response() {
     let mut flood = Flood::established();
     let updates = flood.key_updates(BLANK_RECORDS_MAX);
-    assert_eq!(flood.take(&updates), None);
+    assert_eq!(flood.receive(&updates), None);
     assert_eq!(flood.listener.pending_bytes(), 0);
     flood.listener.seal(b"answer").unwrap();
-    let answer = drain(&mut flood.listener);
+    let response = drain(&mut flood.listener);
     let overhead = ztransport_tls::RECORD_OVERHEAD_BYTES;
-    assert_eq!(answer.len(), (overhead + 5) + (overhead + 6));
-    assert_eq!(peer::give(&mut flood.dialer, &answer), None);
+    assert_eq!(response.len(), (overhead + 5) + (overhead + 6));
+    assert_eq!(peer::feed(&mut flood.dialer, &response), None);
 }
 
-/// Each kind alone stays within what rustls itself allows, so it is the sum that counts.
+/// Each kind stays within rustls' own limit, so only the filter's combined limit can trigger.
 #[test]
-fn key_updates_and_empty_records_count_together() {
+fn key_updates_and_empty_records_share_one_limit() {
     for (empty, expected) in [(12, None), (13, Some(ErrorKind::Protocol))] {
         let mut flood = Flood::established();
         let mut records = flood.key_updates(20);
         let secrets = flood.dialer.dangerous_extract_secrets().unwrap();
         records.extend(empty_records(&secrets.tx, empty));
-        flood.dialer = peer::dial(peer::client_config(&Authority::new("unused"), &[])).into();
-        assert_eq!(flood.take(&records), expected);
+        flood.dialer = peer::dial(peer::client_config(&Ca::new("unused"), &[])).into();
+        assert_eq!(flood.receive(&records), expected);
     }
 }
 
 #[test]
-fn close_notify_after_as_many_blank_records_as_allowed_is_still_heard() {
+fn close_notify_does_not_count_towards_the_blank_record_limit() {
     let mut flood = Flood::established();
     let mut records = flood.key_updates(BLANK_RECORDS_MAX);
     flood.dialer.send_close_notify();
     records.extend(peer::written(&mut flood.dialer));
-    assert_eq!(flood.take(&records), None);
+    assert_eq!(flood.receive(&records), None);
     assert_eq!(flood.listener.handle_end(), Ok(()));
 }
 
-/// Application data records without data, from `secrets.0` on (RFC 8446 sections 5.2 and 5.3).
+/// Encrypts `count` empty application data records, starting at sequence number `first` (RFC 8446
+/// sections 5.2 and 5.3).
 fn empty_records((first, secrets): &(u64, ConnectionTrafficSecrets), count: u64) -> Vec<u8> {
     let ConnectionTrafficSecrets::Aes128Gcm { key, iv } = secrets else {
         panic!("the test's only cipher suite is AES-128-GCM");

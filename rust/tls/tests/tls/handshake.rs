@@ -1,18 +1,16 @@
-//! What a handshake agrees on, and the type of every failure on both sides.
+//! Negotiated parameters, and the error kind that each handshake failure raises on both sides.
 
 use rcgen::{ExtendedKeyUsagePurpose, SanType};
 use ztransport_tls::{ClientAuth, ErrorKind, Fault, Filter, Identity, Options};
 
-use crate::authority::{
-    Authority, Node, dialer_options, dns, expired, load, named_otherwise, not_yet_valid,
-};
 use crate::pair::Pair;
+use crate::pki::{Ca, Node, dialer_options, dns, expired, load, not_yet_valid, other_host_name};
 
 #[test]
-fn server_authenticated_handshake_says_what_was_agreed() {
-    let authority = Authority::new("ca");
-    let dialer = load(&dialer_options(authority.trust()));
-    let pair = Pair::established(&dialer, &authority.issue().material());
+fn session_reports_negotiated_parameters_and_server_identity() {
+    let ca = Ca::new("ca");
+    let dialer = load(&dialer_options(ca.trust()));
+    let pair = Pair::established(&dialer, &ca.issue().material());
 
     let session = pair.dialer.filter.session().unwrap();
     assert_eq!(session.cipher_suite, "TLS_AES_128_GCM_SHA256");
@@ -30,9 +28,9 @@ fn server_authenticated_handshake_says_what_was_agreed() {
 }
 
 #[test]
-fn mutual_handshake_proves_both_identities() {
-    let authority = Authority::new("ca");
-    let dialer = authority.issue_with(|params| {
+fn mutual_tls_reports_the_client_identity() {
+    let ca = Ca::new("ca");
+    let dialer = ca.issue_with(|params| {
         params.subject_alt_names = vec![
             dns("a.example"),
             SanType::URI("spiffe://cluster/a".try_into().unwrap()),
@@ -41,7 +39,7 @@ fn mutual_handshake_proves_both_identities() {
         ];
         params.not_after = rcgen::date_time_ymd(2200, 1, 1);
     });
-    let listener = required(&authority.issue());
+    let listener = required(&ca.issue());
     let pair = Pair::established(&dialer.material(), &load(&listener));
 
     let session = pair.listener.filter.session().unwrap();
@@ -56,7 +54,7 @@ fn mutual_handshake_proves_both_identities() {
 
 #[test]
 fn chosen_suite_and_group_are_used() {
-    let node = Authority::new("ca").issue();
+    let node = Ca::new("ca").issue();
     for (suite, group) in [
         ("TLS_AES_256_GCM_SHA384", "SECP384R1"),
         ("TLS_CHACHA20_POLY1305_SHA256", "x25519"),
@@ -76,7 +74,7 @@ fn chosen_suite_and_group_are_used() {
 
 #[test]
 fn data_sealed_before_the_handshake_arrives_after_it() {
-    let material = Authority::new("ca").issue().material();
+    let material = Ca::new("ca").issue().material();
     let mut pair = Pair::new(&material, &material);
     pair.dialer.filter.seal(b"first ").unwrap();
     pair.dialer.filter.seal(b"flight").unwrap();
@@ -88,8 +86,8 @@ fn data_sealed_before_the_handshake_arrives_after_it() {
 }
 
 #[test]
-fn early_data_is_bounded() {
-    let material = Authority::new("ca").issue().material();
+fn plaintext_buffered_during_the_handshake_is_limited() {
+    let material = Ca::new("ca").issue().material();
     let mut filter = Filter::dial(&material, "localhost").unwrap();
     let most = vec![0; ztransport_tls::EARLY_BYTES_MAX - 1];
     filter.seal(&most).unwrap();
@@ -99,96 +97,96 @@ fn early_data_is_bounded() {
     assert_eq!(error.fault(), Fault::Local);
 }
 
-/// The dialer judges the listener's certificate and tells it by alert.
+/// The client detects the defect, and the server learns of it from the alert.
 #[test]
-fn each_bad_listener_certificate_has_its_type_on_both_sides() {
-    let authority = Authority::new("ca");
-    let namesake = Authority::new("ca");
+fn invalid_server_certificate_raises_the_right_error_on_both_sides() {
+    let ca = Ca::new("ca");
+    let same_name = Ca::new("ca");
     let client_only = |params: &mut rcgen::CertificateParams| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     };
     use ErrorKind as Kind;
     let cases = [
         (
-            Authority::new("stranger").issue(),
+            Ca::new("unrelated").issue(),
             Kind::UntrustedIssuer,
             Kind::UntrustedIssuer,
         ),
         (
-            namesake.issue(),
+            same_name.issue(),
             Kind::UntrustedIssuer,
             Kind::UntrustedIssuer,
         ),
         (
-            authority.issue_with(expired),
+            ca.issue_with(expired),
             Kind::CertificateExpired,
             Kind::CertificateExpired,
         ),
         (
-            authority.issue_with(not_yet_valid),
+            ca.issue_with(not_yet_valid),
             Kind::CertificateNotYetValid,
             Kind::CertificateExpired,
         ),
         (
-            authority.issue_with(named_otherwise),
+            ca.issue_with(other_host_name),
             Kind::NameMismatch,
             Kind::BadCertificate,
         ),
         (
-            authority.issue_with(client_only),
+            ca.issue_with(client_only),
             Kind::WrongKeyUsage,
             Kind::WrongKeyUsage,
         ),
     ];
-    let dialer = load(&dialer_options(authority.trust()));
-    for (node, decided, told) in cases {
+    let dialer = load(&dialer_options(ca.trust()));
+    for (node, detected, alerted) in cases {
         let mut pair = Pair::new(&dialer, &node.material());
         pair.exchange();
-        assert_eq!(pair.dialer.kind(), Some(&decided));
+        assert_eq!(pair.dialer.kind(), Some(&detected));
         assert_eq!(
             pair.listener.kind(),
-            Some(&told),
-            "dialer decided {decided:?}"
+            Some(&alerted),
+            "dialer detected {detected:?}"
         );
         assert_eq!(pair.dialer.error.unwrap().fault(), Fault::Peer);
-        let told = pair.listener.error.unwrap();
-        assert!(told.told_by_peer());
-        assert_eq!(told.fault(), Fault::Configuration);
+        let alerted = pair.listener.error.unwrap();
+        assert!(alerted.told_by_peer());
+        assert_eq!(alerted.fault(), Fault::Configuration);
     }
 }
 
-/// The listener judges the dialer's certificate. The dialer's handshake is over by then, so it
-/// learns of it by the alert that follows.
+/// The server detects the defect. In TLS 1.3 the client has finished its handshake by then, so it
+/// gets the alert afterwards.
 #[test]
-fn each_bad_dialer_certificate_has_its_type_on_both_sides() {
-    let authority = Authority::new("ca");
+fn invalid_client_certificate_raises_the_right_error_on_both_sides() {
+    let ca = Ca::new("ca");
     use ErrorKind as Kind;
     let server_only = |params: &mut rcgen::CertificateParams| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     };
     let cases = [
         (
-            Authority::new("stranger").issue(),
+            Ca::new("unrelated").issue(),
             Kind::UntrustedIssuer,
             Kind::UntrustedIssuer,
         ),
         (
-            Authority::new("ca").issue(),
+            Ca::new("ca").issue(),
             Kind::UntrustedIssuer,
             Kind::UntrustedIssuer,
         ),
         (
-            authority.issue_with(expired),
+            ca.issue_with(expired),
             Kind::CertificateExpired,
             Kind::CertificateExpired,
         ),
         (
-            authority.issue_with(not_yet_valid),
+            ca.issue_with(not_yet_valid),
             Kind::CertificateNotYetValid,
             Kind::CertificateExpired,
         ),
         (
-            authority.issue_with(server_only),
+            ca.issue_with(server_only),
             Kind::WrongKeyUsage,
             Kind::WrongKeyUsage,
         ),
@@ -196,20 +194,20 @@ fn each_bad_dialer_certificate_has_its_type_on_both_sides() {
     for client_auth in [ClientAuth::Required, ClientAuth::Optional] {
         let listener = load(&Options {
             client_auth,
-            ..authority.issue().options()
+            ..ca.issue().options()
         });
-        for (node, decided, told) in &cases {
+        for (node, detected, alerted) in &cases {
             let dialer = load(&Options {
-                trust: vec![authority.trust()],
+                trust: vec![ca.trust()],
                 ..node.options()
             });
             let mut pair = Pair::new(&dialer, &listener);
             pair.exchange();
-            assert_eq!(pair.listener.kind(), Some(decided));
+            assert_eq!(pair.listener.kind(), Some(detected));
             assert_eq!(
                 pair.dialer.kind(),
-                Some(told),
-                "listener decided {decided:?}"
+                Some(alerted),
+                "listener detected {detected:?}"
             );
             assert!(pair.listener.filter.is_handshaking());
         }
@@ -218,10 +216,10 @@ fn each_bad_dialer_certificate_has_its_type_on_both_sides() {
 
 #[test]
 fn missing_dialer_certificate_is_refused_only_where_required() {
-    let authority = Authority::new("ca");
-    let dialer = load(&dialer_options(authority.trust()));
+    let ca = Ca::new("ca");
+    let dialer = load(&dialer_options(ca.trust()));
 
-    let mut pair = Pair::new(&dialer, &load(&required(&authority.issue())));
+    let mut pair = Pair::new(&dialer, &load(&required(&ca.issue())));
     pair.dialer.filter.seal(b"never delivered").unwrap();
     pair.exchange();
     let expected = Some(&ErrorKind::ClientCertificateRequired);
@@ -231,43 +229,43 @@ fn missing_dialer_certificate_is_refused_only_where_required() {
 
     let optional = Options {
         client_auth: ClientAuth::Optional,
-        ..authority.issue().options()
+        ..ca.issue().options()
     };
     let pair = Pair::established(&dialer, &load(&optional));
     assert_eq!(pair.listener.filter.session().unwrap().identity, None);
 }
 
 #[test]
-fn listener_that_does_not_ask_gets_no_certificate() {
-    let authority = Authority::new("ca");
-    let pair = Pair::established(&authority.issue().material(), &authority.issue().material());
+fn client_sends_no_certificate_unless_requested() {
+    let ca = Ca::new("ca");
+    let pair = Pair::established(&ca.issue().material(), &ca.issue().material());
     let session = pair.listener.filter.session().unwrap();
     assert!(session.peer_certificates.is_empty());
 }
 
 #[test]
 fn verify_hostname_false_skips_the_name_and_nothing_else() {
-    let authority = Authority::new("ca");
-    let careless = load(&Options {
+    let ca = Ca::new("ca");
+    let lenient = load(&Options {
         verify_hostname: false,
-        ..dialer_options(authority.trust())
+        ..dialer_options(ca.trust())
     });
-    Pair::established(&careless, &authority.issue_with(named_otherwise).material());
+    Pair::established(&lenient, &ca.issue_with(other_host_name).material());
     for (node, expected) in [
-        (Authority::new("ca").issue(), ErrorKind::UntrustedIssuer),
-        (authority.issue_with(expired), ErrorKind::CertificateExpired),
+        (Ca::new("ca").issue(), ErrorKind::UntrustedIssuer),
+        (ca.issue_with(expired), ErrorKind::CertificateExpired),
     ] {
-        let mut pair = Pair::new(&careless, &node.material());
+        let mut pair = Pair::new(&lenient, &node.material());
         pair.exchange();
         assert_eq!(pair.dialer.kind(), Some(&expected));
     }
 }
 
 #[test]
-fn address_is_verified_like_a_name() {
-    let authority = Authority::new("ca");
-    let dialer = load(&dialer_options(authority.trust()));
-    let listener = authority.issue().material();
+fn dialled_ip_address_must_be_in_the_certificate() {
+    let ca = Ca::new("ca");
+    let dialer = load(&dialer_options(ca.trust()));
+    let listener = ca.issue().material();
     for (host, expected) in [
         ("127.0.0.1", None),
         ("127.0.0.2", Some(&ErrorKind::NameMismatch)),
@@ -280,10 +278,10 @@ fn address_is_verified_like_a_name() {
 }
 
 #[test]
-fn name_mismatch_says_which_names_there_are() {
-    let authority = Authority::new("ca");
-    let dialer = load(&dialer_options(authority.trust()));
-    let listener = authority.issue_with(named_otherwise).material();
+fn name_mismatch_error_lists_the_certificate_names() {
+    let ca = Ca::new("ca");
+    let dialer = load(&dialer_options(ca.trust()));
+    let listener = ca.issue_with(other_host_name).material();
     let mut pair = Pair::new(&dialer, &listener);
     pair.exchange();
     let text = pair.dialer.error.unwrap().to_string();
@@ -294,8 +292,8 @@ fn name_mismatch_says_which_names_there_are() {
 }
 
 #[test]
-fn host_that_is_no_name_is_a_configuration_error() {
-    let material = Authority::new("ca").issue().material();
+fn invalid_host_name_is_a_configuration_error() {
+    let material = Ca::new("ca").issue().material();
     let error = Filter::dial(&material, "not a host").unwrap_err();
     assert_eq!(error.fault(), Fault::Configuration);
 }
@@ -308,16 +306,16 @@ fn required(node: &Node) -> Options {
 }
 
 #[test]
-fn sides_without_a_common_group_say_so() {
-    let authority = Authority::new("ca");
+fn no_common_key_exchange_group_is_reported_on_both_sides() {
+    let ca = Ca::new("ca");
     let with = |group: &str, options: Options| {
         load(&Options {
             groups: vec![group.to_owned()],
             ..options
         })
     };
-    let dialer = with("SECP384R1", dialer_options(authority.trust()));
-    let mut pair = Pair::new(&dialer, &with("X25519", authority.issue().options()));
+    let dialer = with("SECP384R1", dialer_options(ca.trust()));
+    let mut pair = Pair::new(&dialer, &with("X25519", ca.issue().options()));
     pair.exchange();
     for end in [pair.dialer, pair.listener] {
         let error = end.error.unwrap();

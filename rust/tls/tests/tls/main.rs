@@ -1,30 +1,30 @@
-//! The filter in memory: two of them, or one and a bare rustls connection, joined by byte vectors.
+//! In-memory tests of the TLS filter, against another filter or a plain rustls connection.
 
-// Everything here is a test, its scaffolding included.
+// Helpers outside `#[test]` functions may unwrap too.
 #![allow(clippy::unwrap_used)]
 
-mod authority;
 mod craft;
 mod pair;
 mod peer;
+mod pki;
 
 mod alpn;
-mod beside_openssl;
 mod chains;
+mod client_auth;
 mod closing;
+mod differential;
 mod extensions;
 mod flood;
+mod foreign_protocols;
 mod handshake;
 mod material;
 mod misbehaviour;
 mod names;
 mod paths;
 mod profiles;
-mod proofs;
 mod rekey;
 mod resumption;
 mod revocation;
 mod splits;
-mod strangers;
 mod trust;
 mod weak;

@@ -1,4 +1,4 @@
-//! What material loads from, and what it says when it cannot.
+//! Loading a `Material`: accepted formats and error messages.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,13 +11,13 @@ use ztransport_tls::{
     SOURCE_BYTES_MAX, Source, TrustSource,
 };
 
-use crate::authority::{Authority, Node, bytes, dialer_options, load};
 use crate::pair::Pair;
+use crate::pki::{Ca, Node, bytes, dialer_options, load};
 
-/// A directory of one test, removed after it.
-struct Folder(PathBuf);
+/// A temporary directory that is removed on drop.
+struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     fn new(test: &str) -> Self {
         let name = format!("ztransport-tls-{}-{test}", process::id());
         let path = std::env::temp_dir().join(name);
@@ -33,13 +33,13 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-fn configuration(options: &Options) -> (String, String) {
+fn load_error(options: &Options) -> (String, String) {
     let error = Material::load(options).unwrap_err();
     assert_eq!(error.fault(), Fault::Configuration);
     match error.kind().clone() {
@@ -56,17 +56,15 @@ fn with_key(node: &Node, key: &str) -> Options {
 }
 
 #[test]
-fn paths_and_bytes_load_alike() {
-    let folder = Folder::new("paths");
-    let authority = Authority::new("ca");
-    let node = authority.issue();
+fn material_loads_from_files() {
+    let dir = TempDir::new("paths");
+    let ca = Ca::new("ca");
+    let node = ca.issue();
     let material = load(&Options {
-        certificate_chain: Some(Source::Path(
-            folder.write("chain.pem", node.chain.as_bytes()),
-        )),
-        private_key: Some(Source::Path(folder.write("node.key", node.key.as_bytes()))),
+        certificate_chain: Some(Source::Path(dir.write("chain.pem", node.chain.as_bytes()))),
+        private_key: Some(Source::Path(dir.write("node.key", node.key.as_bytes()))),
         trust: vec![TrustSource::Source(Source::Path(
-            folder.write("ca.pem", authority.pem().as_bytes()),
+            dir.write("ca.pem", ca.pem().as_bytes()),
         ))],
         ..Options::default()
     });
@@ -85,7 +83,7 @@ fn keys_load_from_pkcs8_pkcs1_and_sec1() {
             chain: leaf.clone(),
             leaf,
             key: key.serialize_pem(),
-            begins: None,
+            not_before: None,
         };
         assert!(node.key.contains("BEGIN PRIVATE KEY"));
         Pair::established(&node.material(), &node.material());
@@ -96,7 +94,7 @@ fn keys_load_from_pkcs8_pkcs1_and_sec1() {
     }
 }
 
-/// PKCS#8 is a sequence of version, algorithm and, as an octet string, the older form of the key.
+/// Extracts the PKCS#1 or SEC1 key from PKCS#8, where it follows the version and the algorithm.
 fn inner_key(pkcs8: &[u8]) -> Vec<u8> {
     let mut rest = value(pkcs8).0;
     for _ in 0..2 {
@@ -105,7 +103,7 @@ fn inner_key(pkcs8: &[u8]) -> Vec<u8> {
     value(rest).0.to_vec()
 }
 
-/// The value of a DER element, and what follows it.
+/// Splits `der` into the content of its first element and the remaining bytes.
 fn value(der: &[u8]) -> (&[u8], &[u8]) {
     let (start, length) = match der[1] {
         short @ 0..0x80 => (2, usize::from(short)),
@@ -122,50 +120,50 @@ fn value(der: &[u8]) -> (&[u8], &[u8]) {
 }
 
 #[test]
-fn unreadable_files_are_named_with_the_reason() {
-    let folder = Folder::new("unreadable");
-    let node = Authority::new("ca").issue();
-    let absent = folder.0.join("absent.pem");
+fn unreadable_file_error_gives_path_and_reason() {
+    let dir = TempDir::new("unreadable");
+    let node = Ca::new("ca").issue();
+    let absent = dir.0.join("absent.pem");
     for (path, words) in [
         (absent, "No such file"),
-        (folder.0.clone(), "directory"),
+        (dir.0.clone(), "directory"),
         ("/dev/zero".into(), "regular file"),
-        (folder.write("empty.pem", b""), "empty"),
+        (dir.write("empty.pem", b""), "empty"),
     ] {
         let options = Options {
             certificate_chain: Some(Source::Path(path.clone())),
             ..node.options()
         };
-        let (named, reason) = configuration(&options);
+        let (named, reason) = load_error(&options);
         assert_eq!(named, path.display().to_string());
         assert!(reason.contains(words), "{reason}");
     }
 }
 
 #[test]
-fn sources_are_bounded() {
-    let folder = Folder::new("bounded");
-    let authority = Authority::new("ca");
-    let mut most = authority.pem().into_bytes();
+fn sources_over_the_size_limit_are_refused() {
+    let dir = TempDir::new("bounded");
+    let ca = Ca::new("ca");
+    let mut most = ca.pem().into_bytes();
     most.resize(SOURCE_BYTES_MAX, b'\n');
     let trust = |source| dialer_options(TrustSource::Source(source));
     load(&trust(Source::Bytes(most.clone())));
-    load(&trust(Source::Path(folder.write("most.pem", &most))));
+    load(&trust(Source::Path(dir.write("most.pem", &most))));
     most.push(b'\n');
-    let path = folder.write("over.pem", &most);
+    let path = dir.write("over.pem", &most);
     for (source, name) in [
         (Source::Path(path.clone()), path.display().to_string()),
         (Source::Bytes(most), "trust".to_owned()),
     ] {
-        let (named, reason) = configuration(&trust(source));
+        let (named, reason) = load_error(&trust(source));
         assert_eq!(named, name);
         assert!(reason.contains("larger"), "{reason}");
     }
 }
 
 #[test]
-fn files_without_anything_usable_are_named_with_the_reason() {
-    let node = Authority::new("ca").issue();
+fn unusable_pem_content_fails_with_the_reason() {
+    let node = Ca::new("ca").issue();
     let encrypted =
         "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
     let odd_key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
@@ -192,8 +190,8 @@ fn files_without_anything_usable_are_named_with_the_reason() {
 }
 
 #[test]
-fn options_that_cannot_work_are_named_with_the_reason() {
-    let node = Authority::new("ca").issue();
+fn invalid_options_fail_with_the_reason() {
+    let node = Ca::new("ca").issue();
     let suite = "TLS_RSA_WITH_NULL_MD5";
     let group = "SECT163K1";
     check_reasons([
@@ -238,16 +236,16 @@ fn changed(node: &Node, change: impl FnOnce(&mut Options)) -> Options {
 
 fn check_reasons<const N: usize>(cases: [(Options, &str); N]) {
     for (options, words) in cases {
-        let (_, reason) = configuration(&options);
+        let (_, reason) = load_error(&options);
         assert!(reason.contains(words), "{reason:?} lacks {words:?}");
     }
 }
 
 #[test]
-fn key_of_another_certificate_is_noticed_at_load() {
-    let authority = Authority::new("ca");
-    let (node, other) = (authority.issue(), authority.issue());
-    let (path, reason) = configuration(&with_key(&node, &other.key));
+fn key_that_does_not_match_the_certificate_fails_to_load() {
+    let ca = Ca::new("ca");
+    let (node, other) = (ca.issue(), ca.issue());
+    let (path, reason) = load_error(&with_key(&node, &other.key));
     assert_eq!(path, "private_key");
     assert!(
         reason.contains("not the key of the first certificate"),
@@ -255,10 +253,10 @@ fn key_of_another_certificate_is_noticed_at_load() {
     );
 }
 
-/// Whatever is wrong with a key file, the answer does not quote it.
+/// An error about a corrupt key file must not quote the file.
 #[test]
 fn errors_and_debug_never_hold_key_bytes() {
-    let node = Authority::new("ca").issue();
+    let node = Ca::new("ca").issue();
     let secret = node.key.lines().nth(1).unwrap().to_owned();
     let broken = [
         node.key.replace("-----END", "-----ENT"),
@@ -269,7 +267,7 @@ fn errors_and_debug_never_hold_key_bytes() {
     ];
     for key in broken {
         let error = Material::load(&with_key(&node, &key)).unwrap_err();
-        assert_silent(&error, &secret);
+        assert_no_secret(&error, &secret);
     }
     let options = node.options();
     let material = load(&options);
@@ -285,35 +283,35 @@ fn errors_and_debug_never_hold_key_bytes() {
     assert!(!format!("{options:?}").contains(&printed_as_numbers));
 }
 
-fn assert_silent(error: &Error, secret: &str) {
+fn assert_no_secret(error: &Error, secret: &str) {
     for text in [error.to_string(), format!("{error:?}")] {
         assert!(!text.contains(&secret[4..12]), "{text}");
     }
 }
 
 #[test]
-fn other_pem_sections_are_passed_over() {
-    let authority = Authority::new("ca");
+fn unrelated_pem_sections_are_ignored() {
+    let ca = Ca::new("ca");
     let other = "-----BEGIN DH PARAMETERS-----\nAAAA\n-----END DH PARAMETERS-----\n";
-    let trust = format!("a comment\n{other}{}", authority.pem());
+    let trust = format!("a comment\n{other}{}", ca.pem());
     let dialer = load(&dialer_options(TrustSource::Source(bytes(&trust))));
-    Pair::established(&dialer, &authority.issue().material());
+    Pair::established(&dialer, &ca.issue().material());
 }
 
-/// OpenSSL writes its own opinion on a certificate behind it; trust is ours to give.
+/// OpenSSL appends trust settings to such a certificate, which the loader must skip.
 #[test]
-fn trusted_certificates_load_without_their_annex() {
-    let authority = Authority::new("ca");
-    let mut der = pem::parse(authority.pem()).unwrap().into_contents();
+fn openssl_trusted_certificate_section_loads() {
+    let ca = Ca::new("ca");
+    let mut der = pem::parse(ca.pem()).unwrap().into_contents();
     der.extend([0x30, 0x03, 0x0c, 0x01, b'x']);
     let trusted = pem::encode(&pem::Pem::new("TRUSTED CERTIFICATE", der));
     let dialer = load(&dialer_options(TrustSource::Source(bytes(&trusted))));
-    Pair::established(&dialer, &authority.issue().material());
+    Pair::established(&dialer, &ca.issue().material());
 }
 
 #[test]
 fn certificates_and_keys_load_as_der_too() {
-    let node = Authority::new("ca").issue();
+    let node = Ca::new("ca").issue();
     let der = |pem: &str| Some(Source::Bytes(pem::parse(pem).unwrap().into_contents()));
     let material = load(&Options {
         certificate_chain: der(&node.leaf),
@@ -325,7 +323,7 @@ fn certificates_and_keys_load_as_der_too() {
 
 #[test]
 fn dialer_without_certificate_cannot_listen() {
-    let material = load(&dialer_options(Authority::new("ca").trust()));
+    let material = load(&dialer_options(Ca::new("ca").trust()));
     assert!(!material.can_listen());
     let mut pair = Pair::new(&material, &material);
     pair.exchange();
@@ -334,16 +332,16 @@ fn dialer_without_certificate_cannot_listen() {
     assert_eq!(pair.dialer.kind(), Some(&ErrorKind::PeerAlert(80)));
 }
 
-/// Public authorities issue certificates for listeners alone.
+/// Public CAs issue only server certificates, so a node may need a second one as a client.
 #[test]
-fn a_node_can_dial_with_another_certificate_than_it_listens_with() {
-    let (public, private) = (Authority::new("public"), Authority::new("private"));
+fn client_and_server_certificates_can_differ() {
+    let (public, private) = (Ca::new("public"), Ca::new("private"));
     let only =
         |usage| move |params: &mut CertificateParams| params.extended_key_usages = vec![usage];
     let server = public.issue_with(only(rcgen::ExtendedKeyUsagePurpose::ServerAuth));
     let client = private.issue_with(|params| {
         only(rcgen::ExtendedKeyUsagePurpose::ClientAuth)(params);
-        params.subject_alt_names = vec![crate::authority::dns("client.example")];
+        params.subject_alt_names = vec![crate::pki::dns("client.example")];
     });
     let options = Options {
         client_certificate_chain: Some(bytes(&client.chain)),

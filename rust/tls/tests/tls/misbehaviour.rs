@@ -1,11 +1,11 @@
-//! T13: what TLS 1.3 leaves no room for is refused with an alert.
+//! Records that TLS 1.3 forbids are fatal.
 
 use std::sync::Arc;
 
 use ztransport_tls::{ErrorKind, Filter, Material};
 
-use crate::authority::Authority;
 use crate::pair::{Pair, drain};
+use crate::pki::Ca;
 
 const CHANGE_CIPHER_SPEC: [u8; 6] = [20, 3, 3, 0, 1, 1];
 const HEARTBEAT: [u8; 8] = [24, 3, 3, 0, 3, 1, 0, 0];
@@ -13,11 +13,11 @@ const CLEAR_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 1, 200];
 const CLEAR_HELLO_REQUEST: [u8; 9] = [22, 3, 3, 0, 4, 0, 0, 0, 0];
 
 fn node() -> Arc<Material> {
-    Authority::new("ca").issue().material()
+    Ca::new("ca").issue().material()
 }
 
 #[test]
-fn clear_records_after_the_handshake_are_refused_with_an_alert() {
+fn unencrypted_records_after_the_handshake_are_refused_with_an_alert() {
     let material = node();
     let records: [&[u8]; 4] = [
         &CHANGE_CIPHER_SPEC,
@@ -32,10 +32,10 @@ fn clear_records_after_the_handshake_are_refused_with_an_alert() {
                 true => (&mut pair.listener, &mut pair.dialer),
                 false => (&mut pair.dialer, &mut pair.listener),
             };
-            end.take(record);
+            end.receive(record);
             assert_eq!(end.kind(), Some(&ErrorKind::Protocol), "{record:?}");
             let alert = drain(&mut end.filter);
-            other.take(&alert);
+            other.receive(&alert);
             assert!(
                 matches!(other.kind(), Some(ErrorKind::PeerAlert(_))),
                 "{record:?}"
@@ -44,7 +44,8 @@ fn clear_records_after_the_handshake_are_refused_with_an_alert() {
     }
 }
 
-/// Two are allowed for the sake of middleboxes: one after each ClientHello.
+/// Two ChangeCipherSpec records are allowed for middlebox compatibility, one after each
+/// ClientHello.
 #[test]
 fn change_cipher_spec_spam_within_the_handshake_is_fatal() {
     let material = node();
@@ -64,9 +65,9 @@ fn change_cipher_spec_spam_within_the_handshake_is_fatal() {
         .unwrap_err();
 }
 
-/// One filter belongs to one loop, but loops may live on different threads.
+/// A filter belongs to one event loop, but loops on different threads share a `Material`.
 #[test]
-fn filters_can_move_and_material_can_be_shared() {
+fn filter_is_send_and_material_is_sync() {
     fn assert_send<T: Send>() {}
     fn assert_sync<T: Sync>() {}
     assert_send::<Filter>();

@@ -1,10 +1,10 @@
-//! A dialer and a listener, joined in memory.
+//! A client filter and a server filter, connected in memory.
 
 use std::sync::Arc;
 
 use ztransport_tls::{Error, ErrorKind, Filter, Material};
 
-/// Two filters, what each has opened, and the error each met first.
+/// The two ends of a connection, each with its received plaintext and its first error.
 pub(crate) struct Pair {
     pub(crate) dialer: End,
     pub(crate) listener: End,
@@ -28,7 +28,7 @@ impl Pair {
         }
     }
 
-    /// A pair whose handshake is over.
+    /// Creates a pair and completes its handshake.
     pub(crate) fn established(dialer: &Arc<Material>, listener: &Arc<Material>) -> Self {
         let mut pair = Self::new(dialer, listener);
         pair.exchange();
@@ -36,14 +36,14 @@ impl Pair {
         pair
     }
 
-    /// Carries bytes both ways until neither side has any; returns how many those were.
+    /// Transfers bytes both ways until neither side has output. Returns the total transferred.
     pub(crate) fn exchange(&mut self) -> usize {
         let mut carried = 0;
         loop {
             let to_listener = drain(&mut self.dialer.filter);
-            self.listener.take(&to_listener);
+            self.listener.receive(&to_listener);
             let to_dialer = drain(&mut self.listener.filter);
-            self.dialer.take(&to_dialer);
+            self.dialer.receive(&to_dialer);
             match to_listener.len() + to_dialer.len() {
                 0 => return carried,
                 bytes => carried += bytes,
@@ -69,8 +69,8 @@ impl End {
         }
     }
 
-    /// Hands over input like a driver that stops at the first error.
-    pub(crate) fn take(&mut self, cipher: &[u8]) {
+    /// Feeds ciphertext to the filter, unless it has already failed.
+    pub(crate) fn receive(&mut self, cipher: &[u8]) {
         if self.error.is_none() {
             self.error = self.filter.handle_input(cipher, &mut self.plain).err();
         }
@@ -81,7 +81,7 @@ impl End {
     }
 }
 
-/// Takes all that waits to be written, checking the count of it on the way.
+/// Returns all queued output, asserting that `pending_bytes` is zero exactly when none is left.
 pub(crate) fn drain(filter: &mut Filter) -> Vec<u8> {
     let mut bytes = Vec::new();
     while filter.pending_bytes() > 0 {

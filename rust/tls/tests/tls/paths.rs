@@ -1,33 +1,36 @@
-//! Security regressions in the path from a leaf to its CA.
+//! Certification paths through trusted intermediates, renewed CAs and unused certificates.
 
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, GeneralSubtree, IsCa, NameConstraints};
 use ztransport_tls::{ErrorKind, Material, Options, Source, TrustSource};
 
-use crate::authority::{Authority, Node, bytes, dialer_options, expired, load};
 use crate::pair::Pair;
+use crate::pki::{Ca, Node, bytes, dialer_options, expired, load};
 use crate::revocation::{GOOD, REVOKED, current, serial};
 
-/// A dialer that trusts `authorities`, in this order.
-fn trusting(authorities: &[&Authority], lists: &[&Authority]) -> Arc<Material> {
-    let trust: String = authorities.iter().map(|one| one.pem()).collect();
+/// A client that trusts `cas`, in this order, and has a CRL from each of `crl_issuers`.
+fn trusting(cas: &[&Ca], crl_issuers: &[&Ca]) -> Arc<Material> {
+    let trust: String = cas.iter().map(|one| one.pem()).collect();
     load(&Options {
-        revocation_lists: lists.iter().map(|one| one.revoke(&current())).collect(),
+        revocation_lists: crl_issuers
+            .iter()
+            .map(|one| one.revoke(&current()))
+            .collect(),
         ..dialer_options(TrustSource::Source(bytes(&trust)))
     })
 }
 
-/// What `dialer` says of `node`.
-fn verdict(dialer: &Arc<Material>, node: &Node) -> Option<ErrorKind> {
+/// The error that `dialer` raises for the server `node`, if any.
+fn rejection(dialer: &Arc<Material>, node: &Node) -> Option<ErrorKind> {
     let mut pair = Pair::new(dialer, &node.material());
     pair.exchange();
     pair.dialer.kind().cloned()
 }
 
 #[test]
-fn an_authority_in_the_trust_was_beyond_revocation() {
-    let root = Authority::new("root");
+fn revoked_intermediate_is_refused_even_if_it_is_in_the_trust_store() {
+    let root = Ca::new("root");
     let stolen = root.intermediate("stolen", serial(REVOKED));
     let revoked = Some(ErrorKind::CertificateRevoked);
     for trust in [
@@ -37,60 +40,69 @@ fn an_authority_in_the_trust_was_beyond_revocation() {
         &[&stolen],
     ] {
         let dialer = trusting(trust, &[&root, &stolen]);
-        assert_eq!(verdict(&dialer, &stolen.issue_with(serial(GOOD))), revoked);
+        assert_eq!(
+            rejection(&dialer, &stolen.issue_with(serial(GOOD))),
+            revoked
+        );
     }
-    // The default trust: one's own chain.
-    let mut fellow = stolen.issue_with(serial(GOOD));
-    fellow.chain.push_str(&root.pem());
+    // The revocation also applies under the default trust, the node's own chain.
+    let mut member = stolen.issue_with(serial(GOOD));
+    member.chain.push_str(&root.pem());
     let dialer = load(&Options {
         revocation_lists: vec![root.revoke(&current()), stolen.revoke(&current())],
-        ..fellow.options()
+        ..member.options()
     });
-    assert_eq!(verdict(&dialer, &stolen.issue_with(serial(GOOD))), revoked);
+    assert_eq!(
+        rejection(&dialer, &stolen.issue_with(serial(GOOD))),
+        revoked
+    );
 }
 
 #[test]
-fn an_authority_in_the_trust_was_beyond_its_roots_limits() {
+fn root_constraints_apply_to_an_intermediate_in_the_trust_store() {
     let elsewhere = |params: &mut CertificateParams| {
         params.name_constraints = Some(NameConstraints {
             permitted_subtrees: vec![GeneralSubtree::DnsName("elsewhere.example".to_owned())],
             excluded_subtrees: Vec::new(),
         });
     };
-    let leaves_alone = |params: &mut CertificateParams| {
+    let path_length_zero = |params: &mut CertificateParams| {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     };
-    for change in [elsewhere as fn(&mut CertificateParams), leaves_alone] {
-        let root = Authority::new_with("root", change);
+    for change in [elsewhere as fn(&mut CertificateParams), path_length_zero] {
+        let root = Ca::new_with("root", change);
         let middle = root.intermediate("middle", |_| {});
         for trust in [&[&root][..], &[&middle, &root]] {
-            let found = verdict(&trusting(trust, &[]), &middle.issue());
-            assert!(found.is_some(), "let in below {} authorities", trust.len());
+            let found = rejection(&trusting(trust, &[]), &middle.issue());
+            assert!(found.is_some(), "accepted with {} trusted CAs", trust.len());
         }
-        assert_eq!(verdict(&trusting(&[&middle], &[]), &middle.issue()), None);
+        assert_eq!(rejection(&trusting(&[&middle], &[]), &middle.issue()), None);
     }
-    // A root that has expired is as good as none.
-    let root = Authority::new_with("root", expired);
+    // An expired root is ignored, so the intermediate becomes the trust anchor.
+    let root = Ca::new_with("root", expired);
     let middle = root.intermediate("middle", |_| {});
     let both = trusting(&[&middle, &root], &[]);
-    assert_eq!(verdict(&both, &middle.issue()), None);
-    // Its own path length holds without the root, too.
-    let middle = Authority::new("root").intermediate("middle", leaves_alone);
+    assert_eq!(rejection(&both, &middle.issue()), None);
+    // An intermediate's own path length constraint also applies when it is the anchor.
+    let middle = Ca::new("root").intermediate("middle", path_length_zero);
     let below = middle.intermediate("below", |_| {});
     let refused = Some(ErrorKind::UntrustedIssuer);
-    assert_eq!(verdict(&trusting(&[&middle], &[]), &below.issue()), refused);
+    assert_eq!(
+        rejection(&trusting(&[&middle], &[]), &below.issue()),
+        refused
+    );
 }
 
 #[test]
-fn an_expired_root_hid_the_renewed_one() {
-    let old = Authority::new_with("root", expired);
+fn renewed_root_is_trusted_alongside_its_expired_certificate() {
+    let old = Ca::new_with("root", expired);
     let new = old.renewed("root", |_| {});
     for trust in [[&old, &new], [&new, &old]] {
-        assert_eq!(verdict(&trusting(&trust, &[]), &new.issue()), None);
+        assert_eq!(rejection(&trusting(&trust, &[]), &new.issue()), None);
     }
     let alone = trusting(&[&old], &[]);
     assert_eq!(
-        verdict(&alone, &new.issue()),
+        rejection(&alone, &new.issue()),
         Some(ErrorKind::CertificateExpired)
     );
     assert!(
@@ -101,40 +113,40 @@ fn an_expired_root_hid_the_renewed_one() {
 }
 
 #[test]
-fn two_authorities_of_one_name_could_not_both_have_a_list() {
-    let (old, new) = (Authority::new("root"), Authority::new("root"));
+fn two_cas_with_one_subject_each_use_their_own_crl() {
+    let (old, new) = (Ca::new("root"), Ca::new("root"));
     let (one, other) = ([&old, &new], [&new, &old]);
-    for (trust, lists) in [(one, one), (one, other), (other, one), (other, other)] {
-        let dialer = trusting(&trust, &lists);
-        for authority in trust {
-            let revoked = authority.issue_with(serial(REVOKED));
-            assert_eq!(verdict(&dialer, &authority.issue_with(serial(GOOD))), None);
+    for (trust, crl_issuers) in [(one, one), (one, other), (other, one), (other, other)] {
+        let dialer = trusting(&trust, &crl_issuers);
+        for ca in trust {
+            let revoked = ca.issue_with(serial(REVOKED));
+            assert_eq!(rejection(&dialer, &ca.issue_with(serial(GOOD))), None);
             assert_eq!(
-                verdict(&dialer, &revoked),
+                rejection(&dialer, &revoked),
                 Some(ErrorKind::CertificateRevoked)
             );
         }
     }
 }
 
-/// What is left when an authority is signed anew: its old certificate, revoked, behind the chain.
+/// After a CA is reissued, its old, revoked certificate often remains at the end of chain files.
 #[test]
-fn a_reload_judged_certificates_that_the_path_does_not_need() {
-    let root = Authority::new("root");
+fn revocation_recheck_ignores_certificates_off_the_verified_path() {
+    let root = Ca::new("root");
     let issuing = root.intermediate("issuing", serial(GOOD));
     let old = root.intermediate("issuing", serial(REVOKED));
     let mut node = issuing.issue_with(serial(GOOD));
     node.chain.push_str(&old.pem());
-    let with = |lists: &[Source]| {
+    let with = |crls: &[Source]| {
         load(&Options {
-            revocation_lists: lists.to_vec(),
+            revocation_lists: crls.to_vec(),
             ..dialer_options(root.trust())
         })
     };
-    let lists = [root.revoke(&current()), issuing.revoke(&current())];
-    let pair = Pair::established(&with(&lists), &node.material());
-    assert_eq!(pair.dialer.filter.check_revocation(&with(&lists)), Ok(()));
-    // It still ends those whose path has been revoked since.
+    let crls = [root.revoke(&current()), issuing.revoke(&current())];
+    let pair = Pair::established(&with(&crls), &node.material());
+    assert_eq!(pair.dialer.filter.check_revocation(&with(&crls)), Ok(()));
+    // Revoking a CA that is on the path does fail the recheck.
     let mut list = current();
     list.revoked_certs[0].serial_number = GOOD.to_vec().into();
     let error = pair
@@ -147,13 +159,13 @@ fn a_reload_judged_certificates_that_the_path_does_not_need() {
 }
 
 #[test]
-fn one_odd_certificate_spoilt_a_trust_file() {
-    let authority = Authority::new("company");
-    let long = Authority::new_with("old", serial(&[17; 32]));
+fn unusable_certificates_in_a_trust_file_are_skipped_with_a_warning() {
+    let ca = Ca::new("company");
+    let long = Ca::new_with("old", serial(&[17; 32]));
     let junk = pem::encode(&pem::Pem::new("CERTIFICATE", vec![0x30, 0]));
-    let marked = format!("{junk}{}\u{feff}{}", long.pem(), authority.pem());
+    let marked = format!("{junk}{}\u{feff}{}", long.pem(), ca.pem());
     let dialer = load(&dialer_options(TrustSource::Source(bytes(&marked))));
-    assert_eq!(verdict(&dialer, &authority.issue()), None);
+    assert_eq!(rejection(&dialer, &ca.issue()), None);
     let [first, second] = dialer.warnings() else {
         panic!("{:?}", dialer.warnings());
     };
@@ -165,10 +177,10 @@ fn one_odd_certificate_spoilt_a_trust_file() {
 }
 
 #[test]
-fn a_spare_certificate_that_expired_kept_a_node_from_starting() {
-    let authority = Authority::new("root");
-    let mut node = authority.issue();
-    let spare = Authority::new_with("old", expired).pem();
+fn expired_extra_certificate_in_own_chain_is_only_a_warning() {
+    let ca = Ca::new("root");
+    let mut node = ca.issue();
+    let spare = Ca::new_with("old", expired).pem();
     node.chain = format!("{}{spare}", node.leaf);
     let material = node.material();
     assert!(
@@ -176,23 +188,23 @@ fn a_spare_certificate_that_expired_kept_a_node_from_starting() {
         "{:?}",
         material.warnings()
     );
-    assert_eq!(verdict(&trusting(&[&authority], &[]), &node), None);
+    assert_eq!(rejection(&trusting(&[&ca], &[]), &node), None);
 }
 
 #[test]
-fn a_node_opened_with_a_chain_that_no_peer_takes() {
-    let root = Authority::new("root");
+fn own_chain_with_more_than_six_intermediates_fails_to_load() {
+    let root = Ca::new("root");
     let mut below = vec![root.intermediate("0", |_| {})];
     for depth in 1..7 {
         below.push(below[depth - 1].intermediate(&depth.to_string(), |_| {}));
     }
     let with = |count: usize| {
         let mut node = below[count - 1].issue();
-        let issuers = below[..count].iter().rev().map(Authority::pem);
+        let issuers = below[..count].iter().rev().map(Ca::pem);
         node.chain = [node.leaf.clone()].into_iter().chain(issuers).collect();
         node
     };
-    assert_eq!(verdict(&trusting(&[&root], &[]), &with(6)), None);
+    assert_eq!(rejection(&trusting(&[&root], &[]), &with(6)), None);
     let error = Material::load(&with(7).options()).unwrap_err();
     assert!(
         error.to_string().contains("more than 6 intermediate CAs"),

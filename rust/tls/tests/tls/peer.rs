@@ -1,4 +1,4 @@
-//! Bare rustls connections: peers that do what a filter never would.
+//! Plain rustls connections, used as peers that can misbehave in ways that a filter cannot.
 
 use std::sync::Arc;
 
@@ -14,45 +14,46 @@ use rustls::{
 };
 use ztransport_tls::Filter;
 
-use crate::authority::{Authority, Node};
 use crate::pair::drain;
+use crate::pki::{Ca, Node};
 
-/// A dialer's configuration that trusts `authority` and offers `protocols`.
-pub(crate) fn client_config(authority: &Authority, protocols: &[&[u8]]) -> ClientConfig {
-    let mut config = trusting(authority).with_no_client_auth();
+/// A client configuration that trusts `ca` and offers `protocols` by ALPN.
+pub(crate) fn client_config(ca: &Ca, protocols: &[&[u8]]) -> ClientConfig {
+    let mut config = trusting(ca).with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
     config
 }
 
-/// A dialer that speaks zt/1, shows `shown`'s chain and has `held`'s key.
-pub(crate) fn client_config_showing(
-    authority: &Authority,
-    shown: &Node,
-    held: &Node,
+/// A `zt/1` client configuration that sends the chain of `presented` but signs with the key of
+/// `key_owner`.
+pub(crate) fn client_config_presenting(
+    ca: &Ca,
+    presented: &Node,
+    key_owner: &Node,
 ) -> ClientConfig {
-    let own = SingleCertAndKey::from(certified(shown, held));
-    let mut config = trusting(authority).with_client_cert_resolver(Arc::new(own));
+    let own = SingleCertAndKey::from(certified(presented, key_owner));
+    let mut config = trusting(ca).with_client_cert_resolver(Arc::new(own));
     config.alpn_protocols = vec![b"zt/1".to_vec()];
     config
 }
 
-/// A dialer that believes anybody, speaks zt/1 and shows `shown`.
-pub(crate) fn client_config_trusting_all(shown: &Node) -> ClientConfig {
-    let own = SingleCertAndKey::from(certified(shown, shown));
+/// A `zt/1` client configuration that accepts any server and sends the chain of `presented`.
+pub(crate) fn client_config_trusting_all(presented: &Node) -> ClientConfig {
+    let own = SingleCertAndKey::from(certified(presented, presented));
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
         .with_client_cert_resolver(Arc::new(own));
     config.alpn_protocols = vec![b"zt/1".to_vec()];
     config
 }
 
 #[derive(Debug)]
-struct Anybody;
+struct AcceptAnyCertificate;
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -90,22 +91,25 @@ impl ServerCertVerifier for Anybody {
     }
 }
 
-fn trusting(authority: &Authority) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+fn trusting(ca: &Ca) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     let mut roots = RootCertStore::empty();
-    roots.add(certificate(&authority.pem())).unwrap();
+    roots.add(certificate(&ca.pem())).unwrap();
     ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .with_root_certificates(roots)
 }
 
-/// The chain that `shown` shows behind its leaf, with `held`'s key.
-fn certified(shown: &Node, held: &Node) -> CertifiedKey {
-    let key = PrivateKeyDer::from_pem_slice(held.key.as_bytes()).unwrap();
+/// Pairs the chain of `presented` with the key of `key_owner`, which need not match.
+fn certified(presented: &Node, key_owner: &Node) -> CertifiedKey {
+    let key = PrivateKeyDer::from_pem_slice(key_owner.key.as_bytes()).unwrap();
     let key = provider().key_provider.load_private_key(key).unwrap();
-    let behind = shown.chain.strip_prefix(&shown.leaf).unwrap_or_default();
-    let rest = CertificateDer::pem_slice_iter(behind.as_bytes()).map(Result::unwrap);
-    let chain = std::iter::once(certificate(&shown.leaf)).chain(rest);
+    let issuers = presented
+        .chain
+        .strip_prefix(&presented.leaf)
+        .unwrap_or_default();
+    let rest = CertificateDer::pem_slice_iter(issuers.as_bytes()).map(Result::unwrap);
+    let chain = std::iter::once(certificate(&presented.leaf)).chain(rest);
     CertifiedKey::new(chain.collect(), key)
 }
 
@@ -113,17 +117,22 @@ pub(crate) fn dial(config: ClientConfig) -> ClientConnection {
     ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap()
 }
 
-/// A listener that shows `shown`'s certificate, has `held`'s key, and speaks `protocols`.
-pub(crate) fn listen(shown: &Node, held: &Node, protocols: &[&[u8]]) -> ServerConnection {
-    listen_with(&server_config(shown, held, protocols))
+/// A server that sends the chain of `presented`, signs with the key of `key_owner`, and accepts
+/// `protocols`.
+pub(crate) fn listen(presented: &Node, key_owner: &Node, protocols: &[&[u8]]) -> ServerConnection {
+    listen_with(&server_config(presented, key_owner, protocols))
 }
 
 pub(crate) fn listen_with(config: &Arc<ServerConfig>) -> ServerConnection {
     ServerConnection::new(config.clone()).unwrap()
 }
 
-pub(crate) fn server_config(shown: &Node, held: &Node, protocols: &[&[u8]]) -> Arc<ServerConfig> {
-    let own = certified(shown, held);
+pub(crate) fn server_config(
+    presented: &Node,
+    key_owner: &Node,
+    protocols: &[&[u8]],
+) -> Arc<ServerConfig> {
+    let own = certified(presented, key_owner);
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
@@ -133,7 +142,7 @@ pub(crate) fn server_config(shown: &Node, held: &Node, protocols: &[&[u8]]) -> A
     Arc::new(config)
 }
 
-/// Carries bytes until neither side has any. Returns the first error of each.
+/// Transfers bytes both ways until neither side has output. Returns the first error of each side.
 pub(crate) fn exchange(
     filter: &mut Filter,
     plain: &mut Vec<u8>,
@@ -142,7 +151,7 @@ pub(crate) fn exchange(
     let (mut ours, mut theirs) = (None, None);
     loop {
         let from_filter = drain(filter);
-        theirs = theirs.or(give(peer, &from_filter));
+        theirs = theirs.or(feed(peer, &from_filter));
         let from_peer = written(peer);
         if ours.is_none() {
             ours = filter.handle_input(&from_peer, plain).err();
@@ -153,7 +162,7 @@ pub(crate) fn exchange(
     }
 }
 
-pub(crate) fn give(peer: &mut Connection, mut bytes: &[u8]) -> Option<rustls::Error> {
+pub(crate) fn feed(peer: &mut Connection, mut bytes: &[u8]) -> Option<rustls::Error> {
     while !bytes.is_empty() {
         peer.read_tls(&mut bytes).unwrap();
         if let Err(error) = peer.process_new_packets() {
@@ -178,7 +187,7 @@ fn certificate(pem: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()
 }
 
-/// One cipher suite, so that a test can seal records with its key.
+/// A provider with only AES-128-GCM, so that tests can encrypt records with the extracted keys.
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = aws_lc_rs::default_provider();
     provider.cipher_suites = vec![aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256];

@@ -1,16 +1,17 @@
-//! What each profile asks of a certificate, and who is let in, seen from both ends.
+//! Certificate profiles and `allowed_identities`, in both TLS roles.
 
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose as Usage, KeyUsagePurpose, SanType};
 use ztransport_tls::{ClientAuth, ErrorKind, Material, Options, Profile};
 
-use crate::authority::{Authority, Node, bytes, dialer_options, load};
 use crate::pair::Pair;
+use crate::pki::{Ca, Node, bytes, dialer_options, load};
 
-/// Whom a peer of `profile` sees, as dialer and as listener, and what the other side is told.
-fn judgements(judging: &Options, judged: &Options) -> [(Option<ErrorKind>, Option<ErrorKind>); 2] {
-    let (judging, judged) = (load(judging), load(judged));
-    let mut dialling = Pair::new(&judging, &judged);
-    let mut listening = Pair::new(&judged, &judging);
+/// Runs `verifying` against `subject`, first as client and then as server. Returns the errors of
+/// the verifier and of its peer for each run.
+fn outcomes(verifying: &Options, subject: &Options) -> [(Option<ErrorKind>, Option<ErrorKind>); 2] {
+    let (verifying, subject) = (load(verifying), load(subject));
+    let mut dialling = Pair::new(&verifying, &subject);
+    let mut listening = Pair::new(&subject, &verifying);
     dialling.exchange();
     listening.exchange();
     [
@@ -25,21 +26,21 @@ fn judgements(judging: &Options, judged: &Options) -> [(Option<ErrorKind>, Optio
     ]
 }
 
-fn asking(authority: &Authority, profile: Profile, node: &Node) -> Options {
+fn mutual_tls(ca: &Ca, profile: Profile, node: &Node) -> Options {
     Options {
-        trust: vec![authority.trust()],
+        trust: vec![ca.trust()],
         client_auth: ClientAuth::Required,
         profile,
-        // Those who are judged have a judge without host names.
+        // The peers under test use the Zeebe profile, and must accept an SVID without host names.
         verify_hostname: profile != Profile::Zeebe,
         ..node.options()
     }
 }
 
-fn assert_judged(judging: &Options, judged: &Options, expected: Option<&ErrorKind>) {
-    for (decided, told) in judgements(judging, judged) {
-        assert_eq!(decided.as_ref(), expected);
-        assert_eq!(told.as_ref(), expected);
+fn assert_outcome(verifying: &Options, subject: &Options, expected: Option<&ErrorKind>) {
+    for (detected, alerted) in outcomes(verifying, subject) {
+        assert_eq!(detected.as_ref(), expected);
+        assert_eq!(alerted.as_ref(), expected);
     }
 }
 
@@ -60,39 +61,43 @@ fn svid(uris: &[&str]) -> impl FnOnce(&mut CertificateParams) {
 }
 
 #[test]
-fn strict_wants_both_usages_and_standard_does_not() {
-    let authority = Authority::new("ca");
-    let judge = authority.issue_with(strict);
-    let without_signature = authority.issue_with(|params| {
+fn only_the_strict_profile_requires_key_usage_and_extended_key_usage() {
+    let ca = Ca::new("ca");
+    let verifier = ca.issue_with(strict);
+    let without_signature = ca.issue_with(|params| {
         strict(params);
         params.key_usages = vec![KeyUsagePurpose::KeyEncipherment];
     });
-    let without_purpose = authority.issue_with(|params| {
+    let without_purpose = ca.issue_with(|params| {
         strict(params);
         params.extended_key_usages = Vec::new();
     });
-    for loose in [authority.issue(), without_signature, without_purpose] {
-        let judged = asking(&authority, Profile::Standard, &loose);
+    for loose in [ca.issue(), without_signature, without_purpose] {
+        let subject = mutual_tls(&ca, Profile::Standard, &loose);
         let wrong = Some(&ErrorKind::WrongKeyUsage);
-        assert_judged(&asking(&authority, Profile::Strict, &judge), &judged, wrong);
-        assert_judged(
-            &asking(&authority, Profile::Standard, &judge),
-            &judged,
+        assert_outcome(
+            &mutual_tls(&ca, Profile::Strict, &verifier),
+            &subject,
+            wrong,
+        );
+        assert_outcome(
+            &mutual_tls(&ca, Profile::Standard, &verifier),
+            &subject,
             None,
         );
     }
-    let sound = asking(&authority, Profile::Strict, &authority.issue_with(strict));
-    assert_judged(&asking(&authority, Profile::Strict, &judge), &sound, None);
+    let valid = mutual_tls(&ca, Profile::Strict, &ca.issue_with(strict));
+    assert_outcome(&mutual_tls(&ca, Profile::Strict, &verifier), &valid, None);
 }
 
 #[test]
-fn strict_refuses_an_unfit_leaf_of_its_own_and_wants_trust_named() {
-    let authority = Authority::new("ca");
-    let loose = asking(&authority, Profile::Strict, &authority.issue());
+fn strict_profile_checks_its_own_leaf_and_requires_explicit_trust() {
+    let ca = Ca::new("ca");
+    let loose = mutual_tls(&ca, Profile::Strict, &ca.issue());
     assert!(reason(&loose).contains("extended key usage"));
     let chain = Options {
         profile: Profile::Strict,
-        ..authority.issue_with(strict).options()
+        ..ca.issue_with(strict).options()
     };
     assert!(reason(&chain).contains("authorities to be named"));
 }
@@ -102,36 +107,36 @@ fn reason(options: &Options) -> String {
 }
 
 #[test]
-fn allowed_identities_hold_in_both_directions_and_for_both_ends() {
-    let authority = Authority::new("ca");
-    let judged = asking(&authority, Profile::Standard, &authority.issue());
-    let judge = |patterns: &[&str]| Options {
+fn allowed_identities_apply_to_both_clients_and_servers() {
+    let ca = Ca::new("ca");
+    let subject = mutual_tls(&ca, Profile::Standard, &ca.issue());
+    let verifier = |patterns: &[&str]| Options {
         allowed_identities: patterns.iter().map(ToString::to_string).collect(),
-        ..asking(&authority, Profile::Standard, &authority.issue())
+        ..mutual_tls(&ca, Profile::Standard, &ca.issue())
     };
     let outside = Some(&ErrorKind::IdentityNotAllowed);
-    assert_judged(&judge(&["localhost"]), &judged, None);
-    assert_judged(&judge(&["127.0.0.*"]), &judged, None);
-    assert_judged(&judge(&["*.example"]), &judged, outside);
-    assert_judged(&judge(&["!localhost"]), &judged, outside);
-    assert_judged(&judge(&["localhost", "!127.0.0.1"]), &judged, outside);
+    assert_outcome(&verifier(&["localhost"]), &subject, None);
+    assert_outcome(&verifier(&["127.0.0.*"]), &subject, None);
+    assert_outcome(&verifier(&["*.example"]), &subject, outside);
+    assert_outcome(&verifier(&["!localhost"]), &subject, outside);
+    assert_outcome(&verifier(&["localhost", "!127.0.0.1"]), &subject, outside);
     let text = {
-        let mut pair = Pair::new(&load(&judge(&["*.example"])), &load(&judged));
+        let mut pair = Pair::new(&load(&verifier(&["*.example"])), &load(&subject));
         pair.exchange();
         pair.dialer.error.unwrap().to_string()
     };
     assert!(text.contains("localhost, 127.0.0.1"), "{text}");
 }
 
-/// Who shows nothing is nobody on the list, whatever `client_auth` says.
+/// A client without a certificate cannot match the list, so `client_auth` is overridden.
 #[test]
-fn listener_with_a_list_wants_a_certificate() {
-    let authority = Authority::new("ca");
+fn allowed_identities_make_a_client_certificate_mandatory() {
+    let ca = Ca::new("ca");
     let listener = load(&Options {
         allowed_identities: vec!["localhost".to_owned()],
-        ..authority.issue().options()
+        ..ca.issue().options()
     });
-    let mut pair = Pair::new(&load(&dialer_options(authority.trust())), &listener);
+    let mut pair = Pair::new(&load(&dialer_options(ca.trust())), &listener);
     pair.exchange();
     let expected = Some(&ErrorKind::ClientCertificateRequired);
     assert_eq!(
@@ -141,15 +146,15 @@ fn listener_with_a_list_wants_a_certificate() {
 }
 
 #[test]
-fn spiffe_wants_one_id_of_its_own_trust_domain() {
-    let authority = Authority::new("ca");
-    let judge = authority.issue_with(svid(&["spiffe://ours/judge"]));
-    let judge = asking(&authority, Profile::Spiffe, &judge);
-    let judged = |uris: &[&str]| {
-        let node = authority.issue_with(svid(uris));
-        asking(&authority, Profile::Zeebe, &node)
+fn spiffe_profile_requires_exactly_one_id_in_its_trust_domain() {
+    let ca = Ca::new("ca");
+    let verifier = ca.issue_with(svid(&["spiffe://ours/verifier"]));
+    let verifier = mutual_tls(&ca, Profile::Spiffe, &verifier);
+    let subject = |uris: &[&str]| {
+        let node = ca.issue_with(svid(uris));
+        mutual_tls(&ca, Profile::Zeebe, &node)
     };
-    assert_judged(&judge, &judged(&["spiffe://ours/other"]), None);
+    assert_outcome(&verifier, &subject(&["spiffe://ours/other"]), None);
     let outside = Some(&ErrorKind::IdentityNotAllowed);
     for uris in [
         &["spiffe://away/other"][..],
@@ -157,50 +162,50 @@ fn spiffe_wants_one_id_of_its_own_trust_domain() {
         &["spiffe://ours/a", "spiffe://ours/b"],
         &["https://ours/a"],
     ] {
-        assert_judged(&judge, &judged(uris), outside);
+        assert_outcome(&verifier, &subject(uris), outside);
     }
-    let nobody = asking(&authority, Profile::Zeebe, &authority.issue_with(strict));
-    assert_judged(&judge, &nobody, outside);
+    let without_id = mutual_tls(&ca, Profile::Zeebe, &ca.issue_with(strict));
+    assert_outcome(&verifier, &without_id, outside);
     let named = Options {
         allowed_identities: vec!["spiffe://away/**".to_owned()],
-        ..judge
+        ..verifier
     };
-    assert_judged(&named, &judged(&["spiffe://away/other"]), None);
+    assert_outcome(&named, &subject(&["spiffe://away/other"]), None);
 }
 
 #[test]
 fn spiffe_refuses_signing_certificates_and_needs_a_domain() {
-    let authority = Authority::new("ca");
-    let judge = authority.issue_with(svid(&["spiffe://ours/judge"]));
-    let judge = asking(&authority, Profile::Spiffe, &judge);
-    let signing = authority.issue_with(|params| {
+    let ca = Ca::new("ca");
+    let verifier = ca.issue_with(svid(&["spiffe://ours/verifier"]));
+    let verifier = mutual_tls(&ca, Profile::Spiffe, &verifier);
+    let signing = ca.issue_with(|params| {
         svid(&["spiffe://ours/other"])(params);
         params.key_usages.push(KeyUsagePurpose::KeyCertSign);
     });
-    let judged = asking(&authority, Profile::Zeebe, &signing);
-    assert_judged(&judge, &judged, Some(&ErrorKind::WrongKeyUsage));
-    let nobody = Options {
+    let subject = mutual_tls(&ca, Profile::Zeebe, &signing);
+    assert_outcome(&verifier, &subject, Some(&ErrorKind::WrongKeyUsage));
+    let without_id = Options {
         profile: Profile::Spiffe,
-        ..dialer_options(authority.trust())
+        ..dialer_options(ca.trust())
     };
-    assert!(reason(&nobody).contains("trust domain"));
+    assert!(reason(&without_id).contains("trust domain"));
 }
 
-/// Path building takes an authority as it is handed over, whatever its dates.
+/// webpki does not check a trust anchor's validity period, so this crate must.
 #[test]
-fn expired_authority_vouches_for_nobody() {
-    let node = Node::self_signed(true, crate::authority::expired);
-    let minted = node.mint();
-    let judge = Authority::new("judge").issue();
-    let judging = load(&Options {
+fn leaf_of_an_expired_ca_is_refused() {
+    let node = Node::self_signed(true, crate::pki::expired);
+    let forged = node.forge();
+    let verifier = Ca::new("verifier").issue();
+    let verifying = load(&Options {
         trust: vec![ztransport_tls::TrustSource::Source(bytes(&node.leaf))],
-        ..judge.options()
+        ..verifier.options()
     });
-    let minted = Node {
-        chain: minted.leaf.clone(),
-        ..minted
+    let forged = Node {
+        chain: forged.leaf.clone(),
+        ..forged
     };
-    let mut pair = Pair::new(&judging, &minted.material());
+    let mut pair = Pair::new(&verifying, &forged.material());
     pair.exchange();
     assert_eq!(pair.dialer.kind(), Some(&ErrorKind::CertificateExpired));
 }

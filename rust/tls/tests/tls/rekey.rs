@@ -1,24 +1,24 @@
-//! Keys are replaced before they are used up, and nobody notices.
+//! Traffic keys are updated at their record limit, without affecting the data.
 
 use std::sync::Arc;
 
 use ztransport_tls::{Material, Options, RECORD_OVERHEAD_BYTES, RECORD_PLAINTEXT_BYTES_MAX};
 
-use crate::authority::{Authority, load};
 use crate::pair::{Pair, drain};
+use crate::pki::{Ca, load};
 
 const KEY_UPDATE_BYTES: usize = RECORD_OVERHEAD_BYTES + 5;
 
 fn rekeying(records: u64) -> Arc<Material> {
     load(&Options {
         rekey_records: records,
-        ..Authority::new("ca").issue().options()
+        ..Ca::new("ca").issue().options()
     })
 }
 
-/// T14, with a key life of 1,000 records.
+/// Sends 100,000 records with a limit of 1,000 per key.
 #[test]
-fn a_hundred_thousand_small_messages_over_a_hundred_keys_lose_nothing() {
+fn no_data_is_lost_across_a_hundred_key_updates() {
     let material = rekeying(1_000);
     let mut pair = Pair::established(&material, &material);
     let (mut carried, mut expected) = (0, 0_u32);
@@ -27,11 +27,11 @@ fn a_hundred_thousand_small_messages_over_a_hundred_keys_lose_nothing() {
             let number = round * 100 + message;
             pair.dialer.filter.seal(&number.to_be_bytes()).unwrap();
         }
-        // An answer now and then, so that the other direction's KeyUpdates travel too.
+        // Also send in the other direction, so that the server's KeyUpdates are exercised.
         pair.listener.filter.seal(&round.to_be_bytes()).unwrap();
         let records = drain(&mut pair.dialer.filter);
         carried += records.len();
-        pair.listener.take(&records);
+        pair.listener.receive(&records);
         pair.exchange();
         for number in pair.listener.plain.drain(..).collect::<Vec<_>>().chunks(4) {
             assert_eq!(number, expected.to_be_bytes());
@@ -40,15 +40,15 @@ fn a_hundred_thousand_small_messages_over_a_hundred_keys_lose_nothing() {
     }
     pair.assert_established();
     assert_eq!(expected, 100_000);
-    let answers = (0..1_000_u32).flat_map(u32::to_be_bytes);
-    assert!(pair.dialer.plain.into_iter().eq(answers));
-    // The last key is full and not replaced before it is needed again.
+    let replies = (0..1_000_u32).flat_map(u32::to_be_bytes);
+    assert!(pair.dialer.plain.into_iter().eq(replies));
+    // The last key has reached its limit, but is only updated before the next record.
     let sealed = 100_000 * (4 + RECORD_OVERHEAD_BYTES);
     assert_eq!(carried, sealed + 99 * KEY_UPDATE_BYTES);
 }
 
 #[test]
-fn one_large_message_may_need_many_keys() {
+fn one_large_message_can_span_several_key_updates() {
     let material = rekeying(2);
     let mut pair = Pair::established(&material, &material);
     let message: Vec<u8> = (0..20 * RECORD_PLAINTEXT_BYTES_MAX + 1)
@@ -63,9 +63,9 @@ fn one_large_message_may_need_many_keys() {
     assert_eq!(pair.listener.plain, message);
 }
 
-/// The smallest life there is: a KeyUpdate before every record but the first, both ways.
+/// With the lowest limit, a KeyUpdate precedes every record but the first, in both directions.
 #[test]
-fn a_key_for_every_record_works() {
+fn key_update_after_every_record_loses_no_data() {
     let material = rekeying(1);
     let mut pair = Pair::established(&material, &material);
     for round in 0..100_u8 {

@@ -3,31 +3,31 @@
 use rustls::{Connection, HandshakeKind};
 use ztransport_tls::{ClientAuth, ErrorKind, Filter, Options, TrustSource};
 
-use crate::authority::{Authority, bytes, dialer_options, load};
 use crate::pair::{Pair, drain};
 use crate::peer;
+use crate::pki::{Ca, bytes, dialer_options, load};
 
 #[test]
-fn listener_sends_no_ticket() {
-    let authority = Authority::new("ca");
-    let dialer = load(&dialer_options(authority.trust()));
-    let mut pair = Pair::new(&dialer, &authority.issue().material());
+fn server_sends_no_session_ticket() {
+    let ca = Ca::new("ca");
+    let dialer = load(&dialer_options(ca.trust()));
+    let mut pair = Pair::new(&dialer, &ca.issue().material());
     let hello = drain(&mut pair.dialer.filter);
-    pair.listener.take(&hello);
+    pair.listener.receive(&hello);
     let flight = drain(&mut pair.listener.filter);
-    pair.dialer.take(&flight);
+    pair.dialer.receive(&flight);
     let finished = drain(&mut pair.dialer.filter);
-    pair.listener.take(&finished);
+    pair.listener.receive(&finished);
     pair.assert_established();
     assert_eq!(pair.listener.filter.pending_bytes(), 0);
 }
 
-/// A dialer that would resume, with a store that outlives its connections, is never able to.
+/// The client's session store is shared by all three connections.
 #[test]
-fn eager_dialer_gets_a_full_handshake_every_time() {
-    let authority = Authority::new("ca");
-    let listening = authority.issue().material();
-    let config = peer::client_config(&authority, &[b"zt/1"]);
+fn client_with_resumption_enabled_always_gets_a_full_handshake() {
+    let ca = Ca::new("ca");
+    let listening = ca.issue().material();
+    let config = peer::client_config(&ca, &[b"zt/1"]);
     for _ in 0..3 {
         let mut listener = Filter::accept(&listening);
         let mut dialer = Connection::from(peer::dial(config.clone()));
@@ -41,12 +41,12 @@ fn eager_dialer_gets_a_full_handshake_every_time() {
     }
 }
 
-/// The listener issues tickets here; the dialer offers none of them back.
+/// This server issues tickets, but the client must never offer one.
 #[test]
-fn dialer_resumes_nothing_with_a_generous_listener() {
-    let authority = Authority::new("ca");
-    let node = authority.issue();
-    let dialling = load(&dialer_options(authority.trust()));
+fn client_ignores_session_tickets() {
+    let ca = Ca::new("ca");
+    let node = ca.issue();
+    let dialling = load(&dialer_options(ca.trust()));
     let config = peer::server_config(&node, &node, &[b"zt/1"]);
     for _ in 0..3 {
         let mut dialer = Filter::dial(&dialling, "localhost").unwrap();
@@ -57,17 +57,17 @@ fn dialer_resumes_nothing_with_a_generous_listener() {
     }
 }
 
-/// An authority that was removed is gone: a ticket from the time before opens nothing.
+/// The client holds a ticket from before its CA was removed from the trust store.
 #[test]
-fn a_removed_authority_cannot_be_resumed() {
-    let (old, new) = (Authority::new("old"), Authority::new("new"));
+fn session_ticket_does_not_bypass_the_removal_of_a_ca() {
+    let (old, new) = (Ca::new("old"), Ca::new("new"));
     let member = old.issue();
-    let config = peer::client_config_showing(&new, &member, &member);
-    let generous = new.issue();
-    let generous = peer::server_config(&generous, &generous, &[b"zt/1"]);
-    shake(
+    let config = peer::client_config_presenting(&new, &member, &member);
+    let ticket_issuer = new.issue();
+    let ticket_issuer = peer::server_config(&ticket_issuer, &ticket_issuer, &[b"zt/1"]);
+    obtain_tickets(
         &mut peer::dial(config.clone()).into(),
-        &mut peer::listen_with(&generous).into(),
+        &mut peer::listen_with(&ticket_issuer).into(),
     );
     let own = new.issue();
     for (trust, expected) in [
@@ -86,15 +86,15 @@ fn a_removed_authority_cannot_be_resumed() {
     }
 }
 
-/// Carries bytes between two bare connections until neither has any.
-fn shake(dialer: &mut Connection, listener: &mut Connection) {
+/// Completes a handshake between two rustls connections, and asserts that the client got a ticket.
+fn obtain_tickets(dialer: &mut Connection, listener: &mut Connection) {
     loop {
         let (there, back) = (peer::written(dialer), peer::written(listener));
         if there.is_empty() && back.is_empty() {
             break;
         }
-        assert_eq!(peer::give(listener, &there), None);
-        assert_eq!(peer::give(dialer, &back), None);
+        assert_eq!(peer::feed(listener, &there), None);
+        assert_eq!(peer::feed(dialer, &back), None);
     }
     let Connection::Client(dialer) = dialer else {
         unreachable!("it dials");

@@ -1,4 +1,4 @@
-//! C5: revoked certificates, and lists that cannot be believed.
+//! Revoked certificates, and expired, forged or scoped CRLs.
 
 use std::sync::atomic::Ordering;
 
@@ -8,10 +8,11 @@ use rcgen::{
 };
 use ztransport_tls::{ClientAuth, ErrorKind, Material, Options, Source};
 
-use crate::authority::{Authority, Node, load, running_clock};
 use crate::pair::Pair;
+use crate::pki::{Ca, Node, load, manual_clock};
 
-/// Its first bit is set, so its encoding begins with a zero byte.
+/// The serial number on the test CRLs. Its top bit is set, so its DER encoding has a leading zero
+/// byte.
 pub(crate) const REVOKED: &[u8] = &[0x81, 2, 3];
 pub(crate) const GOOD: &[u8] = &[0x82, 2, 3];
 
@@ -19,7 +20,7 @@ pub(crate) fn serial(number: &'static [u8]) -> impl FnOnce(&mut CertificateParam
     |params| params.serial_number = Some(SerialNumber::from_slice(number))
 }
 
-fn list(years: (i32, i32)) -> CertificateRevocationListParams {
+fn crl(years: (i32, i32)) -> CertificateRevocationListParams {
     CertificateRevocationListParams {
         this_update: date_time_ymd(years.0, 1, 1),
         next_update: date_time_ymd(years.1, 1, 1),
@@ -36,100 +37,93 @@ fn list(years: (i32, i32)) -> CertificateRevocationListParams {
 }
 
 pub(crate) fn current() -> CertificateRevocationListParams {
-    list((2001, 3000))
+    crl((2001, 3000))
 }
 
-fn judging(node: &Node, lists: Vec<Source>) -> Options {
+fn verifying(node: &Node, crls: Vec<Source>) -> Options {
     Options {
         client_auth: ClientAuth::Required,
-        revocation_lists: lists,
+        revocation_lists: crls,
         ..node.options()
     }
 }
 
-/// What both ends see, for the judging node as dialer and as listener.
-fn assert_judged(
-    judge: &Options,
-    judged: &Node,
-    decided: Option<&ErrorKind>,
-    told: Option<&ErrorKind>,
+/// Runs `verifier` against `subject` in both TLS roles. Asserts that it raises `detected`, and its
+/// peer `alerted`.
+fn assert_outcome(
+    verifier: &Options,
+    subject: &Node,
+    detected: Option<&ErrorKind>,
+    alerted: Option<&ErrorKind>,
 ) {
-    let (judge, judged) = (load(judge), judged.material());
-    let mut dialling = Pair::new(&judge, &judged);
+    let (verifier, subject) = (load(verifier), subject.material());
+    let mut dialling = Pair::new(&verifier, &subject);
     dialling.exchange();
     assert_eq!(
         (dialling.dialer.kind(), dialling.listener.kind()),
-        (decided, told)
+        (detected, alerted)
     );
-    let mut listening = Pair::new(&judged, &judge);
+    let mut listening = Pair::new(&subject, &verifier);
     listening.exchange();
     assert_eq!(
         (listening.listener.kind(), listening.dialer.kind()),
-        (decided, told)
+        (detected, alerted)
     );
 }
 
 #[test]
-fn a_revoked_leaf_is_refused_and_told_so() {
-    let authority = Authority::new("ca");
-    let judge = judging(
-        &authority.issue_with(serial(GOOD)),
-        vec![authority.revoke(&current())],
-    );
+fn revoked_leaf_is_refused_with_a_certificate_revoked_alert() {
+    let ca = Ca::new("ca");
+    let verifier = verifying(&ca.issue_with(serial(GOOD)), vec![ca.revoke(&current())]);
     let revoked = Some(&ErrorKind::CertificateRevoked);
-    assert_judged(
-        &judge,
-        &authority.issue_with(serial(REVOKED)),
-        revoked,
-        revoked,
-    );
-    assert_judged(&judge, &authority.issue_with(serial(GOOD)), None, None);
+    assert_outcome(&verifier, &ca.issue_with(serial(REVOKED)), revoked, revoked);
+    assert_outcome(&verifier, &ca.issue_with(serial(GOOD)), None, None);
 }
 
 #[test]
-fn a_revoked_leaf_known_by_its_bytes_is_refused_too() {
-    let authority = Authority::new("ca");
-    let known = authority.issue_with(serial(REVOKED));
-    let mut judge = judging(&authority.issue(), vec![authority.revoke(&current())]);
-    let trust = format!("{}{}", known.leaf, authority.pem());
-    judge.trust = vec![ztransport_tls::TrustSource::Source(
-        crate::authority::bytes(&trust),
-    )];
+fn revoked_leaf_is_refused_even_if_pinned() {
+    let ca = Ca::new("ca");
+    let known = ca.issue_with(serial(REVOKED));
+    let mut verifier = verifying(&ca.issue(), vec![ca.revoke(&current())]);
+    let trust = format!("{}{}", known.leaf, ca.pem());
+    verifier.trust = vec![ztransport_tls::TrustSource::Source(crate::pki::bytes(
+        &trust,
+    ))];
     let revoked = Some(&ErrorKind::CertificateRevoked);
-    assert_judged(&judge, &known, revoked, revoked);
+    assert_outcome(&verifier, &known, revoked, revoked);
 }
 
 #[test]
-fn a_leaf_that_no_list_covers_is_refused() {
-    let (authority, other) = (Authority::new("ca"), Authority::new("other"));
-    let judge = judging(&authority.issue(), vec![other.revoke(&current())]);
-    let material = load(&judge);
+fn leaf_that_no_crl_covers_is_refused() {
+    let (ca, other) = (Ca::new("ca"), Ca::new("other"));
+    let verifier = verifying(&ca.issue(), vec![other.revoke(&current())]);
+    let material = load(&verifier);
     assert!(material.warnings()[0].contains("not a trusted CA"));
-    let (unknown, told) = (ErrorKind::BadCertificate, ErrorKind::BadCertificate);
-    assert_judged(
-        &judge,
-        &authority.issue_with(serial(GOOD)),
+    let (unknown, alerted) = (ErrorKind::BadCertificate, ErrorKind::BadCertificate);
+    assert_outcome(
+        &verifier,
+        &ca.issue_with(serial(GOOD)),
         Some(&unknown),
-        Some(&told),
+        Some(&alerted),
     );
 }
 
 #[test]
-fn a_revoked_intermediate_takes_its_leaves_along() {
-    let root = Authority::new("root");
+fn leaf_of_a_revoked_intermediate_is_refused() {
+    let root = Ca::new("root");
     let good = root.intermediate("good", serial(GOOD));
     let bad = root.intermediate("bad", serial(REVOKED));
-    let of = |issuer: &Authority| issuer.revoke(&current());
-    let mut judge = judging(&root.issue(), vec![of(&root), of(&good), of(&bad)]);
-    judge.trust = vec![root.trust()];
+    let of = |issuer: &Ca| issuer.revoke(&current());
+    let mut verifier = verifying(&root.issue(), vec![of(&root), of(&good), of(&bad)]);
+    verifier.trust = vec![root.trust()];
     let revoked = Some(&ErrorKind::CertificateRevoked);
-    let trusting = |issuer: &Authority, expected| {
+    let trusting = |issuer: &Ca, expected| {
         let node = issuer.issue_with(serial(GOOD));
-        let judged = load(&Options {
+        let subject = load(&Options {
             trust: vec![root.trust()],
             ..node.options()
         });
-        let mut pair = Pair::new(&load(&judge), &judged);
+        let mut pair = Pair::new(&load(&verifier), &subject);
         pair.exchange();
         assert_eq!(
             (pair.dialer.kind(), pair.listener.kind()),
@@ -140,21 +134,18 @@ fn a_revoked_intermediate_takes_its_leaves_along() {
     trusting(&bad, revoked);
 }
 
-/// A list that was good when it was loaded may run out while the node runs.
+/// A CRL that was current at load time can expire while the node runs.
 #[test]
-fn a_list_that_has_run_out_covers_nobody() {
-    let authority = Authority::new("ca");
-    let (clock, now) = running_clock(1_000_000_000);
-    let mut judge = judging(
-        &authority.issue(),
-        vec![authority.revoke(&list((2001, 2002)))],
-    );
-    judge.clock = clock;
-    let material = load(&judge);
-    let judged = authority.issue_with(serial(GOOD)).material();
-    Pair::established(&material, &judged);
+fn handshake_fails_once_the_crl_has_expired() {
+    let ca = Ca::new("ca");
+    let (clock, now) = manual_clock(1_000_000_000);
+    let mut verifier = verifying(&ca.issue(), vec![ca.revoke(&crl((2001, 2002)))]);
+    verifier.clock = clock;
+    let material = load(&verifier);
+    let subject = ca.issue_with(serial(GOOD)).material();
+    Pair::established(&material, &subject);
     now.store(1_100_000_000, Ordering::Relaxed);
-    let mut pair = Pair::new(&material, &judged);
+    let mut pair = Pair::new(&material, &subject);
     pair.exchange();
     let error = pair.dialer.error.unwrap();
     assert_eq!(*error.kind(), ErrorKind::BadCertificate);
@@ -162,36 +153,34 @@ fn a_list_that_has_run_out_covers_nobody() {
 }
 
 #[test]
-fn lists_are_checked_when_loaded() {
-    let (authority, namesake) = (Authority::new("ca"), Authority::new("ca"));
-    let node = authority.issue();
+fn expired_forged_or_malformed_crls_fail_to_load() {
+    let (ca, same_name) = (Ca::new("ca"), Ca::new("ca"));
+    let node = ca.issue();
     for (source, words) in [
-        (authority.revoke(&list((2001, 2002))), "expired at"),
-        (namesake.revoke(&current()), "did not sign"),
-        (
-            crate::authority::bytes(&node.leaf),
-            "no PEM section X509 CRL",
-        ),
+        (ca.revoke(&crl((2001, 2002))), "expired at"),
+        (same_name.revoke(&current()), "did not sign"),
+        (crate::pki::bytes(&node.leaf), "no PEM section X509 CRL"),
         (Source::Bytes(vec![0x30, 0]), "malformed"),
     ] {
-        let error = Material::load(&judging(&node, vec![source])).unwrap_err();
+        let error = Material::load(&verifying(&node, vec![source])).unwrap_err();
         assert!(error.to_string().contains(words), "{error}");
         assert!(error.to_string().starts_with("crl_paths"), "{error}");
     }
 }
 
-/// A list that says it stands for one place covers those who name that place, among others too.
+/// A CRL with an issuing distribution point covers the certificates that list that URI, even among
+/// others.
 #[test]
-fn lists_of_several_distribution_points_cover_who_names_them() {
+fn scoped_crl_covers_only_certificates_with_its_distribution_point() {
     const POINTS: [&str; 3] = [
         "http://a.example/1",
         "http://a.example/2",
         "http://b.example",
     ];
-    let authority = Authority::new("ca");
+    let ca = Ca::new("ca");
     let naming = |number, points: &[&str]| {
         let uris = points.iter().map(|point| (*point).to_owned()).collect();
-        authority.issue_with(|params| {
+        ca.issue_with(|params| {
             serial(number)(params);
             params.crl_distribution_points = vec![CrlDistributionPoint { uris }];
         })
@@ -203,12 +192,12 @@ fn lists_of_several_distribution_points_cover_who_names_them() {
         },
         scope: None,
     });
-    let judge = judging(&naming(GOOD, &POINTS), vec![authority.revoke(&scoped)]);
+    let verifier = verifying(&naming(GOOD, &POINTS), vec![ca.revoke(&scoped)]);
     let revoked = Some(&ErrorKind::CertificateRevoked);
-    assert_judged(&judge, &naming(REVOKED, &POINTS), revoked, revoked);
-    assert_judged(&judge, &naming(GOOD, &POINTS), None, None);
+    assert_outcome(&verifier, &naming(REVOKED, &POINTS), revoked, revoked);
+    assert_outcome(&verifier, &naming(GOOD, &POINTS), None, None);
     let unknown = Some(&ErrorKind::BadCertificate);
     for number in [GOOD, REVOKED] {
-        assert_judged(&judge, &naming(number, &POINTS[2..]), unknown, unknown);
+        assert_outcome(&verifier, &naming(number, &POINTS[2..]), unknown, unknown);
     }
 }

@@ -1,14 +1,15 @@
-//! T11: the outcome does not depend on how the stream is cut.
+//! The outcome must not depend on how the byte stream is split into reads.
 
 use std::sync::Arc;
 
 use ztransport_tls::{ClientAuth, ErrorKind, Filter, Material, Options};
 
-use crate::authority::{Authority, load};
 use crate::pair::{End, Pair, drain};
 use crate::peer;
+use crate::pki::{Ca, load};
 
-/// What can be compared between two handshakes: keys and random bytes differ, lengths do not.
+/// The deterministic results of a handshake. Keys and random bytes differ between runs, but lengths
+/// do not.
 #[derive(Debug, PartialEq)]
 struct Outcome {
     error: Option<ErrorKind>,
@@ -19,7 +20,7 @@ struct Outcome {
 
 fn outcome(end: &mut End, pieces: &[&[u8]]) -> Outcome {
     for piece in pieces {
-        end.take(piece);
+        end.receive(piece);
     }
     Outcome {
         written_bytes: drain(&mut end.filter).len(),
@@ -45,8 +46,8 @@ fn assert_same_for_every_split(stream: &[u8], mut outcome: impl FnMut(&[&[u8]]) 
 
 #[test]
 fn client_hello_split_anywhere_has_the_same_outcome() {
-    let authority = Authority::new("ca");
-    let node = authority.issue();
+    let ca = Ca::new("ca");
+    let node = ca.issue();
     let listening = node.material();
     let classical = load(&Options {
         groups: vec!["X25519".to_owned()],
@@ -54,11 +55,14 @@ fn client_hello_split_anywhere_has_the_same_outcome() {
     });
     let mut hybrid = Filter::dial(&listening, "localhost").unwrap();
     let mut classical = Filter::dial(&classical, "localhost").unwrap();
-    let mut silent = peer::dial(peer::client_config(&authority, &[])).into();
+    let mut without_alpn = peer::dial(peer::client_config(&ca, &[])).into();
     let recorded = [
         (drain(&mut hybrid), None),
         (drain(&mut classical), None),
-        (peer::written(&mut silent), Some(ErrorKind::ALPNRefused)),
+        (
+            peer::written(&mut without_alpn),
+            Some(ErrorKind::ALPNRefused),
+        ),
     ];
     for (hello, error) in recorded {
         assert_eq!(accept_hello(&listening, &[&hello]).error, error);
@@ -66,10 +70,10 @@ fn client_hello_split_anywhere_has_the_same_outcome() {
     }
 }
 
-/// The hello in records of one byte each.
+/// Fragments the ClientHello into records of one byte each.
 #[test]
 fn client_hello_in_tiny_records_has_the_same_outcome() {
-    let listening = Authority::new("ca").issue().material();
+    let listening = Ca::new("ca").issue().material();
     let mut dialer = Filter::dial(&listening, "localhost").unwrap();
     let hello = drain(&mut dialer);
     let records: Vec<u8> = hello[5..]
@@ -80,20 +84,20 @@ fn client_hello_in_tiny_records_has_the_same_outcome() {
     assert_eq!(accept_hello(&listening, &[&records]), expected);
 }
 
-/// The dialer's certificate, its Finished and the first frame behind it, in one flight.
+/// The client's second flight holds its certificate, its Finished and the first application data.
 #[test]
 fn second_flight_split_anywhere_has_the_same_outcome() {
     let material = load(&Options {
         client_auth: ClientAuth::Required,
-        ..Authority::new("ca").issue().options()
+        ..Ca::new("ca").issue().options()
     });
     let second_flight = || {
         let mut pair = Pair::new(&material, &material);
         pair.dialer.filter.seal(b"first frame").unwrap();
         let hello = drain(&mut pair.dialer.filter);
-        pair.listener.take(&hello);
+        pair.listener.receive(&hello);
         let flight = drain(&mut pair.listener.filter);
-        pair.dialer.take(&flight);
+        pair.dialer.receive(&flight);
         let stream = drain(&mut pair.dialer.filter);
         (pair, stream)
     };
@@ -112,10 +116,10 @@ fn second_flight_split_anywhere_has_the_same_outcome() {
     assert_eq!(outcome(&mut pair.listener, &bytes), expected);
 }
 
-/// Records of every size class, in pieces of many sizes.
+/// Sends records around the maximum size, and reads them in pieces of many sizes.
 #[test]
-fn data_cut_anyhow_is_the_same_data() {
-    let material = Authority::new("ca").issue().material();
+fn decrypted_data_does_not_depend_on_read_sizes() {
+    let material = Ca::new("ca").issue().material();
     let mut pair = Pair::established(&material, &material);
     let message: Vec<u8> = (0..100_000).map(|index| (index % 241) as u8).collect();
     for piece in [1, 2, 5, 4_095, 4_096, 4_097, 16_406, 16_407, 1 << 20] {
@@ -124,7 +128,7 @@ fn data_cut_anyhow_is_the_same_data() {
         }
         let stream = drain(&mut pair.dialer.filter);
         for cut in stream.chunks(piece) {
-            pair.listener.take(cut);
+            pair.listener.receive(cut);
         }
         assert_eq!(pair.listener.error, None);
         let mut rest = &std::mem::take(&mut pair.listener.plain)[..];

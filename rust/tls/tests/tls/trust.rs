@@ -1,4 +1,4 @@
-//! Who is believed, and that nobody else is.
+//! The trust store: which certificates act as trust anchors, and which only as pins.
 
 use std::sync::Arc;
 
@@ -6,13 +6,11 @@ use rcgen::ExtendedKeyUsagePurpose;
 use ztransport_tls::{ClientAuth, ErrorKind, Filter, Material, TrustSource};
 use ztransport_tls::{Options, Session};
 
-use crate::authority::{
-    Authority, Node, bytes, dialer_options, expired, load, named_otherwise, not_yet_valid,
-};
 use crate::pair::Pair;
 use crate::peer;
+use crate::pki::{Ca, Node, bytes, dialer_options, expired, load, not_yet_valid, other_host_name};
 
-/// A node that trusts exactly the certificates in `trust` and wants one from its dialers.
+/// A node that trusts exactly the certificates in `trust` and requires client certificates.
 fn trusting(node: &Node, trust: &str) -> Arc<Material> {
     load(&Options {
         trust: vec![TrustSource::Source(bytes(trust))],
@@ -21,13 +19,13 @@ fn trusting(node: &Node, trust: &str) -> Arc<Material> {
     })
 }
 
-/// How a node that trusts `trust` judges `presented`, as dialer and as listener.
-fn judgements(trust: &str, presented: &Node) -> [Result<Session, ErrorKind>; 2] {
-    let judge = Authority::new("judge").issue();
-    let judging = trusting(&judge, trust);
-    let judged = trusting(presented, &judge.leaf);
-    let mut dialling = Pair::new(&judging, &judged);
-    let mut listening = Pair::new(&judged, &judging);
+/// The results of verifying `presented` against `trust`, as client and as server.
+fn outcomes(trust: &str, presented: &Node) -> [Result<Session, ErrorKind>; 2] {
+    let verifier = Ca::new("verifier").issue();
+    let verifying = trusting(&verifier, trust);
+    let subject = trusting(presented, &verifier.leaf);
+    let mut dialling = Pair::new(&verifying, &subject);
+    let mut listening = Pair::new(&subject, &verifying);
     dialling.exchange();
     listening.exchange();
     [dialling.dialer, listening.listener].map(|end| match end.error {
@@ -37,106 +35,105 @@ fn judgements(trust: &str, presented: &Node) -> [Result<Session, ErrorKind>; 2] 
 }
 
 fn assert_refused(trust: &str, presented: &Node, expected: &ErrorKind) {
-    for judgement in judgements(trust, presented) {
-        assert_eq!(judgement.as_ref().err(), Some(expected), "{judgement:?}");
+    for outcome in outcomes(trust, presented) {
+        assert_eq!(outcome.as_ref().err(), Some(expected), "{outcome:?}");
     }
 }
 
 fn assert_accepted(trust: &str, presented: &Node) {
-    for judgement in judgements(trust, presented) {
-        assert!(judgement.unwrap().identity.is_some());
+    for outcome in outcomes(trust, presented) {
+        assert!(outcome.unwrap().identity.is_some());
     }
 }
 
-/// webpki would take the leaf for an anchor, and then believe what its key signed.
+/// webpki alone would accept the leaf as a trust anchor, and with it anything that its key signs.
 #[test]
-fn a_nodes_key_must_not_be_able_to_mint_a_peer() {
-    let authority = Authority::new("ca");
-    for node in [authority.issue(), Node::self_signed(false, |_| {})] {
+fn pinned_leaf_cannot_issue_certificates() {
+    let ca = Ca::new("ca");
+    for node in [ca.issue(), Node::self_signed(false, |_| {})] {
         assert_accepted(&node.leaf, &node);
-        assert_refused(&node.leaf, &node.mint(), &ErrorKind::UntrustedIssuer);
+        assert_refused(&node.leaf, &node.forge(), &ErrorKind::UntrustedIssuer);
     }
 }
 
-/// The leaf is a proper one here, its issuer trusted; only its CA flag stands against it.
+/// The signing leaf has a valid path. Only its missing CA flag makes the forgery invalid.
 #[test]
-fn a_leaf_below_a_trusted_authority_issues_nothing() {
-    let authority = Authority::new("ca");
-    let forged = authority.issue().mint();
-    assert_refused(&authority.pem(), &forged, &ErrorKind::UntrustedIssuer);
+fn leaf_of_a_trusted_ca_cannot_issue_certificates() {
+    let ca = Ca::new("ca");
+    let forged = ca.issue().forge();
+    assert_refused(&ca.pem(), &forged, &ErrorKind::UntrustedIssuer);
 }
 
 #[test]
-fn ones_own_leaf_never_becomes_an_anchor_even_with_ca_true() {
+fn own_leaf_is_never_a_trust_anchor_even_with_ca_true() {
     let own = Node::self_signed(true, |_| {});
     for trust in [TrustSource::Chain, TrustSource::Source(bytes(&own.leaf))] {
-        let judging = load(&Options {
+        let verifying = load(&Options {
             trust: vec![trust],
             client_auth: ClientAuth::Required,
             ..own.options()
         });
-        Pair::established(&judging, &judging);
-        let forged = trusting(&own.mint(), &own.leaf);
-        let mut dialling = Pair::new(&judging, &forged);
+        Pair::established(&verifying, &verifying);
+        let forged = trusting(&own.forge(), &own.leaf);
+        let mut dialling = Pair::new(&verifying, &forged);
         dialling.exchange();
         assert_eq!(dialling.dialer.kind(), Some(&ErrorKind::UntrustedIssuer));
-        let mut listening = Pair::new(&forged, &judging);
+        let mut listening = Pair::new(&forged, &verifying);
         listening.exchange();
         assert_eq!(listening.listener.kind(), Some(&ErrorKind::UntrustedIssuer));
     }
 }
 
 #[test]
-fn authority_in_ones_own_chain_is_an_anchor() {
-    let authority = Authority::new("ca");
-    Pair::established(&authority.issue().material(), &authority.issue().material());
+fn ca_in_own_chain_is_trusted_by_default() {
+    let ca = Ca::new("ca");
+    Pair::established(&ca.issue().material(), &ca.issue().material());
 }
 
-/// Without the root: the intermediate that both chains end with is enough.
 #[test]
-fn leaves_of_one_intermediate_meet() {
-    let middle = Authority::new("root").intermediate("middle", |_| {});
+fn nodes_of_one_intermediate_trust_each_other_without_the_root() {
+    let middle = Ca::new("root").intermediate("middle", |_| {});
     Pair::established(&middle.issue().material(), &middle.issue().material());
 }
 
 #[test]
-fn authority_in_a_trust_file_of_many_is_an_anchor() {
-    let (one, other) = (Authority::new("one"), Authority::new("other"));
+fn every_ca_in_a_trust_file_is_a_trust_anchor() {
+    let (one, other) = (Ca::new("one"), Ca::new("other"));
     let trust = format!("{}{}{}", one.issue().leaf, other.pem(), one.pem());
     assert_accepted(&trust, &one.issue());
     assert_accepted(&trust, &other.issue());
     assert_refused(
         &trust,
-        &Authority::new("third").issue(),
+        &Ca::new("third").issue(),
         &ErrorKind::UntrustedIssuer,
     );
 }
 
 #[test]
-fn known_leaf_is_accepted_without_issuer_and_whatever_its_name() {
+fn pinned_leaf_needs_no_issuer_or_matching_host_name() {
     for node in [
         Node::self_signed(false, |_| {}),
         Node::self_signed(true, |_| {}),
-        Node::self_signed(false, named_otherwise),
-        Node::self_signed(true, named_otherwise),
-        Authority::new("stranger").issue_with(named_otherwise),
+        Node::self_signed(false, other_host_name),
+        Node::self_signed(true, other_host_name),
+        Ca::new("unrelated").issue_with(other_host_name),
     ] {
         assert_accepted(&node.leaf, &node);
     }
 }
 
 #[test]
-fn known_leaf_must_still_be_valid_now() {
-    for is_authority in [false, true] {
-        let node = Node::self_signed(is_authority, expired);
+fn pinned_leaf_must_be_within_its_validity_period() {
+    for is_ca in [false, true] {
+        let node = Node::self_signed(is_ca, expired);
         assert_refused(&node.leaf, &node, &ErrorKind::CertificateExpired);
-        let node = Node::self_signed(is_authority, not_yet_valid);
+        let node = Node::self_signed(is_ca, not_yet_valid);
         assert_refused(&node.leaf, &node, &ErrorKind::CertificateNotYetValid);
     }
 }
 
 #[test]
-fn known_leaf_must_still_be_for_this_use() {
+fn pinned_leaf_must_have_the_right_extended_key_usage() {
     let node = Node::self_signed(false, |params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::EmailProtection];
     });
@@ -148,24 +145,23 @@ fn known_leaf_must_still_be_for_this_use() {
 }
 
 #[test]
-fn known_leaf_must_still_prove_its_key() {
-    for is_authority in [false, true] {
-        let known = Node::self_signed(is_authority, |_| {});
+fn pinned_leaf_must_prove_possession_of_its_key() {
+    for is_ca in [false, true] {
+        let pinned = Node::self_signed(is_ca, |_| {});
         let impostor = Node::self_signed(false, |_| {});
-        let trust = TrustSource::Source(bytes(&known.leaf));
+        let trust = TrustSource::Source(bytes(&pinned.leaf));
         let mut dialer = Filter::dial(&load(&dialer_options(trust)), "localhost").unwrap();
-        let mut listener = peer::listen(&known, &impostor, &[b"zt/1"]).into();
+        let mut listener = peer::listen(&pinned, &impostor, &[b"zt/1"]).into();
         let (error, _) = peer::exchange(&mut dialer, &mut Vec::new(), &mut listener);
         assert_eq!(*error.unwrap().kind(), ErrorKind::BadCertificate);
         assert!(dialer.is_handshaking());
     }
 }
 
-/// The same key under other bytes is another certificate.
 #[test]
-fn known_leaf_is_known_by_all_its_bytes() {
-    let known = Node::self_signed(false, |_| {});
-    let mut renamed = known.mint();
+fn pin_does_not_match_another_certificate_with_the_same_subject_alt_names() {
+    let pinned = Node::self_signed(false, |_| {});
+    let mut renamed = pinned.forge();
     renamed.chain.clone_from(&renamed.leaf);
-    assert_refused(&known.leaf, &renamed, &ErrorKind::UntrustedIssuer);
+    assert_refused(&pinned.leaf, &renamed, &ErrorKind::UntrustedIssuer);
 }

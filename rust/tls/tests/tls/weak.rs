@@ -1,4 +1,4 @@
-//! C9: keys and signatures too weak to believe, shown in a handshake, to dialers and to listeners.
+//! Weak keys and signatures are rejected in the handshake, in both TLS roles.
 
 use rcgen::{
     KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ECDSA_P521_SHA512, PKCS_ED25519,
@@ -7,10 +7,10 @@ use rcgen::{
 use rustls::Connection;
 use ztransport_tls::{ClientAuth, ErrorKind, Filter, Options, TrustSource};
 
-use crate::authority::{Authority, Node, bytes, load};
 use crate::craft::{ALGORITHM, PUBLIC_KEY, algorithm, element, public_key, replaced, sequence};
 use crate::pair::Pair;
 use crate::peer;
+use crate::pki::{Ca, Node, bytes, load};
 
 const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1];
 const SHA1_WITH_RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 5];
@@ -21,7 +21,8 @@ const DSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x38, 4, 1];
 const ED448: &[u8] = &[0x2b, 0x65, 0x71];
 const NULL: &[u8] = &[5, 0];
 
-/// An RSA key whose modulus has so many bits; nobody will get as far as to use it.
+/// Encodes an RSA public key with a modulus of `bits` bits. It is not a real key, since it is
+/// rejected before use.
 fn rsa(bits: usize, exponent: &[u8]) -> Vec<u8> {
     let mut modulus = vec![0xff; bits.div_ceil(8)];
     modulus[0] >>= bits.next_multiple_of(8) - bits;
@@ -32,53 +33,58 @@ fn rsa(bits: usize, exponent: &[u8]) -> Vec<u8> {
     public_key(&algorithm(RSA, NULL), &numbers)
 }
 
-/// What a node that trusts the authority, or the leaf itself, says of it in either role.
-fn verdicts(authority: &Authority, shown: &Node) -> Vec<(ErrorKind, String)> {
+/// The errors for `presented` in both TLS roles, with only its CA trusted and with the leaf also
+/// pinned.
+fn rejections(ca: &Ca, presented: &Node) -> Vec<(ErrorKind, String)> {
     let trusts = [
-        authority.trust(),
-        TrustSource::Source(bytes(&format!("{}{}", shown.leaf, authority.pem()))),
+        ca.trust(),
+        TrustSource::Source(bytes(&format!("{}{}", presented.leaf, ca.pem()))),
     ];
-    let as_listener = trusts.iter().map(|trust| dialled(authority, trust, shown));
-    let as_dialer = trusts.iter().map(|trust| dialling(authority, trust, shown));
+    let as_listener = trusts.iter().map(|trust| dialled(ca, trust, presented));
+    let as_dialer = trusts.iter().map(|trust| dialling(ca, trust, presented));
     as_listener.chain(as_dialer).collect()
 }
 
-fn judge(authority: &Authority, trust: &TrustSource) -> Options {
+fn verifier(ca: &Ca, trust: &TrustSource) -> Options {
     Options {
         trust: vec![trust.clone()],
         client_auth: ClientAuth::Required,
-        ..authority.issue().options()
+        ..ca.issue().options()
     }
 }
 
-fn dialled(authority: &Authority, trust: &TrustSource, shown: &Node) -> (ErrorKind, String) {
-    let filter = Filter::dial(&load(&judge(authority, trust)), "localhost").unwrap();
-    verdict(filter, peer::listen(shown, shown, &[b"zt/1"]).into())
+fn dialled(ca: &Ca, trust: &TrustSource, presented: &Node) -> (ErrorKind, String) {
+    let filter = Filter::dial(&load(&verifier(ca, trust)), "localhost").unwrap();
+    rejection(
+        filter,
+        peer::listen(presented, presented, &[b"zt/1"]).into(),
+    )
 }
 
-fn dialling(authority: &Authority, trust: &TrustSource, shown: &Node) -> (ErrorKind, String) {
-    let filter = Filter::accept(&load(&judge(authority, trust)));
-    let config = peer::client_config_showing(authority, shown, shown);
-    verdict(filter, peer::dial(config).into())
+fn dialling(ca: &Ca, trust: &TrustSource, presented: &Node) -> (ErrorKind, String) {
+    let filter = Filter::accept(&load(&verifier(ca, trust)));
+    let config = peer::client_config_presenting(ca, presented, presented);
+    rejection(filter, peer::dial(config).into())
 }
 
-fn verdict(mut filter: Filter, mut peer: Connection) -> (ErrorKind, String) {
-    let (error, told) = peer::exchange(&mut filter, &mut Vec::new(), &mut peer);
-    let error = error.expect("it was let in");
-    assert!(told.is_some(), "the peer is told");
+fn rejection(mut filter: Filter, mut peer: Connection) -> (ErrorKind, String) {
+    let (error, alerted) = peer::exchange(&mut filter, &mut Vec::new(), &mut peer);
+    let error = error.expect("the handshake must fail");
+    assert!(alerted.is_some(), "the peer must get an alert");
     (error.kind().clone(), error.to_string())
 }
 
-/// The certificate says a weak key; what signs the handshake is another, sound one.
-fn with_key(authority: &Authority, key: &[u8]) -> Node {
-    let mut node = authority.issue();
-    node.leaf = replaced(&node.leaf, PUBLIC_KEY, key, authority.key());
+/// Issues a certificate for the weak `key`. The node signs the handshake with a different, valid
+/// key.
+fn with_key(ca: &Ca, key: &[u8]) -> Node {
+    let mut node = ca.issue();
+    node.leaf = replaced(&node.leaf, PUBLIC_KEY, key, ca.key());
     node
 }
 
 #[test]
 fn weak_keys_are_refused_in_the_handshake() {
-    let authority = Authority::new("ca");
+    let ca = Ca::new("ca");
     let p192 = algorithm(EC, &element(6, P192));
     for (key, words) in [
         (rsa(1024, &[1, 0, 1]), "1024 bits"),
@@ -88,34 +94,33 @@ fn weak_keys_are_refused_in_the_handshake() {
         (public_key(&algorithm(DSA, NULL), &[2; 20]), "neither RSA"),
         (public_key(&algorithm(ED448, &[]), &[7; 57]), "neither RSA"),
     ] {
-        for (kind, text) in verdicts(&authority, &with_key(&authority, &key)) {
+        for (kind, text) in rejections(&ca, &with_key(&ca, &key)) {
             assert_eq!(kind, ErrorKind::BadCertificate, "{words}: {text}");
             assert!(text.contains(words), "{words}: {text}");
         }
     }
 }
 
-/// Below an authority path building refuses the algorithm; a leaf known by its bytes is not
-/// verified by it, and refused all the same.
+/// webpki rejects the algorithm on a path. A pinned leaf bypasses webpki, and must be rejected too.
 #[test]
 fn signatures_with_sha_1_are_refused_in_the_handshake() {
-    let authority = Authority::new("ca");
+    let ca = Ca::new("ca");
     for old in [
         algorithm(SHA1_WITH_RSA, NULL),
         algorithm(SHA1_WITH_ECDSA, &[]),
     ] {
-        let mut node = authority.issue();
-        node.leaf = replaced(&node.leaf, ALGORITHM, &old, authority.key());
-        for (kind, text) in verdicts(&authority, &node) {
+        let mut node = ca.issue();
+        node.leaf = replaced(&node.leaf, ALGORITHM, &old, ca.key());
+        for (kind, text) in rejections(&ca, &node) {
             assert_eq!(kind, ErrorKind::BadCertificate, "{text}");
         }
     }
 }
 
 #[test]
-fn sound_keys_of_every_kind_are_accepted() {
-    let authority = Authority::new("ca");
-    let judge = load(&judge(&authority, &authority.trust()));
+fn strong_keys_of_every_supported_algorithm_are_accepted() {
+    let ca = Ca::new("ca");
+    let verifier = load(&verifier(&ca, &ca.trust()));
     for kind in [
         &PKCS_ED25519,
         &PKCS_ECDSA_P256_SHA256,
@@ -124,8 +129,8 @@ fn sound_keys_of_every_kind_are_accepted() {
         &PKCS_RSA_SHA256,
     ] {
         let key = KeyPair::generate_for(kind).unwrap();
-        let node = authority.issue_to(&key, |_| {}).material();
-        Pair::established(&judge, &node);
-        Pair::established(&node, &judge);
+        let node = ca.issue_to(&key, |_| {}).material();
+        Pair::established(&verifier, &node);
+        Pair::established(&node, &verifier);
     }
 }

@@ -1,36 +1,36 @@
-//! C10: who shows nothing, who shows what is not his, and who is not let in are told apart.
+//! The reasons for which a server rejects a client's authentication.
 
 use ztransport_tls::{ClientAuth, Error, ErrorKind, Filter, Options};
 
-use crate::authority::{Authority, load};
 use crate::peer;
+use crate::pki::{Ca, load};
 
 #[test]
-fn no_certificate_no_proof_and_no_leave_are_three_reasons() {
-    let authority = Authority::new("ca");
-    let asking = Options {
+fn missing_certificate_wrong_key_and_denied_identity_raise_distinct_errors() {
+    let ca = Ca::new("ca");
+    let mutual_tls = Options {
         client_auth: ClientAuth::Required,
-        ..authority.issue().options()
+        ..ca.issue().options()
     };
     let listed = Options {
         allowed_identities: vec!["*.example".to_owned()],
-        ..authority.issue().options()
+        ..ca.issue().options()
     };
-    let (shown, other) = (authority.issue(), authority.issue());
-    // In TLS 1.3 a dialer without a certificate sends an empty one.
-    let nobody = peer::client_config(&authority, &[b"zt/1"]);
-    let unproven = peer::client_config_showing(&authority, &shown, &other);
-    let unlisted = peer::client_config_showing(&authority, &shown, &shown);
+    let (presented, other) = (ca.issue(), ca.issue());
+    // In TLS 1.3, a client without a certificate sends an empty Certificate message.
+    let anonymous = peer::client_config(&ca, &[b"zt/1"]);
+    let wrong_key = peer::client_config_presenting(&ca, &presented, &other);
+    let unlisted = peer::client_config_presenting(&ca, &presented, &presented);
     for (listening, dialling, expected, words) in [
         (
-            &asking,
-            nobody,
+            &mutual_tls,
+            anonymous,
             ErrorKind::ClientCertificateRequired,
             "none was given",
         ),
         (
-            &asking,
-            unproven,
+            &mutual_tls,
+            wrong_key,
             ErrorKind::BadCertificate,
             "does not prove that it has the key",
         ),
@@ -50,7 +50,7 @@ fn no_certificate_no_proof_and_no_leave_are_three_reasons() {
 fn refusal(listening: &Options, dialling: rustls::ClientConfig) -> Error {
     let mut listener = Filter::accept(&load(listening));
     let mut dialer = peer::dial(dialling).into();
-    let (error, told) = peer::exchange(&mut listener, &mut Vec::new(), &mut dialer);
-    assert!(matches!(told, Some(rustls::Error::AlertReceived(_))));
+    let (error, alerted) = peer::exchange(&mut listener, &mut Vec::new(), &mut dialer);
+    assert!(matches!(alerted, Some(rustls::Error::AlertReceived(_))));
     error.unwrap()
 }

@@ -1,4 +1,4 @@
-//! Certificates made for one test and forgotten after it.
+//! A throwaway PKI for tests: CAs, node certificates and clocks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,44 +13,44 @@ use rustls::time_provider::TimeProvider;
 use ztransport_tls::{Material, Options, Source, TrustSource};
 
 /// A CA with a key.
-pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub(crate) struct Ca(CertifiedIssuer<'static, KeyPair>);
 
 /// A chain, leaf first, and its key, both PEM.
 pub(crate) struct Node {
     pub(crate) leaf: String,
     pub(crate) chain: String,
     pub(crate) key: String,
-    /// When it begins to be valid, in seconds since 1970, if that is not now.
-    pub(crate) begins: Option<u64>,
+    /// The notBefore time in Unix seconds, if the test changed it from the default.
+    pub(crate) not_before: Option<u64>,
 }
 
-/// A clock that stands still.
+/// A clock that always returns the given Unix time.
 #[derive(Debug)]
-pub(crate) struct StoppedClock(pub(crate) u64);
+pub(crate) struct FixedClock(pub(crate) u64);
 
-/// A clock that is set by whoever holds its hand, in seconds since 1970.
+/// A clock whose Unix time the test sets through the shared atomic.
 #[derive(Debug)]
-struct SetClock(Arc<AtomicU64>);
+struct ManualClock(Arc<AtomicU64>);
 
-pub(crate) fn running_clock(seconds: u64) -> (Arc<dyn TimeProvider>, Arc<AtomicU64>) {
-    let hand = Arc::new(AtomicU64::new(seconds));
-    (Arc::new(SetClock(hand.clone())), hand)
+pub(crate) fn manual_clock(seconds: u64) -> (Arc<dyn TimeProvider>, Arc<AtomicU64>) {
+    let clock_seconds = Arc::new(AtomicU64::new(seconds));
+    (Arc::new(ManualClock(clock_seconds.clone())), clock_seconds)
 }
 
-impl TimeProvider for SetClock {
+impl TimeProvider for ManualClock {
     fn current_time(&self) -> Option<UnixTime> {
         let seconds = self.0.load(Ordering::Relaxed);
         Some(UnixTime::since_unix_epoch(Duration::from_secs(seconds)))
     }
 }
 
-impl TimeProvider for StoppedClock {
+impl TimeProvider for FixedClock {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(Duration::from_secs(self.0)))
     }
 }
 
-impl Authority {
+impl Ca {
     pub(crate) fn new(name: &str) -> Self {
         Self::from_params(named(name, true))
     }
@@ -65,7 +65,7 @@ impl Authority {
         Self::from_params(params)
     }
 
-    /// The same authority with another certificate of its own.
+    /// Issues a new self-signed certificate for this CA's key.
     pub(crate) fn renewed(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Self {
         let mut params = named(name, true);
         change(&mut params);
@@ -81,7 +81,7 @@ impl Authority {
         TrustSource::Source(bytes(&self.pem()))
     }
 
-    /// A node for `localhost` and 127.0.0.1.
+    /// Issues a node certificate for `localhost` and 127.0.0.1.
     pub(crate) fn issue(&self) -> Node {
         self.issue_with(|_| {})
     }
@@ -90,7 +90,7 @@ impl Authority {
         self.issue_to(&new_key(), change)
     }
 
-    /// A node with a key of its own choice.
+    /// Issues a node certificate for the given key.
     pub(crate) fn issue_to(
         &self,
         key: &KeyPair,
@@ -100,29 +100,29 @@ impl Authority {
         change(&mut params);
         let leaf = params.signed_by(key, &self.0).unwrap().pem();
         Node {
-            begins: begins(&params),
+            not_before: not_before(&params),
             chain: format!("{leaf}{}", self.pem()),
             leaf,
             key: key.serialize_pem(),
         }
     }
 
-    /// What it signs with.
+    /// The CA's signing key.
     pub(crate) fn key(&self) -> &KeyPair {
         self.0.key()
     }
 
-    /// The authority's own certificate used as a node's.
+    /// The CA's own certificate and key, used as a node's.
     pub(crate) fn as_node(&self) -> Node {
         Node {
             leaf: self.pem(),
             chain: self.pem(),
             key: self.0.key().serialize_pem(),
-            begins: None,
+            not_before: None,
         }
     }
 
-    /// An authority below this one.
+    /// Issues an intermediate CA.
     pub(crate) fn intermediate(
         &self,
         name: &str,
@@ -133,34 +133,31 @@ impl Authority {
         Self(CertifiedIssuer::signed_by(params, new_key(), &self.0).unwrap())
     }
 
-    /// The authority's list of revoked certificates.
+    /// Signs a CRL.
     pub(crate) fn revoke(&self, params: &CertificateRevocationListParams) -> Source {
         bytes(&params.signed_by(&self.0).unwrap().pem().unwrap())
     }
 }
 
-/// Dates of certificates here are around today, long ago, or far ahead.
-fn begins(params: &CertificateParams) -> Option<u64> {
+/// The notBefore time in Unix seconds, or `None` if it is rcgen's default.
+fn not_before(params: &CertificateParams) -> Option<u64> {
     let is_today = CertificateParams::default().not_before == params.not_before;
     (!is_today).then(|| params.not_before.unix_timestamp().try_into().unwrap())
 }
 
 impl Node {
-    /// A node nobody vouches for, with or without CA:TRUE.
-    pub(crate) fn self_signed(
-        is_authority: bool,
-        change: impl FnOnce(&mut CertificateParams),
-    ) -> Self {
-        let mut params = named("node", is_authority);
+    /// A node with a self-signed certificate, with or without CA:TRUE.
+    pub(crate) fn self_signed(is_ca: bool, change: impl FnOnce(&mut CertificateParams)) -> Self {
+        let mut params = named("node", is_ca);
         change(&mut params);
         Self {
-            begins: begins(&params),
-            ..Authority::from_params(params).as_node()
+            not_before: not_before(&params),
+            ..Ca::from_params(params).as_node()
         }
     }
 
-    /// What the node could sign if its certificate were taken for an authority's.
-    pub(crate) fn mint(&self) -> Self {
+    /// Forges a certificate by signing it with this node's key, as if the node were a CA.
+    pub(crate) fn forge(&self) -> Self {
         let key = KeyPair::from_pem(&self.key).unwrap();
         let issuer = rcgen::Issuer::new(named("node", true), key);
         let forged_key = new_key();
@@ -172,19 +169,20 @@ impl Node {
             chain: format!("{forged}{}", self.chain),
             leaf: forged,
             key: forged_key.serialize_pem(),
-            begins: None,
+            not_before: None,
         }
     }
 
-    /// A node whose clock says that its certificate is valid; others may see that otherwise.
+    /// Options that present this node's chain. The clock is set within its validity period, so that
+    /// an expired or future certificate still loads.
     pub(crate) fn options(&self) -> Options {
         let mut options = Options {
             certificate_chain: Some(bytes(&self.chain)),
             private_key: Some(bytes(&self.key)),
             ..Options::default()
         };
-        if let Some(begins) = self.begins {
-            options.clock = Arc::new(StoppedClock(begins));
+        if let Some(not_before) = self.not_before {
+            options.clock = Arc::new(FixedClock(not_before));
         }
         options
     }
@@ -194,7 +192,7 @@ impl Node {
     }
 }
 
-/// Options of a dialer without a certificate of its own.
+/// Options for a client without a certificate.
 pub(crate) fn dialer_options(trust: TrustSource) -> Options {
     Options {
         trust: vec![trust],
@@ -220,7 +218,7 @@ pub(crate) fn not_yet_valid(params: &mut CertificateParams) {
     params.not_after = date_time_ymd(3001, 1, 1);
 }
 
-pub(crate) fn named_otherwise(params: &mut CertificateParams) {
+pub(crate) fn other_host_name(params: &mut CertificateParams) {
     params.subject_alt_names = vec![dns("elsewhere.example")];
 }
 
@@ -228,17 +226,18 @@ pub(crate) fn dns(name: &str) -> SanType {
     SanType::DnsName(name.try_into().unwrap())
 }
 
-fn named(name: &str, is_authority: bool) -> CertificateParams {
+fn named(name: &str, is_ca: bool) -> CertificateParams {
     let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
     let mut params = CertificateParams::new(names).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
-    if is_authority {
+    if is_ca {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     }
     params
 }
 
-/// Ed25519: its signatures have one length, so that two handshakes do too.
+/// Generates an Ed25519 key. Its signatures have a fixed length, so handshakes are comparable by
+/// size.
 fn new_key() -> KeyPair {
     KeyPair::generate_for(&PKCS_ED25519).unwrap()
 }

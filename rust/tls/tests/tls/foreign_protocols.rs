@@ -1,22 +1,23 @@
-//! Peers that speak something else: plaintext, other protocols, older TLS.
+//! Peers that do not speak TLS 1.3: plaintext protocols and older TLS versions.
 
 use ztransport_tls::{Error, ErrorKind, Filter};
 
-use crate::authority::Authority;
 use crate::pair::drain;
+use crate::pki::Ca;
 
 const UNEXPECTED_MESSAGE: [u8; 7] = [21, 3, 3, 0, 2, 2, 10];
 const PROTOCOL_VERSION: [u8; 7] = [21, 3, 3, 0, 2, 2, 70];
 
 fn listener() -> Filter {
-    Filter::accept(&Authority::new("ca").issue().material())
+    Filter::accept(&Ca::new("ca").issue().material())
 }
 
 fn dialer() -> Filter {
-    Filter::dial(&Authority::new("ca").issue().material(), "localhost").unwrap()
+    Filter::dial(&Ca::new("ca").issue().material(), "localhost").unwrap()
 }
 
-/// The error of a stream that arrives in pieces, and what was written after it.
+/// Feeds `stream` in chunks of `piece` bytes until the filter fails. Returns the error and the
+/// filter's output.
 fn refusal(mut filter: Filter, stream: &[u8], piece: usize) -> (Error, Vec<u8>) {
     let mut plain = Vec::new();
     let error = stream
@@ -30,7 +31,7 @@ fn refusal(mut filter: Filter, stream: &[u8], piece: usize) -> (Error, Vec<u8>) 
 }
 
 #[test]
-fn plaintext_peer_is_told_so_on_its_first_bytes() {
+fn server_rejects_plaintext_with_an_alert_on_the_first_bytes() {
     let streams: [&[u8]; 6] = [
         b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n",
         b"SSH-2.0-OpenSSH_9.6\r\n",
@@ -49,7 +50,7 @@ fn plaintext_peer_is_told_so_on_its_first_bytes() {
 }
 
 #[test]
-fn dialer_that_meets_plaintext_says_so() {
+fn client_reports_a_plaintext_server() {
     for piece in [1, 2, 100] {
         let mut dialer = dialer();
         let hello = drain(&mut dialer);
@@ -60,7 +61,7 @@ fn dialer_that_meets_plaintext_says_so() {
 }
 
 #[test]
-fn hello_of_tls12_alone_is_refused_with_alert_70() {
+fn tls12_only_client_hello_is_refused_with_alert_70() {
     for extensions in [hello_extensions(&[]), hello_extensions(&[0x0303, 0x0302])] {
         let (error, written) = refusal(listener(), &hello(&extensions), 100);
         assert_eq!(*error.kind(), ErrorKind::ProtocolVersionRefused);
@@ -69,28 +70,28 @@ fn hello_of_tls12_alone_is_refused_with_alert_70() {
 }
 
 #[test]
-fn dialer_that_meets_tls12_says_so_and_tells_it() {
-    let mut meeting = dialer();
-    drain(&mut meeting);
+fn client_rejects_a_tls12_server_with_alert_70() {
+    let mut client = dialer();
+    drain(&mut client);
     let mut server_hello = vec![3, 3];
     server_hello.extend([9; 32]);
     server_hello.extend([0, 0xc0, 0x2b, 0]);
-    let (error, written) = refusal(meeting, &handshake_record(2, &server_hello), 100);
+    let (error, written) = refusal(client, &handshake_record(2, &server_hello), 100);
     assert_eq!(*error.kind(), ErrorKind::ProtocolVersionRefused);
     assert_eq!(written, PROTOCOL_VERSION);
 }
 
 #[test]
-fn dialer_that_is_told_alert_70_raises_protocol_version_refused() {
-    let mut told = dialer();
-    drain(&mut told);
-    let (error, _) = refusal(told, &PROTOCOL_VERSION, 100);
+fn client_maps_alert_70_to_protocol_version_refused() {
+    let mut client = dialer();
+    drain(&mut client);
+    let (error, _) = refusal(client, &PROTOCOL_VERSION, 100);
     assert_eq!(*error.kind(), ErrorKind::ProtocolVersionRefused);
     assert!(error.told_by_peer());
 }
 
 #[test]
-fn first_records_that_are_no_hello_are_refused_with_an_alert() {
+fn first_record_other_than_client_hello_is_refused_with_an_alert() {
     let streams: [&[u8]; 5] = [
         &[23, 3, 3, 0, 3, 1, 2, 3],
         &[21, 3, 3, 0, 2, 2, 40],
@@ -121,7 +122,8 @@ fn hello(extensions: &[u8]) -> Vec<u8> {
     handshake_record(1, &body)
 }
 
-/// supported_groups and signature_algorithms, and supported_versions if there are any.
+/// Encodes supported_groups and signature_algorithms, plus supported_versions unless `versions` is
+/// empty.
 fn hello_extensions(versions: &[u16]) -> Vec<u8> {
     let mut extensions = vec![0, 10, 0, 4, 0, 2, 0, 29, 0, 13, 0, 4, 0, 2, 4, 3];
     if !versions.is_empty() {

@@ -1,8 +1,8 @@
-//! Random chains with up to two things wrong, judged by a node and by `openssl verify`. Each
-//! difference must be on the list below, with its reason.
+//! Differential test against `openssl verify`, on random chains with up to two defects. Every
+//! disagreement must be listed in `KNOWN_DIFFERENCES` with its reason.
 //!
-//! `CHAINS_SEED` and `CHAINS_COUNT` choose others. With `--nocapture` the table of differences is
-//! printed.
+//! `CHAINS_SEED` and `CHAINS_COUNT` select other chains. `--nocapture` prints the table of
+//! differences.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -17,14 +17,14 @@ use rcgen::{
 };
 use ztransport_tls::{ClientAuth, Filter, Options, TrustSource};
 
-use crate::authority::{Authority, Node, bytes, dns, expired, load, not_yet_valid};
 use crate::peer;
+use crate::pki::{Ca, Node, bytes, dns, expired, load, not_yet_valid};
 
 const SEED: u64 = 1;
 const COUNT: u64 = 300;
 const HOST: &str = "a.good.example";
 
-/// Who accepts what the other one refuses.
+/// The verifier that accepts a chain that the other rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Accepts {
     Node,
@@ -32,20 +32,20 @@ enum Accepts {
 }
 
 const OWN_ANCHOR: &str =
-    "no valid authority in the trust issued the one below, which is trusted itself";
+    "the CA below is trusted and has no valid trusted issuer, so it is an anchor";
 
-/// Reviewed differences: how the name of what is wrong ends, who accepts it, and why that is right or
-/// does no harm.
-const REVIEWED: [(&str, Accepts, &str); 18] = [
+/// Intended differences from OpenSSL: the end of the defect's name, the verifier that accepts it,
+/// and why that is correct or harmless.
+const KNOWN_DIFFERENCES: [(&str, Accepts, &str); 18] = [
     (
         "key identifier of another issuer",
         Accepts::Node,
-        "it helps to find issuers (RFC 5280 4.2.1.1); the signature decides",
+        "only a hint for finding issuers (RFC 5280 4.2.1.1); the signature decides",
     ),
     (
         "leaf: no digitalSignature",
         Accepts::Node,
-        "the profile strict asks for it",
+        "only the strict profile requires it",
     ),
     (
         "root: unknown critical extension",
@@ -75,27 +75,27 @@ const REVIEWED: [(&str, Accepts, &str); 18] = [
     (
         "leaf: a common name alone",
         Accepts::Node,
-        "a common name names no host, so that no limit for hosts applies to it",
+        "a common name is no host name, so DNS name constraints do not apply",
     ),
     (
         "critical policyConstraints",
         Accepts::OpenSsl,
-        "webpki does not follow policies; the error says so",
+        "webpki does not follow policies; the error names the extension",
     ),
     (
         "permits all subjects",
         Accepts::OpenSsl,
-        "webpki does not compare subjects; the error says so",
+        "webpki does not compare subjects; the error names the extension",
     ),
     (
         "root: no basicConstraints",
         Accepts::OpenSsl,
-        "only CA:TRUE tells an authority from a node's own certificate in a trust file",
+        "only CA:TRUE distinguishes a CA from a node's own certificate in a trust file",
     ),
     (
         "leaf: CA:TRUE",
         Accepts::OpenSsl,
-        "an authority's key does not belong into a node",
+        "a node must not hold a CA's key",
     ),
     (
         "leaf: half a wildcard",
@@ -109,7 +109,7 @@ const REVIEWED: [(&str, Accepts, &str); 18] = [
     ),
 ];
 
-/// Numbers that a seed determines (SplitMix64).
+/// A seeded SplitMix64 generator.
 struct Random(u64);
 
 impl Random {
@@ -126,25 +126,25 @@ impl Random {
     }
 }
 
-/// A chain before it is signed: the leaf, the authorities above it, and the root.
-struct Draft {
+/// An unsigned chain: the leaf, the intermediates and the root, in that order.
+struct ChainSpec {
     members: Vec<CertificateParams>,
-    /// Who is signed by a key that its issuer does not have.
+    /// The index of a certificate to sign with the wrong key.
     forged: Option<usize>,
-    /// Who is not sent.
+    /// The index of a certificate to omit from the presented chain.
     missing: Option<usize>,
-    /// Whom its issuer has revoked.
+    /// The index of a certificate that its issuer revokes.
     revoked: Option<usize>,
-    /// Whether there are revocation lists.
-    has_lists: bool,
-    /// Whether the trust holds the authorities between leaf and root, too.
+    /// Whether the verifiers are given CRLs.
+    has_crls: bool,
+    /// Whether the trust store also contains the intermediates.
     trusts_all: bool,
     as_server: bool,
 }
 
 type Change = fn(&mut CertificateParams);
 
-const ANYWHERE: [(&str, Change); 6] = [
+const COMMON_DEFECTS: [(&str, Change); 6] = [
     ("expired", expired),
     ("not yet valid", not_yet_valid),
     ("unknown critical extension", |params| {
@@ -162,7 +162,7 @@ const ANYWHERE: [(&str, Change); 6] = [
     }),
 ];
 
-const OF_ISSUERS: [(&str, Change); 8] = [
+const ISSUER_DEFECTS: [(&str, Change); 8] = [
     ("no basicConstraints", |params| params.is_ca = IsCa::NoCa),
     ("CA:FALSE", |params| params.is_ca = IsCa::ExplicitNoCa),
     ("no keyCertSign", |params| {
@@ -172,13 +172,13 @@ const OF_ISSUERS: [(&str, Change); 8] = [
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     }),
     ("excludes the host", |params| {
-        limit(params, &[], &["good.example"]);
+        constrain_names(params, &[], &["good.example"]);
     }),
     ("permits other hosts", |params| {
-        limit(params, &["other.example"], &[]);
+        constrain_names(params, &["other.example"], &[]);
     }),
     ("permits the host", |params| {
-        limit(params, &["good.example"], &[]);
+        constrain_names(params, &["good.example"], &[]);
     }),
     ("permits all subjects", |params| {
         let all = GeneralSubtree::DirectoryName(rcgen::DistinguishedName::new());
@@ -189,7 +189,7 @@ const OF_ISSUERS: [(&str, Change); 8] = [
     }),
 ];
 
-const OF_LEAVES: [(&str, Change); 6] = [
+const LEAF_DEFECTS: [(&str, Change); 6] = [
     ("CA:TRUE", |params| {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     }),
@@ -217,7 +217,7 @@ fn critical(oid: &[u64]) -> CustomExtension {
     extension
 }
 
-fn limit(params: &mut CertificateParams, permitted: &[&str], excluded: &[&str]) {
+fn constrain_names(params: &mut CertificateParams, permitted: &[&str], excluded: &[&str]) {
     let hosts = |names: &[&str]| {
         let names = names.iter().map(|name| (*name).to_owned());
         names.map(GeneralSubtree::DnsName).collect()
@@ -228,17 +228,17 @@ fn limit(params: &mut CertificateParams, permitted: &[&str], excluded: &[&str]) 
     });
 }
 
-fn member(place: usize, last: usize) -> CertificateParams {
+fn member(index: usize, last: usize) -> CertificateParams {
     let mut params = CertificateParams::default();
-    let name = match place {
+    let name = match index {
         0 => "leaf".to_owned(),
-        _ if place == last => "root".to_owned(),
-        _ => format!("middle {place}"),
+        _ if index == last => "root".to_owned(),
+        _ => format!("middle {index}"),
     };
     params.distinguished_name.push(DnType::CommonName, name);
-    params.serial_number = Some(SerialNumber::from(place as u64 + 1));
-    params.use_authority_key_identifier_extension = place != last;
-    if place == 0 {
+    params.serial_number = Some(SerialNumber::from(index as u64 + 1));
+    params.use_authority_key_identifier_extension = index != last;
+    if index == 0 {
         params.subject_alt_names = vec![dns(HOST)];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![Usage::ServerAuth, Usage::ClientAuth];
@@ -249,115 +249,117 @@ fn member(place: usize, last: usize) -> CertificateParams {
     params
 }
 
-impl Draft {
-    /// A sound chain with up to two things changed, and their names.
+impl ChainSpec {
+    /// Generates a valid chain and adds up to two defects. Also returns the defects' names.
     fn random(random: &mut Random) -> (Self, Vec<String>) {
         let last = 1 + random.below(4);
-        let mut draft = Self {
-            members: (0..=last).map(|place| member(place, last)).collect(),
+        let mut spec = Self {
+            members: (0..=last).map(|index| member(index, last)).collect(),
             forged: None,
             missing: None,
             revoked: None,
-            has_lists: random.below(4) == 0,
+            has_crls: random.below(4) == 0,
             trusts_all: random.below(4) == 0,
             as_server: random.below(2) == 0,
         };
-        let flaws = (0..random.below(3)).map(|_| draft.spoil(random)).collect();
-        (draft, flaws)
+        let flaws = (0..random.below(3))
+            .map(|_| spec.add_defect(random))
+            .collect();
+        (spec, flaws)
     }
 
-    fn spoil(&mut self, random: &mut Random) -> String {
+    fn add_defect(&mut self, random: &mut Random) -> String {
         let last = self.members.len() - 1;
-        let place = random.below(self.members.len());
-        let who = match place {
+        let index = random.below(self.members.len());
+        let position = match index {
             0 => "leaf",
-            _ if place == last => "root",
+            _ if index == last => "root",
             _ if self.trusts_all => "trusted middle",
             _ => "middle",
         };
         let what = match random.below(10) {
-            0 if place != last => {
-                self.forged = Some(place);
+            0 if index != last => {
+                self.forged = Some(index);
                 "signed by another key"
             }
-            1 if place != 0 && place != last => {
-                self.missing = Some(place);
+            1 if index != 0 && index != last => {
+                self.missing = Some(index);
                 "not sent"
             }
-            2 if place != last => {
-                self.has_lists = true;
-                self.revoked = Some(place);
+            2 if index != last => {
+                self.has_crls = true;
+                self.revoked = Some(index);
                 "revoked"
             }
-            3 if place != last => {
-                let params = &mut self.members[place];
+            3 if index != last => {
+                let params = &mut self.members[index];
                 params.use_authority_key_identifier_extension = false;
                 let other = vec![0x30, 6, 0x80, 4, 1, 2, 3, 4];
                 let other = CustomExtension::from_oid_content(&[2, 5, 29, 35], other);
                 params.custom_extensions.push(other);
                 "key identifier of another issuer"
             }
-            4..=6 => self.change(place, random.pick(&ANYWHERE)),
-            _ if place == 0 => self.change(place, random.pick(&OF_LEAVES)),
-            _ => self.change(place, random.pick(&OF_ISSUERS)),
+            4..=6 => self.change(index, random.pick(&COMMON_DEFECTS)),
+            _ if index == 0 => self.change(index, random.pick(&LEAF_DEFECTS)),
+            _ => self.change(index, random.pick(&ISSUER_DEFECTS)),
         };
-        format!("{who}: {what}")
+        format!("{position}: {what}")
     }
 
-    fn change(&mut self, place: usize, change: &(&'static str, Change)) -> &'static str {
-        change.1(&mut self.members[place]);
+    fn change(&mut self, index: usize, change: &(&'static str, Change)) -> &'static str {
+        change.1(&mut self.members[index]);
         change.0
     }
 }
 
-/// The files of a chain, as both judges take them.
+/// The PEM inputs that both verifiers get for one chain.
 struct Files {
     node: Node,
     trust: String,
-    lists: Vec<String>,
+    crls: Vec<String>,
 }
 
-fn sign(draft: &Draft, keys: &[KeyPair]) -> Files {
-    let last = draft.members.len() - 1;
-    let pem = |place: usize| {
-        let above = (place + 1).min(last);
-        let signing = match draft.forged == Some(place) {
+fn sign(spec: &ChainSpec, keys: &[KeyPair]) -> Files {
+    let last = spec.members.len() - 1;
+    let pem = |index: usize| {
+        let above = (index + 1).min(last);
+        let signing = match spec.forged == Some(index) {
             true => &keys[keys.len() - 1],
             false => &keys[above],
         };
-        let issuer = Issuer::from_params(&draft.members[above], signing);
-        let signed = draft.members[place].signed_by(&keys[place], &issuer);
+        let issuer = Issuer::from_params(&spec.members[above], signing);
+        let signed = spec.members[index].signed_by(&keys[index], &issuer);
         signed.unwrap().pem()
     };
     let all: Vec<String> = (0..=last).map(pem).collect();
-    let sent = (0..last).filter(|place| draft.missing != Some(*place));
-    let trusted = match draft.trusts_all {
+    let sent = (0..last).filter(|index| spec.missing != Some(*index));
+    let trusted = match spec.trusts_all {
         true => &all[1..],
         false => &all[last..],
     };
-    let list = |place: usize| {
-        let issuer = Issuer::from_params(&draft.members[place], &keys[place]);
-        let revoked = draft.revoked.filter(|revoked| revoked + 1 == place);
-        list_of(revoked).signed_by(&issuer).ok()?.pem().ok()
+    let crl = |index: usize| {
+        let issuer = Issuer::from_params(&spec.members[index], &keys[index]);
+        let revoked = spec.revoked.filter(|revoked| revoked + 1 == index);
+        crl_params(revoked).signed_by(&issuer).ok()?.pem().ok()
     };
     Files {
         node: Node {
             leaf: all[0].clone(),
-            chain: sent.map(|place| all[place].as_str()).collect(),
+            chain: sent.map(|index| all[index].as_str()).collect(),
             key: keys[0].serialize_pem(),
-            begins: None,
+            not_before: None,
         },
         trust: trusted.concat(),
-        lists: match draft.has_lists {
-            true => (1..=last).filter_map(list).collect(),
+        crls: match spec.has_crls {
+            true => (1..=last).filter_map(crl).collect(),
             false => Vec::new(),
         },
     }
 }
 
-fn list_of(revoked: Option<usize>) -> CertificateRevocationListParams {
-    let revoked = revoked.map(|place| RevokedCertParams {
-        serial_number: SerialNumber::from(place as u64 + 1),
+fn crl_params(revoked: Option<usize>) -> CertificateRevocationListParams {
+    let revoked = revoked.map(|index| RevokedCertParams {
+        serial_number: SerialNumber::from(index as u64 + 1),
         revocation_time: date_time_ymd(2001, 1, 1),
         reason_code: None,
         invalidity_date: None,
@@ -372,32 +374,32 @@ fn list_of(revoked: Option<usize>) -> CertificateRevocationListParams {
     }
 }
 
-/// What a node says, in a handshake with a peer that shows the chain.
-fn node_says(files: &Files, as_server: bool, own: &Node) -> Result<(), String> {
-    let judge = load(&Options {
+/// Verifies the chain in a handshake with a peer that presents it.
+fn verify_with_node(files: &Files, as_server: bool, own: &Node) -> Result<(), String> {
+    let verifier = load(&Options {
         trust: vec![TrustSource::Source(bytes(&files.trust))],
-        revocation_lists: files.lists.iter().map(|list| bytes(list)).collect(),
+        revocation_lists: files.crls.iter().map(|crl| bytes(crl)).collect(),
         client_auth: ClientAuth::Required,
         ..own.options()
     });
     let (mut filter, mut peer) = match as_server {
         true => {
             let peer = peer::listen(&files.node, &files.node, &[b"zt/1"]);
-            (Filter::dial(&judge, HOST).unwrap(), peer.into())
+            (Filter::dial(&verifier, HOST).unwrap(), peer.into())
         }
         false => {
             let config = peer::client_config_trusting_all(&files.node);
-            (Filter::accept(&judge), peer::dial(config).into())
+            (Filter::accept(&verifier), peer::dial(config).into())
         }
     };
     let (error, _) = peer::exchange(&mut filter, &mut Vec::new(), &mut peer);
     error.map_or(Ok(()), |error| Err(error.to_string()))
 }
 
-/// Begins to ask OpenSSL.
-fn ask_openssl(files: &Files, as_server: bool, folder: &Folder) -> Child {
+/// Starts `openssl verify` on the chain, without waiting for it.
+fn spawn_openssl(files: &Files, as_server: bool, dir: &TempDir) -> Child {
     let path = |name: &str, content: &str| {
-        let path = folder.0.join(name);
+        let path = dir.0.join(name);
         fs::write(&path, content).unwrap();
         path
     };
@@ -407,9 +409,9 @@ fn ask_openssl(files: &Files, as_server: bool, folder: &Folder) -> Child {
     command
         .arg("-untrusted")
         .arg(path("chain.pem", &files.node.chain));
-    if !files.lists.is_empty() {
-        let lists = path("lists.pem", &files.lists.concat());
-        command.args(["-crl_check_all", "-CRLfile"]).arg(lists);
+    if !files.crls.is_empty() {
+        let crls = path("lists.pem", &files.crls.concat());
+        command.args(["-crl_check_all", "-CRLfile"]).arg(crls);
     }
     match as_server {
         true => command.args(["-purpose", "sslserver", "-verify_hostname", HOST]),
@@ -420,19 +422,19 @@ fn ask_openssl(files: &Files, as_server: bool, folder: &Folder) -> Child {
     quiet.spawn().unwrap()
 }
 
-fn answer(openssl: Child) -> Result<(), String> {
+fn openssl_result(openssl: Child) -> Result<(), String> {
     let output = openssl.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    let mut errors = said.lines().filter(|line| line.starts_with("error "));
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    let mut errors = stderr.lines().filter(|line| line.starts_with("error "));
     match output.status.success() {
         true => Ok(()),
-        false => Err(errors.next().unwrap_or(&said).to_owned()),
+        false => Err(errors.next().unwrap_or(&stderr).to_owned()),
     }
 }
 
-struct Folder(PathBuf);
+struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     fn new() -> Self {
         let path = env::temp_dir().join(format!("ztransport-openssl-{}", process::id()));
         fs::create_dir_all(&path).unwrap();
@@ -440,35 +442,35 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-fn chosen(variable: &str, usual: u64) -> u64 {
+fn env_or(variable: &str, default: u64) -> u64 {
     let given = env::var(variable).ok();
-    given.map_or(usual, |given| given.parse().unwrap())
+    given.map_or(default, |given| given.parse().unwrap())
 }
 
 #[test]
-fn random_chains_are_judged_as_openssl_judges_them() {
+fn random_chains_verify_as_in_openssl_except_for_known_differences() {
     if Command::new("openssl").arg("version").output().is_err() {
         eprintln!("skipped: there is no command openssl");
         return;
     }
-    let (seed, count) = (chosen("CHAINS_SEED", SEED), chosen("CHAINS_COUNT", COUNT));
+    let (seed, count) = (env_or("CHAINS_SEED", SEED), env_or("CHAINS_COUNT", COUNT));
     let mut random = Random(seed);
     let keys: Vec<KeyPair> = (0..6).map(|_| KeyPair::generate().unwrap()).collect();
-    let (own, folder) = (Authority::new("own").issue(), Folder::new());
+    let (own, dir) = (Ca::new("own").issue(), TempDir::new());
     let mut table: BTreeMap<(Accepts, String, String), u32> = BTreeMap::new();
     let mut agreed = [0, 0];
     for _ in 0..count {
-        let (draft, flaws) = Draft::random(&mut random);
-        let files = sign(&draft, &keys);
-        let openssl = ask_openssl(&files, draft.as_server, &folder);
-        let node = node_says(&files, draft.as_server, &own);
-        let (accepts, refusal) = match (node, answer(openssl)) {
+        let (spec, flaws) = ChainSpec::random(&mut random);
+        let files = sign(&spec, &keys);
+        let openssl = spawn_openssl(&files, spec.as_server, &dir);
+        let node = verify_with_node(&files, spec.as_server, &own);
+        let (accepts, refusal) = match (node, openssl_result(openssl)) {
             (Ok(()), Err(refusal)) => (Accepts::Node, refusal),
             (Err(refusal), Ok(())) => (Accepts::OpenSsl, refusal),
             (node, _) => {
@@ -476,9 +478,12 @@ fn random_chains_are_judged_as_openssl_judges_them() {
                 continue;
             }
         };
-        let (what, why) = match flaws.iter().find_map(|flaw| review(flaw, accepts)) {
+        let (what, why) = match flaws
+            .iter()
+            .find_map(|flaw| known_difference(flaw, accepts))
+        {
             Some((what, why)) => (what.to_owned(), why.to_owned()),
-            None => (format!("NOT REVIEWED: {}", flaws.join(" + ")), refusal),
+            None => (format!("UNEXPLAINED: {}", flaws.join(" + ")), refusal),
         };
         *table.entry((accepts, what, why)).or_insert(0) += 1;
     }
@@ -489,10 +494,13 @@ fn random_chains_are_judged_as_openssl_judges_them() {
         writeln!(text, "| {times} | {accepts:?} | {what} | {why} |").unwrap();
     }
     println!("{text}");
-    assert!(!text.contains("NOT REVIEWED"), "{text}");
+    assert!(!text.contains("UNEXPLAINED"), "{text}");
 }
 
-fn review(flaw: &str, accepts: Accepts) -> Option<(&'static str, &'static str)> {
+fn known_difference(flaw: &str, accepts: Accepts) -> Option<(&'static str, &'static str)> {
     let is_meant = |one: &&(&str, Accepts, &str)| flaw.ends_with(one.0) && one.1 == accepts;
-    REVIEWED.iter().find(is_meant).map(|one| (one.0, one.2))
+    KNOWN_DIFFERENCES
+        .iter()
+        .find(is_meant)
+        .map(|one| (one.0, one.2))
 }
