@@ -1,4 +1,4 @@
-//! A call's way from its headers to its handler: validation, routing, admission and the start.
+//! Takes a new call from its HEADERS frame to its handler: routing, admission and queueing.
 
 use std::task::Waker;
 
@@ -26,14 +26,15 @@ use crate::status::{
     ABORTED, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, Status, UNAVAILABLE, UNIMPLEMENTED,
 };
 
-/// Its responses are tiny, so it need not wait for a client that reads others slowly.
+/// The health check method. It bypasses the queue: its responses are tiny, so it need not wait for
+/// a client that reads other responses slowly.
 const HEALTH_CHECK: &str = "grpc.health.v1.Health/Check";
 
 const EXHAUSTED: &str = "too many calls wait on this connection: send fewer at once, or raise the \
     server's connection_bytes_max";
 
 impl Connection {
-    /// The headers of a call have arrived.
+    /// Creates a call from its request headers, or refuses it.
     pub(crate) fn begin(
         &mut self,
         request: http::Request<RecvStream>,
@@ -72,7 +73,7 @@ impl Connection {
         let mut call = Box::new(Call::new(method, request, response, self.now));
         (call.deadline, call.metadata) = (deadline, metadata::read(&head.headers));
         self.calls.insert(id, call);
-        self.fresh.push(id);
+        self.new_calls.push(id);
         self.route(id, events);
         self.receive(id, Waker::noop(), events);
         if let Some(deadline) = deadline {
@@ -94,7 +95,7 @@ impl Connection {
                 (call.stage, call.is_stream) = (Stage::Queued, true);
                 self.queued_streams.insert(id);
             }
-            Route::Later => self.check_in(id, REROUTE_INTERVAL_MS),
+            Route::Later => self.schedule_check(id, REROUTE_INTERVAL_MS),
             Route::Unimplemented => {
                 let text = format!("no handler for {}", call.name());
                 self.abort(id, &Status::new(UNIMPLEMENTED, text), events);
@@ -102,7 +103,8 @@ impl Connection {
         }
     }
 
-    /// Moves what has arrived for a call towards its handler, and credits the client.
+    /// Delivers a call's received messages as far as possible, and returns flow-control credit to
+    /// the client.
     pub(crate) fn advance(&mut self, id: u32, events: &mut Vec<Event>) {
         if let Err(status) = self.deliver(id, events) {
             return self.abort(id, &status, events);
@@ -115,7 +117,7 @@ impl Connection {
         if is_waiting && self.memory.windows.is_exhausted() {
             self.abort(id, &Status::new(RESOURCE_EXHAUSTED, EXHAUSTED), events);
         } else if call.stage == Stage::Arriving || call.request.is_arriving() {
-            self.check_in(id, self.settings.limits.assembly_grace_ms.into());
+            self.schedule_check(id, self.settings.limits.assembly_grace_ms.into());
         }
     }
 
@@ -145,22 +147,25 @@ impl Connection {
         Ok(())
     }
 
-    /// Admits the messages that fit now.
+    /// Resumes the calls whose queued memory reservations fit now.
     pub(crate) fn admit_waiting(&mut self, events: &mut Vec<Event>) {
-        while let Some((id, charge)) = self.memory.admission.grant() {
+        while let Some((id, reservation)) = self.memory.admission.grant() {
             let Some(call) = self.calls.get_mut(&id) else {
-                self.memory.admission.release(Some(charge));
+                self.memory.admission.release(Some(reservation));
                 continue;
             };
-            call.request.grant(charge);
-            // Its time to arrive begins now.
+            call.request.grant(reservation);
+            // Restart the stall check: time in the admission queue is not the client's fault.
             call.check = None;
             self.advance(id, events);
         }
     }
 
-    /// The oldest queued call that may start. None does while the client leaves too much unread;
-    /// what running streams have sent holds up only further streams.
+    /// The oldest queued call that may start.
+    ///
+    /// This is the backpressure on responses: no call starts while more than half of
+    /// `connection_bytes_max` waits for the client to read it. Output of running streams counts
+    /// only against new streams.
     pub(crate) fn startable(&self) -> Option<u32> {
         let limits = &self.settings.limits;
         let unread_max = limits.connection_bytes_max / 2;
@@ -185,7 +190,7 @@ impl Connection {
         }
     }
 
-    /// Hands a call to the application.
+    /// Starts a call's handler by emitting its `Request` or `StreamOpened` event.
     fn start(&mut self, id: u32, events: &mut Vec<Event>) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
@@ -218,7 +223,7 @@ impl Connection {
         });
     }
 
-    /// Announces the windows that suit what the calls hold now.
+    /// Updates the stream and connection receive windows to match the memory in use.
     pub(crate) fn resize_windows(&mut self) {
         let (Http::Open(http), windows) = (&mut self.http, &mut self.memory.windows) else {
             return;
@@ -229,7 +234,7 @@ impl Connection {
             (windows.stream, self.is_dirty) = (stream, true);
         }
         let connection = windows.connection_target();
-        // With a stream window that is too large, more credit would go to calls that only wait.
+        // Until the smaller stream window applies, more credit would only go to queued calls.
         let may_grow = windows.stream <= stream;
         if connection < windows.connection || connection > windows.connection && may_grow {
             http.set_target_window_size(connection);
@@ -244,7 +249,7 @@ impl Connection {
     }
 
     /// Schedules a check of the call's route or progress, unless one is pending.
-    fn check_in(&mut self, id: u32, millis: u64) {
+    fn schedule_check(&mut self, id: u32, millis: u64) {
         if let Some(call) = self.calls.get_mut(&id).filter(|call| call.check.is_none()) {
             let at = self.now.after_millis(millis);
             call.check = Some(Check {
@@ -256,8 +261,14 @@ impl Connection {
         }
     }
 
-    /// A call's deadline or check may be due. If the driver `was_stalled`, the client is not to blame.
-    pub(crate) fn due(&mut self, id: u32, was_stalled: bool, events: &mut Vec<Event>) {
+    /// Handles a call's timer: expires it, retries its routing, or aborts a stalled upload. Uploads
+    /// are not checked if the event loop itself `was_stalled`.
+    pub(crate) fn handle_call_timer(
+        &mut self,
+        id: u32,
+        was_stalled: bool,
+        events: &mut Vec<Event>,
+    ) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
         };
@@ -266,7 +277,7 @@ impl Connection {
                 true => {
                     "the deadline passed in the queue: see connection_bytes_max and streams_max"
                 }
-                // The text of grpcio's client, whose timer races with this one.
+                // Use the wording of grpcio's client, whose own timer races with this one.
                 false => "Deadline Exceeded",
             };
             let status = Status::new(DEADLINE_EXCEEDED, text);
@@ -285,8 +296,8 @@ impl Connection {
         self.advance(id, events);
     }
 
-    /// Whether a message arrives too slowly. The calls of a connection share the minimum rate. A
-    /// stream may pause inside a message as long as nobody needs its memory.
+    /// Whether a call's message has arrived below its share of the connection's minimum rate since
+    /// the last check. A stream may pause inside a message while no other call waits for memory.
     fn has_stalled(&mut self, id: u32, since: Check) -> bool {
         let (Some(call), limits) = (self.calls.get_mut(&id), &self.settings.limits) else {
             return false;
@@ -294,18 +305,19 @@ impl Connection {
         let rate = u64::from(limits.assembly_bytes_per_second_min);
         let expected = rate * u64::from(limits.assembly_grace_ms) / 1_000;
         let share = expected / self.memory.windows.receiving.max(1);
-        let is_owed = match call.is_stream {
+        let is_expected = match call.is_stream {
             true => call.request.is_arriving() && self.memory.admission.has_waiting(),
             false => call.stage == Stage::Arriving && !call.request.is_queued(),
         };
-        let is_slow = is_owed && call.request.received - since.call_bytes <= share;
+        let is_slow = is_expected && call.request.received - since.call_bytes <= share;
         let is_busy = self.statistics.received.wire_bytes - since.connection_bytes > expected;
         call.stalls = if is_slow { call.stalls + 1 } else { 0 };
         is_slow && (!is_busy || call.stalls >= BUSY_STALLS_MAX)
     }
 }
 
-/// Refuses a request that is not gRPC with a text, which REST clients show to their users.
+/// Refuses a non-gRPC request with an explanation in the body, which REST clients show to their
+/// users.
 fn refuse_with_remedy(respond: &mut SendResponse<Bytes>, status: StatusCode) {
     const REMEDY: &[u8] = b"This port serves only gRPC, not REST: switch the client to gRPC. \
         In Camunda's Java client, that is preferRestOverGrpc(false).\n";
@@ -318,7 +330,7 @@ fn refuse_with_remedy(respond: &mut SendResponse<Bytes>, status: StatusCode) {
     }
 }
 
-/// Whether this is a gRPC request at all. `application/grpc-web` is not.
+/// Checks that the request is a gRPC POST. `application/grpc-web` is rejected.
 fn check_http(head: &Parts) -> Result<(), StatusCode> {
     let content = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
     let suffix = content.and_then(|content| content.strip_prefix(b"application/grpc"));
@@ -329,8 +341,8 @@ fn check_http(head: &Parts) -> Result<(), StatusCode> {
     }
 }
 
-/// The service and method, which are our subject. A method has exactly one path, and subjects below
-/// `zt/` are for the nodes of the cluster.
+/// The subject of a request: its path without the leading slash. `None` if the path is not
+/// canonical, or is under `zt/`, which is reserved for cluster nodes.
 fn method_of(head: &Parts) -> Option<&str> {
     let method = head.uri.path().strip_prefix('/')?;
     let is_valid = (1..=SUBJECT_NAME_BYTES_MAX).contains(&method.len())
@@ -340,7 +352,7 @@ fn method_of(head: &Parts) -> Option<&str> {
     is_valid.then_some(method)
 }
 
-/// How the messages of a call are read, and its deadline.
+/// Validates the gRPC request headers. Returns the call's message reader and deadline.
 fn read_head(
     head: &Parts,
     method: Option<&str>,

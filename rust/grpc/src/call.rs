@@ -1,4 +1,4 @@
-//! One call: its two halves, and who is working on it.
+//! The server's state for one call.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -13,17 +13,17 @@ use crate::response::Response;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The node is starting and has no handler for it yet.
+    /// No handler exists yet, and the node's start-up grace period has not ended.
     Unrouted,
     /// The message of a unary call is arriving, or waits for admission.
     Arriving,
-    /// It waits for its handler to start.
+    /// The call is ready, and waits for its handler to be started.
     Queued,
-    /// The application has it.
+    /// The handler is running.
     Running,
-    /// The application has it, but the client has a status or is gone.
+    /// The handler is still running, but the call was cancelled or has already failed.
     Abandoned,
-    /// The application is done, and the rest of the response waits for the client.
+    /// The handler has ended, and the rest of the response waits for flow-control credit.
     Finishing,
 }
 
@@ -31,27 +31,29 @@ pub(crate) enum Stage {
 pub(crate) struct Call {
     pub(crate) stage: Stage,
     pub(crate) is_stream: bool,
-    /// Whether it has outlived the read that brought it, unlike the calls of a rapid-reset flood.
-    pub(crate) has_lasted: bool,
-    /// None once the call is counted.
+    /// Whether the call was still open after the read that delivered it. Calls of a rapid-reset
+    /// attack (CVE-2023-44487) are not.
+    pub(crate) has_been_polled: bool,
+    /// The method; taken when the call's status is counted.
     pub(crate) method: Option<Method>,
-    pub(crate) began: Time,
+    pub(crate) started_at: Time,
     pub(crate) deadline: Option<Time>,
     pub(crate) check: Option<Check>,
-    /// Checks in a row at which its message had stalled.
+    /// Consecutive checks at which the request message had stalled.
     pub(crate) stalls: u8,
     pub(crate) metadata: Option<Metadata>,
-    /// The message of a unary call that is queued.
+    /// The request message of a unary call, while the call is queued.
     pub(crate) message: Vec<u8>,
     pub(crate) request: Request,
     pub(crate) response: Response,
-    /// Whether the application knows that the client has finished.
+    /// Whether `StreamEnd` was emitted for the client's half-close.
     pub(crate) is_end_delivered: bool,
-    /// Whether a message was refused because the one before still waits.
+    /// Whether a send was refused because the previous message still waits for credit.
     pub(crate) is_blocked: bool,
-    /// Whether it ends with UNAVAILABLE if the server closes, although it has started.
+    /// Whether a server shutdown ends this call with the retryable UNAVAILABLE even after it has
+    /// started.
     pub(crate) is_resumable: bool,
-    /// Its part of the connection's [`Backlog`].
+    /// This call's share of the connection's [`Backlog`].
     pub(crate) backlog: Backlog,
     waker: Option<Waker>,
 }
@@ -60,22 +62,23 @@ pub(crate) struct Call {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Check {
     pub(crate) at: Time,
-    /// What the call and its connection had received when it was scheduled.
+    /// Bytes that the call had received when the check was scheduled. The next field is the same
+    /// count for its connection.
     pub(crate) call_bytes: u64,
     pub(crate) connection_bytes: u64,
 }
 
-/// Bytes of responses that wait for the client's windows.
+/// Response bytes that wait for the client's flow-control credit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Backlog {
-    /// Of streams whose handlers run: one message each.
+    /// Bytes of streams whose handlers still run, at most one message each.
     pub(crate) running: usize,
-    /// Of calls whose handlers have ended.
+    /// Bytes of calls whose handlers have ended.
     pub(crate) finished: usize,
 }
 
 impl Backlog {
-    /// Replaces a call's part of this sum.
+    /// Replaces one call's share `part` of this total with `new`.
     pub(crate) fn update(&mut self, part: &mut Self, new: Self) {
         self.running = self.running + new.running - part.running;
         self.finished = self.finished + new.finished - part.finished;
@@ -88,9 +91,9 @@ impl Call {
         Self {
             stage: Stage::Unrouted,
             is_stream: false,
-            has_lasted: false,
+            has_been_polled: false,
             method: Some(method),
-            began: now,
+            started_at: now,
             deadline: None,
             check: None,
             stalls: 0,
@@ -106,7 +109,8 @@ impl Call {
         }
     }
 
-    /// Wakes the connection for this call. One that is answered at once never needs it.
+    /// The waker that marks this call as ready. It is created lazily, because a call that is
+    /// replied to at once never needs one.
     pub(crate) fn waker(&mut self, id: u32, woken: &Arc<Woken>) -> Waker {
         self.waker.get_or_insert_with(|| woken.waker(id)).clone()
     }
@@ -115,12 +119,12 @@ impl Call {
         self.method.as_ref().map_or("", |method| &method.name)
     }
 
-    /// Whether the client waits for the application.
+    /// Whether the handler is running and the client still waits for it.
     pub(crate) fn is_running(&self) -> bool {
         self.stage == Stage::Running
     }
 
-    /// Whether the application has not seen it.
+    /// Whether the handler has not been started, so that a retry is safe.
     pub(crate) fn is_unstarted(&self) -> bool {
         matches!(
             self.stage,
@@ -128,7 +132,7 @@ impl Call {
         )
     }
 
-    pub(crate) fn present_backlog(&self) -> Backlog {
+    pub(crate) fn current_backlog(&self) -> Backlog {
         let bytes = self.response.waiting_bytes();
         let running = if self.is_running() { bytes } else { 0 };
         let finished = bytes - running;

@@ -1,4 +1,4 @@
-//! The connection as its driver sees it: the events and commands that all codecs share.
+//! Implements the engine's [`ExternalCodec`] interface for a server connection.
 
 use std::fmt;
 use std::sync::Arc;
@@ -62,16 +62,16 @@ impl ExternalCodec for Connection {
         events_max: usize,
     ) -> Result<usize, Error> {
         self.set_time(now);
-        self.watch_fresh(events);
+        self.register_new_calls(events);
         if !input.is_empty() {
             self.guard.received_at = now;
             self.statistics.received.wire_bytes += input.len() as u64;
-            self.pipe.ends().input.extend_from_slice(input);
+            self.pipe.buffers().input.extend_from_slice(input);
             self.check_flood(input.len())?;
         }
         self.drive(events, events_max)?;
         if let Http::Closed = self.http {
-            self.pipe.ends().input.clear();
+            self.pipe.buffers().input.clear();
         }
         Ok(input.len())
     }
@@ -79,8 +79,8 @@ impl ExternalCodec for Connection {
     fn handle_end(&mut self, now: Time, _: usize, events: &mut Vec<Event>) -> Result<(), Error> {
         self.set_time(now);
         self.has_ended = true;
-        self.pipe.ends().has_ended = true;
-        // An error in the client's last frames adds nothing to the fact that it is gone.
+        self.pipe.buffers().has_ended = true;
+        // The client has disconnected, so an error in its last frames no longer matters.
         let _ = self.drive(events, REQUESTS_AT_ONCE);
         match self.http {
             Http::Handshake(_) => Err(Error::new(Reason::NoHello, "no HTTP/2 preface came")),
@@ -92,22 +92,22 @@ impl ExternalCodec for Connection {
         let late = now.saturating_since(self.next_deadline());
         let was_stalled = late > u64::from(LATE_MS) * 1_000_000;
         if was_stalled {
-            // The driver itself was stalled: that is not held against the client.
+            // The event loop was stalled, so that time does not count as the client's silence.
             self.guard.received_at = self.guard.received_at.after_nanos(late).min(now);
         }
         self.set_time(now);
         self.check_keepalive()?;
         self.check_idle();
-        self.watch_fresh(events);
+        self.register_new_calls(events);
         while let Some(id) = self.deadlines.pop_due(now) {
-            self.due(id as u32, was_stalled, events);
+            self.handle_call_timer(id as u32, was_stalled, events);
         }
         self.drive(events, REQUESTS_AT_ONCE)
     }
 
     fn poll_timeout(&self) -> Option<Time> {
-        let has_work = self.is_cut_short
-            || !self.later.is_empty()
+        let has_work = self.has_more_work
+            || !self.pending_events.is_empty()
             || !self.woken.is_empty()
             || self.startable().is_some()
             || self.memory.admission.grantable().is_some();
@@ -119,9 +119,9 @@ impl ExternalCodec for Connection {
     }
 
     fn poll_output(&mut self, now: Time) -> &[u8] {
-        if self.lent.is_empty() {
+        if self.pending_output.is_empty() {
             self.flush_counters(now);
-            self.note_idle(now);
+            self.track_idle(now);
             self.resize_windows();
             for id in std::mem::take(&mut self.headers_due) {
                 if let Ok(call) = self.running(id.into()) {
@@ -130,30 +130,31 @@ impl ExternalCodec for Connection {
             }
             self.is_dirty = false;
             if let Http::Open(http) = &mut self.http {
-                // New calls in input that `h2` reads only now, and its end, are for the next turn.
-                let unread = self.pipe.ends().input.len();
+                // Polling may also read input or close the connection. Events cannot be emitted
+                // here, so the next `drive` handles that.
+                let unread = self.pipe.buffers().input.len();
                 let context = &mut Context::from_waker(Waker::noop());
-                self.is_cut_short |= http.poll_closed(context).is_ready();
-                self.is_cut_short |= self.pipe.ends().input.len() < unread;
+                self.has_more_work |= http.poll_closed(context).is_ready();
+                self.has_more_work |= self.pipe.buffers().input.len() < unread;
             }
-            self.lent = self.take_output();
+            self.pending_output = self.take_output();
         }
-        &self.lent
+        &self.pending_output
     }
 
     fn consume_output(&mut self) {
-        self.statistics.sent.wire_bytes += self.lent.len() as u64;
-        self.lent.clear();
+        self.statistics.sent.wire_bytes += self.pending_output.len() as u64;
+        self.pending_output.clear();
     }
 
     fn output_bytes(&self) -> usize {
-        let ends = self.pipe.ends();
-        let unknown = self.is_dirty || ends.is_blocked;
-        (self.lent.len() + ends.output.len()).max(unknown.into())
+        let buffers = self.pipe.buffers();
+        let unknown = self.is_dirty || buffers.is_blocked;
+        (self.pending_output.len() + buffers.output.len()).max(unknown.into())
     }
 
     fn is_full(&self) -> bool {
-        !self.pipe.ends().input.is_empty()
+        !self.pipe.buffers().input.is_empty()
     }
 
     fn protocol(&self) -> &'static str {
@@ -212,7 +213,7 @@ impl ExternalCodec for Connection {
         });
     }
 
-    /// The client starts its next calls elsewhere. `h2` sends no text with GOAWAY.
+    /// Starts a graceful shutdown with GOAWAY. `h2` cannot attach the code or the text.
     fn goaway(&mut self, _: FaultCode, _: &str) {
         if self.goaway_until.is_some() {
             return;
@@ -224,7 +225,7 @@ impl ExternalCodec for Connection {
         }
     }
 
-    /// Only calls that have not started are safe to retry.
+    /// Fails all calls. Only unstarted and resumable calls get UNAVAILABLE, which clients retry.
     fn end_all(&mut self) {
         let aborted = Status::new(ABORTED, "the server closed during the call");
         let unavailable = Status::new(UNAVAILABLE, "the server closed before the call started");
@@ -246,7 +247,7 @@ impl ExternalCodec for Connection {
 
     fn reply(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError> {
         let length = self.check_size(&body)?;
-        if let Some(call) = self.answerable(id)? {
+        if let Some(call) = self.pending_request(id)? {
             call.response.send(&body, true);
             self.statistics.sent.replies.add(length);
             self.finish(id as u32, &Status::ok());
@@ -261,7 +262,7 @@ impl ExternalCodec for Connection {
         retry: Retry,
         text: &str,
     ) -> Result<(), SendError> {
-        if self.answerable(id)?.is_some() {
+        if self.pending_request(id)?.is_some() {
             self.finish(id as u32, &Status::of_fault(code, retry, text));
         }
         Ok(())
@@ -307,11 +308,11 @@ impl ExternalCodec for Connection {
         Ok(())
     }
 
-    /// In gRPC the server's end is the end of the call.
+    /// Sends the OK status. In gRPC, that also ends the client's half of the call.
     fn stream_finish(&mut self, id: u64) -> Result<(), SendError> {
         self.running(id)?;
         self.finish(id as u32, &Status::ok());
-        self.later
+        self.pending_events
             .extend([Event::StreamEnd { id }, Event::StreamClosed { id }]);
         Ok(())
     }
@@ -333,14 +334,14 @@ impl ExternalCodec for Connection {
         if let Ok(call) = self.running(id) {
             call.request.is_awaited = true;
             if call.request.has_input() {
-                self.woken.note(id as u32);
+                self.woken.push(id as u32);
             }
         }
     }
 }
 
 impl Connection {
-    /// Clients do not announce their limit, so this node has its own.
+    /// Checks a response's size against our own limit, since clients do not advertise theirs.
     fn check_size(&self, body: &Body<'_>) -> Result<usize, SendError> {
         let (length, limits) = (body.size(), &self.settings.limits);
         let limit = match limits.grpc_response_bytes_max {
@@ -357,8 +358,9 @@ impl Connection {
             .ok_or(SendError::Unknown)
     }
 
-    /// The request that the application answers; none if its client is gone, which frees its slot.
-    fn answerable(&mut self, id: u64) -> Result<Option<&mut Call>, SendError> {
+    /// The unary call that a handler replies to. If it was abandoned, this removes it and returns
+    /// `None`.
+    fn pending_request(&mut self, id: u64) -> Result<Option<&mut Call>, SendError> {
         let call = self.calls.get(&(id as u32));
         match call.map(|call| (call.stage, call.is_stream)) {
             Some((Stage::Running, false)) => self.running(id).map(Some),

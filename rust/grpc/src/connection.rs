@@ -1,4 +1,4 @@
-//! One client's connection: HTTP/2 driven from memory, and the life cycle of its calls.
+//! A server connection: drives `h2` from memory buffers, and finishes, cancels and aborts calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -21,26 +21,26 @@ use ztransport_proto::time::Time;
 
 use crate::call::{Backlog, Call, Stage};
 use crate::counters::Method;
-use crate::frames::Frames;
+use crate::frames::FrameScanner;
 use crate::guard::Guard;
 use crate::limits::{DATA_OVERHEAD_BYTES_MAX, DEADLINE_SLACK_MS};
 use crate::names::Names;
 use crate::pipe::{Pipe, Woken};
 use crate::policy::Policy;
-use crate::request::{Broken, Memory};
+use crate::request::{Memory, ReceiveError};
 use crate::server::Server;
 use crate::status::{CANCELLED, DEADLINE_EXCEEDED, OK, RESOURCE_EXHAUSTED, Status};
 
-/// The state of HTTP/2.
+/// The phase of the HTTP/2 connection.
 pub(crate) enum Http {
     /// The client's preface has not arrived.
     Handshake(Handshake<Pipe, Bytes>),
     Open(server::Connection<Pipe, Bytes>),
-    /// One side has ended it. What is in the pipe may still be sent.
+    /// HTTP/2 has ended. Output left in the pipe may still be sent.
     Closed,
 }
 
-/// One gRPC connection.
+/// The server side of one gRPC connection.
 pub(crate) struct Connection {
     pub(crate) server: Arc<Server>,
     pub(crate) settings: Arc<Settings>,
@@ -49,33 +49,34 @@ pub(crate) struct Connection {
     pub(crate) now: Time,
     pub(crate) http: Http,
     pub(crate) pipe: Pipe,
-    /// What the driver was given last.
-    pub(crate) lent: BytesMut,
+    /// The output returned by `poll_output` and not yet consumed.
+    pub(crate) pending_output: BytesMut,
     /// Whether `h2` may have something new to write.
     pub(crate) is_dirty: bool,
     pub(crate) calls: BTreeMap<u32, Box<Call>>,
-    /// Calls that came with the last input. Only those that outlast it get a waker.
-    pub(crate) fresh: Vec<u32>,
+    /// Calls that arrived with the last input. Only those still open at the next input or timeout
+    /// get a waker.
+    pub(crate) new_calls: Vec<u32>,
     pub(crate) woken: Arc<Woken>,
-    /// Calls whose handlers can start, oldest first.
+    /// Unary calls that wait for their handler to start, by stream id and so oldest first.
     pub(crate) queued_requests: BTreeSet<u32>,
     pub(crate) queued_streams: BTreeSet<u32>,
     pub(crate) streams_running: u32,
-    /// Calls whose headers leave with the next output.
+    /// Calls whose response headers are sent with the next output, ahead of any message.
     pub(crate) headers_due: Vec<u32>,
     pub(crate) memory: Memory,
     pub(crate) backlog: Backlog,
-    /// Bytes of responses that fit the client's windows, and wait in `h2` for the socket.
+    /// Response bytes that have flow-control credit, and wait in `h2` for the socket.
     pub(crate) unwritten: usize,
-    /// Whether `h2` may have more than the last batch of events could take.
-    pub(crate) is_cut_short: bool,
+    /// Whether `h2` may have input that has not become events yet, as after a full batch.
+    pub(crate) has_more_work: bool,
     pub(crate) names: Names,
     pub(crate) deadlines: Deadlines,
-    /// Events that commands have caused.
-    pub(crate) later: Vec<Event>,
-    /// Calls that have their status and are not counted yet: the code, and when they began.
+    /// Events raised outside `drive`, which delivers them.
+    pub(crate) pending_events: Vec<Event>,
+    /// Ended calls not yet added to the counters: method, status code and start time.
     finished: Vec<(Method, u8, Time)>,
-    pub(crate) frames: Frames,
+    pub(crate) frames: FrameScanner,
     pub(crate) guard: Guard,
     pub(crate) statistics: Statistics,
     /// When a graceful shutdown stops waiting for the client's acknowledgement.
@@ -107,10 +108,10 @@ impl Connection {
             now,
             http: Http::Handshake(handshake),
             pipe,
-            lent: BytesMut::new(),
+            pending_output: BytesMut::new(),
             is_dirty: true,
             calls: BTreeMap::new(),
-            fresh: Vec::new(),
+            new_calls: Vec::new(),
             woken: Arc::default(),
             queued_requests: BTreeSet::new(),
             queued_streams: BTreeSet::new(),
@@ -119,12 +120,12 @@ impl Connection {
             memory,
             backlog: Backlog::default(),
             unwritten: 0,
-            is_cut_short: false,
+            has_more_work: false,
             names: Names::default(),
             deadlines: Deadlines::default(),
-            later: Vec::new(),
+            pending_events: Vec::new(),
             finished: Vec::new(),
-            frames: Frames::new(),
+            frames: FrameScanner::new(),
             guard,
             statistics: Statistics::default(),
             goaway_until: None,
@@ -136,7 +137,7 @@ impl Connection {
     /// Lets `h2` process its input, and turns the result into events.
     pub(crate) fn drive(&mut self, events: &mut Vec<Event>, max: usize) -> Result<(), Error> {
         self.handshake(events)?;
-        events.append(&mut self.later);
+        events.append(&mut self.pending_events);
         loop {
             self.accept(events, max)?;
             let woken = self.woken.take();
@@ -166,22 +167,22 @@ impl Connection {
             }
             Poll::Ready(Err(error)) => {
                 self.http = Http::Closed;
-                return Err(broken(&error));
+                return Err(connection_error(&error));
             }
         }
         Ok(())
     }
 
-    /// Accepts and starts calls until the batch of events is full.
+    /// Accepts and starts calls until `events` has `max` entries.
     fn accept(&mut self, events: &mut Vec<Event>, max: usize) -> Result<(), Error> {
         let context = &mut Context::from_waker(Waker::noop());
         loop {
             self.start_queued(events, max);
-            self.is_cut_short = events.len() >= max;
+            self.has_more_work = events.len() >= max;
             let Http::Open(http) = &mut self.http else {
                 return Ok(());
             };
-            let next = match self.is_cut_short {
+            let next = match self.has_more_work {
                 false => http.poll_accept(context),
                 true => http.poll_closed(context).map(|end| end.err().map(Err)),
             };
@@ -190,33 +191,33 @@ impl Connection {
                 Poll::Ready(Some(Ok((request, respond)))) => self.begin(request, respond, events),
                 Poll::Ready(Some(Err(error))) => {
                     self.http = Http::Closed;
-                    return Err(broken(&error));
+                    return Err(connection_error(&error));
                 }
                 Poll::Ready(None) => self.http = Http::Closed,
             }
         }
     }
 
-    /// Takes what `h2` has written.
+    /// Takes the bytes that `h2` has written to the pipe.
     pub(crate) fn take_output(&mut self) -> BytesMut {
-        let mut ends = self.pipe.ends();
-        let output = ends.output.split();
-        self.unwritten = match ends.is_blocked {
+        let mut buffers = self.pipe.buffers();
+        let output = buffers.output.split();
+        self.unwritten = match buffers.is_blocked {
             true => self.unwritten.saturating_sub(output.len()),
-            // This also forgets what `h2` has dropped with cancelled calls.
+            // `h2` has nothing left, so also drop the count of data discarded with cancelled calls.
             false => 0,
         };
         output
     }
 
-    /// Gives wakers to the calls that were not answered at once.
-    pub(crate) fn watch_fresh(&mut self, events: &mut Vec<Event>) {
-        for id in std::mem::take(&mut self.fresh) {
+    /// Registers wakers for the new calls that have not been replied to yet.
+    pub(crate) fn register_new_calls(&mut self, events: &mut Vec<Event>) {
+        for id in std::mem::take(&mut self.new_calls) {
             self.poll_call(id, events);
         }
     }
 
-    /// Does all that can be done for a call.
+    /// Advances one call: detects its cancellation, receives its data and sends its response.
     pub(crate) fn poll_call(&mut self, id: u32, events: &mut Vec<Event>) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
@@ -226,12 +227,12 @@ impl Connection {
         if call.response.poll_cancelled(context).is_ready() {
             return self.cancel(id, events);
         }
-        call.has_lasted = true;
+        call.has_been_polled = true;
         self.receive(id, &waker, events);
         self.send(id, &waker, events);
     }
 
-    /// Takes what the client has sent for a call.
+    /// Receives a call's request data from `h2`, and delivers the complete messages.
     pub(crate) fn receive(&mut self, id: u32, waker: &Waker, events: &mut Vec<Event>) {
         let call = self.calls.get_mut(&id);
         let Some(call) = call.filter(|call| call.stage != Stage::Abandoned) else {
@@ -240,12 +241,13 @@ impl Connection {
         let context = &mut Context::from_waker(waker);
         match call.request.receive(context, &mut self.memory) {
             Ok(()) => self.advance(id, events),
-            Err(Broken::Cancelled) => self.cancel(id, events),
-            Err(Broken::Invalid(status)) => self.abort(id, &status, events),
+            Err(ReceiveError::Cancelled) => self.cancel(id, events),
+            Err(ReceiveError::Invalid(status)) => self.abort(id, &status, events),
         }
     }
 
-    /// Sends what the client's windows allow. A call whose response is complete is removed.
+    /// Sends as much of a response as flow control allows, and removes the call once it is
+    /// complete.
     pub(crate) fn send(&mut self, id: u32, waker: &Waker, events: &mut Vec<Event>) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
@@ -253,7 +255,7 @@ impl Connection {
         self.is_dirty = true;
         let before = call.response.waiting_bytes();
         let sent = call.response.poll_sent(&mut Context::from_waker(waker));
-        let (waiting, backlog) = (call.response.waiting_bytes(), call.present_backlog());
+        let (waiting, backlog) = (call.response.waiting_bytes(), call.current_backlog());
         self.unwritten += before - waiting;
         self.backlog.update(&mut call.backlog, backlog);
         if sent.is_ready() && call.stage == Stage::Finishing {
@@ -263,7 +265,8 @@ impl Connection {
         }
     }
 
-    /// The same after a command. Most responses leave at once and need no waker.
+    /// Like [`send`](Self::send), right after a handler's output. A waker is created only if bytes
+    /// are waiting, which is rare.
     pub(crate) fn send_now(&mut self, id: u32) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
@@ -275,14 +278,15 @@ impl Connection {
         self.send(id, &waker, &mut Vec::new());
     }
 
-    /// Trailers beyond this fail the call however the client counts base64. They are not sent, because
-    /// grpc-java would close the connection, with its other calls.
+    /// The size above which trailers exceed the client's limit, whether or not it counts base64
+    /// overhead. Such trailers are not sent, because grpc-java would close the connection with all
+    /// its calls.
     pub(crate) fn trailer_bytes_max(&self) -> usize {
         let announced = self.frames.header_list_bytes_max;
         announced.map_or(usize::MAX, |max| (max as usize / 3).saturating_mul(4))
     }
 
-    /// The application ends a running call, after the messages that it has sent.
+    /// Ends a running call with the handler's status, which follows its queued messages.
     pub(crate) fn finish(&mut self, id: u32, status: &Status) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
@@ -292,8 +296,8 @@ impl Connection {
         call.request.close(&mut self.memory);
         let replaced = call.response.finish(status);
         if let Some(method) = call.method.take() {
-            let began = call.began;
-            self.count(method, replaced.as_ref().unwrap_or(status), began);
+            let started_at = call.started_at;
+            self.count(method, replaced.as_ref().unwrap_or(status), started_at);
         }
         self.send_now(id);
     }
@@ -313,7 +317,7 @@ impl Connection {
         }
     }
 
-    /// The client has cancelled a call.
+    /// Handles the client's cancellation of a call.
     fn cancel(&mut self, id: u32, events: &mut Vec<Event>) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
@@ -326,15 +330,15 @@ impl Connection {
             } else {
                 CANCELLED
             };
-            self.finished.push((method, code, call.began));
+            self.finished.push((method, code, call.started_at));
             self.statistics.received.cancels += 1;
-            self.guard.cancelled += u64::from(call.has_lasted);
+            self.guard.cancelled += u64::from(call.has_been_polled);
         }
         let text = "the client has cancelled the call";
         self.abandon(id, FaultCode::Cancelled, text, events);
     }
 
-    /// Ends a call without the application.
+    /// Fails a call with `status` on the server's own initiative, and cancels its handler.
     pub(crate) fn abort(&mut self, id: u32, status: &Status, events: &mut Vec<Event>) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
@@ -345,8 +349,8 @@ impl Connection {
         self.is_dirty = true;
         call.response.abort(status);
         if let Some(method) = call.method.take() {
-            let began = call.began;
-            self.count(method, status, began);
+            let started_at = call.started_at;
+            self.count(method, status, started_at);
         }
         let code = match status.code {
             DEADLINE_EXCEEDED => FaultCode::DeadlineExceeded,
@@ -356,8 +360,8 @@ impl Connection {
         self.abandon(id, code, &status.text, events);
     }
 
-    /// Notifies the application that nobody waits. A request keeps its slot and its memory until its
-    /// handler has ended.
+    /// Cancels a call's handler, or removes the call if none is running. A unary call keeps its
+    /// slot and its memory until its handler has ended.
     fn abandon(&mut self, id: u32, code: FaultCode, text: &str, events: &mut Vec<Event>) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
@@ -372,7 +376,7 @@ impl Connection {
                 let text = Payload::Whole(text.as_bytes().to_vec().into());
                 self.remove(id);
                 let id = id.into();
-                // The second event cancels the handler, as for a request.
+                // `Cancelled` stops the handler, as for a unary call.
                 events.push(Event::StreamReset { id, code, text });
                 events.push(Event::Cancelled { id });
             }
@@ -380,22 +384,23 @@ impl Connection {
         }
     }
 
-    /// Counts a status that was sent.
-    pub(crate) fn count(&mut self, method: Method, status: &Status, began: Time) {
+    /// Records a sent status for the statistics and the per-method counters.
+    pub(crate) fn count(&mut self, method: Method, status: &Status, started_at: Time) {
         if status.code != OK {
             self.statistics.sent.faults.add(status.text.len());
         }
-        self.finished.push((method, status.code, began));
+        self.finished.push((method, status.code, started_at));
     }
 
-    /// Commands carry no time, so latencies are taken when the output leaves.
+    /// Adds ended calls to the server's counters. Replies carry no timestamp, so their latency is
+    /// measured here, when the output is taken.
     pub(crate) fn flush_counters(&mut self, now: Time) {
         if self.finished.is_empty() {
             return;
         }
         let mut counters = self.server.counters();
-        for (method, code, began) in self.finished.drain(..) {
-            counters.record(method, code, now.saturating_since(began) / 1_000);
+        for (method, code, started_at) in self.finished.drain(..) {
+            counters.record(method, code, now.saturating_since(started_at) / 1_000);
         }
     }
 }
@@ -405,18 +410,19 @@ impl Drop for Connection {
     fn drop(&mut self) {
         for call in self.calls.values_mut() {
             let lost = call.method.take();
-            (self.finished).extend(lost.map(|method| (method, CANCELLED, call.began)));
+            (self.finished).extend(lost.map(|method| (method, CANCELLED, call.started_at)));
         }
         self.flush_counters(self.now);
     }
 }
 
-/// Calls that one connection may hold: HTTP/2 does not tell requests from streams.
+/// Maximum concurrent calls on one connection. It covers unary calls and streams together, because
+/// HTTP/2 does not distinguish them.
 pub(crate) fn calls_max(limits: &Limits) -> u32 {
     (request_slots(limits.request_window_count) + limits.streams_max).max(limits.grpc_calls_max)
 }
 
-fn broken(error: &h2::Error) -> Error {
+fn connection_error(error: &h2::Error) -> Error {
     let reason = match error.reason() {
         _ if error.is_io() => Reason::Truncated,
         Some(Http2Reason::ENHANCE_YOUR_CALM) => Reason::Flood,

@@ -1,4 +1,4 @@
-//! Calls by method and status, and how long they took.
+//! Call counts by method and status, and latency histograms.
 
 use std::collections::BTreeMap;
 
@@ -11,25 +11,26 @@ pub const LATENCY_BOUNDS_MICROS: [u64; 16] = [
     2_500_000, 5_000_000, 10_000_000, 30_000_000, 60_000_000,
 ];
 
-/// Stands for names that clients have made up, so that they cannot add time series.
+/// The label for unknown or excess method names, so that clients cannot create unlimited time
+/// series.
 const OTHER: &str = "other";
 
-/// The finished calls of one method.
+/// Counters for the finished calls of one method.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MethodCounters {
     /// Calls by status code.
     pub statuses: [u64; STATUS_NAMES.len()],
     /// Calls by latency bucket; not cumulative.
     pub buckets: [u64; LATENCY_BOUNDS_MICROS.len() + 1],
-    /// The sum of their latencies.
+    /// The sum of all latencies, in microseconds.
     pub micros: u64,
 }
 
-/// A call's method.
+/// The method under which a call is counted.
 #[derive(Debug, Default)]
 pub(crate) struct Method {
     pub(crate) name: Box<str>,
-    /// Whether the program has registered exactly this name.
+    /// Whether a handler is registered for exactly this name, not just for a prefix.
     pub(crate) is_registered: bool,
 }
 
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_cannot_add_names_without_bound() {
+    fn clients_cannot_create_unlimited_method_labels() {
         let mut counters = Counters::default();
         let mut record = |name: String, is_registered, code| {
             let name = name.into();

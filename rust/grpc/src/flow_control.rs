@@ -1,9 +1,25 @@
-//! The arithmetic of windows, admission and memory. docs/reference/grpc.md is the user's view.
+//! Flow control for the server's receiving side. docs/reference/grpc.md describes it for users.
 //!
-//! `connection_bytes_max` has two halves. One holds bytes that arrived within a stream window and
-//! were not credited yet: [`Windows`] keeps them within it. The other holds *admitted* messages, whose
-//! full length is reserved in [`Admission`] and whose bytes are credited as they arrive. So an
-//! admitted message can always complete, whatever else waits.
+//! HTTP/2 lets a client send DATA only within two windows, one per stream and one for the
+//! connection, and the receiver reopens them by returning credit (RFC 9113 section 5.2). A gRPC
+//! handler needs a whole message, which may be larger than a window. Returning credit for every
+//! byte on arrival would leave memory unbounded. Withholding it until the handler reads would
+//! deadlock, with many partial messages filling the windows and none able to complete.
+//!
+//! So `connection_bytes_max` is split into two budgets:
+//!
+//! - [`Admission`] holds whole messages. Once a message's length prefix has arrived, its call
+//!   reserves that length, or queues for it. The bytes of an admitted message are credited as they
+//!   arrive, so it can always complete. The reservation ends when the handler returns or, in a
+//!   stream, consumes the message.
+//! - [`Windows`] holds all other received bytes, whose credit is withheld: the start of a queued
+//!   message, and stream messages that fitted the window but are still unread. Each such call
+//!   stalls after one stream window, which is the backpressure on its client.
+//!
+//! To keep the withheld bytes within their budget, the stream window (SETTINGS_INITIAL_WINDOW_SIZE)
+//! shrinks as calls and buffered bytes grow, and the connection window offers only a quarter of the
+//! free budget. If the budget is nearly full anyway, unstarted calls that hold bytes fail with
+//! RESOURCE_EXHAUSTED, so that running calls can continue.
 
 use std::collections::BTreeMap;
 
@@ -11,56 +27,58 @@ use ztransport_proto::limits::Limits;
 
 use crate::limits::WINDOW_BYTES_MAX;
 
-/// A message up to this size needs no admission. It is also the smallest stream window.
+/// A message up to this size needs no reservation. Also the lower limit when the stream window
+/// shrinks.
 pub(crate) const TINY_BYTES_MAX: u64 = 1024;
-/// A message up to this size can use the reserve. It is also the smallest stream window while little
-/// is buffered, and the smallest credit of the connection.
+/// Maximum size of a message in [`Class::Small`]. Also the lower limit of the stream window while
+/// little is buffered, and of the connection's free window.
 pub(crate) const SMALL_BYTES_MAX: u64 = 64 * 1024;
 
-/// What a message waits for. Each class has its own FIFO queue; earlier classes are served first.
+/// The priority of a reservation. Each class has its own FIFO queue, and earlier classes are served
+/// first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Class {
     /// A message of at most [`SMALL_BYTES_MAX`].
     Small,
-    /// A larger message of a stream whose handler waits for it.
+    /// A larger stream message that its handler is waiting to read.
     Awaited,
-    /// Space to decompress a message that has arrived.
+    /// The output buffer for decompressing a received message.
     Inflate,
-    /// A larger unary request.
+    /// A unary request larger than [`SMALL_BYTES_MAX`].
     Large,
 }
 
 const CLASSES: [Class; 4] = [Class::Small, Class::Awaited, Class::Inflate, Class::Large];
 
-/// Bytes that are reserved for a message.
+/// Memory reserved for one message, to be returned with [`Admission::release`].
 #[derive(Debug, PartialEq, Eq)]
 #[must_use]
-pub(crate) struct Charge {
+pub(crate) struct Reservation {
     pub(crate) class: Class,
     bytes: u64,
 }
 
-/// A place in a queue.
+/// A queued request for a reservation: its class and sequence number.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use]
 pub(crate) struct Ticket(Class, u64);
 
 impl Ticket {
-    pub(crate) fn is_for_inflation(&self) -> bool {
+    pub(crate) fn is_for_decompression(&self) -> bool {
         self.0 == Class::Inflate
     }
 }
 
-/// Reserves memory for whole messages.
+/// Admission control: reserves memory for whole messages, within a budget.
 #[derive(Debug)]
 pub(crate) struct Admission {
     budget: u64,
     /// Reserved bytes by class.
     held: [u64; 4],
-    /// By class and ticket number: the call, and the bytes that it needs.
+    /// The queue of each class, from ticket number to stream id and requested bytes.
     queues: [BTreeMap<u64, (u32, u64)>; 4],
     tickets: u64,
-    /// Whether decompression has to pause.
+    /// Whether the decompression rate limit is exceeded, which pauses [`Class::Inflate`].
     pub(crate) is_throttled: bool,
 }
 
@@ -83,31 +101,32 @@ impl Admission {
         self.queues.iter().any(|queue| !queue.is_empty())
     }
 
-    /// Large requests leave a quarter of the budget to the others. A class that holds nothing may
-    /// exceed the budget by one message, so that none starves.
+    /// Whether `bytes` can be reserved now. Large requests and decompression leave a quarter of the
+    /// budget to the other classes. A class without reservations may exceed the budget by one
+    /// message, so that none starves.
     fn fits(&self, class: Class, bytes: u64) -> bool {
         let ceiling = match class {
             Class::Small | Class::Awaited => self.budget,
             Class::Inflate if self.is_throttled => return false,
-            // Finish what has arrived before more is let in.
+            // Decompress the messages already received before admitting new large ones.
             Class::Large if !self.queues[Class::Inflate as usize].is_empty() => return false,
             Class::Inflate | Class::Large => self.budget / 4 * 3,
         };
         self.held[class as usize] == 0 || self.held_bytes() + bytes <= ceiling
     }
 
-    fn charge(&mut self, class: Class, bytes: u64) -> Charge {
+    fn reserve(&mut self, class: Class, bytes: u64) -> Reservation {
         self.held[class as usize] += bytes;
-        Charge { class, bytes }
+        Reservation { class, bytes }
     }
 
-    /// Reserves bytes now, unless they do not fit or others wait.
-    pub(crate) fn try_reserve(&mut self, class: Class, bytes: u64) -> Option<Charge> {
+    /// Reserves `bytes` at once, unless they do not fit or the class has a queue.
+    pub(crate) fn try_reserve(&mut self, class: Class, bytes: u64) -> Option<Reservation> {
         let is_free = self.queues[class as usize].is_empty() && self.fits(class, bytes);
-        is_free.then(|| self.charge(class, bytes))
+        is_free.then(|| self.reserve(class, bytes))
     }
 
-    /// Queues a call, which [`grant`](Self::grant) returns in its turn.
+    /// Queues a reservation for call `id`, which [`grant`](Self::grant) later returns.
     pub(crate) fn enqueue(&mut self, id: u32, class: Class, bytes: u64) -> Ticket {
         self.tickets += 1;
         self.queues[class as usize].insert(self.tickets, (id, bytes));
@@ -121,7 +140,7 @@ impl Admission {
         }
     }
 
-    /// The class whose first call can be admitted.
+    /// The highest-priority class whose first queued reservation fits.
     pub(crate) fn grantable(&self) -> Option<Class> {
         CLASSES.into_iter().find(|class| {
             let first = self.queues[*class as usize].first_key_value();
@@ -129,39 +148,42 @@ impl Admission {
         })
     }
 
-    /// Admits the next call that fits.
-    pub(crate) fn grant(&mut self) -> Option<(u32, Charge)> {
+    /// Dequeues the next reservation that fits, and returns it with its call's id.
+    pub(crate) fn grant(&mut self) -> Option<(u32, Reservation)> {
         let class = self.grantable()?;
         let (_, (id, bytes)) = self.queues[class as usize].pop_first()?;
-        Some((id, self.charge(class, bytes)))
+        Some((id, self.reserve(class, bytes)))
     }
 
-    /// Gives back what a decompressed message does not need.
-    pub(crate) fn shrink(&mut self, charge: &mut Charge, bytes: u64) {
-        self.held[charge.class as usize] -= charge.bytes - bytes;
-        charge.bytes = bytes;
+    /// Shrinks a reservation to `bytes`, once the decompressed size is known.
+    pub(crate) fn shrink(&mut self, reservation: &mut Reservation, bytes: u64) {
+        self.held[reservation.class as usize] -= reservation.bytes - bytes;
+        reservation.bytes = bytes;
     }
 
-    #[expect(clippy::needless_pass_by_value, reason = "a charge is released once")]
-    pub(crate) fn release(&mut self, charge: Option<Charge>) {
-        if let Some(Charge { class, bytes }) = charge {
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "a reservation is released once"
+    )]
+    pub(crate) fn release(&mut self, reservation: Option<Reservation>) {
+        if let Some(Reservation { class, bytes }) = reservation {
             self.held[class as usize] -= bytes;
         }
     }
 }
 
-/// Sizes the two receive windows from what the calls hold.
+/// Computes the stream and connection receive windows from the bytes that calls have buffered.
 #[derive(Debug)]
 pub(crate) struct Windows {
     budget: u64,
     stream_max: u64,
-    /// Bytes that have arrived and were not credited.
+    /// Received bytes whose flow-control credit is being withheld.
     pub(crate) buffered: u64,
-    /// Calls whose clients may still send.
+    /// The number of calls whose clients may still send data.
     pub(crate) receiving: u64,
-    /// The stream window that was announced last.
+    /// The SETTINGS_INITIAL_WINDOW_SIZE advertised last.
     pub(crate) stream: u32,
-    /// The present target of the connection window, which includes `buffered`.
+    /// The current target size of the connection window, including `buffered`.
     pub(crate) connection: u32,
 }
 
@@ -185,15 +207,18 @@ impl Windows {
         self.budget.saturating_sub(self.buffered)
     }
 
-    /// Whether calls that have not started must be refused, so that the others can go on.
+    /// Whether the budget is nearly full, so that unstarted calls must be refused to let the others
+    /// continue.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.free() < self.budget / 16
     }
 
-    /// The stream window to announce. While little is buffered the calls share the whole budget; from
-    /// a quarter on, filling all their windows would take only half of what is free.
+    /// The stream window to advertise. While less than a quarter of the budget is buffered, the
+    /// calls share all of it. Above that, all their windows together cover only half of the free
+    /// budget.
     ///
-    /// It shrinks at once and grows in large steps, because each change visits every stream.
+    /// The window shrinks at once but grows only in large steps, because each change updates every
+    /// stream.
     pub(crate) fn stream_target(&self) -> u32 {
         let calls = self.receiving.max(1);
         let share = match self.buffered < self.budget / 4 {
@@ -209,8 +234,9 @@ impl Windows {
         (if changes { target } else { current }) as u32
     }
 
-    /// The client may have a quarter of what is free in flight. So a burst that was sent with the old
-    /// stream window cannot fill the budget before the new one applies.
+    /// The target for the connection window, which lets the client have a quarter of the free
+    /// budget in flight. A burst sent under the old stream window thus cannot fill the budget
+    /// before the new one applies.
     pub(crate) fn connection_target(&self) -> u32 {
         let credit = (self.free() / 4).max(SMALL_BYTES_MAX);
         (self.buffered + credit).min(WINDOW_BYTES_MAX) as u32
@@ -224,7 +250,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn small_messages_pass_large_ones_that_wait() {
+    fn small_messages_are_admitted_ahead_of_queued_large_ones() {
         let mut admission = Admission::new(&Limits::default());
         let mut running: Vec<_> = (0..3)
             .map(|_| admission.try_reserve(Class::Large, 4 * MIB))
@@ -240,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_that_holds_nothing_gets_one_message() {
+    fn class_without_reservations_may_exceed_the_budget_by_one_message() {
         let mut admission = Admission::new(&Limits::default());
         while admission.try_reserve(Class::Small, 65_536).is_some() {}
         assert_eq!(admission.held_bytes(), 16 * MIB);
@@ -249,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stream_window_shrinks_with_the_calls_and_grows_back() {
+    fn stream_window_shrinks_as_calls_increase_and_grows_back() {
         let mut windows = Windows::new(&Limits::default());
         let mut window = |receiving, buffered| {
             (windows.receiving, windows.buffered) = (receiving, buffered);

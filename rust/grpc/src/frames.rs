@@ -1,18 +1,20 @@
-//! Watches the peer's frames before `h2` gets them, for what `h2` does not report.
+//! Scans the client's frames before `h2` parses them, for three things that `h2` does not report:
 //!
-//! One thing is the number of control frames: HTTP/2 lets a peer send any number, and each costs its
-//! receiver work (RFC 9113 section 10.5). The others are a fragment in a request's path, and the
-//! peer's limit on headers.
+//! - the number of control frames, which HTTP/2 does not limit although each costs the receiver
+//!   work (RFC 9113 section 10.5);
+//! - a fragment in a request's path;
+//! - the client's SETTINGS_MAX_HEADER_LIST_SIZE.
 //!
-//! It also makes one change. On a Unix socket, gRPC's C core sends the percent-encoded path as the
-//! authority. RFC 3986 allows that and `h2` refuses it. Nothing reads the authority, so each `%` in it
-//! is replaced; the length stays, and with it the state of HPACK.
+//! The scanner also makes one change. On a Unix socket, gRPC's C core sends the percent-encoded
+//! socket path as the authority, which RFC 3986 allows and `h2` refuses. Nothing reads the
+//! authority, so each `%` in it becomes `_`. The length is unchanged, which keeps the HPACK tables
+//! in step.
 
 use std::collections::BTreeSet;
 
-use crate::hpack::{self, Paths};
+use crate::hpack::{self, PathScanner};
 
-/// Bytes of a frame header.
+/// Size of a frame header (RFC 9113 section 4.1).
 const HEAD_BYTES: usize = 9;
 /// The client's connection preface (RFC 9113 section 3.4).
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -26,27 +28,28 @@ const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 const MAX_HEADER_LIST_SIZE: [u8; 2] = [0, 6];
-/// How far into a header block the authority is looked for. Pseudo-headers come first.
+/// Maximum offset in a header block at which `:authority` is searched. Pseudo-headers come first.
 const PSEUDO_HEADER_BYTES_MAX: usize = 1_024;
 
-/// The position in the peer's bytes.
+/// An incremental scanner for the frames in a client's byte stream.
 #[derive(Debug)]
-pub(crate) struct Frames {
+pub(crate) struct FrameScanner {
     head: [u8; HEAD_BYTES],
     head_bytes: usize,
     /// Bytes until the next frame header.
     rest: usize,
-    /// Whether they belong to a header block or to SETTINGS.
+    /// Whether the current frame is HEADERS, CONTINUATION or SETTINGS, whose payload is collected
+    /// in `block`.
     is_in_block: bool,
-    /// The header block so far. `h2` ends the connection if it grows too long.
+    /// The header block or SETTINGS payload so far. `h2` ends the connection if it grows too long.
     block: Vec<u8>,
-    paths: Paths,
-    /// Streams whose paths have fragments.
+    paths: PathScanner,
+    /// The ids of streams whose `:path` contains a fragment.
     fragments: BTreeSet<u32>,
     pub(crate) header_list_bytes_max: Option<u32>,
 }
 
-impl Frames {
+impl FrameScanner {
     pub(crate) fn new() -> Self {
         Self {
             head: [0; HEAD_BYTES],
@@ -54,14 +57,15 @@ impl Frames {
             rest: PREFACE.len(),
             is_in_block: false,
             block: Vec::new(),
-            paths: Paths::default(),
+            paths: PathScanner::default(),
             fragments: BTreeSet::new(),
             header_list_bytes_max: None,
         }
     }
 
-    /// Scans input; returns how many control frames began in it.
-    pub(crate) fn pass(&mut self, mut input: &mut [u8]) -> usize {
+    /// Scans `input`, and returns the number of control frames whose header ends in it. Every frame
+    /// counts except HEADERS and non-empty DATA.
+    pub(crate) fn scan(&mut self, mut input: &mut [u8]) -> usize {
         let mut control = 0;
         loop {
             let (payload, after) = input.split_at_mut(self.rest.min(input.len()));
@@ -91,7 +95,7 @@ impl Frames {
         }
     }
 
-    /// Replaces each `%` of the authority in `piece`, which is the end of the block so far.
+    /// Replaces each `%` of `:authority` within `piece`, the latest bytes of the header block.
     fn mask_authority(&self, piece: &mut [u8]) {
         let [_, _, _, kind, flags, ..] = self.head;
         let start = self.block.len() - piece.len();
@@ -135,7 +139,7 @@ impl Frames {
         }
     }
 
-    /// Whether this stream's path has a fragment. Streams are asked for in ascending order.
+    /// Whether the path of stream `id` has a fragment. Must be called in ascending order of ids.
     pub(crate) fn take_fragment(&mut self, id: u32) -> bool {
         while self.fragments.first().is_some_and(|first| *first < id) {
             self.fragments.pop_first();
@@ -154,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn control_frames_are_counted_however_they_are_cut() {
+    fn control_frame_count_does_not_depend_on_read_sizes() {
         let kinds = [
             (4, 6),
             (1, 20),
@@ -170,14 +174,14 @@ mod tests {
             .flat_map(|(kind, length)| frame(*kind, *length));
         let mut wire: Vec<u8> = PREFACE.iter().copied().chain(frames).collect();
         for size in 1..wire.len() {
-            let mut frames = Frames::new();
-            let counted: usize = wire.chunks_mut(size).map(|piece| frames.pass(piece)).sum();
+            let mut frames = FrameScanner::new();
+            let counted: usize = wire.chunks_mut(size).map(|piece| frames.scan(piece)).sum();
             assert_eq!(counted, 5, "pieces of {size}");
         }
     }
 
     #[test]
-    fn only_the_authority_loses_its_percent_signs() {
+    fn percent_signs_are_masked_only_in_the_authority() {
         for name in [&b"\x40\x0a:authority"[..], b"\x41", b"\x01"] {
             let wire = |authority: &[u8]| {
                 let block = [b"\x83\x44\x02/%", name, b"\x05", authority, b"\0\x01%\x01%"].concat();
@@ -185,9 +189,9 @@ mod tests {
                 [PREFACE, &head, &block].concat()
             };
             for size in 1..80 {
-                let (mut frames, mut input) = (Frames::new(), wire(b"a%2F%"));
+                let (mut frames, mut input) = (FrameScanner::new(), wire(b"a%2F%"));
                 for piece in input.chunks_mut(size) {
-                    frames.pass(piece);
+                    frames.scan(piece);
                 }
                 assert_eq!(input, wire(b"a_2F_"), "pieces of {size}");
             }
@@ -195,15 +199,15 @@ mod tests {
     }
 
     #[test]
-    fn a_header_block_is_put_together_without_its_padding() {
+    fn path_fragment_is_found_across_padded_headers_and_continuation() {
         let headers = [0, 0, 11, HEADERS, PADDED | PRIORITY, 0, 0, 0, 3];
         let continuation = [0, 0, 1, CONTINUATION, END_HEADERS, 0, 0, 0, 3];
         let first = b"\x02\0\0\0\0\x07\x04\x02/\0\0";
         let mut wire = [PREFACE, &headers, first, &continuation, b"#"].concat();
         for size in 1..wire.len() {
-            let mut frames = Frames::new();
+            let mut frames = FrameScanner::new();
             wire.chunks_mut(size)
-                .for_each(|piece| _ = frames.pass(piece));
+                .for_each(|piece| _ = frames.scan(piece));
             assert!(!frames.take_fragment(1) && frames.take_fragment(3));
         }
     }

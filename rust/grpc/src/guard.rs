@@ -16,13 +16,14 @@ use crate::limits::{BYTES_PER_OVERHEAD_FRAME, OVERHEAD_FRAMES_PER_MESSAGE};
 #[derive(Debug)]
 pub(crate) struct Guard {
     overhead: Overhead,
-    /// Calls that lasted and were then cancelled: like responses, they earn their frames back.
+    /// Calls cancelled after the read that opened them. Like completed calls, they earn the client
+    /// control frames.
     pub(crate) cancelled: u64,
-    /// When the client last sent something, and when it was last pinged.
+    /// The time of the client's last input.
     pub(crate) received_at: Time,
     pinged_at: Time,
     pub(crate) ping: Option<PingPong>,
-    /// Since when the connection has had no call.
+    /// The time since which the connection has had no call.
     pub(crate) idle_since: Option<Time>,
 }
 
@@ -38,15 +39,16 @@ impl Guard {
         }
     }
 
-    /// A client may cancel all of its calls at once.
+    /// The burst allowance of control frames, large enough for a client to cancel all its calls at
+    /// once.
     pub(crate) fn burst(limits: &Limits) -> u32 {
         (limits.overhead_burst).saturating_add(OVERHEAD_FRAMES_PER_MESSAGE * calls_max(limits))
     }
 }
 
 impl Connection {
-    /// Control frames are free only in proportion to the work that was served. This scans the last
-    /// `count` bytes of the pipe.
+    /// Scans the last `count` input bytes, and fails the connection if the client floods it with
+    /// control frames. Beyond a fixed rate, such frames must be earned by served calls and bytes.
     pub(crate) fn check_flood(&mut self, count: usize) -> Result<(), Error> {
         let (sent, received) = (&self.statistics.sent, &self.statistics.received);
         let calls = sent.replies.messages + sent.faults.messages + self.guard.cancelled;
@@ -55,9 +57,9 @@ impl Connection {
         let earned =
             messages * u64::from(OVERHEAD_FRAMES_PER_MESSAGE) + bytes / BYTES_PER_OVERHEAD_FRAME;
         let control = {
-            let input = &mut self.pipe.ends().input;
+            let input = &mut self.pipe.buffers().input;
             let start = input.len() - count;
-            self.frames.pass(&mut input[start..])
+            self.frames.scan(&mut input[start..])
         };
         for _ in 0..control {
             if !self.guard.overhead.spend(self.now, earned) {
@@ -71,7 +73,7 @@ impl Connection {
 
     pub(crate) fn end_abruptly(&mut self, reason: Http2Reason) {
         self.is_dirty = true;
-        self.pipe.ends().input.clear();
+        self.pipe.buffers().input.clear();
         if let Http::Open(http) = &mut self.http {
             http.abrupt_shutdown(reason);
         }
@@ -98,14 +100,15 @@ impl Connection {
         Ok(())
     }
 
-    /// Commands carry no time, so idleness begins when the last call's output leaves.
-    pub(crate) fn note_idle(&mut self, now: Time) {
+    /// Starts the idle timer if no call is left. Replies carry no timestamp, so this runs when
+    /// their output is taken.
+    pub(crate) fn track_idle(&mut self, now: Time) {
         if self.calls.is_empty() {
             self.guard.idle_since.get_or_insert(now);
         }
     }
 
-    /// When an idle connection is sent GOAWAY.
+    /// The time at which the idle timeout sends GOAWAY; `None` once it was sent.
     pub(crate) fn idle_at(&self) -> Option<Time> {
         self.idle_until().filter(|_| self.goaway_until.is_none())
     }
@@ -115,7 +118,7 @@ impl Connection {
         Some(self.guard.idle_since?.after_millis(timeout.into()))
     }
 
-    /// Shuts an idle connection down, and closes it if the client ignores that.
+    /// Sends GOAWAY at the idle timeout, and closes the connection if the client ignores it.
     pub(crate) fn check_idle(&mut self) {
         if self.idle_until().is_some_and(|until| until <= self.now) {
             self.goaway(FaultCode::ShuttingDown, "");

@@ -1,8 +1,9 @@
-//! Finds a `#` in the `:path` of a header block (RFC 7541), and the place of its `:authority`.
+//! Finds a `#` in the `:path` of an HPACK header block (RFC 7541), and the position of its
+//! `:authority`.
 //!
-//! `h2` drops a path's fragment before we see it, so `/a.B/C#x` would reach the handler of `/a.B/C`,
-//! past a proxy's rule for that path. This skims the block for those facts and decodes nothing else.
-//! Malformed blocks are left to `h2`, which ends the connection.
+//! `h2` drops a path's fragment before we see it, so `/a.B/C#x` would reach the handler of `/a.B/C`
+//! while bypassing a proxy's rule for that path. This module decodes only what it needs. Malformed
+//! blocks are left to `h2`, which ends the connection.
 
 use std::ops::Range;
 
@@ -10,24 +11,26 @@ const STATIC_ENTRIES: usize = 61;
 const AUTHORITY_INDEX: usize = 1;
 const PATH_INDICES: [usize; 2] = [4, 5];
 const PATH_HUFFMAN: &[u8] = &[0xb9, 0x58, 0xd3, 0x3f];
-/// The Huffman code of `#`, and its bits.
+/// The Huffman code of `#`, and its length in bits.
 const HASH: (u32, usize) = (0xffa, 12);
-/// How many symbols the canonical Huffman code has of each length in bits (appendix B).
+/// The number of symbols of each bit length in HPACK's canonical Huffman code (RFC 7541 appendix
+/// B).
 const CODES_BY_LENGTH: [u32; 31] = [
     0, 0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19,
     29, 0, 4,
 ];
 
-/// One bit for each entry of the dynamic table, the newest lowest. A table of 4,096 bytes has at most
-/// 128 entries, and eviction does not renumber them.
+/// Mirrors the HPACK dynamic table with one bit per entry in each field, the newest lowest. A table
+/// of 4,096 bytes has at most 128 entries, and eviction does not renumber them.
 #[derive(Debug, Default)]
-pub(crate) struct Paths {
+pub(crate) struct PathScanner {
     is_path: u128,
     has_fragment: u128,
 }
 
-impl Paths {
-    /// Whether the block's path has a fragment. It must see every block of the connection, in order.
+impl PathScanner {
+    /// Whether the block's `:path` has a fragment. Must be called for every header block of the
+    /// connection, in order.
     pub(crate) fn has_fragment(&mut self, mut block: &[u8]) -> bool {
         let mut found = false;
         while let Some(has_fragment) = self.field(&mut block) {
@@ -38,15 +41,15 @@ impl Paths {
 
     fn field(&mut self, block: &mut &[u8]) -> Option<bool> {
         let (index, is_inserted) = match block.first()? {
-            0x80.. => return Some(dynamic(self.has_fragment, integer(block, 7)?)),
+            0x80.. => return Some(dynamic_bit(self.has_fragment, integer(block, 7)?)),
             0x40.. => (integer(block, 6)?, true),
-            // The table's size changes.
+            // A dynamic table size update.
             0x20.. => return integer(block, 5).map(|_| false),
             _ => (integer(block, 4)?, false),
         };
         let is_path = match index {
             0 => matches!(string(block)?, (b":path", false) | (PATH_HUFFMAN, true)),
-            _ => PATH_INDICES.contains(&index) || dynamic(self.is_path, index),
+            _ => PATH_INDICES.contains(&index) || dynamic_bit(self.is_path, index),
         };
         let has_fragment = match string(block)? {
             (value, true) => is_path && huffman_has_hash(value),
@@ -60,8 +63,8 @@ impl Paths {
     }
 }
 
-/// Where the authority is, or will be, in a block that may be incomplete. None if it is indexed or
-/// Huffman-coded.
+/// The byte range of the `:authority` value, which may extend past an incomplete block. `None` if
+/// it is indexed or Huffman-coded.
 pub(crate) fn authority(whole: &[u8]) -> Option<Range<usize>> {
     let block = &mut &whole[..];
     loop {
@@ -86,12 +89,12 @@ pub(crate) fn authority(whole: &[u8]) -> Option<Range<usize>> {
     }
 }
 
-fn dynamic(bits: u128, index: usize) -> bool {
+fn dynamic_bit(bits: u128, index: usize) -> bool {
     let age = index.wrapping_sub(STATIC_ENTRIES + 1);
     age < 128 && bits >> age & 1 == 1
 }
 
-/// An integer whose first byte has so many bits of it (section 5.1).
+/// Decodes an integer with a prefix of `bits` bits (RFC 7541 section 5.1).
 fn integer(block: &mut &[u8], bits: u32) -> Option<usize> {
     let mask = (1 << bits) - 1;
     let mut value = usize::from(*block.split_off_first()?) & mask;
@@ -108,7 +111,7 @@ fn integer(block: &mut &[u8], bits: u32) -> Option<usize> {
     None
 }
 
-/// A string, and whether it is Huffman-coded (section 5.2).
+/// Reads a string literal's raw bytes, and whether they are Huffman-coded (RFC 7541 section 5.2).
 fn string<'a>(block: &mut &'a [u8]) -> Option<(&'a [u8], bool)> {
     let is_huffman = *block.first()? >= 0x80;
     let length = integer(block, 7)?;
@@ -116,12 +119,13 @@ fn string<'a>(block: &mut &'a [u8]) -> Option<(&'a [u8], bool)> {
 }
 
 fn huffman_has_hash(coded: &[u8]) -> bool {
-    // Its code begins with nine ones, which ordinary paths rarely have anywhere.
+    // Fast path: the code of `#` begins with nine ones, which ordinary paths rarely contain.
     let has_ones = |pair: &[u8]| pair[0].trailing_ones() + pair[1].leading_ones() >= 9;
     if !coded.windows(2).any(has_ones) {
         return false;
     }
-    // The bits of the present symbol, how many they are, and the first code of that length.
+    // Canonical decoding: the current symbol's bits, their count, and the first code of that
+    // length.
     let (mut code, mut length, mut first) = (0, 0, 0);
     for bit in (0..coded.len() * 8).map(|at| coded[at / 8] >> (7 - at % 8) & 1) {
         first = (first + CODES_BY_LENGTH[length]) << 1;
@@ -141,8 +145,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fragment_is_found_in_every_representation() {
-        let mut paths = Paths::default();
+    fn path_fragment_is_found_in_every_hpack_representation() {
+        let mut paths = PathScanner::default();
         for (block, expected) in [
             (&b"\x83\x04\x04/a/b"[..], false),
             (b"\x83\x04\x04/a#b", true),
@@ -152,7 +156,7 @@ mod tests {
             // "/a#" and "/a>" in Huffman code.
             (b"\x44\x83\x60\x7f\xf5", true),
             (b"\x04\x83\x60\x7f\xf7", false),
-            // The two entries of the dynamic table, whole and by name.
+            // References to the two dynamic table entries, as whole fields and by name.
             (b"\xbe", true),
             (b"\x3f\xe1\x1f\xbf", false),
             (b"\x7e\x02/b\xbe", false),
@@ -165,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_huffman_code_is_complete() {
+    fn huffman_code_lengths_fill_the_code_space() {
         let space = |(length, count): (usize, &u32)| u64::from(*count) << (30 - length);
         let used: u64 = CODES_BY_LENGTH.iter().enumerate().map(space).sum();
         assert_eq!(used, 1 << 30);

@@ -38,7 +38,8 @@ impl Encoding {
         }
     }
 
-    /// The compressed message, framed; none if it would not be shorter.
+    /// Compresses `message` and adds its prefix. Returns `None` if compression does not make it
+    /// shorter.
     pub(crate) fn compress(self, message: &[u8]) -> Option<Bytes> {
         let (wire, level) = (vec![0; PREFIX_BYTES], Compression::fast());
         let wire = match self {
@@ -57,7 +58,7 @@ impl Encoding {
         (length < message.len()).then(|| wire.into())
     }
 
-    /// Decompresses a message; none if it has more than `max` bytes, which are never produced.
+    /// Decompresses a message. Stops and returns `None` as soon as the output exceeds `max` bytes.
     fn inflate(self, mut compressed: &[u8], max: u64) -> Result<Option<Vec<u8>>, Status> {
         let (mut message, input) = (Vec::new(), &mut compressed);
         let read = match self {
@@ -75,7 +76,7 @@ impl Encoding {
     }
 }
 
-/// Cuts the bytes of one stream into messages, one at a time.
+/// Reassembles the length-prefixed messages of one stream, one at a time.
 #[derive(Debug, Default)]
 pub(crate) struct Reader {
     prefix: [u8; PREFIX_BYTES],
@@ -86,7 +87,7 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// A reader for this value of `grpc-encoding`.
+    /// Creates a reader for the given `grpc-encoding` header. Fails if that is unsupported.
     pub(crate) fn new(encoding: Option<&[u8]>) -> Result<Self, Status> {
         Ok(Self {
             encoding: encoding.map_or(Ok(None), Encoding::parse)?,
@@ -94,14 +95,14 @@ impl Reader {
         })
     }
 
-    /// The length of the present message, once its prefix has arrived.
+    /// The length of the current message, once its prefix has arrived.
     pub(crate) fn length(&self) -> Option<usize> {
         let [_, length @ ..] = self.prefix;
         let is_known = self.prefix_bytes == PREFIX_BYTES;
         is_known.then(|| u32::from_be_bytes(length) as usize)
     }
 
-    /// Bytes of the present message that have arrived, with its prefix.
+    /// Bytes of the current message received so far, including its prefix.
     pub(crate) fn partial_bytes(&self) -> usize {
         self.prefix_bytes + self.message.len()
     }
@@ -114,13 +115,15 @@ impl Reader {
         self.prefix[0] != 0
     }
 
-    /// Allocates the whole message. Without this, memory grows only as bytes arrive.
+    /// Allocates space for the whole current message. Otherwise the buffer grows only as bytes
+    /// arrive.
     pub(crate) fn reserve(&mut self) {
         let missing = self.length().unwrap_or(0) - self.message.len();
         self.message.reserve_exact(missing);
     }
 
-    /// Consumes bytes up to the end of the present message, which may have at most `max`.
+    /// Consumes `bytes` up to the end of the current message. Fails if its length exceeds `max` or
+    /// its flags are invalid.
     pub(crate) fn fill(&mut self, bytes: &mut impl Buf, max: u32) -> Result<(), Status> {
         while self.prefix_bytes < PREFIX_BYTES && bytes.has_remaining() {
             self.prefix[self.prefix_bytes] = bytes.get_u8();
@@ -142,7 +145,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Takes the complete message, decompressed. If that has more than `max` bytes it stays.
+    /// Takes the complete message, decompressed. If it decompresses to more than `max` bytes,
+    /// returns `None` and keeps it.
     pub(crate) fn finish(&mut self, max: u64) -> Result<Option<Vec<u8>>, Status> {
         let message = match self.encoding.filter(|_| self.is_compressed()) {
             Some(encoding) => encoding.inflate(&self.message, max)?,
@@ -165,7 +169,7 @@ pub(crate) fn prefix(is_compressed: bool, length: usize) -> [u8; PREFIX_BYTES] {
     [is_compressed.into(), a, b, c, d]
 }
 
-/// An uncompressed message in its wire form.
+/// Returns `message` with its prefix, uncompressed.
 pub(crate) fn framed(message: &[u8]) -> Bytes {
     let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.len());
     framed.put_slice(&prefix(false, message.len()));
@@ -184,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_whole_however_their_bytes_are_cut() {
+    fn messages_are_reassembled_for_any_read_size() {
         let wire = [framed(b"one"), framed(b""), framed(&[7; 300])].concat();
         for size in [1, 2, 5, 8, 100, wire.len()] {
             let (mut reader, mut messages) = (Reader::new(None).unwrap(), Vec::new());
@@ -213,14 +217,14 @@ mod tests {
     }
 
     #[test]
-    fn every_gzip_member_is_read() {
+    fn concatenated_gzip_members_are_all_decompressed() {
         let member = &Encoding::Gzip.compress(&[7; 100]).unwrap()[PREFIX_BYTES..];
         let wire = [&prefix(true, 2 * member.len()), member, member].concat();
         assert_eq!(read(Some(b"gzip"), &wire, 1_000), Ok(Some(vec![7; 200])));
     }
 
     #[test]
-    fn invalid_messages_are_refused() {
+    fn invalid_encoding_flag_or_length_fails_with_its_status() {
         let code = |encoding, wire: &[u8]| read(encoding, wire, 1_000).unwrap_err().code;
         assert_eq!(code(Some(b"snappy"), &[]), UNIMPLEMENTED);
         assert_eq!(code(None, &[1, 0, 0, 0, 0]), INTERNAL);

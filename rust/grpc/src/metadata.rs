@@ -1,4 +1,4 @@
-//! Headers of a call: gRPC's own, and the application's metadata.
+//! Converts between a server's HTTP headers and call metadata, and parses `grpc-timeout`.
 
 use std::borrow::Cow;
 
@@ -22,7 +22,8 @@ const RESERVED: [&str; 6] = [
     "te",
 ];
 
-/// What the application cannot send either: the codec writes it, or HTTP/2 forbids it.
+/// Headers that the application may not send, in addition to `RESERVED`: the codec writes them, or
+/// HTTP/2 forbids them.
 const FORBIDDEN: [&str; 8] = [
     "connection",
     "content-length",
@@ -36,7 +37,7 @@ const FORBIDDEN: [&str; 8] = [
 
 const BINARY: &[u8] = b"-bin";
 
-/// Padding is optional.
+/// The base64 of `-bin` headers: written without padding, and read with or without.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new()
@@ -44,8 +45,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// The application's headers as a block of pairs; none if there are none. The values of one name are
-/// adjacent and in order. Those of a name that ends in `-bin` are split at commas and decoded.
+/// Encodes the non-reserved headers as a metadata block; `None` if there are none. The values of
+/// one name are adjacent and in order. `-bin` values are split at commas and decoded.
 pub(crate) fn read(headers: &HeaderMap) -> Option<Metadata> {
     let mut block = Vec::new();
     for (name, value) in headers {
@@ -59,7 +60,7 @@ pub(crate) fn read(headers: &HeaderMap) -> Option<Metadata> {
             continue;
         }
         for part in value.split(|byte| *byte == b',') {
-            // What is not base64 is delivered as it came.
+            // A value that is not base64 is delivered unchanged.
             let decoded = BASE64.decode(part.trim_ascii());
             metadata::append(&mut block, key, decoded.as_deref().unwrap_or(part));
         }
@@ -67,8 +68,8 @@ pub(crate) fn read(headers: &HeaderMap) -> Option<Metadata> {
     (!block.is_empty()).then(|| Metadata::from(&block[..]))
 }
 
-/// A gRPC client's metadata with one pair for each name, as dictionaries and other nodes need it.
-/// Several values are joined with commas (RFC 9110 section 5.3), binary ones in base64.
+/// Merges repeated names in a metadata block into one pair each, as dictionaries and other nodes
+/// require. Values are joined with commas (RFC 9110 section 5.3), binary ones in base64.
 #[must_use]
 pub fn joined(block: &[u8]) -> Cow<'_, [u8]> {
     let keys = || metadata::pairs(block).map(|(key, _)| key);
@@ -88,7 +89,7 @@ pub fn joined(block: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(joined)
 }
 
-/// A block of pairs as headers; none if one is reserved or invalid.
+/// Converts a metadata block to headers; `None` if any pair is reserved or invalid.
 pub(crate) fn write(block: &[u8]) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (key, value) in metadata::pairs(block) {
@@ -102,12 +103,12 @@ pub(crate) fn write(block: &[u8]) -> Option<HeaderMap> {
     Some(headers)
 }
 
-/// The bytes of a binary header.
+/// Decodes the value of a `-bin` header.
 pub(crate) fn decode(value: &HeaderValue) -> Option<Vec<u8>> {
     BASE64.decode(value).ok()
 }
 
-/// The value of a binary header.
+/// Encodes `bytes` as the value of a `-bin` header.
 pub(crate) fn encode(bytes: &[u8]) -> Option<HeaderValue> {
     HeaderValue::try_from(BASE64.encode(bytes)).ok()
 }
@@ -124,7 +125,7 @@ pub(crate) fn list_bytes(headers: &HeaderMap) -> usize {
     headers.iter().map(bytes).sum()
 }
 
-/// When the caller stops waiting.
+/// The call's deadline, from its `grpc-timeout` header.
 pub(crate) fn deadline(headers: &HeaderMap, now: Time) -> Result<Option<Time>, Status> {
     let Some(value) = headers.get("grpc-timeout") else {
         return Ok(None);
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn the_application_gets_only_metadata() {
+    fn reserved_headers_are_not_delivered_as_metadata() {
         let headers = headers(&[("te", "trailers"), ("tenant", "a"), ("trace-bin", "AAEC")]);
         let block = read(&headers).unwrap();
         let pairs: Vec<_> = metadata::pairs(&block).collect();
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn no_value_of_a_name_is_lost() {
+    fn repeated_headers_keep_all_their_values() {
         let mut headers = headers(&[("k", "1"), ("trace-bin", "AAEC")]);
         headers.append("k", HeaderValue::from_static("2"));
         headers.append("trace-bin", HeaderValue::from_static("Ag"));
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_that_http_cannot_carry_is_refused() {
+    fn invalid_or_reserved_metadata_is_refused() {
         for (name, value) in [
             ("Bad Name", "x"),
             ("grpc-status", "0"),
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn timeouts_have_digits_and_a_unit() {
+    fn grpc_timeout_needs_one_to_eight_digits_and_a_unit() {
         let parsed = |text| deadline(&headers(&[("grpc-timeout", text)]), Time::ZERO);
         for (text, nanos) in [
             ("1n", 1),

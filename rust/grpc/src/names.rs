@@ -1,22 +1,22 @@
-//! Names of methods and the numbers that stand for them inside this process.
+//! Maps method names to the subject numbers that the engine uses.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::limits::NAMES_MAX;
 
-/// As many names as there are numbers; then a new one takes the oldest's. A client that calls what
-/// does not exist can so not keep others behind the same proxy from their first call.
+/// A connection's table of method names. When it is full, a new name evicts the oldest, so a client
+/// that calls many unknown methods cannot lock out others behind the same proxy.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     numbers: HashMap<Arc<str>, u16>,
     names: Vec<Arc<str>>,
-    /// The index that a new name takes.
+    /// The index of the slot for the next new name.
     next: usize,
 }
 
 impl Names {
-    /// The number of a name, from 1, and whether it is new.
+    /// Returns the number of `name`, from 1, and whether it was newly assigned.
     pub(crate) fn number(&mut self, name: &str) -> (u16, bool) {
         if let Some(number) = self.numbers.get(name) {
             return (*number, false);
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_name_takes_the_place_of_the_oldest() {
+    fn full_table_reuses_the_number_of_the_oldest_name() {
         let mut names = Names::default();
         for index in 0..NAMES_MAX {
             let expected = (index as u16 + 1, true);

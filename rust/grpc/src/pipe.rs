@@ -1,4 +1,4 @@
-//! The socket that `h2` believes to have: two buffers in memory.
+//! The in-memory transport on which `h2` runs, and the wakers of its calls.
 
 use std::io;
 use std::pin::Pin;
@@ -11,26 +11,27 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::limits::READY_BYTES_MAX;
 
 #[derive(Debug, Default)]
-pub(crate) struct Ends {
+pub(crate) struct Buffers {
     pub(crate) input: BytesMut,
-    /// Whether nothing follows the input.
+    /// Whether the socket has reached end of file after `input`.
     pub(crate) has_ended: bool,
     pub(crate) output: BytesMut,
-    /// Whether `h2` had more to write than there was room for.
+    /// Whether the last write of `h2` found `output` full.
     pub(crate) is_blocked: bool,
 }
 
-/// Both ends of it.
+/// An in-memory socket. `h2` holds one handle, and the codec another to supply input and take
+/// output.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Pipe(Arc<Mutex<Ends>>);
+pub(crate) struct Pipe(Arc<Mutex<Buffers>>);
 
 impl Pipe {
-    pub(crate) fn ends(&self) -> MutexGuard<'_, Ends> {
+    pub(crate) fn buffers(&self) -> MutexGuard<'_, Buffers> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Calls that `h2` has news of, by their ids. Some may be over by now.
+/// The stream ids of calls that `h2` has woken. Some of them may have ended since.
 #[derive(Debug, Default)]
 pub(crate) struct Woken(Mutex<Vec<u32>>);
 
@@ -39,11 +40,11 @@ impl Woken {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn note(&self, id: u32) {
+    pub(crate) fn push(&self, id: u32) {
         self.ids().push(id);
     }
 
-    /// A waker that notes this call.
+    /// A waker that adds `id` to this list.
     pub(crate) fn waker(self: &Arc<Self>, id: u32) -> Waker {
         Arc::new(CallWaker(id, Arc::clone(self))).into()
     }
@@ -61,7 +62,7 @@ struct CallWaker(u32, Arc<Woken>);
 
 impl Wake for CallWaker {
     fn wake(self: Arc<Self>) {
-        self.1.note(self.0);
+        self.1.push(self.0);
     }
 }
 
@@ -71,13 +72,13 @@ impl AsyncRead for Pipe {
         _: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut ends = self.ends();
-        if ends.input.is_empty() && !ends.has_ended {
+        let mut buffers = self.buffers();
+        if buffers.input.is_empty() && !buffers.has_ended {
             return Poll::Pending;
         }
-        let count = buffer.remaining().min(ends.input.len());
-        buffer.put_slice(&ends.input[..count]);
-        ends.input.advance(count);
+        let count = buffer.remaining().min(buffers.input.len());
+        buffer.put_slice(&buffers.input[..count]);
+        buffers.input.advance(count);
         Poll::Ready(Ok(()))
     }
 }
@@ -88,14 +89,14 @@ impl AsyncWrite for Pipe {
         _: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let mut ends = self.ends();
-        let room = READY_BYTES_MAX.saturating_sub(ends.output.len());
-        ends.is_blocked = room == 0;
-        if ends.is_blocked {
+        let mut buffers = self.buffers();
+        let space = READY_BYTES_MAX.saturating_sub(buffers.output.len());
+        buffers.is_blocked = space == 0;
+        if buffers.is_blocked {
             return Poll::Pending;
         }
-        let count = bytes.len().min(room);
-        ends.output.extend_from_slice(&bytes[..count]);
+        let count = bytes.len().min(space);
+        buffers.output.extend_from_slice(&bytes[..count]);
         Poll::Ready(Ok(count))
     }
 

@@ -1,4 +1,4 @@
-//! What grpcio's options ask of a server's connections, beyond the `Limits` of its node.
+//! Server settings that mirror grpcio's options and have no counterpart in a node's `Limits`.
 
 use http::{HeaderMap, HeaderValue};
 
@@ -7,7 +7,7 @@ use crate::message::Encoding;
 use crate::metadata::list_bytes;
 use crate::status::{RESOURCE_EXHAUSTED, Status, UNIMPLEMENTED};
 
-/// The settings of a server. The default adds nothing to its node's limits.
+/// gRPC-specific server settings. The default adds no restriction to the node's limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Policy {
     /// A connection that has had no call for this long is shut down gracefully.
@@ -16,12 +16,14 @@ pub struct Policy {
     pub metadata_bytes_max: Option<u32>,
     /// Whether gzip is turned off in both directions.
     pub refuses_gzip: bool,
-    /// Whether deflate is.
+    /// Whether deflate is turned off in both directions.
     pub refuses_deflate: bool,
 }
 
 impl Policy {
-    /// The limit for `h2`, which refuses without a gRPC status. The margin lets most callers get one.
+    /// The header size limit for `h2`, which refuses without a gRPC status. It exceeds
+    /// `metadata_bytes_max`, so that most oversized requests get a proper status from
+    /// `check_metadata`.
     pub(crate) fn header_list_bytes_max(&self) -> u32 {
         HEADER_LIST_BYTES_MAX.saturating_add(self.metadata_bytes_max.unwrap_or(0))
     }
@@ -47,7 +49,7 @@ impl Policy {
         }
     }
 
-    /// Checks a request's `grpc-encoding`.
+    /// Fails if a request's `grpc-encoding` is unsupported or disabled.
     pub(crate) fn check_encoding(&self, name: Option<&[u8]>) -> Result<(), Status> {
         match name.map_or(Ok(None), Encoding::parse)? {
             Some(encoding) if !self.allows(encoding) => {

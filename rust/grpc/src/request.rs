@@ -1,4 +1,5 @@
-//! The receiving half of a call: its bytes, their admission, and the client's credit.
+//! The receiving half of a server's call: reassembles messages, reserves their memory and returns
+//! flow-control credit. See [`crate::flow_control`] for the design.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
@@ -8,18 +9,18 @@ use h2::RecvStream;
 use ztransport_proto::limits::Limits;
 
 use crate::flow_control::{
-    Admission, Charge, Class, SMALL_BYTES_MAX, TINY_BYTES_MAX, Ticket, Windows,
+    Admission, Class, Reservation, SMALL_BYTES_MAX, TINY_BYTES_MAX, Ticket, Windows,
 };
 use crate::limits::{INFLATE_RATIO_MAX, UNREAD_MESSAGES_MAX};
 use crate::message::{Reader, too_long};
 use crate::status::{INTERNAL, Status};
 
-/// The memory accounts of one connection.
+/// The receive memory accounting of one connection.
 #[derive(Debug)]
 pub(crate) struct Memory {
     pub(crate) admission: Admission,
     pub(crate) windows: Windows,
-    /// Bytes decompressed beyond [`INFLATE_RATIO_MAX`], less what time has paid for.
+    /// The level of a leaky bucket of bytes decompressed beyond [`INFLATE_RATIO_MAX`].
     pub(crate) inflated: u64,
     inflated_max: u64,
     message_max: u32,
@@ -41,7 +42,7 @@ impl Memory {
         self.admission.is_throttled = bytes > self.inflated_max;
     }
 
-    /// Time pays for decompression: `connection_bytes_max` in a second.
+    /// Drains the decompression bucket for the elapsed time, at `connection_bytes_max` per second.
     pub(crate) fn elapse(&mut self, nanos: u64) {
         if self.inflated > 0 {
             let paid = u128::from(nanos) * u128::from(self.inflated_max) / 1_000_000_000;
@@ -49,49 +50,49 @@ impl Memory {
         }
     }
 
-    /// How long decompression has to pause.
+    /// The time until decompression may resume; `None` if it is not throttled.
     pub(crate) fn throttled_millis(&self) -> Option<u64> {
         let debt = self.inflated.saturating_sub(self.inflated_max);
         (debt > 0).then(|| debt * 1_000 / self.inflated_max + 1)
     }
 }
 
-/// Why no more can be received.
+/// The reason why a call can receive no more data.
 #[derive(Debug)]
-pub(crate) enum Broken {
+pub(crate) enum ReceiveError {
     Cancelled,
     Invalid(Status),
 }
 
-/// What a message that the application has not consumed yet holds.
+/// The resources held by a delivered message until the application consumes it.
 #[derive(Debug, Default)]
 struct Unread {
-    /// Its bytes in the stream window.
+    /// Bytes whose flow-control credit is withheld until then.
     withheld: usize,
-    charge: Option<Charge>,
+    reservation: Option<Reservation>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Request {
-    /// None once the call needs no more.
+    /// `None` once the call is closed.
     body: Option<RecvStream>,
     has_ended: bool,
-    /// The present message, and the bytes after it.
+    /// Reassembles the current message. Bytes received after it wait in `following`.
     reader: Reader,
     following: BytesMut,
-    /// Whether the present message is admitted, so that its bytes are credited on arrival.
+    /// Whether the current message is admitted, so that its bytes are credited on arrival.
     is_admitted: bool,
-    /// The memory for its wire form, and that for decompressing it.
-    charge: Option<Charge>,
-    inflation: Option<Charge>,
+    /// The reservation for the current message. `inflation` is the one for its decompressed form.
+    reservation: Option<Reservation>,
+    inflation: Option<Reservation>,
     ticket: Option<Ticket>,
-    /// The request of a unary call, which is held until the handler ends.
-    held: Option<Charge>,
+    /// The reservation for a unary call's request, held until the handler ends.
+    held: Option<Reservation>,
     unread: VecDeque<Unread>,
     unread_bytes: usize,
-    /// Bytes that have arrived and were not credited.
+    /// Received bytes whose flow-control credit has not been returned.
     withheld: usize,
-    /// All bytes that have arrived.
+    /// Total bytes received for this call.
     pub(crate) received: u64,
     /// Whether the handler of a stream waits for a message.
     pub(crate) is_awaited: bool,
@@ -106,7 +107,7 @@ impl Request {
             reader,
             following: BytesMut::new(),
             is_admitted: false,
-            charge: None,
+            reservation: None,
             inflation: None,
             ticket: None,
             held: None,
@@ -118,24 +119,25 @@ impl Request {
         }
     }
 
-    /// Takes all that `h2` has for this call. Its buffers must not wait for the application: they hold
-    /// whole reads in memory, and too many small frames end the connection.
+    /// Drains all of this call's DATA from `h2`, even if the application is not ready. Left there,
+    /// each frame would keep a whole read buffer alive, and too many small frames would end the
+    /// connection.
     pub(crate) fn receive(
         &mut self,
         context: &mut Context<'_>,
         memory: &mut Memory,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), ReceiveError> {
         while let Some(body) = self.body.as_mut().filter(|_| !self.has_ended) {
             match body.poll_data(context) {
                 Poll::Pending => break,
-                Poll::Ready(Some(Err(_))) => return Err(Broken::Cancelled),
+                Poll::Ready(Some(Err(_))) => return Err(ReceiveError::Cancelled),
                 Poll::Ready(None) => self.end(memory),
                 Poll::Ready(Some(Ok(mut chunk))) => {
                     self.withheld += chunk.len();
                     self.received += chunk.len() as u64;
                     memory.windows.buffered += chunk.len() as u64;
                     let filled = self.reader.fill(&mut chunk, memory.message_max);
-                    filled.map_err(Broken::Invalid)?;
+                    filled.map_err(ReceiveError::Invalid)?;
                     self.following.extend_from_slice(&chunk);
                 }
             }
@@ -148,7 +150,7 @@ impl Request {
         self.has_ended = true;
     }
 
-    /// Whether the client has finished and every message was taken.
+    /// Whether the client has half-closed and every message was delivered.
     pub(crate) fn is_drained(&self) -> bool {
         self.has_ended && self.reader.partial_bytes() == 0
     }
@@ -157,22 +159,23 @@ impl Request {
         self.withheld > 0
     }
 
-    /// Whether it waits for memory, and not for its client.
+    /// Whether the call is queued for a memory reservation.
     pub(crate) fn is_queued(&self) -> bool {
         self.ticket.is_some()
     }
 
     /// Whether memory is reserved for bytes that have not arrived.
     pub(crate) fn is_arriving(&self) -> bool {
-        self.charge.is_some() && !self.reader.is_complete()
+        self.reservation.is_some() && !self.reader.is_complete()
     }
 
-    /// Whether more could be delivered without further input.
+    /// Whether any bytes of an undelivered message are buffered.
     pub(crate) fn has_input(&self) -> bool {
         self.reader.partial_bytes() > 0
     }
 
-    /// The only message of a unary call, once it is admitted and the client has finished.
+    /// Takes the single message of a unary call, once it is admitted and the client has
+    /// half-closed.
     pub(crate) fn only_message(
         &mut self,
         id: u32,
@@ -191,13 +194,14 @@ impl Request {
         }
         let taken = self.take(id, memory)?;
         Ok(taken.map(|(message, unread)| {
-            self.held = unread.charge;
+            self.held = unread.reservation;
             message
         }))
     }
 
-    /// The next message of a stream. What fits the window is delivered ahead of the handler. Anything
-    /// that needs more memory waits until the handler asks, so that unread streams reserve nothing.
+    /// Takes the next message of a stream. A message that fits the stream window is delivered ahead
+    /// of the handler. One that needs a reservation waits until the handler reads, so that unread
+    /// streams reserve nothing.
     pub(crate) fn next_message(
         &mut self,
         id: u32,
@@ -234,7 +238,8 @@ impl Request {
         }
     }
 
-    /// Asks for the memory of the present message; `class` is for one that is not small.
+    /// Requests memory for the current message once its length is known. `class` applies if the
+    /// message is not small.
     fn admit(&mut self, id: u32, class: Class, memory: &mut Memory) {
         let is_new = !self.is_admitted && self.ticket.is_none();
         let Some(length) = self.reader.length().filter(|_| is_new) else {
@@ -252,28 +257,32 @@ impl Request {
 
     fn reserve(&mut self, id: u32, class: Class, bytes: u64, memory: &mut Memory) {
         match memory.admission.try_reserve(class, bytes) {
-            Some(charge) => self.grant(charge),
+            Some(reservation) => self.grant(reservation),
             None => self.ticket = Some(memory.admission.enqueue(id, class, bytes)),
         }
     }
 
-    /// Takes the memory that it has asked for.
-    pub(crate) fn grant(&mut self, charge: Charge) {
+    /// Stores a granted reservation. One for the wire form admits the current message.
+    pub(crate) fn grant(&mut self, reservation: Reservation) {
         self.ticket = None;
-        if charge.class == Class::Inflate {
-            self.inflation = Some(charge);
+        if reservation.class == Class::Inflate {
+            self.inflation = Some(reservation);
         } else {
-            (self.is_admitted, self.charge) = (true, Some(charge));
+            (self.is_admitted, self.reservation) = (true, Some(reservation));
             self.reader.reserve();
         }
     }
 
-    /// Takes the complete message, unless it waits for memory to be decompressed.
+    /// Takes the complete message; `None` while it waits for memory to be decompressed.
     fn take(&mut self, id: u32, memory: &mut Memory) -> Result<Option<(Vec<u8>, Unread)>, Status> {
-        if self.ticket.as_ref().is_some_and(Ticket::is_for_inflation) {
+        if self
+            .ticket
+            .as_ref()
+            .is_some_and(Ticket::is_for_decompression)
+        {
             return Ok(None);
         }
-        // The message may have fitted the window while it was queued.
+        // The message may have arrived within the stream window while its reservation was queued.
         memory.admission.cancel(self.ticket.take());
         let withheld = self.partial_withheld();
         let message = match self.reader.is_compressed() {
@@ -282,12 +291,19 @@ impl Request {
         };
         Ok(message.map(|message| {
             self.is_admitted = false;
-            let charge = self.charge.take();
-            (message, Unread { withheld, charge })
+            let reservation = self.reservation.take();
+            (
+                message,
+                Unread {
+                    withheld,
+                    reservation,
+                },
+            )
         }))
     }
 
-    /// The size is unknown beforehand: it tries as a small message, then reserves the largest.
+    /// Decompresses the current message. Its size is unknown, so this first tries a small limit,
+    /// and then reserves `message_bytes_max`. Returns `None` while that reservation is queued.
     fn inflate(&mut self, id: u32, memory: &mut Memory) -> Result<Option<Vec<u8>>, Status> {
         let max = memory.message_max;
         if self.inflation.is_none() {
@@ -298,44 +314,45 @@ impl Request {
             }
             self.reserve(id, Class::Inflate, max.into(), memory);
         }
-        let Some(charge) = self.inflation.take() else {
+        let Some(reservation) = self.inflation.take() else {
             return Ok(None);
         };
-        let earned = self.reader.partial_bytes() as u64 * INFLATE_RATIO_MAX;
-        let message = self.inflate_within(max.into(), Some(charge), memory);
+        let free_bytes = self.reader.partial_bytes() as u64 * INFLATE_RATIO_MAX;
+        let message = self.inflate_within(max.into(), Some(reservation), memory);
         let bytes = match &message {
             Ok(Some(message)) => message.len() as u64,
             _ => max.into(),
         };
-        memory.set_inflated(memory.inflated + bytes.saturating_sub(earned));
+        memory.set_inflated(memory.inflated + bytes.saturating_sub(free_bytes));
         let message = message?.ok_or_else(|| too_long("a decompressed message", max));
         message.map(Some)
     }
 
-    /// On success `charge` replaces that of the wire form; otherwise it is released.
+    /// Decompresses to at most `limit` bytes. On success `reservation` replaces the one for the
+    /// wire form; otherwise it is released.
     fn inflate_within(
         &mut self,
         limit: u64,
-        mut charge: Option<Charge>,
+        mut reservation: Option<Reservation>,
         memory: &mut Memory,
     ) -> Result<Option<Vec<u8>>, Status> {
         let message = self.reader.finish(limit);
         if let Ok(Some(message)) = &message {
-            if let Some(charge) = &mut charge {
-                memory.admission.shrink(charge, message.len() as u64);
+            if let Some(reservation) = &mut reservation {
+                memory.admission.shrink(reservation, message.len() as u64);
             }
-            std::mem::swap(&mut self.charge, &mut charge);
+            std::mem::swap(&mut self.reservation, &mut reservation);
         }
-        memory.admission.release(charge);
+        memory.admission.release(reservation);
         message
     }
 
-    /// The application has consumed messages of a stream.
+    /// Releases the resources of `count` stream messages that the application has consumed.
     pub(crate) fn consume(&mut self, count: usize, memory: &mut Memory) {
         self.is_awaited = false;
         for unread in self.unread.drain(..count.min(self.unread.len())) {
             self.unread_bytes -= unread.withheld;
-            memory.admission.release(unread.charge);
+            memory.admission.release(unread.reservation);
         }
     }
 
@@ -346,12 +363,13 @@ impl Request {
         }
     }
 
-    /// Credits what is admitted or consumed; returns whether there was anything.
+    /// Returns flow-control credit for admitted or consumed bytes. The result is whether there were
+    /// any.
     pub(crate) fn credit(&mut self, memory: &mut Memory) -> bool {
         let kept = self.unread_bytes + self.partial_withheld() + self.following.len();
         let bytes = self.withheld - kept;
         if let Some(body) = self.body.as_mut().filter(|_| bytes > 0) {
-            // It fails only if the stream is gone, and then `h2` has released everything.
+            // This fails only if the stream is gone, and then `h2` has released its credit.
             let _ = body.flow_control().release_capacity(bytes);
         }
         self.withheld = kept;
@@ -359,13 +377,13 @@ impl Request {
         bytes > 0
     }
 
-    /// Gives back all memory. What still arrives is discarded.
+    /// Releases all memory and credit. Data that arrives later is discarded.
     pub(crate) fn close(&mut self, memory: &mut Memory) {
         self.end(memory);
         self.consume(usize::MAX, memory);
         memory.admission.cancel(self.ticket.take());
-        for charge in [&mut self.charge, &mut self.inflation, &mut self.held] {
-            memory.admission.release(charge.take());
+        for reservation in [&mut self.reservation, &mut self.inflation, &mut self.held] {
+            memory.admission.release(reservation.take());
         }
         (self.reader, self.following) = (Reader::default(), BytesMut::new());
         self.credit(memory);

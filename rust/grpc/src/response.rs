@@ -1,4 +1,4 @@
-//! The sending half of a call: headers, messages as far as the client's window allows, and a status.
+//! The sending half of a server's call: headers, messages within flow control, and the status.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker, ready};
@@ -26,24 +26,24 @@ pub(crate) const GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grp
 #[derive(Debug)]
 pub(crate) struct Response {
     respond: SendResponse<Bytes>,
-    /// Exists once the headers were sent.
+    /// The body stream; `None` until the headers are sent.
     stream: Option<SendStream<Bytes>>,
     has_message: bool,
-    /// Bytes that wait for the client's window.
+    /// Message bytes that wait for flow-control credit.
     waiting: VecDeque<Bytes>,
     waiting_bytes: usize,
     /// Whether the trailers hold the status and wait to be sent.
     is_finishing: bool,
-    /// The client's `grpc-accept-encoding`.
+    /// For each [`Encoding`], whether the client accepts it and the policy allows it.
     accepted: [bool; 2],
-    /// The server's.
+    /// The server's `grpc-accept-encoding` header.
     accept_encoding: HeaderValue,
-    /// The encoding in the headers, and whether the next message uses it.
+    /// The `grpc-encoding` of the response. `compresses` selects whether the next message uses it.
     encoding: Option<Encoding>,
     compresses: bool,
     headers: HeaderMap,
     trailers: HeaderMap,
-    /// What the client accepts of them.
+    /// The size above which the client would reject the trailers.
     pub(crate) trailer_bytes_max: usize,
 }
 
@@ -75,13 +75,13 @@ impl Response {
         }
     }
 
-    /// Bytes that wait for the client's window.
+    /// Message bytes that wait for flow-control credit.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
     }
 
-    /// Adds headers; `false` after the first message. If the headers were sent ahead of it, the
-    /// client gets these with the trailers.
+    /// Adds response headers. Returns `false` after the first message. If the headers were already
+    /// flushed without a message, these go into the trailers.
     pub(crate) fn add_headers(&mut self, headers: HeaderMap) -> bool {
         match self.stream {
             _ if self.has_message => return false,
@@ -95,7 +95,8 @@ impl Response {
         self.trailers.extend(trailers);
     }
 
-    /// Compresses the next messages, if the client accepts the encoding and the headers can name it.
+    /// Sets the compression of later messages. It applies only if the client accepts it; once the
+    /// headers are sent, their `grpc-encoding` is used.
     pub(crate) fn set_compression(&mut self, encoding: Option<Encoding>) {
         let encoding = encoding.filter(|encoding| self.accepted[*encoding as usize]);
         if self.stream.is_none() {
@@ -104,8 +105,8 @@ impl Response {
         self.compresses = encoding.is_some();
     }
 
-    /// Sends the headers unless that was done. They were validated, so an error of `h2` means that
-    /// the client is gone, which [`poll_cancelled`](Self::poll_cancelled) reports.
+    /// Sends the headers if they have not been sent. They were validated, so an `h2` error means
+    /// that the client is gone, which [`poll_cancelled`](Self::poll_cancelled) reports.
     pub(crate) fn send_headers(&mut self) {
         if self.stream.is_none() {
             let mut headers = std::mem::take(&mut self.headers);
@@ -117,8 +118,8 @@ impl Response {
         }
     }
 
-    /// Sends a message as far as the client's window allows. A small one that `is_only` need not wait
-    /// for it: there are no more of those than calls.
+    /// Queues a message for [`poll_sent`](Self::poll_sent). A small unary reply (`is_only`) goes
+    /// straight to `h2` without waiting for credit, since the limit on calls bounds those.
     pub(crate) fn send(&mut self, body: &Body<'_>, is_only: bool) {
         self.send_headers();
         self.has_message = true;
@@ -145,14 +146,14 @@ impl Response {
         self.waiting.push_back(bytes);
     }
 
-    /// Ends the call with a status once all messages were sent. Returns the status that the client
-    /// gets instead, if the trailers exceed its limit.
+    /// Sets the status, which is sent after all queued messages. If the trailers exceed the
+    /// client's limit, returns the status that is sent instead.
     pub(crate) fn finish(&mut self, status: &Status) -> Option<Status> {
         if !self.headers.is_empty() {
             self.send_headers();
         }
         let message = self.fit_message(status);
-        // Only now: rich details may have been truncated to fit.
+        // Check after `fit_message`, which may have truncated the rich details.
         if list_bytes(&self.trailers) > self.trailer_bytes_max {
             self.trailers.clear();
             let text = "the trailers of the response exceed the client's limit on metadata";
@@ -172,8 +173,9 @@ impl Response {
         None
     }
 
-    /// Returns `grpc-message`, truncated to what the other trailers leave. Rich details repeat the
-    /// message, and grpcio refuses them if the two differ, so their copy is truncated with it.
+    /// Returns `grpc-message`, truncated to the space that the other trailers leave. Rich details
+    /// repeat the message, and grpcio refuses them if the two differ, so their copy is truncated
+    /// too.
     fn fit_message(&mut self, status: &Status) -> Option<HeaderValue> {
         let used = list_bytes(&self.trailers);
         let details = self.trailers.get(GRPC_DETAILS);
@@ -203,7 +205,7 @@ impl Response {
         message
     }
 
-    /// Ends the call now: a client that gets a failure does not need the rest of a response.
+    /// Sends `status` at once and drops the queued messages, which a failed call does not need.
     pub(crate) fn abort(&mut self, status: &Status) {
         self.waiting.clear();
         self.waiting_bytes = 0;
@@ -211,8 +213,8 @@ impl Response {
         let _ = self.poll_sent(&mut Context::from_waker(Waker::noop()));
     }
 
-    /// Sends what the client's window allows; `Ready` once the call has ended. Otherwise the context
-    /// is woken when there is more credit.
+    /// Sends as much as flow control allows. Returns `Ready` once the status is sent; otherwise
+    /// `context` is woken when there is more credit.
     pub(crate) fn poll_sent(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let Some(stream) = &mut self.stream {
             while let Some(message) = self.waiting.front_mut() {
@@ -235,7 +237,7 @@ impl Response {
         Poll::Ready(())
     }
 
-    /// `Ready` when the client has cancelled the call; until then the context is woken for it.
+    /// Polls for the client's cancellation of the call.
     pub(crate) fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let reset = match &mut self.stream {
             Some(stream) => stream.poll_reset(context),
@@ -245,7 +247,8 @@ impl Response {
     }
 }
 
-/// Sends a message piece by piece. One that the client no longer wants counts as sent.
+/// Sends `message` as credit becomes available. If the stream was reset, the rest is dropped and
+/// counts as sent.
 fn poll_sent(
     stream: &mut SendStream<Bytes>,
     message: &mut Bytes,

@@ -1,4 +1,4 @@
-//! What the connections of one node share: its methods and its counters.
+//! The state that a node's gRPC connections share: routes, policy and counters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,30 +8,31 @@ use ztransport_proto::time::Time;
 use crate::counters::{Counters, MethodCounters};
 use crate::policy::Policy;
 
-/// How a handler takes its calls. On the wire a unary call looks like a stream with one message.
+/// A handler's calling convention. The wire does not reveal it: a unary call looks like a stream
+/// with one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// As a request, when the only message has arrived.
+    /// The handler starts when the single request message has arrived.
     Unary,
-    /// As a stream, when the headers have arrived.
+    /// The handler starts when the request headers have arrived.
     Stream,
 }
 
-/// Which methods a handler takes.
+/// The methods that a handler serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pattern<'a> {
-    /// The method of this name.
+    /// Exactly this method.
     Exact(&'a str),
-    /// All whose names begin like this.
+    /// Every method whose name starts with this prefix.
     Prefix(&'a str),
 }
 
-/// What becomes of a call.
+/// The result of looking up a call's method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     Exact(Kind),
     Prefix(Kind),
-    /// The node is starting, and may yet get a handler.
+    /// No handler matches, but one may be registered before the start-up grace period ends.
     Later,
     Unimplemented,
 }
@@ -69,7 +70,7 @@ impl Server {
         *self.policy.lock().unwrap_or_else(PoisonError::into_inner) = policy;
     }
 
-    /// Notes that the node has a handler, or no longer has it.
+    /// Adds or removes the route for a handler, according to `exists`.
     pub fn set_handler(&self, pattern: Pattern<'_>, kind: Kind, exists: bool) {
         let routes = &mut *self.routes();
         let (table, name) = match pattern {
@@ -87,18 +88,20 @@ impl Server {
         }
     }
 
-    /// Until then, calls of unknown methods wait for a handler.
+    /// Sets the end of the start-up grace period, until which calls of unknown methods wait for a
+    /// handler.
     pub fn set_grace(&self, until: Time) {
         self.routes().grace_until = Some(until);
     }
 
-    /// The finished calls, by method.
+    /// A snapshot of the call counters, by method.
     #[must_use]
     pub fn statistics(&self) -> BTreeMap<Box<str>, MethodCounters> {
         self.counters().0.clone()
     }
 
-    /// An exact name wins over prefixes, a longer prefix over a shorter one, and then a stream.
+    /// Looks up `method`. An exact name takes precedence over prefixes, a longer prefix over a
+    /// shorter one, and then a stream handler over a unary one.
     pub(crate) fn route(&self, method: &str, now: Time) -> Route {
         let routes = self.routes();
         if let Some(kind) = routes.exact.get(method).and_then(BTreeSet::last) {
@@ -119,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_specific_handler_decides() {
+    fn routing_selects_the_most_specific_handler() {
         let server = Server::default();
         let route = |method| server.route(method, Time::ZERO);
         server.set_handler(Pattern::Prefix(""), Kind::Stream, true);

@@ -6,7 +6,7 @@ use ztransport_proto::fault::{FaultCode, Retry};
 /// The end of a call: a status code (<https://grpc.io/docs/guides/status-codes/>) and a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Status {
-    /// 0 to 16.
+    /// The status code, 0 to 16.
     pub(crate) code: u8,
     /// The status message.
     pub(crate) text: String,
@@ -54,7 +54,7 @@ impl Status {
         Self { code, text }
     }
 
-    /// The end of a successful call.
+    /// The status of a successful call.
     pub(crate) const fn ok() -> Self {
         Self {
             code: OK,
@@ -62,8 +62,8 @@ impl Status {
         }
     }
 
-    /// The status of a fault. Clients retry UNAVAILABLE, so it stands only for calls that did not start.
-    /// An application chooses its own status by rejecting with 1 to 16.
+    /// Maps a fault to a status. Clients retry UNAVAILABLE, so it is used only for calls that did
+    /// not start. An application selects a status itself by rejecting with a code from 1 to 16.
     #[must_use]
     pub(crate) fn of_fault(code: FaultCode, retry: Retry, text: &str) -> Self {
         let number = match code {
@@ -91,8 +91,9 @@ impl Status {
         Self::new(number, text)
     }
 
-    /// The message as a header of at most `max` bytes. It is percent-encoded, outer spaces included,
-    /// and truncated between characters.
+    /// Encodes the text as a `grpc-message` of at most `max` bytes; `None` if it is empty. It is
+    /// percent-encoded, including leading and trailing spaces, and truncated at a character
+    /// boundary.
     pub(crate) fn message(&self, max: usize) -> Option<HeaderValue> {
         let mut escaped = String::new();
         for (at, character) in self.text.char_indices() {
@@ -114,9 +115,9 @@ impl Status {
         HeaderValue::try_from(escaped).ok().filter(|_| !is_empty)
     }
 
-    /// This status and its `google.rpc.Status`, with the message truncated alike in both until their
-    /// two headers fit `max` bytes. None if `details` does not begin with this code and message, or if
-    /// its other fields leave no space.
+    /// Truncates the message in both this status and `details`, its encoded `google.rpc.Status`,
+    /// until the two headers fit `max` bytes. Returns `None` if `details` does not begin with this
+    /// code and message, or if its other fields leave no space.
     pub(crate) fn fit_with(&self, details: &[u8], max: usize) -> Option<(Self, Vec<u8>)> {
         let rest = details.strip_prefix(&self.protobuf()[..])?;
         let whole = |status: &Self| [&status.protobuf()[..], rest].concat();
@@ -140,7 +141,7 @@ impl Status {
         Some((short, details))
     }
 
-    /// The fields `code` and `message` of a `google.rpc.Status`.
+    /// Encodes the fields `code` and `message` of a `google.rpc.Status`.
     fn protobuf(&self) -> Vec<u8> {
         let (mut bytes, mut length) = (vec![0x08, self.code, 0x12], self.text.len());
         while length >= 0x80 {
@@ -164,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_calls_that_did_not_start_are_unavailable() {
+    fn only_unstarted_calls_get_the_status_unavailable() {
         for code in [FaultCode::ShuttingDown, FaultCode::Unavailable] {
             let status = |retry| Status::of_fault(code, retry, "").code;
             assert_eq!(status(Retry::NotStarted), UNAVAILABLE);
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn an_application_chooses_a_status_by_its_number() {
+    fn rejection_codes_1_to_16_map_to_the_same_grpc_status() {
         let status = |code| {
             let code = FaultCode::from_wire(FaultCode::REJECTED_MIN + code);
             Status::of_fault(code, Retry::Failed, "x").code
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_survives_its_header() {
+    fn status_message_is_percent_encoded_and_truncated() {
         let status = Status::new(5, "no café\n50%");
         let message = status.message(100).unwrap();
         assert_eq!(message.to_str().unwrap(), "no caf%C3%A9%0A50%25");

@@ -1,4 +1,4 @@
-//! Calls in virtual time: what a client sends frame by frame, and what becomes of it.
+//! Tests of the server codec with hand-built HTTP/2 frames, in virtual time.
 
 use std::sync::Arc;
 
@@ -16,18 +16,18 @@ const GOAWAY: u8 = 7;
 const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
-/// POST, http, and the headers of a call to `a/b`, without Huffman coding.
+/// The HPACK header block of a gRPC call to `a/b`, without Huffman coding.
 const CALL: &[u8] = b"\x83\x86\x00\x05:path\x04/a/b\x00\x0ccontent-type\x10application/grpc";
 
-/// A server's connection and its client.
-struct Side {
+/// A server connection for which the test plays the client.
+struct Harness {
     server: Arc<Server>,
     codec: Box<dyn ExternalCodec>,
     now: Time,
     events: Vec<Event>,
 }
 
-impl Side {
+impl Harness {
     fn new(is_stream: bool) -> Self {
         Self::with(Policy::default(), is_stream)
     }
@@ -45,17 +45,17 @@ impl Side {
         let kind = if is_stream { Kind::Stream } else { Kind::Unary };
         server.set_handler(Pattern::Exact("a/b"), kind, true);
         let preface = server.preface();
-        let mut side = Self {
+        let mut harness = Self {
             server: Arc::clone(&server),
             codec: server.accept(settings.into(), Time::ZERO),
             now: Time::ZERO,
             events: Vec::new(),
         };
-        side.input(preface);
-        side.frame(SETTINGS, 0, 0, &[]);
-        side.frame(SETTINGS, ACK, 0, &[]);
-        assert_eq!(side.take_events(), [Event::Greeted]);
-        side
+        harness.input(preface);
+        harness.frame(SETTINGS, 0, 0, &[]);
+        harness.frame(SETTINGS, ACK, 0, &[]);
+        assert_eq!(harness.take_events(), [Event::Greeted]);
+        harness
     }
 
     fn input(&mut self, bytes: &[u8]) {
@@ -71,7 +71,8 @@ impl Side {
         self.input(&[&head, payload].concat());
     }
 
-    /// Begins a call and sends this much of a message that is announced with `length` bytes.
+    /// Opens a call and sends the first `sent` bytes of a message of `length` bytes. `flags` go on
+    /// the last DATA frame.
     fn upload(&mut self, stream: u32, length: u32, sent: usize, flags: u8) {
         self.frame(HEADERS, END_HEADERS, stream, CALL);
         let message = [&[0][..], &length.to_be_bytes(), &vec![7; sent]].concat();
@@ -82,7 +83,7 @@ impl Side {
         }
     }
 
-    /// The frames that leave: their kinds and streams.
+    /// Takes the server's output, and returns the type and stream id of each frame.
     fn frames(&mut self) -> Vec<(u8, u32)> {
         let mut bytes = Vec::new();
         loop {
@@ -101,10 +102,10 @@ impl Side {
         frames
     }
 
-    fn pass(&mut self, millis: u64) {
+    fn advance(&mut self, millis: u64) {
         self.now = self.now.after_millis(millis);
-        let passed = self.codec.handle_timeout(self.now, &mut self.events);
-        assert_eq!(passed, Ok(()));
+        let handled = self.codec.handle_timeout(self.now, &mut self.events);
+        assert_eq!(handled, Ok(()));
     }
 
     fn held_bytes(&self) -> u64 {
@@ -119,21 +120,21 @@ impl Side {
 }
 
 #[test]
-fn a_request_is_answered_and_forgotten() {
-    let mut side = Side::new(false);
-    side.upload(1, 2, 2, END_STREAM);
-    let [Event::Request { id: 1, payload, .. }] = &side.take_events()[..] else {
-        panic!("a request should come");
+fn reply_sends_headers_data_and_trailers_and_frees_the_call() {
+    let mut harness = Harness::new(false);
+    harness.upload(1, 2, 2, END_STREAM);
+    let [Event::Request { id: 1, payload, .. }] = &harness.take_events()[..] else {
+        panic!("expected a request event");
     };
     assert_eq!(payload.as_slice(&[]), [7, 7]);
-    assert!(side.codec.is_awaited(1) && !side.codec.is_drained());
-    side.codec.reply(1, Body::Borrowed(b"yes")).unwrap();
-    let frames = side.frames();
+    assert!(harness.codec.is_awaited(1) && !harness.codec.is_drained());
+    harness.codec.reply(1, Body::Borrowed(b"yes")).unwrap();
+    let frames = harness.frames();
     assert!(
         frames.ends_with(&[(HEADERS, 1), (DATA, 1), (HEADERS, 1)]),
         "{frames:?}"
     );
-    assert!(side.codec.is_drained() && side.codec.reply(1, Body::Borrowed(b"")).is_err());
+    assert!(harness.codec.is_drained() && harness.codec.reply(1, Body::Borrowed(b"")).is_err());
 }
 
 #[test]
@@ -142,161 +143,162 @@ fn a_connection_is_closed_when_it_has_had_no_call_for_the_idle_timeout() {
         idle_timeout_ms: Some(5_000),
         ..Policy::default()
     };
-    let mut side = Side::with(policy, false);
-    side.pass(4_999);
-    side.upload(1, 0, 0, END_STREAM);
-    side.pass(20_000);
-    side.codec.reply(1, Body::Borrowed(b"")).unwrap();
-    assert!(!side.frames().contains(&(GOAWAY, 0)));
+    let mut harness = Harness::with(policy, false);
+    harness.advance(4_999);
+    harness.upload(1, 0, 0, END_STREAM);
+    harness.advance(20_000);
+    harness.codec.reply(1, Body::Borrowed(b"")).unwrap();
+    assert!(!harness.frames().contains(&(GOAWAY, 0)));
     assert_eq!(
-        side.codec.poll_timeout(),
-        Some(side.now.after_millis(5_000))
+        harness.codec.poll_timeout(),
+        Some(harness.now.after_millis(5_000))
     );
-    side.pass(4_999);
-    assert!(side.frames().is_empty());
-    side.pass(1);
-    assert!(side.frames().contains(&(GOAWAY, 0)));
-    // This client never acknowledges it.
-    side.pass(1_000);
-    side.frames();
-    side.pass(0);
-    assert_eq!(side.codec.state(), State::Closed);
+    harness.advance(4_999);
+    assert!(harness.frames().is_empty());
+    harness.advance(1);
+    assert!(harness.frames().contains(&(GOAWAY, 0)));
+    // The client never acknowledges the GOAWAY, so the server closes after its timeout.
+    harness.advance(1_000);
+    harness.frames();
+    harness.advance(0);
+    assert_eq!(harness.codec.state(), State::Closed);
 }
 
 #[test]
-fn an_answer_above_the_limit_does_not_leave() {
+fn oversized_response_is_refused_and_the_call_stays_open() {
     for is_stream in [false, true] {
-        let mut side = Side::new(is_stream);
-        side.upload(1, 0, 0, END_STREAM);
+        let mut harness = Harness::new(is_stream);
+        harness.upload(1, 0, 0, END_STREAM);
         let limit = Limits::default().message_bytes_max;
         let long = vec![0; limit as usize + 1];
         let sent = match is_stream {
-            true => side.codec.stream_send(1, Body::Borrowed(&long)),
-            false => side.codec.reply(1, Body::Borrowed(&long)),
+            true => harness.codec.stream_send(1, Body::Borrowed(&long)),
+            false => harness.codec.reply(1, Body::Borrowed(&long)),
         };
         assert_eq!(sent, Err(SendError::Oversize { limit }));
-        assert!(side.codec.is_awaited(1));
+        assert!(harness.codec.is_awaited(1));
     }
 }
 
 #[test]
-fn a_large_message_that_stalls_gives_its_memory_to_the_next() {
-    let mut side = Side::new(false);
-    // Three of them are as much as is admitted at a time.
+fn stalled_uploads_are_aborted_and_a_queued_one_is_admitted() {
+    let mut harness = Harness::new(false);
+    // The budget admits three of these messages at a time.
     for stream in [1, 3, 5, 7] {
-        side.upload(stream, 4 << 20, 1_000, 0);
+        harness.upload(stream, 4 << 20, 1_000, 0);
     }
-    assert_eq!(side.held_bytes(), (12 << 20) + 1_005);
-    side.frames();
-    side.pass(10_000);
-    let frames = side.frames();
+    assert_eq!(harness.held_bytes(), (12 << 20) + 1_005);
+    harness.frames();
+    harness.advance(10_000);
+    let frames = harness.frames();
     let has_status = |stream| frames.contains(&(HEADERS, stream));
     assert_eq!([1, 3, 5, 7].map(has_status), [true, true, true, false]);
-    assert_eq!(side.held_bytes(), 4 << 20);
-    assert!(side.take_events().is_empty());
+    assert_eq!(harness.held_bytes(), 4 << 20);
+    assert!(harness.take_events().is_empty());
 }
 
 #[test]
-fn a_slow_message_completes_while_it_keeps_the_minimum_rate() {
-    let mut side = Side::new(false);
-    side.upload(1, 500_000, 0, 0);
+fn slow_upload_completes_while_it_keeps_the_minimum_rate() {
+    let mut harness = Harness::new(false);
+    harness.upload(1, 500_000, 0, 0);
     for second in 1..=100 {
-        side.pass(1_000);
-        side.frame(DATA, u8::from(second == 100), 1, &[7; 5_000]);
-        side.frames();
+        harness.advance(1_000);
+        harness.frame(DATA, u8::from(second == 100), 1, &[7; 5_000]);
+        harness.frames();
     }
-    assert!(matches!(side.take_events()[..], [Event::Request { .. }]));
+    assert!(matches!(harness.take_events()[..], [Event::Request { .. }]));
 }
 
 #[test]
-fn a_message_may_wait_a_minute_for_its_turn_on_a_busy_connection() {
-    let mut side = Side::new(false);
-    side.upload(1, 1 << 20, 0, 0);
-    side.upload(3, 1 << 20, 0, 0);
+fn stalled_upload_on_a_busy_connection_is_aborted_only_after_a_minute() {
+    let mut harness = Harness::new(false);
+    harness.upload(1, 1 << 20, 0, 0);
+    harness.upload(3, 1 << 20, 0, 0);
     for second in 1..=60 {
-        side.frame(DATA, 0, 3, &[7; 5_000]);
-        side.pass(1_000);
-        assert_eq!(side.frames().contains(&(HEADERS, 1)), second == 60);
+        harness.frame(DATA, 0, 3, &[7; 5_000]);
+        harness.advance(1_000);
+        assert_eq!(harness.frames().contains(&(HEADERS, 1)), second == 60);
     }
 }
 
 #[test]
 fn a_stream_reserves_memory_only_when_its_handler_reads() {
-    let mut side = Side::new(true);
-    side.upload(1, 3 << 20, 1_000, 0);
-    assert_eq!(side.held_bytes(), 1_005);
-    side.codec.await_stream(1);
-    side.pass(0);
-    assert_eq!(side.held_bytes(), 3 << 20);
-    side.frame(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
-    assert_eq!(side.held_bytes(), 0);
+    let mut harness = Harness::new(true);
+    harness.upload(1, 3 << 20, 1_000, 0);
+    assert_eq!(harness.held_bytes(), 1_005);
+    harness.codec.await_stream(1);
+    harness.advance(0);
+    assert_eq!(harness.held_bytes(), 3 << 20);
+    harness.frame(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
+    assert_eq!(harness.held_bytes(), 0);
 }
 
 #[test]
-fn streams_beyond_the_limit_start_when_others_end() {
-    let mut side = Side::new(true);
+fn stream_beyond_streams_max_starts_when_another_ends() {
+    let mut harness = Harness::new(true);
     let last = 2 * Limits::default().streams_max + 1;
     for stream in (1..=last).step_by(2) {
-        side.frame(HEADERS, END_HEADERS, stream, CALL);
-        assert_eq!(side.take_events().len(), usize::from(stream < last));
+        harness.frame(HEADERS, END_HEADERS, stream, CALL);
+        assert_eq!(harness.take_events().len(), usize::from(stream < last));
     }
-    side.codec.stream_finish(1).unwrap();
-    side.pass(0);
-    let opened = side.take_events().pop();
+    harness.codec.stream_finish(1).unwrap();
+    harness.advance(0);
+    let opened = harness.take_events().pop();
     assert!(matches!(opened, Some(Event::StreamOpened { id, .. }) if id == last.into()));
 }
 
 #[test]
-fn an_unknown_method_waits_only_during_the_grace() {
-    let mut side = Side::new(false);
-    side.server
+fn unknown_method_waits_for_a_handler_only_during_the_startup_grace() {
+    let mut harness = Harness::new(false);
+    harness
+        .server
         .set_handler(Pattern::Exact("a/b"), Kind::Unary, false);
-    side.server.set_grace(side.now.after_millis(100));
-    side.frame(HEADERS, END_HEADERS, 1, CALL);
-    side.pass(90);
-    assert!(!side.frames().contains(&(HEADERS, 1)));
-    side.pass(10);
-    assert!(side.frames().contains(&(HEADERS, 1)));
-    side.frame(HEADERS, END_HEADERS, 3, CALL);
-    assert!(side.frames().contains(&(HEADERS, 3)));
-    assert_eq!(side.server.statistics()["other"].statuses[12], 2);
+    harness.server.set_grace(harness.now.after_millis(100));
+    harness.frame(HEADERS, END_HEADERS, 1, CALL);
+    harness.advance(90);
+    assert!(!harness.frames().contains(&(HEADERS, 1)));
+    harness.advance(10);
+    assert!(harness.frames().contains(&(HEADERS, 1)));
+    harness.frame(HEADERS, END_HEADERS, 3, CALL);
+    assert!(harness.frames().contains(&(HEADERS, 3)));
+    assert_eq!(harness.server.statistics()["other"].statuses[12], 2);
 }
 
 #[test]
-fn a_request_that_was_cancelled_keeps_its_place_until_its_handler_has_ended() {
-    let mut side = Side::new(false);
-    side.upload(1, 0, 0, END_STREAM);
-    side.take_events();
-    side.frame(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
-    assert_eq!(side.take_events(), [Event::Cancelled { id: 1 }]);
-    assert!(!side.codec.is_awaited(1) && !side.codec.is_drained());
-    side.codec.reply(1, Body::Borrowed(b"late")).unwrap();
-    assert!(!side.frames().contains(&(HEADERS, 1)));
-    assert!(side.codec.is_drained());
+fn cancelled_request_keeps_its_slot_until_its_handler_ends() {
+    let mut harness = Harness::new(false);
+    harness.upload(1, 0, 0, END_STREAM);
+    harness.take_events();
+    harness.frame(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
+    assert_eq!(harness.take_events(), [Event::Cancelled { id: 1 }]);
+    assert!(!harness.codec.is_awaited(1) && !harness.codec.is_drained());
+    harness.codec.reply(1, Body::Borrowed(b"late")).unwrap();
+    assert!(!harness.frames().contains(&(HEADERS, 1)));
+    assert!(harness.codec.is_drained());
 }
 
 #[test]
-fn a_client_that_leaves_ends_the_connection_without_another_word() {
-    let mut side = Side::new(false);
-    side.upload(1, 0, 0, END_STREAM);
-    side.frame(GOAWAY, 0, 0, &[0; 8]);
-    side.frames();
-    assert_eq!(side.codec.state(), State::Open);
-    side.codec.reply(1, Body::Borrowed(b"last")).unwrap();
-    assert!(side.frames().contains(&(HEADERS, 1)));
-    while side.codec.poll_timeout() == Some(Time::ZERO) {
-        side.pass(0);
-        side.frames();
+fn client_goaway_closes_the_connection_after_the_last_reply() {
+    let mut harness = Harness::new(false);
+    harness.upload(1, 0, 0, END_STREAM);
+    harness.frame(GOAWAY, 0, 0, &[0; 8]);
+    harness.frames();
+    assert_eq!(harness.codec.state(), State::Open);
+    harness.codec.reply(1, Body::Borrowed(b"last")).unwrap();
+    assert!(harness.frames().contains(&(HEADERS, 1)));
+    while harness.codec.poll_timeout() == Some(Time::ZERO) {
+        harness.advance(0);
+        harness.frames();
     }
-    assert_eq!(side.codec.state(), State::Closed);
-    assert!(side.codec.is_drained());
+    assert_eq!(harness.codec.state(), State::Closed);
+    assert!(harness.codec.is_drained());
 }
 
 #[test]
-fn a_stream_that_the_client_resets_is_over_at_once() {
-    let mut side = Side::new(true);
-    side.upload(1, 3, 3, 0);
-    let events = side.take_events();
+fn rst_stream_cancels_the_stream_handler_at_once() {
+    let mut harness = Harness::new(true);
+    harness.upload(1, 3, 3, 0);
+    let events = harness.take_events();
     assert!(matches!(
         events[..],
         [
@@ -304,8 +306,8 @@ fn a_stream_that_the_client_resets_is_over_at_once() {
             Event::StreamData { id: 1, .. }
         ]
     ));
-    side.frame(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
-    let events = side.take_events();
+    harness.frame(RST_STREAM, 0, 1, &8_u32.to_be_bytes());
+    let events = harness.take_events();
     let [
         Event::StreamReset {
             code: FaultCode::Cancelled,
@@ -316,5 +318,5 @@ fn a_stream_that_the_client_resets_is_over_at_once() {
     else {
         panic!("{events:?}");
     };
-    assert!(side.codec.stream_send(1, Body::Borrowed(b"x")).is_err());
+    assert!(harness.codec.stream_send(1, Body::Borrowed(b"x")).is_err());
 }

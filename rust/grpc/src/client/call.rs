@@ -1,4 +1,4 @@
-//! One call of the client: its request, and the events that its response becomes.
+//! The client's state for one call: sends its request and turns its response into events.
 
 use std::task::{Context, Poll, Waker};
 
@@ -11,7 +11,7 @@ use ztransport_proto::fault::FaultCode;
 use ztransport_proto::statistics::Traffic;
 use ztransport_proto::time::Time;
 
-use super::crowding::Crowding;
+use super::backoff::RefusalBackoff;
 use super::outcome::Fault;
 use super::response::{Part, Response};
 use crate::limits::{PREFIX_BYTES, SMALL_BYTES_MAX, UNREAD_MESSAGES_MAX};
@@ -21,7 +21,7 @@ use crate::status::INTERNAL;
 #[derive(Debug)]
 pub(super) struct Call {
     id: u64,
-    /// The token of a request; none for a stream.
+    /// The caller's token for a unary call; `None` for a stream.
     pub(super) token: Option<u64>,
     pub(super) deadline: Option<Time>,
     request: SendStream<Bytes>,
@@ -29,25 +29,25 @@ pub(super) struct Call {
     waker: Waker,
     sent_bytes: usize,
     pub(super) is_finished: bool,
-    /// Whether a message was refused, so that its sender waits for `StreamRoom`.
+    /// Whether a send was refused for lack of credit, so that the sender waits for an event.
     is_blocked: bool,
-    /// What a request keeps of its response until the status arrives.
+    /// A unary call's response headers, kept with `reply` until the status arrives.
     headers: Option<Metadata>,
     reply: Option<Vec<u8>>,
-    /// Whether those headers have come with the present input.
+    /// Whether `headers` have arrived and not yet been reported in a `ReplyHeaders` event.
     has_new_headers: bool,
-    /// The messages of a stream that the application has and has not taken, and their bytes.
+    /// The count and bytes of stream messages that were delivered but not yet consumed.
     unread: (usize, usize),
 }
 
-/// What a call needs of its connection to receive.
-pub(super) struct Receiving<'a> {
+/// The connection state that a call needs to process its response.
+pub(super) struct ReceiveContext<'a> {
     pub(super) message_bytes_max: u32,
     pub(super) window_bytes: usize,
     pub(super) now: Time,
-    pub(super) crowding: &'a mut Crowding,
+    pub(super) backoff: &'a mut RefusalBackoff,
     pub(super) events: &'a mut Vec<Event>,
-    pub(super) counted: &'a mut Traffic,
+    pub(super) traffic: &'a mut Traffic,
 }
 
 impl Call {
@@ -69,12 +69,13 @@ impl Call {
         }
     }
 
-    /// Registers the waker with `h2`. No part of the response can be there yet.
+    /// Registers the call's waker with `h2` by a first poll, which cannot yield a response yet.
     pub(super) fn watch(&mut self) {
         let _ = (self.response).poll(&mut Context::from_waker(&self.waker), 0);
     }
 
-    /// Queues a message. `h2` refuses it if the server has ended the call, and the response says how.
+    /// Queues a message. Send errors are ignored: they mean that the server has ended the call,
+    /// which the response reports.
     pub(super) fn send(&mut self, body: &Body<'_>, is_last: bool) {
         self.sent_bytes += PREFIX_BYTES + body.size();
         let wire = match body.shared() {
@@ -93,13 +94,14 @@ impl Call {
         let _ = self.request.send_data(Bytes::new(), true);
     }
 
-    /// Whether another message may be queued. If not, `StreamRoom` follows when it may.
+    /// Whether another message may be queued. If not, an event follows when credit returns. The
+    /// first `REPLAY_BYTES_MAX` need no credit.
     pub(super) fn check_writable(&mut self) -> bool {
         self.is_blocked = self.sent_bytes > REPLAY_BYTES_MAX && !self.has_credit();
         !self.is_blocked
     }
 
-    /// Whether the server has credit for more than what is queued.
+    /// Whether the server's flow-control windows have capacity beyond the queued data.
     fn has_credit(&mut self) -> bool {
         let context = &mut Context::from_waker(&self.waker);
         self.request.reserve_capacity(1);
@@ -114,34 +116,35 @@ impl Call {
         true
     }
 
-    /// Cancels the call at the server, and discards what is queued for it.
+    /// Cancels the call with RST_STREAM, and discards its queued data.
     pub(super) fn reset(&mut self) {
         self.request.send_reset(Reason::CANCEL);
     }
 
-    /// The application has taken messages of a stream.
+    /// Records that the application has consumed `count` stream messages of `bytes` in total.
     pub(super) fn release(&mut self, count: usize, bytes: usize) {
         let (messages, held) = self.unread;
         self.unread = (messages.saturating_sub(count), held.saturating_sub(bytes));
     }
 
-    /// Credits the server unless the application is behind. Returns whether it has.
+    /// Returns flow-control credit to the server, unless too many messages are unconsumed. Returns
+    /// whether any was released.
     ///
-    /// Messages are delivered as they arrive, so that none is lost with the connection. What bounds
-    /// them is the credit that is withheld here.
+    /// Messages are delivered as they arrive, so that none is lost with the connection. Only the
+    /// credit withheld here limits how many pile up.
     pub(super) fn credit(&mut self, window_bytes: usize) -> bool {
         let (messages, bytes) = self.unread;
         messages < UNREAD_MESSAGES_MAX && bytes < window_bytes / 2 && self.response.credit()
     }
 
-    /// Whether reading must wait for the application. Only compressed messages can exceed what the
-    /// window and one message of the maximum size allow.
+    /// Whether reading must pause until the application consumes messages. Flow control keeps
+    /// uncompressed messages below this limit, but compressed ones can exceed it.
     pub(super) fn is_paused(&self, window_bytes: usize, message_bytes_max: u32) -> bool {
         self.unread.1 > 2 * window_bytes + message_bytes_max as usize
     }
 
-    /// Turns what has arrived into events. Returns whether the call has ended.
-    pub(super) fn receive(&mut self, with: &mut Receiving<'_>) -> bool {
+    /// Turns the received parts of the response into events. Returns whether the call has ended.
+    pub(super) fn receive(&mut self, with: &mut ReceiveContext<'_>) -> bool {
         while !self.is_paused(with.window_bytes, with.message_bytes_max) {
             let context = &mut Context::from_waker(&self.waker);
             let Poll::Ready(part) = self.response.poll(context, with.message_bytes_max) else {
@@ -150,13 +153,13 @@ impl Call {
             match part.and_then(|part| self.deliver(part, with)) {
                 Ok(false) => {}
                 Ok(true) => {
-                    with.crowding.note_end(with.now, false);
+                    with.backoff.record_call_end(with.now, false);
                     return true;
                 }
                 Err(mut fault) => {
                     let is_refused = fault.code == FaultCode::Overloaded;
-                    with.crowding.note_end(with.now, is_refused);
-                    if is_refused && with.crowding.has_reached_limit {
+                    with.backoff.record_call_end(with.now, is_refused);
+                    if is_refused && with.backoff.has_reached_limit {
                         fault.code = FaultCode::Unavailable;
                     }
                     self.reset();
@@ -175,8 +178,8 @@ impl Call {
         false
     }
 
-    /// Returns whether that was the last part.
-    fn deliver(&mut self, part: Part, with: &mut Receiving<'_>) -> Result<bool, Fault> {
+    /// Handles one part of the response. Returns whether it was the last.
+    fn deliver(&mut self, part: Part, with: &mut ReceiveContext<'_>) -> Result<bool, Fault> {
         let id = self.id;
         match (part, self.token) {
             (Part::Headers(metadata), Some(_)) => {
@@ -192,7 +195,7 @@ impl Call {
                 }
             }
             (Part::Message(message), None) => {
-                with.counted.streams.add(message.len());
+                with.traffic.streams.add(message.len());
                 self.unread = (self.unread.0 + 1, self.unread.1 + message.len());
                 let payload = Payload::Whole(message.into());
                 with.events.push(Event::StreamData { id, payload });
@@ -209,14 +212,14 @@ impl Call {
         &mut self,
         trailers: Option<Metadata>,
         fault: Option<Fault>,
-        with: &mut Receiving<'_>,
+        with: &mut ReceiveContext<'_>,
     ) -> Result<(), Fault> {
-        // The rest of a request that was answered early would keep its HTTP/2 stream open.
+        // If the server replied early, the unsent rest of the request would keep the stream open.
         if self.sent_bytes > SMALL_BYTES_MAX {
             self.reset();
         }
         if let Some(fault) = fault {
-            with.counted.faults.add(fault.text.len());
+            with.traffic.faults.add(fault.text.len());
             self.fail(trailers, fault, with.events);
             return Ok(());
         }
@@ -228,7 +231,7 @@ impl Call {
         };
         let missing = || Fault::local(INTERNAL, "the server sent no reply to a unary call");
         let reply = self.reply.take().ok_or_else(missing)?;
-        with.counted.replies.add(reply.len());
+        with.traffic.replies.add(reply.len());
         self.deliver_metadata(trailers, with.events);
         let payload = Payload::Whole(reply.into());
         with.events.push(Event::Reply { token, payload });
@@ -250,7 +253,7 @@ impl Call {
         }
     }
 
-    /// Reports the failure that ends the call.
+    /// Emits the events that end the call with `fault`.
     pub(super) fn fail(
         &mut self,
         trailers: Option<Metadata>,

@@ -1,4 +1,4 @@
-//! The client's connection as its driver sees it: the events and commands that all codecs share.
+//! Implements the engine's [`ExternalCodec`] interface for a client connection.
 
 use std::fmt;
 
@@ -37,21 +37,22 @@ impl ExternalCodec for Connection {
         _: usize,
     ) -> Result<usize, Error> {
         if !input.is_empty() && self.http.is_some() {
-            // A server that retires a connection refuses the calls behind our PING acknowledgement.
+            // Write queued calls before acknowledging a PING: a server that is shutting down
+            // refuses the calls that follow the acknowledgement.
             if self.is_dirty {
                 self.poll_http();
             }
             self.liveness.received_at = now;
             self.statistics.received.wire_bytes += input.len() as u64;
             self.server.scan(input)?;
-            self.pipe.ends().input.extend_from_slice(input);
+            self.pipe.buffers().input.extend_from_slice(input);
             self.poll_http();
         }
         self.drive(now, events).map(|()| input.len())
     }
 
     fn handle_end(&mut self, now: Time, _: usize, events: &mut Vec<Event>) -> Result<(), Error> {
-        if !self.is_greeted {
+        if !self.is_established {
             let detail = "it closed the connection in the HTTP/2 handshake, as a TLS server does \
                 that is dialled in plaintext, or without the client certificate that it needs";
             return Err(Error::new(Reason::Truncated, detail));
@@ -64,7 +65,7 @@ impl ExternalCodec for Connection {
     fn handle_timeout(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Error> {
         let late = now.saturating_since(self.next_deadline());
         if late > u64::from(LATE_MS) * 1_000_000 {
-            // The driver itself was stalled: that is not held against the server.
+            // The event loop was stalled, so that time does not count as the server's silence.
             self.liveness.received_at = self.liveness.received_at.after_nanos(late).min(now);
         }
         self.check_liveness(now)?;
@@ -72,7 +73,8 @@ impl ExternalCodec for Connection {
     }
 
     fn poll_timeout(&self) -> Option<Time> {
-        let has_work = !self.later.is_empty() || !self.woken.is_empty() || self.error.is_some();
+        let has_work =
+            !self.pending_events.is_empty() || !self.woken.is_empty() || self.error.is_some();
         Some(match has_work {
             true => Time::ZERO,
             false => self.next_deadline(),
@@ -80,29 +82,29 @@ impl ExternalCodec for Connection {
     }
 
     fn poll_output(&mut self, _: Time) -> &[u8] {
-        if self.lent.is_empty() {
-            if self.is_dirty || self.pipe.ends().is_blocked {
+        if self.pending_output.is_empty() {
+            if self.is_dirty || self.pipe.buffers().is_blocked {
                 self.poll_http();
             }
-            self.lent = self.pipe.ends().output.split();
+            self.pending_output = self.pipe.buffers().output.split();
             self.last_written = self.calls.keys().next_back().copied().unwrap_or_default();
         }
-        &self.lent
+        &self.pending_output
     }
 
     fn consume_output(&mut self) {
-        self.statistics.sent.wire_bytes += self.lent.len() as u64;
-        self.lent.clear();
+        self.statistics.sent.wire_bytes += self.pending_output.len() as u64;
+        self.pending_output.clear();
     }
 
     fn output_bytes(&self) -> usize {
-        let ends = self.pipe.ends();
-        let unknown = self.http.is_some() && (self.is_dirty || ends.is_blocked);
-        (self.lent.len() + ends.output.len()).max(unknown.into())
+        let buffers = self.pipe.buffers();
+        let unknown = self.http.is_some() && (self.is_dirty || buffers.is_blocked);
+        (self.pending_output.len() + buffers.output.len()).max(unknown.into())
     }
 
     fn is_full(&self) -> bool {
-        self.http.is_some() && !self.pipe.ends().input.is_empty()
+        self.http.is_some() && !self.pipe.buffers().input.is_empty()
     }
 
     fn protocol(&self) -> &'static str {
@@ -111,7 +113,7 @@ impl ExternalCodec for Connection {
 
     fn state(&self) -> State {
         match self.http {
-            _ if !self.is_greeted => State::Greeting,
+            _ if !self.is_established => State::Greeting,
             _ if self.is_going_away => State::Draining,
             Some(_) => State::Open,
             None => State::Closed,
@@ -119,7 +121,7 @@ impl ExternalCodec for Connection {
     }
 
     fn is_over(&self) -> bool {
-        self.is_greeted && (self.is_going_away || self.http.is_none())
+        self.is_established && (self.is_going_away || self.http.is_none())
     }
 
     fn is_left(&self) -> bool {
@@ -127,11 +129,11 @@ impl ExternalCodec for Connection {
     }
 
     fn peer(&self) -> Option<&Hello> {
-        self.is_greeted.then_some(&self.hello)
+        self.is_established.then_some(&self.hello)
     }
 
     fn is_drained(&self) -> bool {
-        self.calls.is_empty() && self.later.is_empty() && self.output_bytes() == 0
+        self.calls.is_empty() && self.pending_events.is_empty() && self.output_bytes() == 0
     }
 
     fn statistics(&self) -> Statistics {
@@ -147,10 +149,10 @@ impl ExternalCodec for Connection {
         self.http = None;
     }
 
-    /// A server starts no calls, so there is nothing to announce.
+    /// Does nothing: a gRPC server starts no calls, so it needs no GOAWAY.
     fn goaway(&mut self, _: FaultCode, _: &str) {}
 
-    /// The server cancels the calls of a connection that closes.
+    /// Does nothing: the server cancels all calls when the connection closes.
     fn end_all(&mut self) {}
 
     fn subject(&mut self, name: &str) -> Result<u16, SendError> {
@@ -192,9 +194,9 @@ impl ExternalCodec for Connection {
     }
 
     fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {
-        // No call that is reported as unsent may leave with the connection's last output.
+        // Discard the output, so that a call reported as not started is never sent.
         self.http = None;
-        self.pipe.ends().output.clear();
+        self.pipe.buffers().output.clear();
         self.requests = 0;
         let last_written = self.last_written;
         let retry = |id| match id > last_written {
@@ -244,7 +246,7 @@ impl ExternalCodec for Connection {
         Ok(())
     }
 
-    /// HTTP/2 carries no reason: the server sees a cancellation.
+    /// Cancels the stream. RST_STREAM cannot carry the fault's code or text.
     fn stream_reset(&mut self, id: u64, _: FaultCode, _: Retry, _: &str) {
         self.cancel_call(id as u32);
     }
@@ -257,13 +259,14 @@ impl ExternalCodec for Connection {
         call.release(count as usize, bytes as usize);
         self.is_dirty |= call.credit(window_bytes);
         if was_paused {
-            self.woken.note(id as u32);
+            self.woken.push(id as u32);
         }
     }
 }
 
 impl Connection {
-    /// Servers do not announce their limit, so this node's holds both ways.
+    /// Checks a request's size against our own `message_bytes_max`, since servers do not advertise
+    /// theirs.
     fn check_size(&self, body: &Body<'_>) -> Result<usize, SendError> {
         let (length, limit) = (body.size(), self.settings.limits.message_bytes_max);
         let fits = length <= limit as usize;
@@ -276,21 +279,21 @@ impl Connection {
             .ok_or(SendError::Unknown)
     }
 
-    /// Probes a silent server, and ends the connection if it stays silent.
+    /// Sends a keepalive probe to a silent server, and fails the connection if it stays silent.
     ///
-    /// The probe repeats a setting, which must be acknowledged. gRPC servers close the connection of a
-    /// client that sends PING more often than every few minutes.
+    /// The probe is a SETTINGS frame with an unchanged value, which must be acknowledged. PING is
+    /// unsuitable: gRPC servers disconnect clients that send it more often than every few minutes.
     fn check_liveness(&mut self, now: Time) -> Result<(), Error> {
         let limits = &self.settings.limits;
-        if self.liveness.dead_at(limits, self.is_greeted) <= now {
-            return Err(match self.is_greeted {
+        if self.liveness.dead_at(limits, self.is_established) <= now {
+            return Err(match self.is_established {
                 true => Error::new(Reason::Silent, "the server does not respond"),
                 false => Error::new(Reason::NoHello, "it does not answer the HTTP/2 preface"),
             });
         }
         if self.liveness.probe_at(limits, self.requests > 0) <= now {
             self.liveness.probed_at = now;
-            // This fails while an earlier probe is unanswered, which serves as well.
+            // This fails while an earlier probe is unacknowledged, and that probe is enough.
             if let Some(http) = &mut self.http
                 && http.set_initial_window_size(self.window_bytes).is_ok()
             {
@@ -304,8 +307,8 @@ impl Connection {
     fn next_deadline(&self) -> Time {
         let limits = &self.settings.limits;
         let probe = self.liveness.probe_at(limits, self.requests > 0);
-        let next = probe.min(self.liveness.dead_at(limits, self.is_greeted));
-        let others = [self.deadlines.next(), self.crowding.paused_until];
+        let next = probe.min(self.liveness.dead_at(limits, self.is_established));
+        let others = [self.deadlines.next(), self.backoff.paused_until];
         others.into_iter().flatten().fold(next, Time::min)
     }
 }

@@ -1,4 +1,4 @@
-//! One connection to a server: HTTP/2 driven from memory, and the life cycle of its calls.
+//! A client connection: drives `h2` from memory buffers, and starts, expires and cancels calls.
 
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
@@ -18,8 +18,8 @@ use ztransport_proto::statistics::Statistics;
 use ztransport_proto::time::Time;
 
 use super::Target;
-use super::call::{Call, Receiving};
-use super::crowding::Crowding;
+use super::backoff::RefusalBackoff;
+use super::call::{Call, ReceiveContext};
 use super::headers;
 use super::liveness::Liveness;
 use super::outcome::Fault;
@@ -36,37 +36,39 @@ pub(super) struct Connection {
     pub(super) target: Target,
     pub(super) settings: Arc<Settings>,
     pub(super) hello: Hello,
-    /// None once HTTP/2 has ended. What is in the pipe may still be sent.
+    /// `None` once HTTP/2 has ended. Output left in `pipe` may still be sent.
     pub(super) http: Option<client::Connection<Pipe, Bytes>>,
     sender: SendRequest<Bytes>,
     pub(super) pipe: Pipe,
-    /// What the driver was given last.
-    pub(super) lent: BytesMut,
+    /// The output returned by `poll_output` and not yet consumed.
+    pub(super) pending_output: BytesMut,
     /// Whether `h2` may have something new to write.
     pub(super) is_dirty: bool,
     pub(super) server: ServerSettings,
-    pub(super) is_greeted: bool,
+    pub(super) is_established: bool,
     /// Whether the server has sent GOAWAY, or the stream ids are used up.
     pub(super) is_going_away: bool,
-    /// Why HTTP/2 has ended, until the driver is told.
+    /// The error that ended HTTP/2, kept until `drive` returns it.
     pub(super) error: Option<Error>,
     pub(super) calls: BTreeMap<u32, Box<Call>>,
-    /// How many of them are requests.
+    /// The number of unary calls in `calls`.
     pub(super) requests: usize,
-    /// The newest call that the driver may have written. Later ones have not left this process.
+    /// The highest stream id that may have been written to the socket. Later calls are safe to
+    /// retry.
     pub(super) last_written: u32,
-    /// Whether a call was refused for want of a stream, so that its caller waits for an event.
+    /// Whether a call was refused at a concurrency limit, so that its caller waits for an event.
     is_blocked: bool,
     pub(super) woken: Arc<Woken>,
     pub(super) deadlines: Deadlines,
-    /// Events that commands and output have caused.
-    pub(super) later: Vec<Event>,
+    /// Events raised outside `drive`, which delivers them.
+    pub(super) pending_events: Vec<Event>,
     pub(super) names: Names,
-    /// The URI of each number in `names`, from 1; none if the name is no path.
+    /// The request URI for each subject number, at index number - 1; `None` if the name is not a
+    /// valid path.
     pub(super) uris: Vec<Option<Uri>>,
     pub(super) window_bytes: u32,
     pub(super) liveness: Liveness,
-    pub(super) crowding: Crowding,
+    pub(super) backoff: RefusalBackoff,
     pub(super) statistics: Statistics,
 }
 
@@ -79,13 +81,14 @@ impl Connection {
             .initial_window_size(window_bytes)
             .initial_connection_window_size(WINDOW_BYTES_MAX as u32)
             .max_header_list_size(RESPONSE_HEADER_LIST_BYTES_MAX)
-            // The windows bound the frames, and one slow reader must not end the others' calls.
+            // Flow control already limits DATA frames, and one slow reader must not end other
+            // calls.
             .data_frame_budget(usize::MAX / 2)
             .max_concurrent_reset_streams(CLIENT_CALLS_RESET_MAX)
-            // Responses that cross a cancellation count as errors, and are normal for a proxy.
+            // Responses that race with a cancellation count as errors, but are normal for a proxy.
             .max_local_error_reset_streams(None)
             .handshake(pipe.clone());
-        let Poll::Ready(Ok((sender, http))) = pin!(handshake).poll(&mut idle()) else {
+        let Poll::Ready(Ok((sender, http))) = pin!(handshake).poll(&mut noop_context()) else {
             unreachable!("an empty pipe takes the preface");
         };
         Self {
@@ -94,10 +97,10 @@ impl Connection {
             http: Some(http),
             sender,
             pipe,
-            lent: BytesMut::new(),
+            pending_output: BytesMut::new(),
             is_dirty: true,
             server: ServerSettings::default(),
-            is_greeted: false,
+            is_established: false,
             is_going_away: false,
             error: None,
             calls: BTreeMap::new(),
@@ -106,56 +109,57 @@ impl Connection {
             is_blocked: false,
             woken: Arc::default(),
             deadlines: Deadlines::default(),
-            later: Vec::new(),
+            pending_events: Vec::new(),
             names: Names::default(),
             uris: Vec::new(),
             window_bytes,
             liveness: Liveness::new(now),
-            crowding: Crowding::default(),
+            backoff: RefusalBackoff::default(),
             statistics: Statistics::default(),
             settings,
         }
     }
 
-    /// Lets `h2` read and write. It needs no waker: it is polled for every input and output.
+    /// Lets `h2` read and write. No waker is needed, because this is called for every input and
+    /// output.
     pub(super) fn poll_http(&mut self) {
         self.is_dirty = false;
         let Some(http) = &mut self.http else { return };
-        let polled = Pin::new(http).poll(&mut idle());
+        let polled = Pin::new(http).poll(&mut noop_context());
         // An error without a reason means that the stream ids are used up.
-        if let Poll::Ready(Err(error)) = self.sender.poll_ready(&mut idle())
+        if let Poll::Ready(Err(error)) = self.sender.poll_ready(&mut noop_context())
             && (error.is_remote() || error.reason().is_none() && !error.is_io())
             && !std::mem::replace(&mut self.is_going_away, true)
         {
             let (code, text) = (FaultCode::ShuttingDown, Payload::EMPTY);
-            self.later.push(Event::GoAway { code, text });
+            self.pending_events.push(Event::GoAway { code, text });
         }
         if let Poll::Ready(result) = polled {
-            self.error = result.err().map(|error| broken(&error));
+            self.error = result.err().map(|error| connection_error(&error));
             self.http = None;
         }
     }
 
-    /// Turns what `h2` has read into events.
+    /// Emits the events for the handshake, expired deadlines and received responses.
     pub(super) fn drive(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Error> {
-        if !self.is_greeted && self.server.has_arrived && self.error.is_none() {
+        if !self.is_established && self.server.has_arrived && self.error.is_none() {
             if self.is_going_away {
                 return Err(Error::new(Reason::ShuttingDown, "it accepts no calls"));
             }
-            self.is_greeted = true;
+            self.is_established = true;
             events.push(Event::Greeted);
         }
-        events.append(&mut self.later);
-        // Before the responses: a server that gives up at the deadline must not hide the timeout.
+        events.append(&mut self.pending_events);
+        // Expire calls first, so that the server's reaction to a deadline cannot mask the timeout.
         while let Some(id) = self.deadlines.pop_due(now) {
             self.expire(id as u32, events);
         }
         for id in self.woken.take() {
             self.receive(now, id, events);
         }
-        self.crowding.paused_until.take_if(|until| *until <= now);
-        self.note_capacity();
-        events.append(&mut self.later);
+        self.backoff.paused_until.take_if(|until| *until <= now);
+        self.notify_capacity();
+        events.append(&mut self.pending_events);
         self.error.take().map_or(Ok(()), Err)
     }
 
@@ -164,13 +168,13 @@ impl Connection {
             return;
         };
         let window_bytes = self.window_bytes as usize;
-        let has_ended = call.receive(&mut Receiving {
+        let has_ended = call.receive(&mut ReceiveContext {
             message_bytes_max: self.settings.limits.message_bytes_max,
             window_bytes,
             now,
-            crowding: &mut self.crowding,
+            backoff: &mut self.backoff,
             events,
-            counted: &mut self.statistics.received,
+            traffic: &mut self.statistics.received,
         });
         match has_ended {
             true => drop(self.remove(id)),
@@ -191,7 +195,8 @@ impl Connection {
         }
     }
 
-    /// Whether a new request, or a new stream, is within the limits of both sides.
+    /// Whether a new unary call (`is_request`) or stream is within our limits and the server's
+    /// SETTINGS_MAX_CONCURRENT_STREAMS.
     pub(super) fn has_slot(&self, is_request: bool) -> bool {
         let limits = &self.settings.limits;
         let (own, own_max) = match is_request {
@@ -199,19 +204,19 @@ impl Connection {
             false => (self.calls.len() - self.requests, limits.streams_max),
         };
         own < own_max as usize
-            && self.crowding.paused_until.is_none()
+            && self.backoff.paused_until.is_none()
             && self.calls.len() < self.sender.current_max_send_streams()
     }
 
-    /// Lets blocked callers try again if one of them may succeed, or must go elsewhere.
-    fn note_capacity(&mut self) {
+    /// Wakes blocked callers if a call can start now, or if they must move to another connection.
+    fn notify_capacity(&mut self) {
         if self.is_blocked && (self.is_going_away || self.has_slot(true) || self.has_slot(false)) {
             self.is_blocked = false;
-            (self.later).extend([Event::RequestRoom, Event::Room { subject: 0 }]);
+            (self.pending_events).extend([Event::RequestRoom, Event::Room { subject: 0 }]);
         }
     }
 
-    /// Queues the headers of a call. One with a `token` is a request.
+    /// Opens an HTTP/2 stream for a call and queues its headers. A unary call has a `token`.
     pub(super) fn start(
         &mut self,
         now: Time,
@@ -228,8 +233,8 @@ impl Connection {
             return Err(SendError::WouldBlock);
         }
         let request = self.request_head(now, subject, deadline, metadata)?;
-        // A sender holds back its next call while its last one waits for a stream that was just
-        // reset. A fresh one does not, and `has_slot` bounds the calls.
+        // A `SendRequest` blocks its next call while its previous one waits for a stream that was
+        // just reset. A clone does not, and `has_slot` already limits the calls.
         let started = self.sender.clone().send_request(request, false);
         self.is_dirty = true;
         let (response, request) = started.map_err(|_| SendError::GoingAway)?;
@@ -237,7 +242,7 @@ impl Connection {
         let mut call = Box::new(Call::new(response, request, self.woken.waker(id)));
         (call.token, call.deadline) = (token, deadline);
         call.watch();
-        self.crowding.has_reached_limit |=
+        self.backoff.has_reached_limit |=
             self.calls.len() + 1 >= self.sender.current_max_send_streams();
         self.requests += usize::from(token.is_some());
         if let Some(deadline) = deadline {
@@ -276,19 +281,19 @@ impl Connection {
         Some(call)
     }
 
-    /// Ends a call at the server, without an event.
+    /// Cancels a call with RST_STREAM and returns it, without emitting an event for it.
     pub(super) fn cancel_call(&mut self, id: u32) -> Option<Box<Call>> {
         let mut call = self.remove(id)?;
         call.reset();
         self.statistics.sent.cancels += 1;
-        self.note_capacity();
+        self.notify_capacity();
         Some(call)
     }
 
-    /// The server has closed. Nothing more is written, so the calls that have not left never will.
+    /// Handles the server's close. Calls that were never written fail as safe to retry.
     pub(super) fn close(&mut self, events: &mut Vec<Event>) {
         self.http = None;
-        self.pipe.ends().output.clear();
+        self.pipe.buffers().output.clear();
         for (_, mut call) in self.calls.split_off(&(self.last_written + 1)) {
             self.requests -= usize::from(call.token.is_some());
             let text = "the server closed the connection before the call was sent";
@@ -298,8 +303,8 @@ impl Connection {
     }
 }
 
-/// The window of each call. Streams that nobody reads cannot exhaust the connection's window, so they
-/// never block other calls.
+/// The receive window of each call. The windows of all streams together fit in the connection
+/// window, so unread streams cannot block other calls.
 fn window_bytes(limits: &Limits) -> u32 {
     let share = (WINDOW_BYTES_MAX - UNARY_WINDOW_BYTES) / u64::from(limits.streams_max.max(1));
     (share as u32)
@@ -307,7 +312,7 @@ fn window_bytes(limits: &Limits) -> u32 {
         .min(limits.grpc_stream_window_bytes)
 }
 
-fn broken(error: &h2::Error) -> Error {
+fn connection_error(error: &h2::Error) -> Error {
     let reason = match error.is_remote() {
         true => Reason::PeerFault,
         false => Reason::NotGrpc,
@@ -315,6 +320,6 @@ fn broken(error: &h2::Error) -> Error {
     Error::new(reason, format!("HTTP/2 ended: {error}"))
 }
 
-fn idle() -> Context<'static> {
+fn noop_context() -> Context<'static> {
     Context::from_waker(Waker::noop())
 }

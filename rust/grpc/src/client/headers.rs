@@ -1,4 +1,4 @@
-//! The headers of a request, and the metadata and status in those of a response.
+//! Builds request headers, and reads metadata and status from response headers.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -20,7 +20,7 @@ const INVALID_METADATA: SendError = SendError::Unsupported(
      the name ends in -bin",
 );
 
-/// Whether a header describes one connection or the framing on it, and so is no metadata.
+/// Whether a header describes the connection or message framing, and so is not call metadata.
 fn is_hop_by_hop(name: &HeaderName) -> bool {
     matches!(
         name.as_str(),
@@ -95,8 +95,8 @@ pub(super) fn request_bytes(request: &Request<()>) -> usize {
     pseudo.iter().sum::<usize>() + list_bytes(request.headers())
 }
 
-/// At most eight digits, in the finest unit that fits. Rounded up, so that the server does not
-/// give up before the caller.
+/// Formats `grpc-timeout`: at most eight digits, in the finest unit that fits. The value is rounded
+/// up, so that the server does not give up before the caller.
 fn timeout_text(nanos: u64) -> String {
     const DIGITS_MAX: u64 = 99_999_999;
     let micros = nanos.div_ceil(1_000).max(1);
@@ -107,7 +107,7 @@ fn timeout_text(nanos: u64) -> String {
     format!("{count}{unit}")
 }
 
-/// The metadata among a response's headers or trailers. Binary values are decoded.
+/// Extracts the metadata from response headers or trailers, decoding `-bin` values.
 pub(super) fn metadata(headers: &HeaderMap) -> Result<Option<Metadata>, Status> {
     let (mut block, mut bytes) = (Vec::new(), 0);
     for (name, value) in headers.iter().filter(|(name, _)| !is_hop_by_hop(name)) {
@@ -131,7 +131,8 @@ pub(super) fn metadata(headers: &HeaderMap) -> Result<Option<Metadata>, Status> 
     Ok((!block.is_empty()).then(|| Metadata::from(&block[..])))
 }
 
-/// The status among trailers. A very long message is truncated.
+/// Reads `grpc-status` and `grpc-message`; `None` without a status. A very long message is
+/// truncated.
 pub(super) fn status(headers: &HeaderMap) -> Option<Status> {
     let code = headers.get(GRPC_STATUS)?.to_str().ok();
     let code = code.and_then(|code| code.parse().ok()).unwrap_or(UNKNOWN);
@@ -141,7 +142,7 @@ pub(super) fn status(headers: &HeaderMap) -> Option<Status> {
     Some(Status::new(code, text))
 }
 
-/// A `%` that starts no escape stays, as gRPC requires.
+/// Decodes percent escapes. An invalid escape is kept literally, as gRPC requires.
 fn percent_decoded(mut text: &[u8]) -> String {
     let digit = |byte: Option<&u8>| char::from(*byte?).to_digit(16);
     let mut decoded = Vec::with_capacity(text.len());

@@ -1,4 +1,4 @@
-//! When a silent server is probed, and when it counts as dead.
+//! The client's keepalive timing: when to probe a silent server, and when to give up on it.
 
 use ztransport_proto::limits::Limits;
 use ztransport_proto::time::Time;
@@ -19,10 +19,10 @@ impl Liveness {
         }
     }
 
-    /// While a request `is_waiting`, probes come sooner, so that its caller can tell a slow handler
-    /// from a frozen server.
+    /// The time of the next probe. It comes sooner while a request `is_waiting`, so that its caller
+    /// can distinguish a slow handler from a frozen server.
     pub(super) fn probe_at(&self, limits: &Limits, is_waiting: bool) -> Time {
-        let interval = own_or(limits.grpc_ping_interval_ms, limits.ping_interval_ms);
+        let interval = grpc_or_general(limits.grpc_ping_interval_ms, limits.ping_interval_ms);
         let interval = interval.min(timeout_ms(limits) / 2);
         let quiet = self.received_at.max(self.probed_at);
         quiet.after_millis(match is_waiting {
@@ -31,8 +31,8 @@ impl Liveness {
         })
     }
 
-    pub(super) fn dead_at(&self, limits: &Limits, is_greeted: bool) -> Time {
-        self.received_at.after_millis(match is_greeted {
+    pub(super) fn dead_at(&self, limits: &Limits, is_established: bool) -> Time {
+        self.received_at.after_millis(match is_established {
             true => timeout_ms(limits),
             false => limits.hello_timeout_ms.into(),
         })
@@ -40,10 +40,11 @@ impl Liveness {
 }
 
 fn timeout_ms(limits: &Limits) -> u64 {
-    own_or(limits.grpc_liveness_timeout_ms, limits.liveness_timeout_ms)
+    grpc_or_general(limits.grpc_liveness_timeout_ms, limits.liveness_timeout_ms)
 }
 
-/// A server's long defaults are for clients behind proxies, and would delay a client's failover.
-fn own_or(own: u32, general: u32) -> u64 {
-    (if own > 0 { own } else { general }).into()
+/// The gRPC-specific setting if it is set, or else the general one. The gRPC server's long defaults
+/// suit clients behind proxies, but would delay a client's failover.
+fn grpc_or_general(grpc: u32, general: u32) -> u64 {
+    (if grpc > 0 { grpc } else { general }).into()
 }

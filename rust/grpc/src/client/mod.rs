@@ -1,11 +1,12 @@
-//! The client side of a gRPC connection. A request is a unary call, and a stream is any other.
+//! The client side of a gRPC connection. The engine's requests map to unary calls, and its streams
+//! to all other kinds.
 
-// Import order: settings, liveness, crowding, outcome, headers, response, call, connection (codec adds methods
+// Import order: settings, liveness, backoff, outcome, headers, response, call, connection (codec adds methods
 // to its type)
+mod backoff;
 mod call;
 mod codec;
 mod connection;
-mod crowding;
 mod headers;
 mod liveness;
 mod outcome;
@@ -20,7 +21,7 @@ use ztransport_proto::external::{ClientFactory, ExternalCodec};
 use ztransport_proto::hello::Settings;
 use ztransport_proto::time::Time;
 
-/// A gRPC server, as requests name it.
+/// The scheme and authority of a gRPC server, as sent in every request.
 #[derive(Clone, Debug)]
 pub struct Target {
     scheme: Scheme,
@@ -28,7 +29,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// None if `authority` is not a host with an optional port.
+    /// Returns `None` if `authority` is not a host with an optional port.
     #[must_use]
     pub fn new(authority: &str, is_tls: bool) -> Option<Self> {
         Some(Self {
@@ -37,7 +38,8 @@ impl Target {
         })
     }
 
-    /// The URI of a method, with or without its leading slash; none if the name is not just a path.
+    /// The request URI for `method`, whose leading slash is optional. `None` if it is not a plain
+    /// path.
     fn uri(&self, method: &str) -> Option<Uri> {
         let path = format!("/{}", method.strip_prefix('/').unwrap_or(method));
         let uri = Uri::builder()

@@ -1,4 +1,4 @@
-//! How a call of the client fails, and whether the server may have processed it.
+//! Maps a call's failure to a fault code, and decides whether the server may have processed it.
 
 use h2::Reason;
 use http::StatusCode;
@@ -9,7 +9,7 @@ use crate::status::{
     UNIMPLEMENTED, UNKNOWN,
 };
 
-/// The end of a call that has not succeeded.
+/// The failure of a call.
 #[derive(Debug)]
 pub(super) struct Fault {
     pub(super) code: FaultCode,
@@ -23,17 +23,17 @@ impl Fault {
         Self { code, retry, text }
     }
 
-    /// A status that the server has sent. Only these are rejections of the class `Failed`.
+    /// A status sent by the server. Only these faults are [`Retry::Failed`].
     pub(super) fn of_status(status: Status) -> Self {
         Self::new(rejected(status.code), Retry::Failed, status.text)
     }
 
-    /// A status that gRPC's specification makes the client choose.
+    /// A status that the client generates itself, as gRPC's specification prescribes.
     pub(super) fn local(code: u8, text: impl Into<String>) -> Self {
         Self::new(rejected(code), Retry::Unknown, text)
     }
 
-    /// A response that this side does not accept.
+    /// A malformed or oversized response that the client rejects.
     pub(super) fn of_response(status: Status) -> Self {
         let Status { code, mut text } = status;
         text.insert_str(0, "the response was refused: ");
@@ -43,8 +43,8 @@ impl Fault {
         }
     }
 
-    /// What an error of `h2` means for a call; none if it is the end of the connection, which the
-    /// driver reports. A server whose response `has_begun` has processed the call, whatever it says.
+    /// Maps an `h2` error to a call's fault. Returns `None` for a lost connection, which the engine
+    /// reports. If the response `has_begun`, the call is never treated as unprocessed.
     pub(super) fn of_error(error: &h2::Error, has_begun: bool) -> Option<Self> {
         let may_be_unprocessed = error.is_remote() && !has_begun;
         // `h2` reports a server's GOAWAY only to calls above its last stream id (RFC 9113, 8.7).
@@ -68,7 +68,8 @@ impl Fault {
         Some(Self::local(code, format!("the call was reset ({error})")))
     }
 
-    /// A response that is not gRPC. A proxy sends 502 to 504 also for calls that it has forwarded.
+    /// Maps an HTTP response that is not gRPC. 502 to 504 are not safe to retry, because a proxy
+    /// also sends them for calls that it has forwarded.
     pub(super) fn of_http(status: StatusCode) -> Self {
         let remedy = match status {
             StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => "send less metadata",

@@ -17,14 +17,14 @@ use crate::status::{INTERNAL, OK, Status};
 
 /// The next part of a response.
 pub(super) enum Part {
-    /// A response that is only a status has none.
+    /// The initial metadata. A trailers-only response has no such part.
     Headers(Option<Metadata>),
     Message(Vec<u8>),
     /// The server's trailers, and its status unless that is OK.
     End(Option<Metadata>, Option<Fault>),
 }
 
-/// The next part, or why there will be none. It stays pending when the connection is lost.
+/// The next part of a response, or the fault that ends it. Stays pending if the connection is lost.
 type Polled = Poll<Result<Part, Fault>>;
 
 #[derive(Debug)]
@@ -37,9 +37,9 @@ pub(super) enum Response {
 pub(super) struct Body {
     stream: RecvStream,
     reader: Reader,
-    /// The rest of a DATA frame.
+    /// The unparsed rest of the current DATA frame.
     chunk: Bytes,
-    /// Bytes that were read, and that the server has no credit for yet.
+    /// Bytes read for which no flow-control credit has been returned yet.
     uncredited: usize,
 }
 
@@ -72,7 +72,7 @@ impl Response {
         Poll::Ready(metadata.map(Part::Headers))
     }
 
-    /// Credits the server for all that was read. Returns whether there was any.
+    /// Returns flow-control credit for all bytes read. The result is whether there were any.
     pub(super) fn credit(&mut self) -> bool {
         let Self::Arriving(body) = self else {
             return false;

@@ -8,7 +8,7 @@ const SETTING_BYTES: usize = 6;
 const SETTINGS: u8 = 4;
 const MAX_HEADER_LIST_SIZE: u16 = 6;
 
-/// The position in the server's bytes, and what it has announced.
+/// An incremental scanner for the SETTINGS frames in the server's byte stream.
 #[derive(Debug, Default)]
 pub(super) struct ServerSettings {
     /// The part of a frame header, or of a setting, that has arrived.
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_limit_is_found_however_the_bytes_are_cut() {
+    fn latest_header_list_limit_is_found_for_any_read_size() {
         let first = b"\0\0\x0c\x04\0\0\0\0\0\0\x03\0\0\0\x64\0\x06\0\0\x20\0";
         let data = b"\0\0\x06\0\0\0\0\0\x01\0\x06\0\0\0\x01";
         let second = b"\0\0\x06\x04\0\0\0\0\0\0\x06\0\0\x10\0";
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn another_protocol_is_named() {
+    fn non_http2_server_is_described_in_the_error() {
         let detail = |wire| ServerSettings::default().scan(wire).unwrap_err().cause();
         assert!(detail(b"HTTP/1.1 400 Bad Request").contains("HTTP/1"));
         assert!(detail(b"SSH-2.0-OpenSSH").contains("another protocol"));
