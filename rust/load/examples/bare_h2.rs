@@ -1,7 +1,6 @@
-//! gRPC calls on `h2`, tokio and rustls alone: the floor that `ztransport bench grpc` compares with.
+//! A gRPC echo server on `h2`, tokio and rustls alone: the baseline of `ztransport bench grpc`.
 //!
-//! `bare_h2 FOLDER` reads `chain.pem` and `key.pem` there, prints its address, and answers each call
-//! with the bytes that came.
+//! `bare_h2 FOLDER` reads `chain.pem` and `key.pem` from the folder, and prints its address.
 
 use std::error::Error;
 use std::io::Write;
@@ -47,7 +46,7 @@ async fn listen(acceptor: TlsAcceptor) -> Result<(), Failure> {
     writeln!(std::io::stdout(), "{}", listener.local_addr()?)?;
     loop {
         let (socket, _) = listener.accept().await?;
-        // How a client leaves is no news.
+        // A connection's errors are ignored.
         drop(tokio::spawn(serve(acceptor.clone(), socket)));
     }
 }
@@ -57,12 +56,12 @@ async fn serve(acceptor: TlsAcceptor, socket: TcpStream) -> Result<(), Failure> 
     let mut connection = h2::server::handshake(acceptor.accept(socket).await?).await?;
     while let Some(call) = connection.accept().await {
         let (request, respond) = call?;
-        drop(tokio::spawn(answer(request, respond)));
+        drop(tokio::spawn(echo(request, respond)));
     }
     Ok(())
 }
 
-async fn answer(
+async fn echo(
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
 ) -> Result<(), Failure> {

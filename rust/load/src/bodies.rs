@@ -1,4 +1,4 @@
-//! The payloads of a window's messages, in the order in which they are sent.
+//! The payloads to send in a measurement window, in order.
 
 use bytes::{Buf, Bytes};
 
@@ -7,12 +7,12 @@ use bytes::{Buf, Bytes};
 pub(crate) struct Bodies {
     all: Vec<Bytes>,
     next: usize,
-    /// The position at which the sequence ends; none if it repeats.
+    /// The index at which the sequence ends; `None` if it repeats.
     end: Option<usize>,
 }
 
 impl Bodies {
-    /// The same payload for every message.
+    /// A sequence that repeats one payload.
     pub(crate) fn same(payload: Bytes) -> Bodies {
         Bodies {
             all: vec![payload],
@@ -21,7 +21,7 @@ impl Bodies {
         }
     }
 
-    /// Reads payloads that each follow their length, a little-endian `u32`.
+    /// Parses payloads that are each prefixed by their length, a little-endian `u32`.
     ///
     /// With `repeat_from` they are sent in a cycle that starts at that index. Without it each is
     /// sent at most once, so that a handler never sees the same key twice.
@@ -43,14 +43,15 @@ impl Bodies {
         })
     }
 
-    /// Ends a sequence that does not repeat after a share of it, to keep the rest from a warm-up.
+    /// Limits a non-repeating sequence to its first `share` (0 to 1), so that the warm-up cannot
+    /// use up the payloads.
     pub(crate) fn allow(&mut self, share: f64) {
         if let Some(end) = &mut self.end {
             *end = (self.all.len() as f64 * share) as usize;
         }
     }
 
-    /// The payload of the next message; none at the end of the sequence.
+    /// The next payload; `None` at the end of the sequence.
     pub(crate) fn peek(&self) -> Option<&Bytes> {
         match self.end {
             Some(end) if self.next >= end => None,
@@ -58,7 +59,7 @@ impl Bodies {
         }
     }
 
-    /// Moves on, once the payload of [`Bodies::peek`] was sent.
+    /// Advances to the next payload, after the one from [`Bodies::peek`] was sent.
     pub(crate) fn advance(&mut self) {
         self.next += 1;
         if self.end.is_none() && self.next == self.all.len() {
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_file_is_refused() {
+    fn truncated_payload_file_is_refused() {
         for length in [0, 2, 4, 7, FILE.len() - 1] {
             assert!(Bodies::parse(FILE[..length].into(), None).is_err());
         }

@@ -1,10 +1,10 @@
-//! The clock of the generator: one for a whole kernel, so that two processes can compare times.
+//! Clocks. The monotonic clock is system-wide, so two processes can compare its times.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Nanoseconds of the monotonic clock.
+/// The current time of the monotonic clock, in nanoseconds.
 pub(crate) fn now_nanos() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
@@ -16,7 +16,7 @@ pub(crate) fn cpu_micros() -> i64 {
     spent.tv_sec * 1_000_000 + spent.tv_nsec / 1_000
 }
 
-/// Nanoseconds of a time in seconds that was checked to be sane.
+/// Converts `seconds` to nanoseconds. Panics unless it is finite and not negative.
 pub(crate) fn nanos(seconds: f64) -> u64 {
     Duration::from_secs_f64(seconds).as_nanos() as u64
 }

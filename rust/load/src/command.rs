@@ -1,4 +1,4 @@
-//! The program `ztransport-load`.
+//! Dispatches the subcommands of `ztransport-load`.
 
 use std::io;
 
@@ -8,11 +8,13 @@ use crate::{drive, generator, null, relaying, serve};
 /// Runs `ztransport-load` with this process's arguments.
 ///
 /// # Errors
-/// In words, for wrong arguments and for a load that could not be run to its end.
+/// A message for the user, if the arguments are invalid or the command fails.
 pub fn command() -> Result<(), String> {
     match options::parse()? {
-        Command::About => generator::about(io::stdout()).map_err(told),
-        Command::Generate => generator::run(io::stdin().lock(), io::stdout().lock()).map_err(told),
+        Command::About => generator::about(io::stdout()).map_err(error_text),
+        Command::Generate => {
+            generator::run(io::stdin().lock(), io::stdout().lock()).map_err(error_text)
+        }
         Command::Relay(file) => relaying::run(&file),
         Command::Serve(options) => serve::run(&options),
         Command::Null(options) => null::run(&options),
@@ -20,7 +22,7 @@ pub fn command() -> Result<(), String> {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "map_err gives it")]
-fn told(error: io::Error) -> String {
+#[expect(clippy::needless_pass_by_value, reason = "map_err passes it by value")]
+fn error_text(error: io::Error) -> String {
     error.to_string()
 }

@@ -1,4 +1,4 @@
-//! New connections: each operation dials, asks once, and closes.
+//! The connection-rate load pattern: each operation dials, sends one request, and closes.
 
 use std::collections::HashMap;
 
@@ -7,7 +7,7 @@ use ztransport_engine::{Batch, DialOptions, Engine, NodeKey, PeerEvent, PeerKey}
 use ztransport_proto::event::Event;
 
 use crate::names;
-use crate::pattern::{Call, Flight, Negotiated, Pattern, Sent};
+use crate::pattern::{InFlight, Negotiated, Pattern, RequestTemplate, SendResult};
 use crate::spec::{Load, Spec, Target};
 use crate::window::Window;
 
@@ -15,9 +15,9 @@ pub(crate) struct Connects {
     node: NodeKey,
     target: Target,
     at_once: usize,
-    /// Each operation, and the payload that it sends once its connection is up.
-    flights: HashMap<PeerKey, (Flight, Bytes)>,
-    call: Call,
+    /// Each operation in flight, with the payload to send once its connection is up.
+    operations: HashMap<PeerKey, (InFlight, Bytes)>,
+    template: RequestTemplate,
     negotiated: Option<Negotiated>,
 }
 
@@ -27,30 +27,30 @@ impl Connects {
             node,
             target: target.clone(),
             at_once: 0,
-            flights: HashMap::new(),
-            call: Call::new(spec)?,
+            operations: HashMap::new(),
+            template: RequestTemplate::new(spec)?,
             negotiated: None,
         })
     }
 
-    /// Sends the request of a connection that is up.
+    /// Sends the one request on a newly established connection.
     fn request(&mut self, engine: &mut Engine, peer: PeerKey, window: &mut Window) {
         if self.negotiated.is_none() {
             let info = engine.peer_info(peer);
             self.negotiated = info.as_ref().and_then(Negotiated::of);
         }
-        if let Some((_, payload)) = self.flights.get(&peer)
-            && let Err(refusal) = self.call.send(engine, peer, payload, 0)
+        if let Some((_, payload)) = self.operations.get(&peer)
+            && let Err(refusal) = self.template.send(engine, peer, payload, 0)
         {
             self.failed(engine, peer, refusal, window);
         }
     }
 
-    /// The operation is over, well or badly; a second end of it says nothing new.
-    fn end(&mut self, engine: &mut Engine, peer: PeerKey) -> Option<Flight> {
-        let (flight, _) = self.flights.remove(&peer)?;
+    /// Ends an operation and closes its connection. Returns `None` if it had already ended.
+    fn end(&mut self, engine: &mut Engine, peer: PeerKey) -> Option<InFlight> {
+        let (operation, _) = self.operations.remove(&peer)?;
         engine.close_peer(peer);
-        Some(flight)
+        Some(operation)
     }
 
     fn failed(
@@ -67,7 +67,7 @@ impl Connects {
 }
 
 impl Pattern for Connects {
-    /// An open loop dials on schedule, however many earlier connections are still unanswered.
+    /// An open loop dials on schedule, however many earlier connections are still pending.
     fn begin(&mut self, spec: &Spec) {
         self.at_once = match spec.load {
             Load::Closed {} => spec.connections * spec.window,
@@ -75,31 +75,39 @@ impl Pattern for Connects {
         };
     }
 
-    fn send(&mut self, engine: &mut Engine, payload: &Bytes, intended: u64, now: u64) -> Sent {
-        if self.flights.len() >= self.at_once {
-            return Sent::NoRoom;
+    fn send(
+        &mut self,
+        engine: &mut Engine,
+        payload: &Bytes,
+        intended: u64,
+        now: u64,
+    ) -> SendResult {
+        if self.operations.len() >= self.at_once {
+            return SendResult::AtCapacity;
         }
         match engine.connect(self.node, &self.target.dialled, &DialOptions::default()) {
             Ok(peer) => {
-                let flight = Flight {
+                let operation = InFlight {
                     intended,
                     sent: now,
                     connection: 0,
                     bytes: payload.len(),
                 };
-                self.flights.insert(peer, (flight, payload.clone()));
-                Sent::Gone
+                self.operations.insert(peer, (operation, payload.clone()));
+                SendResult::Sent
             }
-            Err(error) => Sent::Refused(names::failure(error.kind())),
+            Err(error) => SendResult::Refused(names::failure(error.kind())),
         }
     }
 
-    fn take(&mut self, engine: &mut Engine, batch: &Batch, window: &mut Window, now: u64) {
+    fn handle_batch(&mut self, engine: &mut Engine, batch: &Batch, window: &mut Window, now: u64) {
         let peer = batch.peer;
-        for notice in &batch.notices {
-            match notice {
+        for peer_event in &batch.notices {
+            match peer_event {
                 PeerEvent::Up => self.request(engine, peer, window),
-                PeerEvent::Resolve { .. } => engine.resolved(peer, Ok(self.target.leads.clone())),
+                PeerEvent::Resolve { .. } => {
+                    engine.resolved(peer, Ok(self.target.addresses.clone()));
+                }
                 PeerEvent::ConnectFailed { error, .. }
                 | PeerEvent::Failed { error, .. }
                 | PeerEvent::Down {
@@ -114,14 +122,14 @@ impl Pattern for Connects {
         for event in &batch.events {
             match event {
                 Event::Reply { payload, .. } => {
-                    if let Some(flight) = self.end(engine, peer) {
-                        self.call.replied(flight, payload.len(), window, now);
+                    if let Some(operation) = self.end(engine, peer) {
+                        self.template.replied(operation, payload.len(), window, now);
                     }
                 }
                 Event::Fault { code, text, .. } => {
-                    if let Some(flight) = self.end(engine, peer) {
+                    if let Some(operation) = self.end(engine, peer) {
                         let fault = (*code, batch.bytes(text));
-                        self.call.faulted(flight, fault, window, now);
+                        self.template.faulted(operation, fault, window, now);
                     }
                 }
                 Event::Expired { .. } => self.failed(engine, peer, names::EXPIRED, window),
@@ -131,8 +139,8 @@ impl Pattern for Connects {
     }
 
     fn finish(&mut self, engine: &mut Engine) -> u64 {
-        let count = self.flights.len() as u64;
-        for (peer, _) in self.flights.drain() {
+        let count = self.operations.len() as u64;
+        for (peer, _) in self.operations.drain() {
             engine.close_peer(peer);
         }
         count

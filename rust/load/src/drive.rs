@@ -1,5 +1,5 @@
-//! The asking side: a closed loop with a window of calls, or one-way messages as fast as credit
-//! allows.
+//! The `drive` command, a client with fixed workloads: a closed loop of requests, or one-way
+//! messages as fast as flow control allows.
 
 use std::time::{Duration, Instant};
 
@@ -10,21 +10,21 @@ use ztransport_proto::event::{Body, Event};
 use ztransport_proto::limits::FRAGMENT_BYTES_MAX;
 
 use crate::clock::cpu_micros;
-use crate::host::Host;
+use crate::event_loop::EventLoop;
 use crate::options::{CLUSTER, Options};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const LATENCY_NANOS_MAX: u64 = 60_000_000_000;
 
-/// One kind of load.
-struct Work {
+/// The message size and concurrency of a named workload.
+struct Workload {
     bytes: usize,
-    /// Calls in flight; 0 means one-way messages.
+    /// Requests in flight; 0 means one-way messages.
     window: usize,
 }
 
 struct Driver {
-    work: Work,
+    work: Workload,
     payload: Bytes,
     sent_at: Vec<Instant>,
     latency: Histogram<u64>,
@@ -35,19 +35,20 @@ struct Driver {
 
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let work = work(&options.work)?;
-    let mut host = Host::new(options.engine(), CLUSTER, options.tls()?)?;
-    let connected = host
-        .engine
-        .connect(host.node, &options.address, &DialOptions::POOLED);
+    let mut event_loop = EventLoop::new(options.engine(), CLUSTER, options.tls()?)?;
+    let connected =
+        event_loop
+            .engine
+            .connect(event_loop.node, &options.address, &DialOptions::POOLED);
     connected.map_err(|error| error.to_string())?;
     let mut driver = Driver::new(work)?;
     while driver.peer.is_none() {
-        step(&mut host, &mut driver)?;
+        step(&mut event_loop, &mut driver)?;
     }
     let started = Instant::now();
     let cpu_started = cpu_micros();
     while started.elapsed().as_secs_f64() < options.seconds {
-        step(&mut host, &mut driver)?;
+        step(&mut event_loop, &mut driver)?;
     }
     print(
         &driver,
@@ -57,12 +58,12 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     Ok(())
 }
 
-fn step(host: &mut Host, driver: &mut Driver) -> Result<(), String> {
-    host.step(&mut |engine, batch| driver.take(engine, batch))?;
+fn step(event_loop: &mut EventLoop, driver: &mut Driver) -> Result<(), String> {
+    event_loop.step(&mut |engine, batch| driver.handle_batch(engine, batch))?;
     driver.failure.take().map_or(Ok(()), Err)
 }
 
-fn work(name: &str) -> Result<Work, String> {
+fn work(name: &str) -> Result<Workload, String> {
     let (bytes, window) = match name {
         "ping" => (128, 1),
         "calls64" => (128, 64),
@@ -75,11 +76,11 @@ fn work(name: &str) -> Result<Work, String> {
             ));
         }
     };
-    Ok(Work { bytes, window })
+    Ok(Workload { bytes, window })
 }
 
 impl Driver {
-    fn new(work: Work) -> Result<Driver, String> {
+    fn new(work: Workload) -> Result<Driver, String> {
         let latency = Histogram::new_with_bounds(1, LATENCY_NANOS_MAX, 3);
         Ok(Driver {
             payload: vec![b'x'; work.bytes].into(),
@@ -92,9 +93,9 @@ impl Driver {
         })
     }
 
-    fn take(&mut self, engine: &mut Engine, batch: &Batch) {
-        for notice in &batch.notices {
-            match notice {
+    fn handle_batch(&mut self, engine: &mut Engine, batch: &Batch) {
+        for peer_event in &batch.notices {
+            match peer_event {
                 PeerEvent::Up => self.begin(engine, batch.peer),
                 PeerEvent::ConnectFailed { error, .. } | PeerEvent::Failed { error, .. } => {
                     self.failure = Some(error.to_string());
@@ -148,7 +149,8 @@ impl Driver {
     }
 }
 
-/// Small messages are copied at once; large ones are kept and cut into fragments.
+/// Wraps `payload` for sending. The engine copies a small one at once, and keeps a reference to a
+/// large one while it sends the fragments.
 fn body(payload: &Bytes) -> Body<'_> {
     if payload.len() <= FRAGMENT_BYTES_MAX {
         Body::Borrowed(payload)

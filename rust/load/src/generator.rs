@@ -1,10 +1,9 @@
-//! The generator's own protocol: one window a line in, its events and result out, until the input
-//! ends.
+//! The `generate` command: runs one measurement window for each JSON line on standard input.
 //!
-//! A window is `{"event": "begin"}` when it opens, `{"event": "end"}` when everything sent in it
-//! has ended, and then its result; or one `{"event": "refused", "error": …}`, after which the next
-//! window may be asked for. A gated window waits for a line of input after `begin`, and for another
-//! after `end`, so that CPU time can be read at both points.
+//! For each window it prints `{"event": "begin"}` when measuring starts, `{"event": "end"}` when
+//! all operations have ended, and then the result. If the window cannot run, it prints `{"event":
+//! "refused", "error": …}` and reads the next line. A gated window waits for a line of input after
+//! `begin`, and for another after `end`, so that the harness can read CPU times at both points.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, BufRead, Read, Write};
@@ -18,35 +17,37 @@ use ztransport_proto::Limits;
 use crate::bodies::Bodies;
 use crate::clock::{nanos, now_nanos};
 use crate::connect::Connects;
+use crate::event_loop::{CALLS_MAX, EventLoop};
 use crate::histogram::{self, Histogram};
-use crate::host::{CALLS_MAX, Host};
 use crate::measure;
 use crate::pattern::{Negotiated, Pattern};
-use crate::publish::Messages;
+use crate::publish::PubSub;
 use crate::request::Requests;
 use crate::schedule;
 use crate::spec::{Kind, Load, Spec};
-use crate::window::{Plan, Window};
+use crate::window::{Schedule, Window};
 
-/// Bytes of one line that asks for a window.
+/// Maximum length of an input line, in bytes.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
-/// How long unused connections are kept. Nothing answers their pings meanwhile, so this must be
-/// less than a server's liveness timeout of 15 s.
+/// How long idle connections are kept for reuse. Their pings get no response meanwhile, so this
+/// must be below a server's liveness timeout of 15 s.
 const IDLE_NANOS_MAX: u64 = 10_000_000_000;
 
-/// The connections that earlier windows have left open, by name, and when each was last used.
-type Kept = HashMap<String, (Clients, u64)>;
+/// Connections that earlier windows left open, by their `keep` name, with the time of their last
+/// use.
+type IdleClients = HashMap<String, (Clients, u64)>;
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
-enum Said<'a> {
+enum Output<'a> {
     Begin,
     End,
     Result(Outcome<'a>),
     Refused { error: String },
 }
 
-/// The result of a window; histograms are base64 of what [`histogram::encode`] gives.
+/// The result of a measurement window, as printed. Histograms are [`histogram::encode`]d, in
+/// base64.
 #[derive(Serialize)]
 struct Outcome<'a> {
     sent: u64,
@@ -70,14 +71,14 @@ struct Histograms {
     send_delay: String,
 }
 
-/// Measures windows until the input ends.
+/// Runs one measurement window for each line of `input`, until it ends.
 ///
 /// # Errors
-/// Those of the input and the output; a line of more than [`LINE_BYTES_MAX`] is one.
+/// I/O errors, and a line longer than [`LINE_BYTES_MAX`].
 pub(crate) fn run(input: impl BufRead, mut output: impl Write) -> io::Result<()> {
     let mut lines = input;
     let mut line = String::new();
-    let mut kept = Kept::new();
+    let mut kept = IdleClients::new();
     loop {
         line.clear();
         let read = (&mut lines).take(LINE_BYTES_MAX).read_line(&mut line)?;
@@ -92,17 +93,17 @@ pub(crate) fn run(input: impl BufRead, mut output: impl Write) -> io::Result<()>
             Err(Stop::Io(error)) => return Err(error),
             Err(Stop::Refused(text)) => {
                 let error = text.replace('\n', " ");
-                say(&mut output, &Said::Refused { error })?;
+                write_line(&mut output, &Output::Refused { error })?;
             }
         }
     }
 }
 
-/// Why a window has no result.
+/// The reason why a measurement window has no result.
 enum Stop {
-    /// The harness is told why, and may ask for the next window.
+    /// The window is invalid or has failed. The harness gets this message, and may request another.
     Refused(String),
-    /// The harness cannot be reached, which ends the process.
+    /// Reading from or writing to the harness failed, which ends the process.
     Io(io::Error),
 }
 
@@ -120,12 +121,12 @@ impl From<io::Error> for Stop {
 
 fn measure_window(
     line: &str,
-    kept: &mut Kept,
+    kept: &mut IdleClients,
     input: &mut impl BufRead,
     output: &mut impl Write,
 ) -> Result<(), Stop> {
     let spec = Spec::parse(line)?;
-    let (mut bodies, plan) = (spec.bodies()?, plan(&spec, spec.seconds)?);
+    let (mut bodies, schedule) = (spec.bodies()?, schedule(&spec, spec.seconds)?);
     kept.retain(|_, (_, used)| now_nanos() - *used < IDLE_NANOS_MAX);
     let (mut clients, warm_up_s) = match spec.keep.as_ref().and_then(|name| kept.remove(name)) {
         Some((clients, _)) => (clients, spec.kept_warm_up_s),
@@ -133,35 +134,35 @@ fn measure_window(
     };
     clients.pattern.begin(&spec);
     clients.warm_up(&spec, &mut bodies, warm_up_s)?;
-    say(output, &Said::Begin)?;
+    write_line(output, &Output::Begin)?;
     if spec.gated && input.skip_until(b'\n')? == 0 {
         return Ok(());
     }
-    let mut window = window(&spec, plan, spec.seconds);
+    let mut window = window(&spec, schedule, spec.seconds);
     let ended = clients.run(&mut bodies, &mut window)?;
-    say(output, &Said::End)?;
+    write_line(output, &Output::End)?;
     if spec.gated && input.skip_until(b'\n')? == 0 {
         return Ok(());
     }
     let outcome = outcome(&window, ended, clients.pattern.negotiated())?;
-    // After an error a connection may be gone, or replies may still be on their way.
+    // Keep only clean connections: after an error, one may be lost or have replies in flight.
     let name = spec.keep.filter(|_| window.tally.is_clean());
     kept.extend(name.map(|name| (name, (clients, ended))));
-    Ok(say(output, &Said::Result(outcome))?)
+    Ok(write_line(output, &Output::Result(outcome))?)
 }
 
-/// What a record tells of this program.
+/// The facts about this program that go into a benchmark record.
 #[derive(Serialize)]
 struct About {
-    /// What the engine of every window does while nothing is ready.
+    /// The engine's idle strategy: sleeping or busy polling.
     idle: &'static str,
     profile: &'static str,
 }
 
-/// Prints one JSON line on how the program was built and how it waits.
+/// Prints the build profile and the idle strategy as one JSON line.
 ///
 /// # Errors
-/// Those of the output.
+/// I/O errors of `output`.
 pub(crate) fn about(mut output: impl Write) -> io::Result<()> {
     let idle = match EngineSettings::default().idle {
         IdleStrategy::Sleep => "sleep",
@@ -173,12 +174,12 @@ pub(crate) fn about(mut output: impl Write) -> io::Result<()> {
     } else {
         "release"
     };
-    say(&mut output, &About { idle, profile })
+    write_line(&mut output, &About { idle, profile })
 }
 
-/// A window's connections.
+/// The client side of a measurement: an event loop, and a load pattern with its connections.
 struct Clients {
-    host: Host,
+    event_loop: EventLoop,
     pattern: Box<dyn Pattern>,
 }
 
@@ -189,17 +190,20 @@ impl Clients {
             limits.request_window_count = CALLS_MAX;
         }
         let settings = EngineSettings::default();
-        let mut host = Host::with_limits(settings, &spec.cluster, spec.tls()?, limits)?;
+        let mut event_loop = EventLoop::with_limits(settings, &spec.cluster, spec.tls()?, limits)?;
         let target = spec.target()?;
         let pattern: Box<dyn Pattern> = match spec.pattern {
-            Kind::Request => Box::new(Requests::new(&mut host, spec, &target)?),
-            Kind::Connect => Box::new(Connects::new(host.node, spec, &target)?),
-            Kind::Publish => Box::new(Messages::new(&mut host, spec, &target)?),
+            Kind::Request => Box::new(Requests::new(&mut event_loop, spec, &target)?),
+            Kind::Connect => Box::new(Connects::new(event_loop.node, spec, &target)?),
+            Kind::Publish => Box::new(PubSub::new(&mut event_loop, spec, &target)?),
         };
-        Ok(Clients { host, pattern })
+        Ok(Clients {
+            event_loop,
+            pattern,
+        })
     }
 
-    /// Runs the same load for a while without counting it; nothing of it is left in flight.
+    /// Runs the load for `seconds` without recording it, and waits until nothing is in flight.
     fn warm_up(&mut self, spec: &Spec, bodies: &mut Bodies, seconds: f64) -> Result<(), String> {
         let sends = match spec.load {
             Load::Closed {} => 1.0,
@@ -208,11 +212,11 @@ impl Clients {
         if seconds == 0.0 || sends < 1.0 {
             return Ok(());
         }
-        let mut window = window(spec, plan(spec, seconds)?, seconds).without_overrun();
+        let mut window = window(spec, schedule(spec, seconds)?, seconds).without_overrun();
         bodies.allow(seconds / (seconds + spec.seconds));
         self.run(bodies, &mut window)?;
         bodies.allow(1.0);
-        // Calls that all end with a status are a result, which the window counts.
+        // Failing with gRPC statuses is a valid result, so only other errors abort the window.
         if window.tally.completed > 0 || window.tally.sent == 0 || window.tally.is_clean() {
             return Ok(());
         }
@@ -222,25 +226,25 @@ impl Clients {
     }
 
     fn run(&mut self, bodies: &mut Bodies, window: &mut Window) -> Result<u64, String> {
-        measure::run(&mut self.host, self.pattern.as_mut(), bodies, window)
+        measure::run(&mut self.event_loop, self.pattern.as_mut(), bodies, window)
     }
 }
 
-fn window(spec: &Spec, plan: Plan, seconds: f64) -> Window {
-    Window::new(plan, now_nanos(), nanos(seconds), spec.in_flight_max)
+fn window(spec: &Spec, schedule: Schedule, seconds: f64) -> Window {
+    Window::new(schedule, now_nanos(), nanos(seconds), spec.in_flight_max)
         .with_sends_max(spec.calls_max.unwrap_or(u64::MAX))
 }
 
-fn plan(spec: &Spec, seconds: f64) -> Result<Plan, String> {
+fn schedule(spec: &Spec, seconds: f64) -> Result<Schedule, String> {
     match spec.load {
-        Load::Closed {} => Ok(Plan::Closed),
+        Load::Closed {} => Ok(Schedule::Closed),
         Load::Open {
             rate,
             arrivals,
             seed,
         } => {
             let times = schedule::intended(arrivals, rate, seed, seconds)?;
-            Ok(Plan::Open { times })
+            Ok(Schedule::Open { times })
         }
     }
 }
@@ -276,8 +280,8 @@ fn text(histogram: &Histogram) -> Result<String, String> {
     histogram::encode(histogram).map(|bytes| STANDARD.encode(bytes))
 }
 
-fn say(output: &mut impl Write, said: &impl Serialize) -> io::Result<()> {
-    let mut line = serde_json::to_vec(said)?;
+fn write_line(output: &mut impl Write, message: &impl Serialize) -> io::Result<()> {
+    let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
     output.write_all(&line)?;
     output.flush()

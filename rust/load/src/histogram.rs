@@ -1,31 +1,31 @@
-//! Histograms of nanoseconds: their bounds, and the bytes they are stored as.
+//! Latency histograms and their serialization.
 //!
-//! The bytes are HdrHistogram's V2 encoding, compressed: what every HdrHistogram reads, and
-//! `ztransport_bench.analysis.histograms` too.
+//! The format is HdrHistogram's compressed V2 encoding, which every HdrHistogram library and
+//! `ztransport_bench.analysis.histograms` can read.
 
 use hdrhistogram::serialization::{Serializer, V2DeflateSerializer};
 
-/// Counts of values in nanoseconds.
+/// A histogram of durations in nanoseconds.
 pub(crate) type Histogram = hdrhistogram::Histogram<u64>;
 
-/// The least value told apart from 0, in nanoseconds.
+/// The histogram's resolution: the lowest value distinguished from 0.
 pub(crate) const VALUE_NANOS_MIN: u64 = 1;
-/// The greatest value, one hour in nanoseconds; what is greater counts as this.
+/// The highest trackable value, one hour. Larger values are recorded as this.
 pub(crate) const VALUE_NANOS_MAX: u64 = 3_600_000_000_000;
-/// Significant decimal digits of a value.
+/// The precision of recorded values, in significant decimal digits.
 pub(crate) const DIGITS: u8 = 3;
 
-/// An empty histogram of the bounds above.
+/// Creates an empty histogram with this module's range and precision.
 #[must_use]
 pub(crate) fn empty() -> Histogram {
     Histogram::new_with_bounds(VALUE_NANOS_MIN, VALUE_NANOS_MAX, DIGITS)
         .expect("the bounds are constants that fit one another")
 }
 
-/// The bytes of a histogram.
+/// Serializes `histogram` in the compressed V2 format.
 ///
 /// # Errors
-/// In words, if a count does not fit the encoding.
+/// A message if a count is too large for the encoding.
 pub(crate) fn encode(histogram: &Histogram) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let written = V2DeflateSerializer::new().serialize(histogram, &mut bytes);

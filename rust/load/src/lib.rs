@@ -1,10 +1,6 @@
-//! The load generator over the engine, and the echo server it can be measured against.
-//!
-//! [`command()`] is the program `ztransport-load`. It measures the windows it is told, JSON lines
-//! in and out, or one fixed load from Rust to Rust; and it is the benchmark's relay.
+//! The implementation of the `ztransport-load` program, which [`command()`] runs.
 #![forbid(unsafe_code)]
 
-mod alarm;
 mod bodies;
 mod clock;
 mod histogram;
@@ -12,13 +8,14 @@ mod names;
 mod schedule;
 mod spec;
 mod tally;
+mod timer;
 mod window;
 
-mod host;
+mod event_loop;
 mod options;
 
 mod connect;
-mod dialled;
+mod connections;
 mod pattern;
 mod publish;
 mod request;

@@ -1,10 +1,10 @@
-//! The measuring side of the benchmark, without an interpreter.
+//! The benchmark's load generator and its helper servers.
 //!
-//! `ztransport-load generate` measures the windows that standard input asks for. `relay FILE` passes
-//! bytes on as the JSON file says. `about` prints how the program was built and how it waits.
-//!
-//! From Rust to Rust, `serve` answers and `drive` asks, and prints one JSON line; `null` answers by
-//! turning frames round, and is no node.
+//! - `generate` runs the measurement windows that standard input specifies.
+//! - `relay FILE` runs the TCP relay that the JSON file configures.
+//! - `about` prints the build profile and the idle strategy.
+//! - `serve` is an echo server, and `drive` its client, which prints one JSON line.
+//! - `null` is an echo server without the engine, which shows the generator's own limit.
 #![forbid(unsafe_code)]
 
 fn main() {

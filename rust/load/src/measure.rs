@@ -1,44 +1,46 @@
-//! Runs a window on a host: sends what is due, takes what arrives, sleeps in between.
+//! Runs a measurement window on the event loop: sends what is due, handles replies, and sleeps in
+//! between.
 
 use ztransport_engine::Engine;
 
 use crate::bodies::Bodies;
 use crate::clock::now_nanos;
-use crate::host::Host;
+use crate::event_loop::EventLoop;
 use crate::names;
-use crate::pattern::{Pattern, Sent};
+use crate::pattern::{Pattern, SendResult};
 use crate::window::{DRAIN_NANOS_MAX, Next, Window};
 
-/// Sends between two looks at the sockets.
+/// Maximum sends between two polls of the sockets.
 const SENDS_AT_ONCE_MAX: usize = 256;
-/// Sends between two looks at the clock: they take it for the time of each of them.
-const SENDS_A_LOOK: usize = 64;
+/// The number of sends that share one clock reading as their timestamp.
+const SENDS_PER_CLOCK_READ: usize = 64;
 
-/// Runs the window to its end: until everything that was sent has ended. Returns the end's time.
+/// Runs `window` until all its operations have ended, and returns the time at that point.
 pub(crate) fn run(
-    host: &mut Host,
+    event_loop: &mut EventLoop,
     pattern: &mut dyn Pattern,
     bodies: &mut Bodies,
     window: &mut Window,
 ) -> Result<u64, String> {
     let mut ready = true;
     loop {
-        // After a wait that only ended in time there is nothing to take: one call less a send.
+        // Skip the poll if only the timer woke us, which saves a system call per send.
         let again = ready
-            && host.turn(&mut |engine, batch| {
-                pattern.take(engine, batch, window, now_nanos());
+            && event_loop.poll(&mut |engine, batch| {
+                pattern.handle_batch(engine, batch, window, now_nanos());
                 send_due(engine, pattern, bodies, window);
             })?;
-        let next = send_due(&mut host.engine, pattern, bodies, window);
-        host.engine.flush();
-        if next == Next::Over {
-            return drain(host, pattern, window);
+        let next = send_due(&mut event_loop.engine, pattern, bodies, window);
+        event_loop.engine.flush();
+        if next == Next::Done {
+            return drain(event_loop, pattern, window);
         }
-        ready = again || wait(host, next)?;
+        ready = again || wait(event_loop, next)?;
     }
 }
 
-/// Sends what is due, but not all of a great arrear at once.
+/// Sends the operations that are due, at most `SENDS_AT_ONCE_MAX`, so that a backlog cannot delay
+/// reading.
 fn send_due(
     engine: &mut Engine,
     pattern: &mut dyn Pattern,
@@ -47,7 +49,7 @@ fn send_due(
 ) -> Next {
     let mut now = 0;
     for index in 0..SENDS_AT_ONCE_MAX {
-        if index % SENDS_A_LOOK == 0 {
+        if index % SENDS_PER_CLOCK_READ == 0 {
             now = now_nanos();
         }
         let next = window.next(now);
@@ -55,49 +57,54 @@ fn send_due(
             return next;
         };
         let Some(payload) = bodies.peek() else {
-            return Next::Over;
+            return Next::Done;
         };
         match pattern.send(engine, payload, intended, now) {
-            Sent::Gone => window.sent(intended, now),
-            Sent::NoRoom => return window.held(now),
-            Sent::Refused(name) => {
+            SendResult::Sent => window.sent(intended, now),
+            SendResult::AtCapacity => return window.defer(now),
+            SendResult::Refused(name) => {
                 window.sent(intended, now);
                 window.failed(name, 1);
             }
-            Sent::NoPeer => return Next::Over,
+            SendResult::NoPeer => return Next::Done,
         }
         bodies.advance();
     }
     Next::At(now)
 }
 
-/// Waits for something to take, but no longer than until the next look; returns whether there is.
-fn wait(host: &mut Host, next: Next) -> Result<bool, String> {
+/// Waits for input, at most until the time in `next`. Returns whether the engine should be polled.
+fn wait(event_loop: &mut EventLoop, next: Next) -> Result<bool, String> {
     let Next::At(until) = next else {
         return Ok(true);
     };
     if until <= now_nanos() {
         return Ok(true);
     }
-    host.wait(Some(until))
+    event_loop.wait(Some(until))
 }
 
-/// Waits for the answers to what was sent; what gets none in time has failed.
-fn drain(host: &mut Host, pattern: &mut dyn Pattern, window: &mut Window) -> Result<u64, String> {
+/// Waits for the outstanding replies, and counts those that miss `DRAIN_NANOS_MAX` as errors.
+/// Returns the end time.
+fn drain(
+    event_loop: &mut EventLoop,
+    pattern: &mut dyn Pattern,
+    window: &mut Window,
+) -> Result<u64, String> {
     let until = now_nanos() + DRAIN_NANOS_MAX;
     let mut now = now_nanos();
     while window.in_flight() > 0 && now < until {
-        let again = host.turn(&mut |engine, batch| {
-            pattern.take(engine, batch, window, now_nanos());
+        let again = event_loop.poll(&mut |engine, batch| {
+            pattern.handle_batch(engine, batch, window, now_nanos());
         })?;
-        host.engine.flush();
+        event_loop.engine.flush();
         if !again && window.in_flight() > 0 {
-            wait(host, Next::At(until))?;
+            wait(event_loop, Next::At(until))?;
         }
         now = now_nanos();
     }
-    let given_up = pattern.finish(&mut host.engine);
-    window.failed(names::UNANSWERED, given_up);
+    let given_up = pattern.finish(&mut event_loop.engine);
+    window.failed(names::NO_REPLY, given_up);
     window.tally.failed(names::UNSENT, window.unsent());
     Ok(now)
 }

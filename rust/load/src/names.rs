@@ -1,9 +1,9 @@
-//! What went wrong, by the name of the exception that Python raises for it.
+//! The names under which errors are counted. They match the Python exceptions where one exists.
 
 use ztransport_engine::{FailureKind, Refusal};
 use ztransport_proto::fault::FaultCode;
 
-/// The name for what ended a call or a connection.
+/// The error name for a failed call or connection.
 pub(crate) fn failure(kind: &FailureKind) -> &'static str {
     match kind {
         FailureKind::AddressInUse | FailureKind::Configuration => "ConfigurationError",
@@ -24,7 +24,7 @@ pub(crate) fn failure(kind: &FailureKind) -> &'static str {
     }
 }
 
-/// The name for a fault the peer answered with.
+/// The error name for a fault that the peer sent in place of a reply.
 pub(crate) fn fault(code: FaultCode) -> &'static str {
     match code {
         FaultCode::NoHandler => "NoHandler",
@@ -41,8 +41,8 @@ pub(crate) fn fault(code: FaultCode) -> &'static str {
     }
 }
 
-/// The gRPC statuses from code 1 on, and whether each is a service's own reply. The others say that
-/// the call failed on its way; `analysis/statuses.py` of the benchmark lists them too.
+/// The gRPC status names from code 1 on, and whether each is the service's own reply, as opposed to
+/// a failure of the infrastructure. The benchmark's `analysis/statuses.py` has the same list.
 const STATUSES: [(&str, bool); 16] = [
     ("CANCELLED", false),
     ("UNKNOWN", false),
@@ -62,7 +62,8 @@ const STATUSES: [(&str, bool); 16] = [
     ("UNAUTHENTICATED", false),
 ];
 
-/// The gRPC status that a fault carries, and whether it is a reply. An undefined one is `UNKNOWN`.
+/// The gRPC status in a fault, and whether it is the service's own reply. An undefined code is
+/// `UNKNOWN`.
 pub(crate) fn status(code: FaultCode) -> Option<(&'static str, bool)> {
     let FaultCode::Rejected(wire) = code else {
         return None;
@@ -71,7 +72,7 @@ pub(crate) fn status(code: FaultCode) -> Option<(&'static str, bool)> {
     Some(*STATUSES.get(usize::from(index)).unwrap_or(&STATUSES[1]))
 }
 
-/// The name for a command that was not taken.
+/// The error name for a send that the engine refused.
 pub(crate) fn refusal(refusal: Refusal) -> &'static str {
     match refusal {
         Refusal::Draining => "ShuttingDown",
@@ -82,15 +83,15 @@ pub(crate) fn refusal(refusal: Refusal) -> &'static str {
     }
 }
 
-/// The connection ended, in order, before what ran on it did.
+/// The connection closed without an error while it was still in use.
 pub(crate) const LOST: &str = "ConnectionLost";
-/// The peer said that it takes nothing new.
-pub(crate) const LEAVING: &str = "ShuttingDown";
-/// No answer came before the deadline.
+/// The peer sent GOAWAY or ended a subscription.
+pub(crate) const GOING_AWAY: &str = "ShuttingDown";
+/// No reply arrived before the deadline.
 pub(crate) const EXPIRED: &str = "DeadlineExceeded";
-/// The answer is not the message that was asked with.
+/// An echo reply's length differs from its request's.
 pub(crate) const WRONG_REPLY: &str = "WrongReply";
-/// Intended and never sent: the window had to end.
+/// A scheduled operation was still unsent when the window ended.
 pub(crate) const UNSENT: &str = "Unsent";
-/// Sent, and neither delivered nor refused when the window had to end.
-pub(crate) const UNANSWERED: &str = "Unanswered";
+/// An operation was sent, but had neither completed nor failed when the window ended.
+pub(crate) const NO_REPLY: &str = "Unanswered";

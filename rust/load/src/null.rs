@@ -1,10 +1,9 @@
-//! A server that does next to nothing: what the generator reaches against it bounds what it can
-//! measure.
+//! The `null` command: an echo server that does almost no work, so the rate against it is the
+//! generator's own limit.
 //!
-//! It greets as a node does. After that it only turns requests into replies where they lie: it
-//! keeps no state, counts nothing, checks nothing, and waits for input awake, so that neither its
-//! work nor its waking is what a window sees. One connection at a time, plaintext, requests of one
-//! frame; nothing else is answered but a ping.
+//! After the HELLO exchange it rewrites request frames into replies, with no state or validation.
+//! It busy-polls its socket, so that wake-up latency is not measured either. It serves one
+//! plaintext connection at a time, and handles only pings and single-frame requests.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -17,9 +16,9 @@ use ztransport_proto::{Connection, Limits, Role, Settings, Time};
 
 use crate::options::{CLUSTER, Options};
 
-/// Bytes that have arrived and are not answered: more than a frame, so that one always fits.
+/// Size of the input buffer. It exceeds the largest frame, so that one always fits.
 const INPUT_BYTES_MAX: usize = 256 * 1024;
-/// The deadline before the payload of a request.
+/// Size of the deadline field that precedes a request's payload.
 const DEADLINE_BYTES: usize = 4;
 
 pub(crate) fn run(options: &Options) -> Result<(), String> {
@@ -28,13 +27,13 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     println!("{{\"address\": \"{address}\"}}");
     loop {
         let (stream, _) = listener.accept().map_err(|error| error.to_string())?;
-        if let Err(error) = answer(stream) {
+        if let Err(error) = serve(stream) {
             eprintln!("ztransport-load: a connection ended: {error}");
         }
     }
 }
 
-/// What has arrived and is not answered yet.
+/// A buffer of received bytes that have not been processed yet.
 struct Input {
     bytes: Vec<u8>,
     filled: usize,
@@ -45,9 +44,9 @@ impl Input {
         &self.bytes[..self.filled]
     }
 
-    /// Reads what arrives next; returns whether the peer goes on.
+    /// Busy-waits for more input. Returns `false` at end of file.
     fn read(&mut self, stream: &mut TcpStream) -> io::Result<bool> {
-        let count = awake(|| stream.read(&mut self.bytes[self.filled..]))?;
+        let count = busy_retry(|| stream.read(&mut self.bytes[self.filled..]))?;
         self.filled += count;
         Ok(count > 0)
     }
@@ -58,17 +57,17 @@ impl Input {
     }
 }
 
-fn answer(mut stream: TcpStream) -> io::Result<()> {
+fn serve(mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     stream.set_nonblocking(true)?;
     let mut input = Input {
         bytes: vec![0; INPUT_BYTES_MAX],
         filled: 0,
     };
-    greet(&mut stream, &mut input)?;
+    handshake(&mut stream, &mut input)?;
     let mut output = Vec::new();
     loop {
-        input.drop_first(turn_round(input.arrived(), &mut output));
+        input.drop_first(echo_frames(input.arrived(), &mut output));
         write(&mut stream, &output)?;
         output.clear();
         if !input.read(&mut stream)? {
@@ -77,8 +76,8 @@ fn answer(mut stream: TcpStream) -> io::Result<()> {
     }
 }
 
-/// Reads the dialer's HELLO and answers it; what follows it stays in `input`.
-fn greet(stream: &mut TcpStream, input: &mut Input) -> io::Result<()> {
+/// Exchanges HELLO frames with the client. Later bytes stay in `input`.
+fn handshake(stream: &mut TcpStream, input: &mut Input) -> io::Result<()> {
     let settings = Settings {
         cluster: CLUSTER.to_owned(),
         node_id: "null".to_owned(),
@@ -89,20 +88,21 @@ fn greet(stream: &mut TcpStream, input: &mut Input) -> io::Result<()> {
             ..Limits::default()
         },
     };
-    let mut greeting = Connection::new(Role::Acceptor, Arc::new(settings), Time::ZERO);
+    let mut connection = Connection::new(Role::Acceptor, Arc::new(settings), Time::ZERO);
     let mut events = Vec::new();
     while !events.contains(&Event::Greeted) {
         if !input.read(stream)? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let taken = greeting.handle_input(Time::ZERO, input.arrived(), &mut events, 1);
+        let taken = connection.handle_input(Time::ZERO, input.arrived(), &mut events, 1);
         input.drop_first(taken.map_err(io::Error::other)?);
     }
-    write(stream, greeting.poll_output(Time::ZERO))
+    write(stream, connection.poll_output(Time::ZERO))
 }
 
-/// Answers the whole frames of `input`; returns the bytes they take.
-fn turn_round(input: &[u8], output: &mut Vec<u8>) -> usize {
+/// Appends a response to `output` for each complete request or ping in `input`. Returns the bytes
+/// consumed.
+fn echo_frames(input: &[u8], output: &mut Vec<u8>) -> usize {
     let mut at = 0;
     while let Some(bytes) = input[at..].first_chunk::<HEADER_BYTES>() {
         let header = Header::from_bytes(bytes);
@@ -127,14 +127,14 @@ fn turn_round(input: &[u8], output: &mut Vec<u8>) -> usize {
 
 fn write(stream: &mut TcpStream, mut output: &[u8]) -> io::Result<()> {
     while !output.is_empty() {
-        let written = awake(|| stream.write(output))?;
+        let written = busy_retry(|| stream.write(output))?;
         output = &output[written..];
     }
     Ok(())
 }
 
-/// Tries again and again while there is nothing to read or no room to write.
-fn awake(mut attempt: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
+/// Repeats a non-blocking read or write until it no longer returns `WouldBlock`.
+fn busy_retry(mut attempt: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
     loop {
         match attempt() {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::hint::spin_loop(),
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_requests_become_replies_and_the_rest_waits() {
+    fn complete_frames_are_echoed_and_a_partial_one_is_kept() {
         let mut input = Vec::new();
         put(&mut input, Header::new(Kind::Subject, 0, 1, 0), b"echo");
         put(
@@ -172,7 +172,7 @@ mod tests {
         put(&mut expected, Header::new(Kind::Pong, 0, 0, 0), &[1; 8]);
         for end in whole..input.len() {
             let mut output = Vec::new();
-            assert_eq!(turn_round(&input[..end], &mut output), whole);
+            assert_eq!(echo_frames(&input[..end], &mut output), whole);
             assert_eq!(output, expected);
         }
     }

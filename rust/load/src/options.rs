@@ -1,4 +1,4 @@
-//! The command line.
+//! Parses the command line.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use lexopt::prelude::*;
 use ztransport_engine::{EngineSettings, IdleStrategy};
 use ztransport_tls as tls;
 
-/// The cluster of both sides.
+/// The cluster name that `serve`, `null` and `drive` use.
 pub(crate) const CLUSTER: &str = "bench";
 
-/// What to do.
+/// A subcommand with its arguments.
 pub(crate) enum Command {
     About,
     Generate,
@@ -20,7 +20,7 @@ pub(crate) enum Command {
     Drive(Options),
 }
 
-/// Options of all commands; a command ignores what it has no use for.
+/// The options of `serve`, `null` and `drive`. Each ignores those it does not need.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) address: String,
@@ -91,7 +91,7 @@ fn text(value: std::ffi::OsString) -> Result<String, String> {
 }
 
 impl Options {
-    /// The TLS material; none without any certificate.
+    /// Loads the TLS material; `None` if neither a certificate nor a trust file is given.
     pub(crate) fn tls(&self) -> Result<Option<Arc<tls::Material>>, String> {
         if self.chain.is_none() && self.trust.is_none() {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! What every pattern of load can do, and the parts that more than one of them needs.
+//! The interface of a load pattern, and the parts that the patterns share.
 
 use std::time::Duration;
 
@@ -14,41 +14,43 @@ use crate::names;
 use crate::spec::Spec;
 use crate::window::Window;
 
-/// How long an answer is waited for.
+/// The timeout of each request.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What became of a send.
+/// The result of trying to start an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sent {
-    /// It is on its way.
-    Gone,
-    /// There is no room: something in flight must end first.
-    NoRoom,
-    /// It was refused, under this name.
+pub(crate) enum SendResult {
+    /// The operation is in flight.
+    Sent,
+    /// The concurrency or credit limit is reached, so an operation must end first.
+    AtCapacity,
+    /// The engine refused the operation. Holds the error name.
     Refused(&'static str),
-    /// There is nobody left to send to.
+    /// No open connection is left.
     NoPeer,
 }
 
-/// A kind of load on its connections.
+/// A load pattern, such as request/reply or publish/subscribe, with its connections.
 pub(crate) trait Pattern {
-    /// Sets how many operations may be in flight. Nothing is in flight when this is called.
+    /// Sets the concurrency limit for a new measurement window. Nothing is in flight when this is
+    /// called.
     fn begin(&mut self, spec: &Spec);
 
-    /// Sends one operation, if there is room for it.
-    fn send(&mut self, engine: &mut Engine, payload: &Bytes, intended: u64, now: u64) -> Sent;
+    /// Tries to start one operation that was scheduled for the time `intended`.
+    fn send(&mut self, engine: &mut Engine, payload: &Bytes, intended: u64, now: u64)
+    -> SendResult;
 
-    /// Takes what has arrived.
-    fn take(&mut self, engine: &mut Engine, batch: &Batch, window: &mut Window, now: u64);
+    /// Handles one batch of engine events, and records ended operations in `window`.
+    fn handle_batch(&mut self, engine: &mut Engine, batch: &Batch, window: &mut Window, now: u64);
 
-    /// Ends a window: gives up what is still in flight and returns how many operations that were.
+    /// Abandons the operations still in flight at the end of a window, and returns their number.
     fn finish(&mut self, engine: &mut Engine) -> u64;
 
-    /// What TLS agreed on, if that is known and there was TLS.
+    /// The negotiated TLS parameters; `None` for plaintext or before the first handshake.
     fn negotiated(&self) -> Option<Negotiated>;
 }
 
-/// What TLS agreed on.
+/// The negotiated TLS parameters, as reported in a result.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct Negotiated {
     version: String,
@@ -67,28 +69,28 @@ impl Negotiated {
     }
 }
 
-/// An operation under way, in nanoseconds.
+/// An operation in flight, with its scheduled and actual send times in nanoseconds.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Flight {
+pub(crate) struct InFlight {
     pub(crate) intended: u64,
     pub(crate) sent: u64,
-    /// The connection it is on.
+    /// The index of its connection.
     pub(crate) connection: u32,
     /// The length of its payload.
     pub(crate) bytes: usize,
 }
 
-/// What the requests of a window have in common, and how their replies are counted.
-pub(crate) struct Call {
+/// The subject and metadata of every request, and the rules for counting the replies.
+pub(crate) struct RequestTemplate {
     subject: String,
     metadata: Vec<u8>,
     any_reply: bool,
     is_grpc: bool,
 }
 
-impl Call {
-    pub(crate) fn new(spec: &Spec) -> Result<Call, String> {
-        Ok(Call {
+impl RequestTemplate {
+    pub(crate) fn new(spec: &Spec) -> Result<RequestTemplate, String> {
+        Ok(RequestTemplate {
             subject: spec.subject.clone(),
             metadata: spec.metadata()?,
             any_reply: spec.any_reply,
@@ -96,7 +98,7 @@ impl Call {
         })
     }
 
-    /// Sends a request; the error is the name of the refusal.
+    /// Sends a request. If the engine refuses it, returns the error name.
     pub(crate) fn send(
         &self,
         engine: &mut Engine,
@@ -109,20 +111,20 @@ impl Call {
         sent.map(drop).map_err(names::refusal)
     }
 
-    /// Counts a reply of so many bytes.
-    pub(crate) fn replied(&self, flight: Flight, bytes: usize, window: &mut Window, now: u64) {
-        if self.any_reply || bytes == flight.bytes {
-            window.tally.bytes += (flight.bytes + bytes) as u64;
-            window.completed(flight.intended, flight.sent, now);
+    /// Records a reply of `bytes` bytes. An echo must be as long as its request.
+    pub(crate) fn replied(&self, operation: InFlight, bytes: usize, window: &mut Window, now: u64) {
+        if self.any_reply || bytes == operation.bytes {
+            window.tally.bytes += (operation.bytes + bytes) as u64;
+            window.completed(operation.intended, operation.sent, now);
         } else {
             window.failed(names::WRONG_REPLY, 1);
         }
     }
 
-    /// Counts a fault. A handler that rejects a request has replied to it.
+    /// Records a fault. With `any_reply`, a handler's rejection counts as a completed request.
     pub(crate) fn faulted(
         &self,
-        flight: Flight,
+        operation: InFlight,
         (code, text): (FaultCode, &[u8]),
         window: &mut Window,
         now: u64,
@@ -135,23 +137,25 @@ impl Call {
         let (name, is_reply) = status.unwrap_or((names::fault(code), is_rejection));
         if self.any_reply && is_reply {
             window.tally.rejected += 1;
-            self.replied(flight, 0, window, now);
+            self.replied(operation, 0, window, now);
         } else {
             let text = || String::from_utf8_lossy(text).into_owned();
-            window.tally.explain(name, text);
+            window.tally.note_first_error(name, text);
             window.failed(name, 1);
         }
     }
 }
 
-/// Random bytes, so that nothing on the way can compress them; the same in every window.
+/// An incompressible payload of length `bytes`. It is seeded by its length, so every run sends the
+/// same.
 pub(crate) fn random_bytes(bytes: usize) -> Bytes {
     let mut payload = vec![0; bytes];
     Xoshiro256PlusPlus::seed_from_u64(bytes as u64).fill_bytes(&mut payload);
     payload.into()
 }
 
-/// Small messages are copied at once; large ones are kept and cut into fragments.
+/// Wraps `payload` for sending. The engine copies a small one at once, and keeps a reference to a
+/// large one while it sends the fragments.
 fn body(payload: &Bytes) -> Body<'_> {
     if payload.len() <= FRAGMENT_BYTES_MAX {
         Body::Borrowed(payload)

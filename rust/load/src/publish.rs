@@ -1,8 +1,9 @@
-//! Messages through a broker: publishers send on streams, every subscriber gets every message.
+//! The publish/subscribe load pattern: publishers stream messages to a broker, which delivers each
+//! to every subscriber.
 //!
-//! The broker's side is described in `ztransport.broker`. A message carries its times, so that a
-//! delivery needs no table; it is in flight until every subscriber has it, so that a closed loop
-//! cannot fill the broker's queue.
+//! `ztransport.broker` describes the broker's side. A message carries its own timestamps, so
+//! deliveries need no lookup table. It counts as in flight until every subscriber has it, so that a
+//! closed loop cannot fill the broker's queue.
 
 use std::collections::VecDeque;
 
@@ -12,13 +13,13 @@ use ztransport_proto::event::{Body, Event};
 use ztransport_proto::limits::FRAGMENT_BYTES_MAX;
 
 use crate::clock::now_nanos;
-use crate::dialled::Dialled;
-use crate::host::Host;
+use crate::connections::Connections;
+use crate::event_loop::EventLoop;
 use crate::names;
-use crate::pattern::{CALL_TIMEOUT, Negotiated, Pattern, Sent};
+use crate::pattern::{CALL_TIMEOUT, Negotiated, Pattern, SendResult};
 use crate::spec::{Load, Spec, Target};
 use crate::subscribe::Subscriptions;
-use crate::window::{Plan, Window};
+use crate::window::{Schedule, Window};
 
 const SUBJECT: &str = "publish";
 
@@ -29,34 +30,40 @@ struct Stream {
     id: u64,
     sent: u64,
     acknowledged: u64,
-    /// Permits that wait until the stream takes messages again.
+    /// Send permits set aside until the stream has flow-control credit again.
     parked: u32,
 }
 
-pub(crate) struct Messages {
-    publishers: Dialled,
+pub(crate) struct PubSub {
+    publishers: Connections,
     streams: Vec<Stream>,
     subscriptions: Subscriptions,
     topic: String,
     metadata: Vec<u8>,
-    /// The publisher of each message that may be sent, those that waited longest first.
+    /// One entry for each message that may be sent now: the index of its publisher, longest waiting
+    /// first.
     permits: VecDeque<u32>,
-    /// The publisher of each message that some subscriber does not have yet.
+    /// The publisher's index for each message that has not reached every subscriber, oldest first.
     in_flight: VecDeque<u32>,
-    /// Messages that every subscriber has.
+    /// The number of messages in this window that have reached every subscriber.
     delivered: u64,
-    /// The buffer in which a small message is put together.
+    /// A reused buffer for assembling small messages.
     message: Vec<u8>,
 }
 
-impl Messages {
-    /// Dials everybody and waits until the subscriptions stand.
-    pub(crate) fn new(host: &mut Host, spec: &Spec, target: &Target) -> Result<Messages, String> {
-        let publishers = Dialled::dial(host, target, spec.publishers)?;
-        // No stream is opened before all have dialled: what arrives while dialling is not looked at.
-        let subscribers = Dialled::dial(host, target, spec.subscribers)?;
-        let subscriptions = Subscriptions::new(&mut host.engine, subscribers, &spec.subject)?;
-        let mut messages = Messages {
+impl PubSub {
+    /// Connects all publishers and subscribers, and waits until the broker has confirmed the
+    /// subscriptions.
+    pub(crate) fn new(
+        event_loop: &mut EventLoop,
+        spec: &Spec,
+        target: &Target,
+    ) -> Result<PubSub, String> {
+        let publishers = Connections::dial(event_loop, target, spec.publishers)?;
+        // Open streams only after all dials, because dialling discards other events.
+        let subscribers = Connections::dial(event_loop, target, spec.subscribers)?;
+        let subscriptions = Subscriptions::new(&mut event_loop.engine, subscribers, &spec.subject)?;
+        let mut messages = PubSub {
             publishers,
             streams: vec![Stream::default(); spec.publishers],
             subscriptions,
@@ -68,29 +75,30 @@ impl Messages {
             message: Vec::new(),
         };
         for number in 0..spec.publishers as u32 {
-            messages.open(&mut host.engine, number);
+            messages.open(&mut event_loop.engine, number);
         }
-        messages.stand(host)?;
+        messages.await_subscriptions(event_loop)?;
         Ok(messages)
     }
 
-    /// Waits for every subscription to stand; what an earlier window left in the queue is taken.
-    fn stand(&mut self, host: &mut Host) -> Result<(), String> {
+    /// Waits until the broker has confirmed every subscription. Messages left from an earlier
+    /// window are discarded.
+    fn await_subscriptions(&mut self, event_loop: &mut EventLoop) -> Result<(), String> {
         let until = now_nanos() + CALL_TIMEOUT.as_nanos() as u64;
-        let mut before = Window::new(Plan::Closed, now_nanos(), 0, 0);
-        while !self.subscriptions.all_stand() {
-            let again = host.turn(&mut |engine, batch| {
-                self.take(engine, batch, &mut before, now_nanos());
+        let mut before = Window::new(Schedule::Closed, now_nanos(), 0, 0);
+        while !self.subscriptions.all_confirmed() {
+            let again = event_loop.poll(&mut |engine, batch| {
+                self.handle_batch(engine, batch, &mut before, now_nanos());
             })?;
-            host.engine.flush();
+            event_loop.engine.flush();
             if let Some((name, _)) = before.tally.errors().first_key_value() {
                 return Err(format!("{name}: the broker refused a subscription"));
             }
             if until <= now_nanos() {
                 return Err("the broker did not begin a subscription in time".to_owned());
             }
-            if !again && !self.subscriptions.all_stand() {
-                host.wait(Some(until))?;
+            if !again && !self.subscriptions.all_confirmed() {
+                event_loop.wait(Some(until))?;
             }
         }
         Ok(())
@@ -121,8 +129,8 @@ impl Messages {
         }
     }
 
-    /// Publishes for the next publisher that has room.
-    fn publish(&mut self, engine: &mut Engine, parts: [&[u8]; 3]) -> Sent {
+    /// Publishes a message on the next stream that has a permit and flow-control credit.
+    fn publish(&mut self, engine: &mut Engine, parts: [&[u8]; 3]) -> SendResult {
         while let Some(number) = self.permits.pop_front() {
             if !self.publishers.is_open(number) {
                 continue;
@@ -132,42 +140,46 @@ impl Messages {
                 Ok(()) => {
                     stream.sent += 1;
                     self.in_flight.push_back(number);
-                    return Sent::Gone;
+                    return SendResult::Sent;
                 }
-                // Room, or the news of the stream's end, will come.
+                // A later event reports either new credit or the stream's end.
                 Err(Refusal::WouldBlock | Refusal::Unknown) => stream.parked += 1,
                 Err(refusal) => {
                     self.publishers.close(number);
-                    return Sent::Refused(names::refusal(refusal));
+                    return SendResult::Refused(names::refusal(refusal));
                 }
             }
         }
         let any = self.publishers.is_any_open() && self.subscriptions.is_any_open();
-        if any { Sent::NoRoom } else { Sent::NoPeer }
+        if any {
+            SendResult::AtCapacity
+        } else {
+            SendResult::NoPeer
+        }
     }
 
-    /// Messages that every subscriber has are not in flight any more.
-    fn settle(&mut self, window: &mut Window) {
+    /// Ends the messages that have reached every subscriber, and returns their permits.
+    fn complete_delivered(&mut self, window: &mut Window) {
         let sent = self.delivered + self.in_flight.len() as u64;
-        let everywhere = self.subscriptions.delivered_everywhere().unwrap_or(sent);
-        let ended = everywhere.min(sent).saturating_sub(self.delivered);
+        let delivered = self.subscriptions.delivered_to_all().unwrap_or(sent);
+        let ended = delivered.min(sent).saturating_sub(self.delivered);
         self.permits.extend(self.in_flight.drain(..ended as usize));
         self.delivered += ended;
         window.ended(ended);
     }
 
-    /// A stream is over: what the broker did not acknowledge is not in its queue. Returns how many
-    /// messages that were.
+    /// Fails the unacknowledged messages of a publisher whose stream has ended, and returns their
+    /// number.
     fn lost(&mut self, number: u32, name: &'static str, window: &mut Window) -> u64 {
         let stream = &mut self.streams[number as usize];
         let lost = stream.sent - stream.acknowledged;
         stream.sent = stream.acknowledged;
         window.failed(name, lost);
-        self.forget_youngest(number, lost);
+        self.remove_newest(number, lost);
         lost
     }
 
-    fn forget_youngest(&mut self, number: u32, mut count: u64) {
+    fn remove_newest(&mut self, number: u32, mut count: u64) {
         for index in (0..self.in_flight.len()).rev() {
             if count > 0 && self.in_flight[index] == number {
                 self.in_flight.remove(index);
@@ -177,20 +189,20 @@ impl Messages {
         }
     }
 
-    fn take_publisher(
+    fn handle_publisher_batch(
         &mut self,
         engine: &mut Engine,
         batch: &Batch,
         number: u32,
         window: &mut Window,
     ) {
-        for notice in &batch.notices {
-            if let PeerEvent::Down { error, .. } = notice {
+        for peer_event in &batch.notices {
+            if let PeerEvent::Down { error, .. } = peer_event {
                 let failure = error.as_ref().map(|error| names::failure(error.kind()));
                 let name = failure.unwrap_or(names::LOST);
                 let lost = self.lost(number, name, window);
                 if self.publishers.close(number) && lost == 0 {
-                    // Nothing was under way on it: it is an error all the same.
+                    // Losing an idle connection still counts as one error.
                     window.tally.failed(name, 1);
                 }
             }
@@ -207,7 +219,7 @@ impl Messages {
                     self.open(engine, number);
                 }
                 Event::GoAway { .. } if self.publishers.close(number) => {
-                    window.tally.failed(names::LEAVING, 1);
+                    window.tally.failed(names::GOING_AWAY, 1);
                 }
                 _ => {}
             }
@@ -222,7 +234,7 @@ impl Messages {
     }
 }
 
-impl Pattern for Messages {
+impl Pattern for PubSub {
     fn begin(&mut self, spec: &Spec) {
         let each = match spec.load {
             Load::Closed {} => spec.window,
@@ -235,21 +247,27 @@ impl Pattern for Messages {
         }
     }
 
-    fn send(&mut self, engine: &mut Engine, payload: &Bytes, intended: u64, now: u64) -> Sent {
+    fn send(
+        &mut self,
+        engine: &mut Engine,
+        payload: &Bytes,
+        intended: u64,
+        now: u64,
+    ) -> SendResult {
         self.publish(
             engine,
             [&intended.to_le_bytes(), &now.to_le_bytes(), payload],
         )
     }
 
-    fn take(&mut self, engine: &mut Engine, batch: &Batch, window: &mut Window, now: u64) {
+    fn handle_batch(&mut self, engine: &mut Engine, batch: &Batch, window: &mut Window, now: u64) {
         if let Some(number) = self.subscriptions.number(batch.peer) {
             let sent = self.delivered + self.in_flight.len() as u64;
             self.subscriptions
-                .take(engine, batch, number, window, (now, sent));
-            self.settle(window);
+                .handle_batch(engine, batch, number, window, (now, sent));
+            self.complete_delivered(window);
         } else if let Some(number) = self.publishers.number(batch.peer) {
-            self.take_publisher(engine, batch, number, window);
+            self.handle_publisher_batch(engine, batch, number, window);
         }
     }
 
@@ -266,7 +284,8 @@ impl Pattern for Messages {
     }
 }
 
-/// Joins the parts of a message. A large one gets memory of its own, because the engine keeps it.
+/// Concatenates the parts of a message. A large one gets its own allocation, because the engine
+/// keeps it.
 fn joined<'a>(parts: [&[u8]; 3], buffer: &'a mut Vec<u8>) -> Body<'a> {
     if parts.iter().map(|part| part.len()).sum::<usize>() > FRAGMENT_BYTES_MAX {
         return Body::Owned(parts.concat().into());

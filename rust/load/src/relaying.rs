@@ -1,4 +1,4 @@
-//! The minimal relay as a process: one JSON file has its legs and certificates.
+//! The `relay` command: runs the TCP relay from a JSON configuration file.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use ztransport_tls as tls;
 #[serde(deny_unknown_fields)]
 struct Config {
     legs: Vec<LegConfig>,
-    /// Delay of everything that goes upstream, which adds as much to each round trip.
+    /// The delay added to upstream traffic, and so to each round trip, in microseconds.
     #[serde(default)]
     delay_us: u64,
 }
@@ -23,9 +23,9 @@ struct Config {
 struct LegConfig {
     listen: SocketAddr,
     upstream: SocketAddr,
-    /// Terminates TLS.
+    /// TLS towards clients, which the relay terminates.
     tls: Option<TlsConfig>,
-    /// Originates TLS.
+    /// TLS towards the upstream, which the relay originates.
     upstream_tls: Option<TlsConfig>,
 }
 

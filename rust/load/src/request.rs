@@ -1,4 +1,4 @@
-//! Calls and their replies over connections that stand.
+//! The request/reply load pattern, over persistent connections.
 
 use std::collections::VecDeque;
 
@@ -7,48 +7,53 @@ use slab::Slab;
 use ztransport_engine::{Batch, Engine, PeerEvent};
 use ztransport_proto::event::Event;
 
-use crate::dialled::Dialled;
-use crate::host::{CALLS_MAX, Host};
+use crate::connections::Connections;
+use crate::event_loop::{CALLS_MAX, EventLoop};
 use crate::names;
-use crate::pattern::{Call, Flight, Negotiated, Pattern, Sent};
+use crate::pattern::{InFlight, Negotiated, Pattern, RequestTemplate, SendResult};
 use crate::spec::{Load, Spec, Target};
 use crate::window::Window;
 
-/// Permits of an open loop over all connections; 4 bytes each.
+/// The total number of send permits in an open loop. Each takes 4 bytes.
 const PERMITS_MAX: usize = 1 << 20;
 
 pub(crate) struct Requests {
-    connections: Dialled,
-    /// The connection of each operation that may begin, those that waited longest first.
+    connections: Connections,
+    /// One entry for each request that may be sent now: the index of its connection, longest
+    /// waiting first.
     permits: VecDeque<u32>,
-    flights: Slab<Flight>,
-    /// Requests that one connection's peer accepts at once.
+    operations: Slab<InFlight>,
+    /// The number of concurrent requests that the peer allows on one connection.
     credit: usize,
-    call: Call,
+    template: RequestTemplate,
     target: Target,
 }
 
 impl Requests {
-    /// Dials the connections.
-    pub(crate) fn new(host: &mut Host, spec: &Spec, target: &Target) -> Result<Requests, String> {
-        let connections = Dialled::dial(host, target, spec.connections)?;
-        // A gRPC call beyond the server's limit of streams waits in the engine, and is timed there.
+    /// Establishes the connections, and reads the peer's request credit.
+    pub(crate) fn new(
+        event_loop: &mut EventLoop,
+        spec: &Spec,
+        target: &Target,
+    ) -> Result<Requests, String> {
+        let connections = Connections::dial(event_loop, target, spec.connections)?;
+        // gRPC calls beyond the server's stream limit queue in the engine, which counts as latency.
         let credit = if spec.is_grpc() {
             CALLS_MAX as usize
         } else {
-            credit(&host.engine, &connections, spec.payload_bytes)?
+            credit(&event_loop.engine, &connections, spec.payload_bytes)?
         };
         Ok(Requests {
             credit,
             connections,
             permits: VecDeque::new(),
-            flights: Slab::new(),
-            call: Call::new(spec)?,
+            operations: Slab::new(),
+            template: RequestTemplate::new(spec)?,
             target: target.clone(),
         })
     }
 
-    /// The next permit of a connection that still takes something.
+    /// Takes the next send permit of an open connection, and returns that connection's index.
     fn permit(&mut self) -> Option<u32> {
         while let Some(number) = self.permits.pop_front() {
             if self.connections.is_open(number) {
@@ -58,11 +63,11 @@ impl Requests {
         None
     }
 
-    /// Takes an operation out of flight; its permit is free again.
-    fn end(&mut self, token: u64) -> Option<Flight> {
-        let flight = self.flights.try_remove(token as usize)?;
-        self.permits.push_back(flight.connection);
-        Some(flight)
+    /// Removes a request from those in flight, and returns its permit to the queue.
+    fn end(&mut self, token: u64) -> Option<InFlight> {
+        let operation = self.operations.try_remove(token as usize)?;
+        self.permits.push_back(operation.connection);
+        Some(operation)
     }
 
     fn failed(&mut self, token: u64, name: &'static str, window: &mut Window) {
@@ -73,7 +78,7 @@ impl Requests {
 }
 
 impl Pattern for Requests {
-    /// Gives each connection its permits: the window, or what the peer's credit allows.
+    /// Gives each connection one permit per concurrent request, limited by the peer's credit.
     fn begin(&mut self, spec: &Spec) {
         let wanted = match spec.load {
             Load::Closed {} => spec.window,
@@ -84,38 +89,48 @@ impl Pattern for Requests {
         self.permits = each.flat_map(|_| numbers.clone()).collect();
     }
 
-    fn send(&mut self, engine: &mut Engine, payload: &Bytes, intended: u64, now: u64) -> Sent {
+    fn send(
+        &mut self,
+        engine: &mut Engine,
+        payload: &Bytes,
+        intended: u64,
+        now: u64,
+    ) -> SendResult {
         let Some(connection) = self.permit() else {
             let open = self.connections.is_any_open();
-            return if open { Sent::NoRoom } else { Sent::NoPeer };
+            return if open {
+                SendResult::AtCapacity
+            } else {
+                SendResult::NoPeer
+            };
         };
-        let token = self.flights.insert(Flight {
+        let token = self.operations.insert(InFlight {
             intended,
             sent: now,
             connection,
             bytes: payload.len(),
         });
         let peer = self.connections.peer(connection);
-        match self.call.send(engine, peer, payload, token as u64) {
-            Ok(()) => Sent::Gone,
+        match self.template.send(engine, peer, payload, token as u64) {
+            Ok(()) => SendResult::Sent,
             Err(refusal) => {
-                self.flights.remove(token);
+                self.operations.remove(token);
                 self.connections.close(connection);
-                Sent::Refused(refusal)
+                SendResult::Refused(refusal)
             }
         }
     }
 
-    fn take(&mut self, engine: &mut Engine, batch: &Batch, window: &mut Window, now: u64) {
-        for notice in &batch.notices {
-            match notice {
+    fn handle_batch(&mut self, engine: &mut Engine, batch: &Batch, window: &mut Window, now: u64) {
+        for peer_event in &batch.notices {
+            match peer_event {
                 PeerEvent::Failed { token, error, .. } => {
                     let name = names::failure(error.kind());
-                    window.tally.explain(name, || error.to_string());
+                    window.tally.note_first_error(name, || error.to_string());
                     self.failed(*token, name, window);
                 }
                 PeerEvent::Resolve { .. } => {
-                    engine.resolved(batch.peer, Ok(self.target.leads.clone()));
+                    engine.resolved(batch.peer, Ok(self.target.addresses.clone()));
                 }
                 PeerEvent::Down { error, .. } if !self.target.redials => {
                     let failure = error.as_ref().map(|error| names::failure(error.kind()));
@@ -127,28 +142,31 @@ impl Pattern for Requests {
         for event in &batch.events {
             match event {
                 Event::Reply { token, payload } => {
-                    if let Some(flight) = self.end(*token) {
-                        self.call.replied(flight, payload.len(), window, now);
+                    if let Some(operation) = self.end(*token) {
+                        self.template.replied(operation, payload.len(), window, now);
                     }
                 }
                 Event::Fault {
                     token, code, text, ..
                 } => {
-                    if let Some(flight) = self.end(*token) {
+                    if let Some(operation) = self.end(*token) {
                         let fault = (*code, batch.bytes(text));
-                        self.call.faulted(flight, fault, window, now);
+                        self.template.faulted(operation, fault, window, now);
                     }
                 }
                 Event::Expired { token } => self.failed(*token, names::EXPIRED, window),
-                Event::GoAway { .. } if !self.target.redials => self.leaving(batch, window),
+                Event::GoAway { .. } if !self.target.redials => self.handle_goaway(batch, window),
                 _ => {}
             }
         }
     }
 
     fn finish(&mut self, _: &mut Engine) -> u64 {
-        let count = self.flights.len() as u64;
-        let permits = self.flights.drain().map(|flight| flight.connection);
+        let count = self.operations.len() as u64;
+        let permits = self
+            .operations
+            .drain()
+            .map(|operation| operation.connection);
         self.permits.extend(permits);
         count
     }
@@ -159,20 +177,22 @@ impl Pattern for Requests {
 }
 
 impl Requests {
-    /// Sends nothing new there; returns whether something was until now.
+    /// Stops new requests on the connection of `batch`. Returns whether it was still open.
     fn close(&mut self, batch: &Batch) -> bool {
         let number = self.connections.number(batch.peer);
         number.is_some_and(|number| self.connections.close(number))
     }
 
-    /// The peer takes nothing new; what runs goes on. That is no window as it was asked for.
-    fn leaving(&mut self, batch: &Batch, window: &mut Window) {
+    /// Handles GOAWAY. Running requests continue, but it counts as an error, because the load is no
+    /// longer as specified.
+    fn handle_goaway(&mut self, batch: &Batch, window: &mut Window) {
         if self.close(batch) {
-            window.tally.failed(names::LEAVING, 1);
+            window.tally.failed(names::GOING_AWAY, 1);
         }
     }
 
-    /// A connection is gone. One on which nothing ran is an error all the same.
+    /// Handles a lost connection. If no request failed with it, the loss itself counts as one
+    /// error.
     fn lost(&mut self, batch: &Batch, name: &'static str, window: &mut Window) {
         if self.close(batch) && batch.notices.len() == 1 {
             window.tally.failed(name, 1);
@@ -180,8 +200,9 @@ impl Requests {
     }
 }
 
-/// Requests of so many bytes that a connection's peer takes at once.
-fn credit(engine: &Engine, connections: &Dialled, bytes: usize) -> Result<usize, String> {
+/// The number of concurrent requests of `bytes` bytes that the peer's credit allows on one
+/// connection.
+fn credit(engine: &Engine, connections: &Connections, bytes: usize) -> Result<usize, String> {
     let statistics = engine.peer_statistics(connections.peer(0));
     let protocol = statistics.ok_or("the connection ended at once")?.protocol;
     let by_bytes = protocol.request_credit_bytes / bytes.max(1) as u64;

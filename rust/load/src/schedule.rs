@@ -1,36 +1,37 @@
-//! When an open loop intends to send: computed before the window, so that nothing in it can pace it.
+//! The arrival times of an open loop. They are computed in advance, so that a slow server cannot
+//! lower the offered load.
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 use serde::Deserialize;
 
-/// Intended sends of one window; 8 bytes each.
+/// Maximum scheduled sends in one measurement window. Each takes 8 bytes.
 pub(crate) const SENDS_MAX: usize = 1 << 24;
 
 const NANOS_PER_SECOND: f64 = 1e9;
 
-/// How the gaps between intended sends are drawn.
+/// The distribution of the gaps between scheduled sends.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Arrivals {
-    /// All alike.
+    /// Equal gaps.
     Constant,
     /// Exponential and independent: a Poisson process.
     Poisson,
 }
 
-/// The times in nanoseconds after the window's begin at which to send, in order, all below
-/// `seconds`; `rate` is in sends per second. The same seed gives the same times.
+/// Computes the scheduled send times for `rate` sends per second over `seconds`, as ascending
+/// nanoseconds from the start. The same seed gives the same times.
 ///
 /// # Errors
-/// In words, if there would be none or more than [`SENDS_MAX`].
+/// A message if the expected number of sends is below 1 or close to [`SENDS_MAX`].
 pub(crate) fn intended(
     arrivals: Arrivals,
     rate: f64,
     seed: u64,
     seconds: f64,
 ) -> Result<Vec<u64>, String> {
-    // Few Poisson windows have this many more sends than is expected; those are cut off below.
+    // The 1 % margin covers a Poisson count above its mean; `poisson` truncates any excess.
     let expected = rate * seconds;
     if !(expected >= 1.0 && expected <= SENDS_MAX as f64 * 0.99) {
         let text =
@@ -49,7 +50,8 @@ pub(crate) fn intended(
     Ok(times)
 }
 
-/// Exponential gaps by inversion (Devroye 1986, section II.2).
+/// Appends Poisson arrival times below `end`, drawing exponential gaps by inversion (Devroye 1986,
+/// section II.2).
 fn poisson(rate: f64, seed: u64, end: f64, times: &mut Vec<u64>) {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut at = 0.0;
@@ -77,11 +79,11 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_times_and_another_does_not() {
+    fn poisson_schedule_is_determined_by_its_seed() {
         let with = |seed| intended(Arrivals::Poisson, 10_000.0, seed, 1.0).unwrap();
         assert_eq!(with(7), with(7));
         assert_ne!(with(7), with(8));
-        // Written down, so that a new version of a library cannot change a stored schedule.
+        // Fixed values, so that a library upgrade cannot silently change a recorded schedule.
         assert_eq!(&with(7)[..3], [289_389, 465_347, 498_535]);
     }
 
@@ -89,7 +91,7 @@ mod tests {
     fn poisson_gaps_have_the_mean_and_spread_of_an_exponential() {
         for seed in 0..20 {
             let times = intended(Arrivals::Poisson, 100_000.0, seed, 1.0).unwrap();
-            // The count of a Poisson process has the standard deviation of its root.
+            // A Poisson count's standard deviation is the square root of its mean.
             let deviation = (times.len() as f64 - 100_000.0).abs() / 100_000_f64.sqrt();
             assert!(deviation < 5.0, "seed {seed}: {} sends", times.len());
             let gaps: Vec<f64> = times
@@ -108,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_without_sends_or_with_too_many_is_refused() {
+    fn schedule_with_no_sends_or_too_many_is_refused() {
         for (rate, seconds) in [
             (0.5, 1.0),
             (1e9, 1.0),

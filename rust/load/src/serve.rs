@@ -1,28 +1,28 @@
-//! The answering side: echoes requests, takes one-way messages.
+//! The `serve` command: a server that echoes requests and discards one-way messages.
 
 use ztransport_engine::{Batch, Engine};
 use ztransport_proto::event::{Body, Event};
 
-use crate::host::Host;
+use crate::event_loop::EventLoop;
 use crate::options::{CLUSTER, Options};
 
 pub(crate) fn run(options: &Options) -> Result<(), String> {
-    let mut host = Host::new(options.engine(), CLUSTER, options.tls()?)?;
-    let address = host
+    let mut event_loop = EventLoop::new(options.engine(), CLUSTER, options.tls()?)?;
+    let address = event_loop
         .engine
-        .listen(host.node, &options.address)
+        .listen(event_loop.node, &options.address)
         .map_err(|error| error.to_string())?;
     println!("{{\"address\": \"{address}\"}}");
     loop {
-        host.step(&mut answer)?;
+        event_loop.step(&mut echo)?;
     }
 }
 
-fn answer(engine: &mut Engine, batch: &Batch) {
+fn echo(engine: &mut Engine, batch: &Batch) {
     for event in &batch.events {
         match event {
             Event::Request { id, payload, .. } => {
-                // A caller that is gone waits for nothing.
+                // This fails only if the reply cannot be delivered, which an echo server ignores.
                 let _ = engine.reply(batch.connection, *id, Body::Borrowed(batch.bytes(payload)));
             }
             Event::Send {

@@ -1,4 +1,4 @@
-//! What one window is: read from a JSON line and checked.
+//! The specification of one measurement window, parsed from a JSON line and validated.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -14,29 +14,29 @@ use crate::bodies::Bodies;
 use crate::pattern::random_bytes;
 use crate::schedule::Arrivals;
 
-/// Bytes of a message at most: what a node takes unless told otherwise.
+/// Maximum payload size, equal to a node's default message limit.
 const PAYLOAD_BYTES_MAX: usize = 4 << 20;
-/// Connections of a window at most.
+/// Maximum connections in one measurement window.
 const CONNECTIONS_MAX: usize = 10_000;
-/// Operations in flight of a window at most, in both loops.
+/// Maximum operations in flight, in both open and closed loops.
 const IN_FLIGHT_MAX: usize = 1 << 20;
-/// Length of a window at most, in seconds.
+/// Maximum duration of a measurement window, in seconds.
 const SECONDS_MAX: f64 = 3_600.0;
-/// A published message carries its times in so many bytes.
-pub(crate) const STAMP_BYTES: usize = 16;
+/// Size of the two timestamps at the start of a published message.
+pub(crate) const TIMESTAMPS_BYTES: usize = 16;
 
-/// How the connections are secured.
+/// The transport security of the connections.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
-enum Secured {
+enum Security {
     Plain,
     Tls,
     Mtls,
 }
 
-/// What is spoken on the connections.
+/// The application protocol of the connections.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
-enum Spoken {
+enum WireProtocol {
     #[default]
     #[serde(rename = "zt/1")]
     Zt,
@@ -44,25 +44,25 @@ enum Spoken {
     Grpc,
 }
 
-/// What one operation is.
+/// The load pattern, which defines what one operation is.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
-    /// A call and its reply.
+    /// A request and its reply.
     Request,
     /// A message from a publisher to every subscriber.
     Publish,
-    /// A new connection, one call on it, and its end.
+    /// Opening a connection, one request on it, and closing it.
     Connect,
 }
 
-/// When operations begin.
+/// The workload model, which decides when operations start.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq)]
 #[serde(tag = "mode", rename_all = "lowercase", deny_unknown_fields)]
 pub(crate) enum Load {
-    /// When an earlier one has ended.
+    /// Closed loop: an operation starts when an earlier one ends.
     Closed {},
-    /// At times of their own.
+    /// Open loop: operations start on a schedule, regardless of replies.
     Open {
         /// Operations per second.
         rate: f64,
@@ -72,27 +72,27 @@ pub(crate) enum Load {
     },
 }
 
-/// One window as the harness asks for it.
+/// The parameters of one measurement window, as sent by the benchmark harness.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     pub(crate) address: String,
     #[serde(default)]
-    protocol: Spoken,
-    /// Whether a connection that its peer retires or loses is replaced, as real clients do.
+    protocol: WireProtocol,
+    /// Whether a lost or retired connection is redialled, as real clients do.
     #[serde(default)]
     redials: bool,
-    secured: Secured,
-    #[serde(default = "yes")]
+    secured: Security,
+    #[serde(default = "default_true")]
     require_alpn: bool,
     #[serde(default)]
     chain: Option<PathBuf>,
     #[serde(default)]
     key: Option<PathBuf>,
-    /// The CAs, if not the system's.
+    /// The CA file; by default the system's CAs.
     #[serde(default)]
     trust: Option<PathBuf>,
-    /// The name the listener's certificate must carry, if not the host of `address`.
+    /// The name to verify the server's certificate against, if not the host of `address`.
     #[serde(default)]
     server_name: Option<String>,
     #[serde(default = "cipher_suites")]
@@ -103,7 +103,7 @@ pub(crate) struct Spec {
     pub(crate) pattern: Kind,
     pub(crate) subject: String,
     pub(crate) payload_bytes: usize,
-    /// A file whose `payload_bytes` are sent instead of random ones.
+    /// A file of `payload_bytes` bytes to send instead of a random payload.
     #[serde(default)]
     payload_file: Option<PathBuf>,
     /// A file with a payload for each message, see [`Bodies::parse`].
@@ -111,64 +111,65 @@ pub(crate) struct Spec {
     bodies_file: Option<PathBuf>,
     #[serde(default)]
     bodies_repeat_from: Option<usize>,
-    /// Keys and values that every request, or every publisher's stream, carries.
+    /// Metadata pairs sent with every request, or with every publisher's stream.
     #[serde(default)]
     metadata: Vec<(String, String)>,
-    /// Whether a user's handler replies: with any length, or with a rejection.
+    /// Whether any reply or rejection counts as a completion, as for a user's handler. Otherwise a
+    /// reply must be as long as its request.
     #[serde(default)]
     pub(crate) any_reply: bool,
-    /// Whether the window waits for a line of input after its warm-up, and before its result.
+    /// Whether to wait for a line of input after the warm-up, and again before printing the result.
     #[serde(default)]
     pub(crate) gated: bool,
-    #[serde(default = "one")]
+    #[serde(default = "default_one")]
     pub(crate) connections: usize,
-    #[serde(default = "one")]
+    #[serde(default = "default_one")]
     pub(crate) window: usize,
     #[serde(default)]
     pub(crate) subscribers: usize,
-    #[serde(default = "one")]
+    #[serde(default = "default_one")]
     pub(crate) publishers: usize,
     pub(crate) load: Load,
-    /// After so many sends a closed loop ends.
+    /// The number of sends after which a closed loop ends early.
     #[serde(default)]
     pub(crate) calls_max: Option<u64>,
-    #[serde(default = "in_flight")]
+    #[serde(default = "default_in_flight_max")]
     pub(crate) in_flight_max: usize,
     #[serde(default)]
     pub(crate) warm_up_s: f64,
-    /// A name under which the connections stay open for later windows of that name.
+    /// If set, the connections stay open for reuse by later windows with the same value.
     #[serde(default)]
     pub(crate) keep: Option<String>,
-    /// The warm-up on connections that an earlier window has left open.
+    /// The warm-up in seconds when connections are reused, in place of `warm_up_s`.
     #[serde(default)]
     pub(crate) kept_warm_up_s: f64,
     pub(crate) seconds: f64,
 }
 
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 
-fn one() -> usize {
+fn default_one() -> usize {
     1
 }
 
-fn in_flight() -> usize {
+fn default_in_flight_max() -> usize {
     1 << 16
 }
 
-/// One suite for all variants of a comparison.
+/// The default cipher suite. There is only one, so that all compared variants use the same.
 fn cipher_suites() -> Vec<String> {
     vec!["TLS_AES_128_GCM_SHA256".to_owned()]
 }
 
-/// One group for all variants of a comparison.
+/// The default key exchange group. There is only one, so that all compared variants use the same.
 fn groups() -> Vec<String> {
     vec!["X25519".to_owned()]
 }
 
 impl Spec {
-    /// Reads one line.
+    /// Parses and validates one JSON line.
     pub(crate) fn parse(line: &str) -> Result<Spec, String> {
         let spec: Spec = serde_json::from_str(line).map_err(|error| error.to_string())?;
         spec.check()?;
@@ -177,25 +178,25 @@ impl Spec {
 
     fn check(&self) -> Result<(), String> {
         let payload_min = if self.pattern == Kind::Publish && self.is_random() {
-            STAMP_BYTES
+            TIMESTAMPS_BYTES
         } else {
             0
         };
-        within(
+        check_range(
             "payload_bytes",
             self.payload_bytes,
             payload_min,
             PAYLOAD_BYTES_MAX,
         )?;
-        within("connections", self.connections, 1, CONNECTIONS_MAX)?;
-        within("publishers", self.publishers, 1, CONNECTIONS_MAX)?;
-        within("subscribers", self.subscribers, 0, CONNECTIONS_MAX)?;
+        check_range("connections", self.connections, 1, CONNECTIONS_MAX)?;
+        check_range("publishers", self.publishers, 1, CONNECTIONS_MAX)?;
+        check_range("subscribers", self.subscribers, 0, CONNECTIONS_MAX)?;
         let senders = self.connections.max(self.publishers);
-        within("window", self.window, 1, IN_FLIGHT_MAX / senders)?;
-        within("in_flight_max", self.in_flight_max, 1, IN_FLIGHT_MAX)?;
-        lasts("seconds", self.seconds, 1e-6)?;
-        lasts("warm_up_s", self.warm_up_s, 0.0)?;
-        lasts("kept_warm_up_s", self.kept_warm_up_s, 0.0)?;
+        check_range("window", self.window, 1, IN_FLIGHT_MAX / senders)?;
+        check_range("in_flight_max", self.in_flight_max, 1, IN_FLIGHT_MAX)?;
+        check_seconds("seconds", self.seconds, 1e-6)?;
+        check_seconds("warm_up_s", self.warm_up_s, 0.0)?;
+        check_seconds("kept_warm_up_s", self.kept_warm_up_s, 0.0)?;
         if self.is_grpc() && self.pattern != Kind::Request {
             return Err("gRPC has only the pattern request".to_owned());
         }
@@ -208,14 +209,15 @@ impl Spec {
     }
 
     pub(crate) fn is_grpc(&self) -> bool {
-        self.protocol == Spoken::Grpc
+        self.protocol == WireProtocol::Grpc
     }
 
     fn is_random(&self) -> bool {
         self.payload_file.is_none() && self.bodies_file.is_none()
     }
 
-    /// What is sent. A published message has its timestamps first; they count as random bytes.
+    /// The payloads to send. For a random published message, `payload_bytes` includes its
+    /// timestamps.
     pub(crate) fn bodies(&self) -> Result<Bodies, String> {
         let read = |path: &PathBuf| {
             let content = std::fs::read(path).map(Bytes::from);
@@ -225,8 +227,8 @@ impl Spec {
             return Bodies::parse(read(path)?, self.bodies_repeat_from);
         }
         let Some(path) = &self.payload_file else {
-            let stamp = usize::from(self.pattern == Kind::Publish) * STAMP_BYTES;
-            return Ok(Bodies::same(random_bytes(self.payload_bytes - stamp)));
+            let timestamps = usize::from(self.pattern == Kind::Publish) * TIMESTAMPS_BYTES;
+            return Ok(Bodies::same(random_bytes(self.payload_bytes - timestamps)));
         };
         let content = read(path)?;
         if content.len() != self.payload_bytes {
@@ -236,7 +238,7 @@ impl Spec {
         Ok(Bodies::same(content))
     }
 
-    /// The metadata as a block of the protocol.
+    /// Encodes `metadata` as the protocol's metadata block.
     pub(crate) fn metadata(&self) -> Result<Vec<u8>, String> {
         let mut block = Vec::new();
         for (key, value) in &self.metadata {
@@ -247,12 +249,12 @@ impl Spec {
         Ok(block)
     }
 
-    /// The TLS material; none for plaintext.
+    /// Loads the client's TLS material; `None` for plaintext.
     pub(crate) fn tls(&self) -> Result<Option<Arc<tls::Material>>, String> {
-        if self.secured == Secured::Plain {
+        if self.secured == Security::Plain {
             return Ok(None);
         }
-        let mutual = self.secured == Secured::Mtls;
+        let mutual = self.secured == Security::Mtls;
         let own = |path: &Option<PathBuf>| path.clone().filter(|_| mutual).map(tls::Source::Path);
         let trust = self.trust.clone().map(tls::Source::Path);
         let options = tls::Options {
@@ -271,53 +273,55 @@ impl Spec {
         loaded.map(Some).map_err(|error| error.to_string())
     }
 
-    /// What to dial, and where that name leads: the two differ with a `server_name`.
+    /// Resolves `address`. With a `server_name`, the engine dials that name but connects to the
+    /// same addresses.
     pub(crate) fn target(&self) -> Result<Target, String> {
         let unknown = |why: &dyn std::fmt::Display| format!("address {:?}: {why}", self.address);
-        let target = |dialled, leads| Target {
+        let target = |dialled, addresses| Target {
             dialled,
-            leads,
+            addresses,
             protocol: match self.protocol {
-                Spoken::Zt => Protocol::Zt,
-                Spoken::Grpc => Protocol::Grpc,
+                WireProtocol::Zt => Protocol::Zt,
+                WireProtocol::Grpc => Protocol::Grpc,
             },
             redials: self.redials,
         };
         let Some(name) = &self.server_name else {
-            let leads = self.address.to_socket_addrs().map(Iterator::collect);
-            return Ok(target(self.address.clone(), leads.unwrap_or_default()));
+            let addresses = self.address.to_socket_addrs().map(Iterator::collect);
+            return Ok(target(self.address.clone(), addresses.unwrap_or_default()));
         };
-        let leads: Vec<SocketAddr> = self
+        let addresses: Vec<SocketAddr> = self
             .address
             .to_socket_addrs()
             .map_err(|error| unknown(&error))?
             .collect();
-        let port = leads
+        let port = addresses
             .first()
             .ok_or_else(|| unknown(&"no such host"))?
             .port();
         if name
             .parse::<IpAddr>()
-            .is_ok_and(|ip| leads.iter().all(|to| to.ip() != ip))
+            .is_ok_and(|ip| addresses.iter().all(|to| to.ip() != ip))
         {
             return Err(unknown(&format!("server_name {name} is another address")));
         }
-        Ok(target(format!("{name}:{port}"), leads))
+        Ok(target(format!("{name}:{port}"), addresses))
     }
 }
 
-/// Whom to dial.
+/// The server to connect to.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) dialled: String,
-    /// The answer when the engine asks for the name's addresses.
-    pub(crate) leads: Vec<SocketAddr>,
+    /// The socket addresses to supply when the engine requests name resolution.
+    pub(crate) addresses: Vec<SocketAddr>,
     protocol: Protocol,
     pub(crate) redials: bool,
 }
 
 impl Target {
-    /// Dials the connection of a number. Only a pooled peer is redialled, so each has its own pool.
+    /// Dials connection `number`. Only pooled peers are redialled, so each connection gets its own
+    /// pool.
     pub(crate) fn dial(
         &self,
         engine: &mut Engine,
@@ -334,7 +338,7 @@ impl Target {
     }
 }
 
-fn within(name: &str, value: usize, min: usize, max: usize) -> Result<(), String> {
+fn check_range(name: &str, value: usize, min: usize, max: usize) -> Result<(), String> {
     if (min..=max).contains(&value) {
         Ok(())
     } else {
@@ -342,7 +346,7 @@ fn within(name: &str, value: usize, min: usize, max: usize) -> Result<(), String
     }
 }
 
-fn lasts(name: &str, seconds: f64, min: f64) -> Result<(), String> {
+fn check_seconds(name: &str, seconds: f64, min: f64) -> Result<(), String> {
     if (min..=SECONDS_MAX).contains(&seconds) {
         Ok(())
     } else {

@@ -1,11 +1,11 @@
-//! The subscribers of a window and what they were delivered.
+//! The subscribers of the publish/subscribe pattern, and their delivery counts.
 
 use ztransport_engine::{Batch, ConnectionKey, Engine, PeerEvent, PeerKey};
 use ztransport_proto::event::{Body, Event};
 
-use crate::dialled::Dialled;
+use crate::connections::Connections;
 use crate::names;
-use crate::spec::STAMP_BYTES;
+use crate::spec::TIMESTAMPS_BYTES;
 use crate::window::Window;
 
 const SUBJECT: &str = "subscribe";
@@ -17,22 +17,22 @@ const REJECTED: u64 = 1 << 63;
 struct Subscription {
     on: ConnectionKey,
     id: u64,
-    /// Whether the broker has said where it begins.
-    stands: bool,
-    /// Messages of this window.
+    /// Whether the broker has confirmed the subscription with its first chunk.
+    is_confirmed: bool,
+    /// Messages received in this measurement window.
     delivered: u64,
 }
 
 pub(crate) struct Subscriptions {
-    subscribers: Dialled,
+    subscribers: Connections,
     subscriptions: Vec<Subscription>,
 }
 
 impl Subscriptions {
-    /// Asks for a subscription on each connection.
+    /// Opens a subscription to `topic` on each connection.
     pub(crate) fn new(
         engine: &mut Engine,
-        subscribers: Dialled,
+        subscribers: Connections,
         topic: &str,
     ) -> Result<Subscriptions, String> {
         let mut subscriptions = Vec::with_capacity(subscribers.count());
@@ -53,8 +53,8 @@ impl Subscriptions {
         })
     }
 
-    pub(crate) fn all_stand(&self) -> bool {
-        self.subscriptions.iter().all(|one| one.stands)
+    pub(crate) fn all_confirmed(&self) -> bool {
+        self.subscriptions.iter().all(|one| one.is_confirmed)
     }
 
     pub(crate) fn number(&self, peer: PeerKey) -> Option<u32> {
@@ -65,8 +65,9 @@ impl Subscriptions {
         self.subscribers.is_any_open()
     }
 
-    /// How many of the window's messages every subscriber that is left has; none without any.
-    pub(crate) fn delivered_everywhere(&self) -> Option<u64> {
+    /// The number of this window's messages that every remaining subscriber has received; `None` if
+    /// none remains.
+    pub(crate) fn delivered_to_all(&self) -> Option<u64> {
         let open = |number: &usize| self.subscribers.is_open(*number as u32);
         (0..self.subscriptions.len())
             .filter(open)
@@ -74,8 +75,9 @@ impl Subscriptions {
             .min()
     }
 
-    /// Counts the deliveries of a batch. `sent` messages of the window were expected.
-    pub(crate) fn take(
+    /// Records the deliveries in one subscriber's batch. `sent` is the number of messages published
+    /// so far.
+    pub(crate) fn handle_batch(
         &mut self,
         engine: &mut Engine,
         batch: &Batch,
@@ -83,8 +85,8 @@ impl Subscriptions {
         window: &mut Window,
         (now, sent): (u64, u64),
     ) {
-        for notice in &batch.notices {
-            if let PeerEvent::Down { error, .. } = notice {
+        for peer_event in &batch.notices {
+            if let PeerEvent::Down { error, .. } = peer_event {
                 let failure = error.as_ref().map(|error| names::failure(error.kind()));
                 self.ended(number, failure.unwrap_or(names::LOST), window, sent);
             }
@@ -97,7 +99,7 @@ impl Subscriptions {
                     bytes += payload.len() as u64;
                     self.delivered(number, batch.bytes(payload), window, now);
                 }
-                Event::StreamEnd { .. } => self.ended(number, names::LEAVING, window, sent),
+                Event::StreamEnd { .. } => self.ended(number, names::GOING_AWAY, window, sent),
                 Event::StreamReset { code, .. } => {
                     self.ended(number, names::fault(*code), window, sent);
                 }
@@ -110,13 +112,13 @@ impl Subscriptions {
         }
     }
 
-    /// The first chunk says where the subscription begins; a message of an earlier window tells
-    /// by its time that it is none of this one.
+    /// Records one chunk. The first only confirms the subscription. Messages scheduled before this
+    /// window began are ignored.
     fn delivered(&mut self, number: u32, message: &[u8], window: &mut Window, now: u64) {
         let subscription = &mut self.subscriptions[number as usize];
-        if !subscription.stands {
-            subscription.stands = true;
-        } else if let Some((intended, sent)) = stamp(message)
+        if !subscription.is_confirmed {
+            subscription.is_confirmed = true;
+        } else if let Some((intended, sent)) = timestamps(message)
             && intended >= window.begin()
         {
             subscription.delivered += 1;
@@ -126,17 +128,19 @@ impl Subscriptions {
         }
     }
 
-    /// A subscriber gets nothing more; what it misses has failed. Counted once.
+    /// Ends a subscription, and counts the messages that it has missed as errors. Later calls do
+    /// nothing.
     fn ended(&mut self, number: u32, name: &'static str, window: &mut Window, sent: u64) {
         if self.subscribers.is_open(number) {
             self.subscribers.close(number);
             let missed = sent.saturating_sub(self.subscriptions[number as usize].delivered);
-            // A subscriber that is lost while it misses nothing is an error all the same.
+            // Losing a subscriber that has missed nothing still counts as one error.
             window.tally.failed(name, missed.max(1));
         }
     }
 
-    /// The window is over: the broker may forget what was delivered.
+    /// Resets the counts after a window, and acknowledges all deliveries so that the broker can
+    /// drop them.
     pub(crate) fn finish(&mut self, engine: &mut Engine) {
         for subscription in &mut self.subscriptions {
             subscription.delivered = 0;
@@ -146,10 +150,10 @@ impl Subscriptions {
     }
 }
 
-/// When a message was intended and when it was sent.
-fn stamp(message: &[u8]) -> Option<(u64, u64)> {
-    let stamp = message.first_chunk::<STAMP_BYTES>()?;
-    let (intended, sent) = stamp.split_at(8);
+/// Parses a message's scheduled and actual send times.
+fn timestamps(message: &[u8]) -> Option<(u64, u64)> {
+    let timestamps = message.first_chunk::<TIMESTAMPS_BYTES>()?;
+    let (intended, sent) = timestamps.split_at(8);
     let nanos = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_le_bytes);
     Some((nanos(intended)?, nanos(sent)?))
 }
@@ -159,12 +163,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_is_read_back_and_a_short_message_has_none() {
+    fn timestamps_are_parsed_unless_the_message_is_too_short() {
         let mut message = 7_u64.to_le_bytes().to_vec();
         message.extend_from_slice(&9_u64.to_le_bytes());
-        assert_eq!(stamp(&message), Some((7, 9)));
+        assert_eq!(timestamps(&message), Some((7, 9)));
         message.push(1);
-        assert_eq!(stamp(&message), Some((7, 9)));
-        assert_eq!(stamp(&message[..15]), None);
+        assert_eq!(timestamps(&message), Some((7, 9)));
+        assert_eq!(timestamps(&message[..15]), None);
     }
 }

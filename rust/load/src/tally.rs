@@ -1,32 +1,35 @@
-//! What came of a window's sends: counts, errors by name, and three histograms.
+//! The results of a measurement window: counts, errors by name, and three latency histograms.
 
 use std::collections::BTreeMap;
 
 use crate::histogram::{Histogram, empty};
 
-/// The account of one window. Times are nanoseconds of one clock.
+/// The counters and histograms of one measurement window. Times are in nanoseconds.
 #[derive(Debug)]
 pub(crate) struct Tally {
-    /// From the intended send to the end.
+    /// Response time: from the scheduled send to completion. It includes queueing in the generator,
+    /// and so avoids coordinated omission.
     response: Histogram,
-    /// From the actual send to the end.
+    /// Service time: from the actual send to completion.
     service: Histogram,
-    /// How late the generator itself came to an intended send; not how long a cap then held it.
+    /// The generator's own lateness: from the scheduled time to the first attempt to send. Waiting
+    /// for capacity is excluded.
     send_delay: Histogram,
-    /// Whether sends have intended times of their own: in a closed loop they are sent when intended.
+    /// Whether this is an open loop. In a closed loop, response time equals service time.
     open: bool,
     pub(crate) sent: u64,
     pub(crate) completed: u64,
-    /// Those of the completed operations that the handler rejected.
+    /// The completed operations that the handler rejected.
     pub(crate) rejected: u64,
     /// Payload bytes of the completed operations: requests and replies, or deliveries.
     pub(crate) bytes: u64,
-    /// Intended sends that found the cap or the receiver's credit used up.
+    /// Scheduled sends that had to wait for the in-flight limit or for flow-control credit.
     pub(crate) capped: u64,
     errors: BTreeMap<&'static str, u64>,
-    /// gRPC statuses other than OK. Each such call is also among the rejected or the errors.
+    /// Counts of gRPC statuses other than OK. Each such call is also counted as rejected or as an
+    /// error.
     pub(crate) statuses: BTreeMap<&'static str, u64>,
-    /// The name and the text of the first error that came with a text.
+    /// The name and message of the first error that had a message.
     pub(crate) first_error: Option<(&'static str, String)>,
 }
 
@@ -57,8 +60,8 @@ impl Tally {
         }
     }
 
-    /// The generator turned to an intended send, whether or not it could go.
-    pub(crate) fn tried(&mut self, intended: u64, now: u64) {
+    /// Records the send delay at the first attempt of a scheduled send, successful or not.
+    pub(crate) fn attempted(&mut self, intended: u64, now: u64) {
         self.send_delay
             .saturating_record(now.saturating_sub(intended));
     }
@@ -69,12 +72,12 @@ impl Tally {
         }
     }
 
-    /// Keeps the text of an error, if it is the first.
-    pub(crate) fn explain(&mut self, name: &'static str, text: impl FnOnce() -> String) {
+    /// Keeps an error's message if it is the first.
+    pub(crate) fn note_first_error(&mut self, name: &'static str, text: impl FnOnce() -> String) {
         self.first_error.get_or_insert_with(|| (name, text()));
     }
 
-    /// Whether every operation has ended with a reply or a status, so that none is left over.
+    /// Whether every error was a gRPC status, so that no operation can still be in flight.
     pub(crate) fn is_clean(&self) -> bool {
         let mut names = self.errors.keys();
         names.all(|name| self.statuses.contains_key(name))
@@ -100,8 +103,8 @@ impl Tally {
         &self.send_delay
     }
 
-    /// Operations in flight on average by Little's law: completions per second times their mean
-    /// service time. In a closed loop this is connections times window, or the loop was not full.
+    /// The mean number of operations in flight, by Little's law: throughput times mean service
+    /// time. A saturated closed loop gives its configured concurrency.
     pub(crate) fn in_flight_mean(&self, seconds: f64) -> f64 {
         self.completed as f64 / seconds * self.service.mean() / 1e9
     }

@@ -1,69 +1,73 @@
-//! One window without sockets and clock: when to send, what is in flight, and what came of it.
+//! The state machine of one measurement window, without I/O: decides when to send, and tracks
+//! operations in flight.
 //!
-//! The receiver never paces an open loop: every send has its time before the window begins, and
-//! what could not go then keeps that time and is late.
+//! In an open loop, every send is scheduled before the window begins. One that cannot start on time
+//! keeps its scheduled time, from which its latency is measured. So a slow server cannot hide its
+//! delay by slowing the generator down (coordinated omission).
 
 use crate::tally::Tally;
 
-/// How long after a window's end sends that are late may still go, in nanoseconds.
+/// How long after a window's end overdue sends may still start, in nanoseconds.
 pub(crate) const OVERRUN_NANOS_MAX: u64 = 2_000_000_000;
-/// How long the answers to the last sends are waited for, in nanoseconds.
+/// How long to wait for replies after the last send, in nanoseconds.
 pub(crate) const DRAIN_NANOS_MAX: u64 = 7_000_000_000;
 
-/// How long a send of an open plan may wait to leave together with the next ones, in nanoseconds.
-/// At high rates a system call a message would measure the generator; the wait is in the send delay.
-pub(crate) const GATHER_NANOS_MAX: u64 = 50_000;
+/// How long an open-loop send may wait to share a write with the next ones, in nanoseconds. At high
+/// rates, one system call per message would make the generator the bottleneck. The wait counts as
+/// send delay.
+pub(crate) const COALESCE_NANOS_MAX: u64 = 50_000;
 
-/// What to do next.
+/// The generator's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Send now what was intended for then.
+    /// Start the operation that was scheduled for `intended`.
     Send { intended: u64 },
-    /// Look again when something has arrived, and not later than then.
+    /// Wait for input, at most until this time.
     At(u64),
     /// Nothing more will be sent.
-    Over,
+    Done,
 }
 
-/// When sends are intended.
+/// The times at which a window's operations should start.
 #[derive(Debug)]
-pub(crate) enum Plan {
-    /// Whenever there is room.
+pub(crate) enum Schedule {
+    /// Closed loop: whenever the concurrency limit allows.
     Closed,
-    /// At these times after the begin, in order.
+    /// Open loop: at fixed times.
     Open {
-        /// Nanoseconds.
+        /// Ascending offsets from the window's start, in nanoseconds.
         times: Vec<u64>,
     },
 }
 
-/// The state of a window. Times are nanoseconds of one clock.
+/// One measurement window. Times are nanoseconds on the monotonic clock.
 #[derive(Debug)]
 pub(crate) struct Window {
     pub(crate) tally: Tally,
-    plan: Plan,
+    schedule: Schedule,
     begin: u64,
     end: u64,
-    /// How long after the end late sends may still go.
+    /// How long after `end` overdue sends may still start.
     overrun: u64,
     in_flight: usize,
     in_flight_max: usize,
-    /// After so many sends a closed plan is over.
+    /// The number of sends after which a closed loop ends.
     sends_max: u64,
-    /// Of an open plan's times: how many were sent, and how many the generator has turned to.
+    /// The number of scheduled operations sent. `attempted` also counts those deferred for lack of
+    /// capacity.
     sent: usize,
-    tried: usize,
-    /// When the last send went.
+    attempted: usize,
+    /// The time of the last send.
     sent_at: Option<u64>,
 }
 
 impl Window {
-    /// A window that begins now and in which at most `in_flight_max` operations of an open plan
-    /// are under way at once.
-    pub(crate) fn new(plan: Plan, now: u64, length: u64, in_flight_max: usize) -> Window {
+    /// Creates a window that starts at `now` and lasts `length`. `in_flight_max` limits only an
+    /// open loop.
+    pub(crate) fn new(schedule: Schedule, now: u64, length: u64, in_flight_max: usize) -> Window {
         Window {
-            tally: Tally::new(matches!(plan, Plan::Open { .. })),
-            plan,
+            tally: Tally::new(matches!(schedule, Schedule::Open { .. })),
+            schedule,
             begin: now,
             end: now + length,
             overrun: OVERRUN_NANOS_MAX,
@@ -71,17 +75,17 @@ impl Window {
             in_flight_max,
             sends_max: u64::MAX,
             sent: 0,
-            tried: 0,
+            attempted: 0,
             sent_at: None,
         }
     }
 
-    /// Gives up late sends at the window's end: a warm-up need not work off its backlog.
+    /// Drops overdue sends at the window's end, since a warm-up need not clear its backlog.
     pub(crate) fn without_overrun(self) -> Window {
         Window { overrun: 0, ..self }
     }
 
-    /// Ends a closed plan after so many sends.
+    /// Ends a closed loop after `sends_max` sends.
     pub(crate) fn with_sends_max(self, sends_max: u64) -> Window {
         Window { sends_max, ..self }
     }
@@ -91,83 +95,84 @@ impl Window {
     }
 
     pub(crate) fn next(&mut self, now: u64) -> Next {
-        let Plan::Open { times } = &self.plan else {
+        let Schedule::Open { times } = &self.schedule else {
             return self.next_closed(now);
         };
         let Some(offset) = times.get(self.sent) else {
-            return Next::Over;
+            return Next::Done;
         };
         let intended = self.begin + offset;
         if intended > now {
             Next::At(intended)
         } else if now > self.end + self.overrun {
-            Next::Over
+            Next::Done
         } else if self.in_flight >= self.in_flight_max {
-            self.held(now)
+            self.defer(now)
         } else {
-            self.gathering(intended, now)
+            self.coalesce_until(intended, now)
                 .map_or(Next::Send { intended }, Next::At)
         }
     }
 
-    /// Until when a send that is due waits for company, if it does.
-    fn gathering(&self, intended: u64, now: u64) -> Option<u64> {
+    /// The time until which a due send waits to be coalesced with later ones; `None` to send it
+    /// now.
+    fn coalesce_until(&self, intended: u64, now: u64) -> Option<u64> {
         let sent_at = self.sent_at.filter(|&sent_at| sent_at != now)?;
-        Some(sent_at.min(intended) + GATHER_NANOS_MAX).filter(|&until| now < until)
+        Some(sent_at.min(intended) + COALESCE_NANOS_MAX).filter(|&until| now < until)
     }
 
     fn next_closed(&self, now: u64) -> Next {
         if now < self.end && self.tally.sent < self.sends_max {
             Next::Send { intended: now }
         } else {
-            Next::Over
+            Next::Done
         }
     }
 
-    /// There was no room for a send: all that are due have met the cap.
-    pub(crate) fn held(&mut self, now: u64) -> Next {
-        let Plan::Open { times } = &self.plan else {
+    /// Handles a send that found no capacity: counts every send due by `now` as capped, once each.
+    pub(crate) fn defer(&mut self, now: u64) -> Next {
+        let Schedule::Open { times } = &self.schedule else {
             return Next::At(self.end);
         };
-        while let Some(intended) = times.get(self.tried).map(|offset| self.begin + offset)
+        while let Some(intended) = times.get(self.attempted).map(|offset| self.begin + offset)
             && intended <= now
         {
-            self.tally.tried(intended, now);
+            self.tally.attempted(intended, now);
             self.tally.capped += 1;
-            self.tried += 1;
+            self.attempted += 1;
         }
-        // The next one is tried when it is due, so that its delay is the generator's own.
-        let next = times.get(self.tried).map(|offset| self.begin + offset);
+        // Wake up when the next send is due, so that its send delay excludes the wait for capacity.
+        let next = times.get(self.attempted).map(|offset| self.begin + offset);
         Next::At(next.unwrap_or(self.end + self.overrun + 1))
     }
 
-    /// The send that was next has gone.
+    /// Records that the next operation was sent.
     pub(crate) fn sent(&mut self, intended: u64, now: u64) {
         self.tally.sent += 1;
         self.in_flight += 1;
         self.sent_at = Some(now);
-        if matches!(self.plan, Plan::Open { .. }) {
-            if self.tried == self.sent {
-                self.tally.tried(intended, now);
-                self.tried += 1;
+        if matches!(self.schedule, Schedule::Open { .. }) {
+            if self.attempted == self.sent {
+                self.tally.attempted(intended, now);
+                self.attempted += 1;
             }
             self.sent += 1;
         }
     }
 
-    /// An operation is done.
+    /// Records the latencies of a successful operation, and ends it.
     pub(crate) fn completed(&mut self, intended: u64, sent: u64, now: u64) {
         self.tally.completed(intended, sent, now);
         self.ended(1);
     }
 
-    /// Operations have failed.
+    /// Counts `count` operations as errors under `name`, and ends them.
     pub(crate) fn failed(&mut self, name: &'static str, count: u64) {
         self.tally.failed(name, count);
         self.ended(count);
     }
 
-    /// Operations are not in flight any more.
+    /// Removes `count` operations from those in flight.
     pub(crate) fn ended(&mut self, count: u64) {
         self.in_flight = self.in_flight.saturating_sub(count as usize);
     }
@@ -176,11 +181,11 @@ impl Window {
         self.in_flight
     }
 
-    /// Intended sends that have not gone.
+    /// The number of scheduled operations that were never sent.
     pub(crate) fn unsent(&self) -> u64 {
-        match &self.plan {
-            Plan::Closed => 0,
-            Plan::Open { times } => (times.len() - self.sent) as u64,
+        match &self.schedule {
+            Schedule::Closed => 0,
+            Schedule::Open { times } => (times.len() - self.sent) as u64,
         }
     }
 }
@@ -195,12 +200,12 @@ mod tests {
     const MS: u64 = 1_000_000;
     const SECOND: u64 = 1_000 * MS;
 
-    /// A server that takes `service` for each operation, in order, and stands still in `stopped`.
+    /// A simulated FIFO server that takes `service` per operation, and stalls during `stopped`.
     struct Server {
         service: u64,
         stopped: std::ops::Range<u64>,
         free_at: u64,
-        /// Intended, sent and done, in the order of done.
+        /// The scheduled, send and completion times of each operation, in order of completion.
         working: VecDeque<(u64, u64, u64)>,
     }
 
@@ -214,7 +219,7 @@ mod tests {
             }
         }
 
-        fn take(&mut self, intended: u64, now: u64) {
+        fn accept(&mut self, intended: u64, now: u64) {
             let mut begin = self.free_at.max(now);
             if self.stopped.contains(&begin) {
                 begin = self.stopped.end;
@@ -228,7 +233,7 @@ mod tests {
         }
     }
 
-    /// Runs a window against a server in virtual time; the generator looks up only at `wakes`.
+    /// Runs `window` against `server` in virtual time. The generator is stalled during `asleep`.
     fn simulate(window: &mut Window, server: &mut Server, asleep: &std::ops::Range<u64>) {
         let mut now = window.begin();
         loop {
@@ -238,12 +243,12 @@ mod tests {
             }
             let wait = match window.next(now) {
                 Next::Send { intended } => {
-                    server.take(intended, now);
+                    server.accept(intended, now);
                     window.sent(intended, now);
                     continue;
                 }
                 Next::At(at) => Some(at),
-                Next::Over => None,
+                Next::Done => None,
             };
             let Some(then) = [wait, server.next_done()].into_iter().flatten().min() else {
                 return;
@@ -259,17 +264,17 @@ mod tests {
     fn open(rate: f64, seconds: f64, in_flight_max: usize) -> Window {
         let times = intended(Arrivals::Poisson, rate, 7, seconds).unwrap();
         let length = (seconds * 1e9) as u64;
-        Window::new(Plan::Open { times }, SECOND, length, in_flight_max)
+        Window::new(Schedule::Open { times }, SECOND, length, in_flight_max)
     }
 
     #[test]
-    fn a_stopped_server_shows_in_response_and_hides_in_service() {
+    fn server_stall_raises_response_time_but_not_service_time() {
         let (seconds, stop) = (10.0, 1.4);
         let mut window = open(3_000.0, seconds, 64);
         let stopped = 4 * SECOND..4 * SECOND + (stop * 1e9) as u64;
         simulate(&mut window, &mut Server::new(100_000, stopped), &(0..0));
-        // A send intended u after the stop began waits for the rest of the stop and for what was
-        // intended before it: stop - u + 0.3 u. One in a hundred sends waits longer than this:
+        // At 30 % utilization, a send scheduled u after the stall began waits for the rest of the
+        // stall and for earlier sends: stop - u + 0.3 u. That gives this 99th percentile:
         let theory = stop - 0.01 * seconds * (1.0 - 0.3);
         let response = window.tally.response().value_at_quantile(0.99) as f64 / 1e9;
         assert!(
@@ -286,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_generator_that_sleeps_shows_in_send_delay() {
+    fn generator_stall_is_recorded_as_send_delay() {
         let mut window = open(3_000.0, 1.0, 64);
         let asleep = SECOND + 100 * MS..SECOND + 200 * MS;
         simulate(&mut window, &mut Server::new(1_000, 0..0), &asleep);
@@ -297,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn every_send_without_a_cap_is_its_delay_and_its_service() {
+    fn uncapped_response_time_is_send_delay_plus_service_time() {
         let mut window = open(1_000.0, 1.0, usize::MAX);
         simulate(&mut window, &mut Server::new(MS / 2, 0..0), &(0..0));
         let total =
@@ -308,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn the_receiver_does_not_pace_an_open_loop() {
+    fn slow_server_does_not_lower_the_open_loop_send_rate() {
         let (mut quick, mut slow) = (
             open(1_000.0, 2.0, usize::MAX),
             open(1_000.0, 2.0, usize::MAX),
@@ -316,13 +321,13 @@ mod tests {
         simulate(&mut quick, &mut Server::new(1_000, 0..0), &(0..0));
         simulate(&mut slow, &mut Server::new(3 * MS, 0..0), &(0..0));
         assert_eq!(quick.tally.sent, slow.tally.sent);
-        assert!(slow.tally.send_delay().max() <= GATHER_NANOS_MAX);
+        assert!(slow.tally.send_delay().max() <= COALESCE_NANOS_MAX);
     }
 
     #[test]
-    fn sends_that_are_due_soon_after_one_leave_together() {
+    fn sends_due_within_50_microseconds_are_coalesced() {
         let times = vec![0, 10_000, 20_000, 90_000];
-        let mut window = Window::new(Plan::Open { times }, SECOND, MS, 10);
+        let mut window = Window::new(Schedule::Open { times }, SECOND, MS, 10);
         let mut sends = Vec::new();
         let mut now = SECOND;
         loop {
@@ -332,22 +337,22 @@ mod tests {
                     sends.push((intended - SECOND, now - SECOND));
                 }
                 Next::At(at) => now = at,
-                Next::Over => break,
+                Next::Done => break,
             }
         }
-        let gathered = [
+        let coalesced = [
             (0, 0),
             (10_000, 50_000),
             (20_000, 50_000),
             (90_000, 100_000),
         ];
-        assert_eq!(sends, gathered);
+        assert_eq!(sends, coalesced);
     }
 
     #[test]
-    fn the_cap_holds_at_n_and_what_it_held_is_counted_once() {
+    fn in_flight_limit_defers_sends_and_counts_each_once() {
         let times = vec![0, 1, 2, 3];
-        let mut window = Window::new(Plan::Open { times }, 100, 10, 2);
+        let mut window = Window::new(Schedule::Open { times }, 100, 10, 2);
         for at in [100, 101] {
             assert_eq!(window.next(105), Next::Send { intended: at });
             window.sent(at, 105);
@@ -357,8 +362,8 @@ mod tests {
         }
         assert_eq!((window.tally.capped, window.in_flight()), (2, 2));
         window.completed(100, 105, 106);
-        assert_eq!(window.next(106), Next::At(102 + GATHER_NANOS_MAX));
-        let late = 102 + GATHER_NANOS_MAX;
+        assert_eq!(window.next(106), Next::At(102 + COALESCE_NANOS_MAX));
+        let late = 102 + COALESCE_NANOS_MAX;
         assert_eq!(window.next(late), Next::Send { intended: 102 });
         window.sent(102, late);
         assert_eq!(
@@ -369,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_never_answers_ends_the_window() {
+    fn open_loop_ends_even_if_the_server_never_replies() {
         let mut window = open(1_000.0, 1.0, 10);
         let mut now = window.begin();
         loop {
@@ -379,7 +384,7 @@ mod tests {
                     now
                 }
                 Next::At(at) => at,
-                Next::Over => break,
+                Next::Done => break,
             };
         }
         assert_eq!(now, window.begin() + SECOND + OVERRUN_NANOS_MAX + 1);
@@ -389,16 +394,16 @@ mod tests {
 
     #[test]
     fn a_closed_loop_obeys_littles_law() {
-        let mut window = Window::new(Plan::Closed, SECOND, SECOND, 0);
+        let mut window = Window::new(Schedule::Closed, SECOND, SECOND, 0);
         let mut server = Server::new(MS, 0..0);
         let mut now = SECOND;
-        let mut room = 8;
+        let mut free_slots = 8;
         loop {
             match window.next(now) {
-                Next::Send { intended } if room > 0 => {
-                    server.take(intended, now);
+                Next::Send { intended } if free_slots > 0 => {
+                    server.accept(intended, now);
                     window.sent(intended, now);
-                    room -= 1;
+                    free_slots -= 1;
                     continue;
                 }
                 _ => {}
@@ -407,7 +412,7 @@ mod tests {
                 break;
             };
             now = done;
-            room += 1;
+            free_slots += 1;
             window.completed(intended, sent, now);
         }
         let seconds = (now - SECOND) as f64 / 1e9;

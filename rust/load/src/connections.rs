@@ -1,19 +1,19 @@
-//! Connections of a window: dialled before it, and known by number.
+//! The connections of a measurement, which are established before it begins.
 
 use std::collections::HashMap;
 
 use ztransport_engine::{Batch, Engine, PeerEvent, PeerKey};
 
-use crate::host::Host;
+use crate::event_loop::EventLoop;
 use crate::names;
 use crate::pattern::Negotiated;
 use crate::spec::Target;
 
-/// Connections that are dialled at once: what one listener takes without refusing.
+/// Maximum concurrent dials, so that one listener accepts them all.
 const DIALS_AT_ONCE_MAX: usize = 64;
 
-/// The connections, by number, and whether they still take something new.
-pub(crate) struct Dialled {
+/// A set of connections, addressed by index, and whether each still accepts new operations.
+pub(crate) struct Connections {
     peers: Vec<PeerKey>,
     open: Vec<bool>,
     numbers: HashMap<PeerKey, u32>,
@@ -21,42 +21,51 @@ pub(crate) struct Dialled {
     pub(crate) negotiated: Option<Negotiated>,
 }
 
-impl Dialled {
+impl Connections {
     /// Dials `count` connections and waits until all of them are up.
-    pub(crate) fn dial(host: &mut Host, target: &Target, count: usize) -> Result<Dialled, String> {
-        let mut dialled = Dialled {
+    pub(crate) fn dial(
+        event_loop: &mut EventLoop,
+        target: &Target,
+        count: usize,
+    ) -> Result<Connections, String> {
+        let mut connections = Connections {
             peers: Vec::with_capacity(count),
             open: vec![true; count],
             numbers: HashMap::with_capacity(count),
             open_count: count,
             negotiated: None,
         };
-        while dialled.peers.len() < count {
-            let some = DIALS_AT_ONCE_MAX.min(count - dialled.peers.len());
-            dialled.dial_some(host, target, some)?;
+        while connections.peers.len() < count {
+            let batch_size = DIALS_AT_ONCE_MAX.min(count - connections.peers.len());
+            connections.dial_batch(event_loop, target, batch_size)?;
         }
-        let first = host.engine.peer_info(dialled.peers[0]);
-        dialled.negotiated = first.as_ref().and_then(Negotiated::of);
-        Ok(dialled)
+        let first = event_loop.engine.peer_info(connections.peers[0]);
+        connections.negotiated = first.as_ref().and_then(Negotiated::of);
+        Ok(connections)
     }
 
-    fn dial_some(&mut self, host: &mut Host, target: &Target, some: usize) -> Result<(), String> {
-        for _ in 0..some {
-            let peer = target.dial(&mut host.engine, host.node, self.peers.len());
+    fn dial_batch(
+        &mut self,
+        event_loop: &mut EventLoop,
+        target: &Target,
+        count: usize,
+    ) -> Result<(), String> {
+        for _ in 0..count {
+            let peer = target.dial(&mut event_loop.engine, event_loop.node, self.peers.len());
             let peer = peer.map_err(|error| error.to_string())?;
             self.numbers.insert(peer, self.peers.len() as u32);
             self.peers.push(peer);
         }
-        let mut missing = some;
+        let mut missing = count;
         let mut failure = None;
         while missing > 0 {
-            let again = host.turn(&mut |engine, batch| {
+            let again = event_loop.poll(&mut |engine, batch| {
                 missing -= newly_up(engine, batch, target, &mut failure);
             })?;
-            host.engine.flush();
+            event_loop.engine.flush();
             failure.take().map_or(Ok(()), Err)?;
             if missing > 0 && !again {
-                host.wait(None)?;
+                event_loop.wait(None)?;
             }
         }
         Ok(())
@@ -70,7 +79,7 @@ impl Dialled {
         self.peers[number as usize]
     }
 
-    /// The number of the connection a batch is of.
+    /// The index of the connection to `peer`, if it is in this set.
     pub(crate) fn number(&self, peer: PeerKey) -> Option<u32> {
         self.numbers.get(&peer).copied()
     }
@@ -83,7 +92,7 @@ impl Dialled {
         self.open_count > 0
     }
 
-    /// Sends nothing new there; returns whether something was until now.
+    /// Stops new operations on a connection. Returns whether it was still open.
     pub(crate) fn close(&mut self, number: u32) -> bool {
         let was_open = std::mem::replace(&mut self.open[number as usize], false);
         self.open_count -= usize::from(was_open);
@@ -91,7 +100,7 @@ impl Dialled {
     }
 }
 
-/// Counts the connections of a batch that are up, and tells a failure.
+/// Counts the `Up` events in `batch`, and stores any connection error in `failure`.
 fn newly_up(
     engine: &mut Engine,
     batch: &Batch,
@@ -99,10 +108,10 @@ fn newly_up(
     failure: &mut Option<String>,
 ) -> usize {
     let mut up = 0;
-    for notice in &batch.notices {
-        match notice {
+    for peer_event in &batch.notices {
+        match peer_event {
             PeerEvent::Up => up += 1,
-            PeerEvent::Resolve { .. } => engine.resolved(batch.peer, Ok(target.leads.clone())),
+            PeerEvent::Resolve { .. } => engine.resolved(batch.peer, Ok(target.addresses.clone())),
             PeerEvent::ConnectFailed { error, .. } => {
                 *failure = Some(format!("{}: {error}", names::failure(error.kind())));
             }

@@ -1,9 +1,9 @@
-//! The end of a wait as a descriptor, set once for each send.
+//! A timerfd that wakes the event loop for the next scheduled send.
 //!
-//! A time-out given with every wait would be set and taken back for every message that arrives
-//! before it. Where the kernel is a guest, each of these leaves it, for longer than a send takes.
-//! And a wait's time-out may be gathered with others that end within 50 microseconds of it, more
-//! than the gap between two sends; this is not.
+//! A timeout argument to `poll` would be worse in two ways. The kernel would arm and cancel a timer
+//! for every message that arrives first, and in a virtual machine each of those is a VM exit that
+//! takes longer than a send. Such timeouts are also subject to timer slack of 50 microseconds, more
+//! than the gap between two sends.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
@@ -14,41 +14,42 @@ use rustix::time::{
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-/// Readable from a time of [`now_nanos`](crate::clock::now_nanos) on.
-pub(crate) struct Alarm {
+/// A descriptor that becomes readable at a time on the [`now_nanos`](crate::clock::now_nanos)
+/// clock.
+pub(crate) struct Timer {
     descriptor: OwnedFd,
     at: Option<u64>,
 }
 
-impl Alarm {
-    pub(crate) fn new() -> Result<Alarm, String> {
+impl Timer {
+    pub(crate) fn new() -> Result<Timer, String> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let descriptor = timerfd_create(TimerfdClockId::Monotonic, flags)
             .map_err(|error| format!("the kernel gives no timer: {error}"))?;
-        Ok(Alarm {
+        Ok(Timer {
             descriptor,
             at: None,
         })
     }
 
-    /// Readable from then on, or never. Setting what is set already costs nothing.
+    /// Arms the timer for `at`, or disarms it for `None`. An unchanged value costs no system call.
     pub(crate) fn set(&mut self, at: Option<u64>) -> Result<(), String> {
         if self.at == at {
             return Ok(());
         }
-        let timer = Itimerspec {
+        let setting = Itimerspec {
             it_interval: time(0),
-            // A time of 0 would take the timer off.
+            // A time of 0 would disarm the timer.
             it_value: at.map_or(time(0), |at| time(at.max(1))),
         };
-        timerfd_settime(&self.descriptor, TimerfdTimerFlags::ABSTIME, &timer)
+        timerfd_settime(&self.descriptor, TimerfdTimerFlags::ABSTIME, &setting)
             .map_err(|error| format!("the kernel sets no timer: {error}"))?;
         self.at = at;
         Ok(())
     }
 }
 
-impl AsFd for Alarm {
+impl AsFd for Timer {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.descriptor.as_fd()
     }
@@ -68,27 +69,27 @@ mod tests {
     use super::*;
     use crate::clock::now_nanos;
 
-    fn is_readable(alarm: &Alarm) -> bool {
+    fn is_readable(timer: &Timer) -> bool {
         let now = time(0);
-        poll(&mut [PollFd::new(alarm, PollFlags::IN)], Some(&now)) == Ok(1)
+        poll(&mut [PollFd::new(timer, PollFlags::IN)], Some(&now)) == Ok(1)
     }
 
     #[test]
-    fn an_alarm_is_readable_from_its_time_on_and_until_it_is_set_anew() {
-        let mut alarm = Alarm::new().unwrap();
-        assert!(!is_readable(&alarm));
+    fn timer_is_readable_from_its_deadline_until_it_is_set_again() {
+        let mut timer = Timer::new().unwrap();
+        assert!(!is_readable(&timer));
         let past = now_nanos() - 1;
         for (at, readable) in [
             (Some(past), true),
             (Some(u64::MAX / 2), false),
             (Some(0), true),
         ] {
-            alarm.set(at).unwrap();
-            assert_eq!(is_readable(&alarm), readable, "{at:?}");
-            alarm.set(at).unwrap();
-            assert_eq!(is_readable(&alarm), readable, "{at:?} again");
+            timer.set(at).unwrap();
+            assert_eq!(is_readable(&timer), readable, "{at:?}");
+            timer.set(at).unwrap();
+            assert_eq!(is_readable(&timer), readable, "{at:?} again");
         }
-        alarm.set(None).unwrap();
-        assert!(!is_readable(&alarm));
+        timer.set(None).unwrap();
+        assert!(!is_readable(&timer));
     }
 }

@@ -1,4 +1,4 @@
-//! The smallest host loop: take a turn, flush, wait for the engine's descriptor.
+//! A minimal event loop for the engine: poll, flush, and wait on its descriptor.
 
 use std::sync::Arc;
 
@@ -8,26 +8,27 @@ use ztransport_engine::{Poll, spin};
 use ztransport_proto::Limits;
 use ztransport_tls as tls;
 
-use crate::alarm::Alarm;
+use crate::timer::Timer;
 
-/// Calls that one gRPC connection may have open: one generator stands for many clients.
+/// Maximum concurrent calls on one gRPC connection. It is high because one generator simulates many
+/// clients.
 pub(crate) const CALLS_MAX: u32 = 1 << 16;
 
-/// An engine with one node.
-pub(crate) struct Host {
+/// An engine with one node, and a timer to bound its waits.
+pub(crate) struct EventLoop {
     pub(crate) engine: Engine,
     pub(crate) node: NodeKey,
-    alarm: Alarm,
+    timer: Timer,
     batch: Batch,
 }
 
-impl Host {
+impl EventLoop {
     pub(crate) fn new(
         engine: EngineSettings,
         cluster: &str,
         tls: Option<Arc<tls::Material>>,
-    ) -> Result<Host, String> {
-        Host::with_limits(engine, cluster, tls, Limits::default())
+    ) -> Result<EventLoop, String> {
+        EventLoop::with_limits(engine, cluster, tls, Limits::default())
     }
 
     pub(crate) fn with_limits(
@@ -35,7 +36,7 @@ impl Host {
         cluster: &str,
         tls: Option<Arc<tls::Material>>,
         limits: Limits,
-    ) -> Result<Host, String> {
+    ) -> Result<EventLoop, String> {
         let mut engine = Engine::new(engine).map_err(|error| error.to_string())?;
         let settings = NodeSettings {
             cluster: cluster.to_owned(),
@@ -52,17 +53,17 @@ impl Host {
         let node = engine
             .open_node(settings)
             .map_err(|error| error.to_string())?;
-        Ok(Host {
+        Ok(EventLoop {
             engine,
             node,
-            alarm: Alarm::new()?,
+            timer: Timer::new()?,
             batch: Batch::new(),
         })
     }
 
-    /// Takes one turn and then waits for the next, unless there is more to do.
+    /// Runs one loop iteration, then blocks for input unless work remains.
     pub(crate) fn step(&mut self, work: &mut dyn FnMut(&mut Engine, &Batch)) -> Result<(), String> {
-        let again = self.turn(work)?;
+        let again = self.poll(work)?;
         self.engine.flush();
         if !again {
             self.wait(None)?;
@@ -70,8 +71,8 @@ impl Host {
         Ok(())
     }
 
-    /// Takes one turn without its flush; returns whether there is more to do.
-    pub(crate) fn turn(
+    /// Passes each ready batch of events to `work`, without flushing. Returns whether work remains.
+    pub(crate) fn poll(
         &mut self,
         work: &mut dyn FnMut(&mut Engine, &Batch),
     ) -> Result<bool, String> {
@@ -85,7 +86,8 @@ impl Host {
         }
     }
 
-    /// Waits until the engine has work, or until then; returns whether it has.
+    /// Blocks until the engine has work or the time `until` is reached. Returns whether it may have
+    /// work.
     pub(crate) fn wait(&mut self, until: Option<u64>) -> Result<bool, String> {
         let descriptor = self.engine.as_fd();
         if let Some(bound) = self.engine.spin_nanos()
@@ -93,10 +95,10 @@ impl Host {
         {
             return Ok(true);
         }
-        self.alarm.set(until)?;
+        self.timer.set(until)?;
         let mut watched = [
             PollFd::new(&descriptor, PollFlags::IN),
-            PollFd::new(&self.alarm, PollFlags::IN),
+            PollFd::new(&self.timer, PollFlags::IN),
         ];
         match poll(&mut watched, None) {
             Ok(_) => Ok(!watched[0].revents().is_empty()),
@@ -106,8 +108,8 @@ impl Host {
     }
 }
 
-impl Drop for Host {
-    /// Tells the peers: a socket that only closes looks like a crash to them.
+impl Drop for EventLoop {
+    /// Closes the node gracefully, because to peers a closed socket alone looks like a crash.
     fn drop(&mut self) {
         self.engine.close_node(self.node);
     }
