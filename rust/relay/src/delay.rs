@@ -1,4 +1,4 @@
-//! A line that gives back what was put in after a fixed time, and not earlier.
+//! A delay line that holds data for a fixed time, to emulate network latency.
 
 use std::collections::VecDeque;
 use std::hint;
@@ -11,74 +11,75 @@ use rustix::time::{
     timerfd_settime,
 };
 
-/// How long before its time a stretch is waited for awake: an idle processor of a virtual machine
-/// takes some 50 microseconds to answer a timer, which would be added to the delay.
-const AWAKE_BEFORE: Duration = Duration::from_micros(100);
+/// The last part of each delay, which is spent busy-waiting. An idle virtual CPU takes about 50
+/// microseconds to wake for a timer, which would add to the delay.
+const SPIN_BEFORE: Duration = Duration::from_micros(100);
 
-/// A stretch of one connection's stream; without bytes it is the stream's end.
+/// Bytes from the connection in `slot`. Empty `bytes` mark the end of its stream.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct Chunk {
     pub(crate) slot: usize,
-    pub(crate) serial: u64,
+    pub(crate) generation: u64,
     pub(crate) bytes: Vec<u8>,
 }
 
-/// First in, first out, each `delay` after it came in.
-pub(crate) struct Line {
+/// A FIFO queue that releases each chunk `delay` after it was added.
+pub(crate) struct DelayLine {
     delay: Duration,
-    held: VecDeque<(Instant, Held)>,
+    chunks: VecDeque<(Instant, Chunk)>,
     timer: OwnedFd,
 }
 
-impl Line {
-    pub(crate) fn new(delay: Duration) -> io::Result<Line> {
+impl DelayLine {
+    pub(crate) fn new(delay: Duration) -> io::Result<DelayLine> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
-        Ok(Line {
+        Ok(DelayLine {
             delay,
-            held: VecDeque::new(),
+            chunks: VecDeque::new(),
             timer: timerfd_create(TimerfdClockId::Monotonic, flags)?,
         })
     }
 
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(crate) fn is_disabled(&self) -> bool {
         self.delay.is_zero()
     }
 
-    pub(crate) fn put(&mut self, now: Instant, held: Held) -> io::Result<()> {
-        self.held.push_back((now + self.delay, held));
-        if self.held.len() == 1 {
+    pub(crate) fn put(&mut self, now: Instant, chunk: Chunk) -> io::Result<()> {
+        self.chunks.push_back((now + self.delay, chunk));
+        if self.chunks.len() == 1 {
             self.arm(now)?;
         }
         Ok(())
     }
 
-    /// Stays awake until the oldest stretch is due, if that is soon; returns the time.
+    /// Busy-waits for the oldest chunk if it is due within `SPIN_BEFORE`. Returns the current time.
     pub(crate) fn await_due(&self) -> Instant {
         let now = Instant::now();
-        match self.held.front() {
-            Some((at, _)) if *at <= now + AWAKE_BEFORE => awake_until(*at),
+        match self.chunks.front() {
+            Some((at, _)) if *at <= now + SPIN_BEFORE => spin_until(*at),
             _ => now,
         }
     }
 
-    /// The oldest stretch whose time has come.
-    pub(crate) fn pop_due(&mut self, now: Instant) -> Option<Held> {
-        let due = self.held.front().is_some_and(|(at, _)| *at <= now);
-        due.then(|| self.held.pop_front())
+    /// Removes the oldest chunk if it is due.
+    pub(crate) fn pop_due(&mut self, now: Instant) -> Option<Chunk> {
+        let due = self.chunks.front().is_some_and(|(at, _)| *at <= now);
+        due.then(|| self.chunks.pop_front())
             .flatten()
-            .map(|(_, held)| held)
+            .map(|(_, chunk)| chunk)
     }
 
-    /// Makes the descriptor readable shortly before the oldest stretch is due, if there is any.
+    /// Sets the timer to fire `SPIN_BEFORE` ahead of the oldest chunk's due time, or clears it if
+    /// the queue is empty.
     pub(crate) fn arm(&mut self, now: Instant) -> io::Result<()> {
-        let Some((at, _)) = self.held.front() else {
-            // It may have expired in between: then there is nothing to read.
+        let Some((at, _)) = self.chunks.front() else {
+            // Clear the timer's readiness. The read fails harmlessly if it has not fired.
             let _ = rustix::io::read(&self.timer, &mut [0; 8]);
             return Ok(());
         };
-        // A wait of zero would disarm it.
+        // A zero wait would disarm the timer.
         let wait = at
-            .saturating_duration_since(now + AWAKE_BEFORE)
+            .saturating_duration_since(now + SPIN_BEFORE)
             .max(Duration::from_nanos(1));
         let zero = Timespec {
             tv_sec: 0,
@@ -96,13 +97,13 @@ impl Line {
     }
 }
 
-impl AsFd for Line {
+impl AsFd for DelayLine {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.timer.as_fd()
     }
 }
 
-fn awake_until(at: Instant) -> Instant {
+fn spin_until(at: Instant) -> Instant {
     loop {
         let now = Instant::now();
         if now >= at {
@@ -116,39 +117,39 @@ fn awake_until(at: Instant) -> Instant {
 mod tests {
     use super::*;
 
-    fn held(slot: usize) -> Held {
-        Held {
+    fn chunk(slot: usize) -> Chunk {
+        Chunk {
             slot,
-            serial: 0,
+            generation: 0,
             bytes: vec![0],
         }
     }
 
     #[test]
-    fn nothing_leaves_before_its_time_and_the_order_stays() {
+    fn chunks_are_released_in_order_and_never_early() {
         let start = Instant::now();
-        let mut line = Line::new(Duration::from_micros(200)).unwrap();
-        line.put(start, held(1)).unwrap();
-        line.put(start + Duration::from_micros(50), held(2))
+        let mut line = DelayLine::new(Duration::from_micros(200)).unwrap();
+        line.put(start, chunk(1)).unwrap();
+        line.put(start + Duration::from_micros(50), chunk(2))
             .unwrap();
         assert_eq!(line.pop_due(start + Duration::from_micros(199)), None);
         let at = start + Duration::from_micros(200);
-        assert_eq!(line.pop_due(at), Some(held(1)));
+        assert_eq!(line.pop_due(at), Some(chunk(1)));
         assert_eq!(line.pop_due(at), None);
-        assert_eq!(line.pop_due(at + Duration::from_micros(50)), Some(held(2)));
+        assert_eq!(line.pop_due(at + Duration::from_micros(50)), Some(chunk(2)));
     }
 
     #[test]
-    fn what_is_due_soon_is_waited_for_awake_and_what_is_not_is_left_to_the_timer() {
-        let mut line = Line::new(Duration::from_micros(50)).unwrap();
+    fn await_due_spins_only_for_a_chunk_that_is_due_soon() {
+        let mut line = DelayLine::new(Duration::from_micros(50)).unwrap();
         let start = Instant::now();
-        line.put(start, held(1)).unwrap();
+        line.put(start, chunk(1)).unwrap();
         let due = line.await_due();
         assert!(due >= start + Duration::from_micros(50));
-        assert_eq!(line.pop_due(due), Some(held(1)));
+        assert_eq!(line.pop_due(due), Some(chunk(1)));
 
-        let mut line = Line::new(Duration::from_secs(3600)).unwrap();
-        line.put(Instant::now(), held(2)).unwrap();
+        let mut line = DelayLine::new(Duration::from_secs(3600)).unwrap();
+        line.put(Instant::now(), chunk(2)).unwrap();
         let now = line.await_due();
         assert_eq!(line.pop_due(now), None);
     }

@@ -1,24 +1,25 @@
-//! Two sides joined: what one receives the other sends.
+//! A relayed connection: two sockets, with backpressure between them.
 
 use std::io;
 
-use crate::side::{Arrived, Side};
+use crate::side::{ReadOutcome, Side};
 
-/// Bytes held for a side that takes nothing; above it the other side is not read.
+/// Maximum bytes buffered for one socket before the relay stops reading from the other.
 pub const HELD_BYTES_MAX: usize = 256 << 10;
-/// Bytes that are being delayed at once: the largest TCP send buffer that Linux has by default.
+/// Maximum bytes of one connection in the delay line. This is Linux's default limit for a TCP send
+/// buffer.
 const DELAYED_BYTES_MAX: usize = 4 << 20;
 
-/// Which of the two sides.
+/// One of the two sockets of a relayed connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
-    /// The one that dialled us.
+    /// The client's socket, which the relay accepted.
     Accepted,
-    /// The one we dialled.
+    /// The server's socket, which the relay dialled.
     Upstream,
 }
 
-/// What a side is watched for.
+/// The epoll events for which a socket is registered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Interest {
     pub(crate) readable: bool,
@@ -29,43 +30,44 @@ pub(crate) struct Interest {
 pub(crate) struct Pair {
     pub(crate) accepted: Side,
     pub(crate) upstream: Side,
-    /// Tells this pair from an earlier one in its slot.
-    pub(crate) serial: u64,
-    /// Bytes on their way upstream that are held back for the delay.
+    /// Distinguishes this connection from earlier ones in the same slab slot.
+    pub(crate) generation: u64,
+    /// Bytes of this connection in the delay line.
     pub(crate) delayed_bytes: usize,
     pub(crate) watched: [Interest; 2],
 }
 
 impl Pair {
-    pub(crate) fn new(accepted: Side, upstream: Side, serial: u64) -> Pair {
+    pub(crate) fn new(accepted: Side, upstream: Side, generation: u64) -> Pair {
         Pair {
             accepted,
             upstream,
-            serial,
+            generation,
             delayed_bytes: 0,
             watched: [Interest::default(); 2],
         }
     }
 
-    /// Reads one side into `plain` if the other has room; returns whether its stream has ended.
+    /// Reads from one socket into `plain`, unless backpressure has paused it. Returns whether its
+    /// stream has just ended.
     ///
-    /// A side that is hung up is read to its end in any case, and fails after it.
+    /// After a hang-up, the socket is read to its end regardless of backpressure, and then fails.
     pub(crate) fn receive(
         &mut self,
         from: End,
         is_hung_up: bool,
-        room: &mut [u8],
+        buffer: &mut [u8],
         plain: &mut Vec<u8>,
     ) -> io::Result<bool> {
         let is_wanted = self.watched[from as usize].readable || is_hung_up;
         let side = self.side(from);
-        if side.has_ended && is_hung_up && !side.is_over() {
+        if side.has_ended && is_hung_up && !side.is_closed() {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
         if side.has_ended || !is_wanted {
             return Ok(false);
         }
-        Ok(matches!(side.receive(room, plain)?, Arrived::End))
+        Ok(matches!(side.receive(buffer, plain)?, ReadOutcome::End))
     }
 
     pub(crate) fn side(&mut self, end: End) -> &mut Side {
@@ -75,7 +77,8 @@ impl Pair {
         }
     }
 
-    /// What each side is to be watched for now.
+    /// The events to poll each socket for. A socket is not read while the other one's buffer is
+    /// full.
     pub(crate) fn interests(&self) -> [Interest; 2] {
         let is_full = self.upstream.pending_bytes() >= HELD_BYTES_MAX
             || self.delayed_bytes >= DELAYED_BYTES_MAX;
@@ -92,8 +95,8 @@ impl Pair {
         ]
     }
 
-    pub(crate) fn is_over(&self) -> bool {
-        self.accepted.is_over() && self.upstream.is_over()
+    pub(crate) fn is_closed(&self) -> bool {
+        self.accepted.is_closed() && self.upstream.is_closed()
     }
 }
 
@@ -112,7 +115,7 @@ mod tests {
 
     use super::*;
 
-    /// A side and the peer that must stay open with it.
+    /// A connected `Side`, and its peer's socket, which the caller must keep open.
     fn side() -> (Side, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -121,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_side_that_takes_nothing_stops_the_reading_of_the_other() {
+    fn full_write_buffer_pauses_reading_from_the_other_side() {
         let ((accepted, _dialler), (upstream, _server)) = (side(), side());
         let mut pair = Pair::new(accepted, upstream, 1);
         assert!(pair.interests().iter().all(|side| side.readable));
@@ -133,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_delayed_is_bounded() {
+    fn reading_pauses_at_the_limit_of_delayed_bytes() {
         let ((accepted, _dialler), (upstream, _server)) = (side(), side());
         let mut pair = Pair::new(accepted, upstream, 1);
         pair.delayed_bytes = DELAYED_BYTES_MAX - 1;

@@ -1,4 +1,4 @@
-//! The loop: accept, dial, pass on.
+//! The relay's epoll loop: accepts clients, dials their upstreams and forwards bytes.
 
 use std::convert::Infallible;
 use std::io;
@@ -13,7 +13,7 @@ use slab::Slab;
 use socket2::{Domain, Socket, Type};
 use ztransport_tls as tls;
 
-use crate::delay::{Held, Line};
+use crate::delay::{Chunk, DelayLine};
 use crate::pair::{End, Interest, Pair};
 use crate::side::Side;
 
@@ -25,13 +25,14 @@ const TIMER: u64 = 3;
 const KIND_BITS: u32 = 2;
 const HUNG_UP: epoll::EventFlags = epoll::EventFlags::HUP.union(epoll::EventFlags::ERR);
 
-/// One listening address, where it leads, and the certificate with which TLS ends here.
+/// One forwarding rule: a listening address, its upstream, and optional TLS on either side.
 pub struct Leg {
-    /// Port 0 takes a free one.
+    /// The address to listen on. Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// Dialled once for each accepted connection.
+    /// The address that is dialled once for each accepted connection.
     pub upstream: SocketAddr,
-    /// `None` passes bytes on as they are.
+    /// The certificate for terminating clients' TLS. With `None`, their bytes are forwarded
+    /// unchanged.
     pub material: Option<Arc<tls::Material>>,
     /// TLS towards the upstream, and the name that its certificate must have.
     pub upstream_tls: Option<(Arc<tls::Material>, String)>,
@@ -42,20 +43,20 @@ pub struct Relay {
     epoll: OwnedFd,
     listeners: Vec<(TcpListener, Leg)>,
     pairs: Slab<Pair>,
-    line: Line,
-    serial: u64,
-    room: Vec<u8>,
+    line: DelayLine,
+    generation: u64,
+    buffer: Vec<u8>,
     plain: Vec<u8>,
 }
 
 impl Relay {
-    /// Listens on all legs. What goes upstream is held back for `delay`.
+    /// Binds the listener of every leg. Data towards upstreams will be delayed by `delay`.
     ///
     /// # Errors
-    /// Those of binding, and of the kernel's descriptors.
+    /// If an address cannot be bound, or the epoll or timer descriptor cannot be created.
     pub fn bind(legs: Vec<Leg>, delay: Duration) -> io::Result<Relay> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        let line = Line::new(delay)?;
+        let line = DelayLine::new(delay)?;
         let timer = epoll::EventData::new_u64(TIMER);
         epoll::add(&epoll, &line, timer, epoll::EventFlags::IN)?;
         let mut listeners = Vec::new();
@@ -70,8 +71,8 @@ impl Relay {
             listeners,
             pairs: Slab::new(),
             line,
-            serial: 0,
-            room: vec![0; READ_BYTES_MAX],
+            generation: 0,
+            buffer: vec![0; READ_BYTES_MAX],
             plain: Vec::new(),
         })
     }
@@ -79,16 +80,16 @@ impl Relay {
     /// The listening addresses, in the order of the legs.
     ///
     /// # Errors
-    /// Those of the kernel.
+    /// If the kernel cannot report a socket's address.
     pub fn addresses(&self) -> io::Result<Vec<SocketAddr>> {
         let each = self.listeners.iter();
         each.map(|(listener, _)| listener.local_addr()).collect()
     }
 
-    /// Relays until the kernel refuses something; a connection's own failure ends only it.
+    /// Runs the relay forever. A failure of an established connection closes only that connection.
     ///
     /// # Errors
-    /// Why it cannot go on.
+    /// If polling, accepting, starting a dial or setting the timer fails.
     pub fn run(&mut self) -> io::Result<Infallible> {
         loop {
             let mut events = [const { MaybeUninit::uninit() }; READY_MAX];
@@ -98,14 +99,14 @@ impl Relay {
                 Err(error) => return Err(error.into()),
             };
             for event in ready {
-                // The kernel's record is packed: its fields are copied out before they are used.
+                // The epoll event is a packed struct, so its fields must be copied before use.
                 let (data, flags) = (event.data, event.flags);
-                self.turn(data.u64(), flags.intersects(HUNG_UP))?;
+                self.dispatch(data.u64(), flags.intersects(HUNG_UP))?;
             }
         }
     }
 
-    fn turn(&mut self, source: u64, is_hung_up: bool) -> io::Result<()> {
+    fn dispatch(&mut self, source: u64, is_hung_up: bool) -> io::Result<()> {
         let slot = (source >> KIND_BITS) as usize;
         match source & TIMER {
             LISTENER => self.accept(slot),
@@ -125,7 +126,7 @@ impl Relay {
         let (listener, leg) = &self.listeners[index];
         let accepted = match listener.accept() {
             Ok((accepted, _)) => accepted,
-            Err(error) if is_the_peers(&error) => return Ok(()),
+            Err(error) if is_transient_accept_error(&error) => return Ok(()),
             Err(error) => return Err(error),
         };
         accepted.set_nonblocking(true)?;
@@ -135,8 +136,8 @@ impl Relay {
         let client = client.map(|(material, name)| tls::Filter::dial(material, name));
         let client = client.transpose().map_err(io::Error::other)?;
         let upstream = Side::new(dial(leg.upstream)?, client);
-        self.serial += 1;
-        let pair = Pair::new(Side::new(accepted, filter), upstream, self.serial);
+        self.generation += 1;
+        let pair = Pair::new(Side::new(accepted, filter), upstream, self.generation);
         let entry = self.pairs.vacant_entry();
         let slot = (entry.key() as u64) << KIND_BITS;
         let pair = entry.insert(pair);
@@ -153,54 +154,54 @@ impl Relay {
             epoll::EventData::new_u64(slot | 1),
             none,
         )?;
-        watch(&self.epoll, (slot >> KIND_BITS) as usize, pair)
+        update_interests(&self.epoll, (slot >> KIND_BITS) as usize, pair)
     }
 
-    /// Takes what one side has, and gives the other side what it has room for.
+    /// Handles one socket's readiness: flushes its output, then forwards or delays its input.
     fn relay(&mut self, slot: usize, end: End, is_hung_up: bool) -> io::Result<()> {
         let Some(pair) = self.pairs.get_mut(slot) else {
-            return Ok(()); // it ended earlier in this turn
+            return Ok(()); // closed by an earlier event of this batch
         };
         self.plain.clear();
-        let passed = pair.side(end).flush().and_then(|()| {
-            let ended = pair.receive(end, is_hung_up, &mut self.room, &mut self.plain)?;
-            if end == End::Accepted && !self.line.is_idle() {
-                return hold(&mut self.line, slot, pair, &self.plain, ended);
+        let result = pair.side(end).flush().and_then(|()| {
+            let ended = pair.receive(end, is_hung_up, &mut self.buffer, &mut self.plain)?;
+            if end == End::Accepted && !self.line.is_disabled() {
+                return delay_upstream(&mut self.line, slot, pair, &self.plain, ended);
             }
-            pass(pair, end.other(), &self.plain, ended)
+            forward(pair, end.other(), &self.plain, ended)
         });
-        self.settle(slot, &passed)
+        self.close_or_watch(slot, &result)
     }
 
-    /// Passes on what was held back long enough.
+    /// Forwards the delayed chunks that are due.
     fn release(&mut self) -> io::Result<()> {
         let now = self.line.await_due();
-        while let Some(held) = self.line.pop_due(now) {
-            let Some(pair) = self.pairs.get_mut(held.slot) else {
+        while let Some(chunk) = self.line.pop_due(now) {
+            let Some(pair) = self.pairs.get_mut(chunk.slot) else {
                 continue;
             };
-            if pair.serial != held.serial {
+            if pair.generation != chunk.generation {
                 continue;
             }
-            pair.delayed_bytes -= held.bytes.len();
-            let passed = pass(pair, End::Upstream, &held.bytes, held.bytes.is_empty());
-            self.settle(held.slot, &passed)?;
+            pair.delayed_bytes -= chunk.bytes.len();
+            let result = forward(pair, End::Upstream, &chunk.bytes, chunk.bytes.is_empty());
+            self.close_or_watch(chunk.slot, &result)?;
         }
         self.line.arm(now)
     }
 
-    /// Ends a pair that failed or is over, and watches it otherwise.
-    fn settle(&mut self, slot: usize, passed: &io::Result<()>) -> io::Result<()> {
+    /// Drops a connection that has failed or closed, or else updates its epoll registration.
+    fn close_or_watch(&mut self, slot: usize, result: &io::Result<()>) -> io::Result<()> {
         let pair = &mut self.pairs[slot];
-        if passed.is_err() || pair.is_over() {
+        if result.is_err() || pair.is_closed() {
             self.pairs.remove(slot);
             return Ok(());
         }
-        watch(&self.epoll, slot, pair)
+        update_interests(&self.epoll, slot, pair)
     }
 }
 
-fn pass(pair: &mut Pair, to: End, plain: &[u8], ended: bool) -> io::Result<()> {
+fn forward(pair: &mut Pair, to: End, plain: &[u8], ended: bool) -> io::Result<()> {
     let side = pair.side(to);
     if !plain.is_empty() {
         side.send(plain)?;
@@ -208,22 +209,22 @@ fn pass(pair: &mut Pair, to: End, plain: &[u8], ended: bool) -> io::Result<()> {
     if ended { side.end() } else { Ok(()) }
 }
 
-fn hold(
-    line: &mut Line,
+fn delay_upstream(
+    line: &mut DelayLine,
     slot: usize,
     pair: &mut Pair,
     plain: &[u8],
     ended: bool,
 ) -> io::Result<()> {
     let now = Instant::now();
-    let (serial, bytes) = (pair.serial, plain.to_vec());
+    let (generation, bytes) = (pair.generation, plain.to_vec());
     if !bytes.is_empty() {
         pair.delayed_bytes += bytes.len();
         line.put(
             now,
-            Held {
+            Chunk {
                 slot,
-                serial,
+                generation,
                 bytes,
             },
         )?;
@@ -232,9 +233,9 @@ fn hold(
         let bytes = Vec::new();
         line.put(
             now,
-            Held {
+            Chunk {
                 slot,
-                serial,
+                generation,
                 bytes,
             },
         )?;
@@ -242,11 +243,11 @@ fn hold(
     Ok(())
 }
 
-fn watch(epoll: &OwnedFd, slot: usize, pair: &mut Pair) -> io::Result<()> {
+fn update_interests(epoll: &OwnedFd, slot: usize, pair: &mut Pair) -> io::Result<()> {
     let wanted = pair.interests();
     for (index, side) in [&pair.accepted, &pair.upstream].into_iter().enumerate() {
-        if side.is_over() {
-            // It would be reported as hung up for ever; it may be gone from the set already.
+        if side.is_closed() {
+            // epoll would report its hang-up forever. It may have been removed already.
             let _ = epoll::delete(epoll, side);
         } else if wanted[index] != pair.watched[index] {
             let data = epoll::EventData::new_u64((slot as u64) << KIND_BITS | index as u64);
@@ -273,7 +274,7 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Begins a connection; the first write waits until it stands.
+/// Starts a non-blocking connect. Writes are buffered until it completes.
 fn dial(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
@@ -288,8 +289,8 @@ fn dial(address: SocketAddr) -> io::Result<TcpStream> {
     }
 }
 
-/// A connection that failed before it was accepted is its peer's affair.
-fn is_the_peers(error: &io::Error) -> bool {
+/// Whether an `accept` error concerns at most one connection, so that the relay continues.
+fn is_transient_accept_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted

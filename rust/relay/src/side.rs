@@ -1,4 +1,4 @@
-//! One socket of a relayed connection, in clear or behind TLS.
+//! One socket of a relayed connection, with or without TLS.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -6,25 +6,25 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 use ztransport_tls as tls;
 
-/// What arrives on a side.
-pub(crate) enum Arrived {
-    /// This many new bytes of plaintext, perhaps none.
+/// The outcome of one read from a socket.
+pub(crate) enum ReadOutcome {
+    /// Bytes were read. With TLS, they may have yielded no plaintext.
     Bytes,
-    /// Nothing now.
+    /// The read would block.
     Nothing,
-    /// The end of the stream.
+    /// The peer has closed its sending half.
     End,
 }
 
-/// A socket and what is still to be written to it.
+/// A socket with its pending output.
 pub(crate) struct Side {
     socket: TcpStream,
     filter: Option<Box<tls::Filter>>,
-    /// Bytes in clear that the socket had no room for.
+    /// Output that the socket has not accepted yet. With TLS, `filter` buffers it instead.
     waiting: Vec<u8>,
     written: usize,
     pub(crate) has_ended: bool,
-    /// The other side has ended: our FIN follows the last byte.
+    /// Whether to send FIN after the pending output, because the other socket's stream has ended.
     ending: bool,
     finished: bool,
 }
@@ -43,28 +43,32 @@ impl Side {
     }
 
     /// Reads once and appends the plaintext to `plain`.
-    pub(crate) fn receive(&mut self, room: &mut [u8], plain: &mut Vec<u8>) -> io::Result<Arrived> {
-        let count = match self.socket.read(room) {
+    pub(crate) fn receive(
+        &mut self,
+        buffer: &mut [u8],
+        plain: &mut Vec<u8>,
+    ) -> io::Result<ReadOutcome> {
+        let count = match self.socket.read(buffer) {
             Ok(0) => {
                 self.has_ended = true;
-                return Ok(Arrived::End);
+                return Ok(ReadOutcome::End);
             }
             Ok(count) => count,
-            Err(error) if is_momentary(&error) => return Ok(Arrived::Nothing),
+            Err(error) if is_transient(&error) => return Ok(ReadOutcome::Nothing),
             Err(error) => return Err(error),
         };
         match &mut self.filter {
-            None => plain.extend_from_slice(&room[..count]),
+            None => plain.extend_from_slice(&buffer[..count]),
             Some(filter) => {
-                let opened = filter.handle_input(&room[..count], plain);
-                self.flush()?; // handshake messages and alerts leave this way
+                let opened = filter.handle_input(&buffer[..count], plain);
+                self.flush()?; // sends handshake messages and alerts
                 opened.map_err(io::Error::other)?;
             }
         }
-        Ok(Arrived::Bytes)
+        Ok(ReadOutcome::Bytes)
     }
 
-    /// Writes `plain`, or keeps what the socket has no room for.
+    /// Writes `plain`, and buffers whatever the socket does not accept.
     pub(crate) fn send(&mut self, plain: &[u8]) -> io::Result<()> {
         if let Some(filter) = &mut self.filter {
             filter.seal(plain).map_err(io::Error::other)?;
@@ -81,12 +85,12 @@ impl Side {
 
     fn write_now(&mut self, plain: &[u8]) -> io::Result<usize> {
         match self.socket.write(plain) {
-            Err(error) if is_momentary(&error) => Ok(0),
+            Err(error) if is_transient(&error) => Ok(0),
             result => result,
         }
     }
 
-    /// Says that nothing more will be sent: TLS and the socket's stream end behind what waits.
+    /// Closes the sending half after the pending output, with `close_notify` under TLS.
     pub(crate) fn end(&mut self) -> io::Result<()> {
         self.ending = true;
         if let Some(filter) = &mut self.filter {
@@ -95,12 +99,12 @@ impl Side {
         self.flush()
     }
 
-    /// Writes what waits, as far as there is room.
+    /// Writes pending output until the socket would block, and then a pending FIN.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         while self.pending_bytes() > 0 {
             match self.write_once() {
                 Ok(_) => {}
-                Err(error) if is_momentary(&error) => return Ok(()),
+                Err(error) if is_transient(&error) => return Ok(()),
                 Err(error) => return Err(error),
             }
         }
@@ -123,7 +127,7 @@ impl Side {
         Ok(())
     }
 
-    /// Bytes that wait for room in the socket.
+    /// Bytes that wait to be written to the socket.
     pub(crate) fn pending_bytes(&self) -> usize {
         match &self.filter {
             Some(filter) => filter.pending_bytes(),
@@ -131,8 +135,8 @@ impl Side {
         }
     }
 
-    /// Whether nothing can come or go any more.
-    pub(crate) fn is_over(&self) -> bool {
+    /// Whether both directions are closed.
+    pub(crate) fn is_closed(&self) -> bool {
         self.has_ended && self.finished
     }
 }
@@ -143,8 +147,8 @@ impl AsFd for Side {
     }
 }
 
-/// A connection that is still being made reads and writes as a full one does.
-fn is_momentary(error: &io::Error) -> bool {
+/// Whether the operation should be retried later. That includes a socket that is still connecting.
+fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted | io::ErrorKind::NotConnected

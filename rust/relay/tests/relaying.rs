@@ -1,5 +1,5 @@
-//! Bytes come through in order, ends come through after them, and a failure ends one connection.
-#![allow(clippy::unwrap_used)] // A test says what failed by panicking.
+//! The relay over loopback sockets: forwarding, delay, failures and TLS termination.
+#![allow(clippy::unwrap_used)] // Helpers outside `#[test]` functions may unwrap too.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -12,7 +12,7 @@ use ztransport_tls as tls;
 const LOOPBACK: &str = "127.0.0.1:0";
 const DELAY: Duration = Duration::from_millis(2);
 
-/// Starts a relay in a thread that ends with the process; returns its address and the upstream.
+/// Starts a relay in a detached thread. Returns its address and the upstream's listener.
 fn relay(delay: Duration) -> (SocketAddr, TcpListener) {
     relay_with(delay, None)
 }
@@ -39,17 +39,17 @@ fn pattern(size: usize) -> Vec<u8> {
 }
 
 #[test]
-fn both_directions_arrive_whole_and_then_end() {
+fn data_and_end_of_stream_are_forwarded_in_both_directions() {
     for delay in [Duration::ZERO, DELAY] {
         let (address, upstream) = relay(delay);
         let sent = pattern(5 * HELD_BYTES_MAX + 17);
         let expected = sent.clone();
         let server = thread::spawn(move || {
             let (mut socket, _) = upstream.accept().unwrap();
-            let mut heard = Vec::new();
-            socket.read_to_end(&mut heard).unwrap();
-            socket.write_all(&heard).unwrap();
-            heard
+            let mut received = Vec::new();
+            socket.read_to_end(&mut received).unwrap();
+            socket.write_all(&received).unwrap();
+            received
         });
         let mut client = TcpStream::connect(address).unwrap();
         client.write_all(&sent).unwrap();
@@ -73,7 +73,7 @@ fn nothing_goes_upstream_before_the_delay() {
 }
 
 #[test]
-fn a_reset_on_one_side_ends_the_other() {
+fn upstream_reset_closes_the_client_connection() {
     let (address, upstream) = relay(Duration::ZERO);
     let mut client = TcpStream::connect(address).unwrap();
     let (server, _) = upstream.accept().unwrap();
@@ -85,7 +85,7 @@ fn a_reset_on_one_side_ends_the_other() {
 }
 
 #[test]
-fn an_upstream_that_is_not_there_ends_the_connection_and_not_the_relay() {
+fn unreachable_upstream_closes_the_client_but_the_relay_continues() {
     let (address, upstream) = relay(Duration::ZERO);
     let gone = upstream.local_addr().unwrap();
     drop(upstream);
@@ -118,24 +118,24 @@ fn tls_ends_at_the_relay_and_the_upstream_sees_plaintext() {
     filter.seal(b"hidden").unwrap();
     let mut client = TcpStream::connect(address).unwrap();
     let (mut server, _) = upstream.accept().unwrap();
-    let (mut plain, mut room) = (Vec::new(), [0; 4096]);
+    let (mut plain, mut buffer) = (Vec::new(), [0; 4096]);
     while filter.is_handshaking() {
         while filter.pending_bytes() > 0 {
             filter.write_to(&mut client).unwrap();
         }
-        let count = client.read(&mut room).unwrap();
-        filter.handle_input(&room[..count], &mut plain).unwrap();
+        let count = client.read(&mut buffer).unwrap();
+        filter.handle_input(&buffer[..count], &mut plain).unwrap();
     }
     while filter.pending_bytes() > 0 {
         filter.write_to(&mut client).unwrap();
     }
-    let mut heard = [0; 6];
-    server.read_exact(&mut heard).unwrap();
-    assert_eq!(&heard, b"hidden");
+    let mut received = [0; 6];
+    server.read_exact(&mut received).unwrap();
+    assert_eq!(&received, b"hidden");
     server.write_all(b"answer").unwrap();
     while plain.len() < 6 {
-        let count = client.read(&mut room).unwrap();
-        filter.handle_input(&room[..count], &mut plain).unwrap();
+        let count = client.read(&mut buffer).unwrap();
+        filter.handle_input(&buffer[..count], &mut plain).unwrap();
     }
     assert_eq!(plain, b"answer");
 }
