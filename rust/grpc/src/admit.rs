@@ -5,26 +5,18 @@ use std::task::Waker;
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
-use http::header::CONTENT_TYPE;
-use http::request::Parts;
-use http::{HeaderValue, StatusCode};
 use ztransport_proto::event::{Event, Payload};
-use ztransport_proto::limits::SUBJECT_NAME_BYTES_MAX;
-use ztransport_proto::time::Time;
 
-use crate::call::{Call, Check, Stage};
-use crate::connection::{Connection, Http, calls_max};
+use crate::call::{Call, Stage};
+use crate::connection::{Connection, Http};
 use crate::counters::Method;
-use crate::limits::{BUSY_STALLS_MAX, REROUTE_INTERVAL_MS};
-use crate::message::Reader;
+use crate::limits::{REROUTE_INTERVAL_MS, calls_max};
 use crate::metadata;
-use crate::policy::Policy;
 use crate::request::Request;
-use crate::response::{self, GRPC_ENCODING, Response};
+use crate::request_head::{check_http, method_of, read_head, refuse_with_remedy};
+use crate::response::{self, Response};
 use crate::server::{Kind, Route};
-use crate::status::{
-    ABORTED, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, Status, UNAVAILABLE, UNIMPLEMENTED,
-};
+use crate::status::{RESOURCE_EXHAUSTED, Status, UNAVAILABLE, UNIMPLEMENTED};
 
 /// The health check method. It bypasses the queue: its responses are tiny, so it need not wait for
 /// a client that reads other responses slowly.
@@ -81,7 +73,7 @@ impl Connection {
         }
     }
 
-    fn route(&mut self, id: u32, events: &mut Vec<Event>) {
+    pub(crate) fn route(&mut self, id: u32, events: &mut Vec<Event>) {
         let Some(call) = self.calls.get_mut(&id) else {
             return;
         };
@@ -241,130 +233,4 @@ impl Connection {
             (windows.connection, self.is_dirty) = (connection, true);
         }
     }
-
-    fn schedule(&mut self, id: u32, at: Time) {
-        let calls = &self.calls;
-        let is_live = |id| calls.contains_key(&(id as u32));
-        self.deadlines.push(at, id.into(), 2 * calls.len(), is_live);
-    }
-
-    /// Schedules a check of the call's route or progress, unless one is pending.
-    fn schedule_check(&mut self, id: u32, millis: u64) {
-        if let Some(call) = self.calls.get_mut(&id).filter(|call| call.check.is_none()) {
-            let at = self.now.after_millis(millis);
-            call.check = Some(Check {
-                at,
-                call_bytes: call.request.received,
-                connection_bytes: self.statistics.received.wire_bytes,
-            });
-            self.schedule(id, at);
-        }
-    }
-
-    /// Handles a call's timer: expires it, retries its routing, or aborts a stalled upload. Uploads
-    /// are not checked if the event loop itself `was_stalled`.
-    pub(crate) fn handle_call_timer(
-        &mut self,
-        id: u32,
-        was_stalled: bool,
-        events: &mut Vec<Event>,
-    ) {
-        let Some(call) = self.calls.get_mut(&id) else {
-            return;
-        };
-        if call.deadline.is_some_and(|at| at <= self.now) {
-            let text = match call.stage == Stage::Queued || call.request.is_queued() {
-                true => {
-                    "the deadline passed in the queue: see connection_bytes_max and streams_max"
-                }
-                // Use the wording of grpcio's client, whose own timer races with this one.
-                false => "Deadline Exceeded",
-            };
-            let status = Status::new(DEADLINE_EXCEEDED, text);
-            return self.abort(id, &status, events);
-        }
-        let Some(check) = call.check.take_if(|check| check.at <= self.now) else {
-            return;
-        };
-        if call.stage == Stage::Unrouted {
-            self.route(id, events);
-        } else if !was_stalled && self.has_stalled(id, check) {
-            let text =
-                "the message of the call came too slowly: see the server's assembly_grace_ms";
-            self.abort(id, &Status::new(ABORTED, text), events);
-        }
-        self.advance(id, events);
-    }
-
-    /// Whether a call's message has arrived below its share of the connection's minimum rate since
-    /// the last check. A stream may pause inside a message while no other call waits for memory.
-    fn has_stalled(&mut self, id: u32, since: Check) -> bool {
-        let (Some(call), limits) = (self.calls.get_mut(&id), &self.settings.limits) else {
-            return false;
-        };
-        let rate = u64::from(limits.assembly_bytes_per_second_min);
-        let expected = rate * u64::from(limits.assembly_grace_ms) / 1_000;
-        let share = expected / self.memory.windows.receiving.max(1);
-        let is_expected = match call.is_stream {
-            true => call.request.is_arriving() && self.memory.admission.has_waiting(),
-            false => call.stage == Stage::Arriving && !call.request.is_queued(),
-        };
-        let is_slow = is_expected && call.request.received - since.call_bytes <= share;
-        let is_busy = self.statistics.received.wire_bytes - since.connection_bytes > expected;
-        call.stalls = if is_slow { call.stalls + 1 } else { 0 };
-        is_slow && (!is_busy || call.stalls >= BUSY_STALLS_MAX)
-    }
-}
-
-/// Refuses a non-gRPC request with an explanation in the body, which REST clients show to their
-/// users.
-fn refuse_with_remedy(respond: &mut SendResponse<Bytes>, status: StatusCode) {
-    const REMEDY: &[u8] = b"This port serves only gRPC, not REST: switch the client to gRPC. \
-        In Camunda's Java client, that is preferRestOverGrpc(false).\n";
-    let mut response = http::Response::new(());
-    *response.status_mut() = status;
-    let plain = HeaderValue::from_static("text/plain");
-    response.headers_mut().insert(CONTENT_TYPE, plain);
-    if let Ok(mut body) = respond.send_response(response, false) {
-        let _ = body.send_data(Bytes::from_static(REMEDY), true);
-    }
-}
-
-/// Checks that the request is a gRPC POST. `application/grpc-web` is rejected.
-fn check_http(head: &Parts) -> Result<(), StatusCode> {
-    let content = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
-    let suffix = content.and_then(|content| content.strip_prefix(b"application/grpc"));
-    match suffix {
-        _ if head.method != http::Method::POST => Err(StatusCode::METHOD_NOT_ALLOWED),
-        Some([] | [b'+' | b';', ..]) => Ok(()),
-        _ => Err(StatusCode::UNSUPPORTED_MEDIA_TYPE),
-    }
-}
-
-/// The subject of a request: its path without the leading slash. `None` if the path is not
-/// canonical, or is under `zt/`, which is reserved for cluster nodes.
-fn method_of(head: &Parts) -> Option<&str> {
-    let method = head.uri.path().strip_prefix('/')?;
-    let is_valid = (1..=SUBJECT_NAME_BYTES_MAX).contains(&method.len())
-        && head.uri.query().is_none()
-        && !method.starts_with('/')
-        && !method.starts_with("zt/");
-    is_valid.then_some(method)
-}
-
-/// Validates the gRPC request headers. Returns the call's message reader and deadline.
-fn read_head(
-    head: &Parts,
-    method: Option<&str>,
-    policy: &Policy,
-    now: Time,
-) -> Result<(Reader, Option<Time>), Status> {
-    if method.is_none() {
-        return Err(Status::new(UNIMPLEMENTED, "no method has this path"));
-    }
-    policy.check_metadata(&head.headers)?;
-    let encoding = head.headers.get(GRPC_ENCODING).map(HeaderValue::as_bytes);
-    policy.check_encoding(encoding)?;
-    let reader = Reader::new(encoding)?;
-    Ok((reader, metadata::deadline(&head.headers, now)?))
 }

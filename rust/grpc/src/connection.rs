@@ -13,9 +13,7 @@ use ztransport_proto::deadlines::Deadlines;
 use ztransport_proto::error::{Error, Reason};
 use ztransport_proto::event::{Event, Payload};
 use ztransport_proto::fault::FaultCode;
-use ztransport_proto::flow_control::request_slots;
 use ztransport_proto::hello::{Hello, Settings};
-use ztransport_proto::limits::Limits;
 use ztransport_proto::statistics::Statistics;
 use ztransport_proto::time::Time;
 
@@ -23,7 +21,7 @@ use crate::call::{Backlog, Call, Stage};
 use crate::counters::Method;
 use crate::frames::FrameScanner;
 use crate::guard::Guard;
-use crate::limits::{DATA_OVERHEAD_BYTES_MAX, DEADLINE_SLACK_MS};
+use crate::limits::{DATA_OVERHEAD_BYTES_MAX, DEADLINE_SLACK_MS, calls_max};
 use crate::names::Names;
 use crate::pipe::{Pipe, Woken};
 use crate::policy::Policy;
@@ -384,6 +382,15 @@ impl Connection {
         }
     }
 
+    /// Discards unread input, and ends the connection with a GOAWAY that fails all its calls.
+    pub(crate) fn end_abruptly(&mut self, reason: Http2Reason) {
+        self.is_dirty = true;
+        self.pipe.buffers().input.clear();
+        if let Http::Open(http) = &mut self.http {
+            http.abrupt_shutdown(reason);
+        }
+    }
+
     /// Records a sent status for the statistics and the per-method counters.
     pub(crate) fn count(&mut self, method: Method, status: &Status, started_at: Time) {
         if status.code != OK {
@@ -414,12 +421,6 @@ impl Drop for Connection {
         }
         self.flush_counters(self.now);
     }
-}
-
-/// Maximum concurrent calls on one connection. It covers unary calls and streams together, because
-/// HTTP/2 does not distinguish them.
-pub(crate) fn calls_max(limits: &Limits) -> u32 {
-    (request_slots(limits.request_window_count) + limits.streams_max).max(limits.grpc_calls_max)
 }
 
 fn connection_error(error: &h2::Error) -> Error {

@@ -48,20 +48,25 @@
 // This crate is sans-I/O. clippy.toml lists the banned clock, socket and thread APIs.
 #![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 
-// Import order: a module may name only modules before its own.
+// Import order: a module may import only those before it.
 //
 //   limits, status, metadata, message, policy, pipe, hpack, frames, names, flow_control, counters,
-//   server, request, response, call, connection (admit, guard and codec add methods to its type), client
+//   server, request, response, request_head, call, guard, connection, client
+//
+// admit, call_timers, flood, keepalive and codec add methods to the server's `Connection`.
 mod admit;
 mod call;
+mod call_timers;
 mod client;
 mod codec;
 mod connection;
 mod counters;
+mod flood;
 mod flow_control;
 mod frames;
 mod guard;
 mod hpack;
+mod keepalive;
 mod limits;
 mod message;
 mod metadata;
@@ -69,6 +74,7 @@ mod names;
 mod pipe;
 mod policy;
 mod request;
+mod request_head;
 mod response;
 mod server;
 mod status;

@@ -1,4 +1,7 @@
-//! Fixed limits. The configurable ones are in `ztransport_proto::Limits`.
+//! Fixed limits, and one that is derived from a node's configurable [`Limits`].
+
+use ztransport_proto::flow_control::request_slots;
+use ztransport_proto::limits::Limits;
 
 /// Maximum size of a request's headers, counting 32 extra bytes per field (RFC 9113 section 6.5.2).
 /// Tokens of identity providers need several KiB.
@@ -61,3 +64,9 @@ pub(crate) const CLIENT_CALLS_RESET_MAX: usize = 4_096;
 pub(crate) const WAITING_PROBE_INTERVAL_MS: u64 = 1_000;
 /// Size of a gRPC message's prefix: the compressed flag and the length.
 pub(crate) const PREFIX_BYTES: usize = 5;
+
+/// Maximum concurrent calls on one connection. It covers unary calls and streams together, because
+/// HTTP/2 does not distinguish them.
+pub(crate) fn calls_max(limits: &Limits) -> u32 {
+    (request_slots(limits.request_window_count) + limits.streams_max).max(limits.grpc_calls_max)
+}

@@ -17,13 +17,13 @@ use ztransport_proto::limits::Limits;
 use ztransport_proto::statistics::Statistics;
 use ztransport_proto::time::Time;
 
-use super::Target;
 use super::backoff::RefusalBackoff;
 use super::call::{Call, ReceiveContext};
 use super::headers;
 use super::liveness::Liveness;
 use super::outcome::Fault;
 use super::settings::ServerSettings;
+use super::target::Target;
 use crate::limits::{
     CLIENT_CALLS_RESET_MAX, CLIENT_WINDOW_BYTES_MIN, RESPONSE_HEADER_LIST_BYTES_MAX,
     UNARY_WINDOW_BYTES, WINDOW_BYTES_MAX,

@@ -1,0 +1,84 @@
+//! The timers of a server's calls: deadlines, routing retries and stalled uploads.
+
+use ztransport_proto::event::Event;
+use ztransport_proto::time::Time;
+
+use crate::call::{Check, Stage};
+use crate::connection::Connection;
+use crate::limits::BUSY_STALLS_MAX;
+use crate::status::{ABORTED, DEADLINE_EXCEEDED, Status};
+
+impl Connection {
+    pub(crate) fn schedule(&mut self, id: u32, at: Time) {
+        let calls = &self.calls;
+        let is_live = |id| calls.contains_key(&(id as u32));
+        self.deadlines.push(at, id.into(), 2 * calls.len(), is_live);
+    }
+
+    /// Schedules a check of the call's route or progress, unless one is pending.
+    pub(crate) fn schedule_check(&mut self, id: u32, millis: u64) {
+        if let Some(call) = self.calls.get_mut(&id).filter(|call| call.check.is_none()) {
+            let at = self.now.after_millis(millis);
+            call.check = Some(Check {
+                at,
+                call_bytes: call.request.received,
+                connection_bytes: self.statistics.received.wire_bytes,
+            });
+            self.schedule(id, at);
+        }
+    }
+
+    /// Handles a call's timer: expires it, retries its routing, or aborts a stalled upload. Uploads
+    /// are not checked if the event loop itself `was_stalled`.
+    pub(crate) fn handle_call_timer(
+        &mut self,
+        id: u32,
+        was_stalled: bool,
+        events: &mut Vec<Event>,
+    ) {
+        let Some(call) = self.calls.get_mut(&id) else {
+            return;
+        };
+        if call.deadline.is_some_and(|at| at <= self.now) {
+            let text = match call.stage == Stage::Queued || call.request.is_queued() {
+                true => {
+                    "the deadline passed in the queue: see connection_bytes_max and streams_max"
+                }
+                // Use the wording of grpcio's client, whose own timer races with this one.
+                false => "Deadline Exceeded",
+            };
+            let status = Status::new(DEADLINE_EXCEEDED, text);
+            return self.abort(id, &status, events);
+        }
+        let Some(check) = call.check.take_if(|check| check.at <= self.now) else {
+            return;
+        };
+        if call.stage == Stage::Unrouted {
+            self.route(id, events);
+        } else if !was_stalled && self.has_stalled(id, check) {
+            let text =
+                "the message of the call came too slowly: see the server's assembly_grace_ms";
+            self.abort(id, &Status::new(ABORTED, text), events);
+        }
+        self.advance(id, events);
+    }
+
+    /// Whether a call's message has arrived below its share of the connection's minimum rate since
+    /// the last check. A stream may pause inside a message while no other call waits for memory.
+    fn has_stalled(&mut self, id: u32, since: Check) -> bool {
+        let (Some(call), limits) = (self.calls.get_mut(&id), &self.settings.limits) else {
+            return false;
+        };
+        let rate = u64::from(limits.assembly_bytes_per_second_min);
+        let expected = rate * u64::from(limits.assembly_grace_ms) / 1_000;
+        let share = expected / self.memory.windows.receiving.max(1);
+        let is_expected = match call.is_stream {
+            true => call.request.is_arriving() && self.memory.admission.has_waiting(),
+            false => call.stage == Stage::Arriving && !call.request.is_queued(),
+        };
+        let is_slow = is_expected && call.request.received - since.call_bytes <= share;
+        let is_busy = self.statistics.received.wire_bytes - since.connection_bytes > expected;
+        call.stalls = if is_slow { call.stalls + 1 } else { 0 };
+        is_slow && (!is_busy || call.stalls >= BUSY_STALLS_MAX)
+    }
+}
