@@ -1,6 +1,8 @@
 //! The payloads to send in a measurement window, in order.
 
 use bytes::{Buf, Bytes};
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{Rng, SeedableRng};
 
 /// A sequence of payloads and a position in it.
 #[derive(Debug)]
@@ -66,6 +68,14 @@ impl Bodies {
             self.next = 0;
         }
     }
+}
+
+/// An incompressible payload of length `bytes`. It is seeded by its length, so every run sends the
+/// same.
+pub(crate) fn random_bytes(bytes: usize) -> Bytes {
+    let mut payload = vec![0; bytes];
+    Xoshiro256PlusPlus::seed_from_u64(bytes as u64).fill_bytes(&mut payload);
+    payload.into()
 }
 
 #[cfg(test)]

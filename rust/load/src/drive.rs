@@ -1,19 +1,18 @@
 //! The `drive` command, a client with fixed workloads: a closed loop of requests, or one-way
 //! messages as fast as flow control allows.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use ztransport_engine::{Batch, DialOptions, Engine, PeerEvent, PeerKey};
-use ztransport_proto::event::{Body, Event};
-use ztransport_proto::limits::FRAGMENT_BYTES_MAX;
+use ztransport_proto::event::Event;
 
 use crate::clock::cpu_micros;
 use crate::event_loop::EventLoop;
 use crate::options::{CLUSTER, Options};
+use crate::pattern::{CALL_TIMEOUT, body};
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const LATENCY_NANOS_MAX: u64 = 60_000_000_000;
 
 /// The message size and concurrency of a named workload.
@@ -146,16 +145,6 @@ impl Driver {
         while engine.send(peer, "log", body(&self.payload), &[]).is_ok() {
             self.count += 1;
         }
-    }
-}
-
-/// Wraps `payload` for sending. The engine copies a small one at once, and keeps a reference to a
-/// large one while it sends the fragments.
-fn body(payload: &Bytes) -> Body<'_> {
-    if payload.len() <= FRAGMENT_BYTES_MAX {
-        Body::Borrowed(payload)
-    } else {
-        Body::Owned(payload.clone())
     }
 }
 

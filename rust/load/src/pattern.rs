@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::rngs::Xoshiro256PlusPlus;
-use rand::{Rng, SeedableRng};
 use ztransport_engine::{Batch, Engine, PeerInfo, PeerKey};
 use ztransport_proto::event::Body;
 use ztransport_proto::fault::FaultCode;
@@ -146,17 +144,9 @@ impl RequestTemplate {
     }
 }
 
-/// An incompressible payload of length `bytes`. It is seeded by its length, so every run sends the
-/// same.
-pub(crate) fn random_bytes(bytes: usize) -> Bytes {
-    let mut payload = vec![0; bytes];
-    Xoshiro256PlusPlus::seed_from_u64(bytes as u64).fill_bytes(&mut payload);
-    payload.into()
-}
-
 /// Wraps `payload` for sending. The engine copies a small one at once, and keeps a reference to a
 /// large one while it sends the fragments.
-fn body(payload: &Bytes) -> Body<'_> {
+pub(crate) fn body(payload: &Bytes) -> Body<'_> {
     if payload.len() <= FRAGMENT_BYTES_MAX {
         Body::Borrowed(payload)
     } else {

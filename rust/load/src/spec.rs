@@ -10,8 +10,7 @@ use ztransport_engine::{DialOptions, Engine, Failure, NodeKey, PeerKey, Protocol
 use ztransport_proto::metadata;
 use ztransport_tls as tls;
 
-use crate::bodies::Bodies;
-use crate::pattern::random_bytes;
+use crate::bodies::{Bodies, random_bytes};
 use crate::schedule::Arrivals;
 
 /// Maximum payload size, equal to a node's default message limit.
