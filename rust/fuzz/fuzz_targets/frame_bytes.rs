@@ -1,6 +1,7 @@
-//! Arbitrary bytes, cut anywhere, at a connection in one of several states.
+//! Feeds arbitrary bytes to a ZT/1 connection in one of several states.
 //!
-//! The first byte chooses the state, the second how long the pieces are, the rest arrives.
+//! The first byte of the input selects the state, and the second the size of each read. The rest is
+//! the peer's byte stream.
 #![no_main]
 
 use std::sync::Arc;
@@ -23,8 +24,8 @@ fn settings() -> Arc<Settings> {
     })
 }
 
-/// The bytes of a peer that has greeted and announced a subject.
-fn greeting(role: Role) -> Vec<u8> {
+/// The bytes with which a peer completes the handshake and announces a subject.
+fn handshake(role: Role) -> Vec<u8> {
     let mut bytes = if role == Role::Acceptor {
         PREFACE.to_vec()
     } else {
@@ -39,8 +40,9 @@ fn greeting(role: Role) -> Vec<u8> {
     bytes
 }
 
-/// Work of our own that answers, credits and resets can be for.
-fn busy(connection: &mut Connection) {
+/// Sends requests and messages and opens a stream, so that fuzzed replies, credits and resets can
+/// refer to something.
+fn start_own_traffic(connection: &mut Connection) {
     let _ = connection.subject("own");
     for token in 0..4 {
         let _ = connection.request(Time::ZERO, 1, Body::Borrowed(b"q"), None, &[], token);
@@ -60,10 +62,10 @@ fn prepared(choice: u8) -> Connection {
     let mut connection = Connection::new(role, settings(), Time::ZERO);
     if choice & 2 != 0 {
         let mut events = Vec::new();
-        let bytes = greeting(role);
-        let taken = connection.handle_input(Time::ZERO, &bytes, &mut events, EVENTS_MAX);
-        assert_eq!(taken.unwrap(), bytes.len());
-        busy(&mut connection);
+        let bytes = handshake(role);
+        let consumed = connection.handle_input(Time::ZERO, &bytes, &mut events, EVENTS_MAX);
+        assert_eq!(consumed.unwrap(), bytes.len());
+        start_own_traffic(&mut connection);
     }
     if choice & 4 != 0 {
         connection.goaway(FaultCode::ShuttingDown, "");
@@ -85,7 +87,7 @@ fn check(payload: &Payload, input: &[u8]) {
     assert!(payload.as_slice(input).len() == payload.len());
 }
 
-/// Does what an application would do, so that more states are reached.
+/// Responds to an event as an application would, so that the fuzzer reaches more states.
 fn react(connection: &mut Connection, event: &Event, input: &[u8]) {
     match event {
         Event::Request { id, payload, .. } => {
@@ -97,7 +99,7 @@ fn react(connection: &mut Connection, event: &Event, input: &[u8]) {
             }
         }
         Event::Cancelled { id } => {
-            // It may have been answered since the event was made.
+            // This can fail: the request may have been replied to since the event was produced.
             let _ = connection.fault(*id, FaultCode::Cancelled, Retry::Failed, "");
         }
         Event::Send {
@@ -138,15 +140,15 @@ fuzz_target!(|data: &[u8]| {
         now = now.after_micros(50);
         loop {
             let mut events = Vec::new();
-            let taken = connection.handle_input(now, &inbox, &mut events, EVENTS_MAX);
-            let Ok(taken) = taken else {
+            let consumed = connection.handle_input(now, &inbox, &mut events, EVENTS_MAX);
+            let Ok(consumed) = consumed else {
                 assert_eq!(connection.state(), State::Closed);
                 return drain(&mut connection);
             };
             events
                 .iter()
                 .for_each(|event| react(&mut connection, event, &inbox));
-            inbox.drain(..taken);
+            inbox.drain(..consumed);
             if events.len() < EVENTS_MAX {
                 break;
             }

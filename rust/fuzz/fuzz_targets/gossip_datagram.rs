@@ -1,7 +1,7 @@
-//! Arbitrary bytes at the datagram door of a member: as they come, behind a good header, and as the
-//! body of a datagram that another member really sealed.
+//! Feeds arbitrary bytes to a gossip member, either as a raw datagram or as the bodies of datagrams
+//! that another member has sealed correctly.
 //!
-//! The first byte chooses which, and how much time passes.
+//! The first byte of the input selects the mode, and how much time passes between datagrams.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -43,7 +43,7 @@ fn member(none: bool) -> Node {
     Node::new(settings, &identity, Time::ZERO).expect("the settings are in range")
 }
 
-/// What must hold whatever came.
+/// Asserts the invariants that must hold after any input.
 fn check(node: &mut Node) {
     let own = node
         .view()
@@ -86,7 +86,7 @@ fuzz_target!(|input: &[u8]| {
         deliver(&mut node, now, rest);
         return check(&mut node);
     }
-    // Bodies of a member that holds the key, parted by FE.
+    // Act as a member that holds the key. The byte 0xFE separates the bodies of its datagrams.
     let mut counter = 0;
     for body in rest.split(|&byte| byte == 0xFE) {
         assert_eq!(

@@ -1,7 +1,7 @@
-//! Arbitrary bytes, cut anywhere, at the gRPC server.
+//! Feeds arbitrary bytes to the gRPC server.
 //!
-//! The first byte chooses what has happened before and the second how long the pieces are. The rest
-//! arrives, and the application answers what comes of it.
+//! The first byte of the input selects the connection's initial state, and the second the size of
+//! each read. The rest is the client's byte stream.
 #![no_main]
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use ztransport_proto::{
 
 const EVENTS_MAX: usize = 16;
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-/// POST, http, and the headers of a call to `a/b` without their huffman code.
+/// The HPACK header block of a call to `/a/b`, without Huffman coding.
 const CALL: &[u8] = b"\x83\x86\x00\x05:path\x04/a/b\x00\x0ccontent-type\x10application/grpc";
 
 fn prepared(choice: u8) -> Box<dyn ExternalCodec> {
@@ -36,13 +36,13 @@ fn prepared(choice: u8) -> Box<dyn ExternalCodec> {
         1 => [preface, &SETTINGS].concat(),
         _ => [preface, &SETTINGS, &call].concat(),
     };
-    let taken = codec.handle_input(Time::ZERO, &before, &mut Vec::new(), EVENTS_MAX);
-    assert_eq!(taken.unwrap(), before.len());
+    let consumed = codec.handle_input(Time::ZERO, &before, &mut Vec::new(), EVENTS_MAX);
+    assert_eq!(consumed.unwrap(), before.len());
     codec
 }
 
-/// What an application does with an event.
-fn act(codec: &mut dyn ExternalCodec, event: &Event) {
+/// Responds to an event as an application would, so that the fuzzer reaches more states.
+fn react(codec: &mut dyn ExternalCodec, event: &Event) {
     let _ = match event {
         Event::Request { id, payload, .. } if payload.len() % 2 == 0 => {
             codec.reply(*id, Body::Borrowed(payload.as_slice(&[])))
@@ -69,12 +69,12 @@ fuzz_target!(|data: &[u8]| {
     for piece in bytes.chunks(usize::from(*pieces) + 1) {
         let mut events = Vec::new();
         now = now.after_millis(1);
-        let taken = codec.handle_input(now, piece, &mut events, EVENTS_MAX);
-        events.iter().for_each(|event| act(&mut *codec, event));
+        let consumed = codec.handle_input(now, piece, &mut events, EVENTS_MAX);
+        events.iter().for_each(|event| react(&mut *codec, event));
         while !codec.poll_output(now).is_empty() {
             codec.consume_output();
         }
-        if taken.is_err() {
+        if consumed.is_err() {
             return;
         }
     }

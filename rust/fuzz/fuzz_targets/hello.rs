@@ -1,4 +1,4 @@
-//! Arbitrary bytes as the body of HELLO.
+//! Decodes arbitrary bytes as the body of HELLO. Any HELLO that is accepted must have valid limits.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,7 +1,8 @@
-//! Arbitrary bytes at every door of Zeebe's membership: datagrams, requests, replies, `brokerInfo`.
+//! Feeds arbitrary bytes to each decoder of Zeebe's membership: datagrams, requests, replies and
+//! `brokerInfo`.
 //!
-//! The first byte chooses the door, the rest arrives. What is taken must survive being written and
-//! read again, and the view must stay within its bound.
+//! The first byte of the input selects how the rest reaches the member. A decoded value must
+//! survive a round trip, and the member list must stay within its limit.
 #![no_main]
 
 use std::collections::BTreeMap;
@@ -42,7 +43,7 @@ fn member() -> Node {
     Node::new(settings, identity, Time::ZERO).unwrap()
 }
 
-/// What is read is written, and read again it is the same.
+/// Asserts that any value decoded from `bytes` is unchanged by encoding and decoding it again.
 fn round_trip(bytes: &[u8]) {
     if let Ok(record) = decode_record(bytes) {
         assert_eq!(decode_record(&encode_record(&record)), Ok(record));
@@ -56,7 +57,7 @@ fn round_trip(bytes: &[u8]) {
     }
 }
 
-/// Does for a while what a driver does; every request fails.
+/// Runs the member for 19 virtual seconds, failing every request that it sends.
 fn drive(node: &mut Node) {
     for second in 1..20 {
         let now = Time::ZERO.after_millis(second * 1_000);
@@ -91,8 +92,8 @@ fuzz_target!(|data: &[u8]| {
             node.handle_datagram(now, &datagram.encode(preamble(CLUSTER)));
         }
         2 => {
-            let greeting = node.poll_request().unwrap();
-            node.handle_reply(now, greeting.token, Some(bytes));
+            let probe = node.poll_request().unwrap();
+            node.handle_reply(now, probe.token, Some(bytes));
         }
         other => {
             let subject = [PROBE, SYNC, PROBE_REQUEST][usize::from(other) - 3];

@@ -1,7 +1,7 @@
-//! Arbitrary sequences of operations between two honest connections: neither may ever find fault
-//! with the other, messages keep their order, and at the end nothing is left.
+//! Applies arbitrary sequences of operations to two connected ZT/1 connections. Neither may report
+//! a protocol error, messages must keep their order, and both must drain in the end.
 //!
-//! Every operation is three bytes: what, which, how much.
+//! Each operation is three bytes: its kind, its target (side, and request or stream), and its size.
 #![no_main]
 
 use std::collections::VecDeque;
@@ -12,17 +12,17 @@ use ztransport_proto::{
     Body, Connection, Event, FaultCode, Limits, Retry, Role, SendError, Settings, Time,
 };
 
-/// Rounds after which everything must have come to its end.
+/// The number of rounds within which all calls and streams must finish.
 const ROUNDS: usize = 64;
 
 struct Side {
     connection: Connection,
     transit: Vec<u8>,
     inbox: Vec<u8>,
-    /// Sizes of the peer's one-way messages that have not arrived.
+    /// The sizes of the peer's one-way messages that are still in transit.
     expected: VecDeque<usize>,
     running: Vec<u64>,
-    asked: Vec<u64>,
+    request_ids: Vec<u64>,
     streams: Vec<u64>,
     held: Vec<(u64, usize)>,
     waiting: usize,
@@ -51,7 +51,7 @@ impl Side {
             inbox: Vec::new(),
             expected: VecDeque::new(),
             running: Vec::new(),
-            asked: Vec::new(),
+            request_ids: Vec::new(),
             streams: Vec::new(),
             held: Vec::new(),
             waiting: 0,
@@ -110,7 +110,7 @@ impl World {
             sides,
             now: Time::ZERO,
         };
-        (0..4).for_each(|turn| world.deliver(turn % 2, usize::MAX));
+        (0..4).for_each(|round| world.deliver(round % 2, usize::MAX));
         for side in &mut world.sides {
             assert_eq!(side.connection.subject("log"), Ok(1));
         }
@@ -138,15 +138,15 @@ impl World {
         side.inbox.extend_from_slice(arrived);
         let input = std::mem::take(&mut side.inbox);
         let mut events = Vec::new();
-        let taken = side
+        let consumed = side
             .connection
             .handle_input(now, &input, &mut events, usize::MAX)
             .unwrap();
         events.iter().for_each(|event| side.note(event, &input));
-        side.inbox = input[taken..].to_vec();
+        side.inbox = input[consumed..].to_vec();
     }
 
-    fn pass(&mut self, millis: u64) {
+    fn advance(&mut self, millis: u64) {
         self.now = self.now.after_millis(millis);
         for side in &mut self.sides {
             let mut events = Vec::new();
@@ -157,15 +157,15 @@ impl World {
         }
     }
 
-    fn apply(&mut self, what: u8, which: u8, much: u8) {
-        let at = usize::from(which & 1);
-        let pick = usize::from(which >> 1);
-        let size = size_of_choice(much);
-        match what % 12 {
+    fn apply(&mut self, kind: u8, target: u8, amount: u8) {
+        let at = usize::from(target & 1);
+        let pick = usize::from(target >> 1);
+        let size = size_of_choice(amount);
+        match kind % 12 {
             0 => self.send(at, size),
-            1 => self.request(at, size, u64::from(which)),
+            1 => self.request(at, size, u64::from(target)),
             2 => self.cancel(at, pick),
-            3 | 4 => self.answer(at, pick, size),
+            3 | 4 => self.reply(at, pick, size),
             5 => self.open(at),
             6 => self.stream(at, pick, |connection, id| {
                 connection.stream_send(id, body(size))
@@ -174,8 +174,8 @@ impl World {
             8 => self.reset(at, pick),
             9 => self.consume(at),
             10 => self.deliver(at, size.pow(2)),
-            // Together never so long that bytes on their way look like a dead peer.
-            _ => self.pass(u64::from(much) / 20),
+            // Keep time steps short, so that bytes in transit do not trigger the liveness timeout.
+            _ => self.advance(u64::from(amount) / 20),
         }
     }
 
@@ -194,7 +194,7 @@ impl World {
             .request(self.now, 1, body(size), deadline, &[], 0)
         {
             Ok(id) => {
-                side.asked.push(id);
+                side.request_ids.push(id);
                 side.waiting += 1;
             }
             Err(error) => refused(error),
@@ -203,7 +203,7 @@ impl World {
 
     fn cancel(&mut self, at: usize, pick: usize) {
         let side = &mut self.sides[at];
-        let Some(id) = side.asked.get(pick).copied() else {
+        let Some(id) = side.request_ids.get(pick).copied() else {
             return;
         };
         if side.connection.cancel(self.now, id).is_some() {
@@ -211,7 +211,7 @@ impl World {
         }
     }
 
-    fn answer(&mut self, at: usize, pick: usize, size: usize) {
+    fn reply(&mut self, at: usize, pick: usize, size: usize) {
         let side = &mut self.sides[at];
         if side.running.is_empty() {
             return;
@@ -262,22 +262,22 @@ impl World {
         }
     }
 
-    /// Ends everything: then nothing may be left.
+    /// Finishes all requests and streams, and asserts that both connections are drained.
     fn settle(&mut self) {
         for _ in 0..ROUNDS {
             for at in 0..2 {
                 self.consume(at);
                 while !self.sides[at].running.is_empty() {
-                    self.answer(at, 0, 2);
+                    self.reply(at, 0, 2);
                 }
                 for id in self.sides[at].streams.clone() {
                     let _ = self.sides[at].connection.stream_finish(id);
                 }
                 self.deliver(at, usize::MAX);
             }
-            self.pass(10);
+            self.advance(10);
         }
-        (0..4).for_each(|turn| self.deliver(turn % 2, usize::MAX));
+        (0..4).for_each(|round| self.deliver(round % 2, usize::MAX));
         for side in &self.sides {
             assert!(
                 side.connection.is_drained(),

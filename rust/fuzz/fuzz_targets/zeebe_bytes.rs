@@ -1,7 +1,8 @@
-//! Arbitrary bytes, cut anywhere, at the door of Zeebe's protocol.
+//! Feeds arbitrary bytes to a connection of Zeebe's protocol.
 //!
-//! The first byte chooses role, door, compression and whether the handshake is over, the second how
-//! long the pieces are, the rest arrives.
+//! The first byte of the input selects the role, protocol detection, compression, and whether the
+//! handshake is complete. The second selects the size of each read, and the rest is the peer's byte
+//! stream.
 #![no_main]
 
 use std::sync::Arc;
@@ -42,15 +43,15 @@ fn prepared(choice: u8) -> Codec {
     let mut codec = Codec::new(role, protocols, settings, Time::ZERO);
     if choice & 16 != 0 {
         let handshake = [&preamble(CLUSTER)[..], &[0, 1 + (choice >> 5 & 1)]].concat();
-        let taken = codec.handle_input(Time::ZERO, &handshake, &mut Vec::new(), EVENTS_MAX);
-        assert_eq!(taken.unwrap(), handshake.len());
-        ask(&mut codec);
+        let consumed = codec.handle_input(Time::ZERO, &handshake, &mut Vec::new(), EVENTS_MAX);
+        assert_eq!(consumed.unwrap(), handshake.len());
+        start_own_traffic(&mut codec);
     }
     codec
 }
 
-/// Work of our own that replies can be for.
-fn ask(codec: &mut Codec) {
+/// Sends requests and one-way messages, so that fuzzed replies can refer to something.
+fn start_own_traffic(codec: &mut Codec) {
     let subject = codec.subject("own").unwrap();
     for token in 0..4 {
         let _ = codec.request(Time::ZERO, subject, Body::Borrowed(b"q"), None, &[], token);
@@ -58,14 +59,14 @@ fn ask(codec: &mut Codec) {
     }
 }
 
-/// Does what an application would do, so that more states are reached.
+/// Responds to an event as an application would, so that the fuzzer reaches more states.
 fn react(codec: &mut Codec, event: &Event, input: &[u8]) {
     match event {
         Event::Request { id, payload, .. } => {
             let bytes = payload.as_slice(input);
             assert!(bytes.len() <= MESSAGE_BYTES_MAX as usize);
             match id >> 16 & 3 {
-                // The bytes behind the request may have ended the connection.
+                // Replying can fail: later bytes of the same input may have closed the connection.
                 0 => drop(codec.reply(*id, Body::Borrowed(bytes))),
                 1 => drop(codec.fault(*id, FaultCode::NoHandler, Retry::NotStarted, "")),
                 2 => {
@@ -94,16 +95,16 @@ fuzz_target!(|data: &[u8]| {
         now = now.after_micros(50);
         loop {
             let mut events = Vec::new();
-            let taken = codec.handle_input(now, &inbox, &mut events, EVENTS_MAX);
+            let consumed = codec.handle_input(now, &inbox, &mut events, EVENTS_MAX);
             assert!(events.len() <= EVENTS_MAX + 2);
             for event in &events {
                 react(&mut codec, event, &inbox);
             }
-            let Ok(taken) = taken else {
+            let Ok(consumed) = consumed else {
                 assert_eq!(codec.state(), State::Closed);
                 return;
             };
-            inbox.drain(..taken);
+            inbox.drain(..consumed);
             let was_full = codec.is_full();
             while !codec.poll_output(now).is_empty() {
                 codec.consume_output();

@@ -8,30 +8,33 @@ use crate::error::{Error, Reason};
 use crate::event::Metadata;
 use crate::time::{NANOS_PER_SECOND, Time};
 
-/// What a fragment belongs to. Each key has at most one message in progress.
+/// Identifies the request, reply, subject or stream that a fragment belongs to. Each key has at
+/// most one fragmented message in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Key {
-    /// A request by its id.
+    /// A request, by its id.
     Request(u64),
-    /// The answer to a request by its id.
+    /// A reply, by the id of its request.
     Reply(u64),
-    /// One-way messages of a subject by its number.
+    /// A one-way message, by its subject number.
     Send(u16),
-    /// Messages of a stream by its id.
+    /// A stream message, by its stream id.
     Stream(u64),
 }
 
-/// The minimum rate of a frame or message.
+/// The minimum rate at which a frame or fragmented message must arrive, so that a slow sender
+/// cannot hold memory indefinitely (W-52).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pace {
-    /// The time for which nothing is asked.
+pub(crate) struct MinimumRate {
+    /// The initial period during which no minimum rate applies.
     pub(crate) grace_ms: u32,
-    /// The average that must be kept after it.
+    /// The average rate, counted from the first byte, that is required after the grace period.
     pub(crate) bytes_per_second_min: u32,
 }
 
-impl Pace {
-    /// When something that began at `began` and of which `bytes` have come is too slow.
+impl MinimumRate {
+    /// The time at which a transfer that started at `began` falls below the minimum rate, if no
+    /// more than `bytes` have arrived by then.
     #[must_use]
     pub(crate) fn deadline(&self, began: Time, bytes: usize) -> Time {
         let per_second = u128::from(self.bytes_per_second_min.max(1));
@@ -41,15 +44,16 @@ impl Pace {
     }
 }
 
-/// Complete messages whose memory is kept: while the driver has one, the next arrives.
-const MESSAGES_KEPT_MAX: usize = 2;
+/// Buffers of completed messages that are kept for reuse. Two suffice: the driver holds one message
+/// while the next arrives.
+const BUFFERS_KEPT_MAX: usize = 2;
 
 /// A partially received message.
 #[derive(Debug)]
 pub(crate) struct Message {
-    /// What has come.
+    /// The payload received so far.
     pub(crate) bytes: Vec<u8>,
-    /// What came with the first fragment.
+    /// The metadata of the first fragment.
     pub(crate) metadata: Option<Metadata>,
     /// The subject of the first fragment.
     pub(crate) subject: u16,
@@ -60,7 +64,8 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    /// A message whose length is announced as `total`, in memory from [`Assembly::memory`].
+    /// Starts a message of announced length `total` with its `first` fragment. The buffer `bytes`
+    /// comes from [`Assembly::buffer`].
     #[must_use]
     pub(crate) fn new(total: usize, mut bytes: Vec<u8>, first: &[u8], now: Time) -> Self {
         append(&mut bytes, first);
@@ -75,7 +80,7 @@ impl Message {
     }
 }
 
-fn answer_bytes(key: Key, message: &Message) -> u64 {
+fn reply_cost(key: Key, message: &Message) -> u64 {
     match key {
         Key::Reply(_) => message.total as u64,
         _ => 0,
@@ -87,38 +92,41 @@ fn answer_bytes(key: Key, message: &Message) -> u64 {
 pub(crate) struct Assembly {
     messages: HashMap<Key, Message>,
     announced: u64,
-    /// Announced bytes of answers. What else arrives is bounded by the windows.
-    answers: u64,
-    answers_max: u64,
-    pace: Pace,
-    /// A time before which no message is too slow.
+    /// The sum of the announced lengths of partial replies. Replies need their own limit because,
+    /// unlike other messages, they use no flow-control credit.
+    reply_bytes: u64,
+    reply_bytes_max: u64,
+    min_rate: MinimumRate,
+    /// The earliest time at which a partial message can fall below the minimum rate.
     next: Option<Time>,
-    /// The last messages that were complete. New memory from the system costs more than the copy of
-    /// what it holds, so the next message gets that of one which the driver has let go.
+    /// Buffers of the most recently completed messages. Fresh memory from the system costs more
+    /// than copying a payload into it, so the next message reuses a buffer that the driver has
+    /// dropped.
     last: Vec<Arc<Vec<u8>>>,
-    /// Whether that was used since memory was last given back.
+    /// Whether a message has completed since the last call of `shrink`.
     is_used: bool,
 }
 
 impl Assembly {
-    /// Room for answers of `answers_max` bytes together.
+    /// Creates an empty table that allows `reply_bytes_max` announced bytes of partial replies.
     #[must_use]
-    pub(crate) fn new(answers_max: u64, pace: Pace) -> Self {
+    pub(crate) fn new(reply_bytes_max: u64, min_rate: MinimumRate) -> Self {
         Self {
             messages: HashMap::new(),
             announced: 0,
-            answers: 0,
-            answers_max,
-            pace,
+            reply_bytes: 0,
+            reply_bytes_max,
+            min_rate,
             next: None,
             last: Vec::new(),
             is_used: false,
         }
     }
 
-    /// Memory for a message of `total` bytes. What is new is used only as the bytes arrive.
+    /// Returns an empty buffer for a message of `total` bytes, reusing an old one if possible. The
+    /// pages of a new buffer are committed only as bytes arrive.
     #[must_use]
-    pub(crate) fn memory(&mut self, total: usize) -> Vec<u8> {
+    pub(crate) fn buffer(&mut self, total: usize) -> Vec<u8> {
         let is_free =
             |bytes: &Arc<Vec<u8>>| Arc::strong_count(bytes) == 1 && bytes.capacity() >= total;
         let free = self.last.iter().position(is_free);
@@ -128,10 +136,11 @@ impl Assembly {
         bytes
     }
 
-    /// Shares a complete message with the driver, and uses its memory again when that has let go.
+    /// Wraps a complete message for the driver, and keeps a reference in order to reuse the buffer
+    /// once the driver has dropped it.
     #[must_use]
     pub(crate) fn share(&mut self, bytes: Vec<u8>) -> Arc<Vec<u8>> {
-        if self.last.len() >= MESSAGES_KEPT_MAX {
+        if self.last.len() >= BUFFERS_KEPT_MAX {
             self.last.remove(0);
         }
         let bytes = Arc::new(bytes);
@@ -140,45 +149,46 @@ impl Assembly {
         bytes
     }
 
-    /// Gives back memory that was not needed since the last call.
+    /// Frees the reusable buffers if no message has completed since the last call.
     pub(crate) fn shrink(&mut self) {
         if !std::mem::take(&mut self.is_used) {
             self.last = Vec::new();
         }
     }
 
-    /// Whether a message is under way.
+    /// Whether a partial message exists for `key`.
     #[must_use]
     pub(crate) fn contains(&self, key: Key) -> bool {
         self.messages.contains_key(&key)
     }
 
-    /// Whether a message of this subject is under way.
+    /// Whether a partial message exists on this subject.
     #[must_use]
     pub(crate) fn has_subject(&self, subject: u16) -> bool {
         let mut messages = self.messages.values();
         messages.any(|message| message.subject == subject)
     }
 
-    /// Whether no message is under way.
+    /// Whether there are no partial messages.
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }
 
-    /// Announced bytes of the messages that are under way.
+    /// The sum of the announced lengths of all partial messages.
     #[must_use]
     pub(crate) const fn announced(&self) -> u64 {
         self.announced
     }
 
-    /// Announced bytes of answers among them.
+    /// The sum of the announced lengths of partial replies.
     #[must_use]
-    pub(crate) const fn answers(&self) -> u64 {
-        self.answers
+    pub(crate) const fn reply_bytes(&self) -> u64 {
+        self.reply_bytes
     }
 
-    /// Begins a message.
+    /// Registers a message whose first fragment has arrived. Fails if `key` already has one, or if
+    /// partial replies would exceed their limit.
     pub(crate) fn begin(&mut self, key: Key, message: Message) -> Result<(), Error> {
         if self.contains(key) {
             return Err(Error::new(
@@ -186,22 +196,23 @@ impl Assembly {
                 "a message begins before the last one ended",
             ));
         }
-        let answers = self.answers + answer_bytes(key, &message);
-        if answers > self.answers_max {
+        let reply_bytes = self.reply_bytes + reply_cost(key, &message);
+        if reply_bytes > self.reply_bytes_max {
             return Err(Error::new(
                 Reason::AssemblyFull,
                 "too many bytes in unfinished replies",
             ));
         }
-        self.answers = answers;
+        self.reply_bytes = reply_bytes;
         self.announced += message.total as u64;
-        let deadline = self.pace.deadline(message.began, message.bytes.len());
+        let deadline = self.min_rate.deadline(message.began, message.bytes.len());
         self.next = Some(self.next.map_or(deadline, |next| next.min(deadline)));
         self.messages.insert(key, message);
         Ok(())
     }
 
-    /// Adds a fragment; the message comes back when it is complete. There must be one under way.
+    /// Appends a continuation fragment, and returns the message if that completes it. Fails if
+    /// `key` has no partial message or the fragments do not add up to the announced length.
     pub(crate) fn extend(
         &mut self,
         key: Key,
@@ -225,11 +236,11 @@ impl Assembly {
         Ok(if last { self.remove(key) } else { None })
     }
 
-    /// Gives a message up.
+    /// Removes the partial message of `key` and releases its announced bytes.
     pub(crate) fn remove(&mut self, key: Key) -> Option<Message> {
         let message = self.messages.remove(&key)?;
         self.announced -= message.total as u64;
-        self.answers -= answer_bytes(key, &message);
+        self.reply_bytes -= reply_cost(key, &message);
         if self.messages.is_empty() {
             self.next = None;
             self.messages.shrink_to(8);
@@ -237,19 +248,19 @@ impl Assembly {
         Some(message)
     }
 
-    /// A time before which no message is too slow.
+    /// The earliest time at which a partial message can fall below the minimum rate.
     #[inline]
     #[must_use]
     pub(crate) const fn next_deadline(&self) -> Option<Time> {
         self.next
     }
 
-    /// Ends in an error when a message is too slow.
-    pub(crate) fn check_pace(&mut self, now: Time) -> Result<(), Error> {
+    /// Fails if a partial message has fallen below the minimum rate.
+    pub(crate) fn check_rate(&mut self, now: Time) -> Result<(), Error> {
         if self.next.is_none_or(|next| next > now) {
             return Ok(());
         }
-        let deadline = |message: &Message| self.pace.deadline(message.began, message.bytes.len());
+        let deadline = |message: &Message| self.min_rate.deadline(message.began, message.bytes.len());
         self.next = self.messages.values().map(deadline).min();
         if self.next.is_some_and(|next| next <= now) {
             return Err(Error::new(
@@ -260,8 +271,9 @@ impl Assembly {
         Ok(())
     }
 
-    /// The last `nanos` were not the peer's.
-    pub(crate) fn forgive(&mut self, nanos: u64, now: Time) {
+    /// Extends the minimum-rate deadlines by `nanos`, during which the local event loop was stalled
+    /// and could not read (W-49).
+    pub(crate) fn extend_deadlines(&mut self, nanos: u64, now: Time) {
         for message in self.messages.values_mut() {
             message.began = message.began.after_nanos(nanos).min(now);
         }
@@ -272,7 +284,7 @@ impl Assembly {
 mod tests {
     use super::*;
 
-    const PACE: Pace = Pace {
+    const MIN_RATE: MinimumRate = MinimumRate {
         grace_ms: 10_000,
         bytes_per_second_min: 4_096,
     };
@@ -281,25 +293,24 @@ mod tests {
         Message::new(total, Vec::new(), &[0; 10], Time::ZERO)
     }
 
-    /// W-54.
     #[test]
-    fn announced_bytes_at_their_limit() {
-        for (total, taken) in [(89, true), (90, true), (91, false)] {
-            let mut assembly = Assembly::new(100, PACE);
+    fn w_54_partial_replies_are_limited_by_their_announced_length() {
+        for (total, accepted) in [(89, true), (90, true), (91, false)] {
+            let mut assembly = Assembly::new(100, MIN_RATE);
             assembly.begin(Key::Send(1), message(1_000)).unwrap();
             assembly.begin(Key::Reply(1), message(10)).unwrap();
             let begun = assembly.begin(Key::Reply(2), message(total));
             assert_eq!(
                 begun.map_err(|error| error.kind()).is_ok(),
-                taken,
+                accepted,
                 "{total} bytes"
             );
         }
     }
 
     #[test]
-    fn what_is_given_up_makes_room() {
-        let mut assembly = Assembly::new(100, PACE);
+    fn removing_a_partial_message_releases_its_bytes_and_deadline() {
+        let mut assembly = Assembly::new(100, MIN_RATE);
         for _ in 0..1_000 {
             assembly.begin(Key::Request(7), message(100)).unwrap();
             assert!(assembly.remove(Key::Request(7)).is_some());
@@ -308,17 +319,17 @@ mod tests {
     }
 
     #[test]
-    fn w_53_the_memory_of_a_long_message_is_used_again_and_given_back() {
-        let mut assembly = Assembly::new(100, PACE);
-        let mut bytes = assembly.memory(1_000);
+    fn w_53_a_reassembly_buffer_is_reused_and_then_freed_when_idle() {
+        let mut assembly = Assembly::new(100, MIN_RATE);
+        let mut bytes = assembly.buffer(1_000);
         bytes.push(7);
         let given = assembly.share(bytes);
-        let place = given.as_ptr();
-        let other = assembly.memory(1_000);
-        assert_ne!(other.as_ptr(), place, "the driver still has it");
+        let address = given.as_ptr();
+        let other = assembly.buffer(1_000);
+        assert_ne!(other.as_ptr(), address, "the driver still holds the buffer");
         drop(given);
-        let again = assembly.memory(500);
-        assert_eq!((again.as_ptr(), again.len()), (place, 0));
+        let again = assembly.buffer(500);
+        assert_eq!((again.as_ptr(), again.len()), (address, 0));
         drop(assembly.share(again));
         for kept in [1, 0] {
             assembly.shrink();
@@ -327,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn w_18_a_message_ends_exactly_at_its_length() {
+    fn w_18_fragments_must_add_up_to_the_announced_length() {
         for (bytes, last, fits) in [
             (9, true, false),
             (10, true, true),
@@ -335,7 +346,7 @@ mod tests {
             (9, false, true),
             (10, false, false),
         ] {
-            let mut assembly = Assembly::new(100, PACE);
+            let mut assembly = Assembly::new(100, MIN_RATE);
             assembly.begin(Key::Reply(1), message(20)).unwrap();
             let extended = assembly.extend(Key::Reply(1), &vec![0; bytes], last);
             assert_eq!(extended.is_ok(), fits, "{bytes} bytes, last {last}");
@@ -343,21 +354,21 @@ mod tests {
     }
 
     #[test]
-    fn the_pace_is_asked_for_after_the_grace() {
+    fn the_minimum_rate_applies_only_after_the_grace_period() {
         let at = |millis| Time::ZERO.after_millis(millis);
-        assert_eq!(PACE.deadline(Time::ZERO, 0), at(10_000));
-        assert_eq!(PACE.deadline(Time::ZERO, 40_960), at(10_000));
-        assert_eq!(PACE.deadline(Time::ZERO, 45_056), at(11_000));
+        assert_eq!(MIN_RATE.deadline(Time::ZERO, 0), at(10_000));
+        assert_eq!(MIN_RATE.deadline(Time::ZERO, 40_960), at(10_000));
+        assert_eq!(MIN_RATE.deadline(Time::ZERO, 45_056), at(11_000));
     }
 
     #[test]
-    fn a_slow_message_is_found_when_it_falls_behind() {
-        let mut assembly = Assembly::new(1 << 20, PACE);
+    fn a_partial_message_fails_once_it_falls_below_the_minimum_rate() {
+        let mut assembly = Assembly::new(1 << 20, MIN_RATE);
         assembly.begin(Key::Send(1), message(100_000)).unwrap();
         assembly.extend(Key::Send(1), &[0; 45_046], false).unwrap();
-        assert!(assembly.check_pace(Time::ZERO.after_millis(10_999)).is_ok());
+        assert!(assembly.check_rate(Time::ZERO.after_millis(10_999)).is_ok());
         let error = assembly
-            .check_pace(Time::ZERO.after_millis(11_000))
+            .check_rate(Time::ZERO.after_millis(11_000))
             .unwrap_err();
         assert_eq!(error.reason(), "slow_frame");
     }

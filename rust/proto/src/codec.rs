@@ -1,4 +1,4 @@
-//! A bounded reader of little-endian fields, and a copy that is always fast.
+//! Helpers for byte buffers: a bounds-checked reader of little-endian fields, and a fast append.
 
 /// Reads fields from the front of a slice. `None` means that the slice is too short; nothing is
 /// consumed then.
@@ -8,21 +8,21 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// A reader at the start of `bytes`.
+    /// Creates a reader at the start of `bytes`.
     #[inline]
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
-    /// What has not been read.
+    /// The unread bytes.
     #[inline]
     #[must_use]
     pub const fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
-    /// The next `count` bytes.
+    /// Reads `count` bytes.
     #[inline]
     pub fn bytes(&mut self, count: usize) -> Option<&'a [u8]> {
         let (bytes, rest) = self.rest.split_at_checked(count)?;
@@ -37,40 +37,40 @@ impl<'a> Reader<'a> {
         Some(*bytes)
     }
 
-    /// The next byte.
+    /// Reads one byte.
     #[inline]
     pub fn u8(&mut self) -> Option<u8> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    /// The next two bytes.
+    /// Reads a little-endian `u16`.
     #[inline]
     pub fn u16(&mut self) -> Option<u16> {
         self.array().map(u16::from_le_bytes)
     }
 
-    /// The next four bytes.
+    /// Reads a little-endian `u32`.
     #[inline]
     pub fn u32(&mut self) -> Option<u32> {
         self.array().map(u32::from_le_bytes)
     }
 
-    /// The next eight bytes.
+    /// Reads a little-endian `u64`.
     #[inline]
     pub fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
     }
 }
 
-/// Bytes copied at once: below the length from which the C library copies with one repeated
-/// string instruction.
+/// The piece size of [`append`]. It is below the length from which the C library's `memcpy`
+/// switches to a repeated string instruction (`rep movsb`).
 const COPY_BYTES: usize = 2 * 1024;
 
-/// Appends `bytes`, which may be long.
+/// Appends `bytes` to `out`, in small pieces if they are long.
 ///
-/// On some processors the repeated string instruction is 15 times slower when target and source
-/// lie less than 32 bytes apart modulo a page, which fragments in page-aligned buffers often do.
-/// Shorter pieces are copied with vector instructions and are as fast for every distance.
+/// On some processors `memcpy`'s repeated string instruction is 15 times slower when target and
+/// source lie less than 32 bytes apart modulo a page, as fragments in page-aligned buffers often
+/// do. Shorter pieces are copied with vector instructions, which are equally fast at any distance.
 #[inline]
 pub fn append(out: &mut Vec<u8>, bytes: &[u8]) {
     if bytes.len() <= COPY_BYTES {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn every_length_is_appended_whole() {
+    fn append_copies_all_bytes_at_any_length() {
         for length in [0, 1, 2_047, 2_048, 2_049, 4_096, 70_000] {
             let bytes: Vec<u8> = (0..length).map(|index| index as u8).collect();
             let mut out = vec![9];

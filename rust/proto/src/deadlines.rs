@@ -1,22 +1,23 @@
-//! Deadlines by id, the earliest first.
+//! A priority queue of deadlines, each with the id of its request.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use crate::time::Time;
 
-/// Entries that are kept although their id is gone, beside as many as are live.
+/// Stale entries that the heap tolerates in addition to one for each live id.
 const STALE_MAX: usize = 64;
 
-/// A heap with lazy deletion: a removed id stays until its deadline or the next compaction.
+/// A min-heap of deadlines with lazy deletion: the entry of a finished request stays until its
+/// deadline or the next compaction.
 #[derive(Clone, Debug, Default)]
 pub struct Deadlines {
     heap: BinaryHeap<Reverse<(Time, u64)>>,
 }
 
 impl Deadlines {
-    /// Adds a deadline. When more than half of the heap must be stale, with `live` ids in use, it
-    /// keeps only those for which `is_live` says so.
+    /// Adds a deadline for `id`. `live` is the number of ids in use. If that shows most entries to
+    /// be stale, the heap first drops those for which `is_live` returns `false`.
     #[inline]
     pub fn push(&mut self, deadline: Time, id: u64, live: usize, is_live: impl Fn(u64) -> bool) {
         if self.heap.len() > 2 * live + STALE_MAX {
@@ -25,14 +26,14 @@ impl Deadlines {
         self.heap.push(Reverse((deadline, id)));
     }
 
-    /// A time before which no deadline passes.
+    /// The earliest deadline in the heap, which may belong to a stale entry.
     #[inline]
     #[must_use]
     pub fn next(&self) -> Option<Time> {
         self.heap.peek().map(|Reverse((deadline, _))| *deadline)
     }
 
-    /// Takes an id whose deadline is not after `now`; it may be gone already.
+    /// Removes and returns an id whose deadline is at or before `now`. The id may be stale.
     pub fn pop_due(&mut self, now: Time) -> Option<u64> {
         if self.next()? > now {
             return None;
@@ -40,7 +41,7 @@ impl Deadlines {
         self.heap.pop().map(|Reverse((_, id))| id)
     }
 
-    /// Gives back memory that the heap does not need.
+    /// Releases excess capacity.
     pub fn shrink(&mut self) {
         self.heap.shrink_to(2 * self.heap.len());
     }
@@ -51,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadlines_come_in_order_and_not_early() {
+    fn deadlines_expire_in_order_and_never_early() {
         let mut deadlines = Deadlines::default();
         for nanos in [30, 10, 20] {
             deadlines.push(Time::from_nanos(nanos), nanos, 3, |_| true);

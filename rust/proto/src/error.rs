@@ -5,37 +5,37 @@ use std::fmt;
 
 use crate::fault::FaultCode;
 
-/// Whose fault an error is.
+/// The cause of a connection error, by category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blame {
-    /// The peer broke a rule of the protocol or reported that we did.
+    /// The peer violated the protocol, or reported that we did.
     Peer,
-    /// Our own program misused the connection.
+    /// The local application misused the connection.
     Local,
-    /// The peer passed a limit.
+    /// The peer exceeded a limit.
     Limit,
-    /// The connection ended or fell silent.
+    /// The connection ended or timed out.
     Closed,
 }
 
-/// Why a connection ends. Its name is the name of a counter.
+/// The reason for which a connection closes. Statistics count closed connections by its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reason {
-    /// The first bytes are not the preface.
+    /// The first bytes are not the ZT/1 preface.
     BadPreface,
     /// HELLO is malformed or has values out of range.
     BadHello,
-    /// The peer speaks no version that we speak.
+    /// The two sides have no protocol version in common.
     BadVersion,
     /// The two nodes belong to different clusters.
     WrongCluster,
-    /// The peer is not, or not provably, who it says it is.
+    /// The node id or a role in HELLO does not match the sender's certificate.
     IdentityNotAllowed,
-    /// No HELLO came in time.
+    /// The peer's HELLO or Zeebe handshake did not arrive in time, or the input ended before it.
     NoHello,
-    /// A frame of a critical type that is not defined.
+    /// A frame has an undefined type that may not be skipped.
     UnknownFrame,
-    /// A flag that is reserved or not allowed on this type.
+    /// A frame has a flag that is reserved or not allowed on its type.
     BadFlags,
     /// A frame whose fields contradict its type.
     BadFrame,
@@ -45,32 +45,32 @@ pub enum Reason {
     Oversize,
     /// More requests, messages or bytes than the window allows.
     OverWindow,
-    /// A credit that goes back or exceeds what was sent.
+    /// A CREDIT or CONFIRM total decreases, or exceeds what was sent.
     BadCredit,
     /// A subject that was not announced, or announced out of order.
     BadSubject,
     /// Too many frames for requests and streams that do not exist.
     UnknownIds,
-    /// Too many frames that carry nothing.
+    /// Too many frames without content, such as PING, or too many stream resets.
     Flood,
     /// A frame or a message that arrives too slowly.
     SlowFrame,
-    /// More bytes in unfinished messages than allowed.
+    /// The announced lengths of partially received replies exceed their budget.
     AssemblyFull,
-    /// The peer's bytes end inside a frame or a message.
+    /// The input ends inside a frame or a fragmented message.
     Truncated,
-    /// Nothing was heard of the peer for too long.
+    /// No byte arrived from the peer within the liveness timeout.
     Silent,
     /// The peer ended the connection with a fault.
     PeerFault,
     /// A server that was dialled with gRPC does not speak HTTP/2, or violates it.
     NotGrpc,
-    /// A gRPC server sent GOAWAY with its preface.
+    /// A gRPC server sent GOAWAY together with its HTTP/2 preface.
     ShuttingDown,
 }
 
 impl Reason {
-    /// The name of the counter for this reason.
+    /// The label under which statistics count this reason.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -100,7 +100,7 @@ impl Reason {
         }
     }
 
-    /// Whose fault it is.
+    /// The category of this reason's cause.
     #[must_use]
     pub const fn blame(self) -> Blame {
         match self {
@@ -115,7 +115,7 @@ impl Reason {
         }
     }
 
-    /// The code the peer is told.
+    /// The fault code that reports this reason to the peer.
     #[must_use]
     pub const fn code(self) -> FaultCode {
         match self {
@@ -130,7 +130,7 @@ impl Reason {
         }
     }
 
-    /// What can be done about it.
+    /// Advice to the user on how to fix the problem, appended to the error message.
     #[must_use]
     pub const fn remedy(self) -> &'static str {
         match self {
@@ -159,7 +159,8 @@ impl Reason {
     }
 }
 
-/// Why this connection ends. After it, the output may hold one fault frame for the peer.
+/// A fatal connection error. After it is returned, the output may still hold one FAULT frame that
+/// reports it to the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
     reason: Reason,
@@ -169,7 +170,7 @@ pub struct Error {
 }
 
 impl Error {
-    /// An error of our own finding.
+    /// Creates an error that this side has detected.
     #[cold]
     #[must_use]
     pub fn new(reason: Reason, detail: impl Into<Cow<'static, str>>) -> Self {
@@ -181,16 +182,17 @@ impl Error {
         }
     }
 
-    /// What the peer told us before it closed; `greeted` says whether it had greeted us by then.
+    /// Creates an error from the FAULT with which the peer closed the connection. `hello_received`
+    /// is whether the peer's HELLO had arrived before it.
     #[cold]
     #[must_use]
-    pub fn from_peer(code: FaultCode, greeted: bool, detail: String) -> Self {
+    pub fn from_peer(code: FaultCode, hello_received: bool, detail: String) -> Self {
         let reason = match code {
             FaultCode::WrongCluster => Reason::WrongCluster,
             FaultCode::NotAuthorized => Reason::IdentityNotAllowed,
             FaultCode::VersionRefused => Reason::BadVersion,
-            // The only thing that an acceptor waits for.
-            FaultCode::DeadlineExceeded if !greeted => Reason::NoHello,
+            // Before the handshake completes, the only deadline that can pass is the HELLO timeout.
+            FaultCode::DeadlineExceeded if !hello_received => Reason::NoHello,
             _ => Reason::PeerFault,
         };
         Self {
@@ -201,50 +203,52 @@ impl Error {
         }
     }
 
-    /// The name of the counter for this error, such as `flood` or `bad_preface`.
+    /// The label under which statistics count this error, such as `flood` or `bad_preface`.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         self.reason.name()
     }
 
-    /// The same as a value to match on.
+    /// The reason as an enum, for matching.
     #[must_use]
     pub const fn kind(&self) -> Reason {
         self.reason
     }
 
-    /// Whose fault it is.
+    /// The category of this error's cause.
     #[must_use]
     pub const fn blame(&self) -> Blame {
         self.reason.blame()
     }
 
-    /// The code the peer is told, or the one it told us.
+    /// The fault code that is sent to the peer, or that the peer sent.
     #[must_use]
     pub const fn code(&self) -> FaultCode {
         self.code
     }
 
-    /// Whether the peer told us, so that it need not be told.
+    /// Whether the peer reported this error, in which case no FAULT is sent back.
     #[must_use]
     pub const fn is_from_peer(&self) -> bool {
         self.from_peer
     }
 
-    /// What was wrong, in one line and without the remedy.
+    /// The reason and the escaped detail on one line, without the remedy.
     #[must_use]
     pub fn cause(&self) -> String {
         format!("{}: {}", self.reason(), printable(&self.detail))
     }
 
-    /// What was wrong, without the remedy. Text of the peer stands in it as it came.
+    /// The description of the problem, without the remedy. It may contain unescaped text from the
+    /// peer.
     #[must_use]
     pub fn detail(&self) -> &str {
         &self.detail
     }
 }
 
-/// Text of a peer with what cannot be printed escaped. Quotes stay as they are.
+/// Escapes unprintable characters in text from the peer, so that it cannot forge log lines. Quotes
+/// are left unescaped.
 fn printable(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -269,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_says_what_and_how_to_mend_it() {
+    fn an_error_message_gives_the_reason_and_the_remedy() {
         let error = Error::new(Reason::WrongCluster, "the peer is in cluster \"b\"");
         let text = error.to_string();
         assert!(text.starts_with("wrong_cluster: ") && text.contains("same cluster name"));
@@ -280,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn text_of_the_peer_cannot_break_a_line() {
+    fn control_characters_from_the_peer_are_escaped_in_errors() {
         let error = Error::from_peer(FaultCode::Protocol, true, "a\nb\u{202e}".to_owned());
         assert!(!error.to_string().contains(['\n', '\u{202e}']));
         assert_eq!(error.reason(), "peer_fault");

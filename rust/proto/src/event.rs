@@ -1,4 +1,4 @@
-//! The events and commands that all codecs share.
+//! The events that all codecs produce, and the errors of their commands.
 
 use std::fmt;
 use std::ops::{Deref, Range};
@@ -9,23 +9,23 @@ use bytes::Bytes;
 use crate::fault::{FaultCode, Retry};
 use crate::time::Time;
 
-/// A message to send.
+/// The payload of a message to send.
 #[derive(Clone, Debug)]
 pub enum Body<'a> {
-    /// Copied into the output during the call.
+    /// Bytes that are copied during the call that sends them.
     Borrowed(&'a [u8]),
-    /// Kept, and copied fragment by fragment when its turn comes.
+    /// Bytes that the codec may keep, and copy to the output one fragment at a time.
     Owned(Bytes),
-    /// Read only once the message is accepted, so that a refusal costs no copy.
+    /// Bytes that are read only once the message is accepted, so that a refusal costs no copy.
     Deferred(&'a dyn DeferredBytes),
 }
 
-/// Bytes whose size is known, and which cost a copy to read.
+/// A payload whose size is known up front, but whose bytes must be copied before they can be read.
 pub trait DeferredBytes {
     /// The number of bytes.
     fn size(&self) -> usize;
 
-    /// The bytes. The first call makes the copy.
+    /// Returns the bytes. The first call makes the copy.
     fn bytes(&self) -> &Bytes;
 }
 
@@ -36,7 +36,8 @@ impl fmt::Debug for dyn DeferredBytes + '_ {
 }
 
 impl Body<'_> {
-    /// The size of the message in bytes. Checks that may refuse it use this, not its bytes.
+    /// The payload's size in bytes. Limit checks use this, because it does not copy a deferred
+    /// payload.
     #[inline]
     #[must_use]
     pub fn size(&self) -> usize {
@@ -47,7 +48,7 @@ impl Body<'_> {
         }
     }
 
-    /// The bytes of the message.
+    /// The payload's bytes. This makes the copy of a deferred payload.
     #[inline]
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
@@ -58,7 +59,8 @@ impl Body<'_> {
         }
     }
 
-    /// The bytes of the message, if they can be kept without another copy.
+    /// The payload as reference-counted bytes that can be kept without another copy; `None` if it
+    /// is borrowed.
     #[inline]
     #[must_use]
     pub fn shared(&self) -> Option<&Bytes> {
@@ -69,7 +71,8 @@ impl Body<'_> {
         }
     }
 
-    /// The same body, owned: free for `Owned`, a copy for the others.
+    /// Converts the payload to owned bytes. This is free for `Owned`, and copies the other
+    /// variants.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         match self {
@@ -80,18 +83,19 @@ impl Body<'_> {
     }
 }
 
-/// A message or a text that arrived.
+/// The bytes of a received message or error text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
-    /// Bytes `start..end` of the `input` of the call that gave the event.
+    /// The range `start..end` of the `input` passed to the `handle_input` call that produced the
+    /// event.
     Span {
-        /// The first byte.
+        /// The offset of the first byte.
         start: u32,
-        /// The byte after the last.
+        /// The offset after the last byte.
         end: u32,
     },
-    /// A message put together from fragments. The connection uses its memory again once this handle
-    /// is dropped.
+    /// Bytes in a buffer of their own, such as a message reassembled from fragments. The connection
+    /// may reuse the buffer once this handle is dropped.
     Whole(Arc<Vec<u8>>),
 }
 
@@ -99,7 +103,8 @@ impl Payload {
     /// The empty payload.
     pub const EMPTY: Self = Self::Span { start: 0, end: 0 };
 
-    /// The bytes, where `input` is the one of the call that gave the event.
+    /// Returns the bytes. `input` must be the input of the `handle_input` call that produced the
+    /// event.
     #[inline]
     #[must_use]
     pub fn as_slice<'a>(&'a self, input: &'a [u8]) -> &'a [u8] {
@@ -109,7 +114,7 @@ impl Payload {
         }
     }
 
-    /// Bytes in it.
+    /// The length in bytes.
     #[inline]
     #[must_use]
     pub fn len(&self) -> usize {
@@ -119,7 +124,7 @@ impl Payload {
         }
     }
 
-    /// Whether it has no bytes.
+    /// Whether the length is zero.
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -128,7 +133,8 @@ impl Payload {
 }
 
 impl From<Range<usize>> for Payload {
-    /// A span. An input is never longer than `u32::MAX`: see [`crate::limits::INPUT_BYTES_MAX`].
+    /// The casts are lossless, because an input has at most [`crate::limits::INPUT_BYTES_MAX`]
+    /// bytes.
     #[inline]
     fn from(range: Range<usize>) -> Self {
         Self::Span {
@@ -138,9 +144,9 @@ impl From<Range<usize>> for Payload {
     }
 }
 
-/// The metadata of a message: see [`crate::metadata`] for its pairs.
+/// The encoded key-value pairs of a message; [`crate::metadata`] reads them.
 ///
-/// Behind one thin pointer, because few messages carry it and every event has room for it.
+/// The bytes are behind one thin pointer to keep [`Event`] small, since few messages have metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Metadata(Box<Block>);
 
@@ -176,134 +182,137 @@ impl Deref for Metadata {
 /// An event of a connection. Events are delivered in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The peer's HELLO is accepted.
+    /// The handshake is complete: the peer's HELLO, or its equivalent in another protocol, was
+    /// accepted.
     Greeted,
-    /// The peer uses a subject number for the first time.
+    /// The peer has started to use a subject. `peer_subject` returns its name.
     SubjectAnnounced {
-        /// Its number in what the peer sends.
+        /// The number by which later events refer to the subject.
         subject: u16,
     },
-    /// The peer asks. Answer exactly once.
+    /// A request has arrived. The application must call `reply` or `fault` for it exactly once.
     Request {
-        /// Names the request in `reply` and `fault`.
+        /// The id to pass to `reply` or `fault`.
         id: u64,
-        /// The peer's number of the subject.
+        /// The subject's number, from `SubjectAnnounced`.
         subject: u16,
-        /// When the peer stops waiting.
+        /// The time at which the caller stops waiting for the reply.
         deadline: Option<Time>,
-        /// The peer's metadata.
+        /// The metadata sent with the request.
         metadata: Option<Metadata>,
-        /// The message.
+        /// The request's payload.
         payload: Payload,
     },
-    /// The peer cancelled its request, or its deadline passed. Stop the work and still answer:
-    /// that frees the slot, and what is answered is not told to anybody.
+    /// The peer cancelled its request, or the request's deadline passed. The application should
+    /// stop the work, but must still call `reply` or `fault` to free the request's slot. The caller
+    /// never sees that reply.
     Cancelled {
-        /// The request.
+        /// The id from the `Request` event.
         id: u64,
     },
-    /// A gRPC server has sent the headers for our request ahead of its status. `ReplyMetadata` has
-    /// them again.
+    /// A gRPC server has sent the response headers for our request ahead of its status.
+    /// `ReplyMetadata` repeats them.
     ReplyHeaders {
-        /// The request's token.
+        /// The token that was passed to `request`.
         token: u64,
-        /// The server's metadata.
+        /// The response headers.
         metadata: Option<Metadata>,
     },
     /// The metadata of a gRPC server's response, if it has any. The `Reply` or `Fault` comes next.
     ReplyMetadata {
-        /// The request's token.
+        /// The token that was passed to `request`.
         token: u64,
-        /// What came before the message.
+        /// The metadata sent before the response message.
         headers: Option<Metadata>,
-        /// What came with the status.
+        /// The metadata sent with the status.
         trailers: Option<Metadata>,
     },
-    /// Our request is answered.
+    /// The reply to our request has arrived.
     Reply {
-        /// The request's token.
+        /// The token that was passed to `request`.
         token: u64,
-        /// The answer.
+        /// The reply's payload.
         payload: Payload,
     },
     /// Our request failed.
     Fault {
-        /// The request's token.
+        /// The token that was passed to `request`.
         token: u64,
-        /// Why.
+        /// The cause of the failure.
         code: FaultCode,
-        /// Whether asking again is safe.
+        /// Whether it is safe to retry the request.
         retry: Retry,
-        /// In the peer's words, UTF-8.
+        /// The error message, in UTF-8.
         text: Payload,
     },
-    /// The deadline of our request passed; the peer is being told.
+    /// The deadline of our request passed. The codec cancels it at the peer, if the protocol
+    /// allows.
     Expired {
-        /// The request's token.
+        /// The token that was passed to `request`.
         token: u64,
     },
     /// A one-way message arrived.
     Send {
-        /// The peer's number of the subject.
+        /// The subject's number, from `SubjectAnnounced`.
         subject: u16,
-        /// The peer's metadata.
+        /// The metadata sent with the message.
         metadata: Option<Metadata>,
-        /// The message.
+        /// The message's payload.
         payload: Payload,
     },
     /// The peer opened a stream.
     StreamOpened {
-        /// Names the stream.
+        /// The id by which commands and later events refer to the stream.
         id: u64,
-        /// The peer's number of the subject.
+        /// The subject's number, from `SubjectAnnounced`.
         subject: u16,
-        /// When the peer stops waiting; only gRPC's streams say so.
+        /// The time at which the caller stops waiting. Only gRPC streams have a deadline.
         deadline: Option<Time>,
-        /// The peer's metadata.
+        /// The metadata sent when the stream was opened.
         metadata: Option<Metadata>,
-        /// What the stream was opened with; it spends no credit.
+        /// The payload sent when the stream was opened. It uses none of the stream's credit.
         payload: Payload,
     },
-    /// A message on a stream.
+    /// A message arrived on a stream.
     StreamData {
-        /// The stream.
+        /// The stream's id.
         id: u64,
-        /// The message.
+        /// The message's payload.
         payload: Payload,
     },
-    /// The peer sends no more on this stream.
+    /// The peer has finished sending on a stream. Our direction is not affected.
     StreamEnd {
-        /// The stream.
+        /// The stream's id.
         id: u64,
     },
-    /// The peer gave the stream up, both ways. Nothing more is said of it.
+    /// The peer aborted a stream in both directions. The stream has no further events.
     StreamReset {
-        /// The stream.
+        /// The stream's id.
         id: u64,
-        /// Why.
+        /// The cause of the reset.
         code: FaultCode,
-        /// In the peer's words, UTF-8.
+        /// The peer's error message, in UTF-8.
         text: Payload,
     },
     /// A gRPC server has begun its response to our stream, so it has accepted the call.
     StreamHeaders {
-        /// The stream.
+        /// The stream's id.
         id: u64,
-        /// The server's metadata.
+        /// The response headers.
         metadata: Option<Metadata>,
     },
     /// The metadata that came with a gRPC server's status. `StreamEnd` or `StreamFailed` comes next.
     StreamTrailers {
-        /// The stream.
+        /// The stream's id.
         id: u64,
-        /// The server's metadata.
+        /// The response trailers.
         metadata: Metadata,
     },
     /// Our stream to a gRPC server has failed. It has no further events.
     StreamFailed {
-        /// The stream.
+        /// The stream's id.
         id: u64,
-        /// Why.
+        /// The cause of the failure.
         code: FaultCode,
         /// `NotStarted` if the server has not processed the call.
         retry: Retry,
@@ -312,33 +321,35 @@ pub enum Event {
     },
     /// The peer's application has consumed this many of our messages on the stream.
     StreamAcknowledged {
-        /// The stream.
+        /// The stream's id.
         id: u64,
-        /// Messages since the stream was opened.
+        /// The cumulative count since the stream was opened.
         count: u64,
     },
-    /// Sending on the stream may be tried again after a refusal.
+    /// Credit or buffer space is available again for a stream on which a message was refused.
     StreamRoom {
-        /// The stream.
+        /// The stream's id.
         id: u64,
     },
-    /// Both sides have ended and all is consumed. Nothing more is said of this stream.
+    /// Both sides have finished a stream and consumed all its messages. It has no further events.
     StreamClosed {
-        /// The stream.
+        /// The stream's id.
         id: u64,
     },
-    /// Sending on our subject may be tried again after a refusal.
+    /// Credit or buffer space is available again for a subject on which a one-way message or the
+    /// opening of a stream was refused.
     Room {
-        /// Our number of the subject.
+        /// The number that `subject` returned for the subject.
         subject: u16,
     },
-    /// Asking may be tried again after a refusal.
+    /// Request credit is available again: requests that were refused may be retried.
     RequestRoom,
-    /// The peer takes nothing new and finishes what runs.
+    /// The peer sent GOAWAY: it finishes running calls, but no new ones may start on this
+    /// connection.
     GoAway {
-        /// Why.
+        /// The reason for which the peer is closing the connection.
         code: FaultCode,
-        /// In the peer's words, UTF-8.
+        /// The peer's explanation, in UTF-8.
         text: Payload,
     },
 }
@@ -346,9 +357,10 @@ pub enum Event {
 /// The caller that waits for a request's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The answer comes with it.
+    /// An opaque value that is returned in the request's `Reply`, `Fault` or `Expired` event.
     pub token: u64,
-    /// Whom the request is passed on for: callers share what the peer takes. 0 is the node itself.
+    /// Identifies the client on whose behalf a gateway forwards the request, so that the peer's
+    /// window is shared fairly among clients. 0 means that the request is this node's own.
     pub caller: u64,
 }
 
@@ -358,34 +370,35 @@ impl From<u64> for Caller {
     }
 }
 
-/// Why a command was refused. Nothing was sent and nothing has changed.
+/// The reason for which a command was refused. Nothing was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendError {
-    /// The peer's window is full, for this subject or stream; a room event says when to try again.
+    /// The peer's flow-control window is full for this subject or stream. A credit event follows
+    /// when it is worth retrying.
     NoCredit,
-    /// Whom the request is passed on for has so many that the others need the rest; a room event says
-    /// when to try again.
+    /// The client for which the request is forwarded has used its fair share of the peer's window.
+    /// A credit event follows when it is worth retrying.
     NoShare,
-    /// The output is full, or the peer has as many requests as it takes; a room event says when to
-    /// try again.
+    /// The send buffer is full, or the peer's limit on requests over all subjects is reached. A
+    /// credit event follows when it is worth retrying.
     WouldBlock,
-    /// There is no such request, stream or subject, or it is already answered or ended.
+    /// The request, stream or subject does not exist, or is already finished.
     Unknown,
-    /// The message is longer than the peer takes.
+    /// The message exceeds the maximum size that the peer accepts.
     Oversize {
-        /// What it takes, in bytes.
+        /// The maximum size in bytes.
         limit: u32,
     },
-    /// The peer has no room for one more subject or stream, or a name is longer than
-    /// [`crate::limits::SUBJECT_NAME_BYTES_MAX`]. The text is the name of the limit.
+    /// The peer's limit on subjects or streams is reached, or a subject's name is empty or longer
+    /// than [`crate::limits::SUBJECT_NAME_BYTES_MAX`]. The text is the name of the limit.
     Limit(&'static str),
     /// The metadata is not a well-formed list of pairs or is too long.
     BadMetadata,
     /// The connection is closed or closing.
     Closed,
-    /// The peer has said that it takes nothing new.
+    /// The peer has sent GOAWAY, so no new request, one-way message or stream may start.
     GoingAway,
-    /// The protocol spoken here has no such thing; the text says what is missing.
+    /// The connection's protocol does not support this command. The text explains what is missing.
     Unsupported(&'static str),
 }
 

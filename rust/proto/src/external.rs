@@ -12,54 +12,57 @@ use crate::statistics::Statistics;
 use crate::table::State;
 use crate::time::Time;
 
-/// A client's stream accepts messages without waiting until it has been given more than so many bytes.
-/// What was kept of a call that the server has refused can thus be sent again at once.
+/// A gRPC client's stream accepts messages without waiting for credit until their total exceeds
+/// this many bytes. If the server refuses the call, the messages kept for a retry can therefore be
+/// resent on a new stream without blocking.
 pub const REPLAY_BYTES_MAX: usize = 256 * 1024;
 
 const SERVER_ONLY: SendError =
     SendError::Unsupported("a client of this protocol cannot be called: it only receives replies");
 
-pub(crate) const NO_ANSWER_METADATA: SendError =
+pub(crate) const NO_CALL_OPTIONS: SendError =
     SendError::Unsupported("only responses to gRPC clients have headers, trailers and compression");
 
-/// What only the responses of an external codec carry.
+/// A response option that only external codecs (gRPC) support.
 #[derive(Clone, Copy, Debug)]
 pub enum CallOption<'a> {
-    /// Metadata before the first message.
+    /// Metadata to send before the first response message.
     Headers {
-        /// The pairs.
+        /// The encoded key-value pairs.
         block: &'a [u8],
-        /// Whether they leave with the next output, instead of waiting for the first message.
+        /// Whether to send the headers immediately, instead of with the first message.
         flush: bool,
     },
-    /// Metadata after the last message.
+    /// Metadata to send after the last response message.
     Trailers(&'a [u8]),
-    /// The name of the compression for the next messages.
+    /// The name of the compression algorithm for subsequent messages.
     Compression(&'a str),
-    /// If this side closes during the call, the client is told that it may call again.
+    /// If this side closes the connection during the call, the client gets a status that invites it
+    /// to call again.
     Resumable,
 }
 
 /// Creates the connections of one external codec. All listeners of a node share it.
 pub trait CodecFactory: fmt::Debug + Send + Sync {
-    /// How every connection of this protocol begins.
+    /// The bytes with which a client of this protocol starts, used to detect the protocol.
     fn preface(&self) -> &'static [u8];
 
-    /// An accepted connection over bytes that begin `now`.
+    /// Creates the codec of a connection that was accepted at `now`.
     fn accept(self: Arc<Self>, settings: Arc<Settings>, now: Time) -> Box<dyn ExternalCodec>;
 }
 
 /// Creates the codec of a dialled connection.
 pub trait ClientFactory: fmt::Debug + Send + Sync {
-    /// A connection over bytes that begin `now`.
+    /// Creates the codec of a connection that was established at `now`.
     fn connect(&self, settings: Arc<Settings>, now: Time) -> Box<dyn ExternalCodec>;
 }
 
 /// One connection of an external codec, driven like [`crate::Connection`].
 ///
-/// Calls go one way: a server overrides the defaults for the peer's calls, and a client those for its own.
+/// Calls go in one direction only. A server overrides the default methods for incoming calls, and a
+/// client those for outgoing calls.
 pub trait ExternalCodec: fmt::Debug + Send {
-    /// Takes bytes, as [`crate::Connection::handle_input`] does.
+    /// Parses received bytes into events, like [`crate::Connection::handle_input`].
     fn handle_input(
         &mut self,
         now: Time,
@@ -68,7 +71,7 @@ pub trait ExternalCodec: fmt::Debug + Send {
         events_max: usize,
     ) -> Result<usize, Error>;
 
-    /// The peer has ended its bytes; `leftover` of them were not consumed.
+    /// Handles the end of input. `leftover` is the number of received bytes that were not consumed.
     fn handle_end(
         &mut self,
         now: Time,
@@ -76,74 +79,77 @@ pub trait ExternalCodec: fmt::Debug + Send {
         events: &mut Vec<Event>,
     ) -> Result<(), Error>;
 
-    /// Does what is due.
+    /// Fires the timers that are due at `now`.
     fn handle_timeout(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Error>;
 
-    /// When to call [`handle_timeout`](Self::handle_timeout) next.
+    /// The time at which to call [`handle_timeout`](Self::handle_timeout) next.
     fn poll_timeout(&self) -> Option<Time>;
 
-    /// The next bytes to send; empty means that nothing waits.
+    /// The next bytes to send, or an empty slice if there are none.
     fn poll_output(&mut self, now: Time) -> &[u8];
 
-    /// What [`poll_output`](Self::poll_output) gave last is on its way.
+    /// Marks the bytes last returned by [`poll_output`](Self::poll_output) as sent.
     fn consume_output(&mut self);
 
-    /// Bytes that wait to be sent, or 1 where their number is not known yet.
+    /// The number of bytes waiting to be sent, or 1 if there are some but their number is not known
+    /// yet.
     fn output_bytes(&self) -> usize;
 
-    /// Whether reading must stop until output has left.
+    /// Whether the driver must stop reading until pending output has been sent.
     fn is_full(&self) -> bool;
 
     /// The name of the protocol.
     fn protocol(&self) -> &'static str;
 
-    /// Where the connection stands.
+    /// The connection's lifecycle state.
     fn state(&self) -> State;
 
-    /// What holds for the peer, once it has greeted.
+    /// The peer's identity and limits, once the handshake is complete.
     fn peer(&self) -> Option<&Hello>;
 
-    /// Whether the protocol has ended by itself: the connection closes once it is drained.
+    /// Whether the protocol has ended without an error. The driver then closes the connection once
+    /// it is drained.
     fn is_over(&self) -> bool {
         self.state() == State::Closed
     }
 
-    /// Whether nothing is in flight and nothing waits to be sent.
+    /// Whether no call is in flight and the send buffer is empty.
     fn is_drained(&self) -> bool;
 
-    /// The counters.
+    /// The connection's traffic counters.
     fn statistics(&self) -> Statistics;
 
-    /// Ends the connection because the layer below found the peer at fault.
+    /// Fails the connection with an error that the driver detected, such as a rejected identity.
     fn refuse(&mut self, error: &Error);
 
-    /// Takes nothing new from now on, and tells the peer.
+    /// Starts a graceful shutdown: sends GOAWAY, so that the peer starts no new calls.
     fn goaway(&mut self, code: FaultCode, text: &str);
 
-    /// The connection is about to close: what runs for the peer is answered as well as it can be.
+    /// Ends all running calls as cleanly as the protocol allows, because the connection is about to
+    /// close.
     fn end_all(&mut self);
 
     /// Sends a message on a stream.
     fn stream_send(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError>;
 
-    /// Says that this side sends no more on a stream.
+    /// Ends our direction of a stream.
     fn stream_finish(&mut self, id: u64) -> Result<(), SendError>;
 
-    /// Gives a stream up, both ways.
+    /// Aborts a stream in both directions.
     fn stream_reset(&mut self, id: u64, code: FaultCode, retry: Retry, text: &str);
 
-    /// The application has consumed messages of a stream.
+    /// Returns flow-control credit for stream messages that the application has consumed.
     fn release_stream(&mut self, id: u64, count: u32, bytes: u64);
 
-    /// The application waits for the next message of a stream.
+    /// Notes that the application is waiting for the next message of a stream.
     fn await_stream(&mut self, _id: u64) {}
 
-    /// External codecs have no one-way messages.
+    /// The number of unconfirmed one-way messages: always 0, as external codecs have none.
     fn unconfirmed(&self) -> u64 {
         0
     }
 
-    // The peer's calls.
+    // Incoming calls, which a server implements.
 
     /// The name of a subject that the peer uses.
     fn peer_subject(&self, _subject: u16) -> &str {
@@ -155,29 +161,30 @@ pub trait ExternalCodec: fmt::Debug + Send {
         0
     }
 
-    /// Whether the peer still waits for the answer to a request.
+    /// Whether the peer is still waiting for the reply to its request `id`.
     fn is_awaited(&self, _id: u64) -> bool {
         false
     }
 
-    /// Answers a request of the peer.
+    /// Replies to an incoming request.
     fn reply(&mut self, _id: u64, _body: Body<'_>) -> Result<(), SendError> {
         Err(SendError::Unknown)
     }
 
-    /// Answers a request of the peer with a failure.
+    /// Fails an incoming request.
     fn fault(&mut self, _id: u64, _: FaultCode, _: Retry, _text: &str) -> Result<(), SendError> {
         Err(SendError::Unknown)
     }
 
-    /// Sets something about the response to a request or a stream.
+    /// Sets a response option, such as headers or compression, for an incoming request or stream.
     fn set_call_option(&mut self, _id: u64, _option: CallOption<'_>) -> Result<(), SendError> {
-        Err(NO_ANSWER_METADATA)
+        Err(NO_CALL_OPTIONS)
     }
 
-    // Our own calls.
+    // Outgoing calls, which a client implements.
 
-    /// Our number of a subject, which holds until the next call of this method.
+    /// Returns the number to pass to `request` or `open_stream` for a subject. It is valid until
+    /// the next call of this method.
     fn subject(&mut self, _name: &str) -> Result<u16, SendError> {
         Err(SERVER_ONLY)
     }
@@ -217,12 +224,13 @@ pub trait ExternalCodec: fmt::Debug + Send {
         Err(SERVER_ONLY)
     }
 
-    /// Our requests without a reply.
+    /// The number of our requests that await a reply.
     fn outstanding(&self) -> usize {
         0
     }
 
-    /// The connection has ended: the token of each of them, and whether it may be sent again.
+    /// After the connection has ended, removes the requests that await a reply. Returns the token
+    /// of each and whether it is safe to retry.
     fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {
         Vec::new()
     }

@@ -2,46 +2,49 @@
 
 use std::fmt;
 
-/// Why a request, a stream or a connection failed, as a number on the wire (W-41).
+/// The cause of a failed request, stream or connection, as encoded on the wire (W-41).
 ///
-/// The set is open: a code this version does not know arrives as `Other` and is passed on as it is.
+/// The set is open: a code that this version does not know becomes `Other`, and is forwarded
+/// unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FaultCode {
     /// The handler ran and failed.
     HandlerFailure,
-    /// Nobody handles the subject.
+    /// No handler is registered for the subject.
     NoHandler,
-    /// The peer may not do this.
+    /// The caller is not permitted to do this.
     NotAuthorized,
-    /// The deadline of the request passed at the side that answers.
+    /// The request's deadline passed at the receiver.
     DeadlineExceeded,
-    /// The peer has no capacity for it now.
+    /// The receiver currently has no capacity for the call.
     Overloaded,
-    /// The peer takes nothing new.
+    /// The receiver is shutting down and accepts no new calls.
     ShuttingDown,
-    /// The protocol was broken.
+    /// One side violated the protocol.
     Protocol,
-    /// The side that asked has cancelled.
+    /// The caller cancelled the call.
     Cancelled,
     /// The two nodes belong to different clusters.
     WrongCluster,
-    /// A limit was passed.
+    /// A limit was exceeded.
     Limit,
-    /// The node that should have answered cannot be reached.
+    /// The node that should handle the call is unreachable.
     Unavailable,
-    /// The peer speaks no version that the other side speaks.
+    /// The two sides have no protocol version in common.
     VersionRefused,
-    /// The handler refused, with a code of its own of at least [`FaultCode::REJECTED_MIN`].
+    /// The handler rejected the call with an application-defined code, which is at least
+    /// [`FaultCode::REJECTED_MIN`].
     Rejected(u16),
     /// A code below [`FaultCode::REJECTED_MIN`] that this version does not know.
     Other(u16),
 }
 
 impl FaultCode {
-    /// The first code that belongs to applications.
+    /// The lowest application-defined code.
     pub const REJECTED_MIN: u16 = 0x1000;
 
-    /// The number on the wire. A `Rejected` below the application's range is lifted into it.
+    /// Encodes the code. A `Rejected` code below [`FaultCode::REJECTED_MIN`] is offset by that
+    /// value, so that it cannot be mistaken for a built-in code.
     #[must_use]
     pub const fn to_wire(self) -> u16 {
         match self {
@@ -68,7 +71,7 @@ impl FaultCode {
         }
     }
 
-    /// The code for a number from the wire.
+    /// Decodes a code. Every number is valid.
     #[must_use]
     pub const fn from_wire(code: u16) -> Self {
         match code {
@@ -114,16 +117,17 @@ impl fmt::Display for FaultCode {
 /// Whether a retry is safe. Every fault carries it (W-42).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Retry {
-    /// The work was never started: asking again is safe.
+    /// The handler never started, so a retry is safe.
     NotStarted,
-    /// Nobody knows whether the work was done.
+    /// The handler may or may not have run.
     Unknown,
-    /// The work was started and has failed.
+    /// The handler started and failed.
     Failed,
 }
 
 impl Retry {
-    /// The class of a request whose answer is lost with its connection.
+    /// The retry class of a request that was outstanding when its connection was lost. `started` is
+    /// whether any byte of it was sent.
     pub(crate) const fn lost(started: bool) -> Self {
         if started {
             Self::Unknown
@@ -132,7 +136,7 @@ impl Retry {
         }
     }
 
-    /// The number on the wire.
+    /// Encodes the retry class.
     #[must_use]
     pub const fn to_wire(self) -> u8 {
         match self {
@@ -142,7 +146,7 @@ impl Retry {
         }
     }
 
-    /// The class for a number from the wire; `None` for a number that is not defined.
+    /// Decodes a retry class; `None` if the number is not defined.
     #[must_use]
     pub const fn from_wire(class: u8) -> Option<Self> {
         match class {
@@ -159,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w_41_every_code_survives_the_wire() {
+    fn w_41_every_fault_code_round_trips() {
         for wire in 0..=u16::MAX {
             assert_eq!(FaultCode::from_wire(wire).to_wire(), wire);
         }

@@ -1,35 +1,36 @@
-//! The frames of ZT/1: header, types, flags and the bodies with fields.
+//! The wire format of ZT/1 frames: the header, types, flags and the bodies of control frames.
 
 use crate::codec::Reader;
 use crate::error::{Error, Reason};
 use crate::fault::{FaultCode, Retry};
 use crate::limits::{HEADER_BYTES, PREFACE_BYTES, TEXT_BYTES_MAX};
 
-/// The first bytes of a dialer (W-1). The line ends catch a path that rewrites text.
+/// The first bytes that a dialer sends (W-1). As in PNG's signature, the line endings expose a
+/// proxy that rewrites text.
 pub const PREFACE: [u8; PREFACE_BYTES] = *b"ZT/1\r\n\x1a\n";
 
 /// Flag: the message ends with this frame.
 pub const LAST: u8 = 1;
-/// Flag: a metadata block stands before the payload.
+/// Flag: a metadata block precedes the payload.
 pub const METADATA: u8 = 1 << 1;
 /// Flag: not the first fragment of its message.
 pub const CONTINUED: u8 = 1 << 2;
 
-/// What a frame is for (W-6).
+/// The type of a frame (W-6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Kind {
-    /// The first frame of each side.
+    /// The first frame of each side, with its identity and limits.
     Hello = 0x01,
-    /// Gives a subject its number.
+    /// Assigns a number to a subject name.
     Subject = 0x02,
-    /// Asks.
+    /// A request, or a fragment of one.
     Request = 0x03,
-    /// Answers a request.
+    /// A successful reply, or a fragment of one.
     Reply = 0x04,
-    /// Answers a request with a failure, or with id 0 ends the connection.
+    /// Fails a request or, with id 0, the connection.
     Fault = 0x05,
-    /// Asks to stop a request.
+    /// Cancels a request.
     Cancel = 0x06,
     /// A one-way message.
     Send = 0x07,
@@ -37,21 +38,21 @@ pub enum Kind {
     StreamOpen = 0x08,
     /// A message on a stream.
     StreamData = 0x09,
-    /// The sender's side of a stream is complete.
+    /// The sender has finished sending on a stream.
     StreamEnd = 0x0a,
-    /// A stream is given up, both ways.
+    /// Aborts a stream in both directions.
     StreamReset = 0x0b,
-    /// How much of a subject or stream has been consumed.
+    /// Flow-control credit: the messages and bytes consumed so far on a subject or stream.
     Credit = 0x0c,
-    /// Asks for a sign of life.
+    /// A keepalive probe, which also measures the round-trip time.
     Ping = 0x0d,
-    /// Gives it.
+    /// The response to a PING.
     Pong = 0x0e,
-    /// The sender takes nothing new.
+    /// Starts a graceful shutdown: the receiver must start nothing new on the connection.
     GoAway = 0x0f,
-    /// How many one-way messages have been delivered, told while either side leaves.
+    /// The number of one-way messages delivered so far, sent during a graceful shutdown.
     Confirm = 0x10,
-    /// The sender has a message for which there is no credit.
+    /// The sender has a message to send but no credit for it.
     Blocked = 0x11,
 }
 
@@ -77,24 +78,25 @@ impl Kind {
         Self::Blocked,
     ];
 
-    /// The type for a number from the wire; `None` for a number that is not defined.
+    /// Decodes a frame type; `None` if the number is not defined.
     #[must_use]
     pub fn from_wire(kind: u8) -> Option<Self> {
         Self::ALL.get(usize::from(kind).wrapping_sub(1)).copied()
     }
 }
 
-/// The first type that a receiver may skip; all below are critical (W-7).
+/// The lowest frame type that a receiver skips if it does not know it. An unknown type below this
+/// is an error (W-7).
 pub const SKIPPABLE_MIN: u8 = 0x80;
 
-/// The 16 bytes before every body (W-4).
+/// The 16-byte header of every frame (W-4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Bytes of the body.
+    /// The length of the body in bytes.
     pub length: u32,
-    /// The type: see [`Kind`].
+    /// The frame type: see [`Kind`].
     pub kind: u8,
-    /// The flags.
+    /// A combination of [`LAST`], [`METADATA`] and [`CONTINUED`].
     pub flags: u8,
     /// A subject's number, or 0.
     pub subject: u16,
@@ -103,7 +105,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// The header of a frame; its length is set when it is written.
+    /// Creates a header with length 0. The length is filled in when the frame is written.
     #[inline]
     #[must_use]
     pub const fn new(kind: Kind, flags: u8, subject: u16, id: u64) -> Self {
@@ -116,7 +118,7 @@ impl Header {
         }
     }
 
-    /// Reads the 16 bytes; every value is a header.
+    /// Decodes a header without validating it.
     #[inline]
     #[must_use]
     pub const fn from_bytes(bytes: &[u8; HEADER_BYTES]) -> Self {
@@ -130,7 +132,7 @@ impl Header {
         }
     }
 
-    /// The 16 bytes.
+    /// Encodes the header.
     #[inline]
     #[must_use]
     pub const fn to_bytes(self) -> [u8; HEADER_BYTES] {
@@ -149,36 +151,36 @@ impl Header {
     }
 }
 
-/// Appends a whole frame.
+/// Appends a frame to `out`, setting the header's length from `body`.
 pub fn put(out: &mut Vec<u8>, header: Header, body: &[u8]) {
     let length = body.len() as u32;
     out.extend_from_slice(&Header { length, ..header }.to_bytes());
     out.extend_from_slice(body);
 }
 
-/// The body of FAULT.
+/// Encodes the body of FAULT.
 pub fn fault_body(code: FaultCode, retry: Retry, text: &str) -> Vec<u8> {
     let mut body = code.to_wire().to_le_bytes().to_vec();
     body.push(retry.to_wire());
-    body.extend_from_slice(cut(text).as_bytes());
+    body.extend_from_slice(truncate_text(text).as_bytes());
     body
 }
 
-/// The body of STREAM_RESET and GOAWAY.
+/// Encodes the body of STREAM_RESET or GOAWAY.
 pub fn reason_body(code: FaultCode, text: &str) -> Vec<u8> {
     let mut body = code.to_wire().to_le_bytes().to_vec();
-    body.extend_from_slice(cut(text).as_bytes());
+    body.extend_from_slice(truncate_text(text).as_bytes());
     body
 }
 
-/// The body of CREDIT: what has been consumed since the start.
+/// Encodes the body of CREDIT: the cumulative messages and bytes consumed.
 #[must_use]
 pub fn credit_body(count: u64, bytes: u64) -> [u8; 16] {
     (u128::from(count) | u128::from(bytes) << 64).to_le_bytes()
 }
 
-/// The text, cut between characters where it is longer than allowed (W-40).
-pub(crate) fn cut(text: &str) -> &str {
+/// Truncates an error text to the maximum length, at a character boundary (W-40).
+pub(crate) fn truncate_text(text: &str) -> &str {
     let mut end = text.len().min(TEXT_BYTES_MAX);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -186,7 +188,7 @@ pub(crate) fn cut(text: &str) -> &str {
     &text[..end]
 }
 
-fn text_fits(text: &[u8]) -> Result<&str, Error> {
+fn check_text(text: &[u8]) -> Result<&str, Error> {
     match str::from_utf8(text) {
         Ok(text) if text.len() <= TEXT_BYTES_MAX => Ok(text),
         Ok(_) => Err(Error::new(
@@ -208,7 +210,7 @@ pub fn read_fault(body: &[u8]) -> Result<(FaultCode, Retry, &str), Error> {
             "a fault has no code or no known retry class",
         ));
     };
-    Ok((code, retry, text_fits(reader.rest())?))
+    Ok((code, retry, check_text(reader.rest())?))
 }
 
 /// Reads the body of STREAM_RESET and GOAWAY: code and text.
@@ -220,7 +222,7 @@ pub fn read_reason(body: &[u8]) -> Result<(FaultCode, &str), Error> {
             "a reset or GOAWAY has no code",
         ));
     };
-    Ok((code, text_fits(reader.rest())?))
+    Ok((code, check_text(reader.rest())?))
 }
 
 /// Reads the body of CREDIT: count and bytes consumed.
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn w_6_seventeen_types_are_defined() {
+    fn w_6_exactly_the_frame_types_1_to_17_are_defined() {
         for wire in 0..=u8::MAX {
             let kind = Kind::from_wire(wire);
             assert_eq!(
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn w_40_text_is_cut_at_a_character() {
+    fn w_40_long_error_text_is_truncated_at_a_character_boundary() {
         let body = reason_body(FaultCode::Limit, &"é".repeat(600));
         let (code, text) = read_reason(&body).unwrap();
         assert_eq!((code, text.len()), (FaultCode::Limit, 1_024));
@@ -273,17 +275,17 @@ mod tests {
     }
 
     #[test]
-    fn w_40_texts_at_their_limit() {
-        for (bytes, taken) in [(1_023, true), (1_024, true), (1_025, false)] {
+    fn w_40_fault_text_must_be_utf_8_of_at_most_1024_bytes() {
+        for (bytes, accepted) in [(1_023, true), (1_024, true), (1_025, false)] {
             let body = [&[7, 0, 0][..], &vec![b'x'; bytes]].concat();
-            assert_eq!(read_fault(&body).is_ok(), taken, "{bytes} bytes");
+            assert_eq!(read_fault(&body).is_ok(), accepted, "{bytes} bytes");
         }
         assert!(read_fault(&[7, 0, 0, 0xff]).is_err());
         assert!(read_fault(&[7, 0, 3]).is_err());
     }
 
     #[test]
-    fn bodies_cut_at_every_byte() {
+    fn truncated_control_frame_bodies_are_rejected() {
         let fault = fault_body(FaultCode::Protocol, Retry::Failed, "");
         let credit = credit_body(1, 2);
         for end in 0..=fault.len() {

@@ -5,13 +5,14 @@ use crate::error::{Error, Reason};
 use crate::flow_control::{Shares, Window};
 use crate::limits::*;
 
-/// The version of ZT that is written here.
+/// The protocol version that this crate implements.
 pub const VERSION: u16 = 1;
 
-/// The capability of a node for which the credited bytes of a stream are independent of its count (W-31).
+/// The capability bit of a node that credits a stream's bytes independently of its message count
+/// (W-31).
 pub const BYTE_CREDIT: u64 = 1;
 
-/// What a node advertises in HELLO.
+/// The local node's identity and limits, which it advertises in HELLO.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// The name of the cluster, 1 to 255 bytes: both sides must have the same.
@@ -20,50 +21,51 @@ pub struct Settings {
     pub node_id: String,
     /// The address others can dial, at most 255 bytes, empty when there is none.
     pub advertise: String,
-    /// What the node is for, at most [`ROLES_MAX`] of 1 to [`ROLE_BYTES_MAX`] bytes.
+    /// The node's roles: at most [`ROLES_MAX`] names of 1 to [`ROLE_BYTES_MAX`] bytes each.
     pub roles: Vec<String>,
-    /// What this side tolerates.
+    /// The limits and timeouts that this side enforces.
     pub limits: Limits,
 }
 
-/// What the peer advertised.
+/// The identity and limits that the peer advertised in its HELLO. The limits constrain what we
+/// send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The oldest version of ZT that the peer speaks.
+    /// The oldest protocol version that the peer supports.
     pub version_min: u16,
-    /// The newest version of ZT that the peer speaks.
+    /// The newest protocol version that the peer supports.
     pub version: u16,
-    /// The name of its cluster.
+    /// The name of the peer's cluster.
     pub cluster: String,
-    /// The name of its node.
+    /// The peer's node id.
     pub node_id: String,
-    /// The address it can be dialled at, empty when there is none.
+    /// The address at which the peer can be dialled, or empty if it has none.
     pub advertise: String,
-    /// Bytes of a message it takes.
+    /// The maximum size of a message to the peer, in bytes.
     pub message_bytes_max: u32,
-    /// Requests of one subject it takes before it has answered one.
+    /// The maximum number of outstanding requests per subject.
     pub request_window_count: u32,
-    /// Numbers of subjects it takes.
+    /// The maximum number of subject numbers that we may assign.
     pub subjects_max: u32,
-    /// One-way messages of a subject it takes before it has consumed one.
+    /// The maximum number of unconsumed one-way messages per subject.
     pub subject_window_count: u32,
-    /// Streams it lets us have open.
+    /// The maximum number of concurrent streams that we may open.
     pub streams_max: u32,
-    /// Messages of a stream it takes before it has consumed one.
+    /// The maximum number of unconsumed messages per stream.
     pub stream_window_count: u32,
-    /// Bytes it holds for us.
+    /// The maximum bytes that the peer buffers for this connection.
     pub connection_bytes_max: u64,
-    /// Bytes of metadata it takes with one message.
+    /// The maximum size of one message's metadata, in bytes.
     pub metadata_bytes_max: u32,
-    /// Silence after which it takes us for dead.
+    /// The peer closes the connection if it receives nothing for this long.
     pub liveness_timeout_ms: u32,
-    /// One bit for each thing it can do beyond ZT/1.
+    /// Bit flags for the protocol extensions that the peer supports, such as [`BYTE_CREDIT`].
     pub capabilities: u64,
-    /// What its node is for.
+    /// The roles of the peer's node.
     pub roles: Vec<String>,
 }
 
-/// The tags of HELLO's fields (W-9); they ascend.
+/// The tags of HELLO's fields, which must appear in ascending order (W-9).
 mod tag {
     pub(super) const VERSIONS: u16 = 1;
     pub(super) const CLUSTER: u16 = 2;
@@ -81,7 +83,7 @@ mod tag {
 }
 
 impl Hello {
-    /// What holds for a peer before its HELLO has come (W-11).
+    /// The minimum limits that every peer supports, which apply until its HELLO arrives (W-11).
     #[must_use]
     pub fn initial() -> Self {
         Self {
@@ -104,7 +106,7 @@ impl Hello {
         }
     }
 
-    /// What it lets us make it hold.
+    /// The division of the peer's connection budget among requests, messages and replies.
     #[inline]
     #[must_use]
     pub const fn shares(&self) -> Shares {
@@ -114,7 +116,7 @@ impl Hello {
         }
     }
 
-    /// The greatest window of each subject.
+    /// The maximum flow-control window of each subject that we send on.
     #[inline]
     #[must_use]
     pub const fn subject_window(&self) -> Window {
@@ -125,7 +127,7 @@ impl Hello {
         }
     }
 
-    /// The greatest window of each stream.
+    /// The maximum flow-control window of each stream that we send on.
     #[inline]
     #[must_use]
     pub const fn stream_window(&self) -> Window {
@@ -215,7 +217,8 @@ impl Hello {
         }
     }
 
-    /// The peer's limits, as far as it tells them.
+    /// The advertised values as `Limits`, with defaults for the rest, so that they can be
+    /// validated.
     fn limits(&self) -> Limits {
         Limits {
             message_bytes_max: self.message_bytes_max,
@@ -257,15 +260,15 @@ fn roles(value: &mut Reader<'_>) -> Option<Vec<String>> {
     are_roles(&roles).then_some(roles)
 }
 
-/// Whether a node may say that it has these roles.
+/// Whether the number and lengths of `roles` are within what HELLO allows.
 #[must_use]
 pub fn are_roles(roles: &[String]) -> bool {
     let fits = |role: &String| (1..=ROLE_BYTES_MAX).contains(&role.len());
     roles.len() <= ROLES_MAX && roles.iter().all(fits)
 }
 
-/// Writes the body of HELLO for `settings`. Names longer than 255 bytes are the caller's mistake
-/// and are refused by the peer.
+/// Encodes the body of HELLO for `settings`. The caller must keep names within 255 bytes, or the
+/// peer refuses the handshake.
 #[must_use]
 pub fn encode(settings: &Settings) -> Vec<u8> {
     let Settings {
@@ -292,7 +295,7 @@ fn put_limits(body: &mut Vec<u8>, limits: &Limits) {
     let eight = u64::to_le_bytes;
     put(body, tag::MESSAGE, &[&four(limits.message_bytes_max)]);
     put(body, tag::REQUESTS, &[&four(limits.request_window_count)]);
-    put(body, tag::SUBJECTS, &[&four(limits.subjects_told()), &four(limits.subject_window_count)]);
+    put(body, tag::SUBJECTS, &[&four(limits.subjects_advertised()), &four(limits.subject_window_count)]);
     put(body, tag::STREAMS, &[&four(limits.streams_max), &four(limits.stream_window_count)]);
     put(body, tag::CONNECTION, &[&eight(limits.connection_bytes_max)]);
     put(body, tag::METADATA, &[&four(limits.metadata_bytes_max)]);

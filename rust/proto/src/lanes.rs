@@ -1,4 +1,8 @@
-//! Send queues for fragmented messages, and for the messages that must follow them.
+//! Send queues ("lanes") for fragmented messages, and for the messages that must follow them.
+//!
+//! A large message is sent one fragment at a time, interleaved with other traffic, so that it does
+//! not block the connection (W-19). Messages of one subject or stream must stay in order, so while
+//! its lane exists, even small messages queue there.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -9,16 +13,17 @@ use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA};
 use crate::hello::Hello;
 use crate::limits::{FRAGMENT_BYTES_MAX, FRAGMENT_BYTES_SENT, HEADER_BYTES, LANES_STARTED_MAX};
 
-/// A message in a lane.
+/// A message queued in a lane.
 #[derive(Debug)]
 pub(crate) struct Item {
-    /// Its type and where it belongs; flags are set as it is written.
+    /// The type, subject and id of the message's frames. The flags are set for each fragment.
     pub(crate) header: Header,
-    /// Its metadata, encoded.
+    /// The encoded metadata, or empty.
     pub(crate) metadata: Box<[u8]>,
-    /// Its payload.
+    /// The whole payload.
     pub(crate) body: Bytes,
-    /// Payload bytes that have been written; not 0 for a message that has begun elsewhere.
+    /// The payload bytes already written to the output. A request is queued with its first fragment
+    /// already written.
     pub(crate) sent: usize,
 }
 
@@ -31,8 +36,9 @@ impl Item {
         self.rest() + HEADER_BYTES
     }
 
-    /// Bytes that the peer counts while an answer arrives.
-    fn answer_bytes(&self) -> u64 {
+    /// The bytes that this message takes from the peer's budget for partial replies: its length if
+    /// it is a reply, otherwise 0.
+    fn reply_cost(&self) -> u64 {
         if self.header.kind == Kind::Reply as u8 {
             self.body.len() as u64
         } else {
@@ -44,8 +50,8 @@ impl Item {
         self.body.len() > FRAGMENT_BYTES_MAX
     }
 
-    /// Takes the next frame off the front.
-    fn next(&mut self) -> Turn {
+    /// Produces the message's next frame and advances past it.
+    fn next(&mut self) -> Fragment {
         let (first, start) = (self.sent == 0, self.sent);
         self.sent += fragment_bytes(self.rest());
         let last = self.rest() == 0;
@@ -55,7 +61,7 @@ impl Item {
             header.subject = 0;
         }
         let fields = if first { self.fields(last) } else { Vec::new() };
-        Turn {
+        Fragment {
             header,
             fields,
             payload: self.body.slice(start..self.sent),
@@ -81,7 +87,7 @@ impl Item {
     }
 }
 
-/// How much of the rest of a message goes into its next frame.
+/// The payload size of the next frame, when `rest` bytes of the message remain.
 #[must_use]
 pub(crate) fn fragment_bytes(rest: usize) -> usize {
     match rest <= FRAGMENT_BYTES_MAX {
@@ -90,7 +96,7 @@ pub(crate) fn fragment_bytes(rest: usize) -> usize {
     }
 }
 
-/// The fields before the payload of a first fragment (W-16).
+/// Encodes the fields that precede the payload in a message's first frame (W-16).
 #[must_use]
 pub(crate) fn message_fields(
     deadline_ms: Option<u32>,
@@ -111,23 +117,23 @@ pub(crate) fn message_fields(
     fields
 }
 
-/// The next frame of a lane.
+/// One frame produced by a lane.
 #[derive(Debug)]
-pub(crate) struct Turn {
-    /// Its header.
+pub(crate) struct Fragment {
+    /// The frame's header, without its length.
     pub(crate) header: Header,
-    /// What stands before the payload.
+    /// The encoded fields that precede the payload.
     pub(crate) fields: Vec<u8>,
-    /// The payload.
+    /// This frame's part of the payload.
     pub(crate) payload: Bytes,
-    /// Whether its message ends with it.
+    /// Whether this is the last frame of its message.
     pub(crate) last: bool,
 }
 
 #[derive(Debug, Default)]
 struct Lane {
     items: VecDeque<Item>,
-    /// Whether the first item counts as started.
+    /// Whether the first item is counted among the fragmented messages in progress.
     started: bool,
 }
 
@@ -136,15 +142,16 @@ struct Lane {
 #[derive(Debug)]
 pub(crate) struct Lanes {
     lanes: HashMap<Key, Lane>,
-    /// Lanes that may send, in turn.
+    /// Lanes that may send, in round-robin order.
     order: VecDeque<Key>,
-    /// Lanes whose next message has fragments and waits until it may start.
+    /// Lanes whose next message is fragmented and may not start yet, because of the limit on
+    /// messages in progress or on partial replies.
     waiting: VecDeque<Key>,
     bytes: usize,
     started: usize,
-    /// Bytes of answers that have started.
-    answers: u64,
-    answers_max: u64,
+    /// The total length of the fragmented replies in progress.
+    reply_bytes: u64,
+    reply_bytes_max: u64,
 }
 
 impl Default for Lanes {
@@ -155,52 +162,53 @@ impl Default for Lanes {
             waiting: VecDeque::new(),
             bytes: 0,
             started: 0,
-            answers: 0,
-            answers_max: Hello::initial().shares().answers(),
+            reply_bytes: 0,
+            reply_bytes_max: Hello::initial().shares().replies(),
         }
     }
 }
 
 impl Lanes {
-    /// Sets how many bytes of unfinished answers the peer takes.
-    pub(crate) fn set_answers_max(&mut self, bytes: u64) {
-        self.answers_max = bytes;
+    /// Sets the peer's limit on the total length of fragmented replies in progress.
+    pub(crate) fn set_reply_bytes_max(&mut self, bytes: u64) {
+        self.reply_bytes_max = bytes;
     }
 
-    /// Bytes that wait here.
+    /// The bytes queued in all lanes, including one header for each message.
     #[inline]
     #[must_use]
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether nothing waits in any lane.
+    /// Whether all lanes are empty.
     #[inline]
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
         self.lanes.is_empty()
     }
 
-    /// Whether something waits in this lane.
+    /// Whether the lane of `key` has queued messages.
     #[inline]
     #[must_use]
     pub(crate) fn contains(&self, key: Key) -> bool {
         self.bytes > 0 && self.lanes.contains_key(&key)
     }
 
-    /// Whether a request in fragments may start ahead of all that wait.
+    /// Whether a fragmented request may start now: no other message is waiting to start, and the
+    /// limit on messages in progress is not reached.
     #[must_use]
     pub(crate) fn can_start(&self) -> bool {
         self.waiting.is_empty() && self.started < LANES_STARTED_MAX
     }
 
-    fn has_room(&self, first: Option<&Item>) -> bool {
-        let answer = first.map_or(0, Item::answer_bytes);
-        self.started < LANES_STARTED_MAX && self.answers + answer <= self.answers_max
+    fn may_start(&self, first: Option<&Item>) -> bool {
+        let cost = first.map_or(0, Item::reply_cost);
+        self.started < LANES_STARTED_MAX && self.reply_bytes + cost <= self.reply_bytes_max
     }
 
-    /// Puts a message behind those of its lane. One that has begun elsewhere must have been
-    /// allowed to start and must be alone in its lane.
+    /// Appends a message to its lane. If its first fragment is already written, the caller must
+    /// have checked `can_start`, and the lane must be empty.
     pub(crate) fn push(&mut self, key: Key, item: Item) {
         self.bytes += item.cost();
         let begun = item.sent > 0;
@@ -228,14 +236,14 @@ impl Lanes {
         };
         lane.started = true;
         self.started += 1;
-        self.answers += lane.items.front().map_or(0, Item::answer_bytes);
+        self.reply_bytes += lane.items.front().map_or(0, Item::reply_cost);
         self.order.push_back(key);
     }
 
     fn start_waiting(&mut self) {
         while let Some(&key) = self.waiting.front() {
             let first = self.lanes.get(&key).and_then(|lane| lane.items.front());
-            if !self.has_room(first) {
+            if !self.may_start(first) {
                 break;
             }
             self.waiting.pop_front();
@@ -243,20 +251,20 @@ impl Lanes {
         }
     }
 
-    /// The next frame, from the lane whose turn it is.
-    pub(crate) fn next_turn(&mut self) -> Option<Turn> {
+    /// Produces the next frame, serving the lanes round-robin.
+    pub(crate) fn next_frame(&mut self) -> Option<Fragment> {
         self.start_waiting();
         let key = self.order.pop_front()?;
         let item = self.lanes.get_mut(&key)?.items.front_mut()?;
         let before = item.cost();
-        let turn = item.next();
+        let fragment = item.next();
         self.bytes -= before - item.cost();
-        if turn.last {
+        if fragment.last {
             self.end_item(key);
         } else {
             self.order.push_back(key);
         }
-        Some(turn)
+        Some(fragment)
     }
 
     fn end_item(&mut self, key: Key) {
@@ -268,7 +276,7 @@ impl Lanes {
         let is_empty = lane.items.is_empty();
         if let Some(item) = ended {
             self.bytes -= item.cost();
-            self.unstart(started, item.answer_bytes());
+            self.release_started(started, item.reply_cost());
         }
         if is_empty {
             self.lanes.remove(&key);
@@ -277,22 +285,22 @@ impl Lanes {
         }
     }
 
-    fn unstart(&mut self, started: bool, answer: u64) {
+    fn release_started(&mut self, started: bool, cost: u64) {
         if started {
             self.started -= 1;
-            self.answers -= answer;
+            self.reply_bytes -= cost;
         }
     }
 
-    /// Drops all that waits in a lane.
+    /// Discards all messages queued in the lane of `key`.
     pub(crate) fn remove(&mut self, key: Key) {
         let Some(lane) = self.lanes.remove(&key) else {
             return;
         };
         self.bytes -= lane.items.iter().map(Item::cost).sum::<usize>();
-        self.unstart(
+        self.release_started(
             lane.started,
-            lane.items.front().map_or(0, Item::answer_bytes),
+            lane.items.front().map_or(0, Item::reply_cost),
         );
         self.order.retain(|other| *other != key);
         self.waiting.retain(|other| *other != key);
@@ -315,19 +323,19 @@ mod tests {
 
     fn lanes(bytes_max: u64) -> Lanes {
         let mut lanes = Lanes::default();
-        lanes.set_answers_max(bytes_max);
+        lanes.set_reply_bytes_max(bytes_max);
         lanes
     }
 
     fn drain(lanes: &mut Lanes) -> Vec<(u64, u8, usize)> {
-        let turns = std::iter::from_fn(|| lanes.next_turn());
-        turns
-            .map(|turn| (turn.header.id, turn.header.flags, turn.payload.len()))
+        let fragments = std::iter::from_fn(|| lanes.next_frame());
+        fragments
+            .map(|fragment| (fragment.header.id, fragment.header.flags, fragment.payload.len()))
             .collect()
     }
 
     #[test]
-    fn w_19_fragments_take_turns() {
+    fn w_19_fragments_of_two_messages_are_sent_round_robin() {
         let mut lanes = lanes(1 << 20);
         lanes.push(
             Key::Reply(1),
@@ -342,11 +350,11 @@ mod tests {
             (1, 5, 2_049),
         ];
         assert_eq!(drain(&mut lanes), frames);
-        assert_eq!((lanes.bytes(), lanes.started, lanes.answers), (0, 0, 0));
+        assert_eq!((lanes.bytes(), lanes.started, lanes.reply_bytes), (0, 0, 0));
     }
 
     #[test]
-    fn w_19_a_lane_keeps_its_order() {
+    fn w_19_messages_of_one_stream_are_sent_in_order() {
         let mut lanes = lanes(1 << 20);
         lanes.push(
             Key::Stream(1),
@@ -364,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn w_19_messages_start_in_order_and_within_the_peers_limit() {
+    fn w_19_fragmented_replies_start_in_order_within_the_peers_byte_limit() {
         let mut lanes = lanes(200_000);
         for (id, bytes) in [(1, 120_000), (2, 120_000), (3, 70_000)] {
             lanes.push(Key::Reply(id), item(Kind::Reply, id, bytes));
@@ -374,18 +382,18 @@ mod tests {
     }
 
     #[test]
-    fn w_19_what_is_removed_gives_its_room_back() {
+    fn w_19_removing_a_fragmented_reply_lets_the_next_one_start() {
         let mut lanes = lanes(200_000);
         lanes.push(Key::Reply(1), item(Kind::Reply, 1, 150_000));
         lanes.push(Key::Reply(2), item(Kind::Reply, 2, 150_000));
-        assert_eq!(lanes.next_turn().map(|turn| turn.header.id), Some(1));
+        assert_eq!(lanes.next_frame().map(|fragment| fragment.header.id), Some(1));
         lanes.remove(Key::Reply(1));
         assert_eq!(drain(&mut lanes).len(), 3);
-        assert_eq!((lanes.bytes(), lanes.started, lanes.answers), (0, 0, 0));
+        assert_eq!((lanes.bytes(), lanes.started, lanes.reply_bytes), (0, 0, 0));
     }
 
     #[test]
-    fn w_19_only_so_many_messages_are_under_way() {
+    fn w_19_at_most_16_fragmented_messages_are_in_progress() {
         let mut lanes = lanes(1 << 30);
         for id in 0..20 {
             lanes.push(
@@ -394,7 +402,7 @@ mod tests {
             );
         }
         let ids: Vec<u64> = (0..17)
-            .filter_map(|_| lanes.next_turn())
+            .filter_map(|_| lanes.next_frame())
             .map(|t| t.header.id)
             .collect();
         assert_eq!(ids[..16], (0..16).collect::<Vec<_>>());

@@ -2,111 +2,122 @@
 
 use std::fmt;
 
-/// Bytes of the preface.
+/// The length of the ZT/1 preface.
 pub const PREFACE_BYTES: usize = 8;
-/// Bytes of a frame's header.
+/// The length of a frame header.
 pub const HEADER_BYTES: usize = 16;
-/// Payload bytes of one fragment at most.
+/// The maximum payload of one frame.
 pub const FRAGMENT_BYTES_MAX: usize = 64 * 1024;
-/// Payload of the fragments that this side sends, except the last. With its header it fills four TLS
-/// records and fits one of the kernel's 64 KiB segments; the maximum would spill into one more of each.
+/// The payload size of the fragments that this side sends, except the last. With its header, such a
+/// fragment fills four TLS records and fits one of the kernel's 64 KiB segments. The maximum size
+/// would spill into one more of each.
 pub const FRAGMENT_BYTES_SENT: usize = 63 * 1024;
-/// Payload bytes of a fragment that is not the last, at least: more frames would be noise.
+/// The minimum payload of every fragment but the last, so that a peer cannot split a message into a
+/// flood of tiny frames.
 pub const FRAGMENT_BYTES_MIN: usize = 4 * 1024;
-/// Bytes of a metadata block at most.
+/// The maximum length of a metadata block.
 pub const METADATA_BYTES_MAX: usize = 4 * 1024;
-/// Bytes before payload and metadata at most: deadline, total and metadata length.
+/// The space that a frame may use for the fields before metadata and payload: deadline, total
+/// length and metadata length.
 pub const FRAME_FIELDS_BYTES_MAX: usize = 64;
-/// Bytes of a frame's body at most.
+/// The maximum length of a frame body.
 pub const FRAME_BODY_BYTES_MAX: usize =
     FRAGMENT_BYTES_MAX + METADATA_BYTES_MAX + FRAME_FIELDS_BYTES_MAX;
-/// Bytes of a HELLO body at most.
+/// The maximum length of a HELLO body.
 pub const HELLO_BYTES_MAX: usize = 4 * 1024;
-/// Bytes of a cluster name, a node id or an advertised address at most.
+/// The maximum length of a cluster name, node id or advertised address.
 pub const NAME_BYTES_MAX: usize = 255;
-/// Roles of a node at most.
+/// The maximum number of roles of a node.
 pub const ROLES_MAX: usize = 16;
-/// Bytes of a role at most.
+/// The maximum length of a role name.
 pub const ROLE_BYTES_MAX: usize = 64;
-/// Bytes of a subject's name at most.
+/// The maximum length of a subject name.
 pub const SUBJECT_NAME_BYTES_MAX: usize = 255;
-/// Bytes of the text of a fault, a reset or a GOAWAY at most; longer text is cut.
+/// The maximum length of the text in FAULT, STREAM_RESET or GOAWAY. Senders truncate longer text.
 pub const TEXT_BYTES_MAX: usize = 1024;
-/// Bytes of `input` in one call at most, so that a span fits its fields.
+/// The maximum input that one call of `handle_input` examines, so that offsets into it fit a `u32`.
 pub const INPUT_BYTES_MAX: usize = u32::MAX as usize;
 
-/// Bytes of a message at most before HELLO, and the least limit a node may have.
+/// The minimum of `message_bytes_max`, which also applies until the peer's HELLO arrives.
 pub const MESSAGE_BYTES_INITIAL: u32 = FRAGMENT_BYTES_MAX as u32;
-/// Bytes of a message that a node can be configured to take.
+/// The largest value allowed for `message_bytes_max`.
 pub const MESSAGE_BYTES_CEILING: u32 = 1 << 30;
-/// Requests of one subject in flight before HELLO, and the least window.
+/// The minimum of `request_window_count`, which also applies until the peer's HELLO arrives.
 pub const REQUEST_WINDOW_COUNT_INITIAL: u32 = 64;
-/// Requests in flight at most, of one subject and of all: a slot number has 16 bits.
+/// The most requests that can be outstanding, per subject and in total, because a request's slot
+/// number has 16 bits.
 pub const REQUEST_WINDOW_COUNT_CEILING: u32 = 1 << 16;
-/// Subjects before HELLO, and the least limit.
+/// The minimum of `subjects_max`, which also applies until the peer's HELLO arrives.
 pub const SUBJECTS_INITIAL: u32 = 16;
-/// Subjects at most: 0 is no subject.
+/// The largest value allowed for `subjects_max`: subject numbers have 16 bits, and 0 means none.
 pub const SUBJECTS_CEILING: u32 = u16::MAX as u32;
-/// Subjects that a peer is told at most: the numbers above are for names that were just replaced.
-pub const SUBJECTS_TOLD_MAX: u32 = 1 << 15;
-/// Messages on a subject before HELLO, and the least window.
+/// The largest `subjects_max` that HELLO advertises. The rest of the 16-bit range is kept for local
+/// keys of names whose numbers the peer has just reassigned.
+pub const SUBJECTS_ADVERTISED_MAX: u32 = 1 << 15;
+/// The minimum of `subject_window_count`, which also applies until the peer's HELLO arrives.
 pub const SUBJECT_WINDOW_COUNT_INITIAL: u32 = 256;
-/// Streams that one side has open before HELLO, and the least limit.
+/// The minimum of `streams_max`, which also applies until the peer's HELLO arrives.
 pub const STREAMS_INITIAL: u32 = 4;
-/// Streams that one side has open at most: a slot number has 15 bits.
+/// The largest value allowed for `streams_max`, because a stream's slot number has 15 bits.
 pub const STREAMS_CEILING: u32 = 1 << 15;
-/// Messages on a stream before HELLO, and the least window.
+/// The minimum of `stream_window_count`, which also applies until the peer's HELLO arrives.
 pub const STREAM_WINDOW_COUNT_INITIAL: u32 = 64;
-/// Bytes that a connection makes its node hold before HELLO, and the least limit.
+/// The minimum of `connection_bytes_max`, which also applies until the peer's HELLO arrives.
 pub const CONNECTION_BYTES_INITIAL: u64 = 4 << 20;
-/// Messages of `message_bytes_max` that fit into `connection_bytes_max`, at least.
+/// `connection_bytes_max` must be at least this multiple of `message_bytes_max`.
 pub const MESSAGES_PER_CONNECTION_MIN: u64 = 4;
-/// Bytes of metadata before HELLO, and the least limit.
+/// The minimum of `metadata_bytes_max`, which also applies until the peer's HELLO arrives.
 pub const METADATA_BYTES_INITIAL: u32 = 1024;
-/// Bytes that a connection may be allowed to make its node hold.
+/// The largest value allowed for `connection_bytes_max`.
 pub const CONNECTION_BYTES_CEILING: u64 = 1 << 40;
-/// The shortest silence after which a peer may be taken for dead.
+/// The minimum of `liveness_timeout_ms`.
 pub const LIVENESS_TIMEOUT_MS_MIN: u32 = 100;
-/// The longest of all configured times.
+/// The largest value allowed for any timeout or interval: 24 hours.
 pub const TIMEOUT_MS_CEILING: u32 = 24 * 60 * 60 * 1_000;
-/// Frames without content that every node tolerates at once.
+/// The minimum of `overhead_burst`, so that senders can rely on this many frames without content
+/// being tolerated at once.
 pub const OVERHEAD_BURST_MIN: u32 = 1_000;
-/// Frames without content that every node tolerates per second.
+/// The minimum of `overhead_per_second`, so that senders can rely on this rate of frames without
+/// content being tolerated.
 pub const OVERHEAD_PER_SECOND_MIN: u32 = 100;
-/// Messages of more than one fragment that a sender has begun and not finished, at most.
+/// The maximum number of fragmented messages that a sender has in progress at once.
 pub const LANES_STARTED_MAX: usize = 16;
-/// Requests that the application gets at a time: their answers may be long, and only then is it known
-/// whether the peer reads them.
+/// The maximum number of requests delivered to the application in one batch. Their replies may be
+/// large, and only once those are queued does the send buffer show whether the peer reads (W-59).
 pub const REQUESTS_AT_ONCE: usize = 32;
-/// A call later than this after its deadline shows that the driver itself stood still.
+/// If a timer fires more than this late, the local event loop was stalled, and the delay does not
+/// count against the peer's timeouts (W-49).
 pub const LATE_MS: u32 = 100;
 
-/// How long a gRPC client may be silent or not read, unless a limit is set. A proxy stops reading while
-/// its own client does, and a PING waits behind the data.
+/// The default time for which a gRPC peer may be silent or not read. It is long because a proxy
+/// stops reading while its own client does, and a PING then waits behind the data.
 pub const GRPC_PATIENCE_MS: u32 = 120_000;
 
-/// Bytes of a Zeebe handshake.
+/// The length of a Zeebe handshake: the preamble and the version.
 pub const ZEEBE_HANDSHAKE_BYTES: usize = 6;
-/// Bytes of a Zeebe subject at most, where it stands on the wire: its length has 15 bits.
+/// The maximum length of a Zeebe subject on the wire, where the length is a signed 16-bit integer.
 pub const ZEEBE_SUBJECT_BYTES_MAX: usize = i16::MAX as usize;
-/// Zeebe messages with more bytes than this are gathered in an allocation of their own while they
-/// arrive; shorter ones wait in the input until they are whole.
+/// An incomplete Zeebe payload longer than this is collected in a buffer of its own. A shorter one
+/// stays in the input until its frame is complete.
 pub const ZEEBE_GATHER_BYTES: usize = 16 * 1024;
-/// Bytes that a compressed Zeebe stream is unpacked to before they are looked at.
-pub const ZEEBE_UNPACK_BYTES: usize = 64 * 1024;
-/// How much more a compressed Zeebe stream may hold than it has bytes, beyond one message.
-pub const ZEEBE_UNPACK_RATIO_MAX: u64 = 100;
-/// Our Zeebe requests without an answer at most: the protocol tells no window.
-pub const ZEEBE_ASKED_COUNT_MAX: usize = 1 << 16;
+/// The maximum bytes of a compressed Zeebe stream that are decompressed before they are parsed.
+pub const ZEEBE_DECOMPRESS_BYTES: usize = 64 * 1024;
+/// The maximum expansion ratio of a compressed Zeebe stream, beyond an allowance of one message. It
+/// stops decompression bombs.
+pub const ZEEBE_DECOMPRESS_RATIO_MAX: u64 = 100;
+/// The maximum number of our outstanding Zeebe requests. The protocol advertises no window, so this
+/// limit is local.
+pub const ZEEBE_OUTSTANDING_COUNT_MAX: usize = 1 << 16;
 
-/// Fragments take their turns until this many bytes wait for the driver.
+/// Queued fragments are moved into the send buffer until it holds this many bytes.
 pub const OUTPUT_CHUNK_BYTES: usize = FRAGMENT_BYTES_SENT;
-/// Bytes given to the driver at once, unless one frame is longer: what gathers within a turn leaves
-/// with one write.
-pub const OUTPUT_LENT_BYTES_MAX: usize = 160 * 1024;
-/// The output may be cut at least this often.
+/// The maximum bytes that one `poll_output` returns, unless a single frame is longer. It is large
+/// enough for the output of one loop iteration to go out in one write.
+pub const OUTPUT_POLL_BYTES_MAX: usize = 160 * 1024;
+/// The send buffer records a frame boundary about every this many bytes. `poll_output` splits the
+/// output only at these boundaries.
 pub const OUTPUT_MARK_BYTES: usize = 32 * 1024;
-/// Requests are refused above this multiple of the high-water mark.
+/// Requests are refused when the send buffer reaches this multiple of `output_bytes_high`.
 pub const REQUEST_OUTPUT_FACTOR: usize = 4;
 
 const _: () = {
@@ -119,69 +130,77 @@ const _: () = {
         3 * (4 + NAME_BYTES_MAX) + 4 + ROLES_MAX * (1 + ROLE_BYTES_MAX) + 256 <= HELLO_BYTES_MAX
     );
     assert!(MESSAGE_BYTES_CEILING as u64 <= CONNECTION_BYTES_CEILING / MESSAGES_PER_CONNECTION_MIN);
-    assert!(OUTPUT_MARK_BYTES <= OUTPUT_LENT_BYTES_MAX);
+    assert!(OUTPUT_MARK_BYTES <= OUTPUT_POLL_BYTES_MAX);
 };
 
 /// One connection's limits and timeouts. The windows are advertised in HELLO and constrain what the
 /// peer sends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of a message: 64 KiB to 1 GiB.
+    /// The maximum size of an incoming message: 64 KiB to 1 GiB.
     pub message_bytes_max: u32,
-    /// Bytes that the peer can make this side hold, in all: messages that are not consumed,
-    /// requests that are not answered, and what has arrived of others. At least 4 MiB and four
-    /// times `message_bytes_max`.
+    /// The maximum bytes that this side buffers for the peer: unconsumed messages, requests that
+    /// await a reply, and partially received messages. At least 4 MiB and four times
+    /// `message_bytes_max`.
     pub connection_bytes_max: u64,
-    /// Bytes that the handlers of the peer's streams may have taken and not acknowledged before
-    /// further handlers wait.
+    /// The unacknowledged bytes that running stream handlers may hold before the handlers of new
+    /// streams have to wait.
     pub handler_bytes_max: u64,
-    /// Requests of the peer on one subject that are not answered yet: 64 to 65,536.
+    /// The maximum number of incoming requests per subject that await a reply: 64 to 65,536.
     pub request_window_count: u32,
-    /// Subjects whose numbers the peer may use at a time: 16 to 65,535, of which
-    /// [`SUBJECTS_TOLD_MAX`] count.
+    /// The maximum number of subjects that the peer may use at a time: 16 to 65,535. ZT/1
+    /// advertises at most [`SUBJECTS_ADVERTISED_MAX`].
     pub subjects_max: u32,
-    /// One-way messages of one subject that are not consumed yet: at least 256.
+    /// The maximum number of unconsumed one-way messages per subject: at least 256.
     pub subject_window_count: u32,
-    /// Streams the peer may have open that it opened: 4 to 32,768.
+    /// The maximum number of concurrent streams that the peer may open: 4 to 32,768.
     pub streams_max: u32,
-    /// Messages of one stream that are not consumed yet: at least 64.
+    /// The maximum number of unconsumed messages per stream: at least 64.
     pub stream_window_count: u32,
-    /// A frame or message that takes longer than this must keep `assembly_bytes_per_second_min`.
+    /// The time after which an incomplete frame or message must have averaged
+    /// `assembly_bytes_per_second_min`.
     pub assembly_grace_ms: u32,
-    /// The least average rate of such a frame or message, in bytes per second: at least 1.
+    /// The minimum average rate of a frame or message that is incomplete after `assembly_grace_ms`:
+    /// at least 1.
     pub assembly_bytes_per_second_min: u32,
-    /// Bytes of metadata taken from the peer with one message: 1,024 to 4,096.
+    /// The maximum size of an incoming message's metadata: 1,024 to 4,096.
     pub metadata_bytes_max: u32,
-    /// Output above which one-way and stream messages are refused.
+    /// The send buffer's high-water mark, at which one-way and stream messages are refused.
     pub output_bytes_high: usize,
-    /// Output at which they are taken again: below `output_bytes_high`.
+    /// The send buffer's low-water mark, at which blocked senders resume: below
+    /// `output_bytes_high`.
     pub output_bytes_low: usize,
-    /// Time from the start to the peer's HELLO.
+    /// The time allowed from the start of the connection until the peer's HELLO is complete.
     pub hello_timeout_ms: u32,
-    /// Time between two pings.
+    /// The interval between keepalive pings.
     pub ping_interval_ms: u32,
-    /// Silence after which the peer is taken for dead: at least twice `ping_interval_ms`.
+    /// The connection is closed if nothing arrives for this long: at least twice
+    /// `ping_interval_ms`.
     pub liveness_timeout_ms: u32,
-    /// Frames without content the peer may send at once: at least 1,000.
+    /// The burst of frames without content, such as PING, that the peer may send: at least 1,000.
     pub overhead_burst: u32,
-    /// Frames without content the peer may send per second: at least 100.
+    /// The sustained rate of frames without content that the peer may send: at least 100.
     pub overhead_per_second: u32,
-    /// Frames for unknown ids after which the connection ends.
+    /// The connection is closed after more than this many frames for unknown requests or streams.
     pub unknown_ids_max: u32,
-    /// Bytes of a Zeebe message, both ways, as Zeebe's protocol tells no limits: 64 KiB to 1 GiB.
+    /// The maximum size of a Zeebe message: 64 KiB to 1 GiB. It applies in both directions, because
+    /// Zeebe's protocol advertises no limits.
     pub zeebe_message_bytes_max: u32,
-    /// Time between two heartbeats that a Zeebe dialer offers, 0 for none. A third of
-    /// `liveness_timeout_ms`, the silence that ends such a connection, is used if that is shorter.
+    /// The interval between a Zeebe dialer's heartbeats, or 0 for none. A third of
+    /// `liveness_timeout_ms` is used instead if that is shorter.
     pub zeebe_heartbeat_interval_ms: u32,
     /// The largest HTTP/2 stream window of a gRPC connection: 1 KiB to 1 GiB.
     pub grpc_stream_window_bytes: u32,
-    /// Bytes of a message to a gRPC client; 0 for `message_bytes_max`.
+    /// The maximum size of a message to a gRPC client; 0 for `message_bytes_max`.
     pub grpc_response_bytes_max: u32,
-    /// Concurrent calls of a gRPC connection; 0 for as many as requests and streams together.
+    /// The maximum number of concurrent calls on a gRPC connection; 0 for the limits on requests
+    /// and streams together.
     pub grpc_calls_max: u32,
-    /// `ping_interval_ms` for gRPC connections; 0 for [`Limits::grpc_ping_interval`]'s choice.
+    /// `ping_interval_ms` for gRPC connections; 0 for the default of
+    /// [`Limits::grpc_ping_interval`].
     pub grpc_ping_interval_ms: u32,
-    /// `liveness_timeout_ms` for gRPC connections; 0 for [`Limits::grpc_liveness_timeout`]'s choice.
+    /// `liveness_timeout_ms` for gRPC connections; 0 for the default of
+    /// [`Limits::grpc_liveness_timeout`].
     pub grpc_liveness_timeout_ms: u32,
 }
 
@@ -221,16 +240,16 @@ impl Default for Limits {
 /// A limit that is out of its range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LimitOutOfRange {
-    /// The field of [`Limits`].
+    /// The name of the field of [`Limits`].
     pub name: &'static str,
-    /// Its value.
+    /// The rejected value.
     pub value: u64,
-    /// The least value allowed beside the other limits.
+    /// The minimum allowed, given the other limits.
     pub min: u64,
-    /// The greatest value allowed beside the other limits.
+    /// The maximum allowed, given the other limits.
     pub max: u64,
-    /// Another limit that would allow the value, and what it would have to be at least.
-    pub beside: Option<(&'static str, u64)>,
+    /// Another limit that could be raised to allow the value, and the minimum it would need.
+    pub alternative: Option<(&'static str, u64)>,
 }
 
 impl fmt::Display for LimitOutOfRange {
@@ -240,11 +259,11 @@ impl fmt::Display for LimitOutOfRange {
             value,
             min,
             max,
-            beside,
+            alternative,
         } = self;
         write!(f, "{name} is {value}: choose {min} to {max}")?;
-        match beside {
-            Some((other, least)) => write!(f, ", or raise {other} to at least {least}"),
+        match alternative {
+            Some((other, minimum)) => write!(f, ", or raise {other} to at least {minimum}"),
             None => Ok(()),
         }
     }
@@ -265,19 +284,20 @@ fn in_range(
         value,
         min,
         max,
-        beside: None,
+        alternative: None,
     })
 }
 
 impl Limits {
-    /// Subjects whose numbers the peer is told that it may use.
+    /// The value of `subjects_max` that HELLO advertises.
     #[must_use]
-    pub fn subjects_told(&self) -> u32 {
-        self.subjects_max.min(SUBJECTS_TOLD_MAX)
+    pub fn subjects_advertised(&self) -> u32 {
+        self.subjects_max.min(SUBJECTS_ADVERTISED_MAX)
     }
 
-    /// Milliseconds of silence that end a gRPC connection: its own limit if that is set, otherwise the
-    /// general one if that was changed, otherwise [`GRPC_PATIENCE_MS`].
+    /// The effective liveness timeout of gRPC connections in milliseconds:
+    /// `grpc_liveness_timeout_ms` if set, else `liveness_timeout_ms` if it differs from its
+    /// default, else [`GRPC_PATIENCE_MS`].
     #[must_use]
     pub fn grpc_liveness_timeout(&self) -> u32 {
         match (self.grpc_liveness_timeout_ms, self.liveness_timeout_ms) {
@@ -287,8 +307,9 @@ impl Limits {
         }
     }
 
-    /// Milliseconds of silence before a gRPC client is pinged, chosen likewise; by default half of the
-    /// liveness timeout.
+    /// The effective ping interval of gRPC connections in milliseconds: `grpc_ping_interval_ms` if
+    /// set, else half the liveness timeout, or `ping_interval_ms` if that was changed and is
+    /// shorter.
     #[must_use]
     pub fn grpc_ping_interval(&self) -> u32 {
         let half = self.grpc_liveness_timeout() / 2;
@@ -299,7 +320,7 @@ impl Limits {
         }
     }
 
-    /// Checks every limit and their relations; the first that is out of range is told.
+    /// Checks each limit's range and the relations between limits, and returns the first violation.
     pub fn validate(&self) -> Result<(), LimitOutOfRange> {
         self.validate_windows()?;
         self.validate_output()?;
@@ -322,17 +343,17 @@ impl Limits {
         in_range("metadata_bytes_max", self.metadata_bytes_max, METADATA_BYTES_INITIAL, METADATA_BYTES_MAX as u64)
     }
 
-    /// The greatest message must fit into a share of what the connection may hold.
+    /// Checks that a message of the maximum size fits into a quarter of the connection budget.
     fn validate_message(&self) -> Result<(), LimitOutOfRange> {
         let (name, value) = ("message_bytes_max", u64::from(self.message_bytes_max));
         let max = self.connection_bytes_max / MESSAGES_PER_CONNECTION_MIN;
-        let beside = Some(("connection_bytes_max", value * MESSAGES_PER_CONNECTION_MIN));
+        let alternative = Some(("connection_bytes_max", value * MESSAGES_PER_CONNECTION_MIN));
         let out = LimitOutOfRange {
             name,
             value,
             min: MESSAGE_BYTES_INITIAL.into(),
             max,
-            beside,
+            alternative,
         };
         if value <= max { Ok(()) } else { Err(out) }
     }

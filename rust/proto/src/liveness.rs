@@ -1,6 +1,6 @@
 //! Liveness: the HELLO timeout, keepalive pings, and the minimum rate of frames.
 
-use crate::assembly::Pace;
+use crate::assembly::MinimumRate;
 use crate::error::{Error, Reason};
 use crate::limits::Limits;
 use crate::time::Time;
@@ -15,63 +15,67 @@ struct Partial {
 /// The liveness state of the peer.
 #[derive(Debug)]
 pub(crate) struct Liveness {
-    pace: Pace,
+    min_rate: MinimumRate,
     timeout_ms: u32,
     interval_ms: u32,
-    /// When HELLO must have come; `None` once it has.
+    /// The deadline for the peer's HELLO; `None` once it has arrived.
     hello_by: Option<Time>,
-    heard: Time,
-    /// Bytes of the last input that were not consumed: seeing them again is no news.
+    last_input_at: Time,
+    /// The bytes of the last input that were not consumed. The driver passes them in again, which
+    /// must not count as activity of the peer.
     leftover: usize,
     partial: Option<Partial>,
     ping_at: Time,
     ping: Option<(u64, Time)>,
     pings: u64,
     rtt_ns: u64,
-    /// Whether the peer's bytes have ended, so that silence means nothing. Pings go on: a peer that
-    /// was killed does not take them, and the layer below tells.
-    ended: bool,
+    /// Whether the peer has half-closed the connection, so that silence is expected. Pings
+    /// continue: if the peer is gone, writing them fails and the driver closes the connection
+    /// (W-56).
+    input_ended: bool,
 }
 
 impl Liveness {
-    /// A peer that has said nothing.
+    /// Starts the HELLO timeout at `now`.
     #[must_use]
-    pub(crate) fn new(limits: &Limits, pace: Pace, now: Time) -> Self {
+    pub(crate) fn new(limits: &Limits, min_rate: MinimumRate, now: Time) -> Self {
         Self {
-            pace,
+            min_rate,
             timeout_ms: limits.liveness_timeout_ms,
             interval_ms: limits.ping_interval_ms,
             hello_by: Some(now.after_millis(limits.hello_timeout_ms.into())),
-            heard: now,
+            last_input_at: now,
             leftover: 0,
             partial: None,
             ping_at: now,
             ping: None,
             pings: 0,
             rtt_ns: 0,
-            ended: false,
+            input_ended: false,
         }
     }
 
-    /// HELLO has come from a peer that takes us for dead after `timeout_ms` of silence.
-    pub(crate) fn greet(&mut self, timeout_ms: u32, now: Time) {
+    /// Stops the HELLO timeout and schedules pings. They are sent at least three times within
+    /// `timeout_ms`, the peer's liveness timeout.
+    pub(crate) fn complete_handshake(&mut self, timeout_ms: u32, now: Time) {
         self.interval_ms = self.interval_ms.min(timeout_ms / 3);
         self.hello_by = None;
         self.ping_at = now.after_millis(self.interval_ms.into());
     }
 
-    /// Input of `bytes` is there.
+    /// Restarts the liveness timeout if an input of `bytes` contains new data.
     #[inline]
-    pub(crate) fn hear(&mut self, now: Time, bytes: usize) {
+    pub(crate) fn note_input(&mut self, now: Time, bytes: usize) {
         if bytes > self.leftover {
-            self.heard = now;
+            self.last_input_at = now;
         }
     }
 
-    /// Input was read: `leftover` bytes remain. They are part of one frame when `partial` says so,
-    /// and of the same one as before unless `progress` was made.
+    /// Tracks the minimum rate after parsing, which left `leftover` bytes. `partial` is whether
+    /// those are an incomplete frame. That frame is the same as in the last call unless `progress`
+    /// was made.
     #[inline]
-    pub(crate) fn leave(&mut self, now: Time, leftover: usize, partial: bool, progress: bool) {
+    pub(crate) fn note_parsed(&mut self, now: Time, leftover: usize, partial: bool, progress: bool) {
         self.leftover = leftover;
         if !partial || leftover == 0 {
             self.partial = None;
@@ -85,30 +89,30 @@ impl Liveness {
         });
     }
 
-    /// The peer's bytes have ended.
+    /// Handles the end of input: stops the timeouts and schedules an immediate ping.
     pub(crate) fn end(&mut self, now: Time) {
-        (self.ended, self.partial, self.hello_by) = (true, None, None);
+        (self.input_ended, self.partial, self.hello_by) = (true, None, None);
         self.ping_at = now;
     }
 
-    /// The last `nanos` were not the peer's.
-    pub(crate) fn forgive(&mut self, nanos: u64, now: Time) {
-        self.heard = self.heard.after_nanos(nanos).min(now);
+    /// Extends the timeouts by `nanos`, during which the local event loop was stalled (W-49).
+    pub(crate) fn extend_deadlines(&mut self, nanos: u64, now: Time) {
+        self.last_input_at = self.last_input_at.after_nanos(nanos).min(now);
         self.hello_by = self.hello_by.map(|by| by.after_nanos(nanos));
         if let Some(partial) = &mut self.partial {
             partial.began = partial.began.after_nanos(nanos).min(now);
         }
     }
 
-    /// The next time at which something here is due.
+    /// The time of the next ping or timeout.
     #[must_use]
     pub(crate) fn next_deadline(&self) -> Option<Time> {
-        if self.ended {
+        if self.input_ended {
             return Some(self.ping_at);
         }
         let partial = self
             .partial
-            .map(|partial| self.pace.deadline(partial.began, partial.bytes));
+            .map(|partial| self.min_rate.deadline(partial.began, partial.bytes));
         let next = self
             .hello_by
             .unwrap_or_else(|| self.ping_at.min(self.silent_at()));
@@ -116,12 +120,12 @@ impl Liveness {
     }
 
     fn silent_at(&self) -> Time {
-        self.heard.after_millis(self.timeout_ms.into())
+        self.last_input_at.after_millis(self.timeout_ms.into())
     }
 
-    /// Ends in an error when the peer is silent or slow.
+    /// Fails if HELLO is overdue, the peer is silent, or a frame is arriving too slowly.
     pub(crate) fn check(&self, now: Time) -> Result<(), Error> {
-        if self.ended {
+        if self.input_ended {
             return Ok(());
         }
         if self.hello_by.is_some_and(|by| by <= now) {
@@ -133,23 +137,24 @@ impl Liveness {
                 "nothing was heard of the peer for too long",
             ));
         }
-        let deadline = |partial: Partial| self.pace.deadline(partial.began, partial.bytes);
+        let deadline = |partial: Partial| self.min_rate.deadline(partial.began, partial.bytes);
         if self.partial.is_some_and(|partial| deadline(partial) <= now) {
             return Err(Error::new(Reason::SlowFrame, "a frame comes too slowly"));
         }
         Ok(())
     }
 
-    /// Whether the time between two pings has passed. The caller then asks for the ping to send.
+    /// Whether the ping interval has passed, so that `ping` should be called.
     #[must_use]
     pub(crate) fn is_ping_due(&self, now: Time) -> bool {
         self.hello_by.is_none() && self.ping_at <= now
     }
 
-    /// The value of the ping to send now, unless the last one may still be answered.
+    /// Restarts the ping interval and returns the payload of the PING to send. Returns `None` while
+    /// the previous PING still awaits its PONG.
     pub(crate) fn ping(&mut self, now: Time) -> Option<u64> {
         self.ping_at = now.after_millis(self.interval_ms.into());
-        if self.ping.is_some() && !self.ended {
+        if self.ping.is_some() && !self.input_ended {
             return None;
         }
         self.pings += 1;
@@ -157,7 +162,7 @@ impl Liveness {
         Some(self.pings)
     }
 
-    /// A pong has come; `false` when it answers nothing.
+    /// Updates the round-trip time from a PONG. Returns `false` if it matches no outstanding PING.
     pub(crate) fn pong(&mut self, value: u64, now: Time) -> bool {
         let Some((_, sent)) = self.ping.take_if(|(waiting, _)| *waiting == value) else {
             return false;

@@ -1,9 +1,9 @@
-//! The pairs of a metadata block.
+//! Encodes and decodes the key-value pairs of a metadata block.
 //!
-//! One pair is `key length:u8 value length:u16 key value`; keys have at least one byte.
+//! One pair is `key_length:u8 value_length:u16 key value`. Keys have at least one byte.
 
-/// Appends one pair to a block; `false` and no change when the key is empty or one of them is
-/// too long for its length field.
+/// Appends one pair to a block. Returns `false` and changes nothing if the key is empty, or if the
+/// key or value is too long for its length field.
 pub fn append(block: &mut Vec<u8>, key: &[u8], value: &[u8]) -> bool {
     let (Ok(key_bytes), Ok(value_bytes)) = (u8::try_from(key.len()), u16::try_from(value.len()))
     else {
@@ -19,7 +19,7 @@ pub fn append(block: &mut Vec<u8>, key: &[u8], value: &[u8]) -> bool {
     true
 }
 
-/// The pairs of a block, in order. They stop before the first that is malformed.
+/// An iterator over the pairs of a metadata block. It stops at the first malformed pair.
 #[derive(Clone, Debug)]
 pub struct Pairs<'a> {
     rest: &'a [u8],
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pairs_come_back_as_they_were_appended() {
+    fn metadata_pairs_round_trip_in_order() {
         let mut block = Vec::new();
         assert!(append(&mut block, b"traceparent", b"00-1"));
         assert!(append(&mut block, b"k", b""));
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn w_17_a_block_cut_anywhere_is_malformed() {
+    fn w_17_a_truncated_metadata_block_is_malformed() {
         let mut block = Vec::new();
         append(&mut block, b"key", b"value");
         for end in 0..block.len() {
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_at_their_limits() {
+    fn append_rejects_empty_keys_and_oversize_keys_or_values() {
         let mut block = Vec::new();
         assert!(!append(&mut block, b"", b"v"));
         assert!(!append(&mut block, &[1; 256], b"v"));

@@ -1,58 +1,62 @@
-//! The send buffer: control frames first, then the other frames in order.
+//! The send buffer of a ZT/1 connection.
+//!
+//! It has two queues. Control frames, such as CREDIT and PING, overtake the ordered frames, so that
+//! a backlog of messages cannot delay them. A *position* is an offset into all ordered frames ever
+//! queued; comparing one with the bytes sent shows whether a given frame has been sent.
 
 use std::collections::VecDeque;
 
 use crate::codec::append;
 use crate::frame::{Header, put};
 use crate::lanes::Lanes;
-use crate::limits::{HEADER_BYTES, OUTPUT_CHUNK_BYTES, OUTPUT_LENT_BYTES_MAX, OUTPUT_MARK_BYTES};
+use crate::limits::{HEADER_BYTES, OUTPUT_CHUNK_BYTES, OUTPUT_POLL_BYTES_MAX, OUTPUT_MARK_BYTES};
 
-/// Memory that an idle output keeps.
+/// The buffer capacity that an idle connection keeps.
 const IDLE_BYTES: usize = 4 * 1024;
 
-/// The output that was last lent to the driver.
+/// The queue and length of the chunk that was last returned to the driver and is not consumed yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Lent {
+enum Polled {
     #[default]
     Nothing,
     Control(usize),
     Ready(usize),
 }
 
-/// The output of a connection.
+/// The frames that wait to be sent on a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     control: Vec<u8>,
     ready: Vec<u8>,
-    /// Bytes at the front of `ready` that have left.
+    /// The bytes at the front of `ready` that were already sent.
     head: usize,
-    /// Bytes ever put into `ready`.
+    /// The total bytes ever appended to `ready`.
     written: u64,
-    /// Bytes of them that have left.
-    taken: u64,
-    /// Ends of frames at which `ready` may be cut, as counts like `written`.
+    /// The total bytes of `ready` that were sent.
+    sent: u64,
+    /// The positions of frame boundaries at which `ready` may be split into chunks.
     marks: VecDeque<u64>,
     marked: u64,
-    lent: Lent,
-    control_taken: u64,
-    /// The most that `ready` has held since memory was last given back.
+    polled: Polled,
+    control_sent: u64,
+    /// The largest length of `ready` since the last call of `shrink`.
     peak: usize,
-    /// Messages whose fragments take turns.
+    /// Fragmented messages, which move into `ready` one fragment at a time.
     pub(crate) lanes: Lanes,
 }
 
 impl Output {
-    /// Queues a frame that overtakes all frames in order.
+    /// Queues a control frame, which overtakes all ordered frames.
     pub(crate) fn put_control(&mut self, header: Header, body: &[u8]) {
         put(&mut self.control, header, body);
     }
 
-    /// Queues bytes before everything else; only the preface is not a frame.
+    /// Queues the preface. It must be the first output, and is the only output that is not a frame.
     pub(crate) fn put_preface(&mut self, preface: &[u8]) {
         self.control.extend_from_slice(preface);
     }
 
-    /// Queues a frame of which the body is `fields` and `payload`, behind those before it.
+    /// Queues an ordered frame whose body is `fields` followed by `payload`.
     #[inline]
     pub(crate) fn put(&mut self, header: Header, fields: &[u8], payload: &[u8]) {
         let length = fields.len() + payload.len();
@@ -77,89 +81,89 @@ impl Output {
 
     #[cold]
     fn mark(&mut self) {
-        if self.written > self.marked.max(self.taken) {
+        if self.written > self.marked.max(self.sent) {
             self.marks.push_back(self.written);
             self.marked = self.written;
         }
     }
 
-    /// Bytes ever put in order: where the next frame begins.
+    /// The total bytes of ordered frames ever queued, which is the position of the next frame.
     #[inline]
     #[must_use]
     pub(crate) const fn written(&self) -> u64 {
         self.written
     }
 
-    /// Bytes in order that have left.
+    /// The total bytes of ordered frames that were sent.
     #[inline]
     #[must_use]
-    pub(crate) const fn taken(&self) -> u64 {
-        self.taken
+    pub(crate) const fn sent(&self) -> u64 {
+        self.sent
     }
 
-    /// Bytes that have left, of all kinds.
+    /// The total bytes sent, including control frames.
     #[must_use]
-    pub(crate) const fn taken_all(&self) -> u64 {
-        self.taken + self.control_taken
+    pub(crate) const fn sent_total(&self) -> u64 {
+        self.sent + self.control_sent
     }
 
-    /// Bytes that wait.
+    /// The bytes waiting to be sent, including those in lanes.
     #[inline]
     #[must_use]
     pub(crate) const fn bytes(&self) -> usize {
         self.control.len() + self.ready.len() - self.head + self.lanes.bytes()
     }
 
-    /// Lets fragments take their turns until one chunk is full. Tells each frame that ends a
-    /// message, and where in the output it ends.
+    /// Moves fragments from the lanes into the ordered queue until it holds one chunk. Calls
+    /// `ended` with the header and end position of each frame that completes a message.
     pub(crate) fn fill(&mut self, mut ended: impl FnMut(Header, u64)) {
         while self.ready.len() - self.head < OUTPUT_CHUNK_BYTES {
-            let Some(turn) = self.lanes.next_turn() else {
+            let Some(fragment) = self.lanes.next_frame() else {
                 break;
             };
-            self.put(turn.header, &turn.fields, &turn.payload);
-            if turn.last {
-                ended(turn.header, self.written);
+            self.put(fragment.header, &fragment.fields, &fragment.payload);
+            if fragment.last {
+                ended(fragment.header, self.written);
             }
         }
     }
 
-    /// The next chunk: all control frames, else frames in order.
+    /// The next bytes to send: all control frames if there are any, otherwise ordered frames.
     pub(crate) fn chunk(&mut self) -> &[u8] {
         if !self.control.is_empty() {
-            self.lent = Lent::Control(self.control.len());
+            self.polled = Polled::Control(self.control.len());
             return &self.control;
         }
         let bytes = self.chunk_bytes();
-        self.lent = Lent::Ready(bytes);
+        self.polled = Polled::Ready(bytes);
         self.peak = self.peak.max(self.ready.len());
         &self.ready[self.head..self.head + bytes]
     }
 
     fn chunk_bytes(&self) -> usize {
-        let (all, taken) = (self.ready.len() - self.head, self.taken);
-        if all <= OUTPUT_LENT_BYTES_MAX {
+        let (all, sent) = (self.ready.len() - self.head, self.sent);
+        if all <= OUTPUT_POLL_BYTES_MAX {
             return all;
         }
-        let cuts = self.marks.iter().map(|mark| (mark - taken) as usize);
+        let cuts = self.marks.iter().map(|mark| (mark - sent) as usize);
         let fitting = cuts
             .clone()
-            .take_while(|cut| *cut <= OUTPUT_LENT_BYTES_MAX)
+            .take_while(|cut| *cut <= OUTPUT_POLL_BYTES_MAX)
             .last();
         fitting.or_else(|| cuts.min()).unwrap_or(all)
     }
 
-    /// The chunk given last has left.
+    /// Removes the chunk last returned by `chunk`, which the driver has sent.
     pub(crate) fn consume(&mut self) {
-        match std::mem::replace(&mut self.lent, Lent::Nothing) {
-            Lent::Nothing => {}
-            Lent::Control(bytes) => self.consume_control(bytes),
-            Lent::Ready(bytes) => self.consume_ready(bytes),
+        match std::mem::replace(&mut self.polled, Polled::Nothing) {
+            Polled::Nothing => {}
+            Polled::Control(bytes) => self.consume_control(bytes),
+            Polled::Ready(bytes) => self.consume_ready(bytes),
         }
     }
 
     fn consume_control(&mut self, bytes: usize) {
-        self.control_taken += bytes as u64;
+        self.control_sent += bytes as u64;
         self.control.drain(..bytes);
         if self.control.is_empty() && self.control.capacity() > IDLE_BYTES {
             self.control = Vec::new();
@@ -168,7 +172,7 @@ impl Output {
 
     fn consume_ready(&mut self, bytes: usize) {
         self.head += bytes;
-        self.taken += bytes as u64;
+        self.sent += bytes as u64;
         if self.head == self.ready.len() {
             self.ready.clear();
             self.head = 0;
@@ -176,37 +180,37 @@ impl Output {
             self.ready.drain(..self.head);
             self.head = 0;
         }
-        let taken = self.taken;
-        while self.marks.front().is_some_and(|mark| *mark <= taken) {
+        let sent = self.sent;
+        while self.marks.front().is_some_and(|mark| *mark <= sent) {
             self.marks.pop_front();
         }
     }
 
-    /// Drops everything but control frames that wait.
+    /// Discards all unsent output except control frames.
     pub(crate) fn drop_messages(&mut self) {
         self.ready = Vec::new();
         (self.head, self.marked) = (0, self.written);
         self.marks.clear();
         self.lanes = Lanes::default();
-        if matches!(self.lent, Lent::Ready(_)) {
-            self.lent = Lent::Nothing;
+        if matches!(self.polled, Polled::Ready(_)) {
+            self.polled = Polled::Nothing;
         }
     }
 
-    /// Drops everything that waits, for an acceptor that has not greeted.
+    /// Discards all unsent output, for an acceptor whose HELLO must not be sent.
     pub(crate) fn drop_all(&mut self) {
         self.drop_messages();
         self.control.clear();
-        self.lent = Lent::Nothing;
+        self.polled = Polled::Nothing;
     }
 
-    /// Whether nothing waits.
+    /// Whether no output is waiting to be sent.
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
         self.bytes() == 0
     }
 
-    /// Gives back memory that was not needed since the last call.
+    /// Releases capacity that was not needed since the last call.
     pub(crate) fn shrink(&mut self) {
         if self.ready.is_empty() && self.ready.capacity() > 2 * self.peak.max(IDLE_BYTES) {
             self.ready = Vec::with_capacity(self.peak);
@@ -215,7 +219,7 @@ impl Output {
         self.marks.shrink_to(8);
     }
 
-    /// Bytes of memory held for frames in order.
+    /// The allocated capacity of both queues, in bytes.
     #[must_use]
     pub(crate) fn capacity(&self) -> usize {
         self.ready.capacity() + self.control.capacity()

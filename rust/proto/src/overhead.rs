@@ -1,4 +1,5 @@
-//! The rate limit for frames without content (W-50).
+//! The rate limit for frames without content, such as PING, which a peer could otherwise send
+//! endlessly without using flow-control credit (W-50).
 
 use crate::time::{NANOS_PER_SECOND, Time};
 
@@ -14,7 +15,7 @@ pub struct Overhead {
 }
 
 impl Overhead {
-    /// A full bucket.
+    /// Creates a full bucket of `burst` tokens.
     #[must_use]
     pub fn new(burst: u32, per_second: u32, now: Time) -> Self {
         let tokens = units(burst.into());
@@ -27,8 +28,9 @@ impl Overhead {
         }
     }
 
-    /// Takes one token; `false` when there is none. `frames` counts the messages since
-    /// the start: each gives a token back, so that they need not come here one by one.
+    /// Takes one token, or returns `false` if the bucket is empty. `frames` is the total number of
+    /// messages received so far. Each earns one token; passing the total keeps the bucket off the
+    /// path of ordinary messages.
     pub fn spend(&mut self, now: Time, frames: u64) -> bool {
         self.fill(now, frames);
         let rest = self.tokens.checked_sub(units(1));
@@ -54,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w_50_a_burst_at_its_limits() {
+    fn w_50_a_full_bucket_allows_exactly_its_burst() {
         let mut bucket = Overhead::new(1_000, 100, Time::ZERO);
         for count in 1..=1_001 {
             assert_eq!(bucket.spend(Time::ZERO, 0), count <= 1_000, "frame {count}");
@@ -62,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn w_50_a_token_comes_back_after_ten_milliseconds() {
+    fn w_50_the_bucket_refills_one_token_every_ten_milliseconds() {
         let mut bucket = Overhead::new(1, 100, Time::ZERO);
         assert!(bucket.spend(Time::ZERO, 0));
         let next = Time::ZERO.after_millis(10);
@@ -71,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn w_50_a_frame_with_content_gives_one_token_back() {
+    fn w_50_each_received_message_earns_one_token_up_to_the_burst() {
         let mut bucket = Overhead::new(2, 100, Time::ZERO);
         assert!(bucket.spend(Time::ZERO, 0) && bucket.spend(Time::ZERO, 0));
         assert!(!bucket.spend(Time::ZERO, 0));

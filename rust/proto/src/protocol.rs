@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::connection::Connection;
 use crate::error::Error;
 use crate::event::{Body, Caller, Event, SendError};
-use crate::external::{CallOption, ClientFactory, CodecFactory, ExternalCodec, NO_ANSWER_METADATA};
+use crate::external::{CallOption, ClientFactory, CodecFactory, ExternalCodec, NO_CALL_OPTIONS};
 use crate::fault::{FaultCode, Retry};
 use crate::flow_control::{Blocked, Limit, Progress};
 use crate::hello::{Hello, Settings};
@@ -19,39 +19,41 @@ use crate::zeebe::{self, Compression};
 const NO_STREAMS: SendError = SendError::Unsupported("Zeebe's protocol has no streams");
 const NO_ONE_WAY: SendError = SendError::Unsupported("gRPC has no one-way messages: use a request");
 
-/// What becomes of a peer's running requests when it closes its sending side.
+/// The fate of a peer's running requests when it closes its sending side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HalfClose {
-    /// The peer is gone: they are cancelled.
+    /// The peer is treated as gone, so its requests are cancelled.
     Cancel,
-    /// The peer may still read: they run for as long as replies can be written.
+    /// The peer may still be reading, so its requests run for as long as replies can be written.
     Reply,
-    /// The peer expects no replies: they run to their end (W-79).
+    /// The peer expects no replies, but its requests are one-way messages and run to completion
+    /// (W-79).
     Finish,
 }
 
 /// The protocols that a new connection may use.
 #[derive(Clone, Debug)]
 pub enum Protocols {
-    /// ZT/1 and nothing else.
+    /// Only ZT/1.
     Zt,
-    /// Zeebe's protocol and nothing else.
+    /// Only Zeebe's protocol.
     Zeebe(Compression),
-    /// A protocol of another crate and nothing else. Only for acceptors.
+    /// Only the server side of an external codec (gRPC), for accepted connections.
     External(Arc<dyn CodecFactory>),
-    /// The same for dialers.
+    /// Only the client side of an external codec (gRPC), for dialled connections.
     ExternalClient(Arc<dyn ClientFactory>),
-    /// ZT/1 and, where they are given, Zeebe's protocol and that of another crate, told by the first
-    /// bytes of the dialer. Only for acceptors.
+    /// ZT/1 and, if given, Zeebe's protocol and an external codec. The dialer's first bytes select
+    /// one. Only for accepted connections.
     Any(Option<Compression>, Option<Arc<dyn CodecFactory>>),
 }
 
 impl Protocols {
-    /// The protocol that TLS agreed on: ZT/1, the guest's, or neither, which leaves Zeebe's.
+    /// Narrows `Any` to the protocol that TLS negotiated by ALPN. If that is neither ZT/1 nor the
+    /// external codec's, it selects Zeebe's protocol, whose dialers offer no ALPN.
     #[must_use]
     pub fn agreed(self, is_zt: bool, is_external: bool) -> Self {
         match self {
-            Self::Any(_, Some(host)) if is_external => Self::External(host),
+            Self::Any(_, Some(factory)) if is_external => Self::External(factory),
             Self::Any(..) if is_zt => Self::Zt,
             Self::Any(Some(compression), _) => Self::Zeebe(compression),
             protocols => protocols,
@@ -59,16 +61,17 @@ impl Protocols {
     }
 }
 
-/// A connection of one of the protocols.
+/// The protocol state of one connection, in any of the supported protocols.
 #[derive(Debug)]
 pub enum Codec {
     /// ZT/1.
     Zt(Connection),
     /// Zeebe's protocol.
     Zeebe(Box<zeebe::Connection>),
-    /// A protocol of another crate.
+    /// A protocol implemented in another crate, such as gRPC.
     External(Box<dyn ExternalCodec>),
-    /// An acceptor that has not read enough to know. It keeps the time as ZT/1 does.
+    /// An accepted connection whose protocol is not detected yet. A ZT/1 connection stands in, and
+    /// enforces the handshake timeout.
     Undecided(Connection, Box<Undecided>),
 }
 
@@ -81,10 +84,10 @@ pub struct Undecided {
     began: Time,
 }
 
-/// Calls the codec. Until it is known which one speaks, ZT/1 stands in.
-macro_rules! each {
-    ($dialect:expr, $codec:ident => $call:expr) => {
-        match $dialect {
+/// Evaluates the same expression for whichever codec is in use.
+macro_rules! any_protocol {
+    ($this:expr, $codec:ident => $call:expr) => {
+        match $this {
             Codec::Zt($codec) | Codec::Undecided($codec, _) => $call,
             Codec::Zeebe($codec) => $call,
             Codec::External($codec) => $call,
@@ -92,10 +95,11 @@ macro_rules! each {
     };
 }
 
-/// Calls the codec where they differ. One that has nothing to call is not looked at.
-macro_rules! which {
-    ($dialect:expr, $codec:ident => $zt:expr, $zeebe:expr, $external:expr) => {
-        match $dialect {
+/// Evaluates a separate expression for ZT/1, Zeebe and external codecs. An expression need not use
+/// the codec.
+macro_rules! per_protocol {
+    ($this:expr, $codec:ident => $zt:expr, $zeebe:expr, $external:expr) => {
+        match $this {
             Codec::Zt($codec) | Codec::Undecided($codec, _) => $zt,
             Codec::Zeebe($codec) => {
                 let _ = &$codec;
@@ -110,13 +114,13 @@ macro_rules! which {
 }
 
 impl Codec {
-    /// A connection over bytes that begin `now`.
+    /// Creates the codec of a connection that was established at `now`.
     #[must_use]
     pub fn new(role: Role, protocols: Protocols, settings: Arc<Settings>, now: Time) -> Self {
         match protocols {
             Protocols::Zt => Self::Zt(Connection::new(role, settings, now)),
             Protocols::Zeebe(compression) => Self::zeebe(role, settings, compression, now),
-            Protocols::External(host) => Self::External(host.accept(settings, now)),
+            Protocols::External(factory) => Self::External(factory.accept(settings, now)),
             Protocols::ExternalClient(client) => Self::External(client.connect(settings, now)),
             Protocols::Any(compression, external) => {
                 let zt = Connection::new(role, Arc::clone(&settings), now);
@@ -140,8 +144,8 @@ impl Codec {
         )))
     }
 
-    /// Takes bytes, as [`Connection::handle_input`] does. Bytes that leave open which protocol they
-    /// begin are not consumed.
+    /// Parses received bytes into events, like [`Connection::handle_input`]. Consumes nothing while
+    /// the input is too short to detect the protocol.
     #[inline]
     pub fn handle_input(
         &mut self,
@@ -151,9 +155,10 @@ impl Codec {
         events_max: usize,
     ) -> Result<usize, Error> {
         if matches!(self, Self::Undecided(..)) {
-            self.decide(input);
+            self.detect(input);
         }
-        // ZT/1 counts its requests itself. In the other protocols any message may be one (W-59).
+        // ZT/1 limits its batches of requests itself. In the other protocols any event may be a
+        // request, so the limit applies to all events (W-59).
         let requests_max = events_max.min(REQUESTS_AT_ONCE);
         match self {
             Self::Zt(codec) => codec.handle_input(now, input, events, events_max),
@@ -163,78 +168,80 @@ impl Codec {
         }
     }
 
-    /// The other protocols' first bytes are compared whole first: Zeebe's may begin like anything
-    /// else (W-70).
+    /// Selects the codec from the first bytes, or stays undecided if more are needed. ZT/1 is
+    /// chosen only when the others are ruled out, because Zeebe's preamble is a hash that may start
+    /// with any bytes (W-70).
     #[cold]
-    fn decide(&mut self, input: &[u8]) {
+    fn detect(&mut self, input: &[u8]) {
         let Self::Undecided(zt, undecided) = self else {
             return;
         };
         let (role, began) = (zt.role(), undecided.began);
         let settings = Arc::clone(&undecided.settings);
         let preamble = zeebe::preamble(&settings.cluster);
-        let (mut is_open, mut found) = (false, None);
+        let (mut needs_more, mut found) = (false, None);
         if let Some(compression) = undecided.compression {
-            is_open |= preamble.starts_with(input);
-            let is_it = input.starts_with(&preamble);
-            found = is_it.then(|| Self::zeebe(role, Arc::clone(&settings), compression, began));
+            needs_more |= preamble.starts_with(input);
+            let matches = input.starts_with(&preamble);
+            found = matches.then(|| Self::zeebe(role, Arc::clone(&settings), compression, began));
         }
-        if let Some(host) = &undecided.external {
-            is_open |= host.preface().starts_with(input);
-            if found.is_none() && input.starts_with(host.preface()) {
-                let external = Arc::clone(host).accept(Arc::clone(&settings), began);
+        if let Some(factory) = &undecided.external {
+            needs_more |= factory.preface().starts_with(input);
+            if found.is_none() && input.starts_with(factory.preface()) {
+                let external = Arc::clone(factory).accept(Arc::clone(&settings), began);
                 found = Some(Self::External(external));
             }
         }
         if let Some(found) = found {
             *self = found;
-        } else if !is_open {
+        } else if !needs_more {
             *self = Self::Zt(Connection::new(role, settings, began));
         }
     }
 
-    /// The peer has ended its bytes; `leftover` of them were not consumed.
+    /// Handles the end of input. `leftover` is the number of received bytes that were not consumed.
     pub fn handle_end(
         &mut self,
         now: Time,
         leftover: usize,
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
-        each!(self, codec => codec.handle_end(now, leftover, events))
+        any_protocol!(self, codec => codec.handle_end(now, leftover, events))
     }
 
-    /// Does what is due.
+    /// Fires the timers that are due at `now`.
     pub fn handle_timeout(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Error> {
-        each!(self, codec => codec.handle_timeout(now, events))
+        any_protocol!(self, codec => codec.handle_timeout(now, events))
     }
 
-    /// When to call [`handle_timeout`](Self::handle_timeout) next.
+    /// The time at which to call [`handle_timeout`](Self::handle_timeout) next.
     #[inline]
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Time> {
-        each!(self, codec => codec.poll_timeout())
+        any_protocol!(self, codec => codec.poll_timeout())
     }
 
-    /// The next bytes to send; empty means that nothing waits.
+    /// The next bytes to send, or an empty slice if there are none.
     #[inline]
     pub fn poll_output(&mut self, now: Time) -> &[u8] {
-        each!(self, codec => codec.poll_output(now))
+        any_protocol!(self, codec => codec.poll_output(now))
     }
 
-    /// What [`poll_output`](Self::poll_output) gave last is on its way.
+    /// Marks the bytes last returned by [`poll_output`](Self::poll_output) as sent.
     #[inline]
     pub fn consume_output(&mut self) {
-        each!(self, codec => codec.consume_output());
+        any_protocol!(self, codec => codec.consume_output());
     }
 
-    /// Bytes that wait to be sent.
+    /// The number of bytes waiting to be sent.
     #[inline]
     #[must_use]
     pub fn output_bytes(&self) -> usize {
-        each!(self, codec => codec.output_bytes())
+        any_protocol!(self, codec => codec.output_bytes())
     }
 
-    /// Whether reading must stop until there is room. ZT/1's peers keep to windows instead.
+    /// Whether the driver must stop reading to apply back-pressure. Never true for ZT/1, whose
+    /// senders are limited by credit instead.
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
@@ -245,7 +252,8 @@ impl Codec {
         }
     }
 
-    /// Whether the protocol has ended by itself, in order: nothing more will be said.
+    /// Whether an external codec's protocol has ended without an error, so that the driver should
+    /// close the connection once it is drained.
     #[inline]
     #[must_use]
     pub fn is_over(&self) -> bool {
@@ -255,24 +263,25 @@ impl Codec {
         }
     }
 
-    /// Whether the peer can be told that this side takes nothing new. Zeebe's protocol has no word
-    /// for it.
+    /// Whether the protocol can announce a graceful shutdown to the peer. Zeebe's has no such
+    /// frame.
     #[must_use]
     pub fn has_goaway(&self) -> bool {
         !matches!(self, Self::Zeebe(_))
     }
 
-    /// What becomes of the peer's running requests at the end of its input.
+    /// The fate of the peer's running requests if its input ends now.
     #[must_use]
     pub fn half_close(&self) -> HalfClose {
         match self {
-            Self::Zeebe(codec) if codec.has_taken_leave() => HalfClose::Finish,
+            Self::Zeebe(codec) if codec.has_received_barrier() => HalfClose::Finish,
             Self::Zeebe(_) | Self::External(_) => HalfClose::Cancel,
             Self::Zt(_) | Self::Undecided(..) => HalfClose::Reply,
         }
     }
 
-    /// The application has all one-way messages that were handed out so far.
+    /// Records that the application has received all one-way messages returned so far. See
+    /// [`Connection::confirm`].
     #[inline]
     pub fn confirm(&mut self) {
         if let Some(codec) = self.zt() {
@@ -280,12 +289,13 @@ impl Codec {
         }
     }
 
-    /// Tells the peer of everything that was consumed, because the connection is about to close.
+    /// Prepares for an imminent close: ZT/1 sends all pending credit and acknowledgements, and an
+    /// external codec ends its running calls.
     pub fn report(&mut self) {
-        which!(self, codec => codec.report(), (), codec.end_all());
+        per_protocol!(self, codec => codec.report(), (), codec.end_all());
     }
 
-    /// Whether the peer has said GOAWAY: it closes when it has nothing more to send.
+    /// Whether the peer has sent GOAWAY. It then closes the connection itself once it is drained.
     #[must_use]
     pub fn is_left(&self) -> bool {
         match self {
@@ -299,18 +309,18 @@ impl Codec {
     /// that long calls can exhaust.
     #[must_use]
     pub fn has_capacity(&self) -> bool {
-        which!(self, _codec => true, true, _codec.has_capacity())
+        per_protocol!(self, _codec => true, true, _codec.has_capacity())
     }
 
-    /// Our one-way messages that the peer has not confirmed. With Zeebe's protocol, which confirms
-    /// nothing, those that have not left.
+    /// The number of our one-way messages that the peer has not confirmed. Zeebe's protocol has no
+    /// confirmations, so there it counts those still in the send buffer.
     #[must_use]
     pub fn unconfirmed(&self) -> u64 {
-        each!(self, codec => codec.unconfirmed())
+        any_protocol!(self, codec => codec.unconfirmed())
     }
 
-    /// Whether the peer has all of our one-way messages, so that others may follow on another
-    /// connection.
+    /// Whether the peer has received all our one-way messages, so that later ones can use another
+    /// connection without overtaking them.
     #[must_use]
     pub fn has_delivered(&self) -> bool {
         match self {
@@ -320,7 +330,8 @@ impl Codec {
         }
     }
 
-    /// The same for the messages of one subject, where the protocol tells them apart.
+    /// Like [`has_delivered`](Self::has_delivered), but for one subject if the protocol tracks
+    /// subjects separately.
     #[must_use]
     pub fn has_delivered_on(&self, subject: &str) -> bool {
         match self {
@@ -329,7 +340,7 @@ impl Codec {
         }
     }
 
-    /// The name of the protocol: `zt/1`, `zeebe` or a guest's.
+    /// The name of the protocol: `zt/1`, `zeebe`, or that of the external codec.
     #[must_use]
     pub fn protocol(&self) -> &'static str {
         match self {
@@ -339,75 +350,79 @@ impl Codec {
         }
     }
 
-    /// Where the connection stands.
+    /// The connection's lifecycle state.
     #[must_use]
     pub fn state(&self) -> State {
-        each!(self, codec => codec.state())
+        any_protocol!(self, codec => codec.state())
     }
 
-    /// What the peer said of itself, once it has greeted.
+    /// The identity and limits that the peer advertised, once the handshake is complete.
     #[must_use]
     pub fn peer(&self) -> Option<&Hello> {
-        each!(self, codec => codec.peer())
+        any_protocol!(self, codec => codec.peer())
     }
 
     /// The name of a subject that the peer uses.
     #[inline]
     #[must_use]
     pub fn peer_subject(&self, subject: u16) -> &str {
-        each!(self, codec => codec.peer_subject(subject))
+        any_protocol!(self, codec => codec.peer_subject(subject))
     }
 
     /// How many subjects the peer uses: they are numbered from 1.
     #[inline]
     #[must_use]
     pub fn peer_subjects_count(&self) -> u16 {
-        each!(self, codec => codec.peer_subjects_count())
+        any_protocol!(self, codec => codec.peer_subjects_count())
     }
 
-    /// Our requests for whose answer somebody waits.
+    /// The number of our requests whose callers still await a reply.
     #[inline]
     #[must_use]
     pub fn outstanding(&self) -> usize {
-        each!(self, codec => codec.outstanding())
+        any_protocol!(self, codec => codec.outstanding())
     }
 
-    /// The connection is lost: every token that waits, and whether asking again is safe.
+    /// After the connection is lost, removes the requests that await a reply. Returns the token of
+    /// each and whether it is safe to retry.
     pub fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {
-        each!(self, codec => codec.take_outstanding())
+        any_protocol!(self, codec => codec.take_outstanding())
     }
 
     /// The id of the request with this token.
     #[must_use]
     pub fn find_token(&self, token: u64) -> Option<u64> {
-        each!(self, codec => codec.find_token(token))
+        any_protocol!(self, codec => codec.find_token(token))
     }
 
-    /// Whether nothing is in flight either way and nothing waits to be sent.
+    /// Whether nothing is in flight in either direction and the send buffer is empty, so that the
+    /// connection can close without loss.
     #[inline]
     #[must_use]
     pub fn is_drained(&self) -> bool {
-        each!(self, codec => codec.is_drained())
+        any_protocol!(self, codec => codec.is_drained())
     }
 
-    /// The counters.
+    /// The connection's traffic counters.
     #[must_use]
     pub fn statistics(&self) -> Statistics {
-        each!(self, codec => codec.statistics())
+        any_protocol!(self, codec => codec.statistics())
     }
 
-    /// Ends the connection because the layer below found the peer at fault.
+    /// Fails the connection with an error that the driver detected, such as a rejected identity.
     pub fn refuse(&mut self, error: &Error) {
-        which!(self, codec => codec.refuse(error), codec.refuse(), codec.refuse(error));
+        per_protocol!(self, codec => codec.refuse(error), codec.refuse(), codec.refuse(error));
     }
 
-    /// Our number of a subject.
+    /// Returns the number to pass to sending commands for the subject `name`. It is valid until the
+    /// next call.
     #[inline]
     pub fn subject(&mut self, name: &str) -> Result<u16, SendError> {
-        each!(self, codec => codec.subject(name))
+        any_protocol!(self, codec => codec.subject(name))
     }
 
-    /// Asks the peer.
+    /// Sends a request, and returns its id for [`cancel`](Self::cancel). The outcome arrives as an
+    /// event with the caller's token.
     #[inline]
     pub fn request(
         &mut self,
@@ -416,39 +431,40 @@ impl Codec {
         body: Body<'_>,
         deadline: Option<Time>,
         metadata: &[u8],
-        asker: impl Into<Caller>,
+        origin: impl Into<Caller>,
     ) -> Result<u64, SendError> {
-        which!(self,
-            codec => codec.request(now, subject, body, deadline, metadata, asker),
-            codec.request(now, subject, &body, deadline, metadata, asker.into().token),
-            codec.request(now, subject, body, deadline, metadata, asker.into().token))
+        per_protocol!(self,
+            codec => codec.request(now, subject, body, deadline, metadata, origin),
+            codec.request(now, subject, &body, deadline, metadata, origin.into().token),
+            codec.request(now, subject, body, deadline, metadata, origin.into().token))
     }
 
-    /// Cancels our request. Returns the token, or `None` when nobody waited.
+    /// Cancels our request. Returns its token, or `None` if it is already finished or cancelled.
     pub fn cancel(&mut self, now: Time, id: u64) -> Option<u64> {
-        each!(self, codec => codec.cancel(now, id))
+        any_protocol!(self, codec => codec.cancel(now, id))
     }
 
-    /// Tells the peer, where that can be told, that nobody waits for any answer.
+    /// Sends CANCEL for all our outstanding requests. Does nothing unless the protocol is ZT/1.
     pub fn cancel_all(&mut self, now: Time) {
         if let Some(codec) = self.zt() {
             codec.cancel_all(now);
         }
     }
 
-    /// Whether the peer still waits for the answer to a request. Zeebe's peers cannot say otherwise.
+    /// Whether the peer is still waiting for the reply to its request `id`. Zeebe peers cannot
+    /// cancel, so they wait until the connection closes.
     #[must_use]
     pub fn is_awaited(&self, id: u64) -> bool {
-        which!(self, codec => codec.is_awaited(id), codec.state() != State::Closed, codec.is_awaited(id))
+        per_protocol!(self, codec => codec.is_awaited(id), codec.state() != State::Closed, codec.is_awaited(id))
     }
 
-    /// Answers a request of the peer.
+    /// Replies to an incoming request.
     #[inline]
     pub fn reply(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError> {
-        which!(self, codec => codec.reply(id, body), codec.reply(id, &body), codec.reply(id, body))
+        per_protocol!(self, codec => codec.reply(id, body), codec.reply(id, &body), codec.reply(id, body))
     }
 
-    /// Answers a request of the peer with a failure. Zeebe has no word for `retry`.
+    /// Fails an incoming request. Zeebe's protocol does not transmit `retry`.
     pub fn fault(
         &mut self,
         id: u64,
@@ -456,7 +472,7 @@ impl Codec {
         retry: Retry,
         text: &str,
     ) -> Result<(), SendError> {
-        which!(self,
+        per_protocol!(self,
             codec => codec.fault(id, code, retry, text),
             // Zeebe's protocol has no retry class, and its NO_HANDLER implies "not started".
             match (code, retry) {
@@ -468,25 +484,25 @@ impl Codec {
             codec.fault(id, code, retry, text))
     }
 
-    /// Sets something about a response that only guests' protocols carry.
+    /// Sets a response option, such as headers or compression. Only external codecs support these.
     pub fn set_call_option(&mut self, id: u64, option: CallOption<'_>) -> Result<(), SendError> {
         match self {
             Self::External(codec) => codec.set_call_option(id, option),
-            _ => Err(NO_ANSWER_METADATA),
+            _ => Err(NO_CALL_OPTIONS),
         }
     }
 
     /// Sends a one-way message.
     #[inline]
     pub fn send(&mut self, subject: u16, body: Body<'_>, metadata: &[u8]) -> Result<(), SendError> {
-        which!(self,
+        per_protocol!(self,
             codec => codec.send(subject, body, metadata),
             codec.send(subject, &body, metadata),
             Err(NO_ONE_WAY))
     }
 
-    /// Takes a request of the peer as a one-way message, where the protocol does not tell them
-    /// apart; `false` where it does.
+    /// Treats an incoming Zeebe request as a one-way message, which looks the same on the wire.
+    /// Returns `false` if the request is unknown or the protocol is not Zeebe's.
     pub fn take_as_send(&mut self, id: u64) -> bool {
         match self {
             Self::Zeebe(codec) => codec.take_as_send(id),
@@ -494,10 +510,10 @@ impl Codec {
         }
     }
 
-    /// The application has consumed one-way messages.
+    /// Returns flow-control credit for one-way messages that the application has consumed.
     #[inline]
     pub fn release_subject(&mut self, subject: u16, count: u32, bytes: u64) {
-        which!(self,
+        per_protocol!(self,
             codec => codec.release_subject(subject, count, bytes),
             codec.release_subject(count, bytes),
             ());
@@ -510,9 +526,9 @@ impl Codec {
         }
     }
 
-    /// Takes nothing new from now on.
+    /// Starts a graceful shutdown: running calls continue, and the peer may start no new ones.
     pub fn goaway(&mut self, code: FaultCode, text: &str) {
-        which!(self, codec => codec.goaway(code, text), codec.goaway(), codec.goaway(code, text));
+        per_protocol!(self, codec => codec.goaway(code, text), codec.goaway(), codec.goaway(code, text));
     }
 
     /// Opens a stream. Only external codecs give it a `deadline`.
@@ -524,7 +540,7 @@ impl Codec {
         deadline: Option<Time>,
         metadata: &[u8],
     ) -> Result<u64, SendError> {
-        which!(self,
+        per_protocol!(self,
             codec => codec.open_stream(now, subject, body, metadata),
             Err(NO_STREAMS),
             codec.open_stream(now, subject, body, deadline, metadata))
@@ -533,79 +549,82 @@ impl Codec {
     /// Sends a message on a stream.
     #[inline]
     pub fn stream_send(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError> {
-        which!(self, codec => codec.stream_send(id, body), Err(NO_STREAMS), codec.stream_send(id, body))
+        per_protocol!(self, codec => codec.stream_send(id, body), Err(NO_STREAMS), codec.stream_send(id, body))
     }
 
-    /// Says that this side sends no more on a stream.
+    /// Ends our direction of a stream.
     pub fn stream_finish(&mut self, id: u64) -> Result<(), SendError> {
-        which!(self, codec => codec.stream_finish(id), Err(NO_STREAMS), codec.stream_finish(id))
+        per_protocol!(self, codec => codec.stream_finish(id), Err(NO_STREAMS), codec.stream_finish(id))
     }
 
-    /// Gives a stream up, both ways. ZT/1 does not say whether it may be opened again.
+    /// Aborts a stream in both directions. Only external codecs transmit `retry`.
     pub fn stream_reset(&mut self, id: u64, code: FaultCode, retry: Retry, text: &str) {
-        which!(self,
+        per_protocol!(self,
             codec => codec.stream_reset(id, code, text),
             (),
             codec.stream_reset(id, code, retry, text));
     }
 
-    /// The application has consumed messages of a stream.
+    /// Returns flow-control credit for stream messages that the application has consumed.
     #[inline]
     pub fn release_stream(&mut self, id: u64, count: u32, bytes: u64) {
-        which!(self,
+        per_protocol!(self,
             codec => codec.release_stream(id, count, bytes),
             (),
             codec.release_stream(id, count, bytes));
     }
 
-    /// The reader of a stream has taken or finished messages. External codecs have no acknowledgements.
+    /// Turns the progress of a stream's reader into credit. ZT/1 counts a message once the reader
+    /// has finished it. External codecs have no acknowledgements, and count it once it is taken.
     #[inline]
     pub fn advance_stream(&mut self, id: u64, progress: Progress) {
-        let count = which!(self, _codec => progress.finished, 0, progress.taken);
+        let count = per_protocol!(self, _codec => progress.finished, 0, progress.taken);
         self.release_stream(id, count, progress.taken_bytes);
     }
 
-    /// Sends the count of every stream on which it has advanced.
+    /// Sends all delayed stream acknowledgements now.
     pub fn flush_acknowledgements(&mut self) {
         if let Some(codec) = self.zt() {
             codec.flush_acknowledgements();
         }
     }
 
-    /// Why the last message or opening of a stream was refused.
+    /// Returns the limit that refused the last stream message, and clears that record.
     pub fn take_blocked(&mut self) -> Blocked {
         let output = Blocked {
             limit: Limit::SendBuffer,
             subject: None,
         };
-        which!(self, codec => codec.take_blocked(), output, output)
+        per_protocol!(self, codec => codec.take_blocked(), output, output)
     }
 
-    /// Why the last opening of a stream, or the last one-way message, was refused.
+    /// Returns the limit that refused the last one-way message or opening of a stream, and clears
+    /// that record.
     pub fn take_opening_blocked(&mut self) -> Blocked {
         let blocked = self.take_blocked();
-        let limit = which!(self, _codec => blocked.limit, blocked.limit, Limit::Calls);
+        let limit = per_protocol!(self, _codec => blocked.limit, blocked.limit, Limit::Calls);
         Blocked { limit, ..blocked }
     }
 
-    /// What a queued request on this subject waits for.
+    /// The limit that currently blocks `caller`'s requests on `subject`, for diagnostics.
     #[must_use]
     pub fn request_limit(&self, caller: u64, subject: &str) -> Limit {
-        which!(self, codec => codec.request_limit(caller, subject), Limit::SendBuffer, Limit::Calls)
+        per_protocol!(self, codec => codec.request_limit(caller, subject), Limit::SendBuffer, Limit::Calls)
     }
 
-    /// The application waits for the next message of a stream.
+    /// Notes that the application is waiting for the next message of a stream.
     pub fn await_stream(&mut self, id: u64) {
-        which!(self, codec => codec.await_stream(id), (), codec.await_stream(id));
+        per_protocol!(self, codec => codec.await_stream(id), (), codec.await_stream(id));
     }
 
-    /// Asks whether a stream that could also be read to its end may be reset (W-39).
+    /// Whether a stream may be reset now instead of being read to its end. Such resets are
+    /// rate-limited for older peers, and `true` uses up one of them (W-39).
     pub fn spend_optional_reset(&mut self, now: Time, id: u64) -> bool {
         self.zt()
             .is_none_or(|codec| codec.spend_optional_reset(now, id))
     }
 
-    /// Tells the peer now what has been consumed on a stream.
+    /// Sends a stream's pending credit now, without the usual batching.
     pub fn flush_credit_stream(&mut self, id: u64) {
         if let Some(codec) = self.zt() {
             codec.flush_credit_stream(id);

@@ -1,13 +1,14 @@
-//! Requests in flight, in both directions.
+//! The tables of ZT/1 requests in flight, in both directions.
 //!
-//! The low 16 bits of an id are a slot below the granted window, the others count up (W-20). So
-//! either side finds a request by its index, and the number of all needs no bookkeeping.
+//! The low 16 bits of a request id are a slot in the receiver's window, and the other bits are a
+//! counter (W-20). Both sides therefore find a request by indexing, and the range of slots alone
+//! bounds the number of requests.
 
 use crate::deadlines::Deadlines;
 use crate::event::Caller;
 use crate::fault::Retry;
 use crate::flow_control::{
-    Bounds, Callers, Claim, Held, NOBODY, Shares, cost, is_fair, request_slots,
+    Bounds, Callers, Claim, Held, NO_CALLER, Shares, cost, is_fair, request_slots,
 };
 use crate::time::Time;
 
@@ -19,45 +20,47 @@ fn slot_of(id: u64) -> usize {
 
 /// An outgoing request.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
-    /// 0 while the slot is free.
+struct OutgoingRequest {
+    /// The request's id, or 0 while the slot is free.
     id: u64,
-    asker: Caller,
-    /// Where in the output its first byte stands.
+    origin: Caller,
+    /// The position of the request's first byte in the output.
     position: u64,
     bytes: u32,
     subject: u16,
-    /// Whether somebody still waits for the answer.
+    /// Whether the caller still awaits the reply. A cancelled or expired request keeps its slot
+    /// until the reply arrives.
     waiting: bool,
 }
 
-/// The requests of one subject.
+/// The number and budget cost of the outstanding requests on one subject.
 #[derive(Clone, Copy, Debug, Default)]
 struct Load {
     count: u32,
     cost: u64,
-    /// Requests up to this one are of another name that had the number before.
+    /// The request counter when this subject number was last reassigned. Requests up to it belong
+    /// to the former subject, and are not counted here.
     since: u64,
 }
 
 /// Outgoing requests that await a reply.
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing {
-    slots: Vec<Asked>,
+    slots: Vec<OutgoingRequest>,
     free: Vec<u16>,
     counter: u64,
     in_flight: u32,
     waiting: u32,
-    /// The node's own, by the numbers of their subjects.
+    /// The load of this node's own requests, indexed by subject number.
     loads: Vec<Load>,
-    /// Those that are passed on.
+    /// The load of requests that are forwarded for a gateway's clients.
     pub(crate) callers: Callers,
     deadlines: Deadlines,
 }
 
 impl Outgoing {
-    /// Whether a request may be sent: neither may its subject pass the peer's `window`, nor may it
-    /// take the room that others need.
+    /// Whether this node may send a request of its own. The subject must stay within the peer's
+    /// per-subject `window`, and within its fair share of the connection's slots and bytes.
     #[inline]
     #[must_use]
     pub(crate) fn fits(
@@ -75,13 +78,14 @@ impl Outgoing {
             && held.allows_request(Claim::new(own.cost, bytes, own.count == 0), shares)
     }
 
-    /// What the peer holds of requests, and may.
+    /// The current and maximum request load at the peer, for the fair-share check of forwarded
+    /// requests.
     #[must_use]
     pub(crate) fn bounds(&self, window: u32, held: &Held, shares: Shares) -> Bounds {
         Bounds::new(self.in_flight, held, window, shares)
     }
 
-    /// Whether there are so many that not even another subject may begin one.
+    /// Whether all slots are in use, so that no subject may send a request.
     #[must_use]
     pub(crate) fn is_full(&self, window: u32) -> bool {
         !is_fair(0, 1, self.in_flight.into(), request_slots(window).into())
@@ -93,14 +97,14 @@ impl Outgoing {
         load.copied().unwrap_or_default()
     }
 
-    /// Whether no request of this subject waits for the peer's answer.
+    /// Whether this subject has no outstanding requests.
     #[must_use]
     pub(crate) fn is_idle(&self, subject: u16) -> bool {
         self.load(subject).count == 0 && self.callers.is_idle(subject)
     }
 
-    /// The number of a subject stands for another name, of which nothing was asked yet.
-    pub(crate) fn rename(&mut self, subject: u16) {
+    /// Resets the load of a subject number that was reassigned to another name.
+    pub(crate) fn reset_subject(&mut self, subject: u16) {
         if let Some(load) = self.loads.get_mut(usize::from(subject)) {
             *load = Load {
                 since: self.counter,
@@ -128,13 +132,13 @@ impl Outgoing {
         }
     }
 
-    /// Takes a slot for a request that fits and returns its id. `position` is where in the output
-    /// it begins.
+    /// Allocates a slot for a request that has passed the flow-control checks, and returns its id.
+    /// `position` is where the request starts in the output.
     #[inline]
     pub(crate) fn insert(
         &mut self,
         subject: u16,
-        asker: Caller,
+        origin: Caller,
         deadline: Option<Time>,
         bytes: usize,
         position: u64,
@@ -143,22 +147,22 @@ impl Outgoing {
         let slot = self.free.pop().unwrap_or(self.slots.len() as u16);
         self.counter += 1;
         let id = self.counter << SLOT_BITS | u64::from(slot);
-        let asked = Asked {
+        let request = OutgoingRequest {
             id,
-            asker,
+            origin,
             position,
             bytes: bytes as u32,
             subject,
             waiting: true,
         };
         match self.slots.get_mut(usize::from(slot)) {
-            Some(free) => *free = asked,
-            None => self.slots.push(asked),
+            Some(free) => *free = request,
+            None => self.slots.push(request),
         }
         self.in_flight += 1;
         self.waiting += 1;
-        match asker.caller {
-            NOBODY => self.add_load(subject, cost(bytes)),
+        match origin.caller {
+            NO_CALLER => self.add_load(subject, cost(bytes)),
             caller => self.callers.add(caller, subject, cost(bytes)),
         }
         held.requests += cost(bytes);
@@ -171,67 +175,69 @@ impl Outgoing {
         let (Some(deadline), slots) = (deadline, &self.slots) else {
             return;
         };
-        let is_live = |id| slots.get(slot_of(id)).is_some_and(|asked| asked.id == id);
+        let is_live = |id| slots.get(slot_of(id)).is_some_and(|request| request.id == id);
         self.deadlines
             .push(deadline, id, self.in_flight as usize, is_live);
     }
 
     #[inline]
-    fn get_mut(&mut self, id: u64) -> Option<&mut Asked> {
+    fn get_mut(&mut self, id: u64) -> Option<&mut OutgoingRequest> {
         self.slots
             .get_mut(slot_of(id))
-            .filter(|asked| asked.id == id && id != 0)
+            .filter(|request| request.id == id && id != 0)
     }
 
-    /// Whether this request waits for the peer's answer, cancelled or not.
+    /// Whether this request is outstanding, even if it was cancelled.
     #[must_use]
     pub(crate) fn contains(&self, id: u64) -> bool {
         id != 0
             && self
                 .slots
                 .get(slot_of(id))
-                .is_some_and(|asked| asked.id == id)
+                .is_some_and(|request| request.id == id)
     }
 
-    /// The answer to a request has come: its slot is free. Returns the token, or `Some(None)` when
-    /// nobody waits any more, or `None` for an id that is not in flight.
+    /// Frees a request's slot because its reply or fault has arrived. Returns the token,
+    /// `Some(None)` if the request was cancelled or has expired, or `None` if the id is not
+    /// outstanding.
     #[inline]
-    pub(crate) fn answer(&mut self, id: u64, held: &mut Held) -> Option<Option<u64>> {
-        let asked = self.get_mut(id)?;
-        asked.id = 0;
-        let (waiting, asker) = (asked.waiting, asked.asker);
-        let (number, cost) = (asked.subject, cost(asked.bytes as usize));
+    pub(crate) fn complete(&mut self, id: u64, held: &mut Held) -> Option<Option<u64>> {
+        let request = self.get_mut(id)?;
+        request.id = 0;
+        let (waiting, origin) = (request.waiting, request.origin);
+        let (number, cost) = (request.subject, cost(request.bytes as usize));
         self.free.push(id as u16);
         self.in_flight -= 1;
-        match asker.caller {
-            NOBODY => self.remove_load(id, number, cost),
+        match origin.caller {
+            NO_CALLER => self.remove_load(id, number, cost),
             caller => self.callers.remove(caller, number, cost),
         }
         held.release_requests(cost);
         self.waiting -= u32::from(waiting);
-        Some(waiting.then_some(asker.token))
+        Some(waiting.then_some(origin.token))
     }
 
-    /// Nobody waits for this request any more; its slot stays taken. Returns the token.
-    pub(crate) fn forget(&mut self, id: u64) -> Option<u64> {
-        let asked = self.get_mut(id).filter(|asked| asked.waiting)?;
-        asked.waiting = false;
-        let token = asked.asker.token;
+    /// Marks a request as no longer awaited, and returns its token. The slot stays in use until the
+    /// reply arrives.
+    pub(crate) fn abandon(&mut self, id: u64) -> Option<u64> {
+        let request = self.get_mut(id).filter(|request| request.waiting)?;
+        request.waiting = false;
+        let token = request.origin.token;
         self.waiting -= 1;
         Some(token)
     }
 
-    /// The next request whose deadline has passed, forgotten: its id and token.
+    /// Abandons the next request whose deadline has passed, and returns its id and token.
     pub(crate) fn pop_expired(&mut self, now: Time) -> Option<(u64, u64)> {
         loop {
             let id = self.deadlines.pop_due(now)?;
-            if let Some(token) = self.forget(id) {
+            if let Some(token) = self.abandon(id) {
                 return Some((id, token));
             }
         }
     }
 
-    /// A time before which no deadline passes.
+    /// The earliest time at which a request can expire.
     #[inline]
     #[must_use]
     pub(crate) fn next_deadline(&self) -> Option<Time> {
@@ -241,48 +247,48 @@ impl Outgoing {
     /// The id of the request with this token, by looking at all.
     #[must_use]
     pub(crate) fn find_token(&self, token: u64) -> Option<u64> {
-        let found = |asked: &&Asked| asked.id != 0 && asked.waiting && asked.asker.token == token;
-        self.slots.iter().find(found).map(|asked| asked.id)
+        let found = |request: &&OutgoingRequest| request.id != 0 && request.waiting && request.origin.token == token;
+        self.slots.iter().find(found).map(|request| request.id)
     }
 
-    /// Forgets everybody who waits. `taken` is how much output has left: what begins at or after
-    /// it was never started.
-    pub(crate) fn take_waiting(&mut self, taken: u64) -> Vec<(u64, Retry)> {
+    /// Abandons all awaited requests, and returns their tokens and retry classes. `sent` is how
+    /// much output was sent: a request at or after that position never started.
+    pub(crate) fn take_waiting(&mut self, sent: u64) -> Vec<(u64, Retry)> {
         let waiting = self
             .slots
             .iter_mut()
-            .filter(|asked| asked.id != 0 && asked.waiting);
-        let tokens = waiting.map(|asked| {
-            asked.waiting = false;
-            (asked.asker.token, Retry::lost(asked.position < taken))
+            .filter(|request| request.id != 0 && request.waiting);
+        let tokens = waiting.map(|request| {
+            request.waiting = false;
+            (request.origin.token, Retry::lost(request.position < sent))
         });
         let tokens = tokens.collect();
         self.waiting = 0;
         tokens
     }
 
-    /// Requests for whose answer somebody waits.
+    /// The ids of the requests whose callers still await a reply.
     pub(crate) fn waiting_ids(&self) -> Vec<u64> {
         let waiting = self
             .slots
             .iter()
-            .filter(|asked| asked.id != 0 && asked.waiting);
-        waiting.map(|asked| asked.id).collect()
+            .filter(|request| request.id != 0 && request.waiting);
+        waiting.map(|request| request.id).collect()
     }
 
-    /// Requests whose slot is taken.
+    /// The number of slots in use, including those of cancelled requests.
     #[must_use]
     pub(crate) const fn in_flight(&self) -> u32 {
         self.in_flight
     }
 
-    /// Requests somebody waits for.
+    /// The number of requests whose callers still await a reply.
     #[must_use]
     pub(crate) const fn waiting(&self) -> u32 {
         self.waiting
     }
 
-    /// Gives back memory that idle slots hold.
+    /// Frees the table's memory if no request is outstanding.
     pub(crate) fn shrink(&mut self) {
         if self.in_flight == 0 {
             (self.slots, self.free, self.loads) = (Vec::new(), Vec::new(), Vec::new());
@@ -293,53 +299,54 @@ impl Outgoing {
 
 /// The progress of an incoming request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Work {
+pub(crate) enum Status {
     /// The slot is free.
     Free,
-    /// Its fragments are arriving.
+    /// The request is not with the application yet: its fragments are arriving, or it is postponed.
     Arriving,
-    /// The application has it.
+    /// The application is handling the request.
     Running,
-    /// The application has it and nobody waits for the answer.
+    /// The application is handling the request, but it was cancelled or has expired.
     Cancelled,
-    /// Its answer is being sent in fragments.
-    Answering,
+    /// The reply is being sent in fragments.
+    Replying,
 }
 
 /// An incoming request.
 #[derive(Clone, Copy, Debug)]
-struct Taken {
+struct IncomingRequest {
     id: u64,
     deadline: Option<Time>,
     bytes: u32,
-    work: Work,
-    /// How much output must have left before the peer can know that the slot is free.
+    status: Status,
+    /// The output position at which the slot's last reply ends. Until that much is sent, the peer
+    /// cannot know that the slot is free, so reusing it violates the window (W-27).
     free_at: u64,
 }
 
-const UNUSED: Taken = Taken {
+const UNUSED: IncomingRequest = IncomingRequest {
     id: 0,
     deadline: None,
     bytes: 0,
-    work: Work::Free,
+    status: Status::Free,
     free_at: 0,
 };
 
-/// Whether a request of the peer may begin.
+/// The result of checking a new incoming request or stream against the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// It has its slot.
+    /// Accepted: the slot is now allocated.
     New,
-    /// Its id does not ascend.
+    /// The id does not increase, so the frame is dropped.
     Duplicate,
-    /// Its slot, the count or the bytes are over the window.
+    /// The slot is in use or out of range, or the bytes exceed the budget.
     OverWindow,
 }
 
 /// Incoming requests that await a reply.
 #[derive(Debug, Default)]
 pub(crate) struct Incoming {
-    slots: Vec<Taken>,
+    slots: Vec<IncomingRequest>,
     counter: u64,
     running: u32,
     begun: u64,
@@ -347,14 +354,15 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    /// Admits a request that begins. `taken` is how much output has left.
+    /// Checks a new request against the window and allocates its slot. `sent` is how much output
+    /// was sent.
     #[inline]
     pub(crate) fn admit(
         &mut self,
         id: u64,
         bytes: usize,
         slots: u32,
-        taken: u64,
+        sent: u64,
         held: &mut Held,
         shares: Shares,
     ) -> Admission {
@@ -362,8 +370,8 @@ impl Incoming {
             return Admission::Duplicate;
         }
         let slot = slot_of(id);
-        let over = slot >= slots as usize || !held.takes_request(cost(bytes), shares);
-        if over || !self.is_free(slot, taken) {
+        let over = slot >= slots as usize || !held.accepts_request(cost(bytes), shares);
+        if over || !self.is_free(slot, sent) {
             return Admission::OverWindow;
         }
         self.counter = id >> SLOT_BITS;
@@ -371,69 +379,69 @@ impl Incoming {
         self.running += 1;
         held.requests += cost(bytes);
         let bytes = bytes as u32;
-        self.slots[slot] = Taken {
+        self.slots[slot] = IncomingRequest {
             id,
             bytes,
-            work: Work::Arriving,
+            status: Status::Arriving,
             ..UNUSED
         };
         Admission::New
     }
 
     #[inline]
-    fn is_free(&mut self, slot: usize, taken: u64) -> bool {
+    fn is_free(&mut self, slot: usize, sent: u64) -> bool {
         if slot >= self.slots.len() {
             self.slots.resize(slot + 1, UNUSED);
         }
         let entry = &self.slots[slot];
-        entry.work == Work::Free && entry.free_at <= taken
+        entry.status == Status::Free && entry.free_at <= sent
     }
 
     #[inline]
-    fn get_mut(&mut self, id: u64) -> Option<&mut Taken> {
-        let live = |entry: &&mut Taken| entry.id == id && entry.work != Work::Free;
+    fn get_mut(&mut self, id: u64) -> Option<&mut IncomingRequest> {
+        let live = |entry: &&mut IncomingRequest| entry.id == id && entry.status != Status::Free;
         self.slots.get_mut(slot_of(id)).filter(live)
     }
 
-    /// What became of this request so far.
+    /// The state of request `id`; `Free` if it is unknown or finished.
     #[inline]
     #[must_use]
-    pub(crate) fn work(&self, id: u64) -> Work {
+    pub(crate) fn status(&self, id: u64) -> Status {
         let entry = self.slots.get(slot_of(id)).filter(|entry| entry.id == id);
-        entry.map_or(Work::Free, |entry| entry.work)
+        entry.map_or(Status::Free, |entry| entry.status)
     }
 
-    /// Whether a request with this id can have been seen before.
+    /// Whether the counter in `id` is no greater than that of the last admitted request.
     #[must_use]
     pub(crate) const fn is_past(&self, id: u64) -> bool {
         id >> SLOT_BITS <= self.counter
     }
 
-    /// The request is complete and the application gets it.
+    /// Marks a complete request as delivered to the application, and starts its deadline.
     #[inline]
     pub(crate) fn start(&mut self, id: u64, deadline: Option<Time>) {
         let Some(entry) = self.get_mut(id) else {
             return;
         };
-        (entry.work, entry.deadline) = (Work::Running, deadline);
+        (entry.status, entry.deadline) = (Status::Running, deadline);
         let (Some(deadline), slots) = (deadline, &self.slots) else {
             return;
         };
         let is_live = |id| {
             let entry = slots.get(slot_of(id));
-            entry.is_some_and(|entry| entry.id == id && entry.work == Work::Running)
+            entry.is_some_and(|entry| entry.id == id && entry.status == Status::Running)
         };
         self.deadlines
             .push(deadline, id, self.running as usize, is_live);
     }
 
-    /// Nobody waits for the answer any more; `false` when the application does not have it.
+    /// Marks a running request as cancelled. Returns `false` if it is not running.
     pub(crate) fn cancel(&mut self, id: u64) -> bool {
-        let running = self.get_mut(id).filter(|entry| entry.work == Work::Running);
-        running.map(|entry| entry.work = Work::Cancelled).is_some()
+        let running = self.get_mut(id).filter(|entry| entry.status == Status::Running);
+        running.map(|entry| entry.status = Status::Cancelled).is_some()
     }
 
-    /// The next running request whose deadline has passed, cancelled.
+    /// Cancels the next running request whose deadline has passed, and returns its id.
     pub(crate) fn pop_expired(&mut self, now: Time) -> Option<u64> {
         loop {
             let id = self.deadlines.pop_due(now)?;
@@ -443,44 +451,46 @@ impl Incoming {
         }
     }
 
-    /// A time before which no deadline passes.
+    /// The earliest time at which a running request can expire.
     #[inline]
     #[must_use]
     pub(crate) fn next_deadline(&self) -> Option<Time> {
         self.deadlines.next()
     }
 
-    /// The answer will leave in fragments.
-    pub(crate) fn begin_answer(&mut self, id: u64) {
+    /// Marks a request whose reply is queued in fragments.
+    pub(crate) fn begin_reply(&mut self, id: u64) {
         if let Some(entry) = self.get_mut(id) {
-            entry.work = Work::Answering;
+            entry.status = Status::Replying;
         }
     }
 
-    /// The answer is in the output and ends at `position`; the slot is free once that has left.
+    /// Finishes a request whose reply is in the output and ends at `position`. The peer may reuse
+    /// the slot once that much is sent.
     #[inline]
-    pub(crate) fn answer(&mut self, id: u64, position: u64, held: &mut Held) {
+    pub(crate) fn complete(&mut self, id: u64, position: u64, held: &mut Held) {
         let Some(entry) = self.get_mut(id) else {
             return;
         };
-        (entry.work, entry.free_at) = (Work::Free, position);
+        (entry.status, entry.free_at) = (Status::Free, position);
         held.release_requests(cost(entry.bytes as usize));
         self.running -= 1;
     }
 
-    /// Requests without an answer.
+    /// The number of admitted requests whose reply is not completely in the output.
     #[must_use]
     pub(crate) const fn running(&self) -> u32 {
         self.running
     }
 
-    /// Requests that were admitted since the start.
+    /// The total number of requests admitted on this connection.
     #[must_use]
     pub(crate) const fn begun(&self) -> u64 {
         self.begun
     }
 
-    /// Gives back memory that idle slots hold. All output must have left.
+    /// Frees the table's memory if no request is running. The send buffer must be empty, because
+    /// this forgets which replies are unsent.
     pub(crate) fn shrink(&mut self) {
         if self.running == 0 {
             self.slots = Vec::new();

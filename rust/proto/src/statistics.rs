@@ -1,11 +1,11 @@
 //! A connection's counters.
 
-/// Messages and their payload bytes.
+/// A number of messages and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
-    /// Messages.
+    /// The number of messages.
     pub messages: u64,
-    /// Their bytes, metadata included.
+    /// Their total size in bytes, including metadata.
     pub bytes: u64,
 }
 
@@ -18,63 +18,66 @@ impl Count {
     }
 }
 
-/// Messages of one direction by kind.
+/// The traffic in one direction of a connection, by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Requests.
     pub requests: Count,
-    /// Replies.
+    /// Successful replies.
     pub replies: Count,
-    /// Faults that answer a request.
+    /// Faults sent in place of a reply.
     pub faults: Count,
     /// One-way messages.
     pub sends: Count,
     /// Messages on streams.
     pub streams: Count,
-    /// Cancelled requests.
+    /// The number of request cancellations.
     pub cancels: u64,
-    /// Pings.
+    /// The number of keepalive pings.
     pub pings: u64,
-    /// All frames' bytes, headers included.
+    /// The bytes of all frames, including headers.
     pub wire_bytes: u64,
 }
 
-/// The counters of one connection since it was made.
+/// The counters and gauges of one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
-    /// What was queued for the peer.
+    /// The traffic queued for the peer.
     pub sent: Traffic,
-    /// What arrived.
+    /// The traffic received from the peer.
     pub received: Traffic,
-    /// Frames for ids that are unknown, answered or foreign; they were dropped.
+    /// Frames that were dropped because their request or stream id is unknown or finished.
     pub ignored_ids: u64,
-    /// Frames of types that may be skipped.
+    /// Frames that were skipped because their type is an unknown optional extension.
     pub skipped_frames: u64,
-    /// Answers to requests that were cancelled or had expired.
+    /// Replies and faults that arrived after their request was cancelled or had expired.
     pub late_answers: u64,
     /// Our requests whose deadline passed.
     pub expired: u64,
-    /// Requests of the peer that were dropped unstarted.
+    /// Incoming requests that were refused without reaching the application.
     pub dropped_unstarted: u64,
-    /// One-way messages that the peer has not yet said to have consumed.
+    /// Our one-way messages that the peer has not yet reported as delivered or consumed.
     pub unconfirmed: u64,
-    /// Our requests without an answer.
+    /// Our requests that await a reply.
     pub requests_in_flight: u64,
-    /// The peer's requests without an answer.
+    /// Incoming requests that we have not replied to yet.
     pub requests_running: u64,
-    /// Requests that one subject may send before one is answered, if all in flight are its own.
+    /// The number of further requests that one subject could send, if all outstanding requests were
+    /// its own.
     pub request_credit: u64,
-    /// The same in bytes.
+    /// The bytes of further requests that one subject could send, if everything in flight were its
+    /// own.
     pub request_credit_bytes: u64,
-    /// Streams that are open, of both sides.
+    /// Open streams, whichever side opened them.
     pub streams_open: u64,
-    /// Bytes announced of messages that are arriving.
+    /// The total announced length of partially received messages.
     pub assembly_bytes: u64,
-    /// Bytes that the peer makes this side hold, as far as it was told of what is consumed.
+    /// The bytes of the connection budget that the peer uses. Consumed messages count until their
+    /// credit is sent.
     pub held_bytes: u64,
     /// Bytes queued for the peer.
     pub output_bytes: u64,
-    /// The smoothed round-trip time in nanoseconds, 0 before the first answer to a ping.
+    /// The smoothed round-trip time in nanoseconds, or 0 before the first PONG.
     pub rtt_ns: u64,
 }
 
@@ -99,8 +102,8 @@ impl Traffic {
 }
 
 impl Statistics {
-    /// Adds the counters of another connection. What only one connection has, such as credit and
-    /// the round-trip time, stays as it is.
+    /// Adds the counters of another connection. Values that cannot be summed, such as credit and
+    /// the round-trip time, are left unchanged.
     pub fn merge(&mut self, other: &Self) {
         self.sent.merge(&other.sent);
         self.received.merge(&other.received);

@@ -1,7 +1,7 @@
-//! Streams of both sides.
+//! The table of ZT/1 streams, whichever side opened them.
 //!
-//! Bit 0 of an id tells who opened the stream, bits 1 to 15 are a slot below the granted number
-//! of streams, the others count up (W-34).
+//! Bit 0 of a stream id is 1 if the dialer opened the stream. Bits 1 to 15 are a slot below the
+//! receiver's `streams_max`, and the other bits are a counter (W-34).
 
 use crate::flow_control::{Held, Receiver, Sender};
 use crate::request::Admission;
@@ -14,36 +14,39 @@ fn slot_of(id: u64) -> usize {
     usize::from(id as u16 >> 1)
 }
 
-/// One stream.
+/// The state of one bidirectional stream.
 #[derive(Debug, Default)]
 pub(crate) struct Stream {
-    /// Our messages.
+    /// The flow-control window of the messages that we send.
     pub(crate) sent: Sender,
-    /// The peer's messages.
+    /// The flow-control window of the messages that we receive.
     pub(crate) received: Receiver,
-    /// What the message counts with which it was opened, for as long as it is there.
+    /// The budget cost of the STREAM_OPEN message, which is held until the stream closes.
     pub(crate) opening: u64,
-    /// Where our OPEN ends in the output. Control frames overtake it until it has left.
+    /// The output position at which our STREAM_OPEN ends. Until that much is sent, a control frame
+    /// for this stream would overtake it.
     pub(crate) opening_end: u64,
-    /// The application sends no more.
+    /// Whether the application has finished sending.
     pub(crate) finished: bool,
-    /// Our END is in the output.
+    /// Whether our STREAM_END is in the output, as opposed to queued behind fragments.
     pub(crate) end_written: bool,
-    /// Our RESET is in the output: all that arrives is dropped.
+    /// Whether we have reset the stream. Incoming messages are then discarded.
     pub(crate) reset_sent: bool,
-    /// The peer's END has come.
+    /// Whether the peer's STREAM_END has arrived.
     pub(crate) peer_ended: bool,
-    /// When it was opened.
+    /// The time at which the stream was opened.
     pub(crate) opened_at: Option<Time>,
-    /// Whether our reader has taken everything and waits.
+    /// Whether the local reader has taken all messages and is waiting for more.
     pub(crate) demand: Demand,
-    /// Whether the peer's reader does.
+    /// Whether the peer's reader is waiting for a message, which may then use the reserved part of
+    /// the budget.
     pub(crate) is_awaited: bool,
-    /// Credits of the peer that acknowledged nothing.
+    /// The number of the peer's CREDIT frames that did not advance the message count.
     pub(crate) bare_credits: u64,
 }
 
-/// Whether a reader waits, and whether the sender knows (W-32).
+/// Whether a stream's reader is waiting for a message, and whether that was reported to the sender
+/// (W-32).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Demand {
     #[default]
@@ -53,18 +56,19 @@ pub(crate) enum Demand {
 }
 
 impl Stream {
-    /// Whether the application has had the stream, so that a reset is no abuse (W-39).
+    /// Whether the application has had a chance to serve the stream. A reset of such a stream does
+    /// not count towards the limit on reset floods (W-39).
     pub(crate) fn was_served(&self, now: Time) -> bool {
         self.opened_at < Some(now) || self.sent.count() > 0 || !self.is_sending()
     }
 
-    /// Whether we may still send on it.
+    /// Whether our direction is still open.
     #[must_use]
     pub(crate) fn is_sending(&self) -> bool {
         !self.finished && !self.reset_sent
     }
 
-    /// Whether both sides have ended and each has consumed all of the other's (W-36).
+    /// Whether both sides have ended and each has credited all of the other's messages (W-36).
     #[must_use]
     pub(crate) fn is_closed(&self) -> bool {
         let settled = self.sent.is_settled() && self.received.is_settled();
@@ -72,7 +76,7 @@ impl Stream {
     }
 }
 
-/// One stream and the id under which it has its slot.
+/// An occupied slot. The full id distinguishes its stream from earlier ones in the same slot.
 #[derive(Debug)]
 struct Slot {
     id: u64,
@@ -133,7 +137,7 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
-    /// No streams yet.
+    /// Creates an empty table. `role` determines bit 0 of the ids that this side assigns.
     #[must_use]
     pub(crate) fn new(role: Role) -> Self {
         let parity = u64::from(role == Role::Dialer);
@@ -145,7 +149,7 @@ impl Streams {
         }
     }
 
-    /// Opens a stream of ours, unless there are `max`.
+    /// Allocates an outgoing stream and returns its id, or `None` if `max` are already open.
     pub(crate) fn open(&mut self, max: u32) -> Option<u64> {
         if self.ours.open >= max {
             return None;
@@ -162,14 +166,15 @@ impl Streams {
         id & 1 != self.parity
     }
 
-    /// Admits a stream that the peer opens.
+    /// Checks the id of a stream that the peer opens against the limit `max`, and allocates its
+    /// slot.
     pub(crate) fn admit(&mut self, id: u64, max: u32) -> Admission {
         if id >> SLOT_BITS <= self.theirs.counter {
             return Admission::Duplicate;
         }
         let slot = slot_of(id);
-        let taken = self.theirs.slots.get(slot).is_some_and(Option::is_some);
-        if taken || slot >= max as usize {
+        let is_used = self.theirs.slots.get(slot).is_some_and(Option::is_some);
+        if is_used || slot >= max as usize {
             return Admission::OverWindow;
         }
         self.theirs.insert(id);
@@ -192,19 +197,18 @@ impl Streams {
         }
     }
 
-    /// Whether a stream with this id has existed.
+    /// Whether the counter in `id` is no greater than that of the last stream opened by its side.
     #[must_use]
     pub(crate) fn is_past(&self, id: u64) -> bool {
         id >> SLOT_BITS <= self.side(id).counter
     }
 
-    /// The stream with this id.
     #[inline]
     pub(crate) fn get_mut(&mut self, id: u64) -> Option<&mut Stream> {
         self.side_mut(id).get_mut(id).map(|slot| &mut slot.stream)
     }
 
-    /// Frees the slot of a stream, if there is one. What is held of its messages counts no more.
+    /// Frees a stream's slot, if it exists, and releases its messages from both connection budgets.
     pub(crate) fn remove(&mut self, id: u64, ours: &mut Held, theirs: &mut Held) {
         let is_theirs = self.is_theirs(id);
         let Some(stream) = self.side_mut(id).remove(id) else {
@@ -220,13 +224,13 @@ impl Streams {
         }
     }
 
-    /// Streams that have their slot, of both sides.
+    /// The number of open streams, whichever side opened them.
     #[must_use]
     pub(crate) const fn open_count(&self) -> u32 {
         self.ours.open + self.theirs.open
     }
 
-    /// Streams that have been opened since the start, of both sides.
+    /// The total number of streams that both sides have opened on this connection.
     #[must_use]
     pub(crate) const fn opened(&self) -> u64 {
         self.ours.counter + self.theirs.counter
@@ -238,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w_34_streams_at_their_limit() {
+    fn w_34_streams_beyond_the_limit_or_with_duplicate_ids_are_refused() {
         let (mut dialer, mut acceptor) = (Streams::new(Role::Dialer), Streams::new(Role::Acceptor));
         let ids: Vec<u64> = (0..4).map_while(|_| dialer.open(3)).collect();
         assert_eq!(ids, [0x1_0001, 0x2_0003, 0x3_0005]);
@@ -251,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn w_34_a_slot_is_used_again_and_an_id_is_not() {
+    fn w_34_stream_slots_are_reused_but_stream_ids_are_not() {
         let mut streams = Streams::new(Role::Acceptor);
         let (mut ours, mut theirs) = (Held::default(), Held::default());
         let first = streams.open(1).unwrap();
@@ -265,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn w_36_a_stream_closes_when_both_ended_and_all_is_consumed() {
+    fn w_36_a_stream_closes_when_both_sides_ended_and_all_messages_are_credited() {
         let mut stream = Stream {
             end_written: true,
             ..Stream::default()

@@ -1,30 +1,34 @@
-//! Subjects and their numbers, which each side gives to the names it uses.
+//! The tables that map subject names to the 16-bit numbers used in frames (W-14).
+//!
+//! Each side numbers the subjects that it sends on. A number can be reassigned to another name, so
+//! a connection can use any number of subjects over time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::flow_control::{Held, Receiver, Sender, Total, Window};
 
-/// Subjects below it are the package's own.
+/// Subjects with this prefix carry ztransport's internal traffic, such as gossip.
 const RESERVED_PREFIX: &str = "zt/";
-/// Numbers that are given before one is used again, if the peer allows so many.
+/// Numbers are reused only once this many are assigned, or as many as the peer allows if that is
+/// fewer.
 const NUMBERS_KEPT: usize = 1_024;
-/// Numbers that are tried for another name before one more is given.
-const LOOKS_MAX: usize = 64;
+/// The maximum number of entries searched for a reusable number before a new one is assigned.
+const SEARCH_MAX: usize = 64;
 
 fn index_of(number: u16) -> usize {
     usize::from(number).wrapping_sub(1)
 }
 
-/// A subject that we use.
+/// A subject that we send on.
 #[derive(Debug)]
-pub(crate) struct Used {
+pub(crate) struct OutgoingSubject {
     name: Arc<str>,
-    /// Our messages on it.
+    /// The flow-control window of our one-way messages on this subject.
     pub(crate) credit: Sender,
 }
 
-impl Used {
+impl OutgoingSubject {
     fn new(name: &str) -> Self {
         Self {
             name: name.into(),
@@ -32,31 +36,32 @@ impl Used {
         }
     }
 
-    /// Whether its messages are the package's own and not the user's.
+    /// Whether the subject carries internal traffic instead of the user's messages.
     fn is_reserved(&self) -> bool {
         self.name.starts_with(RESERVED_PREFIX)
     }
 }
 
-/// The subjects that we use; the first has number 1.
+/// The subjects that we send on. Numbers start at 1.
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing {
     numbers: HashMap<Arc<str>, u16>,
-    /// The name found last and its number: the next message is often for the same subject.
+    /// A cache of the last lookup, since consecutive messages often have the same subject.
     last: Option<(Arc<str>, u16)>,
-    subjects: Vec<Used>,
-    /// A name that gets a number when something is sent on it. Until then its number is 0.
+    subjects: Vec<OutgoingSubject>,
+    /// The name that the placeholder number 0 stands for. It gets a real number only when a message
+    /// on it is actually sent.
     unnumbered: String,
-    /// What was sent on it.
+    /// An always unused window, returned for the placeholder number 0.
     unsent: Sender,
-    /// Subjects with messages that the peer has not consumed, as far as its credit tells.
+    /// The number of subjects with messages that the peer has not credited yet.
     unsettled: usize,
-    /// Where the next search for a number to use again begins.
-    hand: usize,
+    /// The index at which the next search for a reusable number starts.
+    cursor: usize,
 }
 
 impl Outgoing {
-    /// The number of a name that has been announced.
+    /// Looks up the number of an announced subject, and caches the result.
     #[inline]
     #[must_use]
     pub(crate) fn find(&mut self, name: &str) -> Option<u16> {
@@ -70,100 +75,105 @@ impl Outgoing {
         Some(*number)
     }
 
-    /// The same without remembering it; 0 for a name without a number.
+    /// Looks up a subject's number without caching; 0 if it has none.
     pub(crate) fn number(&self, name: &str) -> u16 {
         self.numbers.get(name).copied().unwrap_or_default()
     }
 
-    /// Whether a new name may take the number of another one.
+    /// Whether so many numbers are assigned that a new subject should try to reuse one.
     #[must_use]
     pub(crate) fn is_full(&self, max: u32) -> bool {
         self.subjects.len() >= NUMBERS_KEPT.min(max as usize)
     }
 
-    /// Remembers a name until something is sent on number 0.
+    /// Makes the placeholder number 0 stand for `name`, until a message is sent on it.
     pub(crate) fn postpone(&mut self, name: &str) {
         name.clone_into(&mut self.unnumbered);
     }
 
-    /// The name that was remembered.
+    /// Removes and returns the name that the placeholder number 0 stands for.
     pub(crate) fn take_postponed(&mut self) -> String {
         std::mem::take(&mut self.unnumbered)
     }
 
-    /// Gives a name a number: one whose messages are all consumed and that `is_free` of requests, or
-    /// the next one. When there are `max` it may have requests. Its former name has no number then.
+    /// Assigns a number to a new subject, or returns `None` if none is available.
+    ///
+    /// Once the table is full, this prefers to reuse a number whose messages are all credited and
+    /// that `is_free` of requests. Failing that, it takes a new number or, when `max` are assigned,
+    /// one that still has requests. The former subject loses its number.
     pub(crate) fn insert(
         &mut self,
         name: &str,
         max: u32,
         is_free: impl Fn(u16) -> bool,
     ) -> Option<u16> {
-        let used = Used::new(name);
-        let name = Arc::clone(&used.name);
+        let subject = OutgoingSubject::new(name);
+        let name = Arc::clone(&subject.name);
         let count = self.subjects.len();
         let index = if !self.is_full(max) {
             count
         } else if count < max as usize {
-            self.find_settled(LOOKS_MAX, is_free).unwrap_or(count)
+            self.find_settled(SEARCH_MAX, is_free).unwrap_or(count)
         } else {
             let free = self.find_settled(count, is_free);
             free.or_else(|| self.find_settled(count, |_| true))?
         };
         if let Some(former) = self.subjects.get_mut(index) {
-            let former = std::mem::replace(former, used);
+            let former = std::mem::replace(former, subject);
             self.numbers.remove(&former.name);
             self.last = None;
         } else {
-            self.subjects.push(used);
+            self.subjects.push(subject);
         }
         let number = u16::try_from(index + 1).ok()?;
         self.numbers.insert(name, number);
         Some(number)
     }
 
-    /// The numbers take turns, so that a name keeps its number for as long as possible.
-    fn find_settled(&mut self, looks: usize, is_free: impl Fn(u16) -> bool) -> Option<usize> {
+    /// Searches up to `tries` entries for a reusable number. The search is round-robin, so that
+    /// each subject keeps its number for as long as possible.
+    fn find_settled(&mut self, tries: usize, is_free: impl Fn(u16) -> bool) -> Option<usize> {
         let count = self.subjects.len();
-        let mut turns = (self.hand..count).chain(0..self.hand).take(looks);
-        let index = turns
+        let mut candidates = (self.cursor..count).chain(0..self.cursor).take(tries);
+        let index = candidates
             .find(|index| self.subjects[*index].credit.is_settled() && is_free(*index as u16 + 1));
-        self.hand = index.map_or(self.hand + looks, |index| index + 1) % count;
+        self.cursor = index.map_or(self.cursor + tries, |index| index + 1) % count;
         index
     }
 
-    /// Our messages on the subject with this number.
+    /// The flow-control window of the subject with this number.
     #[inline]
     pub(crate) fn credit(&self, number: u16) -> &Sender {
-        let used = self.subjects.get(index_of(number));
-        used.map_or(&self.unsent, |used| &used.credit)
+        let subject = self.subjects.get(index_of(number));
+        subject.map_or(&self.unsent, |subject| &subject.credit)
     }
 
-    /// Whether a number stands for a name.
+    /// Whether `number` is assigned, or is the placeholder 0 with a name waiting for it.
     #[inline]
     #[must_use]
     pub(crate) fn contains(&self, number: u16) -> bool {
         index_of(number) < self.subjects.len() || number == 0 && !self.unnumbered.is_empty()
     }
 
-    /// Whether one more subject may have messages without leaving too few numbers for new names: a
-    /// quarter of them is kept for requests and streams.
+    /// Whether one more subject may have unconsumed one-way messages. Their numbers cannot be
+    /// reassigned, so a quarter of all numbers is kept free for requests and streams.
     #[inline]
     #[must_use]
     pub(crate) fn has_number(&self, max: u32) -> bool {
         self.unsettled < (max - max / 4) as usize
     }
 
-    /// Counts a message as sent.
+    /// Charges a sent message to the subject's window and to the connection budget.
     #[inline]
     pub(crate) fn spend(&mut self, number: u16, bytes: usize, held: &mut Held) {
-        if let Some(used) = self.subjects.get_mut(index_of(number)) {
-            self.unsettled += usize::from(used.credit.is_settled());
-            used.credit.spend(bytes, held);
+        if let Some(subject) = self.subjects.get_mut(index_of(number)) {
+            self.unsettled += usize::from(subject.credit.is_settled());
+            subject.credit.spend(bytes, held);
         }
     }
 
-    /// Takes a credit for a subject that was announced, as [`Sender::advance`] does.
+    /// Applies a CREDIT frame to a subject, like [`Sender::advance`]. Also returns `None` for an
+    /// unassigned number.
     pub(crate) fn advance(
         &mut self,
         number: u16,
@@ -171,21 +181,22 @@ impl Outgoing {
         max: Window,
         held: &mut Held,
     ) -> Option<u64> {
-        let used = self.subjects.get_mut(index_of(number))?;
-        let was_settled = used.credit.is_settled();
-        let messages = used.credit.advance(credit, max, held)?;
-        self.unsettled -= usize::from(!was_settled && used.credit.is_settled());
+        let subject = self.subjects.get_mut(index_of(number))?;
+        let was_settled = subject.credit.is_settled();
+        let messages = subject.credit.advance(credit, max, held)?;
+        self.unsettled -= usize::from(!was_settled && subject.credit.is_settled());
         Some(messages)
     }
 
-    /// Whether the peer has told that it has consumed all messages on the subject with this name.
+    /// Whether the peer has credited all messages on the subject `name`.
     #[must_use]
     pub(crate) fn is_settled(&self, name: &str) -> bool {
         let number = self.numbers.get(name);
         number.is_none_or(|number| self.credit(*number).is_settled())
     }
 
-    /// The user's messages that the peer has not consumed, as far as its credit tells.
+    /// The number of the user's one-way messages that the peer has not credited yet. Internal
+    /// subjects are excluded.
     #[must_use]
     pub(crate) fn unconsumed(&self) -> u64 {
         let own = self
@@ -196,39 +207,41 @@ impl Outgoing {
     }
 }
 
-/// A subject that the peer uses.
+/// A subject that the peer sends on.
 #[derive(Debug)]
-pub(crate) struct Announced {
-    /// Our number for its present name.
+pub(crate) struct IncomingSubject {
+    /// The local key of the name that this subject number currently stands for.
     pub(crate) key: u16,
-    /// The peer's messages on it.
+    /// The flow-control window of the peer's one-way messages on this subject.
     pub(crate) credit: Receiver,
 }
 
-/// A name that the peer uses, and the number it has on the wire.
+/// A subject name that the peer has announced, and its number on the wire.
 #[derive(Debug)]
 struct Name {
     text: Box<str>,
     number: u16,
 }
 
-/// The subjects that the peer uses. The driver knows their names by keys of ours. They are the
-/// peer's numbers until it gives one of them to another name: the former name keeps its key while
-/// messages of it may still be on their way to the application.
+/// The subjects that the peer sends on.
+///
+/// Events refer to a subject by a local *key* instead of the peer's number. The two are equal until
+/// the peer reassigns a number. The former name then keeps its key for as long as its messages may
+/// still be on their way to the application.
 #[derive(Debug, Default)]
 pub(crate) struct Incoming {
-    /// By the peer's numbers.
-    subjects: Vec<Announced>,
-    /// By our keys.
+    /// Indexed by the peer's subject number, minus one.
+    subjects: Vec<IncomingSubject>,
+    /// Indexed by local key, minus one.
     names: Vec<Name>,
     free: Vec<u16>,
-    /// Keys whose names were replaced in this input.
+    /// Keys of names whose numbers were reassigned, which cannot be reused yet.
     replaced: Vec<u16>,
 }
 
 impl Incoming {
-    /// Takes an announcement and returns its key; `None` when the number is neither the next one
-    /// nor one whose messages are all consumed, or is above `max`.
+    /// Handles a SUBJECT frame and returns the name's key. Returns `None` unless `number` is the
+    /// next unassigned one within `max`, or one whose messages are all credited.
     pub(crate) fn insert(&mut self, number: u16, name: &str, max: u32) -> Option<u16> {
         let index = index_of(number);
         let is_next = index == self.subjects.len() && index < max as usize;
@@ -242,7 +255,7 @@ impl Incoming {
             number,
         })?;
         let credit = Receiver::default();
-        let subject = Announced { key, credit };
+        let subject = IncomingSubject { key, credit };
         match self.subjects.get_mut(index) {
             Some(former) => *former = subject,
             None => self.subjects.push(subject),
@@ -259,8 +272,8 @@ impl Incoming {
         u16::try_from(self.names.len()).ok()
     }
 
-    /// The application has what came before: the keys of replaced names can be given to others,
-    /// unless a message that `is_arriving` has one.
+    /// Makes the keys of replaced names reusable, since the application has handled all earlier
+    /// events. A key stays reserved while a message that `is_arriving` still refers to it.
     #[inline]
     pub(crate) fn begin_input(&mut self, is_arriving: impl Fn(u16) -> bool) {
         if !self.replaced.is_empty() {
@@ -276,27 +289,27 @@ impl Incoming {
         self.names.len() as u16
     }
 
-    /// The name with this key, empty when there is none.
+    /// The subject name with this key, or an empty string if there is none.
     #[must_use]
     pub(crate) fn name_of(&self, key: u16) -> &str {
         let name = self.names.get(index_of(key));
         name.map_or("", |name| &name.text)
     }
 
-    /// The subject with this number.
+    /// Looks up a subject by the peer's number.
     #[inline]
     #[must_use]
-    pub(crate) fn get(&self, number: u16) -> Option<&Announced> {
+    pub(crate) fn get(&self, number: u16) -> Option<&IncomingSubject> {
         self.subjects.get(index_of(number))
     }
 
-    /// The subject with this number.
+    /// Looks up a subject by the peer's number.
     #[inline]
-    pub(crate) fn get_mut(&mut self, number: u16) -> Option<&mut Announced> {
+    pub(crate) fn get_mut(&mut self, number: u16) -> Option<&mut IncomingSubject> {
         self.subjects.get_mut(index_of(number))
     }
 
-    /// The peer's number of a name with this key, while it has one.
+    /// The peer's number for the subject with this key, or `None` if that number was reassigned.
     #[must_use]
     pub(crate) fn number_of(&self, key: u16) -> Option<u16> {
         let number = self.names.get(index_of(key))?.number;
@@ -305,8 +318,8 @@ impl Incoming {
             .then_some(number)
     }
 
-    /// Every subject with its number.
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (u16, &mut Announced)> {
+    /// Iterates over all subjects with the peer's numbers for them.
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (u16, &mut IncomingSubject)> {
         (1..).zip(self.subjects.iter_mut())
     }
 }
@@ -316,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w_14_numbers_ascend_and_are_bounded() {
+    fn w_14_subject_numbers_are_consecutive_and_bounded() {
         let (mut ours, mut theirs) = (Outgoing::default(), Incoming::default());
         for (number, name) in [(1, "a"), (2, "b")] {
             assert_eq!(ours.insert(name, 2, |_| true), Some(number));
@@ -334,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn w_14_a_number_is_used_again_when_all_is_consumed() {
+    fn w_14_a_subject_number_is_reused_only_if_its_messages_are_consumed() {
         let (mut ours, mut held) = (Outgoing::default(), Held::default());
         for name in ["a", "b", "c"] {
             ours.insert(name, 3, |_| true).unwrap();
@@ -357,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn w_14_a_replaced_name_keeps_its_key_until_the_application_has_its_messages() {
+    fn w_14_a_replaced_subject_keeps_its_key_until_its_messages_are_delivered() {
         let mut theirs = Incoming::default();
         assert_eq!(theirs.insert(1, "a", 1), Some(1));
         assert_eq!(theirs.insert(1, "b", 1), Some(2));

@@ -6,75 +6,78 @@ use crate::limits::{
     FRAME_BODY_BYTES_MAX, HELLO_BYTES_MAX, SUBJECT_NAME_BYTES_MAX, TEXT_BYTES_MAX,
 };
 
-/// Which side of the connection this is.
+/// The side of a connection that a codec implements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It opened the connection and speaks first.
+    /// The side that opened the connection, and sends the first bytes.
     Dialer,
-    /// It was dialled.
+    /// The side that accepted the connection.
     Acceptor,
 }
 
-/// A connection's state.
+/// The lifecycle state of a connection, as the driver sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// The peer's HELLO has not come.
+    /// The handshake is not complete.
     Greeting,
-    /// Both may send.
+    /// The handshake is complete, and calls may start.
     Open,
-    /// One side has said GOAWAY or ended its bytes.
+    /// One side has started a graceful shutdown, or the peer has half-closed the connection.
     Draining,
-    /// Over, by an error.
+    /// The connection has failed.
     Closed,
 }
 
-/// The row of the table that is in force.
+/// The state of a ZT/1 connection that determines which frames it accepts: a row of the state
+/// table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// A dialer that waits for HELLO.
-    DialerGreeting,
-    /// An acceptor that waits for HELLO.
-    AcceptorGreeting,
-    /// Both have greeted.
+    /// A dialer that is waiting for the acceptor's HELLO.
+    DialerHandshake,
+    /// An acceptor that is waiting for the dialer's HELLO.
+    AcceptorHandshake,
+    /// The peer's HELLO was accepted.
     Open,
-    /// We have said GOAWAY. What crosses it is served: its sender could not know (W-44).
-    Leaving,
-    /// The connection is over.
+    /// We have sent GOAWAY. New calls are still served, because the peer may have sent them before
+    /// it received the GOAWAY (W-44).
+    GoAwaySent,
+    /// The connection has failed, and all input is discarded.
     Closed,
 }
 
-/// What is done with a frame.
+/// The action that the state table prescribes for a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is handled.
-    Take,
-    /// It is dropped, and spends the budget for frames without content.
+    /// Process the frame.
+    Accept,
+    /// Ignore the frame, but charge it to the rate limit for frames without content.
     Skip,
-    /// It is dropped without a trace.
+    /// Ignore the frame without counting it.
     Discard,
-    /// It ends the connection: the type is not defined.
+    /// Fail the connection, because the frame type is not defined.
     Unknown,
-    /// It ends the connection: not in this state.
+    /// Fail the connection, because the frame type is not allowed in this state.
     Refuse,
 }
 
-/// Types 1 to 17, then skippable types, then critical types that are not defined.
+/// The state table has a column for each of the types 1 to 17, one for all skippable types, and one
+/// for all other undefined types.
 const COLUMNS: usize = 19;
 
 #[rustfmt::skip]
 const TABLE: [[Verdict; COLUMNS]; 5] = {
-    use Verdict::{Discard as X, Refuse as R, Skip as S, Take as T, Unknown as U};
+    use Verdict::{Accept as A, Discard as X, Refuse as R, Skip as S, Unknown as U};
     [
         // HELLO SUBJ REQ REPLY FAULT CANCEL SEND OPEN DATA END RESET CREDIT PING PONG GOAWAY CONFIRM BLOCKED 80-FF other
-        [T,      R,   R,  R,    T,    R,     R,   R,   R,   R,  R,    R,     R,   R,   R,     R,      R,      R,    U], // DialerGreeting
-        [T,      R,   R,  R,    R,    R,     R,   R,   R,   R,  R,    R,     R,   R,   R,     R,      R,      R,    U], // AcceptorGreeting
-        [R,      T,   T,  T,    T,    T,     T,   T,   T,   T,  T,    T,     T,   T,   T,     T,      T,      S,    U], // Open
-        [R,      T,   T,  T,    T,    T,     T,   T,   T,   T,  T,    T,     T,   T,   T,     T,      T,      S,    U], // Leaving
+        [A,      R,   R,  R,    A,    R,     R,   R,   R,   R,  R,    R,     R,   R,   R,     R,      R,      R,    U], // DialerHandshake
+        [A,      R,   R,  R,    R,    R,     R,   R,   R,   R,  R,    R,     R,   R,   R,     R,      R,      R,    U], // AcceptorHandshake
+        [R,      A,   A,  A,    A,    A,     A,   A,   A,   A,  A,    A,     A,   A,   A,     A,      A,      S,    U], // Open
+        [R,      A,   A,  A,    A,    A,     A,   A,   A,   A,  A,    A,     A,   A,   A,     A,      A,      S,    U], // Leaving
         [X,      X,   X,  X,    X,    X,     X,   X,   X,   X,  X,    X,     X,   X,   X,     X,      X,      X,    X], // Closed
     ]
 };
 
-/// What is done with a frame of type `kind` in `phase`.
+/// Looks up the action for a frame of type `kind` in `phase`.
 #[must_use]
 pub fn decide(phase: Phase, kind: u8) -> Verdict {
     let column = match kind {
@@ -89,10 +92,10 @@ pub fn decide(phase: Phase, kind: u8) -> Verdict {
 enum Field {
     Zero,
     Set,
-    /// Set on a first fragment, zero on the others.
+    /// Nonzero in the first fragment of a message, and zero in the others.
     SetFirst,
     Any,
-    /// Either the subject or the id is set.
+    /// Exactly one of subject and id is nonzero.
     OneOf,
 }
 

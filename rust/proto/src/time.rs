@@ -1,13 +1,13 @@
-//! A point in time as the driver counts it.
+//! Timestamps on the driver's clock.
 
 use std::num::NonZeroU64;
 
 /// Nanoseconds in one second.
 pub const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-/// A point in time: nanoseconds since an epoch that the driver chooses, real or virtual.
+/// A point in time: nanoseconds since an epoch that the driver chooses, on a real or virtual clock.
 ///
-/// It is kept shifted by one, so that `Option<Time>` is as small as a number.
+/// The value is stored plus one, so that `Option<Time>` takes no more space than a `u64`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(NonZeroU64);
 
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn the_far_end_saturates() {
+    fn time_saturates_at_its_maximum() {
         let last = Time::from_nanos(u64::MAX);
         assert_eq!(last.after_millis(u64::MAX), last);
         assert_eq!(last.as_nanos(), u64::MAX - 1);

@@ -1,7 +1,7 @@
 //! Admission of an incoming message: checks its id, window and subject.
 
 use super::Connection;
-use super::message::{First, key_of};
+use super::message::{FirstFragment, key_of};
 use crate::error::{Error, Reason};
 use crate::flow_control::request_slots;
 use crate::frame::{Header, Kind};
@@ -13,12 +13,13 @@ pub(super) fn over_window() -> Error {
 }
 
 impl Connection {
-    /// Whether a message may begin; `false` when it is dropped.
+    /// Checks a message's first frame against its window and charges it. Returns `false` if the
+    /// message is to be dropped, and an error if the peer has violated the protocol.
     pub(super) fn admit(
         &mut self,
         kind: Kind,
         header: &Header,
-        first: &First,
+        first: &FirstFragment,
     ) -> Result<bool, Error> {
         if self.assembly.contains(key_of(kind, header)) {
             return Err(Error::new(
@@ -28,41 +29,41 @@ impl Connection {
         }
         match kind {
             Kind::Request => self.admit_request(header.id, first),
-            Kind::Reply if self.asked.contains(header.id) => Ok(true),
-            Kind::Reply => self.ignore().map(|()| false),
+            Kind::Reply if self.outgoing.contains(header.id) => Ok(true),
+            Kind::Reply => self.drop_unknown_id().map(|()| false),
             Kind::Send => self.admit_send(header.subject, first),
             Kind::StreamOpen => self.admit_stream(header.id, first.bytes()),
             _ => self.admit_stream_data(header.id, first.bytes()),
         }
     }
 
-    fn admit_request(&mut self, id: u64, first: &First) -> Result<bool, Error> {
-        match self.take_slot(id, first.bytes()) {
+    fn admit_request(&mut self, id: u64, first: &FirstFragment) -> Result<bool, Error> {
+        match self.allocate_slot(id, first.bytes()) {
             Admission::New => Ok(true),
-            Admission::Duplicate => self.ignore().map(|()| false),
+            Admission::Duplicate => self.drop_unknown_id().map(|()| false),
             Admission::OverWindow => Err(over_window()),
         }
     }
 
-    /// Takes the place of a request in the window.
+    /// Checks an incoming request of `bytes` against the request window, and allocates its slot.
     #[inline]
-    pub(super) fn take_slot(&mut self, id: u64, bytes: usize) -> Admission {
+    pub(super) fn allocate_slot(&mut self, id: u64, bytes: usize) -> Admission {
         let limits = &self.settings.limits;
         let slots = request_slots(limits.request_window_count);
-        let output_taken = self.output.taken();
-        let (held, shares) = (&mut self.theirs, limits.shares());
-        self.taken
-            .admit(id, bytes, slots, output_taken, held, shares)
+        let output_sent = self.output.sent();
+        let (held, shares) = (&mut self.held_locally, limits.shares());
+        self.incoming
+            .admit(id, bytes, slots, output_sent, held, shares)
     }
 
-    fn admit_send(&mut self, subject: u16, first: &First) -> Result<bool, Error> {
+    fn admit_send(&mut self, subject: u16, first: &FirstFragment) -> Result<bool, Error> {
         let limits = &self.settings.limits;
         let (window, shares) = (limits.subject_window(), limits.shares());
-        let Some(subject) = self.announced.get_mut(subject) else {
+        let Some(subject) = self.peer_subjects.get_mut(subject) else {
             return Ok(false);
         };
         let credit = &mut subject.credit;
-        if !credit.take(first.bytes(), window, &mut self.theirs, shares) {
+        if !credit.charge(first.bytes(), window, &mut self.held_locally, shares) {
             return Err(over_window());
         }
         Ok(true)
@@ -72,7 +73,7 @@ impl Connection {
         let limits = &self.settings.limits;
         let (window, shares) = (limits.stream_window(), limits.shares());
         let Some(stream) = self.streams.get_mut(id) else {
-            return self.ignore().map(|()| false);
+            return self.drop_unknown_id().map(|()| false);
         };
         if stream.peer_ended {
             return Err(Error::new(
@@ -81,7 +82,7 @@ impl Connection {
             ));
         }
         let received = &mut stream.received;
-        if !received.take(bytes, window, &mut self.theirs, shares) {
+        if !received.charge(bytes, window, &mut self.held_locally, shares) {
             return Err(over_window());
         }
         stream.demand = Demand::None;

@@ -1,4 +1,8 @@
-//! The sender's side of flow control: what is blocked, and when it may retry.
+//! The sender's side of flow control: refuses messages that lack credit or buffer space, and emits
+//! an event when they may be retried.
+//!
+//! The connection never queues a refused message. It records only the flow and the message's size;
+//! the driver keeps the message and sends it again after the event.
 
 use super::Connection;
 use crate::event::{Event, SendError};
@@ -6,31 +10,33 @@ use crate::flow_control::{Blocked, Claim, Flow, Limit, Need, Sender, Waiters, Wi
 use crate::frame::{Header, Kind};
 use crate::time::Time;
 
-/// Everything that is blocked. Each entry gets one event.
+/// The flows and requests that were refused. Each blocked flow gets one event when it may retry,
+/// and all requests share one.
 #[derive(Debug, Default)]
 pub(super) struct Blocking {
     pub(super) flows: Waiters,
-    /// Whether a flow waits for the output to drain.
+    /// Whether a flow is waiting for the send buffer to drain.
     awaits_output: bool,
-    /// When to wake further flows, in case those that were woken send nothing.
+    /// The time at which to wake more flows, in case those already woken send nothing.
     pub(super) retry_at: Option<Time>,
     pub(super) requests: RequestWaits,
-    /// Whether BLOCKED was sent since the last credit.
-    pub(super) has_asked: bool,
+    /// Whether we have sent BLOCKED since the last CREDIT arrived.
+    pub(super) has_sent_blocked: bool,
     last: Blocked,
 }
 
-/// What blocked requests wait for. The driver queues the requests.
+/// The resources that refused requests are waiting for. The driver queues the requests themselves.
 #[derive(Debug, Default)]
 pub(super) struct RequestWaits {
     pub(super) credit: bool,
     pub(super) output: bool,
-    /// A turn among the messages in fragments (W-19).
-    pub(super) turn: bool,
+    /// Whether a request is waiting because too many fragmented messages are in progress (W-19).
+    pub(super) lane: bool,
 }
 
 impl Connection {
-    /// Admits a message, or queues its flow.
+    /// Checks that a message of `bytes` has credit and buffer space. If not, registers its flow as
+    /// blocked and returns the refusal.
     #[inline(always)]
     pub(super) fn check_flow(&mut self, flow: Flow, bytes: usize) -> Result<(), SendError> {
         let has_credit = match self.need(flow, bytes) {
@@ -39,11 +45,12 @@ impl Connection {
                 claim,
                 takes_number,
             } => {
-                self.ours.allows_message(claim, self.peer.shares())
+                self.held_by_peer.allows_message(claim, self.peer.shares())
                     && (!takes_number || self.has_number())
             }
         };
-        // The number of streams bounds what their openings add to the output.
+        // Opening a stream ignores the send buffer's limit, because `streams_max` already bounds
+        // that output.
         match has_credit && (self.output_space() > 0 || matches!(flow, Flow::Opening(_))) {
             true => Ok(()),
             false => Err(self.block(flow, bytes, has_credit)),
@@ -64,7 +71,7 @@ impl Connection {
                         .sent
                         .need(bytes, self.peer.stream_window(), stream.is_awaited, false)
                 }
-                None => Need::Window { must_ask: false },
+                None => Need::Window { must_send_blocked: false },
             },
             Flow::Opening(_) => Need::Budget {
                 claim: Claim::new(0, bytes, true),
@@ -83,6 +90,7 @@ impl Connection {
         high.saturating_sub(self.output.bytes()) as u64
     }
 
+    /// Registers a flow as blocked, records the limit responsible, and sends BLOCKED if necessary.
     /// A flow that is refused twice is woken when the smaller of its messages fits.
     #[cold]
     fn block(&mut self, flow: Flow, bytes: usize, has_credit: bool) -> SendError {
@@ -105,8 +113,8 @@ impl Connection {
             _ if sent.unconsumed() >= window.count.into() => count_limit,
             _ => Limit::ConnectionBytes,
         };
-        if sent.must_ask(window) {
-            self.ask_for_credit();
+        if sent.must_send_blocked(window) {
+            self.send_blocked();
         }
         SendError::NoCredit
     }
@@ -138,59 +146,62 @@ impl Connection {
         )
     }
 
-    /// Why the last message or opening of a stream was refused, once.
+    /// Returns the limit that refused the last message or opening of a stream, and clears that
+    /// record.
     pub fn take_blocked(&mut self) -> Blocked {
         std::mem::take(&mut self.blocking.last)
     }
 
-    pub(super) fn ask_for_credit(&mut self) {
-        if !self.blocking.has_asked && self.greeted {
-            self.blocking.has_asked = true;
+    pub(super) fn send_blocked(&mut self) {
+        if !self.blocking.has_sent_blocked && self.hello_received {
+            self.blocking.has_sent_blocked = true;
             self.output
                 .put_control(Header::new(Kind::Blocked, 0, 0, 0), &[]);
         }
     }
 
-    /// The credit of a flow has changed.
+    /// Re-evaluates what a blocked flow needs, after its credit has changed.
     pub(super) fn reconsider(&mut self, flow: Flow) {
-        self.ours.is_less = true;
+        self.held_by_peer.was_freed = true;
         if let Some(bytes) = self.blocking.flows.bytes(flow) {
             self.enqueue(flow, bytes);
         }
     }
 
-    /// The peer's HELLO has raised the limits.
+    /// Re-evaluates all blocked flows, after the peer's HELLO has raised the limits.
     pub(super) fn reconsider_all(&mut self) {
-        self.ours.is_less = true;
+        self.held_by_peer.was_freed = true;
         for flow in self.blocking.flows.flows() {
             self.reconsider(flow);
         }
     }
 
-    /// A flow waits no more, so the one behind it may fit. Returns whether it was waiting.
+    /// Removes a flow from the wait queues, which may let the next one proceed. Returns whether it
+    /// was waiting.
     pub(super) fn unblock(&mut self, flow: Flow) -> bool {
         let was_waiting = self.blocking.flows.remove(flow);
-        self.ours.is_less |= was_waiting;
+        self.held_by_peer.was_freed |= was_waiting;
         was_waiting
     }
 
-    /// Output has left: flows that were woken have had their turn.
-    pub(super) fn note_output_taken(&mut self) {
+    /// Called after output was sent. The flows woken earlier have had their chance to send, so more
+    /// can be woken without waiting for `retry_at`.
+    pub(super) fn note_output_sent(&mut self) {
         self.blocking.awaits_output |= self.blocking.retry_at.is_some();
     }
 
-    /// Gives the events that commands and the departure of output have caused. They make
-    /// [`poll_timeout`](Self::poll_timeout) say [`Time::ZERO`].
+    /// Appends the events caused by commands or by sent output, rather than by input. While there
+    /// are any, [`poll_timeout`](Self::poll_timeout) returns [`Time::ZERO`].
     pub fn poll_events(&mut self, events: &mut Vec<Event>) {
-        self.push_due(events);
+        self.push_pending_events(events);
     }
 
-    /// Whether events wait that no input has caused.
-    pub(super) fn has_due(&self) -> bool {
+    /// Whether `poll_events` has work to do.
+    pub(super) fn has_pending_events(&self) -> bool {
         !self.pending.is_empty()
             || self.are_flows_due()
             || self.are_requests_due()
-            || self.has_ready()
+            || self.can_start_postponed()
     }
 
     fn is_output_low(&self) -> bool {
@@ -199,20 +210,20 @@ impl Connection {
 
     fn are_flows_due(&self) -> bool {
         let blocking = &self.blocking;
-        self.ours.is_less && blocking.flows.is_interested()
+        self.held_by_peer.was_freed && blocking.flows.is_interested()
             || blocking.awaits_output && self.is_output_low()
             || blocking.retry_at.is_some_and(|at| at <= self.now)
     }
 
     fn are_requests_due(&self) -> bool {
         let waits = &self.blocking.requests;
-        waits.credit && self.ours.is_less
+        waits.credit && self.held_by_peer.was_freed
             || waits.output && self.is_output_low()
-            || waits.turn && self.output.lanes.can_start()
+            || waits.lane && self.output.lanes.can_start()
     }
 
     #[inline]
-    pub(super) fn push_due(&mut self, events: &mut Vec<Event>) {
+    pub(super) fn push_pending_events(&mut self, events: &mut Vec<Event>) {
         events.append(&mut self.pending);
         if self.are_flows_due() {
             self.wake_flows(events);
@@ -221,20 +232,20 @@ impl Connection {
             self.blocking.requests = RequestWaits::default();
             events.push(Event::RequestRoom);
         }
-        self.ours.is_less = false;
-        if self.has_ready() {
+        self.held_by_peer.was_freed = false;
+        if self.can_start_postponed() {
             self.start_postponed(events);
         }
     }
 
     fn wake_flows(&mut self, events: &mut Vec<Event>) {
-        let (held, shares, has_number) = (self.ours, self.peer.shares(), self.has_number());
+        let (held, shares, has_number) = (self.held_by_peer, self.peer.shares(), self.has_number());
         let (space, blocking) = (self.output_space(), &mut self.blocking);
         let has_more = blocking.flows.wake(held, shares, has_number, space, events);
         blocking.awaits_output = has_more && space == 0;
         blocking.retry_at = (has_more && space > 0).then(|| self.now.after_millis(1));
-        if blocking.flows.must_ask(held, shares, has_number) {
-            self.ask_for_credit();
+        if blocking.flows.must_send_blocked(held, shares, has_number) {
+            self.send_blocked();
         }
     }
 }

@@ -6,19 +6,23 @@ use super::Connection;
 use crate::assembly::Key;
 use crate::event::{Body, Caller, Event, SendError};
 use crate::fault::{FaultCode, Retry};
-use crate::flow_control::{Bounds, Flow, Held, Limit, NOBODY, Shares};
+use crate::flow_control::{Bounds, Flow, Held, Limit, NO_CALLER, Shares};
 use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA, reason_body};
 use crate::lanes::{Item, fragment_bytes, message_fields};
 use crate::limits::{FRAGMENT_BYTES_MAX, REQUEST_OUTPUT_FACTOR, SUBJECT_NAME_BYTES_MAX};
 use crate::metadata;
-use crate::request::Work;
+use crate::request::Status;
 use crate::table::Phase;
 use crate::time::Time;
 
 impl Connection {
-    /// Our number of a subject, announced to the peer on first use. It holds until the next call: a
-    /// number that nothing needs any more is given to another name. It is 0 for a name that has to
-    /// take the number of another one: it does so when something is sent, and not if that is refused.
+    /// Returns the number to pass to sending commands for the subject `name`, and announces it to
+    /// the peer on first use.
+    ///
+    /// The number is valid only until the next call, which may reassign an idle number to another
+    /// name. If `name` may have to reuse a number, this returns the placeholder 0. The real number
+    /// is then assigned when a message is accepted, so that a refused message evicts no other
+    /// subject.
     #[inline]
     pub fn subject(&mut self, name: &str) -> Result<u16, SendError> {
         match self.subjects.find(name) {
@@ -41,9 +45,10 @@ impl Connection {
         self.announce(name)
     }
 
-    /// The number under which something is sent now.
+    /// Returns the subject number to send with, assigning a real one if `subject` is the
+    /// placeholder 0.
     #[inline]
-    pub(super) fn take_number(&mut self, subject: u16) -> Result<u16, SendError> {
+    pub(super) fn assign_number(&mut self, subject: u16) -> Result<u16, SendError> {
         if subject > 0 {
             return Ok(subject);
         }
@@ -52,12 +57,12 @@ impl Connection {
     }
 
     fn announce(&mut self, name: &str) -> Result<u16, SendError> {
-        let asked = &self.asked;
+        let outgoing = &self.outgoing;
         let number = self
             .subjects
-            .insert(name, self.peer.subjects_max, |number| asked.is_idle(number))
+            .insert(name, self.peer.subjects_max, |number| outgoing.is_idle(number))
             .ok_or(SendError::Limit("subjects_max"))?;
-        self.asked.rename(number);
+        self.outgoing.reset_subject(number);
         if self.unblock(Flow::Subject(number)) | self.unblock(Flow::Opening(number)) {
             self.pending.push(Event::Room { subject: number });
         }
@@ -66,7 +71,8 @@ impl Connection {
         Ok(number)
     }
 
-    /// Whether a message that begins something may be sent at all.
+    /// Validates a new request, one-way message or stream opening against the connection's state
+    /// and the peer's size limits. Flow control is checked separately.
     pub(super) fn check_message(
         &self,
         subject: u16,
@@ -96,8 +102,8 @@ impl Connection {
         }
     }
 
-    /// Asks the peer. The answer comes as an event with the asker's token. Returns the id for
-    /// [`cancel`](Self::cancel).
+    /// Sends a request, and returns its id for [`cancel`](Self::cancel). The outcome arrives as a
+    /// `Reply`, `Fault` or `Expired` event with the caller's token.
     pub fn request(
         &mut self,
         now: Time,
@@ -105,26 +111,26 @@ impl Connection {
         body: Body<'_>,
         deadline: Option<Time>,
         metadata: &[u8],
-        asker: impl Into<Caller>,
+        origin: impl Into<Caller>,
     ) -> Result<u64, SendError> {
-        let asker = asker.into();
+        let origin = origin.into();
         self.now = now;
         let size = body.size();
         self.check_message(subject, size, metadata)?;
         let bytes = size + metadata.len();
-        self.check_request_room(asker.caller, subject, size, bytes)?;
-        let subject = self.take_number(subject)?;
-        let (position, held) = (self.output.written(), &mut self.ours);
+        self.check_request_credit(origin.caller, subject, size, bytes)?;
+        let subject = self.assign_number(subject)?;
+        let (position, held) = (self.output.written(), &mut self.held_by_peer);
         let id = self
-            .asked
-            .insert(subject, asker, deadline, bytes, position, held);
+            .outgoing
+            .insert(subject, origin, deadline, bytes, position, held);
         self.statistics.sent.requests.add(bytes);
         self.put_request(subject, id, body, deadline, metadata);
         Ok(id)
     }
 
     #[inline]
-    fn check_request_room(
+    fn check_request_credit(
         &mut self,
         caller: u64,
         subject: u16,
@@ -135,35 +141,38 @@ impl Connection {
             self.blocking.requests.output = true;
             return Err(SendError::WouldBlock);
         }
-        if !self.fits_request(caller, subject, bytes, &self.ours, self.peer.shares()) {
+        if !self.fits_request(caller, subject, bytes, &self.held_by_peer, self.peer.shares()) {
             return Err(self.refuse_request(caller, subject, bytes));
         }
         if size > FRAGMENT_BYTES_MAX && !self.output.lanes.can_start() {
-            self.blocking.requests.turn = true;
+            self.blocking.requests.lane = true;
             return Err(SendError::WouldBlock);
         }
         Ok(())
     }
 
-    /// Asks for credit if that can make room, and says who has to wait.
+    /// Records that a request lacks credit and returns the refusal. Sends BLOCKED if credit for
+    /// messages would free enough of the budget.
     fn refuse_request(&mut self, caller: u64, subject: u16, bytes: usize) -> SendError {
         self.blocking.requests.credit = true;
-        // It is tried again after every reply, so credit matters only if all else fits.
+        // The request is retried after every reply anyway, so BLOCKED helps only if uncredited
+        // messages are the sole obstacle.
         let held = Held {
             messages: 0,
-            ..self.ours
+            ..self.held_by_peer
         };
         if self.fits_request(caller, subject, bytes, &held, self.peer.shares()) {
-            self.ask_for_credit();
+            self.send_blocked();
         }
         self.request_refusal(caller)
     }
 
-    /// Whether this subject, every subject of the caller or everybody has to wait.
+    /// Chooses the error that shows how much is blocked: all requests (`WouldBlock`), all of this
+    /// caller's (`NoShare`), or only those on this subject (`NoCredit`).
     fn request_refusal(&self, caller: u64) -> SendError {
-        if self.asked.is_full(self.peer.request_window_count) {
+        if self.outgoing.is_full(self.peer.request_window_count) {
             SendError::WouldBlock
-        } else if (self.asked.callers).is_held_back(caller, &self.request_bounds()) {
+        } else if (self.outgoing.callers).has_used_share(caller, &self.request_bounds()) {
             SendError::NoShare
         } else {
             SendError::NoCredit
@@ -172,7 +181,7 @@ impl Connection {
 
     fn request_bounds(&self) -> Bounds {
         let (window, shares) = (self.peer.request_window_count, self.peer.shares());
-        self.asked.bounds(window, &self.ours, shares)
+        self.outgoing.bounds(window, &self.held_by_peer, shares)
     }
 
     #[inline]
@@ -185,14 +194,14 @@ impl Connection {
         shares: Shares,
     ) -> bool {
         let window = self.peer.request_window_count;
-        if caller != NOBODY {
-            let bounds = self.asked.bounds(window, held, shares);
-            return self.asked.callers.fits(caller, subject, bytes, &bounds);
+        if caller != NO_CALLER {
+            let bounds = self.outgoing.bounds(window, held, shares);
+            return self.outgoing.callers.fits(caller, subject, bytes, &bounds);
         }
-        self.asked.fits(subject, bytes, window, held, shares)
+        self.outgoing.fits(subject, bytes, window, held, shares)
     }
 
-    /// What a queued request on this subject waits for.
+    /// The limit that currently blocks `caller`'s requests on `subject`, for diagnostics.
     #[must_use]
     pub fn request_limit(&self, caller: u64, subject: &str) -> Limit {
         let unlimited = Shares {
@@ -205,18 +214,19 @@ impl Connection {
             caller,
             self.subjects.number(subject),
             0,
-            &self.ours,
+            &self.held_by_peer,
             unlimited,
         ) {
             Limit::RequestCount
-        } else if self.blocking.requests.output || self.blocking.requests.turn {
+        } else if self.blocking.requests.output || self.blocking.requests.lane {
             Limit::SendBuffer
         } else {
             Limit::ConnectionBytes
         }
     }
 
-    /// The first frame goes into the output at once, so that ids ascend on the wire.
+    /// Writes a request. Its first frame bypasses the lanes, because request ids must increase on
+    /// the wire.
     #[inline]
     fn put_request(
         &mut self,
@@ -258,25 +268,26 @@ impl Connection {
         }
     }
 
-    /// Cancels our request: nobody waits any more, and the peer is told. Its place in the window
-    /// stays taken until the peer has answered. Returns the token, or `None` when nobody waited.
+    /// Cancels our request and sends CANCEL. The request keeps its slot in the window until the
+    /// peer replies. Returns its token, or `None` if it is already finished or cancelled.
     pub fn cancel(&mut self, now: Time, id: u64) -> Option<u64> {
         self.now = now;
-        let token = self.asked.forget(id)?;
+        let token = self.outgoing.abandon(id)?;
         self.put_cancel(id);
         Some(token)
     }
 
-    /// Tells the peer that nobody waits for any answer: this side is about to close. Who waits is
-    /// told by [`take_outstanding`](Self::take_outstanding).
+    /// Sends CANCEL for all our outstanding requests, because this side is about to close. Their
+    /// callers are failed separately, through [`take_outstanding`](Self::take_outstanding).
     pub fn cancel_all(&mut self, now: Time) {
         self.now = now;
-        for id in self.asked.waiting_ids() {
+        for id in self.outgoing.waiting_ids() {
             self.put_cancel(id);
         }
     }
 
-    /// CANCEL keeps its place behind what was sent of the request, and nothing of it follows.
+    /// Drops a request's unsent fragments and queues CANCEL. It is an ordered frame, so that it
+    /// cannot overtake the fragments that are already in the output.
     pub(super) fn put_cancel(&mut self, id: u64) {
         if !self.is_closed() {
             self.output.lanes.remove(Key::Request(id));
@@ -286,14 +297,15 @@ impl Connection {
         }
     }
 
-    /// Answers a request of the peer. If nobody waits any more, only that it ended is told.
+    /// Replies to an incoming request. If the request was cancelled, a `Cancelled` fault is sent
+    /// instead of the payload, only to free the caller's slot.
     pub fn reply(&mut self, id: u64, body: Body<'_>) -> Result<(), SendError> {
         if self.is_closed() {
             return Err(SendError::Closed);
         }
-        match self.taken.work(id) {
-            Work::Running => {}
-            Work::Cancelled => {
+        match self.incoming.status(id) {
+            Status::Running => {}
+            Status::Cancelled => {
                 self.put_fault(id, FaultCode::Cancelled, Retry::Failed, "");
                 return Ok(());
             }
@@ -303,7 +315,7 @@ impl Connection {
         self.check_size(size)?;
         self.statistics.sent.replies.add(size);
         if size > FRAGMENT_BYTES_MAX {
-            self.taken.begin_answer(id);
+            self.incoming.begin_reply(id);
             self.put_message(
                 Key::Reply(id),
                 Header::new(Kind::Reply, 0, 0, id),
@@ -313,13 +325,13 @@ impl Connection {
         } else {
             self.output
                 .put(Header::new(Kind::Reply, LAST, 0, id), &[], body.as_slice());
-            self.taken
-                .answer(id, self.output.written(), &mut self.theirs);
+            self.incoming
+                .complete(id, self.output.written(), &mut self.held_locally);
         }
         Ok(())
     }
 
-    /// Answers a request of the peer with a failure. `text` is cut at 1,024 bytes.
+    /// Fails an incoming request. `text` is truncated to 1,024 bytes.
     pub fn fault(
         &mut self,
         id: u64,
@@ -330,7 +342,7 @@ impl Connection {
         if self.is_closed() {
             return Err(SendError::Closed);
         }
-        if !matches!(self.taken.work(id), Work::Running | Work::Cancelled) {
+        if !matches!(self.incoming.status(id), Status::Running | Status::Cancelled) {
             return Err(SendError::Unknown);
         }
         self.put_fault(id, code, retry, text);
@@ -344,16 +356,16 @@ impl Connection {
         self.check_message(subject, size, metadata)?;
         let bytes = size + metadata.len();
         self.check_flow(Flow::Subject(subject), bytes)?;
-        let subject = self.take_number(subject)?;
-        self.subjects.spend(subject, bytes, &mut self.ours);
+        let subject = self.assign_number(subject)?;
+        self.subjects.spend(subject, bytes, &mut self.held_by_peer);
         self.statistics.sent.sends.add(bytes);
         let header = Header::new(Kind::Send, 0, subject, 0);
         self.put_message(Key::Send(subject), header, metadata, body);
         Ok(())
     }
 
-    /// Writes a message in one frame, or leaves it to its lane when it has more or when the lane
-    /// holds earlier ones.
+    /// Writes a message as a single frame. Queues it in its lane instead if it needs fragments, or
+    /// if it must follow earlier messages in that lane.
     #[inline]
     pub(super) fn put_message(
         &mut self,
@@ -400,16 +412,17 @@ impl Connection {
         );
     }
 
-    /// Takes nothing new from now on; what is in flight goes on.
+    /// Starts a graceful shutdown by sending GOAWAY. Calls in flight continue; close the connection
+    /// when [`is_drained`](Self::is_drained) returns `true`.
     pub fn goaway(&mut self, code: FaultCode, text: &str) {
-        if matches!(self.phase, Phase::Leaving | Phase::Closed) || self.goaway_held.is_some() {
+        if matches!(self.phase, Phase::GoAwaySent | Phase::Closed) || self.deferred_goaway.is_some() {
             return;
         }
         let body = reason_body(code, text);
-        if self.greeted {
+        if self.hello_received {
             self.put_goaway(&body);
         } else {
-            self.goaway_held = Some(body);
+            self.deferred_goaway = Some(body);
         }
     }
 
@@ -417,8 +430,9 @@ impl Connection {
         self.phase == Phase::Closed
     }
 
-    /// The next bytes to send, control frames first. They end at a frame's end and are
-    /// `OUTPUT_LENT_BYTES_MAX` at most, or one frame. Empty means that nothing waits.
+    /// The next bytes to send, or an empty slice if there are none. Control frames come first. The
+    /// bytes end at a frame boundary, and exceed `OUTPUT_POLL_BYTES_MAX` only for a single long
+    /// frame.
     pub fn poll_output(&mut self, now: Time) -> &[u8] {
         self.now = self.now.max(now);
         if self.output.lanes.bytes() > 0 {
@@ -433,7 +447,7 @@ impl Connection {
             .fill(|header, position| ended.push((header, position)));
         for (header, position) in ended {
             if header.kind == Kind::Reply as u8 {
-                self.taken.answer(header.id, position, &mut self.theirs);
+                self.incoming.complete(header.id, position, &mut self.held_locally);
             } else if header.kind == Kind::StreamEnd as u8 {
                 self.note_end_written(header.id);
             }
@@ -443,14 +457,14 @@ impl Connection {
         }
     }
 
-    /// The bytes that [`poll_output`](Self::poll_output) gave last are on their way.
+    /// Marks the bytes last returned by [`poll_output`](Self::poll_output) as sent.
     pub fn consume_output(&mut self) {
         self.output.consume();
-        self.note_output_taken();
-        self.answer_blocked();
+        self.note_output_sent();
+        self.respond_to_blocked();
     }
 
-    /// Bytes that wait to be sent.
+    /// The number of bytes waiting to be sent.
     #[inline]
     #[must_use]
     pub const fn output_bytes(&self) -> usize {

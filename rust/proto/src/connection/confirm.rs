@@ -1,5 +1,22 @@
-//! CONFIRM during a graceful shutdown: each side reports the one-way messages that it has
-//! delivered, so that the closing side knows when it may close (W-43).
+//! Draining: the graceful shutdown of a connection, which loses no call or message (W-43, W-44).
+//!
+//! The closing side sends GOAWAY. Its receiver starts no new request, one-way message or stream,
+//! but calls in flight continue in both directions. A call that crosses the GOAWAY on the wire is
+//! still served, so the caller never has to guess whether it ran.
+//!
+//! Replies show when requests are done, but one-way messages have none, and closing a socket with
+//! unread input can destroy data in flight. So after either side's GOAWAY, both send CONFIRM with
+//! the number of one-way messages delivered to their application, whenever it grows. They also stop
+//! batching credit for subjects, because a sender may wait for it before it moves a subject to the
+//! next connection.
+//!
+//! The closing side must also learn that nothing new is on its way. CONFIRM is an ordered frame, so
+//! it follows everything that its sender has begun. The receiver of GOAWAY sets the flag LAST on a
+//! CONFIRM as soon as it has no fragments left to send. After that, only replies and messages on
+//! open streams can follow.
+//!
+//! [`Connection::is_drained`] combines these conditions. The driver then closes the socket; it also
+//! enforces the deadline for a peer that never finishes.
 
 use super::Connection;
 use super::input::Frame;
@@ -11,59 +28,60 @@ use crate::table::Phase;
 /// The CONFIRM counts of both sides.
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
-    /// The peer's one-way messages that our application has.
+    /// The number of the peer's one-way messages that our application has received.
     delivered: u64,
-    /// How many of them the peer was told of.
-    told: u64,
-    /// Whether we have said that we begin nothing more.
-    ended: bool,
-    /// Our one-way messages that the peer's application has.
+    /// The count in the last CONFIRM that we sent.
+    reported: u64,
+    /// Whether we have sent CONFIRM with LAST, promising to start nothing new.
+    last_sent: bool,
+    /// The number of our one-way messages that the peer has confirmed.
     peer_delivered: u64,
-    /// Whether the peer has said that it begins nothing more.
-    peer_ended: bool,
+    /// Whether the peer has sent CONFIRM with LAST.
+    last_received: bool,
 }
 
 impl Connection {
-    /// The application has all one-way messages that were handed out so far. While either side
-    /// leaves, the peer is told.
+    /// Records that the application has received all one-way messages returned so far. While the
+    /// connection is draining, this sends CONFIRM.
     pub fn confirm(&mut self) {
         self.confirmations.delivered = self.statistics.received.sends.messages;
         self.put_confirm();
     }
 
-    /// Tells the peer of everything that was consumed, because the connection is about to close.
+    /// Sends all pending credit and acknowledgements, because the connection is about to close.
     pub fn report(&mut self) {
         self.report_subjects();
         self.flush_acknowledgements();
     }
 
-    pub(super) fn is_parting(&self) -> bool {
-        self.peer_leaves || self.phase == Phase::Leaving
+    pub(super) fn is_draining(&self) -> bool {
+        self.goaway_received || self.phase == Phase::GoAwaySent
     }
 
-    /// Whether the peer will be told of more that was delivered.
+    /// Whether the connection is draining and has received messages that it has not confirmed yet.
     pub(super) fn owes_confirmation(&self) -> bool {
-        self.is_parting() && self.confirmations.told < self.statistics.received.sends.messages
+        self.is_draining() && self.confirmations.reported < self.statistics.received.sends.messages
     }
 
-    /// CONFIRM stands behind everything that was begun. With LAST nothing else will be begun.
+    /// While draining, queues a CONFIRM if the count has grown or LAST can now be set. As an
+    /// ordered frame, it follows everything that this side has begun.
     pub(super) fn put_confirm(&mut self) {
-        if !self.is_parting() || !self.greeted || self.is_closed() {
+        if !self.is_draining() || !self.hello_received || self.is_closed() {
             return;
         }
-        let is_last = self.peer_leaves && self.output.lanes.is_empty();
+        let is_last = self.goaway_received && self.output.lanes.is_empty();
         let confirmations = &mut self.confirmations;
-        if confirmations.told == confirmations.delivered && confirmations.ended >= is_last {
+        if confirmations.reported == confirmations.delivered && confirmations.last_sent >= is_last {
             return;
         }
-        confirmations.told = confirmations.delivered;
-        confirmations.ended |= is_last;
+        confirmations.reported = confirmations.delivered;
+        confirmations.last_sent |= is_last;
         let header = Header::new(Kind::Confirm, if is_last { LAST } else { 0 }, 0, 0);
         let count = confirmations.delivered.to_le_bytes();
         self.output.put(header, &[], &count);
     }
 
-    pub(super) fn take_confirm(&mut self, frame: Frame<'_>) -> Result<(), Error> {
+    pub(super) fn handle_confirm(&mut self, frame: Frame<'_>) -> Result<(), Error> {
         let count = Reader::new(frame.body()).u64().unwrap_or_default();
         let is_last = frame.header.has(LAST);
         let confirmations = &mut self.confirmations;
@@ -71,32 +89,33 @@ impl Connection {
             let text = "a confirmation goes back or exceeds what was sent";
             return Err(Error::new(Reason::BadCredit, text));
         }
-        let has_news = count > confirmations.peer_delivered || is_last && !confirmations.peer_ended;
+        let has_advanced = count > confirmations.peer_delivered || is_last && !confirmations.last_received;
         confirmations.peer_delivered = count;
-        confirmations.peer_ended |= is_last;
-        if has_news {
+        confirmations.last_received |= is_last;
+        if has_advanced {
             Ok(())
         } else {
-            self.spend_overhead()
+            self.charge_overhead()
         }
     }
 
-    /// The user's one-way messages that the peer has neither consumed nor confirmed, as far as we know.
+    /// The number of the user's one-way messages for which neither CREDIT nor CONFIRM has arrived.
+    /// These may be lost if the connection breaks.
     #[must_use]
     pub fn unconfirmed(&self) -> u64 {
         let undelivered = self.statistics.sent.sends.messages - self.confirmations.peer_delivered;
         undelivered.min(self.subjects.unconsumed())
     }
 
-    /// Whether the peer has all of our one-way messages on a subject. While a side leaves, the peer
-    /// tells at once what it has consumed.
+    /// Whether the peer has received all our one-way messages on `subject`. While draining, the
+    /// peer sends credit immediately, so the result is up to date.
     #[must_use]
     pub fn has_delivered_on(&self, subject: &str) -> bool {
         self.unconfirmed() == 0 || self.subjects.is_settled(subject)
     }
 
-    /// Whether the peer has all one-way messages and begins nothing more.
+    /// Whether the peer has confirmed all our one-way messages and promised to start nothing new.
     pub(super) fn is_confirmed(&self) -> bool {
-        self.confirmations.peer_ended && self.unconfirmed() == 0
+        self.confirmations.last_received && self.unconfirmed() == 0
     }
 }

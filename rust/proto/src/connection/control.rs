@@ -9,11 +9,11 @@ use crate::event::{Event, SendError};
 use crate::fault::FaultCode;
 use crate::frame::{Header, Kind, read_fault, read_reason};
 use crate::hello::Hello;
-use crate::request::Work;
+use crate::request::Status;
 use crate::table::{Phase, Role};
 
 impl Connection {
-    pub(super) fn take_hello(
+    pub(super) fn handle_hello(
         &mut self,
         frame: Frame<'_>,
         events: &mut Vec<Event>,
@@ -23,16 +23,16 @@ impl Connection {
             let detail = format!("this node is not in cluster {:?}", hello.cluster);
             return Err(Error::new(Reason::WrongCluster, detail));
         }
-        self.liveness.greet(hello.liveness_timeout_ms, self.now);
-        self.output.lanes.set_answers_max(hello.shares().answers());
+        self.liveness.complete_handshake(hello.liveness_timeout_ms, self.now);
+        self.output.lanes.set_reply_bytes_max(hello.shares().replies());
         *self.peer = hello;
-        self.greeted = true;
+        self.hello_received = true;
         self.phase = Phase::Open;
         if self.role == Role::Acceptor {
             self.refusal = None;
             self.put_hello();
         }
-        if let Some(body) = self.goaway_held.take() {
+        if let Some(body) = self.deferred_goaway.take() {
             self.put_goaway(&body);
         }
         events.push(Event::Greeted);
@@ -41,13 +41,13 @@ impl Connection {
     }
 
     pub(super) fn put_goaway(&mut self, body: &[u8]) {
-        self.phase = Phase::Leaving;
+        self.phase = Phase::GoAwaySent;
         self.output
             .put_control(Header::new(Kind::GoAway, 0, 0, 0), body);
         self.put_confirm();
     }
 
-    pub(super) fn take_subject(
+    pub(super) fn handle_subject(
         &mut self,
         frame: Frame<'_>,
         events: &mut Vec<Event>,
@@ -59,8 +59,8 @@ impl Connection {
                 "a subject's name is not UTF-8",
             ));
         };
-        let max = self.settings.limits.subjects_told();
-        let Some(subject) = self.announced.insert(number, name, max) else {
+        let max = self.settings.limits.subjects_advertised();
+        let Some(subject) = self.peer_subjects.insert(number, name, max) else {
             return Err(Error::new(
                 Reason::BadSubject,
                 "a subject's number is neither the next one nor free",
@@ -70,7 +70,7 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) fn take_fault(
+    pub(super) fn handle_fault(
         &mut self,
         frame: Frame<'_>,
         events: &mut Vec<Event>,
@@ -78,11 +78,11 @@ impl Connection {
         let id = frame.header.id;
         let (code, retry, text) = read_fault(frame.body())?;
         if id == 0 {
-            return Err(Error::from_peer(code, self.greeted, text.to_owned()));
+            return Err(Error::from_peer(code, self.hello_received, text.to_owned()));
         }
         self.assembly.remove(Key::Reply(id));
         self.statistics.received.faults.add(frame.len());
-        if let Some(token) = self.take_answer(id)? {
+        if let Some(token) = self.complete_request(id)? {
             let text = frame.payload(3..frame.len());
             events.push(Event::Fault {
                 token,
@@ -94,33 +94,34 @@ impl Connection {
         Ok(())
     }
 
-    /// As many cancels as requests are free; more of them carry nothing.
-    pub(super) fn take_cancel(&mut self, id: u64, events: &mut Vec<Event>) -> Result<(), Error> {
+    /// Handles CANCEL. One for each admitted request is free; more are charged to the rate limit
+    /// for frames without content.
+    pub(super) fn handle_cancel(&mut self, id: u64, events: &mut Vec<Event>) -> Result<(), Error> {
         self.statistics.received.cancels += 1;
-        if self.statistics.received.cancels > self.taken.begun() {
-            self.spend_overhead()?;
+        if self.statistics.received.cancels > self.incoming.begun() {
+            self.charge_overhead()?;
         }
-        if !self.taken.is_past(id) {
-            return self.ignore();
+        if !self.incoming.is_past(id) {
+            return self.drop_unknown_id();
         }
-        match self.taken.work(id) {
-            Work::Arriving => {
+        match self.incoming.status(id) {
+            Status::Arriving => {
                 self.assembly.remove(Key::Request(id));
                 self.postponed.remove(&id);
                 self.decline(id, FaultCode::Cancelled, "");
             }
-            Work::Running => {
-                self.taken.cancel(id);
+            Status::Running => {
+                self.incoming.cancel(id);
                 events.push(Event::Cancelled { id });
             }
-            Work::Free | Work::Cancelled | Work::Answering => {}
+            Status::Free | Status::Cancelled | Status::Replying => {}
         }
         Ok(())
     }
 
-    /// A ping is answered, and the peer learns all that has been consumed.
-    pub(super) fn take_ping(&mut self, frame: Frame<'_>) -> Result<(), Error> {
-        self.spend_overhead()?;
+    /// Responds to PING with PONG, and sends all pending credit for subjects (W-33).
+    pub(super) fn handle_ping(&mut self, frame: Frame<'_>) -> Result<(), Error> {
+        self.charge_overhead()?;
         self.statistics.received.pings += 1;
         self.output
             .put_control(Header::new(Kind::Pong, 0, 0, 0), frame.body());
@@ -128,24 +129,24 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) fn take_pong(&mut self, frame: Frame<'_>) -> Result<(), Error> {
+    pub(super) fn handle_pong(&mut self, frame: Frame<'_>) -> Result<(), Error> {
         let value = Reader::new(frame.body()).u64();
         if value.is_some_and(|value| self.liveness.pong(value, self.now)) {
             return Ok(());
         }
-        self.spend_overhead()
+        self.charge_overhead()
     }
 
-    pub(super) fn take_goaway(
+    pub(super) fn handle_goaway(
         &mut self,
         frame: Frame<'_>,
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
         let (code, _) = read_reason(frame.body())?;
-        if self.peer_leaves {
-            return self.spend_overhead();
+        if self.goaway_received {
+            return self.charge_overhead();
         }
-        self.peer_leaves = true;
+        self.goaway_received = true;
         self.refusal.get_or_insert(SendError::GoingAway);
         self.report_subjects();
         events.push(Event::GoAway {

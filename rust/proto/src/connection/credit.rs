@@ -1,4 +1,4 @@
-//! CREDIT frames in both directions.
+//! Sends and receives CREDIT frames, and responds to BLOCKED (W-31, W-32).
 
 use std::collections::BTreeSet;
 
@@ -14,16 +14,17 @@ use crate::time::Time;
 /// Credit that has not been sent to the peer yet.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// Flows with something to report after BLOCKED.
+    /// The flows whose credit must be sent if the peer sends BLOCKED.
     pub(super) flows: BTreeSet<Flow>,
-    /// Streams whose count has advanced, and when that is sent at the latest.
+    /// The streams with a delayed acknowledgement. All are sent by `due_at`.
     counts: Vec<u64>,
     pub(super) due_at: Option<Time>,
-    /// Whether the peer has sent BLOCKED since our last credit.
-    is_asked: bool,
-    /// CREDIT frames sent and BLOCKED frames received: each credit entitles the peer to ask again.
+    /// Whether the peer has sent BLOCKED since our last CREDIT.
+    peer_is_blocked: bool,
+    /// The number of CREDIT frames sent. Each entitles the peer to one more BLOCKED, which
+    /// `blocked_frames` counts.
     credits: u64,
-    questions: u64,
+    blocked_frames: u64,
 }
 
 fn bad_credit() -> Error {
@@ -34,7 +35,7 @@ fn bad_credit() -> Error {
 }
 
 impl Connection {
-    pub(super) fn take_credit(
+    pub(super) fn handle_credit(
         &mut self,
         frame: Frame<'_>,
         events: &mut Vec<Event>,
@@ -43,33 +44,34 @@ impl Connection {
         let credit = Total { count, bytes };
         let flow = match frame.header {
             Header { subject: 0, id, .. } => {
-                self.take_stream_credit(id, credit, events)?;
+                self.handle_stream_credit(id, credit, events)?;
                 Flow::Stream(id)
             }
             Header { subject, .. } => {
-                self.take_subject_credit(subject, credit)?;
+                self.handle_subject_credit(subject, credit)?;
                 Flow::Subject(subject)
             }
         };
-        // Any credit answers BLOCKED: flows that are still blocked have to ask again.
-        self.blocking.has_asked = false;
+        // Any CREDIT is a response to our BLOCKED, so flows that are still blocked must send it
+        // again.
+        self.blocking.has_sent_blocked = false;
         self.reconsider(flow);
         Ok(())
     }
 
-    fn take_subject_credit(&mut self, number: u16, credit: Total) -> Result<(), Error> {
+    fn handle_subject_credit(&mut self, number: u16, credit: Total) -> Result<(), Error> {
         if !self.subjects.contains(number) {
             return Err(Error::new(Reason::BadSubject, "a credit is for no subject"));
         }
-        let (window, held) = (self.peer.subject_window(), &mut self.ours);
+        let (window, held) = (self.peer.subject_window(), &mut self.held_by_peer);
         match self.subjects.advance(number, credit, window, held) {
             None => Err(bad_credit()),
-            Some(0) => self.spend_overhead(),
+            Some(0) => self.charge_overhead(),
             Some(_) => Ok(()),
         }
     }
 
-    fn take_stream_credit(
+    fn handle_stream_credit(
         &mut self,
         id: u64,
         credit: Total,
@@ -77,17 +79,18 @@ impl Connection {
     ) -> Result<(), Error> {
         let window = self.peer.stream_window();
         let Some(stream) = self.streams.get_mut(id) else {
-            return self.take_late(id);
+            return self.handle_late_frame(id);
         };
         let held = stream.sent.held();
-        let messages = stream.sent.advance(credit, window, &mut self.ours);
+        let messages = stream.sent.advance(credit, window, &mut self.held_by_peer);
         if messages.ok_or_else(bad_credit)? == 0 {
             stream.is_awaited |= held == stream.sent.held() && stream.sent.is_taken();
             stream.bare_credits += 1;
-            // A reader waits for each message and takes it, and waits for the end.
+            // A legitimate reader sends up to two such credits per message (one when it waits, one
+            // when it takes the bytes), and one while it waits for the end of the stream.
             return match stream.bare_credits <= 2 * stream.sent.count() + 1 {
                 true => Ok(()),
-                false => self.spend_overhead(),
+                false => self.charge_overhead(),
             };
         }
         if !stream.reset_sent {
@@ -98,21 +101,21 @@ impl Connection {
         Ok(())
     }
 
-    /// The peer waits for credit: it gets all there is, now or as soon as there is some.
-    pub(super) fn take_blocked_frame(&mut self) -> Result<(), Error> {
-        if self.reports.questions > self.reports.credits {
-            self.spend_overhead()?;
+    /// Handles BLOCKED: sends all pending credit now, or as soon as there is some.
+    pub(super) fn handle_blocked(&mut self) -> Result<(), Error> {
+        if self.reports.blocked_frames > self.reports.credits {
+            self.charge_overhead()?;
         } else {
-            self.reports.questions += 1;
+            self.reports.blocked_frames += 1;
         }
-        self.reports.is_asked = true;
-        self.answer_blocked();
+        self.reports.peer_is_blocked = true;
+        self.respond_to_blocked();
         Ok(())
     }
 
     #[inline]
-    pub(super) fn answer_blocked(&mut self) {
-        if self.reports.is_asked {
+    pub(super) fn respond_to_blocked(&mut self) {
+        if self.reports.peer_is_blocked {
             for flow in std::mem::take(&mut self.reports.flows) {
                 match flow {
                     Flow::Subject(number) => self.report_subject(number),
@@ -124,54 +127,56 @@ impl Connection {
     }
 
     fn report_subject(&mut self, number: u16) {
-        if let Some(subject) = self.announced.get_mut(number) {
+        if let Some(subject) = self.peer_subjects.get_mut(number) {
             subject.credit.is_listed = false;
         }
         self.put_subject_credit(number);
     }
 
-    /// The application has consumed `count` messages of the peer on a subject, with `bytes` of
-    /// payload and metadata. The peer is told when half the window is consumed, when it waits for
-    /// credit, or when it pings.
+    /// Returns flow-control credit for `count` one-way messages that the application has consumed,
+    /// with `bytes` of payload and metadata.
+    ///
+    /// CREDIT is batched. It is sent when half the window is consumed, after BLOCKED or PING, and
+    /// immediately while the connection is draining.
     pub fn release_subject(&mut self, subject: u16, count: u32, bytes: u64) {
         let window = self.settings.limits.subject_window();
-        let Some(number) = self.announced.number_of(subject) else {
+        let Some(number) = self.peer_subjects.number_of(subject) else {
             return;
         };
-        let is_parting = self.is_parting();
-        let Some(announced) = self.announced.get_mut(number) else {
+        let is_draining = self.is_draining();
+        let Some(announced) = self.peer_subjects.get_mut(number) else {
             return;
         };
         announced.credit.release(count.into(), bytes);
-        if announced.credit.is_due(window) || is_parting {
+        if announced.credit.is_due(window) || is_draining {
             self.put_subject_credit(number);
         } else {
             if !std::mem::replace(&mut announced.credit.is_listed, true) {
                 self.reports.flows.insert(Flow::Subject(number));
             }
-            self.answer_blocked();
+            self.respond_to_blocked();
         }
     }
 
     /// Tells the peer now what has been consumed on a subject.
     pub fn flush_credit(&mut self, subject: u16) {
-        if let Some(number) = self.announced.number_of(subject) {
+        if let Some(number) = self.peer_subjects.number_of(subject) {
             self.put_subject_credit(number);
         }
     }
 
     fn put_subject_credit(&mut self, number: u16) {
         let window = self.settings.limits.subject_window();
-        let subject = self.announced.get_mut(number);
-        let total = subject.and_then(|subject| subject.credit.report(window, &mut self.theirs));
+        let subject = self.peer_subjects.get_mut(number);
+        let total = subject.and_then(|subject| subject.credit.report(window, &mut self.held_locally));
         if let Some(total) = total {
             self.put_credit(number, 0, total);
         }
     }
 
     pub(super) fn report_subjects(&mut self) {
-        let (window, held) = (self.settings.limits.subject_window(), &mut self.theirs);
-        let reports = self.announced.iter_mut().filter_map(|(number, subject)| {
+        let (window, held) = (self.settings.limits.subject_window(), &mut self.held_locally);
+        let reports = self.peer_subjects.iter_mut().filter_map(|(number, subject)| {
             let total = subject.credit.report(window, held)?;
             Some((number, total))
         });
@@ -182,7 +187,7 @@ impl Connection {
 
     fn put_credit(&mut self, subject: u16, id: u64, total: Total) {
         if !self.is_closed() {
-            self.reports.is_asked = false;
+            self.reports.peer_is_blocked = false;
             self.reports.credits += 1;
             let body = credit_body(total.count, total.bytes);
             self.output
@@ -190,8 +195,11 @@ impl Connection {
         }
     }
 
-    /// The application has finished `count` more messages of a stream, and has taken `bytes` more.
-    /// The peer learns of it as W-32 and W-38 say.
+    /// Records that the application has finished `count` more messages of a stream, and has taken
+    /// `bytes` more.
+    ///
+    /// CREDIT is sent immediately if half the window or everything received is consumed. Otherwise
+    /// a new count is sent after a short delay (W-32, W-38).
     pub fn release_stream(&mut self, id: u64, count: u32, bytes: u64) {
         let window = self.settings.limits.stream_window();
         let Some(stream) = self.streams.get_mut(id) else {
@@ -207,11 +215,12 @@ impl Connection {
             self.reports.due_at.get_or_insert(due_at);
         }
         self.list_stream(id);
-        self.answer_blocked();
+        self.respond_to_blocked();
     }
 
-    /// The application waits for the next message of a stream. The peer learns what it has finished
-    /// and, after BLOCKED, that it waits.
+    /// Notes that the application is waiting for the next message of a stream. Pending
+    /// acknowledgements are sent now. After BLOCKED, the peer also learns that the reader is
+    /// waiting, which lets it use the reserved part of the budget.
     pub fn await_stream(&mut self, id: u64) {
         let window = self.settings.limits.stream_window();
         let Some(stream) = self.streams.get_mut(id) else {
@@ -220,11 +229,11 @@ impl Connection {
         if stream.demand == Demand::None && stream.received.is_taken() {
             stream.demand = Demand::Unreported;
         }
-        if stream.received.owes_count() || stream.received.is_relied_on(window) {
+        if stream.received.owes_count() || stream.received.peer_expects_credit(window) {
             self.flush_credit_stream(id);
         }
         self.list_stream(id);
-        self.answer_blocked();
+        self.respond_to_blocked();
     }
 
     #[inline]
@@ -236,7 +245,8 @@ impl Connection {
         }
     }
 
-    /// Sends the credit of a stream, and repeats it if the reader waits.
+    /// Responds to BLOCKED for one stream. Sends its pending credit and, if the reader is waiting,
+    /// signals that by repeating the last CREDIT (W-32).
     fn report_stream(&mut self, id: u64) {
         self.flush_credit_stream(id);
         let Some(stream) = self.streams.get_mut(id) else {
@@ -248,8 +258,9 @@ impl Connection {
         if stream.demand != Demand::Unreported || !is_open || !is_understood {
             return;
         }
-        if stream.opening_end > self.output.taken() {
-            // A control frame would overtake the stream's OPEN.
+        if stream.opening_end > self.output.sent() {
+            // CREDIT is a control frame, and would overtake our unsent STREAM_OPEN. Try again
+            // later.
             return self.list_stream(id);
         }
         stream.demand = Demand::Reported;
@@ -257,13 +268,13 @@ impl Connection {
         self.put_credit(0, id, total);
     }
 
-    /// Sends the credit of a stream now.
+    /// Sends a stream's pending credit now, without the usual batching.
     pub fn flush_credit_stream(&mut self, id: u64) {
         let window = self.settings.limits.stream_window();
         if let Some(stream) = self.streams.get_mut(id)
             && !stream.reset_sent
-            && (self.peer.has_byte_credit() || stream.received.has_legacy_news())
-            && let Some(total) = stream.received.report(window, &mut self.theirs)
+            && (self.peer.has_byte_credit() || stream.received.is_useful_to_legacy_peer())
+            && let Some(total) = stream.received.report(window, &mut self.held_locally)
         {
             self.put_credit(0, id, total);
             self.settle_stream(id);
@@ -276,7 +287,7 @@ impl Connection {
         }
     }
 
-    /// Sends the count of every stream on which it has advanced.
+    /// Sends all delayed stream acknowledgements now.
     pub fn flush_acknowledgements(&mut self) {
         self.reports.due_at = None;
         for id in std::mem::take(&mut self.reports.counts) {

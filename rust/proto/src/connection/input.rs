@@ -28,19 +28,18 @@ pub(super) struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// Bytes of the body.
+    /// The length of the body in bytes.
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.header.length as usize
     }
 
-    /// The body.
     #[inline]
     pub(super) fn body(&self) -> &'a [u8] {
         &self.input[self.start..self.start + self.len()]
     }
 
-    /// A part of the body as a payload.
+    /// A range of the body, as a payload that refers to the input without copying.
     #[inline]
     pub(super) fn payload(&self, part: Range<usize>) -> Payload {
         Payload::from(self.start + part.start..self.start + part.end)
@@ -48,10 +47,13 @@ impl<'a> Frame<'a> {
 }
 
 impl Connection {
-    /// Takes bytes. `input` starts with what the last call did not consume. Returns how many bytes
-    /// were consumed: the rest is less than one frame, or more when `events_max` events were
-    /// reached, or [`REQUESTS_AT_ONCE`](crate::limits::REQUESTS_AT_ONCE) with as many requests. The
-    /// payloads of the events are spans of this `input`.
+    /// Parses received bytes, appends the resulting events, and returns the number of bytes
+    /// consumed.
+    ///
+    /// The next call's `input` must start with the unconsumed rest. That is less than one frame,
+    /// unless parsing stopped early: at `events_max` events, or after a batch of
+    /// [`REQUESTS_AT_ONCE`](crate::limits::REQUESTS_AT_ONCE) requests. The events' payloads may
+    /// refer to this `input`.
     pub fn handle_input(
         &mut self,
         now: Time,
@@ -64,23 +66,23 @@ impl Connection {
         }
         self.now = now;
         let input = &input[..input.len().min(INPUT_BYTES_MAX)];
-        self.liveness.hear(now, input.len());
+        self.liveness.note_input(now, input.len());
         events.append(&mut self.pending);
         let (assembly, postponed) = (&self.assembly, &self.postponed);
-        self.announced.begin_input(|subject| {
+        self.peer_subjects.begin_input(|subject| {
             let mut waiting = postponed.values();
             assembly.has_subject(subject) || waiting.any(|request| request.subject == subject)
         });
         let result = self.read(input, events, events_max);
         match &result {
-            Ok(_) => self.push_due(events),
+            Ok(_) => self.push_pending_events(events),
             Err(error) => self.fail(error),
         }
         result
     }
 
-    /// The peer has ended its bytes, cleanly as far as the layer below knows; `leftover` of them
-    /// were not consumed. What it asked is still answered.
+    /// Handles a clean end of input. `leftover` is the number of received bytes that were not
+    /// consumed. The peer's running requests can still be replied to (W-56).
     pub fn handle_end(
         &mut self,
         now: Time,
@@ -94,10 +96,10 @@ impl Connection {
         let result = self.check_end(leftover);
         match &result {
             Ok(()) => {
-                self.ended = true;
+                self.input_ended = true;
                 self.liveness.end(now);
                 self.refusal = Some(SendError::Closed);
-                self.push_due(events);
+                self.push_pending_events(events);
             }
             Err(error) => self.fail(error),
         }
@@ -111,7 +113,7 @@ impl Connection {
                 "the input ends inside a message",
             ));
         }
-        if !self.greeted {
+        if !self.hello_received {
             return Err(Error::new(Reason::NoHello, "the input ends before HELLO"));
         }
         Ok(())
@@ -125,8 +127,8 @@ impl Connection {
     ) -> Result<usize, Error> {
         let mut at = self.read_preface(input)?;
         let mut partial = self.preface_due;
-        let begun = self.taken.begun();
-        while !partial && events.len() < self.events_max(self.taken.begun() - begun, events_max) {
+        let begun = self.incoming.begun();
+        while !partial && events.len() < self.events_max(self.incoming.begun() - begun, events_max) {
             let Some(frame) = self.next_frame(input, at)? else {
                 partial = true;
                 break;
@@ -136,7 +138,7 @@ impl Connection {
         }
         self.statistics.received.wire_bytes += at as u64;
         self.liveness
-            .leave(self.now, input.len() - at, partial, at > 0);
+            .note_parsed(self.now, input.len() - at, partial, at > 0);
         Ok(at)
     }
 
@@ -182,7 +184,7 @@ impl Connection {
         }))
     }
 
-    /// What the table says of a frame, decided by its header alone.
+    /// Validates a frame by its header alone, and returns the state table's action for it.
     fn check_header(&self, header: &Header) -> Result<Verdict, Error> {
         let verdict = table::decide(self.phase, header.kind);
         match (verdict, Kind::from_wire(header.kind)) {
@@ -194,22 +196,22 @@ impl Connection {
                 Reason::WrongState,
                 "a frame type is not allowed in this state",
             )),
-            (Verdict::Take, Some(kind)) => table::check_fields(kind, header).map(|()| verdict),
+            (Verdict::Accept, Some(kind)) => table::check_fields(kind, header).map(|()| verdict),
             _ => Ok(verdict),
         }
     }
 
-    /// Messages of one frame without metadata go the short way. Whatever they fail there is told
-    /// precisely on the long way.
+    /// Handles one frame. Single-frame messages without metadata try a fast path first. If one of
+    /// its checks fails, the general path handles the frame and reports the precise error.
     #[inline]
     fn handle_frame(&mut self, frame: Frame<'_>, events: &mut Vec<Event>) -> Result<(), Error> {
         let header = frame.header;
         let common = header.flags == LAST && self.phase == Phase::Open;
         if common && frame.len() <= FRAGMENT_BYTES_MAX {
             let handled = match header.kind {
-                SEND => self.take_send(frame, events),
-                REPLY => self.take_reply(frame, events),
-                REQUEST if !self.must_postpone() => self.take_request(frame, events),
+                SEND => self.try_fast_send(frame, events),
+                REPLY => self.try_fast_reply(frame, events),
+                REQUEST if !self.must_postpone() => self.try_fast_request(frame, events),
                 _ => false,
             };
             if handled {
@@ -220,18 +222,18 @@ impl Connection {
     }
 
     #[inline]
-    fn take_send(&mut self, frame: Frame<'_>, events: &mut Vec<Event>) -> bool {
+    fn try_fast_send(&mut self, frame: Frame<'_>, events: &mut Vec<Event>) -> bool {
         let (Header { subject, id, .. }, bytes) = (frame.header, frame.len());
         let limits = &self.settings.limits;
         let (window, shares) = (limits.subject_window(), limits.shares());
-        let Some(subject) = self.announced.get_mut(subject) else {
+        let Some(subject) = self.peer_subjects.get_mut(subject) else {
             return false;
         };
         if id != 0 || bytes == 0 || !self.assembly.is_empty() {
             return false;
         }
         let credit = &mut subject.credit;
-        if !credit.take(bytes, window, &mut self.theirs, shares) {
+        if !credit.charge(bytes, window, &mut self.held_locally, shares) {
             return false;
         }
         let subject = subject.key;
@@ -245,13 +247,13 @@ impl Connection {
     }
 
     #[inline]
-    fn take_reply(&mut self, frame: Frame<'_>, events: &mut Vec<Event>) -> bool {
+    fn try_fast_reply(&mut self, frame: Frame<'_>, events: &mut Vec<Event>) -> bool {
         let Header { subject, id, .. } = frame.header;
         if subject != 0 || !self.assembly.is_empty() || self.output.lanes.contains(Key::Request(id))
         {
             return false;
         }
-        let Some(waiting) = self.asked.answer(id, &mut self.ours) else {
+        let Some(waiting) = self.outgoing.complete(id, &mut self.held_by_peer) else {
             return false;
         };
         self.statistics.received.replies.add(frame.len());
@@ -266,20 +268,20 @@ impl Connection {
     }
 
     #[inline]
-    fn take_request(&mut self, frame: Frame<'_>, events: &mut Vec<Event>) -> bool {
+    fn try_fast_request(&mut self, frame: Frame<'_>, events: &mut Vec<Event>) -> bool {
         let Header { subject, id, .. } = frame.header;
         let Some(deadline_ms) = Reader::new(frame.body()).u32() else {
             return false;
         };
-        let Some(subject) = self.announced.get(subject).map(|subject| subject.key) else {
+        let Some(subject) = self.peer_subjects.get(subject).map(|subject| subject.key) else {
             return false;
         };
         let bytes = frame.len() - 4;
-        if self.take_slot(id, bytes) != Admission::New {
+        if self.allocate_slot(id, bytes) != Admission::New {
             return false;
         }
         let deadline = self.deadline(deadline_ms);
-        self.taken.start(id, deadline);
+        self.incoming.start(id, deadline);
         self.statistics.received.requests.add(bytes);
         let payload = frame.payload(4..frame.len());
         events.push(Event::Request {
@@ -301,9 +303,9 @@ impl Connection {
         match (verdict, Kind::from_wire(frame.header.kind)) {
             (Verdict::Skip, _) => {
                 self.statistics.skipped_frames += 1;
-                self.spend_overhead()
+                self.charge_overhead()
             }
-            (Verdict::Take, Some(kind)) => self.dispatch(kind, frame, events),
+            (Verdict::Accept, Some(kind)) => self.dispatch(kind, frame, events),
             _ => Ok(()),
         }
     }
@@ -315,21 +317,21 @@ impl Connection {
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
         match kind {
-            Kind::Hello => self.take_hello(frame, events),
-            Kind::Subject => self.take_subject(frame, events),
+            Kind::Hello => self.handle_hello(frame, events),
+            Kind::Subject => self.handle_subject(frame, events),
             Kind::Request | Kind::Reply | Kind::Send | Kind::StreamOpen | Kind::StreamData => {
-                self.take_message(kind, frame, events)
+                self.handle_message(kind, frame, events)
             }
-            Kind::Fault => self.take_fault(frame, events),
-            Kind::Cancel => self.take_cancel(frame.header.id, events),
-            Kind::StreamEnd => self.take_stream_end(frame.header.id, events),
-            Kind::StreamReset => self.take_stream_reset(frame, events),
-            Kind::Credit => self.take_credit(frame, events),
-            Kind::Ping => self.take_ping(frame),
-            Kind::Pong => self.take_pong(frame),
-            Kind::GoAway => self.take_goaway(frame, events),
-            Kind::Confirm => self.take_confirm(frame),
-            Kind::Blocked => self.take_blocked_frame(),
+            Kind::Fault => self.handle_fault(frame, events),
+            Kind::Cancel => self.handle_cancel(frame.header.id, events),
+            Kind::StreamEnd => self.handle_stream_end(frame.header.id, events),
+            Kind::StreamReset => self.handle_stream_reset(frame, events),
+            Kind::Credit => self.handle_credit(frame, events),
+            Kind::Ping => self.handle_ping(frame),
+            Kind::Pong => self.handle_pong(frame),
+            Kind::GoAway => self.handle_goaway(frame, events),
+            Kind::Confirm => self.handle_confirm(frame),
+            Kind::Blocked => self.handle_blocked(),
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Incoming first and continuation fragments.
+//! The general path for incoming messages: parses first and continuation fragments.
 
 use std::ops::Range;
 
 use super::Connection;
-use super::deliver::Arrived;
+use super::deliver::CompleteMessage;
 use super::input::Frame;
 use crate::assembly::{Key, Message};
 use crate::codec::Reader;
@@ -15,16 +15,16 @@ use crate::metadata;
 use crate::time::Time;
 
 /// The fields of a first fragment.
-pub(super) struct First {
+pub(super) struct FirstFragment {
     deadline: Option<Time>,
-    /// Payload bytes of the whole message.
+    /// The payload length of the whole message.
     total: usize,
     metadata: Range<usize>,
     payload: Range<usize>,
 }
 
-impl First {
-    /// What the message counts in a window.
+impl FirstFragment {
+    /// The size that the message counts in its flow-control window: payload plus metadata.
     pub(super) fn bytes(&self) -> usize {
         self.total + self.metadata.len()
     }
@@ -40,15 +40,15 @@ pub(super) fn key_of(kind: Kind, header: &Header) -> Key {
 }
 
 impl Connection {
-    /// A fragment or a whole message that did not go the short way.
-    pub(super) fn take_message(
+    /// Handles a fragment, or a single-frame message that the fast path did not accept.
+    pub(super) fn handle_message(
         &mut self,
         kind: Kind,
         frame: Frame<'_>,
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
         if frame.header.has(CONTINUED) {
-            return self.take_continued(kind, frame, events);
+            return self.handle_continuation(kind, frame, events);
         }
         let first = self.read_first(kind, &frame)?;
         let subject = self.find_subject(kind, frame.header.subject)?;
@@ -57,7 +57,7 @@ impl Connection {
         }
         if frame.header.has(LAST) {
             let is_kept = kind == Kind::Request && self.must_postpone();
-            let arrived = Arrived {
+            let complete = CompleteMessage {
                 subject,
                 deadline: first.deadline,
                 metadata: block(&frame, &first),
@@ -66,17 +66,18 @@ impl Connection {
                     false => frame.payload(first.payload),
                 },
             };
-            return self.deliver(kind, frame.header.id, arrived, events);
+            return self.deliver(kind, frame.header.id, complete, events);
         }
         self.begin(kind, &frame, &first, subject)
     }
 
-    /// Our number of a message's subject; 0 where it has none.
+    /// Translates the peer's subject number to the local key. Replies and stream messages have no
+    /// subject, and get 0.
     fn find_subject(&self, kind: Kind, number: u16) -> Result<u16, Error> {
         if matches!(kind, Kind::Reply | Kind::StreamData) {
             return Ok(0);
         }
-        let subject = self.announced.get(number);
+        let subject = self.peer_subjects.get(number);
         let unknown = || Error::new(Reason::BadSubject, "a subject was not announced");
         subject.map(|subject| subject.key).ok_or_else(unknown)
     }
@@ -85,11 +86,11 @@ impl Connection {
         &mut self,
         kind: Kind,
         frame: &Frame<'_>,
-        first: &First,
+        first: &FirstFragment,
         subject: u16,
     ) -> Result<(), Error> {
         let payload = &frame.body()[first.payload.clone()];
-        let memory = self.assembly.memory(first.total);
+        let memory = self.assembly.buffer(first.total);
         let mut message = Message::new(first.total, memory, payload, self.now);
         message.subject = subject;
         message.deadline = first.deadline;
@@ -97,7 +98,7 @@ impl Connection {
         self.assembly.begin(key_of(kind, &frame.header), message)
     }
 
-    fn read_first(&self, kind: Kind, frame: &Frame<'_>) -> Result<First, Error> {
+    fn read_first(&self, kind: Kind, frame: &Frame<'_>) -> Result<FirstFragment, Error> {
         let mut reader = Reader::new(frame.body());
         let fields = self.read_fields(kind, &frame.header, &mut reader);
         let (deadline_ms, total, metadata_bytes) = fields
@@ -111,7 +112,7 @@ impl Connection {
         }
         let start = frame.len() - rest;
         let payload = start + metadata_bytes..frame.len();
-        let first = First {
+        let first = FirstFragment {
             deadline: self.deadline(deadline_ms),
             total: total.unwrap_or(payload.len()),
             metadata: start..payload.start,
@@ -121,7 +122,8 @@ impl Connection {
         Ok(first)
     }
 
-    /// The deadline, the total of a message with more fragments, and the length of the metadata.
+    /// Reads the fields before the payload: the deadline in milliseconds, the total length if more
+    /// fragments follow, and the metadata length. Returns `None` if the frame is too short.
     fn read_fields(
         &self,
         kind: Kind,
@@ -146,7 +148,7 @@ impl Connection {
         Some((deadline_ms, total, metadata_bytes))
     }
 
-    fn check_first(&self, frame: &Frame<'_>, first: &First) -> Result<(), Error> {
+    fn check_first(&self, frame: &Frame<'_>, first: &FirstFragment) -> Result<(), Error> {
         let limits = &self.settings.limits;
         check_fragment(first.payload.len(), frame.header.has(LAST))?;
         if first.total > limits.message_bytes_max as usize {
@@ -177,7 +179,7 @@ impl Connection {
         Ok(())
     }
 
-    fn take_continued(
+    fn handle_continuation(
         &mut self,
         kind: Kind,
         frame: Frame<'_>,
@@ -186,37 +188,38 @@ impl Connection {
         let (key, last) = (key_of(kind, &frame.header), frame.header.has(LAST));
         check_fragment(frame.len(), last)?;
         if !self.assembly.contains(key) {
-            return self.take_stray(kind, frame.header.id);
+            return self.handle_stray_fragment(kind, frame.header.id);
         }
         let Some(message) = self.assembly.extend(key, frame.body(), last)? else {
             return Ok(());
         };
-        let arrived = Arrived {
+        let complete = CompleteMessage {
             subject: message.subject,
             deadline: message.deadline,
             metadata: message.metadata,
             payload: Payload::Whole(self.assembly.share(message.bytes)),
         };
-        self.deliver(kind, frame.header.id, arrived, events)
+        self.deliver(kind, frame.header.id, complete, events)
     }
 
-    /// A fragment whose message was dropped is dropped too.
-    fn take_stray(&mut self, kind: Kind, id: u64) -> Result<(), Error> {
+    /// Handles a continuation fragment that has no partial message. It is dropped if its message
+    /// may have been dropped; otherwise it is a protocol error.
+    fn handle_stray_fragment(&mut self, kind: Kind, id: u64) -> Result<(), Error> {
         let nothing = || Error::new(Reason::BadFrame, "a fragment continues no message");
         match kind {
-            Kind::Request => self.ignore(),
-            Kind::Reply if !self.asked.contains(id) => self.ignore(),
+            Kind::Request => self.drop_unknown_id(),
+            Kind::Reply if !self.outgoing.contains(id) => self.drop_unknown_id(),
             Kind::StreamData => match self.streams.get_mut(id) {
                 Some(stream) if stream.reset_sent && !stream.peer_ended => Ok(()),
                 Some(_) => Err(nothing()),
-                None => self.ignore(),
+                None => self.drop_unknown_id(),
             },
             _ => Err(nothing()),
         }
     }
 }
 
-fn block(frame: &Frame<'_>, first: &First) -> Option<Metadata> {
+fn block(frame: &Frame<'_>, first: &FirstFragment) -> Option<Metadata> {
     let block = &frame.body()[first.metadata.clone()];
     (!block.is_empty()).then(|| Metadata::from(block))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::assembly::{Assembly, Pace};
+use crate::assembly::{Assembly, MinimumRate};
 use crate::error::{Error, Reason};
 use crate::event::{Event, SendError};
 use crate::fault::Retry;
@@ -22,7 +22,7 @@ use crate::{request, subjects};
 use blocking::Blocking;
 use confirm::Confirmations;
 use credit::Reports;
-use deliver::Arrived;
+use deliver::CompleteMessage;
 
 mod admit;
 mod blocking;
@@ -39,70 +39,73 @@ mod timeout;
 
 /// One ZT/1 connection: bytes, commands and a time in; bytes, events and a next deadline out.
 ///
-/// The driver mutates, drains and waits: it calls `handle_*` and commands, then takes all of
-/// [`poll_output`](Self::poll_output), and only then waits, until
-/// [`poll_timeout`](Self::poll_timeout). An error from `handle_*` ends the connection: the output
-/// may hold one last frame that tells the peer why.
+/// The driver repeats three steps. It calls the `handle_*` methods and commands, sends everything
+/// that [`poll_output`](Self::poll_output) returns, and only then waits for input or for
+/// [`poll_timeout`](Self::poll_timeout). An error from `handle_*` is fatal, but the output may hold
+/// one last frame that reports it to the peer.
 #[derive(Debug)]
 pub struct Connection {
     role: Role,
     settings: Arc<Settings>,
-    /// The latest time that was told.
+    /// The most recent time passed in by the driver.
     now: Time,
     phase: Phase,
-    /// Whether the preface has still to come.
+    /// Whether the dialer's preface has yet to arrive.
     preface_due: bool,
-    /// What holds for the peer: initial values until it has greeted.
+    /// The peer's identity and limits. Until its HELLO arrives, these are the protocol's minimums.
     peer: Box<Hello>,
-    greeted: bool,
-    /// Whether the peer's bytes have ended.
-    ended: bool,
-    peer_leaves: bool,
-    /// The GOAWAY of an acceptor that has not greeted yet.
-    goaway_held: Option<Vec<u8>>,
-    /// Why nothing new may be sent.
+    hello_received: bool,
+    /// Whether the peer has half-closed the connection.
+    input_ended: bool,
+    goaway_received: bool,
+    /// The body of a GOAWAY that is deferred until the peer's HELLO has arrived.
+    deferred_goaway: Option<Vec<u8>>,
+    /// The error for new requests, one-way messages and streams, if the connection's state forbids
+    /// them.
     refusal: Option<SendError>,
     output: Output,
-    asked: request::Outgoing,
-    taken: request::Incoming,
-    /// Requests that wait until the peer has read answers, by their ids.
-    postponed: BTreeMap<u64, Arrived>,
+    outgoing: request::Outgoing,
+    incoming: request::Incoming,
+    /// Incoming requests that are held back until the peer reads its replies, by id (W-59).
+    postponed: BTreeMap<u64, CompleteMessage>,
     subjects: subjects::Outgoing,
-    announced: subjects::Incoming,
+    peer_subjects: subjects::Incoming,
     streams: Streams,
     assembly: Assembly,
-    /// What the peer may send without content.
+    /// The rate limit for incoming frames without content.
     overhead: Overhead,
-    /// What the peer holds of our messages, as far as we know.
-    ours: Held,
-    /// What this side holds of the peer's messages.
-    theirs: Held,
+    /// The bytes that our requests and messages occupy in the peer's connection budget.
+    held_by_peer: Held,
+    /// The bytes that the peer's requests and messages occupy in our connection budget.
+    held_locally: Held,
     reports: Reports,
-    /// How many streams the peer may reset.
+    /// The rate limit for streams that the peer resets before the application could serve them.
     resets: Overhead,
-    /// The avoidable resets that we send to a peer that charges for every reset.
+    /// The rate limit for avoidable resets that we send to an older peer, which counts every reset
+    /// as flooding (W-39).
     optional_resets: Overhead,
     liveness: Liveness,
     blocking: Blocking,
-    /// Events that commands have caused.
+    /// Events caused by commands, which the next `handle_*` or `poll_events` call returns.
     pending: Vec<Event>,
     statistics: Statistics,
     confirmations: Confirmations,
-    /// STREAM_RESET and CREDIT frames for streams that were gone.
+    /// The number of STREAM_RESET and CREDIT frames that arrived after their stream had closed.
     late_frames: u64,
 }
 
-/// Both are about a tenth of what such a peer tolerates, which leaves the rest to unavoidable resets.
+/// The burst and rate of avoidable resets to a peer without `BYTE_CREDIT`. Both are a fraction of
+/// what such a peer tolerates, which leaves the rest for unavoidable resets.
 const OPTIONAL_RESETS_BURST: u32 = 200;
 const OPTIONAL_RESETS_PER_SECOND: u32 = 10;
 
 impl Connection {
-    /// A connection over bytes that begin `now`. A dialer has its preface and HELLO as output at
-    /// once and may send within the initial windows.
+    /// Creates the state of a connection that was established at `now`. A dialer queues its preface
+    /// and HELLO immediately, and may already send within the initial windows.
     #[must_use]
     pub fn new(role: Role, settings: Arc<Settings>, now: Time) -> Self {
         let limits = &settings.limits;
-        let pace = Pace {
+        let min_rate = MinimumRate {
             grace_ms: limits.assembly_grace_ms,
             bytes_per_second_min: limits.assembly_bytes_per_second_min,
         };
@@ -111,27 +114,27 @@ impl Connection {
             role,
             now,
             phase: if is_dialer {
-                Phase::DialerGreeting
+                Phase::DialerHandshake
             } else {
-                Phase::AcceptorGreeting
+                Phase::AcceptorHandshake
             },
             preface_due: !is_dialer,
             peer: Box::new(Hello::initial()),
-            greeted: false,
-            ended: false,
-            peer_leaves: false,
-            goaway_held: None,
+            hello_received: false,
+            input_ended: false,
+            goaway_received: false,
+            deferred_goaway: None,
             refusal: (!is_dialer).then_some(SendError::Closed),
             output: Output::default(),
-            asked: request::Outgoing::default(),
-            taken: request::Incoming::default(),
+            outgoing: request::Outgoing::default(),
+            incoming: request::Incoming::default(),
             postponed: BTreeMap::new(),
             subjects: subjects::Outgoing::default(),
-            announced: subjects::Incoming::default(),
+            peer_subjects: subjects::Incoming::default(),
             streams: Streams::new(role),
-            assembly: Assembly::new(limits.shares().answers(), pace),
-            ours: Held::default(),
-            theirs: Held::default(),
+            assembly: Assembly::new(limits.shares().replies(), min_rate),
+            held_by_peer: Held::default(),
+            held_locally: Held::default(),
             reports: Reports::default(),
             overhead: Overhead::new(limits.overhead_burst, limits.overhead_per_second, now),
             resets: Overhead::new(
@@ -140,7 +143,7 @@ impl Connection {
                 now,
             ),
             optional_resets: Overhead::new(OPTIONAL_RESETS_BURST, OPTIONAL_RESETS_PER_SECOND, now),
-            liveness: Liveness::new(limits, pace, now),
+            liveness: Liveness::new(limits, min_rate, now),
             blocking: Blocking::default(),
             pending: Vec::new(),
             statistics: Statistics::default(),
@@ -161,126 +164,131 @@ impl Connection {
             .put_control(Header::new(Kind::Hello, 0, 0, 0), &body);
     }
 
-    /// Where the connection stands.
+    /// The connection's lifecycle state.
     #[must_use]
     pub fn state(&self) -> State {
         match self.phase {
             Phase::Closed => State::Closed,
-            _ if !self.greeted => State::Greeting,
-            Phase::Leaving => State::Draining,
-            _ if self.peer_leaves || self.ended => State::Draining,
+            _ if !self.hello_received => State::Greeting,
+            Phase::GoAwaySent => State::Draining,
+            _ if self.goaway_received || self.input_ended => State::Draining,
             _ => State::Open,
         }
     }
 
-    /// Which side this is.
+    /// Whether this side dialled or accepted the connection.
     #[must_use]
     pub const fn role(&self) -> Role {
         self.role
     }
 
-    /// What the peer said of itself, once its HELLO is accepted.
+    /// The identity and limits that the peer advertised, once its HELLO is accepted.
     #[must_use]
     pub fn peer(&self) -> Option<&Hello> {
-        self.greeted.then_some(&self.peer)
+        self.hello_received.then_some(&self.peer)
     }
 
-    /// The name of a subject that the peer uses, empty when none was announced under that number.
-    /// After [`Event::SubjectAnnounced`] a number may stand for another name.
+    /// The name of the subject that an event refers to by number, or an empty string if there is
+    /// none. A later [`Event::SubjectAnnounced`] may give the number to another name.
     #[must_use]
     pub fn peer_subject(&self, subject: u16) -> &str {
-        self.announced.name_of(subject)
+        self.peer_subjects.name_of(subject)
     }
 
     /// The greatest number of a subject that the peer uses.
     #[inline]
     #[must_use]
     pub fn peer_subjects_count(&self) -> u16 {
-        self.announced.len()
+        self.peer_subjects.len()
     }
 
-    /// Our requests for whose answer somebody waits.
+    /// The number of our requests whose callers still await a reply.
     #[must_use]
     pub const fn outstanding(&self) -> usize {
-        self.asked.waiting() as usize
+        self.outgoing.waiting() as usize
     }
 
-    /// Whether the peer has said GOAWAY.
+    /// Whether the peer has sent GOAWAY.
     #[must_use]
     pub const fn is_left(&self) -> bool {
-        self.peer_leaves
+        self.goaway_received
     }
 
-    /// Whether the peer still waits for the answer to a request that the application has.
+    /// Whether the peer is still waiting for the reply to a request that the application is
+    /// handling.
     #[must_use]
     pub fn is_awaited(&self, id: u64) -> bool {
-        self.taken.work(id) == request::Work::Running
+        self.incoming.status(id) == request::Status::Running
     }
 
-    /// The connection is lost: every token that waits, and whether asking again is safe. A
-    /// request of which no byte has left [`poll_output`](Self::poll_output) was not started.
+    /// After the connection is lost, removes the requests that await a reply. Returns the token of
+    /// each and whether it is safe to retry, which it is if no byte of the request was sent.
     pub fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {
-        self.asked.take_waiting(self.output.taken())
+        self.outgoing.take_waiting(self.output.sent())
     }
 
     /// The id of the request with this token. It looks at all requests.
     #[must_use]
     pub fn find_token(&self, token: u64) -> Option<u64> {
-        self.asked.find_token(token)
+        self.outgoing.find_token(token)
     }
 
-    /// Whether nothing is in flight either way and nothing waits to be sent. A side that leaves
-    /// also waits until the peer has confirmed all one-way messages and begins nothing more. What
-    /// the peer can no longer answer because its bytes have ended does not count.
+    /// Whether the connection can close without loss: nothing is in flight in either direction, and
+    /// the send buffer is empty.
+    ///
+    /// A side that has sent GOAWAY also waits until the peer has confirmed all one-way messages and
+    /// promised to start nothing new. After the end of input, it no longer waits for anything that
+    /// the peer would have to send.
     #[must_use]
     pub fn is_drained(&self) -> bool {
-        let open = self.asked.in_flight() + self.streams.open_count();
-        let is_settled = open == 0 && (self.phase != Phase::Leaving || self.is_confirmed());
-        let is_said = self.output.is_empty() && !self.owes_confirmation();
-        (self.ended || is_settled) && self.taken.running() == 0 && is_said
+        let open = self.outgoing.in_flight() + self.streams.open_count();
+        let is_settled = open == 0 && (self.phase != Phase::GoAwaySent || self.is_confirmed());
+        let is_flushed = self.output.is_empty() && !self.owes_confirmation();
+        (self.input_ended || is_settled) && self.incoming.running() == 0 && is_flushed
     }
 
-    /// Bytes of memory held for output.
+    /// The allocated capacity of the send buffer, in bytes.
     #[must_use]
     pub fn output_capacity(&self) -> usize {
         self.output.capacity()
     }
 
-    /// The counters.
+    /// The connection's traffic counters.
     #[must_use]
     pub fn statistics(&self) -> Statistics {
         let window = u64::from(self.peer.request_window_count);
         let mut statistics = self.statistics;
-        statistics.sent.wire_bytes = self.output.taken_all();
+        statistics.sent.wire_bytes = self.output.sent_total();
         statistics.unconfirmed = self.unconfirmed();
-        statistics.requests_in_flight = self.asked.in_flight().into();
-        statistics.requests_running = self.taken.running().into();
-        statistics.request_credit = window.saturating_sub(self.asked.in_flight().into());
+        statistics.requests_in_flight = self.outgoing.in_flight().into();
+        statistics.requests_running = self.incoming.running().into();
+        statistics.request_credit = window.saturating_sub(self.outgoing.in_flight().into());
         statistics.request_credit_bytes =
-            (self.peer.shares().all() / 2).saturating_sub(self.ours.all());
+            (self.peer.shares().all() / 2).saturating_sub(self.held_by_peer.all());
         statistics.streams_open = self.streams.open_count().into();
         statistics.assembly_bytes = self.assembly.announced();
-        statistics.held_bytes = self.theirs.all() + self.assembly.answers();
+        statistics.held_bytes = self.held_locally.all() + self.assembly.reply_bytes();
         statistics.output_bytes = self.output.bytes() as u64;
         statistics.rtt_ns = self.liveness.rtt_ns();
         statistics
     }
 
-    /// Ends the connection because the layer above or below found the peer at fault. The peer is
-    /// told, and nothing else is said to one that has not been answered yet.
+    /// Fails the connection with an error that the driver detected, such as a rejected identity.
+    /// The peer gets a FAULT. An acceptor that has sent nothing yet withholds its HELLO.
     pub fn refuse(&mut self, error: &Error) {
         if self.phase != Phase::Closed {
-            if self.role == Role::Acceptor && self.output.taken_all() == 0 {
+            if self.role == Role::Acceptor && self.output.sent_total() == 0 {
                 self.output.drop_all();
             }
             self.fail(error);
         }
     }
 
-    /// Ends the connection. The peer is told, unless it was the peer who told us.
+    /// Closes the connection and discards unsent messages. Queues a FAULT, unless the error came
+    /// from the peer.
     #[cold]
     fn fail(&mut self, error: &Error) {
-        if self.greeted || self.role == Role::Dialer {
+        if self.hello_received || self.role == Role::Dialer {
             self.output.drop_messages();
         } else {
             self.output.drop_all();
@@ -297,9 +305,10 @@ impl Connection {
         self.blocking = Blocking::default();
     }
 
-    /// A frame for an id that is unknown, answered or foreign.
+    /// Counts a dropped frame whose request or stream id is unknown or finished. Fails after
+    /// `unknown_ids_max` of them.
     #[cold]
-    fn ignore(&mut self) -> Result<(), Error> {
+    fn drop_unknown_id(&mut self) -> Result<(), Error> {
         self.statistics.ignored_ids += 1;
         if self.statistics.ignored_ids > self.settings.limits.unknown_ids_max.into() {
             return Err(Error::new(
@@ -310,15 +319,15 @@ impl Connection {
         Ok(())
     }
 
-    /// A frame that carries nothing.
-    fn spend_overhead(&mut self) -> Result<(), Error> {
+    /// Charges a frame without content to the rate limit, and fails if that is exceeded.
+    fn charge_overhead(&mut self) -> Result<(), Error> {
         if self.overhead.spend(self.now, self.messages_received()) {
             return Ok(());
         }
         Err(Error::new(Reason::Flood, "too many frames without content"))
     }
 
-    fn spend_reset(&mut self) -> Result<(), Error> {
+    fn charge_reset(&mut self) -> Result<(), Error> {
         if self.resets.spend(self.now, self.messages_received()) {
             return Ok(());
         }

@@ -5,11 +5,12 @@ use crate::event::Event;
 use crate::limits::REQUESTS_AT_ONCE;
 
 impl Connection {
-    fn has_unread_answers(&self) -> bool {
-        self.output.bytes() as u64 > self.settings.limits.shares().answers()
+    fn has_unread_replies(&self) -> bool {
+        self.output.bytes() as u64 > self.settings.limits.shares().replies()
     }
 
-    /// How many events one input may bring, of which so many requests were new.
+    /// The number of events at which to stop parsing an input that has contained `requests` new
+    /// requests so far. The limit drops once they make a full batch.
     #[inline]
     pub(super) fn events_max(&self, requests: u64, events_max: usize) -> usize {
         match requests < REQUESTS_AT_ONCE as u64 {
@@ -18,16 +19,17 @@ impl Connection {
         }
     }
 
-    /// Whether a request that comes now has to wait.
+    /// Whether a new request must be held back, because of unread replies or to keep requests in
+    /// order.
     #[inline]
     pub(super) fn must_postpone(&self) -> bool {
-        self.has_unread_answers() || !self.postponed.is_empty()
+        self.has_unread_replies() || !self.postponed.is_empty()
     }
 
-    /// Whether requests have waited long enough.
+    /// Whether postponed requests can start, because the peer has read enough replies.
     #[inline]
-    pub(super) fn has_ready(&self) -> bool {
-        !self.postponed.is_empty() && !self.has_unread_answers()
+    pub(super) fn can_start_postponed(&self) -> bool {
+        !self.postponed.is_empty() && !self.has_unread_replies()
     }
 
     pub(super) fn start_postponed(&mut self, events: &mut Vec<Event>) {

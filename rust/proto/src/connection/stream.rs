@@ -2,7 +2,7 @@
 
 use super::Connection;
 use super::admit::over_window;
-use super::deliver::Arrived;
+use super::deliver::CompleteMessage;
 use super::input::Frame;
 use crate::assembly::Key;
 use crate::error::{Error, Reason};
@@ -24,7 +24,7 @@ impl Connection {
             ));
         }
         let limits = &self.settings.limits;
-        if !self.theirs.takes(cost(bytes), limits.shares()) {
+        if !self.held_locally.accepts(cost(bytes), limits.shares()) {
             return Err(over_window());
         }
         match self.streams.admit(id, limits.streams_max) {
@@ -32,7 +32,7 @@ impl Connection {
                 self.hold_opening(id, bytes);
                 Ok(true)
             }
-            Admission::Duplicate => self.ignore().map(|()| false),
+            Admission::Duplicate => self.drop_unknown_id().map(|()| false),
             Admission::OverWindow => Err(Error::new(
                 Reason::OverWindow,
                 "more streams than allowed are open",
@@ -40,12 +40,12 @@ impl Connection {
         }
     }
 
-    /// What a stream is opened with counts for as long as the stream is there.
+    /// Charges a stream's opening message to the connection budget, until the stream closes.
     fn hold_opening(&mut self, id: u64, bytes: usize) {
         let held = if self.streams.is_theirs(id) {
-            &mut self.theirs
+            &mut self.held_locally
         } else {
-            &mut self.ours
+            &mut self.held_by_peer
         };
         if let Some(stream) = self.streams.get_mut(id) {
             (stream.opening, stream.opened_at) = (cost(bytes), Some(self.now));
@@ -53,13 +53,13 @@ impl Connection {
         }
     }
 
-    pub(super) fn start_stream(&mut self, id: u64, arrived: Arrived, events: &mut Vec<Event>) {
-        let Arrived {
+    pub(super) fn start_stream(&mut self, id: u64, message: CompleteMessage, events: &mut Vec<Event>) {
+        let CompleteMessage {
             subject,
             metadata,
             payload,
             ..
-        } = arrived;
+        } = message;
         events.push(Event::StreamOpened {
             id,
             subject,
@@ -69,14 +69,14 @@ impl Connection {
         });
     }
 
-    pub(super) fn take_stream_end(
+    pub(super) fn handle_stream_end(
         &mut self,
         id: u64,
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
         let unfinished = self.assembly.contains(Key::Stream(id));
         let Some(stream) = self.streams.get_mut(id) else {
-            return self.ignore();
+            return self.drop_unknown_id();
         };
         if stream.peer_ended || unfinished {
             return Err(Error::new(
@@ -92,7 +92,7 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) fn take_stream_reset(
+    pub(super) fn handle_stream_reset(
         &mut self,
         frame: Frame<'_>,
         events: &mut Vec<Event>,
@@ -100,14 +100,15 @@ impl Connection {
         let id = frame.header.id;
         let (code, _) = read_reason(frame.body())?;
         let Some(stream) = self.streams.get_mut(id) else {
-            return self.take_late(id);
+            return self.handle_late_frame(id);
         };
-        let told = !stream.reset_sent;
+        let must_notify = !stream.reset_sent;
         if !stream.was_served(self.now) && self.streams.is_theirs(id) {
-            self.spend_reset()?;
+            self.charge_reset()?;
         }
-        // Our own reset may still wait in the lane that is dropped below.
-        if told || self.output.lanes.contains(Key::Stream(id)) {
+        // Respond with a reset. If we have already reset the stream, that frame may still be in the
+        // lane that is dropped below, and must then be written again.
+        if must_notify || self.output.lanes.contains(Key::Stream(id)) {
             let body = reason_body(FaultCode::Cancelled, "");
             self.output
                 .put(Header::new(Kind::StreamReset, 0, 0, id), &[], &body);
@@ -115,47 +116,47 @@ impl Connection {
         self.assembly.remove(Key::Stream(id));
         self.output.lanes.remove(Key::Stream(id));
         self.remove_stream(id);
-        if told {
+        if must_notify {
             let text = frame.payload(2..frame.len());
             events.push(Event::StreamReset { id, code, text });
         }
         Ok(())
     }
 
-    /// A reset or a repeated credit may cross the end of its stream; more than one for each stream
-    /// carry nothing.
-    pub(super) fn take_late(&mut self, id: u64) -> Result<(), Error> {
+    /// Handles STREAM_RESET or CREDIT for a stream that is not open. Such a frame may legitimately
+    /// cross the stream's close, so one per stream is free. More are charged to the rate limit.
+    pub(super) fn handle_late_frame(&mut self, id: u64) -> Result<(), Error> {
         if !self.streams.is_past(id) {
-            return self.ignore();
+            return self.drop_unknown_id();
         }
         self.late_frames += 1;
         if self.late_frames > self.streams.opened() {
-            return self.spend_overhead();
+            return self.charge_overhead();
         }
         Ok(())
     }
 
     fn remove_stream(&mut self, id: u64) {
-        self.streams.remove(id, &mut self.ours, &mut self.theirs);
+        self.streams.remove(id, &mut self.held_by_peer, &mut self.held_locally);
         self.reports.flows.remove(&Flow::Stream(id));
         self.unblock(Flow::Stream(id));
     }
 
-    /// Frees the stream once neither side will say anything more of it.
+    /// Removes the stream if both sides have ended it and credited all its messages.
     pub(super) fn settle_stream(&mut self, id: u64) {
         let Some(stream) = self.streams.get_mut(id) else {
             return;
         };
-        let told = !stream.reset_sent;
+        let must_notify = !stream.reset_sent;
         if stream.is_closed() {
             self.remove_stream(id);
-            if told {
+            if must_notify {
                 self.pending.push(Event::StreamClosed { id });
             }
         }
     }
 
-    /// The last frame of a stream's lane was written.
+    /// Records that our STREAM_END is in the output, which may close the stream.
     pub(super) fn note_end_written(&mut self, id: u64) {
         if let Some(stream) = self.streams.get_mut(id) {
             stream.end_written = true;
@@ -163,8 +164,8 @@ impl Connection {
         }
     }
 
-    /// Opens a stream of ours on one of our subjects. The message it is opened with has at most
-    /// 64 KiB and is not acknowledged.
+    /// Opens a stream on `subject` and returns its id. `body` is limited to 64 KiB, and is not
+    /// acknowledged.
     #[expect(
         clippy::needless_pass_by_value,
         reason = "every command that sends takes a Body"
@@ -186,7 +187,7 @@ impl Connection {
         }
         let bytes = payload.len() + metadata.len();
         self.check_flow(Flow::Opening(subject), bytes)?;
-        let subject = self.take_number(subject)?;
+        let subject = self.assign_number(subject)?;
         let Some(id) = self.streams.open(self.peer.streams_max) else {
             return Err(SendError::Limit("streams_max"));
         };
@@ -220,7 +221,7 @@ impl Connection {
         self.check_size(size)?;
         self.check_flow(Flow::Stream(id), size)?;
         if let Some(stream) = self.streams.get_mut(id) {
-            stream.sent.spend(size, &mut self.ours);
+            stream.sent.spend(size, &mut self.held_by_peer);
             stream.is_awaited = false;
         }
         self.statistics.sent.streams.add(size);
@@ -229,7 +230,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Our side of a stream is complete; the peer's goes on. Nobody is told of room on it any more.
+    /// Ends our direction of a stream; the peer may continue to send. The stream gets no further
+    /// credit events.
     pub fn stream_finish(&mut self, id: u64) -> Result<(), SendError> {
         if self.is_closed() {
             return Err(SendError::Closed);
@@ -248,8 +250,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Gives a stream up, and sends the count first. If our side was finished, all of it still arrives.
-    /// No more events follow; a stream that is gone is left alone.
+    /// Aborts a stream, after sending its pending acknowledgements. If our direction was already
+    /// finished, its messages are still delivered. The stream has no further events. Does nothing
+    /// if the stream is not open.
     pub fn stream_reset(&mut self, id: u64, code: FaultCode, text: &str) {
         self.flush_credit_stream(id);
         self.pending
@@ -270,15 +273,17 @@ impl Connection {
         self.settle_stream(id);
     }
 
-    /// Asks whether a stream that could also be read to its end may be reset. A peer without
-    /// `BYTE_CREDIT` counts every reset of our streams as a flood (W-39).
+    /// Whether a stream may be reset now instead of being read to its end. A peer without
+    /// `BYTE_CREDIT` counts every reset of a stream that we opened as flooding, so those resets are
+    /// rate-limited, and `true` uses up one of them (W-39).
     pub fn spend_optional_reset(&mut self, now: Time, id: u64) -> bool {
         self.peer.has_byte_credit()
             || self.streams.is_theirs(id)
             || self.optional_resets.spend(now, 0)
     }
 
-    /// Sends END or RESET behind the messages of the stream. Returns whether none were waiting.
+    /// Queues STREAM_END or STREAM_RESET after the stream's messages. Returns whether it went
+    /// straight to the output, rather than into the stream's lane.
     fn put_last(&mut self, kind: Kind, id: u64, body: Vec<u8>) -> bool {
         let (key, header) = (Key::Stream(id), Header::new(kind, 0, 0, id));
         let is_next = !self.output.lanes.contains(key);

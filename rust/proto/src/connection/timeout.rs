@@ -8,81 +8,84 @@ use crate::limits::LATE_MS;
 use crate::time::Time;
 
 impl Connection {
-    /// Does what is due `now`. Give it all input that is there first: silence counts only until
-    /// now. A call long after [`poll_timeout`](Self::poll_timeout) shows that the driver itself
-    /// stood still, and that time is not held against the peer.
+    /// Fires the timers that are due at `now`.
+    ///
+    /// Pass in all available input first, or the peer may wrongly appear silent. A call long after
+    /// [`poll_timeout`](Self::poll_timeout) means that the local event loop was stalled, and that
+    /// time does not count against the peer (W-49).
     pub fn handle_timeout(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Error> {
         if self.is_closed() {
             return Ok(());
         }
-        self.forgive_lateness(now);
+        self.discount_local_stall(now);
         self.now = now;
         let result = self.check_peer(now);
         match &result {
-            Ok(()) => self.do_what_is_due(events),
+            Ok(()) => self.fire_timers(events),
             Err(error) => self.fail(error),
         }
         result
     }
 
-    fn forgive_lateness(&mut self, now: Time) {
+    fn discount_local_stall(&mut self, now: Time) {
         let late = self
             .next_deadline()
             .map_or(0, |deadline| now.saturating_since(deadline));
         if late > u64::from(LATE_MS) * 1_000_000 {
-            self.forgive(late, now);
+            self.extend_deadlines(late, now);
         }
     }
 
-    fn forgive(&mut self, nanos: u64, now: Time) {
-        self.liveness.forgive(nanos, now);
-        self.assembly.forgive(nanos, now);
+    fn extend_deadlines(&mut self, nanos: u64, now: Time) {
+        self.liveness.extend_deadlines(nanos, now);
+        self.assembly.extend_deadlines(nanos, now);
     }
 
     fn check_peer(&mut self, now: Time) -> Result<(), Error> {
         self.liveness.check(now)?;
-        self.assembly.check_pace(now)
+        self.assembly.check_rate(now)
     }
 
-    fn do_what_is_due(&mut self, events: &mut Vec<Event>) {
-        while let Some((id, token)) = self.asked.pop_expired(self.now) {
+    fn fire_timers(&mut self, events: &mut Vec<Event>) {
+        while let Some((id, token)) = self.outgoing.pop_expired(self.now) {
             self.statistics.expired += 1;
             self.put_cancel(id);
             events.push(Event::Expired { token });
         }
-        while let Some(id) = self.taken.pop_expired(self.now) {
+        while let Some(id) = self.incoming.pop_expired(self.now) {
             events.push(Event::Cancelled { id });
         }
         if self.liveness.is_ping_due(self.now) {
             self.ping();
         }
         self.report_overdue();
-        self.push_due(events);
+        self.push_pending_events(events);
     }
 
-    /// The time of a ping is also the time to give back memory that was not needed since the last.
+    /// Sends a keepalive PING, unless one is outstanding. This is also when memory that was not
+    /// needed since the last ping is released (W-53).
     fn ping(&mut self) {
         if let Some(value) = self.liveness.ping(self.now) {
             let header = Header::new(Kind::Ping, 0, 0, 0);
             self.assembly.shrink();
             if self.output.is_empty() {
                 self.output.shrink();
-                self.taken.shrink();
-                self.asked.shrink();
+                self.incoming.shrink();
+                self.outgoing.shrink();
             }
             self.output.put_control(header, &value.to_le_bytes());
             self.statistics.sent.pings += 1;
         }
     }
 
-    /// When to call [`handle_timeout`](Self::handle_timeout) next, unless there is input before.
-    /// Ask only after all output has been taken. [`Time::ZERO`] means that events wait already.
+    /// The time at which to call [`handle_timeout`](Self::handle_timeout) next. Call this only
+    /// after sending all output. [`Time::ZERO`] means that events are already pending.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Time> {
         if self.is_closed() {
             return None;
         }
-        if self.has_due() {
+        if self.has_pending_events() {
             Some(Time::ZERO)
         } else {
             let deadlines = [
@@ -98,8 +101,8 @@ impl Connection {
         let deadlines = [
             self.liveness.next_deadline(),
             self.assembly.next_deadline(),
-            self.asked.next_deadline(),
-            self.taken.next_deadline(),
+            self.outgoing.next_deadline(),
+            self.incoming.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }

@@ -1,14 +1,17 @@
-//! What all flows of a connection hold together.
+//! The connection budget: the limit on the bytes that all flows have in flight together.
 //!
 //! The receiver enforces only the totals (W-54). The sender divides them by two rules of its own:
 //!
-//! 1. **Fair share.** A flow leaves as much free as it holds: [`is_fair`].
-//! 2. **Reserve.** Messages that nobody may ever read stay out of the last part: [`Priority`].
+//! 1. **Fair share.** A flow must leave at least as much free as it holds, so that no single flow
+//! can exhaust the budget: [`is_fair`].
+//! 2. **Reserve.** The last part of the budget is kept for messages that are likely to be consumed,
+//! so that unread flows cannot block those that are read: [`Priority`].
 
 use super::{MESSAGE_OVERHEAD_BYTES, SMALL_FLOW_BYTES_MAX};
 use crate::limits::{Limits, REQUEST_WINDOW_COUNT_CEILING};
 
-/// Requests of all subjects without an answer, where one subject may have `window` of them.
+/// The maximum number of outstanding requests over all subjects, given the per-subject `window`
+/// (W-25).
 #[inline]
 #[must_use]
 pub const fn request_slots(window: u32) -> u32 {
@@ -20,47 +23,48 @@ pub const fn request_slots(window: u32) -> u32 {
     }
 }
 
-/// How `connection_bytes_max` is divided (W-54).
+/// The division of `connection_bytes_max` among requests, messages and replies (W-54).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shares {
-    /// `connection_bytes_max`.
+    /// The receiver's `connection_bytes_max`.
     pub bytes: u64,
-    /// `message_bytes_max`.
+    /// The receiver's `message_bytes_max`.
     pub message_bytes: u32,
 }
 
 impl Shares {
-    /// Requests that are not answered and messages that are not consumed.
+    /// The bytes available to outstanding requests and unconsumed messages together.
     #[inline]
     #[must_use]
     pub const fn all(self) -> u64 {
         self.bytes / 4 * 3
     }
 
-    /// The part of it that one-way and stream messages may take: the rest is for requests.
+    /// The bytes available to one-way and stream messages. This is less than [`all`](Self::all), so
+    /// that unread messages cannot block requests.
     #[inline]
     #[must_use]
     pub const fn messages(self) -> u64 {
         self.bytes / 2
     }
 
-    /// One-way messages of one subject, or messages of one stream.
+    /// The maximum byte window of one subject or stream.
     #[inline]
     #[must_use]
     pub const fn flow(self) -> u64 {
         self.bytes / 4
     }
 
-    /// Announced bytes of answers of which fragments are missing.
+    /// The limit on the total announced length of partially received replies.
     #[inline]
     #[must_use]
-    pub const fn answers(self) -> u64 {
+    pub const fn replies(self) -> u64 {
         self.bytes / 4
     }
 }
 
 impl Limits {
-    /// What the peer may make this side hold.
+    /// The division of this side's connection budget among requests, messages and replies.
     #[inline]
     #[must_use]
     pub const fn shares(&self) -> Shares {
@@ -71,28 +75,34 @@ impl Limits {
     }
 }
 
-/// What a message of `bytes` counts in what is held of all messages together.
+/// The amount that a message of `bytes` counts against the connection budget. A fixed overhead
+/// bounds the number of empty messages.
 #[inline]
 #[must_use]
 pub(crate) const fn cost(bytes: usize) -> u64 {
     bytes as u64 + MESSAGE_OVERHEAD_BYTES
 }
 
-/// Whether a flow that has `own` of all that is `held` may add `more`. The first message always fits.
+/// The fair-share rule: a flow that holds `own` may add `more` if it would then hold no more than
+/// is now free. `held` is the total of all flows, and `max` the budget. A message always fits into
+/// an empty budget.
 #[inline]
 #[must_use]
 pub(crate) const fn is_fair(own: u64, more: u64, held: u64, max: u64) -> bool {
     held == 0 || own + more <= max.saturating_sub(held)
 }
 
-/// How far a message may fill a budget.
+/// Determines how much of the connection budget a message may fill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
-    /// The only message of its subject, or one that a reader waits for: it may fill the budget.
+    /// The first message in flight on its subject, or one that a stream's reader is waiting for. It
+    /// may use the whole budget.
     Awaited,
-    /// Its flow has little in flight: it leaves space for the largest message, and a margin.
+    /// A message of a flow with little in flight. It must leave space for one message of the
+    /// maximum size, plus a sixteenth of the budget.
     Small,
-    /// It leaves that margin twice.
+    /// Any other message. It must leave space for one message of the maximum size, plus an eighth
+    /// of the budget.
     Bulk,
 }
 
@@ -108,10 +118,10 @@ impl Priority {
     }
 }
 
-/// What one more message asks of a budget.
+/// The part of the connection budget that one more message needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
-    /// What its flow holds already.
+    /// The budget that the message's flow already uses.
     pub(super) own: u64,
     pub(super) cost: u64,
     pub(super) priority: Priority,
@@ -144,65 +154,65 @@ impl Claim {
     }
 }
 
-/// What the receiver holds of the sender's messages, in bytes, as either end knows it.
+/// The used part of a receiver's connection budget, in bytes. Sender and receiver each keep a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Held {
-    /// Of requests that are not answered.
+    /// The cost of outstanding requests.
     pub(crate) requests: u64,
-    /// Of one-way and stream messages that are not consumed.
+    /// The cost of one-way and stream messages that are not credited yet.
     pub(crate) messages: u64,
-    /// Whether it has become less since somebody who waits for that last looked.
-    pub(crate) is_less: bool,
+    /// Whether budget or credit was freed since blocked senders were last checked.
+    pub(crate) was_freed: bool,
 }
 
 impl Held {
-    /// All of it.
+    /// The cost of requests and messages together.
     #[inline]
     #[must_use]
     pub(crate) const fn all(&self) -> u64 {
         self.requests + self.messages
     }
 
-    /// Requests were answered.
+    /// Frees the budget of requests that have got their reply.
     #[inline]
     pub(crate) fn release_requests(&mut self, cost: u64) {
         self.requests -= cost;
-        self.is_less = true;
+        self.was_freed = true;
     }
 
-    /// Messages were consumed or dropped.
+    /// Frees the budget of messages that were credited or dropped.
     #[inline]
     pub(crate) fn release_messages(&mut self, cost: u64) {
         self.messages -= cost;
-        self.is_less = true;
+        self.was_freed = true;
     }
 
-    /// Whether a sender may add a one-way or stream message.
+    /// Whether the sender's fair-share and reserve rules allow another one-way or stream message.
     #[inline]
     #[must_use]
     pub(crate) const fn allows_message(&self, claim: Claim, shares: Shares) -> bool {
         claim.fits(self.messages, shares.messages(), shares) && self.allows_request(claim, shares)
     }
 
-    /// Whether a sender may add a request.
+    /// Whether the sender's fair-share and reserve rules allow another request.
     #[inline]
     #[must_use]
     pub(crate) const fn allows_request(&self, claim: Claim, shares: Shares) -> bool {
         claim.fits(self.all(), shares.all(), shares)
     }
 
-    /// Whether a receiver takes another message.
+    /// Whether the receiver's hard limits allow a one-way or stream message that costs `more`.
     #[inline]
     #[must_use]
-    pub(crate) const fn takes(&self, more: u64, shares: Shares) -> bool {
+    pub(crate) const fn accepts(&self, more: u64, shares: Shares) -> bool {
         (self.messages == 0 || self.messages + more <= shares.messages())
-            && self.takes_request(more, shares)
+            && self.accepts_request(more, shares)
     }
 
-    /// Whether a receiver takes another request.
+    /// Whether the receiver's hard limit allows a request that costs `more`.
     #[inline]
     #[must_use]
-    pub(crate) const fn takes_request(&self, more: u64, shares: Shares) -> bool {
+    pub(crate) const fn accepts_request(&self, more: u64, shares: Shares) -> bool {
         self.all() == 0 || self.all() + more <= shares.all()
     }
 }
@@ -212,14 +222,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_number_of_unread_flows_takes_the_space_of_an_awaited_message() {
+    fn unread_flows_always_leave_budget_for_a_message_that_a_reader_awaits() {
         let shares = Limits::default().shares();
         for bytes in [0, 1_000, 60_000, 4 << 20] {
             let mut held = Held::default();
             for _ in 0..2_048 {
                 let mut own = 0;
                 while held.allows_message(Claim::new(own, bytes, false), shares) {
-                    assert!(held.takes(cost(bytes), shares));
+                    assert!(held.accepts(cost(bytes), shares));
                     own += cost(bytes);
                     held.messages += cost(bytes);
                 }

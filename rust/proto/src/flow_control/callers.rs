@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::{Held, Priority, Shares, cost, is_fair, request_slots};
 
-/// No caller has this name: the node asks for itself.
-pub(crate) const NOBODY: u64 = 0;
+/// The caller id of this node's own requests, which are not forwarded for any client.
+pub(crate) const NO_CALLER: u64 = 0;
 
-/// Requests and what they cost.
+/// A number of outstanding requests, and their cost in the connection budget.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Load {
     count: u64,
@@ -15,7 +15,8 @@ struct Load {
 }
 
 impl Load {
-    /// Whether who has this much of all that is `held` may add a request.
+    /// Applies the fair-share rule, by count and by bytes, to one more request of this load. `held`
+    /// is the total load and `max` its limit.
     fn is_fair(self, cost: u64, held: Self, max: Self) -> bool {
         is_fair(self.count, 1, held.count, max.count)
             && is_fair(self.cost, cost, held.cost, max.cost)
@@ -35,7 +36,7 @@ pub(crate) struct Bounds {
     window: u32,
     held: Load,
     max: Load,
-    /// What all callers may have on one subject.
+    /// The maximum load of all callers together on one subject.
     subject_max: Load,
 }
 
@@ -60,7 +61,8 @@ impl Bounds {
 /// Forwarded requests without a reply, including cancelled ones.
 #[derive(Debug, Default)]
 pub(crate) struct Callers {
-    /// By caller and subject. `NOBODY` has those of all callers, `None` those of all subjects.
+    /// The load by caller and subject. `NO_CALLER` keys the sum over all callers, and `None` the
+    /// sum over all subjects.
     loads: BTreeMap<(u64, Option<u16>), Load>,
 }
 
@@ -70,12 +72,13 @@ impl Callers {
         load.copied().unwrap_or_default()
     }
 
-    /// Whether a request may be passed on. It leaves room for other callers of its subject, for other
-    /// callers and other subjects of this one, and, unless it is the caller's first there, for all other
-    /// subjects.
+    /// Whether a request may be forwarded for `caller`. Besides the per-subject window, it must
+    /// leave a fair share to the subject's other callers, and to other callers and this caller's
+    /// other subjects. Unless it is the caller's first on the subject, the subject as a whole must
+    /// also leave a fair share to other subjects.
     pub(crate) fn fits(&self, caller: u64, subject: u16, bytes: usize, bounds: &Bounds) -> bool {
         let (cost, subject) = (cost(bytes), Some(subject));
-        let (own, same) = (self.load(caller, subject), self.load(NOBODY, subject));
+        let (own, same) = (self.load(caller, subject), self.load(NO_CALLER, subject));
         let all = self.load(caller, None).plus(own);
         own.count < bounds.window.into()
             && own.is_fair(cost, same, bounds.subject_max)
@@ -83,18 +86,19 @@ impl Callers {
             && (own.count == 0 || same.is_fair(cost, bounds.held, bounds.max))
     }
 
-    /// Whether a caller has so much that it may ask on no subject.
-    pub(crate) fn is_held_back(&self, caller: u64, bounds: &Bounds) -> bool {
+    /// Whether a caller has used its fair share of the connection, so that it is blocked on every
+    /// subject.
+    pub(crate) fn has_used_share(&self, caller: u64, bounds: &Bounds) -> bool {
         let all = self.load(caller, None);
-        caller != NOBODY && !all.is_fair(cost(0), bounds.held, bounds.max)
+        caller != NO_CALLER && !all.is_fair(cost(0), bounds.held, bounds.max)
     }
 
-    /// Whether nothing is passed on under this number of a subject.
+    /// Whether this subject has no outstanding forwarded requests.
     pub(crate) fn is_idle(&self, subject: u16) -> bool {
-        self.load(NOBODY, Some(subject)).count == 0
+        self.load(NO_CALLER, Some(subject)).count == 0
     }
 
-    /// A request is passed on.
+    /// Counts a forwarded request.
     pub(crate) fn add(&mut self, caller: u64, subject: u16, cost: u64) {
         for key in keys(caller, subject) {
             let load = self.loads.entry(key).or_default();
@@ -102,7 +106,7 @@ impl Callers {
         }
     }
 
-    /// A request that was passed on has its answer.
+    /// Stops counting a forwarded request, because its reply has arrived.
     pub(crate) fn remove(&mut self, caller: u64, subject: u16, cost: u64) {
         for key in keys(caller, subject) {
             let Some(load) = self.loads.get_mut(&key) else {
@@ -116,8 +120,9 @@ impl Callers {
     }
 }
 
-/// Where a request counts.
+/// The entries of `loads` that count a request: the caller's total, the caller's load on the
+/// subject, and the subject's total.
 const fn keys(caller: u64, subject: u16) -> [(u64, Option<u16>); 3] {
     let subject = Some(subject);
-    [(caller, None), (caller, subject), (NOBODY, subject)]
+    [(caller, None), (caller, subject), (NO_CALLER, subject)]
 }

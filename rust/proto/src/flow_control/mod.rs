@@ -1,12 +1,33 @@
 //! Flow control: all of its arithmetic and thresholds. docs/reference/limits.md is the user's view.
 //!
-//! A *flow* is a subject, or one direction of a stream.
+//! ZT/1 multiplexes many subjects and streams over one socket. If a receiver stopped reading the
+//! socket whenever one consumer was slow, it would stall all the others. So it always reads, and
+//! bounds its memory with credit instead: it advertises limits in HELLO, the sender stays within
+//! them, and a sender that exceeds them is disconnected.
 //!
-//! - `window`: the credit of one flow, which both ends compute alike (W-30 to W-32).
-//! - `budget`: what all flows of a connection hold together (W-54), and how a sender divides that.
-//! - `callers`: how a gateway divides it among the callers whose requests it forwards.
-//! - `waiters`: which of the blocked flows go next.
-//! - `reader`: what the application has taken, and when that becomes credit or an acknowledgement.
+//! A *flow* is a subject's one-way messages, or one direction of a stream. Each flow has a *window*
+//! that limits its unconsumed messages by count and by bytes. The byte window starts at 256 KiB and
+//! doubles whenever the reader has consumed a whole window, so a flow that is never read ties up
+//! little memory. Both ends compute this growth from the same CREDIT frames, so it needs no
+//! negotiation. Requests need no CREDIT: each occupies a slot in the request window until its reply
+//! arrives.
+//!
+//! Windows alone would let thousands of flows add up to too much, so all flows and requests also
+//! share the connection *budget*, `connection_bytes_max`. The receiver checks only the total. The
+//! sender divides it, so that no flow can take everything and unread flows cannot block those that
+//! are read.
+//!
+//! A message that does not fit is refused, and its flow waits for an event. As the application
+//! consumes messages, the receiver sends CREDIT with the cumulative totals. To save frames, it does
+//! so only after about half a window. That could deadlock a sender which is blocked with less in
+//! flight, by the shared budget or by a large next message. Such a sender sends BLOCKED, and the
+//! receiver then reports whatever has been consumed.
+//!
+//! - `window`: the credit of one flow, at both ends (W-30 to W-32).
+//! - `budget`: the connection budget (W-54), and the sender's rules for dividing it.
+//! - `callers`: the division of the budget among the clients of a gateway.
+//! - `waiters`: the order in which blocked flows resume.
+//! - `reader`: when the application's reads become credit or acknowledgements.
 
 mod budget;
 mod callers;
@@ -16,52 +37,54 @@ mod window;
 
 pub(crate) use budget::{Claim, Held, Priority, cost, is_fair};
 pub use budget::{Shares, request_slots};
-pub(crate) use callers::{Bounds, Callers, NOBODY};
+pub(crate) use callers::{Bounds, Callers, NO_CALLER};
 pub use reader::{Credit, HandlerQueue, Progress, StreamLedger, SubscriptionLedger};
 pub(crate) use waiters::{Flow, Need, Waiters};
 pub use window::Window;
 pub(crate) use window::{Receiver, Sender, Total};
 
-/// Bytes with which the window of a flow begins (W-30).
+/// The initial byte window of a flow (W-30).
 const WINDOW_BYTES_INITIAL: u64 = 256 * 1024;
-/// What a message counts in the budget beyond its payload and metadata (W-54).
+/// The bytes that each message counts in the connection budget beyond its payload and metadata
+/// (W-54).
 const MESSAGE_OVERHEAD_BYTES: u64 = 256;
 /// A flow with no more than this in flight has priority over bulk transfers.
 const SMALL_FLOW_BYTES_MAX: u64 = 8 * 1024;
-/// A peer without the capability `BYTE_CREDIT` counts a credit as a flood if it frees no more than this
-/// and acknowledges nothing (W-31).
+/// A peer without the capability `BYTE_CREDIT` counts a CREDIT as flooding if it frees no more than
+/// this many bytes and does not advance the message count (W-31).
 const LEGACY_CREDIT_BYTES: u64 = 4 * 1024;
-/// How long an acknowledgement may wait for further ones (W-38).
+/// The longest time for which a stream acknowledgement is delayed, in order to batch it with later
+/// ones (W-38).
 pub(crate) const ACKNOWLEDGEMENT_DELAY_MS: u64 = 25;
-/// A wait of this length is logged and counted.
+/// A sender that is blocked for at least this long is logged and counted.
 pub const LONG_WAIT_MS: u64 = 2_000;
 
-/// The limit that something waits for.
+/// The limit that blocks a sender or a stream handler.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
     /// The byte window of the flow, or the budget of the connection.
     ConnectionBytes,
-    /// Unanswered requests.
+    /// The number of outstanding requests.
     RequestCount,
-    /// Unread messages of a subject.
+    /// The number of unread one-way messages on a subject.
     SubjectCount,
-    /// Unacknowledged messages of a stream.
+    /// The number of unacknowledged messages on a stream.
     StreamCount,
-    /// Subjects with unread messages.
+    /// The number of subjects with unread messages.
     Subjects,
-    /// What running stream handlers have taken and not acknowledged.
+    /// The bytes that running stream handlers have taken and not acknowledged.
     HandlerBytes,
-    /// Concurrent calls at a gRPC server.
+    /// The number of concurrent calls at a gRPC server.
     Calls,
-    /// Output that the peer has not read.
+    /// The size of the send buffer, which fills when the peer does not read.
     SendBuffer,
-    /// There is no connection on which something new may begin.
+    /// There is no connection on which a new call or message may start.
     #[default]
     Connection,
 }
 
 impl Limit {
-    /// Its label in statistics: the name of the setting, where there is one.
+    /// The limit's label in statistics: the name of its setting, if it has one.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -95,10 +118,10 @@ impl std::fmt::Display for Limit {
     }
 }
 
-/// Why a message was refused.
+/// The reason for which flow control refused a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Blocked {
-    /// What it waits for.
+    /// The limit that was reached.
     pub limit: Limit,
     /// The subject number in the `Event::Room` that will follow, if that is known.
     pub subject: Option<u16>,

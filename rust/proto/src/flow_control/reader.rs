@@ -1,37 +1,43 @@
-//! What the application has taken, and when that becomes credit or an acknowledgement.
+//! The application's side of flow control: decides when its reads become credit or
+//! acknowledgements.
+//!
+//! A stream's reader first *takes* a message, which frees its bytes in the window. It later
+//! *finishes* the message, which acknowledges it to the sender (W-38).
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Messages that a subscriber takes one by one before they become one credit.
+/// When a subscriber takes messages one at a time, their credit is batched up to this count.
 const CREDIT_COUNT_MAX: u32 = 64;
 
-/// What the reader of a stream has done in one step.
+/// The progress of a stream's reader since it was last reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Messages that it took.
+    /// The number of messages that the reader took from the buffer.
     pub taken: u32,
-    /// Their bytes, which are credited.
+    /// The size of the taken messages, which is returned as byte credit.
     pub taken_bytes: u64,
-    /// Messages that it finished, which are acknowledged.
+    /// The number of messages that the reader finished, which are acknowledged to the sender.
     pub finished: u32,
-    /// Their bytes.
+    /// The size of the finished messages.
     pub finished_bytes: u64,
 }
 
-/// The messages that the reader of a stream has taken. Discarding one has no method: it never
-/// acknowledges.
+/// Tracks which messages a stream's reader has taken and finished. There is deliberately no method
+/// for discarding a message, because a discarded message is never acknowledged.
 #[derive(Debug, Default)]
 pub struct StreamLedger {
     /// Sizes of the messages that are taken and not finished.
     unfinished: VecDeque<u32>,
     finished: u64,
-    /// The number of the last message that only an explicit acknowledgement finishes.
+    /// The sequence number of the last message taken with `hold`, which only an explicit
+    /// acknowledgement finishes.
     held: u64,
     progress: Progress,
 }
 
 impl StreamLedger {
-    /// The reader takes the next message.
+    /// Records that the reader took a message of `bytes`. With `hold`, only `acknowledge` finishes
+    /// it.
     #[inline]
     pub fn take(&mut self, bytes: usize, hold: bool) {
         self.unfinished.push_back(bytes as u32);
@@ -42,7 +48,7 @@ impl StreamLedger {
         }
     }
 
-    /// Messages taken since the start.
+    /// The total number of messages taken.
     #[must_use]
     pub fn taken(&self) -> u64 {
         self.finished + self.unfinished.len() as u64
@@ -54,7 +60,8 @@ impl StreamLedger {
         self.held > self.finished
     }
 
-    /// The reader is done with what it took. The count is cumulative, so it cannot pass a held message.
+    /// Finishes all taken messages, unless one is held: acknowledgements are cumulative, so they
+    /// cannot skip it.
     #[inline]
     pub fn finish(&mut self) {
         if !self.is_holding() {
@@ -62,7 +69,7 @@ impl StreamLedger {
         }
     }
 
-    /// Finishes the messages up to number `count`, as far as they were taken.
+    /// Finishes the first `count` messages of the stream, or as many of them as were taken.
     #[inline]
     pub fn acknowledge(&mut self, count: u64) {
         while self.finished < count
@@ -74,7 +81,7 @@ impl StreamLedger {
         }
     }
 
-    /// What has happened since the last call, if anything.
+    /// Returns the reader's progress since the last call, if any.
     #[inline]
     pub fn progress(&mut self) -> Option<Progress> {
         let progress = std::mem::take(&mut self.progress);
@@ -82,13 +89,14 @@ impl StreamLedger {
     }
 }
 
-/// The stream handlers of one connection. New ones wait while running ones hold too much.
+/// Limits the memory held by the stream handlers of one connection. Handlers of new streams wait
+/// while running ones hold too many unfinished bytes.
 #[derive(Debug)]
 pub struct HandlerQueue<T> {
     /// Bytes that running handlers have taken and not finished, by stream and in total.
     running: BTreeMap<u64, u64>,
     bytes: u64,
-    /// By the ids of their streams, which ascend.
+    /// The handlers that have not started, by stream id, which is their order of arrival.
     waiting: BTreeMap<u64, T>,
 }
 
@@ -108,7 +116,8 @@ impl<T> HandlerQueue<T> {
         self.waiting.insert(id, handler);
     }
 
-    /// The next handler that may start.
+    /// Removes the oldest queued handler and counts it as running, unless running handlers hold
+    /// more than `bytes_max`.
     pub fn pop(&mut self, bytes_max: u64) -> Option<T> {
         let first = self
             .waiting
@@ -124,7 +133,8 @@ impl<T> HandlerQueue<T> {
         !self.waiting.is_empty()
     }
 
-    /// Counts what the reader of a stream has done, if it is a handler.
+    /// Updates the bytes held by the handler of stream `id`. Does nothing if the stream has no
+    /// running handler.
     #[inline]
     pub fn record(&mut self, id: u64, progress: Progress) {
         if let Some(own) = self.running.get_mut(&id) {
@@ -133,37 +143,38 @@ impl<T> HandlerQueue<T> {
         }
     }
 
-    /// A stream has ended. Returns its handler if that has not started.
+    /// Releases the bytes of a stream that has ended. Returns its handler if that has not started.
     pub fn remove(&mut self, id: u64) -> Option<T> {
         self.bytes -= self.running.remove(&id).unwrap_or_default();
         self.waiting.remove(&id)
     }
 }
 
-/// Consecutive one-way messages of one sender.
+/// The flow-control credit for consecutive one-way messages from one sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Credit<S> {
-    /// Who gets the credit.
+    /// The sender to which the credit is returned.
     pub sender: S,
-    /// Messages.
+    /// The number of messages.
     pub count: u32,
-    /// Their bytes, metadata included.
+    /// Their total size in bytes, including metadata.
     pub bytes: u64,
 }
 
-/// The credit of a subscription. It keeps whatever arrives, and withholds credit while it is full.
+/// Tracks the credit of a subscription's buffer, which several senders may fill. The buffer accepts
+/// every message, and applies back-pressure by withholding credit while it is full.
 #[derive(Debug)]
 pub struct SubscriptionLedger<S> {
     bytes_max: u64,
     bytes: u64,
     buffered: VecDeque<Credit<S>>,
-    /// Messages and bytes that were taken of the first entry of `buffered`.
+    /// The number and bytes of the messages already taken from the first entry of `buffered`.
     partial: (u32, u64),
     taken: VecDeque<Credit<S>>,
 }
 
 impl<S: Copy> SubscriptionLedger<S> {
-    /// An empty one that is full at `bytes_max`.
+    /// Creates the ledger of an empty buffer that is full at `bytes_max`.
     #[must_use]
     pub fn new(bytes_max: u64) -> Self {
         Self {
@@ -175,19 +186,20 @@ impl<S: Copy> SubscriptionLedger<S> {
         }
     }
 
-    /// Bytes that wait to be taken.
+    /// The bytes in the buffer that the subscriber has not taken.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Messages have arrived.
+    /// Records a batch of messages that were added to the buffer.
     pub fn push(&mut self, credit: Credit<S>) {
         self.bytes += credit.bytes;
         self.buffered.push_back(credit);
     }
 
-    /// The subscriber takes the first message. Returns the credit that is due.
+    /// Records that the subscriber took the oldest message, of size `bytes`. Returns the credit to
+    /// send now.
     #[inline]
     pub fn take(&mut self, bytes: u64) -> Vec<Credit<S>> {
         self.bytes -= bytes;
@@ -210,15 +222,15 @@ impl<S: Copy> SubscriptionLedger<S> {
         self.due()
     }
 
-    /// The subscriber takes all messages. Returns the credit that is due.
+    /// Records that the subscriber took all buffered messages. Returns the credit to send now.
     pub fn take_all(&mut self) -> Vec<Credit<S>> {
         (self.bytes, self.partial) = (0, (0, 0));
         self.taken.append(&mut self.buffered);
         self.due()
     }
 
-    /// As much as refills the buffer, oldest first. An empty buffer withholds nothing, because no later
-    /// read would release it.
+    /// Releases withheld credit, oldest first, until the senders could refill the buffer with it.
+    /// An empty buffer withholds nothing, because no later read would release it.
     fn due(&mut self) -> Vec<Credit<S>> {
         let (mut due, mut expected) = (Vec::new(), self.bytes);
         while (expected < self.bytes_max || self.buffered.is_empty())
@@ -236,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_count_does_not_pass_a_held_message() {
+    fn a_held_message_blocks_the_acknowledgement_of_later_ones() {
         let mut ledger = StreamLedger::default();
         ledger.take(5, true);
         ledger.take(7, false);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Claim, Held, Priority, SMALL_FLOW_BYTES_MAX, Shares};
 use crate::event::Event;
 
-/// What a message belongs to.
+/// The subject or stream for which a message needs credit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Flow {
     Subject(u16),
@@ -15,7 +15,7 @@ pub(crate) enum Flow {
 }
 
 impl Flow {
-    /// The event that lets it try again.
+    /// The event that notifies this flow's sender that it may retry.
     pub(crate) fn event(self) -> Event {
         match self {
             Self::Subject(subject) | Self::Opening(subject) => Event::Room { subject },
@@ -24,16 +24,19 @@ impl Flow {
     }
 }
 
-/// What the next message of a flow needs.
+/// The resource that a flow's next message needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// Credit for its own window. If it `must_ask`, the receiver sends none without BLOCKED.
-    Window { must_ask: bool },
-    /// A part of what all flows share. A subject with nothing in flight also `takes_number` (W-14).
+    /// Credit in the flow's own window. With `must_send_blocked`, the receiver may not send that
+    /// credit unless it gets BLOCKED.
+    Window { must_send_blocked: bool },
+    /// Space in the connection budget. `takes_number` is set for a subject with nothing in flight,
+    /// which also counts against the limit on subjects with unread messages (W-14).
     Budget { claim: Claim, takes_number: bool },
 }
 
-/// Flows with similar needs share a queue, so that one that cannot go blocks none that needs much less.
+/// The key of a wait queue. Only flows with similar needs share a queue, so that a large message at
+/// its head does not block much smaller ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Class {
     priority: Priority,
@@ -53,9 +56,10 @@ impl Class {
 
 #[derive(Clone, Copy, Debug)]
 struct Waiter {
-    /// Its place in the order of arrival.
+    /// The flow's place in the order of arrival; lower tickets are woken first.
     ticket: u64,
-    /// Messages that the flow had sent when it began to wait, if it counts them.
+    /// The number of messages that the flow had sent when it blocked, if it counts them. This shows
+    /// whether it has sent anything since it was woken.
     sent: Option<u64>,
     bytes: usize,
     need: Need,
@@ -65,17 +69,18 @@ struct Waiter {
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     flows: BTreeMap<Flow, Waiter>,
-    /// Those that need a part of the budget, by ticket. No queue is empty.
+    /// The flows that wait for the connection budget, by class and then by ticket. No queue is
+    /// empty.
     queues: BTreeMap<Class, BTreeMap<u64, (Flow, Claim)>>,
-    /// Those that must ask for their own credit.
-    asking: BTreeSet<Flow>,
+    /// The flows that wait for their own window, and will get no credit without BLOCKED.
+    needing_blocked: BTreeSet<Flow>,
     /// Flows that were woken. One that is refused again before it has sent anything keeps its place.
     woken: BTreeMap<Flow, Waiter>,
     tickets: u64,
 }
 
 impl Waiters {
-    /// The size of the message that a flow waits with.
+    /// The size of the refused message, if `flow` is blocked.
     pub(crate) fn bytes(&self, flow: Flow) -> Option<usize> {
         self.flows.get(&flow).map(|waiter| waiter.bytes)
     }
@@ -84,13 +89,13 @@ impl Waiters {
         self.flows.keys().copied().collect()
     }
 
-    /// Whether a change of the budget or of the output concerns any flow.
+    /// Whether any flow needs to be checked again when the budget or the send buffer changes.
     #[inline]
     pub(crate) fn is_interested(&self) -> bool {
-        !self.queues.is_empty() || !self.asking.is_empty()
+        !self.queues.is_empty() || !self.needing_blocked.is_empty()
     }
 
-    /// Adds a flow, or updates one, which keeps its place.
+    /// Registers a blocked flow. A flow that is already registered keeps its place in the order.
     pub(crate) fn insert(&mut self, flow: Flow, sent: Option<u64>, bytes: usize, need: Need) {
         self.tickets += 1;
         let unserved = self
@@ -111,7 +116,7 @@ impl Waiters {
             },
         );
         match need {
-            Need::Window { must_ask } => self.asking.extend(must_ask.then_some(flow)),
+            Need::Window { must_send_blocked } => self.needing_blocked.extend(must_send_blocked.then_some(flow)),
             Need::Budget {
                 claim,
                 takes_number,
@@ -122,7 +127,7 @@ impl Waiters {
         }
     }
 
-    /// Forgets a flow, and returns whether it was waiting.
+    /// Removes a flow, and returns whether it was waiting.
     pub(crate) fn remove(&mut self, flow: Flow) -> bool {
         self.woken.remove(&flow);
         self.dequeue(flow).is_some()
@@ -130,7 +135,7 @@ impl Waiters {
 
     fn dequeue(&mut self, flow: Flow) -> Option<Waiter> {
         let waiter = self.flows.remove(&flow)?;
-        self.asking.remove(&flow);
+        self.needing_blocked.remove(&flow);
         if let Need::Budget {
             claim,
             takes_number,
@@ -146,7 +151,8 @@ impl Waiters {
         Some(waiter)
     }
 
-    /// The first flow of each queue with its ticket and cost, or `None` where it does not fit.
+    /// Yields the ticket, flow and cost of the head of each queue, or `None` for a head that does
+    /// not fit.
     fn heads(
         &self,
         held: Held,
@@ -160,16 +166,17 @@ impl Waiters {
         })
     }
 
-    /// Whether a flow lacks credit that the receiver might not send by itself.
-    pub(crate) fn must_ask(&self, held: Held, shares: Shares, has_number: bool) -> bool {
-        !self.asking.is_empty()
+    /// Whether BLOCKED is needed, because a flow lacks credit that the receiver might not send
+    /// unprompted.
+    pub(crate) fn must_send_blocked(&self, held: Held, shares: Shares, has_number: bool) -> bool {
+        !self.needing_blocked.is_empty()
             || self
                 .heads(held, shares, has_number)
                 .any(|head| head.is_none())
     }
 
-    /// Wakes flows, oldest first, until their messages would fill the budget or `space` in the output.
-    /// Returns whether there is credit for others if these send nothing after all.
+    /// Wakes flows, oldest first, until their messages would fill the budget or the `space` left in
+    /// the send buffer. Returns whether more flows would fit if the woken ones send nothing.
     pub(crate) fn wake(
         &mut self,
         held: Held,
@@ -187,7 +194,7 @@ impl Waiters {
             }
             events.push(flow.event());
             promised.messages += cost;
-            // A small message is seldom the only one.
+            // A flow with a small message usually sends several, so assume a minimum size for each.
             space = space.saturating_sub(cost.max(SMALL_FLOW_BYTES_MAX));
         }
         self.heads(held, shares, has_number)
@@ -202,7 +209,8 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Which streams are woken while 12.5 of 16 MiB are held, and whether others would fit.
+    /// Blocks the given streams and wakes them while 12.5 of 16 MiB are in use. Returns the events,
+    /// and whether more streams would fit.
     fn woken(streams: &[(u64, usize)], space: u64) -> (Vec<Event>, bool) {
         let (mut waiters, mut events) = (Waiters::default(), Vec::new());
         for &(id, bytes) in streams {
@@ -225,22 +233,22 @@ mod tests {
         (events, has_more)
     }
 
-    fn rooms(ids: &[u64]) -> Vec<Event> {
+    fn credit_events(ids: &[u64]) -> Vec<Event> {
         ids.iter().map(|&id| Event::StreamRoom { id }).collect()
     }
 
     #[test]
-    fn as_many_as_fit_are_woken_in_the_order_of_arrival() {
+    fn blocked_streams_are_woken_in_arrival_order_while_they_fit() {
         let streams = [(9, MIB), (3, 2 * MIB), (5, MIB), (9, MIB)];
-        assert_eq!(woken(&streams, u64::MAX), (rooms(&[9, 3]), true));
-        assert_eq!(woken(&streams, 1), (rooms(&[9]), true));
+        assert_eq!(woken(&streams, u64::MAX), (credit_events(&[9, 3]), true));
+        assert_eq!(woken(&streams, 1), (credit_events(&[9]), true));
     }
 
     #[test]
-    fn a_message_that_does_not_fit_blocks_no_smaller_one() {
+    fn a_message_too_large_for_the_budget_does_not_block_a_smaller_one() {
         assert_eq!(
             woken(&[(1, 4 * MIB), (2, MIB)], u64::MAX),
-            (rooms(&[2]), false)
+            (credit_events(&[2]), false)
         );
     }
 }

@@ -1,7 +1,7 @@
-//! The window of one flow, by count and by bytes, at both ends.
+//! The flow-control window of one subject or stream, by count and by bytes, at both ends.
 //!
-//! Both numbers of a credit count from the start, so that a credit can be repeated or merged and
-//! means the same.
+//! Both numbers in a CREDIT frame are cumulative, so that credits can be repeated or merged without
+//! changing their meaning.
 
 use super::{
     Claim, Held, LEGACY_CREDIT_BYTES, MESSAGE_OVERHEAD_BYTES, Need, Shares, WINDOW_BYTES_INITIAL,
@@ -9,19 +9,20 @@ use super::{
 };
 use crate::limits::Limits;
 
-/// How much of one flow may be in flight.
+/// The maximum that one flow may have in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// Messages.
+    /// The maximum number of messages.
     pub count: u32,
-    /// Their bytes, metadata included.
+    /// Their maximum total size in bytes, including metadata.
     pub bytes: u64,
     /// Whether the receiver has the capability `BYTE_CREDIT`.
     pub has_byte_credit: bool,
 }
 
 impl Limits {
-    /// The window for requests of all subjects, where the protocol tells the peer none.
+    /// The local limit on incoming requests over all subjects, for Zeebe's protocol, which
+    /// advertises no window.
     #[inline]
     #[must_use]
     pub const fn request_window(&self) -> Window {
@@ -32,7 +33,7 @@ impl Limits {
         }
     }
 
-    /// The greatest window of each subject.
+    /// The maximum flow-control window of each subject that the peer sends on.
     #[inline]
     #[must_use]
     pub const fn subject_window(&self) -> Window {
@@ -43,7 +44,7 @@ impl Limits {
         }
     }
 
-    /// The greatest window of each stream.
+    /// The maximum flow-control window of each stream that the peer sends on.
     #[inline]
     #[must_use]
     pub const fn stream_window(&self) -> Window {
@@ -55,12 +56,12 @@ impl Limits {
     }
 }
 
-/// Messages and bytes since the start.
+/// A cumulative count of a flow's messages and bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Total {
-    /// Messages.
+    /// The number of messages.
     pub(crate) count: u64,
-    /// Their bytes, metadata included.
+    /// Their total size in bytes, including metadata.
     pub(crate) bytes: u64,
 }
 
@@ -77,15 +78,16 @@ impl Total {
     }
 }
 
-/// The bytes of a window, which both ends know: it doubles whenever its reader has consumed all of it.
+/// The current size of a flow's byte window. It doubles whenever the reader has consumed a whole
+/// window; both ends compute that from the same CREDIT frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Growing {
+struct ByteWindow {
     bytes: u64,
-    /// What had been consumed when it last grew.
+    /// The cumulative bytes consumed when the window last grew.
     since: u64,
 }
 
-impl Default for Growing {
+impl Default for ByteWindow {
     fn default() -> Self {
         Self {
             bytes: WINDOW_BYTES_INITIAL,
@@ -94,8 +96,9 @@ impl Default for Growing {
     }
 }
 
-impl Growing {
-    /// Whether another message fits beside those between `past` and `last`. A lone one always does.
+impl ByteWindow {
+    /// Whether a message of `bytes` fits, given the totals `last` (sent) and `past` (credited). If
+    /// nothing else is in flight, a message may exceed the byte window, or it could never be sent.
     #[inline]
     fn fits(&self, last: &Total, past: &Total, bytes: usize, max: Window) -> bool {
         let count = last.count - past.count;
@@ -111,8 +114,10 @@ impl Growing {
         }
     }
 
-    /// Whether what lies between two totals is so much that the receiver tells when it is consumed.
-    fn is_much(&self, last: &Total, past: &Total, max: Window) -> bool {
+    /// Whether the difference between two totals reaches the threshold at which a receiver sends
+    /// CREDIT unprompted: half the window, or a quarter of the maximum window in budget cost
+    /// (W-32).
+    fn reaches_credit_threshold(&self, last: &Total, past: &Total, max: Window) -> bool {
         last.count - past.count >= u64::from(max.count / 2)
             || last.bytes - past.bytes >= self.bytes / 2
             || last.cost() - past.cost() >= max.bytes / 4
@@ -124,11 +129,13 @@ impl Growing {
 pub(crate) struct Sender {
     sent: Total,
     consumed: Total,
-    window: Growing,
+    window: ByteWindow,
 }
 
 impl Sender {
-    /// What a message of `bytes` needs. It `is_awaited` if the receiver is expected to take it.
+    /// The resource that a message of `bytes` needs next: credit in this window, or else space in
+    /// the connection budget. `is_awaited` is whether the receiver is expected to consume it
+    /// promptly.
     #[inline]
     #[must_use]
     pub(crate) fn need(
@@ -140,7 +147,7 @@ impl Sender {
     ) -> Need {
         if !self.window.fits(&self.sent, &self.consumed, bytes, max) {
             return Need::Window {
-                must_ask: self.must_ask(max),
+                must_send_blocked: self.must_send_blocked(max),
             };
         }
         let claim = Claim::new(self.held(), bytes, is_awaited);
@@ -156,47 +163,48 @@ impl Sender {
         self.sent.bytes == self.consumed.bytes
     }
 
-    /// Counts a message as sent; it must fit.
+    /// Charges a sent message to the window and the budget. The caller has checked that it fits.
     #[inline]
     pub(crate) fn spend(&mut self, bytes: usize, held: &mut Held) {
         self.sent.add(1, bytes as u64);
         held.messages += cost(bytes);
     }
 
-    /// What the peer holds, as far as its credit tells.
+    /// The budget cost of the messages that the peer has not credited yet.
     #[inline]
     #[must_use]
     pub(crate) fn held(&self) -> u64 {
         self.sent.cost() - self.consumed.cost()
     }
 
-    /// Whether the peer may have consumed so little that it will not say so by itself.
+    /// Whether a blocked sender needs BLOCKED, because consuming everything in flight would not
+    /// make the receiver send CREDIT unprompted.
     #[must_use]
-    pub(crate) fn must_ask(&self, max: Window) -> bool {
-        self.is_taken() || !self.window.is_much(&self.sent, &self.consumed, max)
+    pub(crate) fn must_send_blocked(&self, max: Window) -> bool {
+        self.is_taken() || !self.window.reaches_credit_threshold(&self.sent, &self.consumed, max)
     }
 
-    /// Messages since the start.
+    /// The total number of messages sent.
     #[must_use]
     pub(crate) fn count(&self) -> u64 {
         self.sent.count
     }
 
-    /// Messages that the peer has not consumed.
+    /// The number of messages that the peer has not credited yet.
     #[must_use]
     pub(crate) fn unconsumed(&self) -> u64 {
         self.sent.count - self.consumed.count
     }
 
-    /// Whether the peer has consumed all that was sent.
+    /// Whether the peer has credited everything that was sent.
     #[inline]
     #[must_use]
     pub(crate) fn is_settled(&self) -> bool {
         self.sent == self.consumed
     }
 
-    /// Takes a credit. Returns how many messages it is for, or `None` for a credit that goes back
-    /// or exceeds what was sent.
+    /// Applies a CREDIT frame, and returns the number of newly credited messages. Returns `None` if
+    /// the totals decrease or exceed what was sent.
     pub(crate) fn advance(&mut self, credit: Total, max: Window, held: &mut Held) -> Option<u64> {
         let (old, sent) = (self.consumed, self.sent);
         let in_order = old.count <= credit.count && old.bytes <= credit.bytes;
@@ -216,16 +224,17 @@ pub(crate) struct Receiver {
     received: Total,
     released: Total,
     reported: Total,
-    /// Whether the flow is among those to report after BLOCKED.
+    /// Whether the flow is in the connection's set of flows to report after BLOCKED.
     pub(crate) is_listed: bool,
-    window: Growing,
+    window: ByteWindow,
 }
 
 impl Receiver {
-    /// Takes a message; `false` when it does not fit into what the peer was told.
+    /// Charges a received message to the window and the budget. Returns `false` if it exceeds the
+    /// credit that the peer was given.
     #[inline]
     #[must_use]
-    pub(crate) fn take(
+    pub(crate) fn charge(
         &mut self,
         bytes: usize,
         max: Window,
@@ -233,7 +242,7 @@ impl Receiver {
         shares: Shares,
     ) -> bool {
         let fits = self.window.fits(&self.received, &self.reported, bytes, max)
-            && held.takes(cost(bytes), shares);
+            && held.accepts(cost(bytes), shares);
         if fits {
             self.received.add(1, bytes as u64);
             held.messages += cost(bytes);
@@ -241,13 +250,14 @@ impl Receiver {
         fits
     }
 
-    /// What the peer takes for held.
+    /// The budget cost of the received messages for which no CREDIT was sent yet.
     #[must_use]
     pub(crate) fn held(&self) -> u64 {
         self.received.cost() - self.reported.cost()
     }
 
-    /// Counts messages as consumed by the application, at most what was received.
+    /// Records that the application has consumed messages. The totals are capped at what was
+    /// received.
     pub(crate) fn release(&mut self, count: u64, bytes: u64) {
         let count = count.min(self.received.count - self.released.count);
         let bytes = bytes.min(self.received.bytes - self.released.bytes);
@@ -257,61 +267,66 @@ impl Receiver {
         }
     }
 
-    /// The last credit that was sent.
+    /// The totals in the last CREDIT that was sent.
     #[must_use]
     pub(crate) fn reported(&self) -> Total {
         self.reported
     }
 
-    /// Whether all that was received has been consumed.
+    /// Whether the application has consumed everything received.
     #[must_use]
     pub(crate) fn is_idle(&self) -> bool {
         self.released == self.received
     }
 
-    /// Whether the peer knows of all that was received that it is consumed.
+    /// Whether CREDIT was sent for everything received.
     #[must_use]
     pub(crate) fn is_settled(&self) -> bool {
         self.reported == self.received
     }
 
-    /// Whether the peer should be told without being asked: about half the window is unreported.
+    /// Whether CREDIT should be sent unprompted, because about half the window is consumed and
+    /// unreported.
     #[must_use]
     pub(crate) fn is_due(&self, max: Window) -> bool {
-        self.window.is_much(&self.released, &self.reported, max)
+        self.window.reaches_credit_threshold(&self.released, &self.reported, max)
     }
 
-    /// Whether the application has taken all bytes.
+    /// Whether the application has taken all received bytes, even if it has not finished the
+    /// messages.
     #[must_use]
     pub(crate) fn is_taken(&self) -> bool {
         self.released.bytes == self.received.bytes
     }
 
-    /// Whether messages are finished of which the peer does not know.
+    /// Whether the application has finished messages that are not acknowledged to the peer yet.
     #[must_use]
     pub(crate) fn owes_count(&self) -> bool {
         self.released.count > self.reported.count
     }
 
-    /// Whether so much is in flight that the peer would wait for credit without asking.
+    /// Whether so much is uncredited that a blocked peer would wait for CREDIT without sending
+    /// BLOCKED.
     #[must_use]
-    pub(crate) fn is_relied_on(&self, max: Window) -> bool {
-        self.window.is_much(&self.received, &self.reported, max)
+    pub(crate) fn peer_expects_credit(&self, max: Window) -> bool {
+        self.window.reaches_credit_threshold(&self.received, &self.reported, max)
     }
 
-    /// Whether a peer without the capability `BYTE_CREDIT` would take the next credit for news.
+    /// Whether the next CREDIT would change enough for a peer without `BYTE_CREDIT` not to count it
+    /// as flooding.
     #[must_use]
-    pub(crate) fn has_legacy_news(&self) -> bool {
+    pub(crate) fn is_useful_to_legacy_peer(&self) -> bool {
         self.owes_count() || self.released.bytes - self.reported.bytes > LEGACY_CREDIT_BYTES
     }
 
-    /// The credit to send, unless the peer knows it already.
+    /// Marks everything consumed as reported. Returns the totals for a CREDIT frame, or `None` if
+    /// they are unchanged.
     pub(crate) fn report(&mut self, max: Window, held: &mut Held) -> Option<Total> {
-        let news = self.released != self.reported;
+        let has_changed = self.released != self.reported;
         held.release_messages(self.released.cost() - self.reported.cost());
         self.reported = self.released;
         self.window.grow(&self.released, max);
-        news.then_some(self.released)
+        has_changed.then_some(self.released)
     }
 }
 
@@ -330,7 +345,7 @@ mod tests {
     };
     const START: usize = WINDOW_BYTES_INITIAL as usize;
 
-    /// Both ends of one window, and what each knows to be held.
+    /// Both ends of one window, each with its own copy of the connection budget.
     #[derive(Default)]
     struct Ends {
         sender: Sender,
@@ -339,7 +354,7 @@ mod tests {
     }
 
     impl Ends {
-        /// Sends a message if it fits; both ends must agree on that.
+        /// Sends a message if the sender has credit, and asserts that the receiver then accepts it.
         fn send(&mut self, bytes: usize) -> bool {
             let fits = matches!(
                 self.sender.need(bytes, WINDOW, false, false),
@@ -348,7 +363,7 @@ mod tests {
             if fits {
                 self.sender.spend(bytes, &mut self.held[0]);
                 let received = &mut self.receiver;
-                assert!(received.take(bytes, WINDOW, &mut self.held[1], SHARES));
+                assert!(received.charge(bytes, WINDOW, &mut self.held[1], SHARES));
             }
             fits
         }
@@ -361,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn w_30_a_window_at_its_limits() {
+    fn w_30_both_ends_enforce_the_exact_size_of_a_window() {
         let half = START / 2;
         for (bytes, fits) in [(half - 1, true), (half, true), (half + 1, false)] {
             let mut ends = Ends::default();
@@ -369,9 +384,9 @@ mod tests {
             assert_eq!(ends.send(bytes), fits, "{bytes} bytes");
             let mut receiver = Receiver::default();
             let mut held = Held::default();
-            assert!(receiver.take(half, WINDOW, &mut held, SHARES));
-            let taken = receiver.take(bytes, WINDOW, &mut held, SHARES);
-            assert_eq!(taken, fits, "{bytes} bytes");
+            assert!(receiver.charge(half, WINDOW, &mut held, SHARES));
+            let accepted = receiver.charge(bytes, WINDOW, &mut held, SHARES);
+            assert_eq!(accepted, fits, "{bytes} bytes");
         }
         let mut ends = Ends::default();
         let sent: Vec<bool> = (0..5).map(|_| ends.send(0)).collect();
@@ -379,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn w_30_a_window_doubles_when_it_was_consumed() {
+    fn w_30_the_byte_window_doubles_each_time_it_is_consumed_up_to_its_maximum() {
         let mut ends = Ends::default();
         let mut windows = Vec::new();
         for _ in 0..40 {
@@ -394,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn w_30_a_lone_message_has_any_size() {
+    fn w_30_a_message_may_exceed_the_window_if_nothing_else_is_in_flight() {
         let mut ends = Ends::default();
         assert!(ends.send(4 * START) && !ends.send(0));
         assert_eq!(ends.consume(1, 4 * START), Some(1));
@@ -402,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn w_30_a_message_is_lone_behind_credited_bytes() {
+    fn w_30_a_message_may_exceed_the_window_once_all_earlier_bytes_are_credited() {
         let mut ends = Ends::default();
         assert!(ends.send(1));
         assert_eq!(ends.consume(0, 1), Some(0));
@@ -411,12 +426,12 @@ mod tests {
             ..WINDOW
         };
         let need = ends.sender.need(4 * START, legacy, true, false);
-        assert_eq!(need, Need::Window { must_ask: true });
+        assert_eq!(need, Need::Window { must_send_blocked: true });
         assert!(ends.send(4 * START));
     }
 
     #[test]
-    fn w_31_credit_neither_goes_back_nor_ahead() {
+    fn w_31_credit_may_not_decrease_or_exceed_what_was_sent() {
         let (mut sender, mut held) = (Sender::default(), Held::default());
         (0..3).for_each(|_| sender.spend(2, &mut held));
         let mut advance = |count, bytes| {
@@ -446,7 +461,7 @@ mod tests {
         ] {
             let (mut receiver, mut held) = (Receiver::default(), Held::default());
             for _ in 0..6 {
-                assert!(receiver.take(40_000, window, &mut held, SHARES));
+                assert!(receiver.charge(40_000, window, &mut held, SHARES));
             }
             receiver.release(count, bytes);
             assert_eq!(
@@ -458,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn all_messages_released_are_all_bytes_released() {
+    fn releasing_all_messages_also_releases_all_their_bytes() {
         let mut ends = Ends::default();
         assert!(ends.send(7));
         ends.receiver.release(9, 3);

@@ -6,14 +6,14 @@ use crate::event::{Body, SendError};
 use crate::fault::FaultCode;
 use crate::frame;
 use crate::limits::{
-    REQUEST_OUTPUT_FACTOR, SUBJECT_NAME_BYTES_MAX, SUBJECTS_CEILING, ZEEBE_ASKED_COUNT_MAX,
+    REQUEST_OUTPUT_FACTOR, SUBJECT_NAME_BYTES_MAX, SUBJECTS_CEILING, ZEEBE_OUTSTANDING_COUNT_MAX,
 };
 use crate::time::Time;
 
 const NO_METADATA: &str = "Zeebe's protocol carries no metadata";
 
 impl Connection {
-    /// Our number of a subject.
+    /// Returns the local number to pass to sending commands for the subject `name`.
     pub fn subject(&mut self, name: &str) -> Result<u16, SendError> {
         if let Some(number) = self.names.find(name) {
             return Ok(number);
@@ -43,8 +43,8 @@ impl Connection {
         fits.then_some(()).ok_or(SendError::Oversize { limit })
     }
 
-    /// Asks the peer. The answer comes as an event with `token`. Returns the id for
-    /// [`cancel`](Self::cancel). The peer never learns of the deadline.
+    /// Sends a request, and returns its id for [`cancel`](Self::cancel). The outcome arrives as an
+    /// event with `token`. The deadline is enforced locally and not transmitted.
     pub fn request(
         &mut self,
         now: Time,
@@ -61,27 +61,27 @@ impl Connection {
             self.blocked.insert(None);
             return Err(SendError::WouldBlock);
         }
-        if self.asked.len() >= ZEEBE_ASKED_COUNT_MAX {
+        if self.outgoing.len() >= ZEEBE_OUTSTANDING_COUNT_MAX {
             self.awaits_replies = true;
             return Err(SendError::NoCredit);
         }
         self.put_address();
-        let id = self.asked.insert(token, deadline, self.output.written());
+        let id = self.outgoing.insert(token, deadline, self.output.written());
         self.statistics.sent.requests.add(length);
         self.output.put_request(id, body, self.names.name(subject));
         Ok(id)
     }
 
-    /// Nobody waits for our request any more; an answer that comes nevertheless is dropped. The peer
-    /// is not told, as its protocol has no words for it. Returns the token.
+    /// Cancels our request locally and returns its token. A late reply is dropped. The peer is not
+    /// notified, because Zeebe's protocol has no cancellation.
     pub fn cancel(&mut self, now: Time, id: u64) -> Option<u64> {
         self.now = now;
-        let token = self.asked.forget(id)?;
+        let token = self.outgoing.abandon(id)?;
         self.statistics.sent.cancels += 1;
         Some(token)
     }
 
-    /// Answers a request of the peer.
+    /// Replies to an incoming request.
     pub fn reply(&mut self, id: u64, body: &Body<'_>) -> Result<(), SendError> {
         let (wire, _) = self.find_served(id)?;
         let length = body.size();
@@ -91,19 +91,20 @@ impl Connection {
         Ok(())
     }
 
-    /// Answers a request of the peer with a failure. Zeebe knows three: the peer is told of a handler
-    /// that is missing or failed, or of a broken protocol. `text` is cut at 1,024 bytes.
+    /// Fails an incoming request. Zeebe has three error statuses: no handler, protocol violation
+    /// and handler failure. Any other `code` is sent as a handler failure and named in the text.
+    /// The text is truncated to 1,024 bytes.
     pub fn fault(&mut self, id: u64, code: FaultCode, text: &str) -> Result<(), SendError> {
         let (wire, subject) = self.find_served(id)?;
         self.statistics.sent.faults.add(text.len());
-        let (status, said) = match code {
+        let (status, detail) = match code {
             FaultCode::NoHandler => (status::NO_HANDLER, self.peer_names.name(subject).to_owned()),
             FaultCode::Protocol => (status::PROTOCOL_EXCEPTION, text.to_owned()),
             FaultCode::HandlerFailure => (status::HANDLER_EXCEPTION, text.to_owned()),
             _ if text.is_empty() => (status::HANDLER_EXCEPTION, code.to_string()),
             _ => (status::HANDLER_EXCEPTION, format!("{code}: {text}")),
         };
-        let body = Body::Borrowed(frame::cut(&said).as_bytes());
+        let body = Body::Borrowed(frame::truncate_text(&detail).as_bytes());
         self.put_reply(id, wire, &body, status);
         Ok(())
     }
@@ -112,10 +113,10 @@ impl Connection {
         if self.stage == Stage::Closed {
             return Err(SendError::Closed);
         }
-        self.served.find(id).ok_or(SendError::Unknown)
+        self.incoming.find(id).ok_or(SendError::Unknown)
     }
 
-    /// Sends a one-way message: a request whose answer, if there is one, is dropped.
+    /// Sends a one-way message. On the wire it is a request, whose reply, if any, is dropped.
     pub fn send(
         &mut self,
         subject: u16,
@@ -130,57 +131,59 @@ impl Connection {
         }
         self.statistics.sent.sends.add(length);
         self.put_address();
-        let id = self.asked.abandon();
+        let id = self.outgoing.next_unawaited_id();
         self.output.put_request(id, body, self.names.name(subject));
         Ok(())
     }
 
-    /// The application takes a request of the peer as a one-way message, since on the wire they are
-    /// the same: it is never answered. Its room comes back with
-    /// [`release_subject`](Self::release_subject).
+    /// Treats an incoming request as a one-way message, which looks the same on the wire. It gets
+    /// no reply, and [`release_subject`](Self::release_subject) frees its space in the window.
+    /// Returns `false` if the request is unknown.
     pub fn take_as_send(&mut self, id: u64) -> bool {
-        self.served.take_as_send(id)
+        self.incoming.take_as_send(id)
     }
 
-    /// The application has consumed one-way messages.
+    /// Frees the window space of one-way messages that the application has consumed.
     pub fn release_subject(&mut self, count: u32, bytes: u64) {
-        self.served.release(count, bytes);
-        self.look_for_room();
+        self.incoming.release(count, bytes);
+        self.update_full();
     }
 
-    /// Takes nothing new from now on; what is in flight goes on. The peer is not told: a request
-    /// that comes is answered with a failure.
+    /// Starts a graceful shutdown. Calls in flight continue. The protocol has no GOAWAY, so new
+    /// incoming requests are failed one by one.
     ///
-    /// Behind the last one-way message goes a request that every version answers: then the peer has
-    /// read them all.
+    /// A dialer that has sent one-way messages follows them with a *barrier*: a heartbeat setup
+    /// request, to which every Zeebe version replies. That reply proves that the peer has read all
+    /// earlier messages (W-79).
     pub fn goaway(&mut self) {
-        let has_left = std::mem::replace(&mut self.leaving, true);
-        if !has_left && self.refusal().is_none() && self.statistics.sent.sends.messages > 0 {
+        let was_draining = std::mem::replace(&mut self.draining, true);
+        if !was_draining && self.refusal().is_none() && self.statistics.sent.sends.messages > 0 {
             let offer = heartbeat::setup_request(self.settings.limits.liveness_timeout_ms);
-            self.proof = Some(self.put_own(heartbeat::SETUP_SUBJECT, &offer));
+            self.barrier = Some(self.put_internal_request(heartbeat::SETUP_SUBJECT, &offer));
         }
     }
 
-    pub(super) fn put_heartbeat(&mut self, subject: &str, payload: &[u8]) {
-        let id = self.put_own(subject, payload);
-        self.heartbeat.asked(id);
+    pub(super) fn put_heartbeat_request(&mut self, subject: &str, payload: &[u8]) {
+        let id = self.put_internal_request(subject, payload);
+        self.heartbeat.note_request(id);
         self.heartbeat.write(self.now);
     }
 
-    /// Asks for the connection itself; returns the request's id.
-    fn put_own(&mut self, subject: &str, payload: &[u8]) -> u64 {
+    /// Sends a request on behalf of the connection itself, such as a heartbeat, and returns its id.
+    fn put_internal_request(&mut self, subject: &str, payload: &[u8]) -> u64 {
         self.put_address();
-        let (id, body) = (self.asked.abandon(), Body::Borrowed(payload));
+        let (id, body) = (self.outgoing.next_unawaited_id(), Body::Borrowed(payload));
         self.output.put_request(id, &body, subject);
         id
     }
 
-    pub(super) fn put_beat(&mut self) {
+    pub(super) fn send_heartbeat(&mut self) {
         self.statistics.sent.pings += 1;
-        self.put_heartbeat(heartbeat::BEAT_SUBJECT, &[]);
+        self.put_heartbeat_request(heartbeat::HEARTBEAT_SUBJECT, &[]);
     }
 
-    /// Our address stands before our first message.
+    /// Writes our address block, unless that was done already. It must precede our first message
+    /// (W-71).
     #[inline]
     pub(super) fn put_address(&mut self) {
         if !std::mem::replace(&mut self.address_sent, true) {
@@ -188,34 +191,34 @@ impl Connection {
         }
     }
 
-    /// The next bytes to send, about 64 KiB at most. Empty means that nothing waits.
+    /// The next bytes to send, at most about 64 KiB, or an empty slice if there are none.
     pub fn poll_output(&mut self, now: Time) -> &[u8] {
         self.now = self.now.max(now);
         self.output.chunk()
     }
 
-    /// The bytes that [`poll_output`](Self::poll_output) gave last are on their way.
+    /// Marks the bytes last returned by [`poll_output`](Self::poll_output) as sent.
     pub fn consume_output(&mut self) {
         self.output.consume();
         if self.output.bytes() == 0 {
-            self.sends_left = self.statistics.sent.sends.messages;
+            self.sends_written = self.statistics.sent.sends.messages;
         }
         self.heartbeat.write(self.now);
-        self.served.note_taken(self.output.taken());
-        self.look_for_room();
+        self.incoming.note_sent(self.output.sent());
+        self.update_full();
     }
 
-    /// Requests that waited may be parsed when others made room.
-    fn look_for_room(&mut self) {
+    /// Clears `full` if the window has space again, so that the driver resumes reading.
+    fn update_full(&mut self) {
         if self.full {
             let limits = &self.settings.limits;
             let (requests, sends) = (limits.request_window(), limits.subject_window());
-            self.served.decide();
-            self.full = !self.served.fits(0, requests, sends);
+            self.incoming.decide();
+            self.full = !self.incoming.fits(0, requests, sends);
         }
     }
 
-    /// Bytes that wait to be sent.
+    /// The number of bytes waiting to be sent.
     #[inline]
     #[must_use]
     pub fn output_bytes(&self) -> usize {

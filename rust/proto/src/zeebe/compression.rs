@@ -5,40 +5,42 @@ use std::io::Read;
 use flate2::{Compress, Crc, Decompress, FlushCompress, FlushDecompress, Status};
 
 use crate::error::{Error, Reason};
-use crate::limits::{ZEEBE_UNPACK_BYTES, ZEEBE_UNPACK_RATIO_MAX};
+use crate::limits::{ZEEBE_DECOMPRESS_BYTES, ZEEBE_DECOMPRESS_RATIO_MAX};
 
-/// The compression of both directions.
+/// The compression algorithm, which applies to both directions of a Zeebe connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     #[default]
     None,
-    /// One gzip member for each direction (RFC 1952), flushed after every message.
+    /// One gzip member for each direction (RFC 1952), flushed after every write.
     Gzip,
     /// Snappy's framing format.
     Snappy,
 }
 
-/// What every gzip member here begins with: deflate, no flags, no time, no system.
+/// A minimal gzip header: the method is deflate, and flags, time and operating system are zero.
 const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0];
-/// Where the header names extra fields and where it names none.
+/// The offset of the gzip header's flags byte. It must be zero, as optional fields are not
+/// supported.
 const GZIP_FLAGS_AT: usize = 3;
 const GZIP_TRAILER_BYTES: usize = 8;
 const SNAPPY_HEADER_BYTES: usize = 4;
-/// Bytes of a Snappy chunk at most: its checksum and 64 KiB that do not compress.
-const SNAPPY_CHUNK_BYTES_MAX: usize = 4 + 32 + ZEEBE_UNPACK_BYTES + ZEEBE_UNPACK_BYTES / 6;
+/// The maximum length of a Snappy chunk: its checksum plus the worst case for 64 KiB of
+/// incompressible data.
+const SNAPPY_CHUNK_BYTES_MAX: usize = 4 + 32 + ZEEBE_DECOMPRESS_BYTES + ZEEBE_DECOMPRESS_BYTES / 6;
 
 fn bad(detail: &'static str) -> Error {
     Error::new(Reason::BadFrame, detail)
 }
 
-/// Compresses what we send.
-pub(super) enum Packer {
+/// Compresses the output of a connection.
+pub(super) enum Compressor {
     Gzip { state: Compress, started: bool },
     Snappy(Box<snap::write::FrameEncoder<Vec<u8>>>),
 }
 
-impl Packer {
+impl Compressor {
     pub(super) fn new(compression: Compression) -> Option<Self> {
         match compression {
             Compression::None => None,
@@ -52,29 +54,30 @@ impl Packer {
         }
     }
 
-    /// Puts all of `bytes` into `packed`, flushed so that the peer can read all of it.
-    pub(super) fn pack(&mut self, bytes: &[u8], packed: &mut Vec<u8>) {
-        packed.clear();
+    /// Replaces the contents of `compressed` with the compressed `bytes`, flushed so that the peer
+    /// can decode all of them.
+    pub(super) fn compress(&mut self, bytes: &[u8], compressed: &mut Vec<u8>) {
+        compressed.clear();
         match self {
             Self::Gzip { state, started } => {
                 if !std::mem::replace(started, true) {
-                    packed.extend_from_slice(&GZIP_HEADER);
+                    compressed.extend_from_slice(&GZIP_HEADER);
                 }
-                deflate(state, bytes, packed);
+                deflate(state, bytes, compressed);
             }
             Self::Snappy(encoder) => {
-                std::mem::swap(encoder.get_mut(), packed);
+                std::mem::swap(encoder.get_mut(), compressed);
                 // Writing to memory cannot fail.
                 let written = std::io::Write::write_all(encoder, bytes);
                 let flushed = std::io::Write::flush(encoder);
-                debug_assert!(written.is_ok() && flushed.is_ok(), "memory takes all");
-                std::mem::swap(encoder.get_mut(), packed);
+                debug_assert!(written.is_ok() && flushed.is_ok(), "writing to memory cannot fail");
+                std::mem::swap(encoder.get_mut(), compressed);
             }
         }
     }
 }
 
-impl std::fmt::Debug for Packer {
+impl std::fmt::Debug for Compressor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Gzip { .. } => "Gzip",
@@ -83,28 +86,28 @@ impl std::fmt::Debug for Packer {
     }
 }
 
-fn deflate(state: &mut Compress, bytes: &[u8], packed: &mut Vec<u8>) {
+fn deflate(state: &mut Compress, bytes: &[u8], compressed: &mut Vec<u8>) {
     let begin = state.total_in();
     loop {
-        packed.reserve(bytes.len() / 2 + 64);
+        compressed.reserve(bytes.len() / 2 + 64);
         let rest = &bytes[(state.total_in() - begin) as usize..];
-        // Compressing fails only in a state that `Sync` never leads to.
-        let done = state.compress_vec(rest, packed, FlushCompress::Sync);
-        debug_assert!(done.is_ok(), "a running stream goes on");
+        // Compression fails only in states that `FlushCompress::Sync` never leads to.
+        let done = state.compress_vec(rest, compressed, FlushCompress::Sync);
+        debug_assert!(done.is_ok(), "a sync flush cannot fail");
         let is_all = state.total_in() - begin == bytes.len() as u64;
-        if done.is_err() || is_all && packed.len() < packed.capacity() {
+        if done.is_err() || is_all && compressed.len() < compressed.capacity() {
             return;
         }
     }
 }
 
 /// Decompresses input in bounded steps, and refuses decompression bombs.
-pub(super) struct Unpacker {
+pub(super) struct Decompressor {
     stream: Stream,
-    /// Bytes before and after.
-    packed: u64,
-    unpacked: u64,
-    /// What may be unpacked beyond [`ZEEBE_UNPACK_RATIO_MAX`].
+    /// The total bytes of compressed input so far; the next field counts the output.
+    compressed: u64,
+    decompressed: u64,
+    /// The output bytes allowed in addition to the input times [`ZEEBE_DECOMPRESS_RATIO_MAX`].
     allowance: u64,
 }
 
@@ -126,7 +129,7 @@ enum Stage {
     Ended,
 }
 
-/// One chunk of a Snappy stream, whole.
+/// One complete chunk of a Snappy stream, as the source of the decoder.
 #[derive(Default)]
 struct Chunk {
     bytes: Vec<u8>,
@@ -141,7 +144,7 @@ impl Read for Chunk {
     }
 }
 
-impl Unpacker {
+impl Decompressor {
     pub(super) fn new(compression: Compression, allowance: u64) -> Option<Self> {
         let stream = match compression {
             Compression::None => return None,
@@ -156,42 +159,42 @@ impl Unpacker {
         };
         Some(Self {
             stream,
-            packed: 0,
-            unpacked: 0,
+            compressed: 0,
+            decompressed: 0,
             allowance,
         })
     }
 
-    /// Appends at most [`ZEEBE_UNPACK_BYTES`] to `out` and returns how much of `input` that took.
-    /// With nothing taken and nothing appended more input is needed.
-    pub(super) fn unpack(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, Error> {
+    /// Appends at most [`ZEEBE_DECOMPRESS_BYTES`] to `out`, and returns the number of input bytes
+    /// consumed. If it neither consumes nor appends anything, more input is needed.
+    pub(super) fn decompress(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, Error> {
         let before = out.len();
-        let taken = match &mut self.stream {
-            Stream::Gzip(gunzip) => gunzip.unpack(input, out)?,
-            Stream::Snappy(decoder) => unpack_chunk(decoder, input, out)?,
+        let consumed = match &mut self.stream {
+            Stream::Gzip(gunzip) => gunzip.decompress(input, out)?,
+            Stream::Snappy(decoder) => decompress_chunk(decoder, input, out)?,
         };
-        self.packed += taken as u64;
-        self.unpacked += (out.len() - before) as u64;
-        if self.unpacked > self.packed * ZEEBE_UNPACK_RATIO_MAX + self.allowance {
+        self.compressed += consumed as u64;
+        self.decompressed += (out.len() - before) as u64;
+        if self.decompressed > self.compressed * ZEEBE_DECOMPRESS_RATIO_MAX + self.allowance {
             let detail = "the input expands more than a hundredfold";
             return Err(Error::new(Reason::Oversize, detail));
         }
-        Ok(taken)
+        Ok(consumed)
     }
 }
 
-impl std::fmt::Debug for Unpacker {
+impl std::fmt::Debug for Decompressor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut shown = f.debug_struct("Unpacker");
         shown
-            .field("packed", &self.packed)
-            .field("unpacked", &self.unpacked);
+            .field("packed", &self.compressed)
+            .field("unpacked", &self.decompressed);
         shown.finish_non_exhaustive()
     }
 }
 
 impl Gunzip {
-    fn unpack(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, Error> {
+    fn decompress(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, Error> {
         match self.stage {
             Stage::Header => self.read_header(input),
             Stage::Body => self.inflate(input, out),
@@ -217,7 +220,7 @@ impl Gunzip {
     fn inflate(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, Error> {
         let (start, state) = (out.len(), &mut self.state);
         let (read, written) = (state.total_in(), state.total_out());
-        out.resize(start + ZEEBE_UNPACK_BYTES, 0);
+        out.resize(start + ZEEBE_DECOMPRESS_BYTES, 0);
         let status = state
             .decompress(input, &mut out[start..], FlushDecompress::None)
             .map_err(|_| bad("the compressed stream is damaged"))?;
@@ -244,8 +247,9 @@ impl Gunzip {
     }
 }
 
-/// Unpacks the next chunk once all of it is there.
-fn unpack_chunk(
+/// Decompresses the next Snappy chunk if it is complete. Returns the number of input bytes
+/// consumed.
+fn decompress_chunk(
     decoder: &mut snap::read::FrameDecoder<Chunk>,
     input: &[u8],
     out: &mut Vec<u8>,
@@ -264,7 +268,7 @@ fn unpack_chunk(
     };
     let source = decoder.get_mut();
     (source.bytes, source.at) = (chunk.to_vec(), 0);
-    // A chunk never has more than 64 KiB inside: the decoder refuses it.
+    // This read is bounded: the decoder rejects a chunk that expands to more than 64 KiB.
     decoder.read_to_end(out).map_err(|_| {
         bad("the peer's stream is not Snappy: do both sides use the same compression?")
     })?;
@@ -277,85 +281,84 @@ mod tests {
 
     const BOTH: [Compression; 2] = [Compression::Gzip, Compression::Snappy];
 
-    fn unpack_all(unpacker: &mut Unpacker, mut input: &[u8]) -> Result<(Vec<u8>, usize), Error> {
+    fn decompress_all(decompressor: &mut Decompressor, mut input: &[u8]) -> Result<(Vec<u8>, usize), Error> {
         let mut out = Vec::new();
         loop {
             let before = out.len();
-            let taken = unpacker.unpack(input, &mut out)?;
-            assert!(out.len() - before <= ZEEBE_UNPACK_BYTES);
-            input = &input[taken..];
-            if taken == 0 && out.len() == before {
+            let consumed = decompressor.decompress(input, &mut out)?;
+            assert!(out.len() - before <= ZEEBE_DECOMPRESS_BYTES);
+            input = &input[consumed..];
+            if consumed == 0 && out.len() == before {
                 return Ok((out, input.len()));
             }
         }
     }
 
     #[test]
-    fn w_84_what_is_packed_unpacks_after_every_flush() {
+    fn w_84_each_compressed_write_can_be_decompressed_immediately() {
         for compression in BOTH {
-            let mut packer = Packer::new(compression).unwrap();
-            let mut unpacker = Unpacker::new(compression, 1 << 20).unwrap();
-            let mut packed = Vec::new();
+            let mut compressor = Compressor::new(compression).unwrap();
+            let mut decompressor = Decompressor::new(compression, 1 << 20).unwrap();
+            let mut compressed = Vec::new();
             for length in [0, 1, 17, 1_000, 65_536, 300_000] {
                 let bytes: Vec<u8> = (0..length as u32)
                     .map(|n| (n.wrapping_mul(n) >> 3) as u8)
                     .collect();
-                packer.pack(&bytes, &mut packed);
-                let (out, rest) = unpack_all(&mut unpacker, &packed).unwrap();
+                compressor.compress(&bytes, &mut compressed);
+                let (out, rest) = decompress_all(&mut decompressor, &compressed).unwrap();
                 assert_eq!((out == bytes, rest), (true, 0), "{compression:?} {length}");
             }
         }
     }
 
     #[test]
-    fn w_84_a_packed_stream_may_be_cut_anywhere() {
+    fn w_84_compressed_input_may_be_split_at_any_byte() {
         for compression in BOTH {
-            let mut packed = Vec::new();
-            Packer::new(compression)
+            let mut compressed = Vec::new();
+            Compressor::new(compression)
                 .unwrap()
-                .pack(b"some text, some text, some text", &mut packed);
-            for end in 0..=packed.len() {
-                let mut unpacker = Unpacker::new(compression, 0).unwrap();
-                let (mut out, rest) = unpack_all(&mut unpacker, &packed[..end]).unwrap();
-                let (more, rest) = unpack_all(&mut unpacker, &packed[end - rest..]).unwrap();
+                .compress(b"some text, some text, some text", &mut compressed);
+            for end in 0..=compressed.len() {
+                let mut decompressor = Decompressor::new(compression, 0).unwrap();
+                let (mut out, rest) = decompress_all(&mut decompressor, &compressed[..end]).unwrap();
+                let (more, rest) = decompress_all(&mut decompressor, &compressed[end - rest..]).unwrap();
                 out.extend(more);
                 assert_eq!((out.len(), rest), (31, 0), "{compression:?} cut at {end}");
             }
         }
     }
 
-    /// T26.
     #[test]
-    fn a_bomb_is_refused_before_it_has_unpacked() {
+    fn a_decompression_bomb_is_refused_before_it_is_fully_expanded() {
         for compression in BOTH {
-            let mut packed = Vec::new();
-            Packer::new(compression)
+            let mut compressed = Vec::new();
+            Compressor::new(compression)
                 .unwrap()
-                .pack(&vec![0; 20 << 20], &mut packed);
-            let mut unpacker = Unpacker::new(compression, 1 << 20).unwrap();
-            let result = unpack_all(&mut unpacker, &packed);
-            // Snappy packs nothing to less than a twentieth.
+                .compress(&vec![0; 20 << 20], &mut compressed);
+            let mut decompressor = Decompressor::new(compression, 1 << 20).unwrap();
+            let result = decompress_all(&mut decompressor, &compressed);
+            // Snappy compresses at most about twentyfold, so only gzip can exceed the ratio limit.
             assert_eq!(result.is_err(), compression == Compression::Gzip);
-            assert!(unpacker.unpacked <= 2 << 20 || compression == Compression::Snappy);
+            assert!(decompressor.decompressed <= 2 << 20 || compression == Compression::Snappy);
         }
     }
 
     #[test]
-    fn w_84_a_stream_that_is_something_else_is_refused() {
-        let mut gzip = Unpacker::new(Compression::Gzip, 0).unwrap();
-        assert!(gzip.unpack(&[1; 10], &mut Vec::new()).is_err());
+    fn w_84_input_that_is_not_in_the_configured_compression_is_refused() {
+        let mut gzip = Decompressor::new(Compression::Gzip, 0).unwrap();
+        assert!(gzip.decompress(&[1; 10], &mut Vec::new()).is_err());
         for bytes in [
             &[1, 1, 1, 0x78][..],
             &[0, 0xff, 0xff, 0xff],
             &[2, 1, 0, 0, 0],
         ] {
-            let mut snappy = Unpacker::new(Compression::Snappy, 0).unwrap();
-            assert!(snappy.unpack(bytes, &mut Vec::new()).is_err(), "{bytes:?}");
+            let mut snappy = Decompressor::new(Compression::Snappy, 0).unwrap();
+            assert!(snappy.decompress(bytes, &mut Vec::new()).is_err(), "{bytes:?}");
         }
     }
 
     #[test]
-    fn w_84_a_gzip_member_may_end_and_nothing_follows_it() {
+    fn w_84_a_gzip_stream_may_end_with_a_valid_checksum_and_no_further_bytes() {
         let (mut body, mut state) = (
             vec![0; 64],
             Compress::new(flate2::Compression::fast(), false),
@@ -368,13 +371,13 @@ mod tests {
         crc.update(b"end");
         let sums = [crc.sum().to_le_bytes(), crc.amount().to_le_bytes()].concat();
         let whole = [&GZIP_HEADER[..], &body, &sums].concat();
-        let mut unpacker = Unpacker::new(Compression::Gzip, 0).unwrap();
+        let mut decompressor = Decompressor::new(Compression::Gzip, 0).unwrap();
         assert_eq!(
-            unpack_all(&mut unpacker, &whole).unwrap(),
+            decompress_all(&mut decompressor, &whole).unwrap(),
             (b"end".to_vec(), 0)
         );
-        assert!(unpacker.unpack(b"x", &mut Vec::new()).is_err());
+        assert!(decompressor.decompress(b"x", &mut Vec::new()).is_err());
         let damaged = [&GZIP_HEADER[..], &body, &[0; 8]].concat();
-        assert!(unpack_all(&mut Unpacker::new(Compression::Gzip, 0).unwrap(), &damaged).is_err());
+        assert!(decompress_all(&mut Decompressor::new(Compression::Gzip, 0).unwrap(), &damaged).is_err());
     }
 }

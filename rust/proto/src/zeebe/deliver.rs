@@ -1,7 +1,7 @@
 //! Delivers or refuses incoming requests, replies and heartbeats.
 
 use super::input::{Received, WRONG_DIRECTION};
-use super::outgoing::Answered;
+use super::outgoing::ReplyMatch;
 use super::wire::{Head, Kind};
 use super::{Connection, heartbeat};
 use crate::error::{Error, Reason};
@@ -10,7 +10,7 @@ use crate::fault::{FaultCode, Retry};
 use crate::limits::{SUBJECT_NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::table::Role;
 
-/// What a reply says of itself (W-75).
+/// The status byte that ends a reply (W-75).
 pub(super) mod status {
     pub(in super::super) const OK: u8 = 0;
     pub(in super::super) const NO_HANDLER: u8 = 1;
@@ -20,29 +20,29 @@ pub(super) mod status {
 
 impl Connection {
     #[inline]
-    pub(super) fn take_request(
+    pub(super) fn handle_request(
         &mut self,
         head: &Head,
-        came: Received<'_>,
+        received: Received<'_>,
         subject: &[u8],
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
         let Ok(name) = str::from_utf8(subject) else {
             return Err(Error::new(Reason::BadSubject, "a subject is not UTF-8"));
         };
-        if let Some(number) = self.peer_names.find(name).filter(|_| !self.leaving) {
-            self.start(head, number, came, events);
+        if let Some(number) = self.peer_names.find(name).filter(|_| !self.draining) {
+            self.start(head, number, received, events);
         } else {
-            self.take_new(head, name, came, events);
+            self.handle_uncommon_request(head, name, received, events);
         }
         Ok(())
     }
 
     #[inline]
-    fn start(&mut self, head: &Head, subject: u16, came: Received<'_>, events: &mut Vec<Event>) {
-        let payload = came.into_payload();
+    fn start(&mut self, head: &Head, subject: u16, received: Received<'_>, events: &mut Vec<Event>) {
+        let payload = received.into_payload();
         self.statistics.received.requests.add(head.length);
-        let id = self.served.begin(head.id, subject, head.length);
+        let id = self.incoming.begin(head.id, subject, head.length);
         events.push(Event::Request {
             id,
             subject,
@@ -52,15 +52,15 @@ impl Connection {
         });
     }
 
-    /// A request on a subject that was not used before, on one of the heartbeats', or while nothing
-    /// new is taken.
-    fn take_new(&mut self, head: &Head, name: &str, came: Received<'_>, events: &mut Vec<Event>) {
+    /// The slow path for requests: a subject's first request, heartbeats, and any request during a
+    /// graceful shutdown.
+    fn handle_uncommon_request(&mut self, head: &Head, name: &str, received: Received<'_>, events: &mut Vec<Event>) {
         match name {
-            heartbeat::SETUP_SUBJECT => self.answer_setup(head, came.as_slice()),
-            heartbeat::BEAT_SUBJECT => self.answer_beat(head),
-            _ if self.leaving => self.decline(head, "the node is shutting down"),
+            heartbeat::SETUP_SUBJECT => self.reply_to_setup(head, received.as_slice()),
+            heartbeat::HEARTBEAT_SUBJECT => self.reply_to_heartbeat(head),
+            _ if self.draining => self.decline(head, "the node is shutting down"),
             _ if name.is_empty() || name.len() > SUBJECT_NAME_BYTES_MAX => {
-                self.answer_now(head, name.as_bytes(), status::NO_HANDLER);
+                self.reply_directly(head, name.as_bytes(), status::NO_HANDLER);
             }
             _ => match self
                 .peer_names
@@ -68,7 +68,7 @@ impl Connection {
             {
                 Some(subject) => {
                     events.push(Event::SubjectAnnounced { subject });
-                    self.start(head, subject, came, events);
+                    self.start(head, subject, received, events);
                 }
                 None => self.decline(head, "more subjects on one connection than subjects_max"),
             },
@@ -77,46 +77,48 @@ impl Connection {
 
     fn decline(&mut self, head: &Head, text: &'static str) {
         self.statistics.dropped_unstarted += 1;
-        self.answer_now(head, text.as_bytes(), status::HANDLER_EXCEPTION);
+        self.reply_directly(head, text.as_bytes(), status::HANDLER_EXCEPTION);
     }
 
-    /// Answers without asking the application. The answer has its place in the window like others.
-    fn answer_now(&mut self, head: &Head, payload: &[u8], status: u8) {
-        let id = self.served.begin(head.id, 0, head.length);
+    /// Replies without involving the application. The reply occupies the window like any other, so
+    /// that a peer which never reads stays bounded.
+    fn reply_directly(&mut self, head: &Head, payload: &[u8], status: u8) {
+        let id = self.incoming.begin(head.id, 0, head.length);
         self.put_reply(id, head.id, &Body::Borrowed(payload), status);
     }
 
-    fn answer_setup(&mut self, head: &Head, payload: &[u8]) {
-        self.has_taken_leave = self.statistics.received.requests.messages > 0;
-        let answer = self.heartbeat.answer_setup(payload);
-        self.answer_now(head, &answer, status::OK);
+    fn reply_to_setup(&mut self, head: &Head, payload: &[u8]) {
+        self.has_received_barrier = self.statistics.received.requests.messages > 0;
+        let reply = self.heartbeat.reply_to_setup(payload);
+        self.reply_directly(head, &reply, status::OK);
     }
 
-    /// Listeners of Zeebe 8.7 send heartbeats of their own, which nobody answers.
-    pub(super) fn take_listeners_beat(&mut self, subject: &[u8]) -> Result<(), Error> {
-        if subject != heartbeat::BEAT_SUBJECT.as_bytes() {
+    /// Handles a request that a listener sent to us as the dialer. Only the heartbeats of some
+    /// Zeebe 8.7 releases are allowed, and they get no reply (W-82).
+    pub(super) fn handle_listener_heartbeat(&mut self, subject: &[u8]) -> Result<(), Error> {
+        if subject != heartbeat::HEARTBEAT_SUBJECT.as_bytes() {
             return Err(Error::new(Reason::WrongState, WRONG_DIRECTION));
         }
         let limits = &self.settings.limits;
         let timeout_ms = limits.liveness_timeout_ms;
         let interval_ms = limits.zeebe_heartbeat_interval_ms.min(timeout_ms / 3);
         let interval_ms = (interval_ms > 0).then_some(interval_ms);
-        self.heartbeat.listener_beats(interval_ms, timeout_ms);
+        self.heartbeat.note_listener_heartbeat(interval_ms, timeout_ms);
         self.statistics.received.pings += 1;
         Ok(())
     }
 
-    fn answer_beat(&mut self, head: &Head) {
-        self.heartbeat.beat();
+    fn reply_to_heartbeat(&mut self, head: &Head) {
+        self.heartbeat.note_heartbeat();
         self.statistics.received.pings += 1;
-        self.answer_now(head, &[], status::OK);
+        self.reply_directly(head, &[], status::OK);
     }
 
     #[inline]
-    pub(super) fn take_reply(
+    pub(super) fn handle_reply(
         &mut self,
         head: &Head,
-        came: Received<'_>,
+        received: Received<'_>,
         status: u8,
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
@@ -126,42 +128,41 @@ impl Connection {
                 "a reply has an unknown status",
             ));
         }
-        match self.asked.answer(head.id) {
-            Answered::Waiting(token) => self.answered(token, status, came, events),
-            Answered::Late if self.proof == Some(head.id) => self.proof = None,
-            Answered::Late if self.heartbeat.is_asked(head.id) => {
-                self.beat_answered(status, came.as_slice());
+        match self.outgoing.complete(head.id) {
+            ReplyMatch::Waiting(token) => self.deliver_reply(token, status, received, events),
+            ReplyMatch::Late if self.barrier == Some(head.id) => self.barrier = None,
+            ReplyMatch::Late if self.heartbeat.is_outstanding(head.id) => {
+                self.handle_heartbeat_reply(status, received.as_slice());
             }
-            Answered::Late => self.statistics.late_answers += 1,
-            Answered::Unknown => return self.ignore(),
+            ReplyMatch::Late => self.statistics.late_answers += 1,
+            ReplyMatch::Unknown => return self.drop_unknown_id(),
         }
         Ok(())
     }
 
     #[inline]
-    fn answered(&mut self, token: u64, status: u8, came: Received<'_>, events: &mut Vec<Event>) {
-        let bytes = came.as_slice().len();
+    fn deliver_reply(&mut self, token: u64, status: u8, received: Received<'_>, events: &mut Vec<Event>) {
+        let bytes = received.as_slice().len();
         if status == status::OK {
             self.statistics.received.replies.add(bytes);
-            let payload = came.into_payload();
+            let payload = received.into_payload();
             events.push(Event::Reply { token, payload });
         } else {
             self.statistics.received.faults.add(bytes);
-            events.push(fault(token, status, came.as_slice()));
+            events.push(fault(token, status, received.as_slice()));
         }
     }
 
-    fn beat_answered(&mut self, status: u8, payload: &[u8]) {
+    fn handle_heartbeat_reply(&mut self, status: u8, payload: &[u8]) {
         let limits = &self.settings.limits;
         let (is_ok, timeout_ms) = (status == status::OK, limits.liveness_timeout_ms);
         let interval_ms = limits.zeebe_heartbeat_interval_ms.min(timeout_ms / 3);
-        self.heartbeat
-            .answered(is_ok, payload, interval_ms, timeout_ms);
+        self.heartbeat.handle_reply(is_ok, payload, interval_ms, timeout_ms);
     }
 
-    /// An answer to nothing.
+    /// Counts a dropped reply that matches no request. Fails after `unknown_ids_max` of them.
     #[cold]
-    fn ignore(&mut self) -> Result<(), Error> {
+    fn drop_unknown_id(&mut self) -> Result<(), Error> {
         self.statistics.ignored_ids += 1;
         if self.statistics.ignored_ids > self.settings.limits.unknown_ids_max.into() {
             return Err(Error::new(
@@ -172,9 +173,10 @@ impl Connection {
         Ok(())
     }
 
-    /// A payload longer than we take is dropped as it comes: who sent or asked for it is told at once
-    /// and the connection goes on.
-    pub(super) fn refuse_long(&mut self, head: &Head, events: &mut Vec<Event>) {
+    /// Fails the call of a frame whose payload exceeds the size limit: a request gets an error
+    /// reply, and a reply becomes a fault event. The payload is discarded as it arrives, and the
+    /// connection stays open (W-76).
+    pub(super) fn refuse_oversize(&mut self, head: &Head, events: &mut Vec<Event>) {
         let limit = self.settings.limits.zeebe_message_bytes_max;
         let text = format!(
             "{} bytes are more than the {limit} of zeebe_message_bytes_max",
@@ -183,12 +185,12 @@ impl Connection {
         match (head.kind, self.role) {
             (Kind::Request, Role::Acceptor) => {
                 self.statistics.dropped_unstarted += 1;
-                let id = self.served.begin(head.id, 0, 0);
+                let id = self.incoming.begin(head.id, 0, 0);
                 let body = Body::Borrowed(text.as_bytes());
                 self.put_reply(id, head.id, &body, status::HANDLER_EXCEPTION);
             }
             _ => {
-                if let Answered::Waiting(token) = self.asked.answer(head.id) {
+                if let ReplyMatch::Waiting(token) = self.outgoing.complete(head.id) {
                     let (code, retry) = (FaultCode::Limit, Retry::Failed);
                     let text = Payload::Whole(Vec::from(text).into());
                     events.push(Event::Fault {
@@ -202,27 +204,28 @@ impl Connection {
         }
     }
 
-    /// Puts an answer to the request that the peer calls `wire` into the output.
+    /// Writes the reply to the request with local id `id`, which is `wire` on the wire.
     #[inline]
     pub(super) fn put_reply(&mut self, id: u64, wire: u64, body: &Body<'_>, status: u8) {
         self.put_address();
         self.output.put_reply(wire, body, status);
         let bytes = body.as_slice().len();
-        self.served.answer(id, self.output.written(), bytes);
+        self.incoming.complete(id, self.output.written(), bytes);
     }
 }
 
-/// The fault that a status means. Without a handler the peer says which subject it has none for.
+/// Converts a reply's error status to a fault event. For NO_HANDLER, the reply's payload is the
+/// subject.
 #[cold]
-fn fault(token: u64, status: u8, said: &[u8]) -> Event {
-    let said = String::from_utf8_lossy(&said[..said.len().min(TEXT_BYTES_MAX)]);
+fn fault(token: u64, status: u8, detail: &[u8]) -> Event {
+    let detail = String::from_utf8_lossy(&detail[..detail.len().min(TEXT_BYTES_MAX)]);
     let (code, retry, text) = match status {
         status::NO_HANDLER => {
-            let text = format!("no handler for {said}");
+            let text = format!("no handler for {detail}");
             (FaultCode::NoHandler, Retry::NotStarted, text)
         }
-        status::HANDLER_EXCEPTION => (FaultCode::HandlerFailure, Retry::Failed, said.into_owned()),
-        _ => (FaultCode::Protocol, Retry::Unknown, said.into_owned()),
+        status::HANDLER_EXCEPTION => (FaultCode::HandlerFailure, Retry::Failed, detail.into_owned()),
+        _ => (FaultCode::Protocol, Retry::Unknown, detail.into_owned()),
     };
     let text = Payload::Whole(text.into_bytes().into());
     Event::Fault {

@@ -1,14 +1,14 @@
-//! Heartbeats as Zeebe 8.7 has them: ordinary requests on two subjects of its own. Their payloads
-//! are little-endian SBE messages of schema 10.
+//! The heartbeats of Zeebe 8.7, which are ordinary requests on two reserved subjects (W-82). Their
+//! payloads are little-endian Simple Binary Encoding (SBE) messages of schema 10.
 
 use crate::codec::Reader;
 use crate::limits::LIVENESS_TIMEOUT_MS_MIN;
 use crate::time::Time;
 
-/// Asks whether there shall be heartbeats.
+/// The subject of the request with which a dialer offers to send heartbeats.
 pub(super) const SETUP_SUBJECT: &str = "internal-heartbeat-setup";
-/// A heartbeat.
-pub(super) const BEAT_SUBJECT: &str = "internal-heartbeat";
+/// The subject of heartbeat requests.
+pub(super) const HEARTBEAT_SUBJECT: &str = "internal-heartbeat";
 
 const SCHEMA: u16 = 10;
 const SCHEMA_VERSION: u16 = 2;
@@ -22,7 +22,8 @@ fn message(template: u16, block: &[u8]) -> Vec<u8> {
     header.chain(block.iter().copied()).collect()
 }
 
-/// The block of a message of this kind, whatever its version.
+/// Returns the fields of an SBE message if it has this `template` id. Any schema version is
+/// accepted.
 fn block(bytes: &[u8], template: u16) -> Option<&[u8]> {
     let mut reader = Reader::new(bytes);
     let length = reader.u16()?;
@@ -31,14 +32,14 @@ fn block(bytes: &[u8], template: u16) -> Option<&[u8]> {
     reader.bytes(length.into()).filter(|_| is_ours)
 }
 
-/// A dialer's offer: it takes the listener for dead after `timeout_ms` of silence. It wants no
-/// wall-clock times in heartbeats.
+/// Encodes a dialer's offer of heartbeats, with its liveness timeout. The last byte declines
+/// wall-clock timestamps in heartbeats.
 pub(super) fn setup_request(timeout_ms: u32) -> Vec<u8> {
     let [a, b, c, d] = timeout_ms.to_le_bytes();
     message(SETUP_REQUEST, &[a, b, c, d, 0])
 }
 
-/// The dialer's timeout; `None` for what cannot be read or offers none.
+/// Decodes the timeout in a dialer's offer; `None` if the offer is malformed or the timeout is 0.
 fn read_setup_request(bytes: &[u8]) -> Option<u32> {
     let timeout_ms = Reader::new(block(bytes, SETUP_REQUEST)?).u32()?;
     (timeout_ms != 0).then_some(timeout_ms)
@@ -48,76 +49,78 @@ fn accepts(bytes: &[u8]) -> bool {
     block(bytes, SETUP_RESPONSE).and_then(<[u8]>::first) == Some(&YES)
 }
 
-/// The heartbeats of one connection.
+/// The heartbeat state of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Heartbeat {
-    /// The request whose answer is still to come: the offer or a heartbeat.
-    asked: Option<u64>,
-    /// Dialer: the time between two, once they are agreed.
+    /// Dialer: the id of the offer or heartbeat that awaits a reply.
+    outstanding: Option<u64>,
+    /// Dialer: the heartbeat interval, once heartbeats are enabled.
     interval_ms: Option<u32>,
-    /// Dialer: whether the listener leaves heartbeats unanswered.
-    is_unanswered: bool,
-    /// Acceptor: the silence that was offered.
+    /// Dialer: whether the listener is of a release that does not reply to heartbeats.
+    expects_no_reply: bool,
+    /// Acceptor: the timeout that the dialer offered.
     offered_ms: Option<u32>,
-    /// Silence that ends the connection.
+    /// The liveness timeout in force, if any.
     timeout_ms: Option<u32>,
-    /// When something was last written.
-    wrote: Option<Time>,
+    /// The time of the last write, from which the heartbeat interval counts.
+    last_write: Option<Time>,
 }
 
 impl Heartbeat {
-    /// Acceptor: answers an offer. Silence counts from the first heartbeat on.
-    pub(super) fn answer_setup(&mut self, request: &[u8]) -> Vec<u8> {
+    /// Acceptor: returns the reply to an offer. The offered timeout takes effect only with the
+    /// first heartbeat.
+    pub(super) fn reply_to_setup(&mut self, request: &[u8]) -> Vec<u8> {
         let timeout_ms = read_setup_request(request);
         self.offered_ms = timeout_ms.map(|millis| millis.max(LIVENESS_TIMEOUT_MS_MIN));
         message(SETUP_RESPONSE, &[u8::from(timeout_ms.is_some()), 0])
     }
 
-    /// Acceptor: a heartbeat has come.
-    pub(super) fn beat(&mut self) {
+    /// Acceptor: handles a heartbeat, which activates the offered timeout.
+    pub(super) fn note_heartbeat(&mut self) {
         self.timeout_ms = self.offered_ms;
     }
 
-    /// Dialer: the listener sends heartbeats of its own accord, and wants the like; nobody answers
-    /// any of them.
-    pub(super) fn listener_beats(&mut self, interval_ms: Option<u32>, timeout_ms: u32) {
-        (self.is_unanswered, self.asked) = (true, None);
+    /// Dialer: handles an unsolicited heartbeat from the listener. Such a listener expects
+    /// heartbeats too, and neither side replies to them.
+    pub(super) fn note_listener_heartbeat(&mut self, interval_ms: Option<u32>, timeout_ms: u32) {
+        (self.expects_no_reply, self.outstanding) = (true, None);
         (self.interval_ms, self.timeout_ms) = (interval_ms, Some(timeout_ms));
     }
 
-    /// Dialer: a request of ours on one of the two subjects has this id.
-    pub(super) fn asked(&mut self, id: u64) {
-        self.asked = (!self.is_unanswered).then_some(id);
+    /// Dialer: records the id of an offer or heartbeat that was just sent.
+    pub(super) fn note_request(&mut self, id: u64) {
+        self.outstanding = (!self.expects_no_reply).then_some(id);
     }
 
-    /// Dialer: whether a reply is to one of them.
+    /// Dialer: whether `id` belongs to the outstanding offer or heartbeat.
     #[inline]
-    pub(super) fn is_asked(&self, id: u64) -> bool {
-        self.asked == Some(id)
+    pub(super) fn is_outstanding(&self, id: u64) -> bool {
+        self.outstanding == Some(id)
     }
 
-    /// Dialer: takes that reply. `interval_ms` and `timeout_ms` hold from the answer to the offer on.
-    pub(super) fn answered(&mut self, ok: bool, reply: &[u8], interval_ms: u32, timeout_ms: u32) {
-        self.asked = None;
+    /// Dialer: handles the reply to an offer or heartbeat. If it accepts the offer, `interval_ms`
+    /// and `timeout_ms` take effect.
+    pub(super) fn handle_reply(&mut self, ok: bool, reply: &[u8], interval_ms: u32, timeout_ms: u32) {
+        self.outstanding = None;
         if self.interval_ms.is_none() && ok && accepts(reply) {
             (self.interval_ms, self.timeout_ms) = (Some(interval_ms), Some(timeout_ms));
         }
     }
 
-    /// Output leaves.
+    /// Records that output was sent, which postpones the next heartbeat.
     #[inline]
     pub(super) fn write(&mut self, now: Time) {
-        self.wrote = Some(now);
+        self.last_write = Some(now);
     }
 
-    /// Dialer: when the next heartbeat must leave. While one is not answered there is none.
-    pub(super) fn next_beat(&self) -> Option<Time> {
-        let (interval_ms, wrote) = self.interval_ms.zip(self.wrote)?;
-        let beat = wrote.after_millis(interval_ms.into());
-        self.asked.is_none().then_some(beat)
+    /// Dialer: the time of the next heartbeat. There is none while the last one awaits its reply.
+    pub(super) fn next_heartbeat(&self) -> Option<Time> {
+        let (interval_ms, last_write) = self.interval_ms.zip(self.last_write)?;
+        let due = last_write.after_millis(interval_ms.into());
+        self.outstanding.is_none().then_some(due)
     }
 
-    /// Silence that ends the connection, in milliseconds.
+    /// The liveness timeout in milliseconds, or `None` while heartbeats are not enabled.
     #[inline]
     pub(super) fn timeout_ms(&self) -> Option<u32> {
         self.timeout_ms
@@ -129,24 +132,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w_82_the_offer_and_its_answer_byte_by_byte() {
+    fn w_82_the_heartbeat_offer_and_its_reply_match_zeebes_encoding() {
         let offer = setup_request(15_000);
         assert_eq!(offer, b"\x05\0\x01\0\x0a\0\x02\0\x98\x3a\0\0\0");
         let mut acceptor = Heartbeat::default();
         assert_eq!(
-            acceptor.answer_setup(&offer),
+            acceptor.reply_to_setup(&offer),
             b"\x02\0\x02\0\x0a\0\x02\0\x01\0"
         );
         assert_eq!(acceptor.timeout_ms(), None);
-        acceptor.beat();
+        acceptor.note_heartbeat();
         assert_eq!(acceptor.timeout_ms(), Some(15_000));
-        // The first release had no second field.
+        // The first Zeebe release with heartbeats sent only the timeout field.
         let old = b"\x04\0\x01\0\x0a\0\x01\0\x98\x3a\0\0";
-        assert_eq!(Heartbeat::default().answer_setup(old)[8], 1);
+        assert_eq!(Heartbeat::default().reply_to_setup(old)[8], 1);
     }
 
     #[test]
-    fn w_82_what_offers_nothing_is_declined() {
+    fn w_82_a_malformed_or_zero_heartbeat_offer_is_declined() {
         for offer in [
             &b""[..],
             b"\x05\0\x01\0\x0a\0\x02\0\0\0\0\0\0",
@@ -155,8 +158,8 @@ mod tests {
             b"\x05\0\x01\0\x0a\0\x02\0\x98\x3a\0\0",
         ] {
             let mut acceptor = Heartbeat::default();
-            assert_eq!(acceptor.answer_setup(offer)[8], 0, "{offer:x?}");
-            acceptor.beat();
+            assert_eq!(acceptor.reply_to_setup(offer)[8], 0, "{offer:x?}");
+            acceptor.note_heartbeat();
             assert_eq!(acceptor.timeout_ms(), None);
         }
     }

@@ -9,15 +9,15 @@ const SLOT_BITS: u32 = 16;
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    /// Ours; 0 while the slot is free.
+    /// The local id of the request, or 0 while the slot is free.
     id: u64,
-    /// The peer's, which need not be unique.
+    /// The id that the peer chose, which need not be unique.
     wire: u64,
     subject: u16,
     bytes: u32,
 }
 
-/// Messages and their bytes.
+/// A number of messages and their total size in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Load {
     count: u64,
@@ -48,25 +48,28 @@ pub(super) struct Incoming {
     slots: Vec<Entry>,
     free: Vec<u16>,
     counter: u64,
-    /// Requests without an answer, and answers that have not left.
+    /// The load on the request window: running requests and unsent replies.
     held: Load,
-    /// Requests the application has.
+    /// The number of requests that the application is handling.
     running: usize,
-    /// Answers in the output: where they end, and their bytes.
-    leaving: VecDeque<(u64, u32)>,
-    /// Messages that were taken as one-way and are not consumed.
+    /// The end position and size of each reply in the send buffer.
+    unsent_replies: VecDeque<(u64, u32)>,
+    /// The unconsumed requests that the application treats as one-way messages.
     unconsumed: Load,
-    /// Requests of the present input: each of them may yet be taken as one-way.
+    /// The requests of the current input. The application may still treat any of them as one-way,
+    /// so they also count against that window.
     undecided: Load,
 }
 
 impl Incoming {
-    /// The requests given out before are decided: new input begins.
+    /// Stops counting delivered requests as possible one-way messages, because the application has
+    /// now classified them.
     pub(super) fn decide(&mut self) {
         self.undecided = Load::default();
     }
 
-    /// Whether a request of `bytes` may begin. A lone one always may, whatever its size.
+    /// Whether a request of `bytes` fits both the window for `requests` and that for one-way
+    /// `sends`. An empty window accepts any size.
     #[inline]
     pub(super) fn fits(&self, bytes: usize, requests: Window, sends: Window) -> bool {
         let sent = Load {
@@ -76,7 +79,7 @@ impl Incoming {
         self.held.fits(bytes, requests) && sent.fits(bytes, sends)
     }
 
-    /// A request is given to the application under the id that is returned.
+    /// Registers an incoming request, and returns the local id under which the application gets it.
     #[inline]
     pub(super) fn begin(&mut self, wire: u64, subject: u16, bytes: usize) -> u64 {
         let bytes = bytes as u32;
@@ -99,7 +102,7 @@ impl Incoming {
         id
     }
 
-    /// The id and subject that a running request has on the wire.
+    /// The wire id and subject of the running request with local id `id`.
     #[inline]
     pub(super) fn find(&self, id: u64) -> Option<(u64, u16)> {
         let entry = self.slots.get(usize::from(id as u16))?;
@@ -115,28 +118,29 @@ impl Incoming {
         Some(ended)
     }
 
-    /// The answer is in the output, has `bytes` and ends at `position`. Until it has left it is held
-    /// instead of the request.
+    /// Finishes a request whose reply has `bytes` and ends at output `position`. The reply takes
+    /// the request's place in the window until it is sent.
     #[inline]
-    pub(super) fn answer(&mut self, id: u64, position: u64, bytes: usize) {
+    pub(super) fn complete(&mut self, id: u64, position: u64, bytes: usize) {
         if let Some(entry) = self.end(id) {
             self.held.bytes = self.held.bytes + bytes as u64 - u64::from(entry.bytes);
-            self.leaving.push_back((position, bytes as u32));
+            self.unsent_replies.push_back((position, bytes as u32));
         }
     }
 
-    /// So much output has left.
+    /// Frees the window space of the replies within the first `sent` bytes of output.
     #[inline]
-    pub(super) fn note_taken(&mut self, taken: u64) {
-        while let Some((end, bytes)) = self.leaving.front()
-            && *end <= taken
+    pub(super) fn note_sent(&mut self, sent: u64) {
+        while let Some((end, bytes)) = self.unsent_replies.front()
+            && *end <= sent
         {
             self.held.remove(1, u64::from(*bytes));
-            self.leaving.pop_front();
+            self.unsent_replies.pop_front();
         }
     }
 
-    /// The application takes a running request as a one-way message: it is never answered.
+    /// Moves a running request to the window of one-way messages; it gets no reply. Returns `false`
+    /// if the request is unknown.
     pub(super) fn take_as_send(&mut self, id: u64) -> bool {
         let Some(entry) = self.end(id) else {
             return false;
@@ -146,12 +150,12 @@ impl Incoming {
         true
     }
 
-    /// The application has consumed one-way messages.
+    /// Frees the window space of one-way messages that the application has consumed.
     pub(super) fn release(&mut self, count: u32, bytes: u64) {
         self.unconsumed.remove(count.into(), bytes);
     }
 
-    /// Requests the application has.
+    /// The number of requests that the application is handling.
     #[inline]
     pub(super) fn running(&self) -> usize {
         self.running
@@ -174,66 +178,66 @@ mod tests {
     };
 
     #[test]
-    fn w_80_a_place_is_free_when_its_answer_has_left() {
-        let mut served = Incoming::default();
-        let (one, two) = (served.begin(7, 1, 10), served.begin(7, 2, 10));
-        assert!(!served.fits(0, NARROW, WIDE));
+    fn w_80_a_request_holds_its_window_slot_until_its_reply_is_sent() {
+        let mut incoming = Incoming::default();
+        let (one, two) = (incoming.begin(7, 1, 10), incoming.begin(7, 2, 10));
+        assert!(!incoming.fits(0, NARROW, WIDE));
         assert_eq!(
-            (served.find(one), served.find(two)),
+            (incoming.find(one), incoming.find(two)),
             (Some((7, 1)), Some((7, 2)))
         );
-        served.answer(one, 50, 10);
-        assert_eq!((served.find(one), served.running()), (None, 1));
-        served.note_taken(49);
-        assert!(!served.fits(0, NARROW, WIDE));
-        served.note_taken(50);
-        assert!(served.fits(0, NARROW, WIDE));
-        served.answer(one, 60, 10);
-        assert_eq!(served.running(), 1);
+        incoming.complete(one, 50, 10);
+        assert_eq!((incoming.find(one), incoming.running()), (None, 1));
+        incoming.note_sent(49);
+        assert!(!incoming.fits(0, NARROW, WIDE));
+        incoming.note_sent(50);
+        assert!(incoming.fits(0, NARROW, WIDE));
+        incoming.complete(one, 60, 10);
+        assert_eq!(incoming.running(), 1);
     }
 
     #[test]
-    fn w_80_bytes_of_requests_at_their_limit() {
-        let mut served = Incoming::default();
-        assert!(served.fits(101, NARROW, WIDE));
-        served.begin(1, 1, 60);
+    fn w_80_requests_must_fit_the_byte_window_unless_it_is_empty() {
+        let mut incoming = Incoming::default();
+        assert!(incoming.fits(101, NARROW, WIDE));
+        incoming.begin(1, 1, 60);
         for (bytes, fits) in [(39, true), (40, true), (41, false)] {
-            assert_eq!(served.fits(bytes, NARROW, WIDE), fits, "{bytes} bytes");
+            assert_eq!(incoming.fits(bytes, NARROW, WIDE), fits, "{bytes} bytes");
         }
     }
 
     #[test]
-    fn w_80_bytes_of_answers_count_until_they_have_left() {
-        let mut served = Incoming::default();
-        let id = served.begin(1, 1, 60);
-        served.answer(id, 200, 90);
-        assert!(served.fits(10, NARROW, WIDE) && !served.fits(11, NARROW, WIDE));
-        served.note_taken(200);
-        assert!(served.fits(100, NARROW, WIDE));
+    fn w_80_reply_bytes_count_against_the_window_until_they_are_sent() {
+        let mut incoming = Incoming::default();
+        let id = incoming.begin(1, 1, 60);
+        incoming.complete(id, 200, 90);
+        assert!(incoming.fits(10, NARROW, WIDE) && !incoming.fits(11, NARROW, WIDE));
+        incoming.note_sent(200);
+        assert!(incoming.fits(100, NARROW, WIDE));
     }
 
     #[test]
-    fn w_81_a_message_taken_as_one_way_waits_to_be_consumed() {
-        let mut served = Incoming::default();
+    fn w_81_a_one_way_message_occupies_its_window_until_it_is_consumed() {
+        let mut incoming = Incoming::default();
         for wire in 0..2 {
-            let id = served.begin(wire, 1, 10);
-            assert!(served.take_as_send(id) && !served.take_as_send(id));
+            let id = incoming.begin(wire, 1, 10);
+            assert!(incoming.take_as_send(id) && !incoming.take_as_send(id));
         }
-        assert_eq!(served.running(), 0);
-        served.decide();
-        assert!(served.fits(0, NARROW, WIDE) && !served.fits(0, WIDE, NARROW));
-        served.release(1, 10);
-        assert!(served.fits(0, WIDE, NARROW));
+        assert_eq!(incoming.running(), 0);
+        incoming.decide();
+        assert!(incoming.fits(0, NARROW, WIDE) && !incoming.fits(0, WIDE, NARROW));
+        incoming.release(1, 10);
+        assert!(incoming.fits(0, WIDE, NARROW));
     }
 
     #[test]
-    fn what_may_yet_be_one_way_counts_as_it() {
-        let mut served = Incoming::default();
+    fn unclassified_requests_also_count_against_the_one_way_window() {
+        let mut incoming = Incoming::default();
         for wire in 0..2 {
-            served.begin(wire, 1, 10);
+            incoming.begin(wire, 1, 10);
         }
-        assert!(!served.fits(10, WIDE, NARROW));
-        served.decide();
-        assert!(served.fits(10, WIDE, NARROW));
+        assert!(!incoming.fits(10, WIDE, NARROW));
+        incoming.decide();
+        assert!(incoming.fits(10, WIDE, NARROW));
     }
 }

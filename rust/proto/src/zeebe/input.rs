@@ -13,19 +13,20 @@ use crate::time::Time;
 pub(super) const WRONG_DIRECTION: &str =
     "only a dialer sends requests, and only a listener replies";
 
-/// A frame whose head was consumed and whose payload or tail is still to come.
+/// A frame whose head was consumed, but whose payload or tail (the subject or status) is
+/// incomplete.
 #[derive(Debug)]
 pub(super) struct Partial {
     head: Head,
-    /// The payload so far; nothing is kept of one that nobody wants.
+    /// The payload received so far. It stays empty if the frame is being discarded.
     bytes: Vec<u8>,
-    /// Payload bytes that have come.
-    come: usize,
+    /// The number of payload bytes received, including discarded ones.
+    received_bytes: usize,
     is_wanted: bool,
 }
 
 impl Partial {
-    /// Bytes of payload that are kept when all has come.
+    /// The size of the buffer that the complete payload needs; 0 if the frame is being discarded.
     pub(super) fn announced(&self) -> u64 {
         if self.is_wanted {
             self.head.length as u64
@@ -35,7 +36,8 @@ impl Partial {
     }
 }
 
-/// Bytes to parse, and whether payloads may be returned as spans of them.
+/// Bytes to parse. Payloads can refer to them without a copy only if they are the driver's input,
+/// as opposed to decompressed data.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     bytes: &'a [u8],
@@ -44,13 +46,13 @@ struct Source<'a> {
 
 /// A received payload.
 pub(super) enum Received<'a> {
-    /// It stands at `start` of what was parsed.
+    /// A payload at offset `start` of the bytes being parsed.
     Here {
         bytes: &'a [u8],
         start: usize,
         is_input: bool,
     },
-    /// It was gathered.
+    /// A payload that was collected from several inputs.
     Gathered(Vec<u8>),
 }
 
@@ -77,9 +79,12 @@ impl Received<'_> {
 }
 
 impl Connection {
-    /// Takes bytes. `input` starts with what the last call did not consume. Returns how many bytes
-    /// were consumed: the rest is less than one frame, or more when `events_max` events were
-    /// reached or the window is [full](Self::is_full). Spans in events are of this `input`.
+    /// Parses received bytes, appends the resulting events, and returns the number of bytes
+    /// consumed.
+    ///
+    /// The next call's `input` must start with the unconsumed rest. That is less than one frame,
+    /// unless parsing stopped at `events_max` events or the window is [full](Self::is_full). The
+    /// events' payloads may refer to this `input`.
     pub fn handle_input(
         &mut self,
         now: Time,
@@ -93,19 +98,19 @@ impl Connection {
         self.now = now;
         let input = &input[..input.len().min(INPUT_BYTES_MAX)];
         self.liveness.pause(now, false);
-        self.liveness.hear(now, input.len());
-        self.served.decide();
+        self.liveness.note_input(now, input.len());
+        self.incoming.decide();
         let result = self.read(input, events, events_max);
         self.liveness.pause(now, self.full);
         match &result {
-            Ok(_) => self.push_due(events),
+            Ok(_) => self.push_pending_events(events),
             Err(_) => self.fail(),
         }
         result
     }
 
-    /// The peer has ended its bytes, cleanly as far as the layer below knows; `leftover` of them
-    /// were not consumed. What it asked is still answered.
+    /// Handles a clean end of input. `leftover` is the number of received bytes that were not
+    /// consumed. The peer's running requests can still be replied to.
     pub fn handle_end(
         &mut self,
         now: Time,
@@ -119,9 +124,9 @@ impl Connection {
         let result = self.check_end(leftover);
         match &result {
             Ok(()) => {
-                self.ended = true;
+                self.input_ended = true;
                 self.liveness.end();
-                self.push_due(events);
+                self.push_pending_events(events);
             }
             Err(_) => self.fail(),
         }
@@ -129,7 +134,7 @@ impl Connection {
     }
 
     fn check_end(&self, leftover: usize) -> Result<(), Error> {
-        if self.stage == Stage::Greeting {
+        if self.stage == Stage::Handshaking {
             let detail = match self.role {
                 Role::Dialer => {
                     "the listener closed without a Zeebe handshake: it may belong to another \
@@ -139,7 +144,7 @@ impl Connection {
             };
             return Err(Error::new(Reason::NoHello, detail));
         }
-        if leftover > 0 || self.partial.is_some() || !self.unpacked.is_empty() {
+        if leftover > 0 || self.partial.is_some() || !self.decompressed.is_empty() {
             return Err(Error::new(
                 Reason::Truncated,
                 "the input ends inside a message",
@@ -151,8 +156,8 @@ impl Connection {
     fn read(&mut self, input: &[u8], events: &mut Vec<Event>, max: usize) -> Result<usize, Error> {
         let mut at = self.read_handshake(input, events)?;
         if self.stage == Stage::Open {
-            at = match self.unpacker.is_some() {
-                true => self.read_packed(input, at, events, max)?,
+            at = match self.decompressor.is_some() {
+                true => self.read_compressed(input, at, events, max)?,
                 false => self.parse(
                     Source {
                         bytes: input,
@@ -166,19 +171,19 @@ impl Connection {
         }
         self.statistics.received.wire_bytes += at as u64;
         let left = input.len() - at;
-        let come = self.partial.as_ref().map_or(0, |partial| partial.come + 1);
+        let received_bytes = self.partial.as_ref().map_or(0, |partial| partial.received_bytes + 1);
         let waiting = if events.len() < max {
-            left + self.unpacked.len()
+            left + self.decompressed.len()
         } else {
             0
         };
         self.liveness
-            .leave(self.now, left, self.frames, come + waiting);
+            .note_parsed(self.now, left, self.frames, received_bytes + waiting);
         Ok(at)
     }
 
     fn read_handshake(&mut self, input: &[u8], events: &mut Vec<Event>) -> Result<usize, Error> {
-        if self.stage != Stage::Greeting {
+        if self.stage != Stage::Handshaking {
             return Ok(0);
         }
         let Some(version) = wire::read_handshake(input, &self.settings.cluster)? else {
@@ -192,7 +197,7 @@ impl Connection {
             (version, _) => self.version = version.unwrap_or(self.version),
         }
         self.stage = Stage::Open;
-        self.liveness.greet();
+        self.liveness.complete_handshake();
         events.push(Event::Greeted);
         match self.role {
             Role::Acceptor => self.put_handshake(),
@@ -205,39 +210,40 @@ impl Connection {
         let limits = &self.settings.limits;
         if limits.zeebe_heartbeat_interval_ms > 0 {
             let payload = heartbeat::setup_request(limits.liveness_timeout_ms);
-            self.put_heartbeat(heartbeat::SETUP_SUBJECT, &payload);
+            self.put_heartbeat_request(heartbeat::SETUP_SUBJECT, &payload);
         }
     }
 
-    /// Unpacks as much as can be parsed at once, again and again.
-    fn read_packed(
+    /// Alternates between parsing and decompressing a bounded step, until the input is used up or
+    /// parsing has to stop.
+    fn read_compressed(
         &mut self,
         input: &[u8],
         mut at: usize,
         events: &mut Vec<Event>,
         max: usize,
     ) -> Result<usize, Error> {
-        let mut unpacked = std::mem::take(&mut self.unpacked);
+        let mut decompressed = std::mem::take(&mut self.decompressed);
         loop {
             let source = Source {
-                bytes: &unpacked,
+                bytes: &decompressed,
                 is_input: false,
             };
             let parsed = self.parse(source, 0, events, max)?;
-            unpacked.drain(..parsed);
+            decompressed.drain(..parsed);
             if events.len() >= max || self.full {
                 break;
             }
-            let (before, unpacker) = (unpacked.len(), self.unpacker.as_mut());
-            let unpack =
-                |unpacker: &mut super::Unpacker| unpacker.unpack(&input[at..], &mut unpacked);
-            let taken = unpacker.map(unpack).transpose()?.unwrap_or_default();
-            at += taken;
-            if taken == 0 && unpacked.len() == before {
+            let (before, decompressor) = (decompressed.len(), self.decompressor.as_mut());
+            let decompress =
+                |decompressor: &mut super::Decompressor| decompressor.decompress(&input[at..], &mut decompressed);
+            let consumed = decompressor.map(decompress).transpose()?.unwrap_or_default();
+            at += consumed;
+            if consumed == 0 && decompressed.len() == before {
                 break;
             }
         }
-        self.unpacked = unpacked;
+        self.decompressed = decompressed;
         Ok(at)
     }
 
@@ -250,29 +256,29 @@ impl Connection {
     ) -> Result<usize, Error> {
         self.full = false;
         while events.len() < max {
-            let taken = match self.partial.take() {
-                Some(partial) => self.go_on(partial, &source.bytes[at..], events)?,
-                None if self.address_due => self.take_address(&source.bytes[at..])?,
+            let consumed = match self.partial.take() {
+                Some(partial) => self.continue_partial(partial, &source.bytes[at..], events)?,
+                None if self.address_due => self.handle_address(&source.bytes[at..])?,
                 None => self.begin_frame(source, at, events)?,
             };
-            if taken == 0 {
+            if consumed == 0 {
                 break;
             }
-            at += taken;
+            at += consumed;
         }
         Ok(at)
     }
 
-    fn take_address(&mut self, bytes: &[u8]) -> Result<usize, Error> {
-        let Some((address, taken)) = wire::read_address(bytes, self.version)? else {
+    fn handle_address(&mut self, bytes: &[u8]) -> Result<usize, Error> {
+        let Some((address, consumed)) = wire::read_address(bytes, self.version)? else {
             return Ok(0);
         };
-        if address != wire::NOWHERE {
+        if address != wire::NO_ADDRESS {
             self.peer.advertise = address;
         }
         self.address_due = false;
         self.frames += 1;
-        Ok(taken)
+        Ok(consumed)
     }
 
     #[inline]
@@ -286,49 +292,50 @@ impl Connection {
         let Some(head) = wire::read_head(rest)? else {
             return Ok(0);
         };
-        let is_long = head.length > self.settings.limits.zeebe_message_bytes_max as usize;
+        let is_oversize = head.length > self.settings.limits.zeebe_message_bytes_max as usize;
         self.check_direction(&head)?;
-        if !is_long && self.must_wait(&head) {
+        if !is_oversize && self.must_wait(&head) {
             return Ok(0);
         }
         let end = head.bytes + head.length;
-        let tail = rest.get(end..).filter(|_| !is_long);
+        let tail = rest.get(end..).filter(|_| !is_oversize);
         if let Some(tail) = tail
             && let Some(length) = wire::tail_bytes(head.kind, tail)?
         {
             let bytes = &rest[head.bytes..end];
-            let came = Received::Here {
+            let received = Received::Here {
                 bytes,
                 start: at + head.bytes,
                 is_input: source.is_input,
             };
-            self.deliver(&head, came, &tail[..length], events)?;
+            self.deliver(&head, received, &tail[..length], events)?;
             return Ok(end + length);
         }
-        if !is_long && head.length <= ZEEBE_GATHER_BYTES {
+        if !is_oversize && head.length <= ZEEBE_GATHER_BYTES {
             return Ok(0);
         }
-        self.begin_partial(head, is_long, events);
+        self.begin_partial(head, is_oversize, events);
         Ok(head.bytes)
     }
 
-    fn begin_partial(&mut self, head: Head, is_long: bool, events: &mut Vec<Event>) {
-        let is_wanted = !is_long && (head.kind == Kind::Request || self.asked.is_waiting(head.id));
-        if is_long {
-            self.refuse_long(&head, events);
+    fn begin_partial(&mut self, head: Head, is_oversize: bool, events: &mut Vec<Event>) {
+        let is_wanted = !is_oversize && (head.kind == Kind::Request || self.outgoing.is_waiting(head.id));
+        if is_oversize {
+            self.refuse_oversize(&head, events);
         }
         self.frames += 1;
-        // Reserved at once and used only as the bytes arrive.
+        // The pages of this allocation are committed only as bytes arrive.
         let bytes = Vec::with_capacity(if is_wanted { head.length } else { 0 });
         self.partial = Some(Partial {
             head,
             bytes,
-            come: 0,
+            received_bytes: 0,
             is_wanted,
         });
     }
 
-    /// A dialer only asks and a listener only answers, but for the heartbeats of some listeners.
+    /// Checks that only the dialer sends requests and only the listener replies. An empty request
+    /// from a listener passes, because it may be a heartbeat.
     #[inline]
     fn check_direction(&self, head: &Head) -> Result<(), Error> {
         let is_allowed = match (head.kind, self.role) {
@@ -340,59 +347,60 @@ impl Connection {
         is_allowed.then_some(()).ok_or_else(refusal)
     }
 
-    /// Whether a request has to stay in the input until there is room for it.
+    /// Whether a request must stay in the input because the window is full. Updates `full`.
     #[inline]
     fn must_wait(&mut self, head: &Head) -> bool {
         if self.role == Role::Acceptor {
             let limits = &self.settings.limits;
             let (requests, sends) = (limits.request_window(), limits.subject_window());
-            self.full = !self.served.fits(head.length, requests, sends);
+            self.full = !self.incoming.fits(head.length, requests, sends);
         }
         self.full
     }
 
-    /// Takes more of a frame that was begun.
-    fn go_on(
+    /// Continues a partial frame with more input, and delivers it once complete. Returns the number
+    /// of bytes consumed.
+    fn continue_partial(
         &mut self,
         mut partial: Partial,
         rest: &[u8],
         events: &mut Vec<Event>,
     ) -> Result<usize, Error> {
-        let taken = rest.len().min(partial.head.length - partial.come);
-        partial.come += taken;
+        let consumed = rest.len().min(partial.head.length - partial.received_bytes);
+        partial.received_bytes += consumed;
         if partial.is_wanted {
-            append(&mut partial.bytes, &rest[..taken]);
+            append(&mut partial.bytes, &rest[..consumed]);
         }
-        if partial.come < partial.head.length {
+        if partial.received_bytes < partial.head.length {
             self.partial = Some(partial);
-            return Ok(taken);
+            return Ok(consumed);
         }
-        let tail = &rest[taken..];
+        let tail = &rest[consumed..];
         let Some(length) = wire::tail_bytes(partial.head.kind, tail)? else {
             self.partial = Some(partial);
-            return Ok(taken);
+            return Ok(consumed);
         };
         if partial.is_wanted {
-            let came = Received::Gathered(partial.bytes);
-            self.deliver(&partial.head, came, &tail[..length], events)?;
+            let received = Received::Gathered(partial.bytes);
+            self.deliver(&partial.head, received, &tail[..length], events)?;
         }
         self.frames += 1;
-        Ok(taken + length)
+        Ok(consumed + length)
     }
 
     #[inline]
     fn deliver(
         &mut self,
         head: &Head,
-        came: Received<'_>,
+        received: Received<'_>,
         tail: &[u8],
         events: &mut Vec<Event>,
     ) -> Result<(), Error> {
         self.frames += 1;
         match head.kind {
-            Kind::Request if self.role == Role::Dialer => self.take_listeners_beat(&tail[2..]),
-            Kind::Request => self.take_request(head, came, &tail[2..], events),
-            Kind::Reply => self.take_reply(head, came, tail[0], events),
+            Kind::Request if self.role == Role::Dialer => self.handle_listener_heartbeat(&tail[2..]),
+            Kind::Request => self.handle_request(head, received, &tail[2..], events),
+            Kind::Reply => self.handle_reply(head, received, tail[0], events),
         }
     }
 }

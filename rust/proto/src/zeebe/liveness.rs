@@ -1,6 +1,6 @@
 //! Liveness: the handshake timeout, the heartbeat timeout, and the minimum rate of frames.
 
-use crate::assembly::Pace;
+use crate::assembly::MinimumRate;
 use crate::error::{Error, Reason};
 use crate::limits::Limits;
 use crate::time::Time;
@@ -8,7 +8,7 @@ use crate::time::Time;
 /// A partially received frame.
 #[derive(Clone, Copy, Debug)]
 struct Partial {
-    /// Which frame it is, counted from the start.
+    /// The frame's sequence number, which distinguishes it from the next partial frame.
     frame: u64,
     began: Time,
     bytes: usize,
@@ -17,51 +17,53 @@ struct Partial {
 /// The liveness state of the peer.
 #[derive(Debug)]
 pub(super) struct Liveness {
-    pace: Pace,
-    /// When the handshake must have come; `None` once it has.
+    min_rate: MinimumRate,
+    /// The deadline for the peer's handshake; `None` once it has arrived.
     handshake_by: Option<Time>,
-    heard: Time,
-    /// Bytes of the last input that were not consumed: seeing them again is no news.
+    last_input_at: Time,
+    /// The bytes of the last input that were not consumed. The driver passes them in again, which
+    /// must not count as activity of the peer.
     leftover: usize,
     partial: Option<Partial>,
-    /// Since when nothing is read because the window is full.
+    /// The time at which reading was paused because the window is full.
     paused: Option<Time>,
-    ended: bool,
+    input_ended: bool,
 }
 
 impl Liveness {
     pub(super) fn new(limits: &Limits, now: Time) -> Self {
-        let pace = Pace {
+        let min_rate = MinimumRate {
             grace_ms: limits.assembly_grace_ms,
             bytes_per_second_min: limits.assembly_bytes_per_second_min,
         };
         Self {
-            pace,
+            min_rate,
             handshake_by: Some(now.after_millis(limits.hello_timeout_ms.into())),
-            heard: now,
+            last_input_at: now,
             leftover: 0,
             partial: None,
             paused: None,
-            ended: false,
+            input_ended: false,
         }
     }
 
-    /// The handshake has come.
-    pub(super) fn greet(&mut self) {
+    /// Stops the handshake timeout.
+    pub(super) fn complete_handshake(&mut self) {
         self.handshake_by = None;
     }
 
-    /// Input of `bytes` is there.
+    /// Restarts the liveness timeout if an input of `bytes` contains new data.
     #[inline]
-    pub(super) fn hear(&mut self, now: Time, bytes: usize) {
+    pub(super) fn note_input(&mut self, now: Time, bytes: usize) {
         if bytes > self.leftover {
-            self.heard = now;
+            self.last_input_at = now;
         }
     }
 
-    /// Input was read: `leftover` bytes remain; of frame number `frame` so many bytes have come.
+    /// Tracks the minimum rate after parsing, which left `leftover` bytes. `bytes` of the
+    /// incomplete frame with sequence number `frame` have arrived.
     #[inline]
-    pub(super) fn leave(&mut self, now: Time, leftover: usize, frame: u64, bytes: usize) {
+    pub(super) fn note_parsed(&mut self, now: Time, leftover: usize, frame: u64, bytes: usize) {
         self.leftover = leftover;
         let before = self.partial.filter(|partial| partial.frame == frame);
         let began = before.map_or(now, |partial| partial.began);
@@ -72,23 +74,24 @@ impl Liveness {
         });
     }
 
-    /// Reading stops or goes on: the time between is not the peer's.
+    /// Records that reading is paused or resumed. Time spent paused does not count against the
+    /// peer.
     pub(super) fn pause(&mut self, now: Time, paused: bool) {
         if paused {
             self.paused.get_or_insert(now);
         } else if let Some(since) = self.paused.take() {
-            self.forgive(now.saturating_since(since), now);
+            self.extend_deadlines(now.saturating_since(since), now);
         }
     }
 
-    /// The peer's bytes have ended.
+    /// Handles the end of input, which stops all timeouts.
     pub(super) fn end(&mut self) {
-        (self.ended, self.partial, self.handshake_by) = (true, None, None);
+        (self.input_ended, self.partial, self.handshake_by) = (true, None, None);
     }
 
-    /// The last `nanos` were not the peer's.
-    pub(super) fn forgive(&mut self, nanos: u64, now: Time) {
-        self.heard = self.heard.after_nanos(nanos).min(now);
+    /// Extends the timeouts by `nanos`, during which this side was stalled or not reading.
+    pub(super) fn extend_deadlines(&mut self, nanos: u64, now: Time) {
+        self.last_input_at = self.last_input_at.after_nanos(nanos).min(now);
         self.handshake_by = self.handshake_by.map(|by| by.after_nanos(nanos));
         if let Some(partial) = &mut self.partial {
             partial.began = partial.began.after_nanos(nanos).min(now);
@@ -97,16 +100,17 @@ impl Liveness {
 
     fn slow_at(&self) -> Option<Time> {
         let partial = self.partial?;
-        Some(self.pace.deadline(partial.began, partial.bytes))
+        Some(self.min_rate.deadline(partial.began, partial.bytes))
     }
 
     fn silent_at(&self, timeout_ms: Option<u32>) -> Option<Time> {
-        Some(self.heard.after_millis(timeout_ms?.into()))
+        Some(self.last_input_at.after_millis(timeout_ms?.into()))
     }
 
-    /// The next time at which something here is due.
+    /// The time of the next timeout. `timeout_ms` is the liveness timeout, if heartbeats are
+    /// enabled.
     pub(super) fn next_deadline(&self, timeout_ms: Option<u32>) -> Option<Time> {
-        if self.ended || self.paused.is_some() {
+        if self.input_ended || self.paused.is_some() {
             return None;
         }
         let all = [
@@ -117,10 +121,10 @@ impl Liveness {
         all.into_iter().flatten().min()
     }
 
-    /// Ends in an error when the peer is silent or slow.
+    /// Fails if the handshake is overdue, the peer is silent, or a frame is arriving too slowly.
     pub(super) fn check(&self, now: Time, timeout_ms: Option<u32>) -> Result<(), Error> {
         let is_due = |at: Option<Time>| at.is_some_and(|at| at <= now);
-        if self.ended || self.paused.is_some() {
+        if self.input_ended || self.paused.is_some() {
             return Ok(());
         }
         if is_due(self.handshake_by) {

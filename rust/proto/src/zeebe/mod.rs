@@ -30,7 +30,7 @@ mod wire;
 pub use compression::Compression;
 pub use wire::{Version, preamble};
 
-use compression::Unpacker;
+use compression::Decompressor;
 use heartbeat::Heartbeat;
 use incoming::Incoming;
 use input::Partial;
@@ -39,14 +39,14 @@ use names::Names;
 use outgoing::Outgoing;
 use output::Output;
 
-/// A connection's state.
+/// The protocol stage of a Zeebe connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The peer's handshake is still to come.
-    Greeting,
-    /// Requests and replies.
+    /// The peer's handshake has not arrived yet.
+    Handshaking,
+    /// The handshake is complete, so requests and replies may be sent.
     Open,
-    /// Over, by an error.
+    /// The connection has failed.
     Closed,
 }
 
@@ -55,72 +55,77 @@ enum Stage {
 pub struct Connection {
     role: Role,
     settings: Arc<Settings>,
-    /// The latest time that was told.
+    /// The most recent time passed in by the driver.
     now: Time,
     stage: Stage,
     version: Version,
-    /// What holds for the peer; its address is what it declares.
+    /// A stand-in for the HELLO that Zeebe's protocol lacks. Only the advertised address comes from
+    /// the peer.
     peer: Hello,
-    /// Whether the peer's address block has still to come.
+    /// Whether the peer's address block has yet to arrive.
     address_due: bool,
-    /// Whether ours was sent.
+    /// Whether our address block was written.
     address_sent: bool,
-    /// Whether the peer's bytes have ended.
-    ended: bool,
-    /// Whether nothing new is taken.
-    leaving: bool,
-    /// Whether a request of the peer has to wait for room.
+    /// Whether the peer has half-closed the connection.
+    input_ended: bool,
+    /// Whether a graceful shutdown has started, so that new requests are declined.
+    draining: bool,
+    /// Whether parsing is paused because the next request does not fit the window.
     full: bool,
-    unpacker: Option<Unpacker>,
-    /// Unpacked bytes that were not parsed yet.
-    unpacked: Vec<u8>,
+    decompressor: Option<Decompressor>,
+    /// Decompressed bytes that are not parsed yet.
+    decompressed: Vec<u8>,
     partial: Option<Partial>,
-    /// Frames that have begun, for telling a slow one from the next.
+    /// A counter that advances with each frame, so that the minimum-rate check can distinguish one
+    /// slow frame from a series of frames.
     frames: u64,
     output: Output,
-    asked: Outgoing,
-    served: Incoming,
+    outgoing: Outgoing,
+    incoming: Incoming,
     names: Names,
     peer_names: Names,
     heartbeat: Heartbeat,
     liveness: Liveness,
-    /// Subjects that wait for the output to drain; `None` stands for requests.
+    /// The subjects that wait for the send buffer to drain. `None` stands for all requests.
     blocked: BTreeSet<Option<u16>>,
-    /// Whether a request waits for replies to earlier ones.
+    /// Whether a request was refused because too many are outstanding.
     awaits_replies: bool,
     statistics: Statistics,
-    /// One-way messages that had been sent when the output was last empty.
-    sends_left: u64,
-    /// Leaving: the request whose answer will say that all one-way messages were read.
-    proof: Option<u64>,
-    /// Whether the peer has sent such a request.
-    has_taken_leave: bool,
+    /// The number of one-way messages that had been queued when the send buffer was last empty, and
+    /// so are known to be sent.
+    sends_written: u64,
+    /// During a graceful shutdown, the id of the request whose reply will prove that the peer has
+    /// read all our one-way messages (W-79).
+    barrier: Option<u64>,
+    /// Whether the peer has sent a barrier request after its messages, which shows that it is
+    /// shutting down gracefully.
+    has_received_barrier: bool,
 }
 
 impl Connection {
-    /// A connection over bytes that begin `now`. A dialer has its handshake as output at once and
-    /// may ask as soon as it is answered.
+    /// Creates the state of a connection that was established at `now`. A dialer queues its
+    /// handshake immediately, and may send requests once the reply has arrived.
     #[must_use]
     pub fn new(role: Role, settings: Arc<Settings>, compression: Compression, now: Time) -> Self {
         let limits = &settings.limits;
         let mut connection = Self {
             role,
             now,
-            stage: Stage::Greeting,
+            stage: Stage::Handshaking,
             version: Version::LATEST,
             peer: Hello::initial(),
             address_due: true,
             address_sent: false,
-            ended: false,
-            leaving: false,
+            input_ended: false,
+            draining: false,
             full: false,
-            unpacker: Unpacker::new(compression, limits.zeebe_message_bytes_max.into()),
-            unpacked: Vec::new(),
+            decompressor: Decompressor::new(compression, limits.zeebe_message_bytes_max.into()),
+            decompressed: Vec::new(),
             partial: None,
             frames: 0,
             output: Output::new(compression, ZEEBE_HANDSHAKE_BYTES),
-            asked: Outgoing::default(),
-            served: Incoming::default(),
+            outgoing: Outgoing::default(),
+            incoming: Incoming::default(),
             names: Names::default(),
             peer_names: Names::default(),
             heartbeat: Heartbeat::default(),
@@ -128,9 +133,9 @@ impl Connection {
             blocked: BTreeSet::new(),
             awaits_replies: false,
             statistics: Statistics::default(),
-            sends_left: 0,
-            proof: None,
-            has_taken_leave: false,
+            sends_written: 0,
+            barrier: None,
+            has_received_barrier: false,
             settings,
         };
         if role == Role::Dialer {
@@ -144,30 +149,32 @@ impl Connection {
         self.output.end().extend_from_slice(&handshake);
     }
 
-    /// Where the connection stands.
+    /// The connection's lifecycle state.
     #[must_use]
     pub fn state(&self) -> State {
         match self.stage {
             Stage::Closed => State::Closed,
-            Stage::Greeting => State::Greeting,
-            Stage::Open if self.leaving || self.ended => State::Draining,
+            Stage::Handshaking => State::Greeting,
+            Stage::Open if self.draining || self.input_ended => State::Draining,
             Stage::Open => State::Open,
         }
     }
 
-    /// Which side this is.
+    /// Whether this side dialled or accepted the connection.
     #[must_use]
     pub const fn role(&self) -> Role {
         self.role
     }
 
-    /// What the peer said of itself: its declared address, once its first message has come.
+    /// The peer's details, once the handshake is complete. Its advertised address is filled in when
+    /// its first message arrives.
     #[must_use]
     pub fn peer(&self) -> Option<&Hello> {
         (self.stage == Stage::Open).then_some(&self.peer)
     }
 
-    /// The name of a subject that the peer uses, empty when there is none of that number.
+    /// The name of the subject that an event refers to by number, or an empty string if there is
+    /// none.
     #[must_use]
     pub fn peer_subject(&self, subject: u16) -> &str {
         self.peer_names.name(subject)
@@ -179,81 +186,85 @@ impl Connection {
         self.peer_names.len()
     }
 
-    /// Our requests for whose answer somebody waits.
+    /// The number of our requests whose callers still await a reply.
     #[must_use]
     pub fn outstanding(&self) -> usize {
-        self.asked.len()
+        self.outgoing.len()
     }
 
-    /// The connection is lost: every token that waits, and whether asking again is safe.
+    /// After the connection is lost, removes the requests that await a reply. Returns the token of
+    /// each and whether it is safe to retry.
     pub fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {
-        self.asked.take_waiting(self.output.taken())
+        self.outgoing.take_waiting(self.output.sent())
     }
 
     /// The id of the request with this token. It looks at all requests.
     #[must_use]
     pub fn find_token(&self, token: u64) -> Option<u64> {
-        self.asked.find_token(token)
+        self.outgoing.find_token(token)
     }
 
-    /// Whether nothing is in flight either way and nothing waits to be sent.
+    /// Whether nothing is in flight in either direction and the send buffer is empty.
     #[must_use]
     pub fn is_drained(&self) -> bool {
-        let is_answered = self.ended || self.asked.len() == 0 && self.proof.is_none();
-        is_answered && self.served.running() == 0 && self.output.bytes() == 0
+        let is_settled = self.input_ended || self.outgoing.len() == 0 && self.barrier.is_none();
+        is_settled && self.incoming.running() == 0 && self.output.bytes() == 0
     }
 
-    /// Whether requests wait for room: the driver stops reading until this is over, and then gives
-    /// the input again that was not consumed.
+    /// Whether the window for incoming requests is full. The driver must stop reading until it is
+    /// not, and then pass in the unconsumed input again.
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.full
     }
 
-    /// Whether the peer leaves in order behind one-way messages, which may still run here (W-79).
+    /// Whether the peer is shutting down gracefully after sending one-way messages. Their handlers
+    /// should finish even after it disconnects (W-79).
     #[must_use]
-    pub const fn has_taken_leave(&self) -> bool {
-        self.has_taken_leave
+    pub const fn has_received_barrier(&self) -> bool {
+        self.has_received_barrier
     }
 
-    /// Bytes of memory held for output.
+    /// The allocated capacity of the send buffer, in bytes.
     #[must_use]
     pub fn output_capacity(&self) -> usize {
         self.output.capacity()
     }
 
-    /// One-way messages that have not left. Nothing confirms the others here.
+    /// The number of one-way messages that may still be in the send buffer. The protocol has no
+    /// confirmations, so a message counts as confirmed once it is sent.
     #[must_use]
     pub const fn unconfirmed(&self) -> u64 {
-        self.statistics.sent.sends.messages - self.sends_left
+        self.statistics.sent.sends.messages - self.sends_written
     }
 
-    /// Whether all one-way messages have left, and were read if this side leaves.
+    /// Whether all one-way messages were sent and, during a graceful shutdown, are known to have
+    /// been read.
     #[must_use]
     pub const fn has_delivered(&self) -> bool {
-        self.unconfirmed() == 0 && (self.ended || self.proof.is_none())
+        self.unconfirmed() == 0 && (self.input_ended || self.barrier.is_none())
     }
 
-    /// The counters.
+    /// The connection's traffic counters.
     #[must_use]
     pub fn statistics(&self) -> Statistics {
         let mut statistics = self.statistics;
         statistics.sent.wire_bytes = self.output.wire_bytes();
-        statistics.unconfirmed = match self.proof {
-            // Until that is answered, nothing tells which of them were read.
+        statistics.unconfirmed = match self.barrier {
+            // Until the barrier's reply arrives, any of the messages may be unread.
             Some(_) => statistics.sent.sends.messages,
             None => self.unconfirmed(),
         };
-        statistics.requests_in_flight = self.asked.len() as u64;
-        statistics.requests_running = self.served.running() as u64;
+        statistics.requests_in_flight = self.outgoing.len() as u64;
+        statistics.requests_running = self.incoming.running() as u64;
         statistics.assembly_bytes = self.partial.as_ref().map_or(0, Partial::announced);
         statistics.output_bytes = self.output.bytes() as u64;
         statistics
     }
 
-    /// Ends the connection because the layer below found the peer at fault. There is no frame that
-    /// could tell the peer.
+    /// Fails the connection because of an error that the driver detected. Zeebe's protocol has no
+    /// frame to report it to the peer.
     pub fn refuse(&mut self) {
         self.fail();
     }
@@ -262,17 +273,17 @@ impl Connection {
     fn fail(&mut self) {
         self.output.clear();
         self.stage = Stage::Closed;
-        (self.partial, self.unpacked, self.full) = (None, Vec::new(), false);
+        (self.partial, self.decompressed, self.full) = (None, Vec::new(), false);
         (self.blocked, self.awaits_replies) = (BTreeSet::new(), false);
     }
 
-    /// Why nothing can be asked or sent here, if so.
+    /// The error for new requests and one-way messages, if this side's role or state forbids them.
     fn refusal(&self) -> Option<SendError> {
         match self.stage {
             _ if self.role == Role::Acceptor => Some(SendError::Unsupported(
                 "an inbound Zeebe peer cannot be called: dial it to send requests",
             )),
-            Stage::Open if !self.ended => None,
+            Stage::Open if !self.input_ended => None,
             _ => Some(SendError::Closed),
         }
     }

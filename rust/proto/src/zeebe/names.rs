@@ -3,17 +3,17 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Names in the order of their first use; the first has number 1.
+/// Subject names, numbered from 1 in the order of their first use.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     numbers: HashMap<Arc<str>, u16>,
     names: Vec<Arc<str>>,
-    /// The number found last: the next message is often for the same subject.
+    /// A cache of the last lookup, since consecutive messages often have the same subject.
     last: u16,
 }
 
 impl Names {
-    /// The name with this number, empty when there is none.
+    /// The name with this number, or an empty string if there is none.
     #[inline]
     pub(super) fn name(&self, number: u16) -> &str {
         let index = usize::from(number).wrapping_sub(1);
@@ -42,7 +42,7 @@ impl Names {
         Some(self.last)
     }
 
-    /// Gives a new name the next number, unless there are `max` already.
+    /// Assigns the next number to a new name, or returns `None` if there are already `max` names.
     pub(super) fn insert(&mut self, name: &str, max: u32) -> Option<u16> {
         if self.names.len() >= max as usize {
             return None;
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_keeps_its_number_and_there_are_so_many() {
+    fn subject_numbers_are_stable_and_limited() {
         let mut names = Names::default();
         assert_eq!(
             (names.insert("a", 2), names.insert("b", 2)),

@@ -9,18 +9,18 @@ use crate::time::Time;
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     token: u64,
-    /// Where in the output its first byte stands.
+    /// The position of the request's first byte in the output.
     position: u64,
 }
 
-/// What a reply belongs to.
+/// The result of matching a reply to an outgoing request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answered {
-    /// The request with this token.
+pub(super) enum ReplyMatch {
+    /// The reply is for the awaited request with this token.
     Waiting(u64),
-    /// A one-way message, or a request nobody waits for any more.
+    /// The reply is for a one-way message, or for a request that was cancelled or has expired.
     Late,
-    /// Nothing that was ever asked.
+    /// The reply matches no request.
     Unknown,
 }
 
@@ -29,13 +29,13 @@ pub(super) enum Answered {
 pub(super) struct Outgoing {
     waiting: HashMap<u64, Entry>,
     last: u64,
-    /// Messages that may still be answered although nobody waits.
+    /// The number of requests that may still get a reply which no caller awaits.
     abandoned: u64,
     deadlines: Deadlines,
 }
 
 impl Outgoing {
-    /// The id of a request somebody waits for.
+    /// Registers a request whose caller awaits the reply, and returns its id.
     #[inline]
     pub(super) fn insert(&mut self, token: u64, deadline: Option<Time>, position: u64) -> u64 {
         self.last += 1;
@@ -49,50 +49,50 @@ impl Outgoing {
         self.last
     }
 
-    /// The id of a message for whose answer nobody waits.
-    pub(super) fn abandon(&mut self) -> u64 {
+    /// Allocates the id of a request whose reply no caller awaits, such as a one-way message.
+    pub(super) fn next_unawaited_id(&mut self) -> u64 {
         self.last += 1;
         self.abandoned += 1;
         self.last
     }
 
-    /// Whether somebody waits for this answer.
+    /// Whether a caller awaits the reply to request `id`.
     #[inline]
     pub(super) fn is_waiting(&self, id: u64) -> bool {
         self.waiting.contains_key(&id)
     }
 
-    /// An answer has come.
+    /// Matches a reply to its request, and removes that request.
     #[inline]
-    pub(super) fn answer(&mut self, id: u64) -> Answered {
+    pub(super) fn complete(&mut self, id: u64) -> ReplyMatch {
         if let Some(entry) = self.waiting.remove(&id) {
-            return Answered::Waiting(entry.token);
+            return ReplyMatch::Waiting(entry.token);
         }
         if id == 0 || id > self.last || self.abandoned == 0 {
-            return Answered::Unknown;
+            return ReplyMatch::Unknown;
         }
         self.abandoned -= 1;
-        Answered::Late
+        ReplyMatch::Late
     }
 
-    /// Nobody waits any more. Returns the token.
-    pub(super) fn forget(&mut self, id: u64) -> Option<u64> {
+    /// Marks a request as no longer awaited, and returns its token.
+    pub(super) fn abandon(&mut self, id: u64) -> Option<u64> {
         let entry = self.waiting.remove(&id)?;
         self.abandoned += 1;
         Some(entry.token)
     }
 
-    /// The next request whose deadline has passed, forgotten: its token.
+    /// Abandons the next request whose deadline has passed, and returns its token.
     pub(super) fn pop_expired(&mut self, now: Time) -> Option<u64> {
         loop {
             let id = self.deadlines.pop_due(now)?;
-            if let Some(token) = self.forget(id) {
+            if let Some(token) = self.abandon(id) {
                 return Some(token);
             }
         }
     }
 
-    /// A time before which no deadline passes.
+    /// The earliest time at which a request can expire.
     #[inline]
     pub(super) fn next_deadline(&self) -> Option<Time> {
         self.deadlines.next()
@@ -104,16 +104,17 @@ impl Outgoing {
         entries.find_map(|(id, entry)| (entry.token == token).then_some(*id))
     }
 
-    /// Forgets everybody, in the order they asked. What begins at or after `taken` bytes of output
-    /// was never started.
-    pub(super) fn take_waiting(&mut self, taken: u64) -> Vec<(u64, Retry)> {
+    /// Removes all awaited requests, and returns their tokens and retry classes in the order of
+    /// sending. `sent` is how much output was sent: a request at or after that position never
+    /// started.
+    pub(super) fn take_waiting(&mut self, sent: u64) -> Vec<(u64, Retry)> {
         let mut entries: Vec<_> = self.waiting.drain().collect();
         entries.sort_unstable_by_key(|(id, _)| *id);
-        let lost = |entry: Entry| (entry.token, Retry::lost(entry.position < taken));
+        let lost = |entry: Entry| (entry.token, Retry::lost(entry.position < sent));
         entries.into_iter().map(|(_, entry)| lost(entry)).collect()
     }
 
-    /// Requests somebody waits for.
+    /// The number of requests whose callers still await a reply.
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.waiting.len()
@@ -125,39 +126,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w_77_only_what_was_asked_is_answered() {
-        let mut asked = Outgoing::default();
-        let (one, two) = (asked.insert(10, None, 0), asked.insert(20, None, 5));
-        let third = asked.abandon();
+    fn w_77_replies_are_classified_as_awaited_late_or_unknown() {
+        let mut outgoing = Outgoing::default();
+        let (one, two) = (outgoing.insert(10, None, 0), outgoing.insert(20, None, 5));
+        let third = outgoing.next_unawaited_id();
         assert_eq!((one, two, third), (1, 2, 3));
-        assert_eq!(asked.answer(2), Answered::Waiting(20));
-        assert_eq!(asked.answer(4), Answered::Unknown);
-        assert_eq!(asked.answer(0), Answered::Unknown);
-        assert_eq!(asked.answer(3), Answered::Late);
-        assert_eq!(asked.answer(3), Answered::Unknown);
-        assert_eq!((asked.forget(1), asked.forget(1)), (Some(10), None));
-        assert_eq!(asked.answer(1), Answered::Late);
-        assert_eq!(asked.len(), 0);
+        assert_eq!(outgoing.complete(2), ReplyMatch::Waiting(20));
+        assert_eq!(outgoing.complete(4), ReplyMatch::Unknown);
+        assert_eq!(outgoing.complete(0), ReplyMatch::Unknown);
+        assert_eq!(outgoing.complete(3), ReplyMatch::Late);
+        assert_eq!(outgoing.complete(3), ReplyMatch::Unknown);
+        assert_eq!((outgoing.abandon(1), outgoing.abandon(1)), (Some(10), None));
+        assert_eq!(outgoing.complete(1), ReplyMatch::Late);
+        assert_eq!(outgoing.len(), 0);
     }
 
     #[test]
-    fn w_77_what_has_not_left_was_not_started() {
-        let mut asked = Outgoing::default();
-        asked.insert(10, None, 0);
-        asked.insert(20, None, 5);
+    fn w_77_an_unsent_request_is_reported_as_not_started() {
+        let mut outgoing = Outgoing::default();
+        outgoing.insert(10, None, 0);
+        outgoing.insert(20, None, 5);
         let lost = [(10, Retry::Unknown), (20, Retry::NotStarted)];
-        assert_eq!(asked.take_waiting(5), lost);
+        assert_eq!(outgoing.take_waiting(5), lost);
     }
 
     #[test]
-    fn w_78_only_the_late_expire() {
-        let mut asked = Outgoing::default();
+    fn w_78_only_outstanding_requests_past_their_deadline_expire() {
+        let mut outgoing = Outgoing::default();
         for nanos in [30, 10, 20] {
-            asked.insert(nanos, Some(Time::from_nanos(nanos)), 0);
+            outgoing.insert(nanos, Some(Time::from_nanos(nanos)), 0);
         }
-        asked.answer(2);
-        assert_eq!(asked.pop_expired(Time::from_nanos(20)), Some(20));
-        assert_eq!(asked.pop_expired(Time::from_nanos(29)), None);
-        assert_eq!(asked.next_deadline(), Some(Time::from_nanos(30)));
+        outgoing.complete(2);
+        assert_eq!(outgoing.pop_expired(Time::from_nanos(20)), Some(20));
+        assert_eq!(outgoing.pop_expired(Time::from_nanos(29)), None);
+        assert_eq!(outgoing.next_deadline(), Some(Time::from_nanos(30)));
     }
 }

@@ -4,37 +4,38 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes};
 
-use super::compression::{Compression, Packer};
+use super::compression::{Compression, Compressor};
 use super::wire::{self, Kind};
 use crate::codec::append;
 use crate::event::Body;
 use crate::limits::OUTPUT_CHUNK_BYTES;
 
-/// Memory that an idle output keeps.
+/// The minimum buffer capacity that an idle connection keeps.
 const IDLE_BYTES: usize = 4 * 1024;
 
-/// The output of a connection. Its positions count uncompressed bytes.
+/// The bytes that wait to be sent on a Zeebe connection. Positions count uncompressed bytes.
 #[derive(Debug)]
 pub(super) struct Output {
     ready: Vec<u8>,
-    /// Bytes at the front of `ready` that have left.
+    /// The bytes at the front of `ready` that were already sent.
     head: usize,
-    /// Payloads that leave from where they lie, in order.
+    /// Large payloads that are sent from their own buffers without a copy, in order.
     kept: VecDeque<Kept>,
-    /// Their bytes.
+    /// The total unsent bytes in `kept`.
     kept_bytes: usize,
-    taken: u64,
-    /// The bytes before this position are never packed: the handshake.
-    plain_until: u64,
-    packer: Option<Packer>,
-    packed: Vec<u8>,
-    packed_bytes: u64,
-    /// How much was given to the driver last.
-    lent: usize,
+    sent: u64,
+    /// The length of the handshake, which is never compressed.
+    uncompressed_until: u64,
+    compressor: Option<Compressor>,
+    compressed: Vec<u8>,
+    compressed_bytes: u64,
+    /// The uncompressed length of the chunk that was last returned to the driver and is not
+    /// consumed yet.
+    polled: usize,
 }
 
-/// The rest of a payload that is not copied, and its position. What stands before and behind it is
-/// in `ready`.
+/// The unsent rest of a payload that is not copied, and its position in the output. The bytes
+/// before and after it are in `ready`.
 #[derive(Debug)]
 struct Kept {
     at: u64,
@@ -42,22 +43,22 @@ struct Kept {
 }
 
 impl Output {
-    pub(super) fn new(compression: Compression, plain_bytes: usize) -> Self {
+    pub(super) fn new(compression: Compression, uncompressed_bytes: usize) -> Self {
         Self {
             ready: Vec::new(),
             head: 0,
             kept: VecDeque::new(),
             kept_bytes: 0,
-            taken: 0,
-            plain_until: plain_bytes as u64,
-            packer: Packer::new(compression),
-            packed: Vec::new(),
-            packed_bytes: 0,
-            lent: 0,
+            sent: 0,
+            uncompressed_until: uncompressed_bytes as u64,
+            compressor: Compressor::new(compression),
+            compressed: Vec::new(),
+            compressed_bytes: 0,
+            polled: 0,
         }
     }
 
-    /// Where to append.
+    /// The buffer to which raw bytes, such as the handshake, are appended.
     #[inline]
     pub(super) fn end(&mut self) -> &mut Vec<u8> {
         &mut self.ready
@@ -81,7 +82,8 @@ impl Output {
         self.ready.push(status);
     }
 
-    /// A long payload that may be kept is not copied: the memory for it would be new each time.
+    /// Appends a payload. A large reference-counted one is kept instead of copied, because the copy
+    /// would need fresh memory each time.
     #[inline]
     fn put_body(&mut self, body: &Body<'_>) {
         match body.shared() {
@@ -94,91 +96,92 @@ impl Output {
         }
     }
 
-    /// Bytes ever appended.
+    /// The total bytes ever appended, which is the position of the next byte.
     #[inline]
     pub(super) fn written(&self) -> u64 {
-        self.taken + self.bytes() as u64
+        self.sent + self.bytes() as u64
     }
 
-    /// Bytes of them that have left.
+    /// The total bytes sent, counted before compression.
     #[inline]
-    pub(super) fn taken(&self) -> u64 {
-        self.taken
+    pub(super) fn sent(&self) -> u64 {
+        self.sent
     }
 
-    /// Bytes on the wire.
+    /// The total bytes sent, counted after compression.
     pub(super) fn wire_bytes(&self) -> u64 {
-        match self.packer {
-            Some(_) => self.packed_bytes,
-            None => self.taken,
+        match self.compressor {
+            Some(_) => self.compressed_bytes,
+            None => self.sent,
         }
     }
 
-    /// Bytes that wait.
+    /// The uncompressed bytes waiting to be sent.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.ready.len() - self.head + self.kept_bytes
     }
 
-    /// What leaves next and lies in one piece.
+    /// The next contiguous run of unsent bytes.
     #[inline]
     fn front(&self) -> &[u8] {
         let ready = &self.ready[self.head..];
         match self.kept.front() {
             None => ready,
-            Some(kept) if kept.at == self.taken => &kept.rest,
-            Some(kept) => &ready[..(kept.at - self.taken) as usize],
+            Some(kept) if kept.at == self.sent => &kept.rest,
+            Some(kept) => &ready[..(kept.at - self.sent) as usize],
         }
     }
 
-    /// The next bytes of about 64 KiB at most; the same until they are consumed.
+    /// The next bytes to send, at most about 64 KiB. Repeated calls return the same bytes until
+    /// `consume` is called.
     pub(super) fn chunk(&mut self) -> &[u8] {
-        let is_new = self.lent == 0;
+        let is_new = self.polled == 0;
         if is_new {
-            self.lent = self.front().len().min(OUTPUT_CHUNK_BYTES);
+            self.polled = self.front().len().min(OUTPUT_CHUNK_BYTES);
         }
-        if self.taken < self.plain_until {
-            self.lent = self.lent.min((self.plain_until - self.taken) as usize);
+        if self.sent < self.uncompressed_until {
+            self.polled = self.polled.min((self.uncompressed_until - self.sent) as usize);
         }
-        if self.packer.is_none() || self.lent == 0 || self.taken < self.plain_until {
-            return &self.front()[..self.lent];
+        if self.compressor.is_none() || self.polled == 0 || self.sent < self.uncompressed_until {
+            return &self.front()[..self.polled];
         }
         if is_new {
-            self.pack();
+            self.compress();
         }
-        &self.packed
+        &self.compressed
     }
 
-    fn pack(&mut self) {
-        let Some(mut packer) = self.packer.take() else {
+    fn compress(&mut self) {
+        let Some(mut compressor) = self.compressor.take() else {
             return;
         };
-        let mut packed = std::mem::take(&mut self.packed);
-        packer.pack(&self.front()[..self.lent], &mut packed);
-        (self.packer, self.packed) = (Some(packer), packed);
+        let mut compressed = std::mem::take(&mut self.compressed);
+        compressor.compress(&self.front()[..self.polled], &mut compressed);
+        (self.compressor, self.compressed) = (Some(compressor), compressed);
     }
 
-    /// The chunk given last has left.
+    /// Removes the chunk last returned by `chunk`, which the driver has sent.
     pub(super) fn consume(&mut self) {
-        let lent = std::mem::take(&mut self.lent);
-        let is_packed = self.taken >= self.plain_until;
-        self.packed_bytes += if is_packed { self.packed.len() } else { lent } as u64;
+        let polled = std::mem::take(&mut self.polled);
+        let is_compressed = self.sent >= self.uncompressed_until;
+        self.compressed_bytes += if is_compressed { self.compressed.len() } else { polled } as u64;
         match self.kept.front_mut() {
-            Some(kept) if kept.at == self.taken => {
-                kept.at += lent as u64;
-                kept.rest.advance(lent);
-                self.kept_bytes -= lent;
+            Some(kept) if kept.at == self.sent => {
+                kept.at += polled as u64;
+                kept.rest.advance(polled);
+                self.kept_bytes -= polled;
                 if kept.rest.is_empty() {
                     self.kept.pop_front();
                 }
             }
-            _ => self.consume_ready(lent),
+            _ => self.consume_ready(polled),
         }
-        self.taken += lent as u64;
+        self.sent += polled as u64;
     }
 
-    fn consume_ready(&mut self, lent: usize) {
-        self.head += lent;
+    fn consume_ready(&mut self, polled: usize) {
+        self.head += polled;
         if self.head == self.ready.len() {
             self.ready.clear();
             self.ready.shrink_to(IDLE_BYTES.max(2 * OUTPUT_CHUNK_BYTES));
@@ -189,15 +192,15 @@ impl Output {
         }
     }
 
-    /// Drops everything that waits.
+    /// Discards all unsent output.
     pub(super) fn clear(&mut self) {
         (self.ready, self.kept) = (Vec::new(), VecDeque::new());
-        (self.head, self.kept_bytes, self.lent) = (0, 0, 0);
+        (self.head, self.kept_bytes, self.polled) = (0, 0, 0);
     }
 
-    /// Bytes of memory held, without the payloads of the application's.
+    /// The allocated capacity in bytes, excluding payloads that are shared with the application.
     pub(super) fn capacity(&self) -> usize {
-        self.ready.capacity() + self.packed.capacity()
+        self.ready.capacity() + self.compressed.capacity()
     }
 }
 
@@ -207,7 +210,7 @@ mod tests {
 
     const LONG: usize = 3 * OUTPUT_CHUNK_BYTES + 1;
 
-    /// What leaves, and in how many pieces.
+    /// Sends all output, and returns its bytes and the number of chunks.
     fn drain(output: &mut Output) -> (Vec<u8>, usize) {
         let (mut bytes, mut pieces) = (Vec::new(), 0);
         loop {
@@ -232,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn kept_payloads_leave_as_copied_ones_do() {
+    fn owned_and_borrowed_payloads_produce_the_same_output() {
         for lengths in [[0, 1, 2], [1, LONG, 1], [LONG, LONG, 0], [LONG; 3]] {
             let payloads = lengths.map(|length| vec![length as u8; length]);
             let borrowed = payloads.each_ref().map(|bytes| Body::Borrowed(bytes));
@@ -240,17 +243,18 @@ mod tests {
             let (mut copied, mut kept) = (written(&borrowed), written(&owned));
             assert_eq!(copied.written(), kept.written());
             assert_eq!(drain(&mut copied).0, drain(&mut kept).0, "{lengths:?}");
-            assert_eq!((kept.bytes(), kept.taken()), (0, copied.taken()));
+            assert_eq!((kept.bytes(), kept.sent()), (0, copied.sent()));
         }
     }
 
     #[test]
-    fn a_long_payload_is_kept_and_given_back_as_it_leaves() {
+    fn a_large_payload_is_not_copied_and_is_released_once_sent() {
         let payload = Bytes::from(vec![7; LONG]);
         let mut output = written(&[Body::Owned(payload.clone())]);
         assert!(output.capacity() < OUTPUT_CHUNK_BYTES);
         assert!(!payload.is_unique());
-        // Two heads, two payloads and two tails, of which one tail and one head lie together.
+        // Each payload needs its own chunks. Three more hold the request's head, its tail together
+        // with the reply's head, and the reply's tail.
         assert_eq!(
             drain(&mut output).1,
             3 + 2 * LONG.div_ceil(OUTPUT_CHUNK_BYTES)
@@ -259,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cleared_is_not_kept() {
+    fn clearing_the_output_releases_shared_payloads() {
         let payload = Bytes::from(vec![7; LONG]);
         let mut output = written(&[Body::Owned(payload.clone())]);
         output.consume();

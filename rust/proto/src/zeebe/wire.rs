@@ -6,11 +6,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use crate::error::{Error, Reason};
 use crate::limits::{NAME_BYTES_MAX, ZEEBE_HANDSHAKE_BYTES, ZEEBE_SUBJECT_BYTES_MAX};
 
-/// Bytes of a varint at most, and of a varlong, whose ninth byte has eight bits.
+/// The maximum lengths of 32-bit and 64-bit varints. The ninth byte of a 64-bit varint uses all
+/// eight bits (W-73).
 const VARINT_BYTES_MAX: usize = 5;
 const VARLONG_BYTES_MAX: usize = 9;
 
-/// A version of the protocol. They differ in the address block.
+/// A version of Zeebe's protocol. The versions differ only in the address block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
     /// Addresses are IP octets.
@@ -20,7 +21,8 @@ pub enum Version {
 }
 
 impl Version {
-    /// What a dialer offers, and what an acceptor answers to an offer it does not know.
+    /// The version that a dialer offers, and that an acceptor chooses if it does not know the
+    /// offered one.
     pub const LATEST: Self = Self::V2;
 
     const fn from_wire(version: u16) -> Option<Self> {
@@ -32,8 +34,7 @@ impl Version {
     }
 }
 
-/// The first bytes of every Zeebe connection: the hash of the cluster's name that Java's
-/// `String.hashCode` gives, over its UTF-16 units (W-70).
+/// The first bytes of every Zeebe connection: Java's `String.hashCode` of the cluster name (W-70).
 #[must_use]
 pub fn preamble(cluster: &str) -> [u8; 4] {
     let step = |hash: u32, unit| hash.wrapping_mul(31).wrapping_add(u32::from(unit));
@@ -45,8 +46,8 @@ pub(super) fn handshake(cluster: &str, version: Version) -> [u8; ZEEBE_HANDSHAKE
     [a, b, c, d, high, low]
 }
 
-/// Reads a handshake of this cluster; `None` until all of it is there. Inside: the version, `None`
-/// when it is not one of ours.
+/// Reads a handshake, and fails if its preamble is not that of `cluster`. Returns `None` while it
+/// is incomplete, and `Some(None)` for an unknown version.
 pub(super) fn read_handshake(
     bytes: &[u8],
     cluster: &str,
@@ -72,9 +73,9 @@ pub(super) enum Kind {
 pub(super) struct Head {
     pub(super) kind: Kind,
     pub(super) id: u64,
-    /// Bytes of the payload.
+    /// The length of the payload in bytes.
     pub(super) length: usize,
-    /// Bytes of the head itself.
+    /// The encoded length of this head in bytes.
     pub(super) bytes: usize,
 }
 
@@ -82,8 +83,8 @@ fn bad(detail: &'static str) -> Error {
     Error::new(Reason::BadFrame, detail)
 }
 
-/// Reads a number in its shortest form of at most `bytes_max` bytes, and how many it has; `None`
-/// when it is cut.
+/// Reads a varint of at most `bytes_max` bytes, which must be in its shortest form. Returns its
+/// value and length, or `None` if it is incomplete.
 fn read_number(bytes: &[u8], bytes_max: usize) -> Result<Option<(u64, usize)>, Error> {
     let mut value = 0;
     for (index, byte) in bytes.iter().take(bytes_max).enumerate() {
@@ -114,7 +115,7 @@ fn put_number(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Reads the head of a frame; `None` when it is cut.
+/// Reads the head of a frame; `None` if it is incomplete.
 #[inline]
 pub(super) fn read_head(bytes: &[u8]) -> Result<Option<Head>, Error> {
     let Some((first, rest)) = bytes.split_first() else {
@@ -146,13 +147,14 @@ pub(super) fn read_head(bytes: &[u8]) -> Result<Option<Head>, Error> {
     }))
 }
 
-/// Reads the subject behind a request's payload; `None` when it is cut.
+/// Reads the subject that follows a request's payload; `None` if it is incomplete.
 #[inline]
 fn read_subject(bytes: &[u8]) -> Result<Option<&[u8]>, Error> {
     read_text(bytes, "a subject has a negative length")
 }
 
-/// How many bytes stand behind the payload of a frame of this kind; `None` when they are cut.
+/// The length of the tail that follows a payload: a request's subject or a reply's status. Returns
+/// `None` if the tail is incomplete.
 #[inline]
 pub(super) fn tail_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Error> {
     match kind {
@@ -161,7 +163,8 @@ pub(super) fn tail_bytes(kind: Kind, bytes: &[u8]) -> Result<Option<usize>, Erro
     }
 }
 
-/// Reads a signed 16-bit length and so many bytes.
+/// Reads bytes that are prefixed with a signed 16-bit length; `None` if they are incomplete.
+/// `negative` is the error text for a negative length.
 fn read_text<'a>(bytes: &'a [u8], negative: &'static str) -> Result<Option<&'a [u8]>, Error> {
     let Some((length, rest)) = bytes.split_first_chunk::<2>() else {
         return Ok(None);
@@ -173,7 +176,7 @@ fn read_text<'a>(bytes: &'a [u8], negative: &'static str) -> Result<Option<&'a [
     Ok(rest.get(..length))
 }
 
-/// Appends what stands before a payload of so many bytes.
+/// Appends the head of a frame whose payload has `length` bytes.
 #[inline]
 pub(super) fn put_head(out: &mut Vec<u8>, kind: Kind, id: u64, length: usize) {
     out.reserve(1 + VARLONG_BYTES_MAX + VARINT_BYTES_MAX);
@@ -182,15 +185,15 @@ pub(super) fn put_head(out: &mut Vec<u8>, kind: Kind, id: u64, length: usize) {
     put_number(out, length as u64);
 }
 
-/// Appends the subject, which stands behind a request's payload.
+/// Appends the subject, which follows a request's payload.
 #[inline]
 pub(super) fn put_subject(out: &mut Vec<u8>, subject: &str) {
     out.extend_from_slice(&(subject.len() as u16).to_be_bytes());
     out.extend_from_slice(subject.as_bytes());
 }
 
-/// Reads the address a peer declares, as `host:port`, and how many bytes it has; `None` when it is
-/// cut. Nobody has checked it.
+/// Reads the peer's address block. Returns the unverified address as `host:port` and the block's
+/// length, or `None` if it is incomplete.
 pub(super) fn read_address(
     bytes: &[u8],
     version: Version,
@@ -220,19 +223,19 @@ fn read_host(bytes: &[u8], version: Version) -> Result<Option<(String, usize)>, 
     let Some(host) = read_text(bytes, "a declared host has a negative length")? else {
         return match bytes.first_chunk::<2>() {
             Some(length) if usize::from(u16::from_be_bytes(*length)) > NAME_BYTES_MAX => {
-                Err(long())
+                Err(host_too_long())
             }
             _ => Ok(None),
         };
     };
     if host.len() > NAME_BYTES_MAX {
-        return Err(long());
+        return Err(host_too_long());
     }
     let host = str::from_utf8(host).map_err(|_| bad("a declared host is not UTF-8"))?;
     Ok(Some((host.to_owned(), 2 + host.len())))
 }
 
-fn long() -> Error {
+fn host_too_long() -> Error {
     Error::new(Reason::Oversize, "a declared host is longer than 255 bytes")
 }
 
@@ -248,11 +251,11 @@ fn read_octets(bytes: &[u8]) -> Result<Option<(String, usize)>, Error> {
     Ok(address.map(|address| (address.to_string(), 1 + usize::from(*count))))
 }
 
-/// The address of a side that cannot be dialled.
-pub(super) const NOWHERE: &str = "0.0.0.0:0";
+/// The address that a side advertises if it does not listen.
+pub(super) const NO_ADDRESS: &str = "0.0.0.0:0";
 
-/// Appends our address block. An `advertise` that is no `host:port` is told as [`NOWHERE`]; so is,
-/// in version 1, a host that is no IP address.
+/// Appends our address block. If `advertise` is not `host:port`, [`NO_ADDRESS`] is sent. Version 1
+/// can encode only IP addresses, so there a host name becomes `0.0.0.0`.
 pub(super) fn put_address(out: &mut Vec<u8>, version: Version, advertise: &str) {
     let (host, port) = split_address(advertise);
     match version {
@@ -288,7 +291,7 @@ mod tests {
     fn w_70_the_preamble_is_the_hash_of_the_clusters_name() {
         assert_eq!(preamble("zeebe-cluster"), [0xeb, 0x6e, 0xec, 0x8a]);
         assert_eq!(preamble(""), [0; 4]);
-        // Beyond the basic plane a character is two units.
+        // A character outside the Basic Multilingual Plane is hashed as two UTF-16 units.
         assert_eq!(
             preamble("\u{1f600}"),
             ((0xd83d * 31_u32) + 0xde00).to_be_bytes()
@@ -296,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn w_73_numbers_have_one_form() {
+    fn w_73_varints_round_trip_and_overlong_encodings_are_rejected() {
         for (value, bytes) in [
             (0, &[0][..]),
             (127, &[0x7f]),
@@ -323,9 +326,8 @@ mod tests {
         assert!(read_number(&[0x80; 5], 5).is_err());
     }
 
-    /// T19.
     #[test]
-    fn w_73_a_length_has_31_bits() {
+    fn w_73_lengths_beyond_31_bits_and_unknown_frame_kinds_are_rejected() {
         let head = |length: &[u8]| read_head(&[&[1, 1][..], length].concat());
         let longest = head(&[0xff, 0xff, 0xff, 0xff, 0x07]).unwrap().unwrap();
         assert_eq!((longest.length, longest.bytes), (i32::MAX as usize, 7));
@@ -341,8 +343,8 @@ mod tests {
     }
 
     #[test]
-    fn w_71_addresses_of_both_versions() {
-        for (version, advertise, hex, told) in [
+    fn w_71_address_blocks_round_trip_in_both_protocol_versions() {
+        for (version, advertise, hex, decoded) in [
             (
                 Version::V2,
                 "client.host:1234",
@@ -373,7 +375,7 @@ mod tests {
             put_address(&mut out, version, advertise);
             assert_eq!(out, hex, "{advertise}");
             let read = read_address(&out, version);
-            assert_eq!(read, Ok(Some((told.to_owned(), out.len()))));
+            assert_eq!(read, Ok(Some((decoded.to_owned(), out.len()))));
             for end in 0..out.len() {
                 assert_eq!(read_address(&out[..end], version), Ok(None));
             }
@@ -381,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn w_71_an_address_that_cannot_be_is_refused() {
+    fn w_71_a_malformed_address_block_is_refused() {
         let long = [&[0x01, 0x00][..], &[b'a'; 256], &[0; 4]].concat();
         for (version, bytes) in [
             (Version::V1, &b"\x05\0\0\0\0\0\0\0\0\0"[..]),

@@ -1,11 +1,12 @@
-//! What a hostile peer does, and what becomes of it. In all of it time stands still or is virtual.
+//! Floods, forged ids and other misbehaviour of a peer must hit a limit. All time is virtual.
 
 use ztransport_proto::frame::{Kind, LAST, credit_body, fault_body, reason_body};
 use ztransport_proto::{Body, Event, FaultCode, Limits, Retry, Role, Time};
 
-use crate::support::{End, Pair, frame, least_limits, pattern, raw_frame, victim_with_subject};
+use crate::support::{End, Pair, frame, minimum_limits, pattern, raw_frame, connected_with_subject};
 
-/// Feeds one frame again and again; how many were taken, and why no more.
+/// Feeds `end` up to `count` inputs. Returns how many it accepted, and the reason of the error that
+/// stopped it.
 fn flood(end: &mut End, count: usize, bytes: impl Fn(usize) -> Vec<u8>) -> (usize, &'static str) {
     for index in 0..count {
         if let Err(error) = end.read(Time::ZERO, &bytes(index)) {
@@ -14,19 +15,18 @@ fn flood(end: &mut End, count: usize, bytes: impl Fn(usize) -> Vec<u8>) -> (usiz
         end.events.clear();
         end.write(Time::ZERO);
     }
-    (count, "taken")
+    (count, "no error")
 }
 
 fn request(count: u64, slot: u64) -> Vec<u8> {
     frame(Kind::Request, LAST, 1, count << 16 | slot, &[0; 5])
 }
 
-/// W-56.
 #[test]
-fn replies_are_delivered_after_the_peer_ended_its_side() {
+fn w_56_replies_are_still_delivered_after_the_caller_half_closes() {
     let mut pair = Pair::with_subject(Limits::default());
     for token in 0..50 {
-        pair.ask(b"x", 0, token).unwrap();
+        pair.request(b"x", 0, token).unwrap();
     }
     pair.exchange();
     pair.acceptor.end(pair.now).unwrap();
@@ -40,14 +40,14 @@ fn replies_are_delivered_after_the_peer_ended_its_side() {
             .reply(id, Body::Owned(pattern(100_000).into()))
             .unwrap();
     }
-    let answers = pair.acceptor.write(pair.now);
+    let replies = pair.acceptor.write(pair.now);
     assert!(pair.acceptor.connection.is_drained());
-    pair.dialer.read(pair.now, &answers).unwrap();
+    pair.dialer.read(pair.now, &replies).unwrap();
     assert_eq!(pair.dialer.take_events().len(), 50);
 }
 
 #[test]
-fn frames_without_content_at_their_limit() {
+fn w_50_more_than_1000_frames_without_content_close_the_connection() {
     let floods = [
         ("ping", frame(Kind::Ping, 0, 0, 0, &[0; 8]), 1_000),
         ("pong", frame(Kind::Pong, 0, 0, 0, &[0; 8]), 1_000),
@@ -58,21 +58,21 @@ fn frames_without_content_at_their_limit() {
             frame(Kind::Credit, 0, 1, 0, &credit_body(0, 0)),
             1_000,
         ),
-        // The cancel that belongs to the request is free.
+        // The first CANCEL is free, because one request was received.
         ("cancel", frame(Kind::Cancel, 0, 0, 0x1_0000, b""), 1_001),
     ];
-    for (name, bytes, taken) in floods {
-        let mut end = victim_with_subject(Limits::default());
+    for (name, bytes, accepted) in floods {
+        let mut end = connected_with_subject(Limits::default());
         end.connection.subject("own").unwrap();
         end.read(Time::ZERO, &request(1, 0)).unwrap();
         let flooded = flood(&mut end, 1_000_000, |_| bytes.clone());
-        assert_eq!(flooded, (taken, "flood"), "{name}");
+        assert_eq!(flooded, (accepted, "flood"), "{name}");
     }
 }
 
 #[test]
-fn a_second_goaway_carries_nothing() {
-    let mut end = victim_with_subject(Limits::default());
+fn w_50_repeated_goaway_frames_count_as_a_flood() {
+    let mut end = connected_with_subject(Limits::default());
     let goaway = |_| {
         frame(
             Kind::GoAway,
@@ -86,8 +86,8 @@ fn a_second_goaway_carries_nothing() {
 }
 
 #[test]
-fn the_budget_comes_back_with_time() {
-    let mut end = victim_with_subject(Limits::default());
+fn w_50_a_steady_100_pings_per_second_are_no_flood() {
+    let mut end = connected_with_subject(Limits::default());
     let ping = frame(Kind::Ping, 0, 0, 0, &[0; 8]);
     for count in 0..10_000_u64 {
         end.read(Time::ZERO.after_millis(10 * count), &ping)
@@ -95,10 +95,9 @@ fn the_budget_comes_back_with_time() {
     }
 }
 
-/// W-26.
 #[test]
-fn w_26_forged_answers_complete_nothing() {
-    let mut end = victim_with_subject(Limits::default());
+fn w_26_replies_with_forged_ids_complete_no_request() {
+    let mut end = connected_with_subject(Limits::default());
     end.connection.subject("own").unwrap();
     let id = end
         .connection
@@ -110,14 +109,14 @@ fn w_26_forged_answers_complete_nothing() {
 }
 
 #[test]
-fn unknown_ids_at_their_limit() {
+fn w_26_more_than_1000_faults_for_unknown_ids_close_the_connection() {
     let fault = fault_body(FaultCode::NoHandler, Retry::NotStarted, "");
-    for (count, taken) in [(999, true), (1_000, true), (1_001, false)] {
-        let mut end = victim_with_subject(Limits::default());
+    for (count, accepted) in [(999, true), (1_000, true), (1_001, false)] {
+        let mut end = connected_with_subject(Limits::default());
         let forged = frame(Kind::Fault, 0, 0, 0x5_0000, &fault).repeat(count);
         assert_eq!(
             end.read(Time::ZERO, &forged).is_ok(),
-            taken,
+            accepted,
             "{count} faults"
         );
         assert!(end.events.is_empty());
@@ -125,9 +124,9 @@ fn unknown_ids_at_their_limit() {
 }
 
 #[test]
-fn an_answered_id_is_unknown() {
+fn w_26_duplicate_replies_are_dropped_and_counted() {
     let mut pair = Pair::with_subject(Limits::default());
-    let id = pair.ask(b"x", 0, 1).unwrap();
+    let id = pair.request(b"x", 0, 1).unwrap();
     pair.exchange();
     let reply = frame(Kind::Reply, LAST, 0, id, b"answer");
     pair.dialer.read(pair.now, &reply.repeat(5)).unwrap();
@@ -136,13 +135,13 @@ fn an_answered_id_is_unknown() {
 }
 
 #[test]
-fn an_answer_to_a_call_of_another_connection_is_dropped() {
+fn w_26_a_reply_to_a_request_of_another_connection_is_dropped() {
     let mut one = Pair::with_subject(Limits::default());
     let mut two = Pair::with_subject(Limits::default());
     for token in 0..3 {
-        two.ask(b"x", 0, token).unwrap();
+        two.request(b"x", 0, token).unwrap();
     }
-    one.ask(b"x", 0, 9).unwrap();
+    one.request(b"x", 0, 9).unwrap();
     two.exchange();
     let Event::Request { id, .. } = two.acceptor.take_events().pop().unwrap() else {
         panic!()
@@ -158,8 +157,8 @@ fn an_answer_to_a_call_of_another_connection_is_dropped() {
 }
 
 #[test]
-fn requests_whose_ids_do_not_ascend_are_dropped() {
-    let mut end = victim_with_subject(Limits::default());
+fn w_26_requests_whose_ids_do_not_increase_are_dropped() {
+    let mut end = connected_with_subject(Limits::default());
     end.read(Time::ZERO, &request(5, 0)).unwrap();
     end.events.clear();
     for (count, slot) in [(5, 0), (5, 1), (4, 2), (0, 3), (1, 4)] {
@@ -174,7 +173,7 @@ fn requests_whose_ids_do_not_ascend_are_dropped() {
 }
 
 #[test]
-fn frames_of_streams_that_never_were() {
+fn w_26_a_flood_of_frames_for_unknown_streams_closes_the_connection() {
     let kinds = [
         (Kind::StreamData, LAST),
         (Kind::StreamEnd, 0),
@@ -182,7 +181,7 @@ fn frames_of_streams_that_never_were() {
         (Kind::Credit, 0),
     ];
     for (kind, flags) in kinds {
-        let mut end = victim_with_subject(Limits::default());
+        let mut end = connected_with_subject(Limits::default());
         let body = match kind {
             Kind::StreamReset => reason_body(FaultCode::Limit, ""),
             Kind::Credit => credit_body(0, 0).to_vec(),
@@ -197,28 +196,27 @@ fn frames_of_streams_that_never_were() {
     }
 }
 
-/// W-27.
 #[test]
-fn w_27_a_peer_that_never_reads_is_held_to_its_window() {
-    let mut end = victim_with_subject(Limits::default());
-    let mut taken = 0_u64;
+fn w_27_a_peer_that_never_reads_replies_is_limited_to_its_request_window() {
+    let mut end = connected_with_subject(Limits::default());
+    let mut accepted = 0_u64;
     let reason = loop {
-        let slot = taken % 1_024;
-        if let Err(error) = end.read(Time::ZERO, &request(taken + 1, slot)) {
+        let slot = accepted % 1_024;
+        if let Err(error) = end.read(Time::ZERO, &request(accepted + 1, slot)) {
             break error.reason();
         }
         let Event::Request { id, .. } = end.event() else {
             panic!()
         };
         end.connection.reply(id, Body::Borrowed(&[0; 100])).unwrap();
-        taken += 1;
+        accepted += 1;
     };
-    assert_eq!((taken, reason), (1_024, "over_window"));
+    assert_eq!((accepted, reason), (1_024, "over_window"));
 }
 
 #[test]
-fn a_slot_is_free_once_its_answer_has_left() {
-    let mut end = victim_with_subject(Limits::default());
+fn w_27_a_request_slot_can_be_reused_once_its_reply_is_sent() {
+    let mut end = connected_with_subject(Limits::default());
     for count in 1..10_000 {
         end.read(Time::ZERO, &request(count, 0)).unwrap();
         let Event::Request { id, .. } = end.event() else {
@@ -229,10 +227,9 @@ fn a_slot_is_free_once_its_answer_has_left() {
     }
 }
 
-/// W-28.
 #[test]
-fn w_28_cancelled_work_counts_until_it_is_reaped() {
-    let mut end = victim_with_subject(least_limits());
+fn w_28_cancelled_requests_count_against_the_window_until_their_handlers_end() {
+    let mut end = connected_with_subject(minimum_limits());
     let mut live = 0;
     let mut reason = "";
     for count in 0..1_000_000_u64 {
@@ -257,8 +254,8 @@ fn w_28_cancelled_work_counts_until_it_is_reaped() {
 }
 
 #[test]
-fn a_million_cancels_that_are_reaped_are_no_offence() {
-    let mut end = victim_with_subject(least_limits());
+fn w_28_any_number_of_cancellations_is_allowed_if_their_handlers_end() {
+    let mut end = connected_with_subject(minimum_limits());
     for count in 0..1_000_000_u64 {
         let id = (count + 1) << 16;
         let bytes = [request(count + 1, 0), frame(Kind::Cancel, 0, 0, id, b"")].concat();
@@ -272,11 +269,10 @@ fn a_million_cancels_that_are_reaped_are_no_offence() {
     assert_eq!(end.connection.statistics().requests_running, 0);
 }
 
-/// W-39.
 #[test]
-fn streams_that_are_opened_and_reset_again_and_again() {
-    let mut end = victim_with_subject(least_limits());
-    let storm = |index: usize| {
+fn w_39_rapidly_opening_and_resetting_streams_closes_the_connection() {
+    let mut end = connected_with_subject(minimum_limits());
+    let open_and_reset = |index: usize| {
         let id = (index as u64 + 1) << 16 | 1;
         let open = frame(Kind::StreamOpen, LAST, 1, id, b"");
         [
@@ -291,12 +287,12 @@ fn streams_that_are_opened_and_reset_again_and_again() {
         ]
         .concat()
     };
-    assert_eq!(flood(&mut end, 1_000_000, storm), (1_004, "flood"));
+    assert_eq!(flood(&mut end, 1_000_000, open_and_reset), (1_004, "flood"));
 }
 
 #[test]
-fn unfinished_messages_are_bounded_together() {
-    let mut end = victim_with_subject(Limits::default());
+fn w_54_partial_requests_are_limited_by_the_connection_budget() {
+    let mut end = connected_with_subject(Limits::default());
     let begin = |index: usize| {
         let body = [&[0; 4][..], &(1_u32 << 20).to_le_bytes(), &[0; 4_096]].concat();
         frame(
@@ -312,12 +308,12 @@ fn unfinished_messages_are_bounded_together() {
 }
 
 #[test]
-fn a_message_that_is_never_finished_is_closed() {
-    let mut end = victim_with_subject(Limits::default());
+fn w_52_a_stalled_fragmented_message_times_out_despite_other_traffic() {
+    let mut end = connected_with_subject(Limits::default());
     let body = [&(1_u32 << 20).to_le_bytes()[..], &[0; 4_096]].concat();
     end.read(Time::ZERO, &frame(Kind::Send, 0, 1, 0, &body))
         .unwrap();
-    // Whole messages of others do not keep it alive.
+    // Complete messages on another subject do not extend the partial message's deadline.
     end.read(Time::ZERO, &frame(Kind::Subject, 0, 2, 0, b"other"))
         .unwrap();
     let other = frame(Kind::Send, LAST, 2, 0, b"x");
@@ -334,8 +330,8 @@ fn a_message_that_is_never_finished_is_closed() {
 }
 
 #[test]
-fn text_of_the_peer_stays_one_line_in_errors() {
-    let mut end = crate::support::victim(Role::Dialer, Limits::default());
+fn control_characters_in_a_received_fault_are_escaped_in_the_error() {
+    let mut end = crate::support::connected(Role::Dialer, Limits::default());
     let body = fault_body(FaultCode::Protocol, Retry::Failed, "a\nb\x1b[31m\u{202e}");
     let error = end
         .read(Time::ZERO, &frame(Kind::Fault, 0, 0, 0, &body))

@@ -20,7 +20,7 @@ fn upload(pair: &mut Pair, sizes: &[usize]) -> u64 {
 }
 
 #[test]
-fn w_38_the_count_is_sent_soon_and_before_a_reset() {
+fn w_38_acknowledgements_are_sent_after_a_short_delay_and_before_a_reset() {
     let mut pair = Pair::with_subject(Limits::default());
     let id = upload(&mut pair, &[1; 10]);
     pair.exchange();
@@ -45,7 +45,7 @@ fn w_38_the_count_is_sent_soon_and_before_a_reset() {
 }
 
 #[test]
-fn w_37_a_reset_waits_behind_a_finished_direction() {
+fn w_37_a_reset_after_finishing_a_stream_still_delivers_its_messages() {
     for do_resets_cross in [false, true] {
         let mut pair = Pair::with_subject(Limits::default());
         let id = upload(&mut pair, &[]);
@@ -92,7 +92,7 @@ fn w_39_streams_that_were_served_may_be_reset_at_any_rate() {
 }
 
 #[test]
-fn w_31_a_peer_without_the_capability_gets_no_small_credit_of_bytes_alone() {
+fn w_31_a_peer_without_byte_credit_gets_no_small_bytes_only_credit() {
     let mut hello = hello_frame(&settings("old", Limits::default()));
     let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 1]);
     hello[field.unwrap() + 4] = 0;
@@ -121,7 +121,7 @@ fn w_31_a_peer_without_the_capability_gets_no_small_credit_of_bytes_alone() {
 }
 
 #[test]
-fn w_39_optional_resets_are_rationed_only_for_a_peer_without_the_capability() {
+fn w_39_avoidable_resets_are_rate_limited_only_for_a_peer_without_byte_credit() {
     for (capability, expected) in [(0, [200, 10]), (1, [5_000, 5_000])] {
         let mut hello = hello_frame(&settings("peer", Limits::default()));
         let field = hello.windows(5).position(|field| field == [12, 0, 8, 0, 1]);
@@ -131,8 +131,8 @@ fn w_39_optional_resets_are_rationed_only_for_a_peer_without_the_capability() {
         (dialer.handle_input(Time::ZERO, &hello, &mut Vec::new(), usize::MAX)).unwrap();
         let allowed = [0, 1_000].map(|millis| {
             let now = Time::ZERO.after_millis(millis);
-            let asked = (0..5_000).filter(|_| dialer.spend_optional_reset(now, 0x1_0001));
-            asked.count()
+            let granted = (0..5_000).filter(|_| dialer.spend_optional_reset(now, 0x1_0001));
+            granted.count()
         });
         assert_eq!(allowed, expected);
     }

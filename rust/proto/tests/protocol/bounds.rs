@@ -1,9 +1,10 @@
-//! What one peer can make the other hold: names, and messages that nobody takes.
+//! The memory that a peer can make a connection hold is bounded: subject names, unread messages and
+//! unread replies.
 
 use ztransport_proto::frame::{Kind, LAST};
 use ztransport_proto::{Body, Event, FaultCode, Limits, SendError, Time};
 
-use crate::support::{Pair, frame, least_limits, pattern, victim_with_subject};
+use crate::support::{Pair, frame, minimum_limits, pattern, connected_with_subject};
 
 /// Sends a one-way message on a subject with this name.
 fn send(pair: &mut Pair, name: &str, bytes: &[u8]) -> Result<(), SendError> {
@@ -17,16 +18,17 @@ fn request(pair: &mut Pair, name: &str, bytes: &[u8]) -> Result<u64, SendError> 
     connection.request(pair.now, number, Body::Borrowed(bytes), None, &[], 0)
 }
 
-/// The acceptor consumes and answers everything; the names and payloads of what it got.
+/// Makes the acceptor consume all messages and reply to all requests. Returns the subject and
+/// payload size of each.
 fn serve(pair: &mut Pair) -> Vec<(String, usize)> {
-    let mut taken = Vec::new();
+    let mut accepted = Vec::new();
     for event in pair.acceptor.take_events() {
         let connection = &mut pair.acceptor.connection;
         match event {
             Event::Send {
                 subject, payload, ..
             } => {
-                taken.push((connection.peer_subject(subject).to_owned(), payload.len()));
+                accepted.push((connection.peer_subject(subject).to_owned(), payload.len()));
                 connection.release_subject(subject, 1, payload.len() as u64);
             }
             Event::Request {
@@ -35,19 +37,19 @@ fn serve(pair: &mut Pair) -> Vec<(String, usize)> {
                 payload,
                 ..
             } => {
-                taken.push((connection.peer_subject(subject).to_owned(), payload.len()));
+                accepted.push((connection.peer_subject(subject).to_owned(), payload.len()));
                 connection.reply(id, Body::Borrowed(b"")).unwrap();
             }
             _ => {}
         }
     }
-    taken
+    accepted
 }
 
 #[test]
-fn w_14_names_without_limit_on_one_connection() {
-    let mut pair = Pair::new(least_limits());
-    let (mut sent, mut taken) = (Vec::new(), Vec::new());
+fn w_14_reusing_numbers_allows_any_number_of_subjects_on_one_connection() {
+    let mut pair = Pair::new(minimum_limits());
+    let (mut sent, mut accepted) = (Vec::new(), Vec::new());
     for number in 1..2_000 {
         let name = format!("orders.{number}");
         if number % 3 == 0 {
@@ -55,26 +57,26 @@ fn w_14_names_without_limit_on_one_connection() {
         } else {
             while send(&mut pair, &name, &pattern(number)).is_err() {
                 pair.exchange();
-                taken.extend(serve(&mut pair));
+                accepted.extend(serve(&mut pair));
             }
         }
         sent.push((name, number));
         if number % 7 == 0 {
             pair.exchange();
-            taken.extend(serve(&mut pair));
+            accepted.extend(serve(&mut pair));
         }
     }
     pair.exchange();
-    taken.extend(serve(&mut pair));
-    assert_eq!(taken, sent);
+    accepted.extend(serve(&mut pair));
+    assert_eq!(accepted, sent);
     assert!(pair.acceptor.connection.peer_subjects_count() < 64);
 }
 
 #[test]
-fn w_14_a_number_in_use_is_given_to_no_other_name() {
+fn w_14_reassigning_a_subject_number_with_unconsumed_messages_is_an_error() {
     let message = frame(Kind::Send, LAST, 1, 0, b"x");
     let rename = frame(Kind::Subject, 0, 1, 0, b"other");
-    let mut end = victim_with_subject(Limits::default());
+    let mut end = connected_with_subject(Limits::default());
     end.read(Time::ZERO, &message).unwrap();
     end.connection.release_subject(1, 1, 1);
     end.connection.flush_credit(1);
@@ -85,8 +87,8 @@ fn w_14_a_number_in_use_is_given_to_no_other_name() {
 }
 
 #[test]
-fn w_14_slow_subjects_leave_numbers_for_requests() {
-    let mut pair = Pair::new(least_limits());
+fn w_14_unread_subjects_leave_subject_numbers_for_requests() {
+    let mut pair = Pair::new(minimum_limits());
     let names = (0..).map(|number| format!("slow.{number}"));
     let sent = names.take_while(|name| send(&mut pair, name, b"x").is_ok());
     assert_eq!(sent.count(), 12);
@@ -106,13 +108,13 @@ fn w_14_slow_subjects_leave_numbers_for_requests() {
 }
 
 #[test]
-fn w_14_a_name_that_is_refused_takes_no_number() {
-    let mut pair = Pair::new(least_limits());
+fn w_14_a_refused_message_assigns_no_subject_number() {
+    let mut pair = Pair::new(minimum_limits());
     let names = |kind| (0..300).map(move |number| format!("{kind}.{number}"));
     let sent = names("order").filter(|name| send(&mut pair, name, b"x").is_ok());
     assert_eq!(sent.count(), 12);
-    let asked = names("poll").filter(|name| request(&mut pair, name, b"x").is_ok());
-    assert_eq!(asked.count(), 256);
+    let requests = names("poll").filter(|name| request(&mut pair, name, b"x").is_ok());
+    assert_eq!(requests.count(), 256);
     pair.exchange();
     pair.dialer.take_events();
     for name in names("other") {
@@ -128,7 +130,7 @@ fn w_14_a_name_that_is_refused_takes_no_number() {
 }
 
 #[test]
-fn w_14_thousands_of_subjects_in_work_stop_no_other() {
+fn w_14_thousands_of_unread_subjects_do_not_block_a_new_one() {
     let mut pair = Pair::new(Limits::default());
     for number in 0..1_500 {
         request(&mut pair, &format!("done.{number}"), b"x").unwrap();
@@ -147,7 +149,7 @@ fn w_14_thousands_of_subjects_in_work_stop_no_other() {
 }
 
 #[test]
-fn w_32_who_waits_for_little_is_told_at_once() {
+fn w_32_a_blocked_sender_gets_even_small_credit_immediately() {
     let mut pair = Pair::with_subject(Limits::default());
     pair.dialer.send(1, b"x").unwrap();
     pair.dialer.send(1, b"x").unwrap();
@@ -165,7 +167,7 @@ fn w_32_who_waits_for_little_is_told_at_once() {
 }
 
 #[test]
-fn w_32_who_leaves_is_told_at_once() {
+fn w_32_credit_is_sent_immediately_after_goaway() {
     let mut pair = Pair::with_subject(Limits::default());
     for _ in 0..2 {
         pair.dialer.send(1, b"x").unwrap();
@@ -181,9 +183,9 @@ fn w_32_who_leaves_is_told_at_once() {
 }
 
 #[test]
-fn w_54_all_that_a_peer_sends_is_bounded_together() {
+fn w_54_streams_and_subjects_share_one_connection_budget() {
     let limits = Limits::default();
-    let mut end = victim_with_subject(limits.clone());
+    let mut end = connected_with_subject(limits.clone());
     let mut refused = None;
     for number in 1..=1_000_u16 {
         let id = u64::from(number) << 16 | u64::from(number) << 1 | 1;
@@ -209,7 +211,7 @@ fn open_stream(pair: &mut Pair) -> u64 {
     opened.unwrap()
 }
 
-/// Sends on a stream until it is refused; the bytes that went.
+/// Sends on a stream until it runs out of credit, and returns the number of bytes sent.
 fn fill_stream(pair: &mut Pair, id: u64, bytes: &[u8]) -> usize {
     let mut sent = 0;
     loop {
@@ -229,7 +231,7 @@ fn fill_stream(pair: &mut Pair, id: u64, bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn unread_streams_leave_room_for_others() {
+fn unread_streams_do_not_block_other_streams_messages_or_requests() {
     for size in [1, 1_000, 60_000, 200_000, 1 << 20, 4 << 20] {
         let mut pair = Pair::new(Limits::default());
         let (message, long) = (pattern(size), pattern(size.max(1 << 20)));
@@ -266,7 +268,7 @@ fn unread_streams_leave_room_for_others() {
 }
 
 #[test]
-fn streams_that_each_fill_the_send_buffer_take_turns() {
+fn streams_that_each_fill_the_send_buffer_are_served_round_robin() {
     let limits = Limits {
         output_bytes_high: 30_000,
         output_bytes_low: 0,
@@ -298,20 +300,20 @@ fn streams_that_each_fill_the_send_buffer_take_turns() {
     assert_eq!(served, ids.repeat(2));
 }
 
-/// Asks so often that the answers are more than a peer may leave unread; the ids that the acceptor's
-/// application has got.
-fn ask_without_reading(pair: &mut Pair, times: usize) -> Vec<u64> {
-    let mut answered = Vec::new();
+/// Sends `times` requests without reading their large replies. Returns the ids of those that
+/// reached the acceptor's application.
+fn request_without_reading(pair: &mut Pair, times: usize) -> Vec<u64> {
+    let mut replied = Vec::new();
     for number in 0..times {
         request(pair, "large", &pattern(number)).unwrap();
-        let asked = pair.dialer.write(pair.now);
-        pair.acceptor.read(pair.now, &asked).unwrap();
-        answered.extend(answer_all(pair));
+        let requests = pair.dialer.write(pair.now);
+        pair.acceptor.read(pair.now, &requests).unwrap();
+        replied.extend(reply_to_all(pair));
     }
-    answered
+    replied
 }
 
-fn answer_all(pair: &mut Pair) -> Vec<u64> {
+fn reply_to_all(pair: &mut Pair) -> Vec<u64> {
     let events = pair.acceptor.take_events();
     let ids = events.iter().filter_map(|event| match event {
         Event::Request { id, .. } => Some(*id),
@@ -319,17 +321,17 @@ fn answer_all(pair: &mut Pair) -> Vec<u64> {
     });
     let ids: Vec<u64> = ids.collect();
     for id in &ids {
-        let answer = Body::Owned(pattern(60_000).into());
-        pair.acceptor.connection.reply(*id, answer).unwrap();
+        let reply = Body::Owned(pattern(60_000).into());
+        pair.acceptor.connection.reply(*id, reply).unwrap();
     }
     ids
 }
 
 #[test]
-fn w_59_who_does_not_read_answers_gets_no_more_of_them() {
-    let limits = least_limits();
+fn w_59_requests_are_postponed_while_the_peer_does_not_read_replies() {
+    let limits = minimum_limits();
     let mut pair = Pair::new(limits.clone());
-    let mut answered = ask_without_reading(&mut pair, 50);
+    let mut replied = request_without_reading(&mut pair, 50);
     let unread = pair.acceptor.connection.output_bytes() as u64;
     let share = limits.connection_bytes_max / 4;
     assert!((share..share + 70_000).contains(&unread), "{unread} bytes");
@@ -342,17 +344,17 @@ fn w_59_who_does_not_read_answers_gets_no_more_of_them() {
     while pair.dialer.connection.outstanding() > 0 {
         let read = pair.acceptor.write(pair.now);
         pair.dialer.read(pair.now, &read).unwrap();
-        let more = answer_all(&mut pair);
+        let more = reply_to_all(&mut pair);
         assert!(more.len() <= 32, "{} at once", more.len());
-        answered.extend(more);
+        replied.extend(more);
     }
-    assert_eq!(answered.len(), 50);
-    assert!(answered.is_sorted());
+    assert_eq!(replied.len(), 50);
+    assert!(replied.is_sorted());
 }
 
 #[test]
-fn w_59_requests_of_one_input_wait_as_well() {
-    let limits = least_limits();
+fn w_59_unread_replies_stay_bounded_when_all_requests_arrive_in_one_read() {
+    let limits = minimum_limits();
     let mut pair = Pair::new(limits.clone());
     for number in 0..64 {
         request(&mut pair, "large", &pattern(number)).unwrap();
@@ -361,12 +363,12 @@ fn w_59_requests_of_one_input_wait_as_well() {
     let (acceptor, mut at) = (&mut pair.acceptor.connection, 0);
     while at < input.len() {
         let mut events = Vec::new();
-        let taken = acceptor.handle_input(pair.now, &input[at..], &mut events, usize::MAX);
-        at += taken.unwrap();
+        let accepted = acceptor.handle_input(pair.now, &input[at..], &mut events, usize::MAX);
+        at += accepted.unwrap();
         for event in events {
             if let Event::Request { id, .. } = event {
-                let answer = Body::Owned(pattern(60_000).into());
-                acceptor.reply(id, answer).unwrap();
+                let reply = Body::Owned(pattern(60_000).into());
+                acceptor.reply(id, reply).unwrap();
             }
         }
     }
@@ -376,13 +378,13 @@ fn w_59_requests_of_one_input_wait_as_well() {
 }
 
 #[test]
-fn w_59_a_request_that_waits_can_be_cancelled() {
-    let mut pair = Pair::new(least_limits());
-    let answered = ask_without_reading(&mut pair, 50);
+fn w_59_a_postponed_request_can_be_cancelled() {
+    let mut pair = Pair::new(minimum_limits());
+    let replied = request_without_reading(&mut pair, 50);
     pair.dialer.connection.cancel_all(pair.now);
     pair.exchange();
-    assert_eq!(answer_all(&mut pair), []);
-    assert!(answered.len() < 50);
+    assert_eq!(reply_to_all(&mut pair), []);
+    assert!(replied.len() < 50);
     pair.exchange();
     assert_eq!(pair.dialer.connection.statistics().requests_in_flight, 0);
 }

@@ -1,13 +1,14 @@
-//! Windows of requests and subjects, the high-water mark, and room.
+//! Flow control: the windows of requests and subjects, the send buffer's limit, and credit events.
 
 use ztransport_proto::event::Caller;
 use ztransport_proto::frame::{Kind, LAST, credit_body};
 use ztransport_proto::{Body, Event, FaultCode, Limits, Retry, SendError, Time};
 
-use crate::support::{Pair, frame, least_limits, pattern, victim_with_subject};
+use crate::support::{Pair, frame, minimum_limits, pattern, connected_with_subject};
 
-/// The dialer sends until it is refused; how many went and why no more.
-fn send_all(pair: &mut Pair, bytes: &[u8]) -> (usize, SendError) {
+/// Sends one-way messages from the dialer until one is refused. Returns the number sent and the
+/// refusal.
+fn send_until_refused(pair: &mut Pair, bytes: &[u8]) -> (usize, SendError) {
     for count in 0.. {
         if let Err(error) = pair.dialer.send(1, bytes) {
             return (count, error);
@@ -16,18 +17,19 @@ fn send_all(pair: &mut Pair, bytes: &[u8]) -> (usize, SendError) {
     unreachable!("sending is never refused")
 }
 
-/// The dialer asks on a subject until it is refused.
-fn ask_all(pair: &mut Pair, subject: u16, bytes: &[u8]) -> usize {
-    pass_all(pair, 0, subject, bytes).0
+/// Sends requests from the dialer until one is refused, and returns the number sent.
+fn request_until_refused(pair: &mut Pair, subject: u16, bytes: &[u8]) -> usize {
+    forward_until_refused(pair, 0, subject, bytes).0
 }
 
-/// The same for a caller; how many went and why no more.
-fn pass_all(pair: &mut Pair, caller: u64, subject: u16, bytes: &[u8]) -> (usize, SendError) {
+/// Sends requests on behalf of `caller` until one is refused. Returns the number sent and the
+/// refusal.
+fn forward_until_refused(pair: &mut Pair, caller: u64, subject: u16, bytes: &[u8]) -> (usize, SendError) {
     let connection = &mut pair.dialer.connection;
     let subject = connection.subject(&format!("s{subject}")).unwrap();
     for token in 0.. {
-        let (body, asker) = (Body::Borrowed(bytes), Caller { token, caller });
-        if let Err(error) = connection.request(pair.now, subject, body, None, &[], asker) {
+        let (body, origin) = (Body::Borrowed(bytes), Caller { token, caller });
+        if let Err(error) = connection.request(pair.now, subject, body, None, &[], origin) {
             return (token as usize, error);
         }
     }
@@ -35,19 +37,19 @@ fn pass_all(pair: &mut Pair, caller: u64, subject: u16, bytes: &[u8]) -> (usize,
 }
 
 #[test]
-fn w_30_a_subject_is_refused_above_its_window() {
-    let mut pair = Pair::with_subject(least_limits());
-    assert_eq!(send_all(&mut pair, b"x"), (256, SendError::NoCredit));
+fn w_30_one_way_messages_are_refused_above_the_subjects_count_window() {
+    let mut pair = Pair::with_subject(minimum_limits());
+    assert_eq!(send_until_refused(&mut pair, b"x"), (256, SendError::NoCredit));
     pair.exchange();
     assert_eq!(pair.acceptor.take_events().len(), 256);
     assert_eq!(pair.dialer.connection.statistics().unconfirmed, 256);
 }
 
 #[test]
-fn w_30_bytes_count_too() {
-    let mut pair = Pair::with_subject(least_limits());
+fn w_30_one_way_messages_are_refused_above_the_subjects_byte_window() {
+    let mut pair = Pair::with_subject(minimum_limits());
     assert_eq!(
-        send_all(&mut pair, &pattern(65_536)),
+        send_until_refused(&mut pair, &pattern(65_536)),
         (4, SendError::NoCredit)
     );
     assert_eq!(pair.dialer.send(1, b"x"), Err(SendError::NoCredit));
@@ -55,20 +57,20 @@ fn w_30_bytes_count_too() {
 
 #[test]
 fn w_30_one_slow_subject_stalls_no_other() {
-    let mut pair = Pair::with_subject(least_limits());
+    let mut pair = Pair::with_subject(minimum_limits());
     assert_eq!(pair.dialer.connection.subject("audit"), Ok(2));
-    send_all(&mut pair, b"x");
+    send_until_refused(&mut pair, b"x");
     assert_eq!(pair.dialer.send(2, b"passes"), Ok(()));
-    pair.ask(b"passes", 0, 1).unwrap();
+    pair.request(b"passes", 0, 1).unwrap();
 }
 
 #[test]
-fn w_30_a_peer_that_passes_its_window_is_closed() {
-    for (count, taken) in [(255, true), (256, true), (257, false)] {
-        let mut end = victim_with_subject(least_limits());
+fn w_30_a_peer_that_exceeds_a_subjects_window_is_disconnected() {
+    for (count, accepted) in [(255, true), (256, true), (257, false)] {
+        let mut end = connected_with_subject(minimum_limits());
         let frames = frame(Kind::Send, LAST, 1, 0, b"x").repeat(count);
         let result = end.read(Time::ZERO, &frames);
-        assert_eq!(result.is_ok(), taken, "{count} messages");
+        assert_eq!(result.is_ok(), accepted, "{count} messages");
         if let Err(error) = result {
             assert_eq!(error.reason(), "over_window");
         }
@@ -76,9 +78,9 @@ fn w_30_a_peer_that_passes_its_window_is_closed() {
 }
 
 #[test]
-fn w_32_room_comes_with_half_the_window() {
-    let mut pair = Pair::with_subject(least_limits());
-    send_all(&mut pair, b"x");
+fn w_32_credit_is_sent_when_half_the_window_is_consumed() {
+    let mut pair = Pair::with_subject(minimum_limits());
+    send_until_refused(&mut pair, b"x");
     pair.exchange();
     pair.acceptor.connection.release_subject(1, 127, 127);
     pair.exchange();
@@ -87,14 +89,14 @@ fn w_32_room_comes_with_half_the_window() {
     pair.exchange();
     assert_eq!(pair.dialer.event(), Event::Room { subject: 1 });
     assert_eq!(pair.dialer.connection.statistics().unconfirmed, 128);
-    assert_eq!(send_all(&mut pair, b"x"), (128, SendError::NoCredit));
+    assert_eq!(send_until_refused(&mut pair, b"x"), (128, SendError::NoCredit));
 }
 
 #[test]
-fn w_32_room_is_told_when_the_refused_message_fits() {
-    let mut pair = Pair::with_subject(least_limits());
+fn w_32_a_blocked_sender_is_woken_only_when_its_message_fits() {
+    let mut pair = Pair::with_subject(minimum_limits());
     let quarter = pattern(65_536);
-    send_all(&mut pair, &quarter);
+    send_until_refused(&mut pair, &quarter);
     pair.exchange();
     pair.acceptor.connection.release_subject(1, 1, 10);
     pair.acceptor.connection.flush_credit(1);
@@ -108,7 +110,7 @@ fn w_32_room_is_told_when_the_refused_message_fits() {
 }
 
 #[test]
-fn w_33_a_ping_brings_all_credit() {
+fn w_33_a_ping_flushes_pending_credit() {
     let mut pair = Pair::with_subject(Limits::default());
     pair.dialer.send(1, b"x").unwrap();
     pair.exchange();
@@ -120,7 +122,7 @@ fn w_33_a_ping_brings_all_credit() {
 }
 
 #[test]
-fn w_31_a_bad_credit_ends_the_connection() {
+fn w_31_an_invalid_credit_frame_closes_the_connection() {
     let credit = |count, bytes| frame(Kind::Credit, 0, 1, 0, &credit_body(count, bytes));
     for (credits, reason) in [
         (vec![credit(1, 2)], "bad_credit"),
@@ -149,12 +151,12 @@ fn w_31_a_bad_credit_ends_the_connection() {
 }
 
 #[test]
-fn w_25_requests_are_refused_above_the_window_and_room_is_told() {
-    let mut pair = Pair::with_subject(least_limits());
+fn w_25_requests_are_refused_above_the_window_until_a_slot_is_freed() {
+    let mut pair = Pair::with_subject(minimum_limits());
     for token in 0..64 {
-        pair.ask(b"x", 0, token).unwrap();
+        pair.request(b"x", 0, token).unwrap();
     }
-    assert_eq!(pair.ask(b"x", 0, 64), Err(SendError::NoCredit));
+    assert_eq!(pair.request(b"x", 0, 64), Err(SendError::NoCredit));
     pair.exchange();
     let Event::Request { id, .. } = pair.acceptor.take_events()[0] else {
         panic!()
@@ -166,88 +168,90 @@ fn w_25_requests_are_refused_above_the_window_and_room_is_told() {
     pair.exchange();
     let events = pair.dialer.take_events();
     assert_eq!((events.len(), &events[1]), (2, &Event::RequestRoom));
-    assert!(pair.ask(b"x", 0, 64).is_ok());
+    assert!(pair.request(b"x", 0, 64).is_ok());
 }
 
 #[test]
-fn w_25_bytes_of_requests_at_their_limit() {
-    // One subject takes half of the 2.56 MiB below the reserve, and the next one half of the rest.
-    let mut pair = Pair::with_subject(least_limits());
-    let taken = [1, 2, 3].map(|subject| ask_all(&mut pair, subject, &pattern(65_536)));
-    assert_eq!(taken, [20, 10, 5]);
+fn w_25_each_subject_gets_half_of_the_remaining_request_bytes() {
+    // One subject gets half of the 2.56 MiB outside the reserve, and each further one half of the
+    // rest.
+    let mut pair = Pair::with_subject(minimum_limits());
+    let accepted = [1, 2, 3].map(|subject| request_until_refused(&mut pair, subject, &pattern(65_536)));
+    assert_eq!(accepted, [20, 10, 5]);
 }
 
 #[test]
-fn w_25_requests_of_one_subject_leave_room_for_others() {
+fn w_25_requests_on_one_subject_leave_slots_for_other_subjects() {
     let mut pair = Pair::with_subject(Limits::default());
-    let taken: Vec<usize> = (1..=9)
-        .map(|subject| ask_all(&mut pair, subject, b"x"))
+    let accepted: Vec<usize> = (1..=9)
+        .map(|subject| request_until_refused(&mut pair, subject, b"x"))
         .collect();
-    assert_eq!(taken, [1_024, 1_024, 1_024, 512, 256, 128, 64, 32, 16]);
+    assert_eq!(accepted, [1_024, 1_024, 1_024, 512, 256, 128, 64, 32, 16]);
 }
 
 #[test]
-fn callers_leave_room_for_each_other() {
+fn forwarded_requests_of_one_caller_leave_slots_for_other_callers() {
     let mut pair = Pair::new(Limits::default());
-    let mut pass = |caller, subject| pass_all(&mut pair, caller, subject, b"x");
-    let same = [1, 2, 3, 4].map(|caller| pass(caller, 1).0);
+    let mut forward = |caller, subject| forward_until_refused(&mut pair, caller, subject, b"x");
+    let same = [1, 2, 3, 4].map(|caller| forward(caller, 1).0);
     assert_eq!(same, [1_024, 512, 256, 128]);
-    let others = [2, 3, 4, 5].map(|subject| pass(1, subject).0);
+    let others = [2, 3, 4, 5].map(|subject| forward(1, subject).0);
     assert!(others[0] > 100 && others[3] > 0, "{others:?}");
-    let all = (6..).find(|subject| pass(1, *subject).0 == 0);
-    assert_eq!(pass(1, all.unwrap() + 1), (0, SendError::NoShare));
-    assert!(pass(5, 1).0 > 0 && pass(5, 2).0 > 0);
+    let all = (6..).find(|subject| forward(1, *subject).0 == 0);
+    assert_eq!(forward(1, all.unwrap() + 1), (0, SendError::NoShare));
+    assert!(forward(5, 1).0 > 0 && forward(5, 2).0 > 0);
 }
 
 #[test]
-fn callers_leave_each_other_room_for_bytes() {
+fn forwarded_requests_of_some_callers_leave_bytes_for_other_callers() {
     let mut pair = Pair::new(Limits::default());
     for caller in 1..4 {
         for subject in 1..50 {
-            while pass_all(&mut pair, caller, subject, &pattern(10_000)).0 > 0 {
+            while forward_until_refused(&mut pair, caller, subject, &pattern(10_000)).0 > 0 {
                 pair.exchange();
             }
         }
     }
-    assert!(pass_all(&mut pair, 4, 1, &pattern(1 << 20)).0 > 0);
-    // One caller on one subject gets a third of the 3 MiB.
-    let mut pair = Pair::with_subject(least_limits());
-    assert_eq!(pass_all(&mut pair, 1, 1, &pattern(65_536)).0, 16);
+    assert!(forward_until_refused(&mut pair, 4, 1, &pattern(1 << 20)).0 > 0);
+    // One caller on one subject gets a third of the 3 MiB budget for requests.
+    let mut pair = Pair::with_subject(minimum_limits());
+    assert_eq!(forward_until_refused(&mut pair, 1, 1, &pattern(65_536)).0, 16);
 }
 
-/// Nobody waits for the answer that makes the room.
+/// The reply that frees the slot belongs to a cancelled request, so it causes no `Reply` event.
 #[test]
-fn a_caller_that_was_refused_is_told_of_late_answers() {
-    let mut pair = Pair::new(least_limits());
-    assert_eq!(pass_all(&mut pair, 1, 1, b"x"), (64, SendError::NoCredit));
+fn a_late_reply_to_a_cancelled_request_wakes_a_blocked_caller() {
+    let mut pair = Pair::new(minimum_limits());
+    assert_eq!(forward_until_refused(&mut pair, 1, 1, b"x"), (64, SendError::NoCredit));
     pair.exchange();
     assert_eq!(pair.dialer.take_events(), []);
     pair.dialer.connection.cancel_all(pair.now);
-    let asked = pair.acceptor.take_events();
-    let Some(Event::Request { id, .. }) = asked.last() else {
-        panic!("{asked:?}")
+    let requests = pair.acceptor.take_events();
+    let Some(Event::Request { id, .. }) = requests.last() else {
+        panic!("{requests:?}")
     };
-    let answer = Body::Borrowed(b"late");
-    pair.acceptor.connection.reply(*id, answer).unwrap();
+    let reply = Body::Borrowed(b"late");
+    pair.acceptor.connection.reply(*id, reply).unwrap();
     pair.exchange();
     assert!(pair.dialer.take_events().contains(&Event::RequestRoom));
-    assert_eq!(pass_all(&mut pair, 1, 1, b"x"), (1, SendError::NoCredit));
+    assert_eq!(forward_until_refused(&mut pair, 1, 1, b"x"), (1, SendError::NoCredit));
     assert!(pair.dialer.connection.poll_timeout() > Some(pair.now));
 }
 
-/// Else each message that the peer consumes would bring a credit, and each credit another try.
+/// Otherwise each message that the peer consumes would cause a CREDIT, and each CREDIT a futile
+/// retry.
 #[test]
-fn w_32_a_caller_that_waits_for_answers_asks_for_no_credit() {
-    let mut pair = Pair::with_subject(least_limits());
+fn w_32_a_caller_that_only_waits_for_replies_sends_no_blocked_frame() {
+    let mut pair = Pair::with_subject(minimum_limits());
     pair.dialer.send(1, b"not consumed").unwrap();
-    assert_eq!(pass_all(&mut pair, 1, 1, b"x").0, 64);
+    assert_eq!(forward_until_refused(&mut pair, 1, 1, b"x").0, 64);
     pair.exchange();
-    assert_eq!(pass_all(&mut pair, 1, 1, b"x").0, 0);
+    assert_eq!(forward_until_refused(&mut pair, 1, 1, b"x").0, 0);
     assert_eq!(pair.dialer.write(pair.now), []);
 }
 
 #[test]
-fn w_25_a_peer_that_passes_the_request_window_is_closed() {
+fn w_25_a_peer_that_exceeds_the_request_window_is_disconnected() {
     let request = |count: u64, slot: u64, bytes: usize| {
         frame(
             Kind::Request,
@@ -261,22 +265,23 @@ fn w_25_a_peer_that_passes_the_request_window_is_closed() {
         .flat_map(|slot| request(slot + 1, slot, 0))
         .collect();
     for slot in [256, 255, 0] {
-        let mut end = victim_with_subject(least_limits());
+        let mut end = connected_with_subject(minimum_limits());
         end.read(Time::ZERO, &all).unwrap();
         let error = end.read(Time::ZERO, &request(257, slot, 0)).unwrap_err();
         assert_eq!(error.reason(), "over_window", "slot {slot}");
     }
-    // 3 MiB hold 48 messages of 64 KiB but for what each counts beyond its bytes.
+    // The 3 MiB budget would hold 48 requests of 64 KiB, but each costs 256 bytes more than its
+    // payload.
     let rest = 65_536 - 48 * 256;
-    for (bytes, taken) in [(rest - 1, true), (rest, true), (rest + 1, false)] {
-        let mut end = victim_with_subject(least_limits());
+    for (bytes, accepted) in [(rest - 1, true), (rest, true), (rest + 1, false)] {
+        let mut end = connected_with_subject(minimum_limits());
         let most: Vec<u8> = (0..47)
             .flat_map(|slot| request(slot + 1, slot, 65_536))
             .collect();
         end.read(Time::ZERO, &most).unwrap();
         assert_eq!(
             end.read(Time::ZERO, &request(48, 47, bytes)).is_ok(),
-            taken,
+            accepted,
             "{bytes} bytes"
         );
     }
@@ -290,10 +295,10 @@ fn w_60_one_way_messages_stop_at_the_high_water_mark() {
         ..Limits::default()
     };
     let mut pair = Pair::with_subject(limits);
-    let (count, error) = send_all(&mut pair, &pattern(84));
+    let (count, error) = send_until_refused(&mut pair, &pattern(84));
     assert_eq!((count, error), (10, SendError::WouldBlock));
-    assert_eq!(send_all(&mut pair, &pattern(84)).0, 0);
-    pair.ask(b"requests go on", 0, 1).unwrap();
+    assert_eq!(send_until_refused(&mut pair, &pattern(84)).0, 0);
+    pair.request(b"requests go on", 0, 1).unwrap();
     assert!(pair.dialer.connection.poll_timeout() > Some(Time::ZERO));
     pair.dialer.connection.poll_output(pair.now);
     pair.dialer.connection.consume_output();
@@ -304,7 +309,7 @@ fn w_60_one_way_messages_stop_at_the_high_water_mark() {
 }
 
 #[test]
-fn w_60_requests_stop_at_four_times_the_mark() {
+fn w_60_requests_stop_at_four_times_the_high_water_mark() {
     let limits = Limits {
         output_bytes_high: 1_000,
         output_bytes_low: 500,
@@ -312,7 +317,7 @@ fn w_60_requests_stop_at_four_times_the_mark() {
     };
     let mut pair = Pair::with_subject(limits);
     let mut sent = 0;
-    while pair.ask(&pattern(80), 0, sent).is_ok() {
+    while pair.request(&pattern(80), 0, sent).is_ok() {
         sent += 1;
     }
     assert_eq!(sent, 40);
@@ -321,16 +326,16 @@ fn w_60_requests_stop_at_four_times_the_mark() {
 }
 
 #[test]
-fn w_19_requests_in_fragments_wait_for_each_other() {
+fn w_19_a_17th_fragmented_request_waits_but_small_requests_do_not() {
     let mut pair = Pair::with_subject(Limits::default());
     let large = pattern(70_000);
     for token in 0..16 {
-        pair.ask(&large, 0, token).unwrap();
+        pair.request(&large, 0, token).unwrap();
     }
-    assert_eq!(pair.ask(&large, 0, 16), Err(SendError::WouldBlock));
-    pair.ask(b"small ones pass", 0, 17).unwrap();
+    assert_eq!(pair.request(&large, 0, 16), Err(SendError::WouldBlock));
+    pair.request(b"small ones pass", 0, 17).unwrap();
     pair.exchange();
     assert_eq!(pair.dialer.event(), Event::RequestRoom);
     assert_eq!(pair.acceptor.take_events().len(), 17);
-    pair.ask(&large, 0, 16).unwrap();
+    pair.request(&large, 0, 16).unwrap();
 }

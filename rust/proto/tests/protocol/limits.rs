@@ -1,10 +1,10 @@
-//! Lengths at their limits, and the limits a node may be given.
+//! Frame and message sizes at their limits, and the validation of `Limits`.
 
 use ztransport_proto::frame::{CONTINUED, Header, Kind, LAST, METADATA};
 use ztransport_proto::limits::FRAME_BODY_BYTES_MAX;
 use ztransport_proto::{Body, Event, Limits, SendError, Time};
 
-use crate::support::{Pair, frame, pattern, victim_with_subject};
+use crate::support::{Pair, frame, pattern, connected_with_subject};
 
 fn header(kind: Kind, flags: u8, length: u32) -> Vec<u8> {
     let (subject, id) = if kind == Kind::Send { (1, 0) } else { (0, 0) };
@@ -17,7 +17,7 @@ fn header(kind: Kind, flags: u8, length: u32) -> Vec<u8> {
 }
 
 #[test]
-fn a_length_is_refused_on_the_header() {
+fn w_4_an_oversize_frame_is_refused_from_its_header_alone() {
     let most = FRAME_BODY_BYTES_MAX as u32;
     for (length, reason) in [
         (u32::MAX, Some("oversize")),
@@ -26,7 +26,7 @@ fn a_length_is_refused_on_the_header() {
         (most, None),
         (most - 1, None),
     ] {
-        let mut end = victim_with_subject(Limits::default());
+        let mut end = connected_with_subject(Limits::default());
         let result = end.read(Time::ZERO, &header(Kind::Send, LAST, length));
         assert_eq!(
             result.err().map(|error| error.reason()),
@@ -38,7 +38,7 @@ fn a_length_is_refused_on_the_header() {
 }
 
 #[test]
-fn a_length_of_nothing_is_refused_where_something_must_be() {
+fn w_6_an_empty_body_is_refused_for_frame_types_that_need_one() {
     for kind in [
         Kind::Subject,
         Kind::Ping,
@@ -46,7 +46,7 @@ fn a_length_of_nothing_is_refused_where_something_must_be() {
         Kind::GoAway,
         Kind::Fault,
     ] {
-        let mut end = victim_with_subject(Limits::default());
+        let mut end = connected_with_subject(Limits::default());
         let reason = end
             .read(Time::ZERO, &header(kind, 0, 0))
             .unwrap_err()
@@ -56,7 +56,7 @@ fn a_length_of_nothing_is_refused_where_something_must_be() {
 }
 
 #[test]
-fn the_longest_frame_is_taken() {
+fn a_frame_with_maximum_payload_and_metadata_is_accepted() {
     let mut block = Vec::new();
     assert!(ztransport_proto::metadata::append(
         &mut block,
@@ -65,7 +65,7 @@ fn the_longest_frame_is_taken() {
     ));
     let length = (block.len() as u16).to_le_bytes();
     let body = [&length[..], &block, &pattern(65_536)].concat();
-    let mut end = victim_with_subject(Limits::default());
+    let mut end = connected_with_subject(Limits::default());
     end.read(Time::ZERO, &frame(Kind::Send, LAST | METADATA, 1, 0, &body))
         .unwrap();
     assert!(matches!(
@@ -78,53 +78,53 @@ fn the_longest_frame_is_taken() {
 }
 
 #[test]
-fn the_total_of_a_message_at_its_limit() {
+fn w_18_an_announced_length_above_message_bytes_max_is_refused() {
     let limit = Limits::default().message_bytes_max;
-    for (total, taken) in [
+    for (total, accepted) in [
         (limit - 1, true),
         (limit, true),
         (limit + 1, false),
         (u32::MAX, false),
     ] {
-        let mut end = victim_with_subject(Limits::default());
+        let mut end = connected_with_subject(Limits::default());
         let body = [&total.to_le_bytes()[..], &[0; 4_096]].concat();
         let result = end.read(Time::ZERO, &frame(Kind::Send, 0, 1, 0, &body));
-        assert_eq!(result.is_ok(), taken, "total {total}");
+        assert_eq!(result.is_ok(), accepted, "total {total}");
     }
 }
 
 #[test]
-fn w_18_the_longest_message_arrives() {
+fn w_18_messages_up_to_the_size_limit_arrive_and_larger_ones_are_refused() {
     let limits = Limits {
         message_bytes_max: 300_000,
         ..Limits::default()
     };
-    for (bytes, taken) in [(299_999, true), (300_000, true), (300_001, false)] {
+    for (bytes, accepted) in [(299_999, true), (300_000, true), (300_001, false)] {
         let mut pair = Pair::with_subject(limits.clone());
         let sent = pair
             .dialer
             .connection
             .send(1, Body::Owned(pattern(bytes).into()), &[]);
         let refused = Err(SendError::Oversize { limit: 300_000 });
-        assert_eq!(sent, if taken { Ok(()) } else { refused });
+        assert_eq!(sent, if accepted { Ok(()) } else { refused });
         pair.exchange();
-        assert_eq!(pair.acceptor.take_events().len(), usize::from(taken));
+        assert_eq!(pair.acceptor.take_events().len(), usize::from(accepted));
     }
 }
 
 #[test]
-fn w_16_a_fragment_at_its_limits() {
-    for (bytes, taken) in [
+fn w_16_fragments_before_the_last_must_have_4_to_64_kib() {
+    for (bytes, accepted) in [
         (4_095, false),
         (4_096, true),
         (65_536, true),
         (65_537, false),
     ] {
-        let mut end = victim_with_subject(Limits::default());
+        let mut end = connected_with_subject(Limits::default());
         let body = [&200_000_u32.to_le_bytes()[..], &pattern(bytes)].concat();
         let first = end.read(Time::ZERO, &frame(Kind::Send, 0, 1, 0, &body));
-        assert_eq!(first.is_ok(), taken, "first of {bytes} bytes");
-        let mut end = victim_with_subject(Limits::default());
+        assert_eq!(first.is_ok(), accepted, "first of {bytes} bytes");
+        let mut end = connected_with_subject(Limits::default());
         let body = [&200_000_u32.to_le_bytes()[..], &pattern(4_096)].concat();
         end.read(Time::ZERO, &frame(Kind::Send, 0, 1, 0, &body))
             .unwrap();
@@ -132,13 +132,13 @@ fn w_16_a_fragment_at_its_limits() {
             Time::ZERO,
             &frame(Kind::Send, CONTINUED, 1, 0, &pattern(bytes)),
         );
-        assert_eq!(next.is_ok(), taken, "next of {bytes} bytes");
+        assert_eq!(next.is_ok(), accepted, "next of {bytes} bytes");
     }
 }
 
 #[test]
-fn w_17_metadata_at_its_limit() {
-    for (bytes, taken) in [(1_023, true), (1_024, true), (1_025, false)] {
+fn w_17_sender_and_receiver_enforce_the_metadata_size_limit() {
+    for (bytes, accepted) in [(1_023, true), (1_024, true), (1_025, false)] {
         let limits = Limits {
             metadata_bytes_max: 1_024,
             ..Limits::default()
@@ -151,23 +151,23 @@ fn w_17_metadata_at_its_limit() {
         ));
         let mut pair = Pair::with_subject(limits.clone());
         let sent = pair.dialer.connection.send(1, Body::Borrowed(b"x"), &block);
-        assert_eq!(sent.is_ok(), taken, "{bytes} bytes");
-        let mut end = victim_with_subject(limits);
+        assert_eq!(sent.is_ok(), accepted, "{bytes} bytes");
+        let mut end = connected_with_subject(limits);
         let body = [&(bytes as u16).to_le_bytes()[..], &block, b"x"].concat();
         let read = end.read(Time::ZERO, &frame(Kind::Send, LAST | METADATA, 1, 0, &body));
-        assert_eq!(read.is_ok(), taken, "{bytes} bytes");
+        assert_eq!(read.is_ok(), accepted, "{bytes} bytes");
     }
 }
 
 #[test]
-fn w_14_subjects_at_their_limit() {
+fn w_14_announcing_more_than_subjects_max_closes_the_connection() {
     let limits = Limits {
         subjects_max: 17,
         ..Limits::default()
     };
     let mut pair = Pair::new(limits.clone());
-    let mut end = crate::support::victim(ztransport_proto::Role::Acceptor, limits);
-    for (number, taken) in (1..=16)
+    let mut end = crate::support::connected(ztransport_proto::Role::Acceptor, limits);
+    for (number, accepted) in (1..=16)
         .map(|number| (number, true))
         .chain([(17, true), (18, false)])
     {
@@ -180,11 +180,11 @@ fn w_14_subjects_at_their_limit() {
             Time::ZERO,
             &frame(Kind::Subject, 0, number, 0, name.as_bytes()),
         );
-        assert_eq!(announced.is_ok(), taken, "subject {number}");
+        assert_eq!(announced.is_ok(), accepted, "subject {number}");
     }
 }
 
-/// Sets one limit.
+/// A function that sets one field of `Limits`.
 type Set = fn(&mut Limits, u64);
 
 #[rustfmt::skip]
@@ -203,7 +203,7 @@ const RANGES: [(&str, u64, u64, Set); 11] = [
 ];
 
 #[test]
-fn every_limit_of_a_node_at_its_ends() {
+fn validation_accepts_each_limit_only_within_its_range() {
     for (name, min, max, set) in RANGES {
         let validated = |value: u64| {
             let mut limits = Limits::default();
@@ -221,7 +221,7 @@ fn every_limit_of_a_node_at_its_ends() {
 }
 
 #[test]
-fn a_limit_out_of_range_says_how_to_mend_it() {
+fn the_error_for_an_invalid_limit_gives_the_allowed_range() {
     let limits = Limits {
         output_bytes_low: 1 << 20,
         ..Limits::default()
@@ -242,7 +242,7 @@ fn a_limit_out_of_range_says_how_to_mend_it() {
 }
 
 #[test]
-fn a_message_that_does_not_fit_into_the_connection_names_both_limits() {
+fn the_error_for_a_message_limit_too_large_for_the_budget_names_both_limits() {
     let limits = Limits {
         message_bytes_max: 64 << 20,
         ..Limits::default()

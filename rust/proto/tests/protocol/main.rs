@@ -1,5 +1,5 @@
-//! The rules of docs/protocol/zt1.md, from outside: a test names the clause (`w_12`) or the abuse (`t22`)
-//! it is for. All time is virtual.
+//! Tests the rules of docs/protocol through the crate's public API, in virtual time. A prefix such
+//! as `w_12_` names the clause (W-12) that a test covers.
 #![allow(
     clippy::unwrap_used,
     reason = "a test that cannot go on should stop there"
@@ -9,8 +9,8 @@ mod abuse;
 mod acknowledgements;
 mod bounds;
 mod credit;
-mod greeting;
-mod leaving;
+mod handshake;
+mod draining;
 mod limits;
 mod messages;
 mod model;

@@ -3,10 +3,10 @@
 use ztransport_proto::frame::{CONTINUED, Kind, LAST, METADATA};
 use ztransport_proto::{Body, Event, Limits, SendError, Time, metadata};
 
-use crate::support::{Pair, frame, pattern, victim_with_subject, whole};
+use crate::support::{Pair, frame, pattern, connected_with_subject, whole};
 
 fn fails_with(frames: &[Vec<u8>]) -> &'static str {
-    let mut end = victim_with_subject(Limits::default());
+    let mut end = connected_with_subject(Limits::default());
     let error = end.read(Time::ZERO, &frames.concat()).unwrap_err();
     error.reason()
 }
@@ -30,7 +30,7 @@ fn w_14_a_subject_is_announced_once() {
 }
 
 #[test]
-fn w_14_bad_announcements_end_the_connection() {
+fn w_14_an_invalid_subject_announcement_closes_the_connection() {
     for (number, name, reason) in [
         (3, &b"x"[..], "bad_subject"),
         (2, b"\xff", "bad_subject"),
@@ -45,9 +45,9 @@ fn w_14_bad_announcements_end_the_connection() {
 }
 
 #[test]
-fn w_14_names_at_their_limit() {
+fn w_14_subject_names_must_have_1_to_255_bytes() {
     let mut pair = Pair::with_subject(Limits::default());
-    for (bytes, taken) in [
+    for (bytes, accepted) in [
         (0, false),
         (1, true),
         (254, true),
@@ -55,7 +55,7 @@ fn w_14_names_at_their_limit() {
         (256, false),
     ] {
         let result = pair.dialer.connection.subject(&"x".repeat(bytes));
-        assert_eq!(result.is_ok(), taken, "{bytes} bytes");
+        assert_eq!(result.is_ok(), accepted, "{bytes} bytes");
     }
     pair.exchange();
     assert_eq!(pair.acceptor.events.len(), 3);
@@ -92,7 +92,7 @@ fn w_15_one_way_messages_keep_their_order() {
 }
 
 #[test]
-fn w_17_metadata_goes_with_its_message() {
+fn w_17_metadata_is_delivered_with_its_message() {
     let mut pair = Pair::with_subject(Limits::default());
     let mut block = Vec::new();
     assert!(metadata::append(&mut block, b"traceparent", b"00-1"));
@@ -114,7 +114,7 @@ fn w_17_metadata_goes_with_its_message() {
 }
 
 #[test]
-fn w_17_bad_metadata_is_refused_here_and_there() {
+fn w_17_malformed_metadata_is_refused_by_sender_and_receiver() {
     let mut pair = Pair::with_subject(Limits::default());
     let send = pair
         .dialer
@@ -129,7 +129,7 @@ fn w_17_bad_metadata_is_refused_here_and_there() {
 }
 
 #[test]
-fn w_18_fragments_that_break_a_rule() {
+fn w_18_invalid_fragment_sequences_close_the_connection() {
     let kib = vec![0; 4_096];
     let begin = |bytes: usize| frame(Kind::Send, 0, 1, 0, &[&total(bytes)[..], &kib].concat());
     let next =
@@ -168,7 +168,7 @@ fn w_18_fragments_that_break_a_rule() {
 
 #[test]
 fn w_18_fragments_of_different_messages_interleave() {
-    let mut end = victim_with_subject(Limits::default());
+    let mut end = connected_with_subject(Limits::default());
     end.read(Time::ZERO, &frame(Kind::Subject, 0, 2, 0, b"audit"))
         .unwrap();
     let (one, two) = (pattern(10_000), vec![7; 9_000]);
@@ -195,7 +195,7 @@ fn w_18_fragments_of_different_messages_interleave() {
 }
 
 #[test]
-fn w_19_a_small_message_passes_a_large_one_of_another_subject() {
+fn w_19_a_small_message_overtakes_a_large_one_on_another_subject() {
     let mut pair = Pair::with_subject(Limits::default());
     assert_eq!(pair.dialer.connection.subject("audit"), Ok(2));
     let large = Body::Owned(vec![0; 1 << 19].into());
@@ -212,7 +212,7 @@ fn w_19_a_small_message_passes_a_large_one_of_another_subject() {
 
 #[test]
 fn w_8_skippable_frames_are_skipped() {
-    let mut end = victim_with_subject(Limits::default());
+    let mut end = connected_with_subject(Limits::default());
     for kind in 0x80..=0xff {
         let skipped = crate::support::raw_frame(kind, 0xff, 9, 9, b"whatever");
         end.read(Time::ZERO, &skipped).unwrap();

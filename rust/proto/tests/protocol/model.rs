@@ -1,6 +1,6 @@
-//! Random sequences of operations against a model of plain dictionaries and queues: what is sent
-//! arrives once and in order, every request gets one answer, every refusal is followed by room,
-//! and a lost connection tells exactly who still waits.
+//! Checks random sequences of operations against a model made of maps and queues. Messages arrive
+//! once and in order, every request gets one outcome, every refusal is followed by a credit event,
+//! and a lost connection reports exactly the outstanding requests.
 
 use std::collections::VecDeque;
 
@@ -12,13 +12,13 @@ use crate::operations::{Operation, SUBJECTS, limits, operations};
 use crate::support::pattern;
 use crate::world::{World, nth};
 
-/// The seed of all sequences: the run is the same every time.
+/// A fixed seed, so that every run tests the same sequences.
 const SEED: [u8; 32] = *b"ztransport proto model test v1..";
 const CASES: u32 = 200;
 
 impl World {
-    /// Holds everything that happened against the model.
-    pub(crate) fn look(&mut self) {
+    /// Checks the pending events of both sides against the model.
+    pub(crate) fn check_events(&mut self) {
         for side in 0..2 {
             for event in self.end(side).take_events() {
                 self.check(side, event);
@@ -48,7 +48,7 @@ impl World {
             Event::Cancelled { id } => assert!(our.running.contains_key(&id)),
             Event::Reply { token, payload } => {
                 assert!(our.waiting.remove(&token).is_some());
-                assert_eq!(our.answers.remove(&token), Some(payload.len()));
+                assert_eq!(our.replies.remove(&token), Some(payload.len()));
                 assert_eq!(payload.as_slice(&[])[8..], pattern(payload.len())[8..]);
             }
             Event::Fault { token, .. } | Event::Expired { token } => {
@@ -92,7 +92,8 @@ impl World {
         }
     }
 
-    /// Answers, consumes and ends everything: then nothing may be left.
+    /// Replies to all requests, consumes all messages and finishes all streams. Then asserts that
+    /// nothing is left in flight or blocked.
     fn settle(&mut self) {
         for _ in 0..40 {
             for side in 0..2 {
@@ -100,7 +101,7 @@ impl World {
                 (0..8).for_each(|pick| self.finish_if_open(side, pick));
                 (1..=SUBJECTS).for_each(|subject| self.release(side, subject));
                 while !self.sides[side].running.is_empty() {
-                    self.answer(side, 0, 10, false);
+                    self.reply(side, 0, 10, false);
                 }
                 self.deliver(side, usize::MAX);
             }
@@ -120,7 +121,7 @@ impl World {
                 "side {side} lost a message"
             );
             assert!(our.refused_subjects.is_empty() && our.refused_streams.is_empty());
-            assert!(!our.refused_request, "side {side} waits for room for ever");
+            assert!(!our.refused_request, "side {side} never got request credit");
             let connection = &self.end(side).connection;
             assert!(connection.is_drained(), "{:?}", connection.statistics());
             let found = connection.statistics();
@@ -147,15 +148,15 @@ impl World {
         }
     }
 
-    /// The connection is lost: exactly those who wait are told, and nobody may ask again whose
-    /// request has arrived.
+    /// Simulates the loss of the connection. Asserts that exactly the outstanding requests are
+    /// reported, and that none which reached the peer is reported as safe to retry.
     fn lose(&mut self) {
         for side in 0..2 {
             let lost = self.end(side).connection.take_outstanding();
             let tokens: Vec<u64> = self.sides[side].waiting.keys().copied().collect();
-            let mut told: Vec<u64> = lost.iter().map(|(token, _)| *token).collect();
-            told.sort_unstable();
-            assert_eq!(told, tokens);
+            let mut reported: Vec<u64> = lost.iter().map(|(token, _)| *token).collect();
+            reported.sort_unstable();
+            assert_eq!(reported, tokens);
             let safe = lost.iter().filter(|(_, retry)| *retry == Retry::NotStarted);
             assert!(
                 safe.clone()
@@ -186,11 +187,11 @@ fn run(strategy: impl Strategy<Value = Vec<(usize, Operation)>>, end: fn(&mut Wo
 }
 
 #[test]
-fn w_60_random_operations_end_with_nothing_lost() {
+fn w_60_random_operations_lose_no_message_and_leave_no_sender_blocked() {
     run(operations(), World::settle);
 }
 
 #[test]
-fn a_lost_connection_tells_who_waits() {
+fn a_lost_connection_reports_exactly_the_outstanding_requests() {
     run(operations(), World::lose);
 }

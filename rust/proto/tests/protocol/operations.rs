@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use ztransport_proto::Limits;
 
-/// Subjects that each side uses.
+/// The number of subjects that each side uses.
 pub(crate) const SUBJECTS: u16 = 2;
 
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +19,7 @@ pub(crate) enum Operation {
     Cancel {
         pick: usize,
     },
-    Answer {
+    Reply {
         pick: usize,
         size: usize,
         fails: bool,
@@ -62,7 +62,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         6 => (size(), 0_u64..40).prop_map(|(size, deadline_ms)| Request { size, deadline_ms }),
         2 => pick.clone().prop_map(|pick| Cancel { pick }),
         6 => (pick.clone(), size(), any::<bool>())
-            .prop_map(|(pick, size, fails)| Answer { pick, size, fails }),
+            .prop_map(|(pick, size, fails)| Reply { pick, size, fails }),
         3 => subject.prop_map(|subject| Release { subject }),
         2 => Just(Open),
         6 => (pick.clone(), size()).prop_map(|(pick, size)| Data { pick, size }),

@@ -1,9 +1,9 @@
-//! Requests, answers, deadlines and cancellation.
+//! Requests, replies, deadlines and cancellation.
 
 use ztransport_proto::frame::{Kind, LAST};
 use ztransport_proto::{Body, Event, FaultCode, Limits, Retry, SendError, Time};
 
-use crate::support::{Pair, frame, pattern, victim_with_subject, whole};
+use crate::support::{Pair, frame, pattern, connected_with_subject, whole};
 
 fn request_id(event: &Event) -> u64 {
     let Event::Request { id, .. } = event else {
@@ -12,18 +12,18 @@ fn request_id(event: &Event) -> u64 {
     *id
 }
 
-/// A pair in which the acceptor has one request with token 7.
-fn asked(deadline_ms: u64) -> (Pair, u64) {
+/// Returns a pair whose acceptor has received one request with token 7, and the request's id.
+fn pair_with_request(deadline_ms: u64) -> (Pair, u64) {
     let mut pair = Pair::with_subject(Limits::default());
-    pair.ask(b"question", deadline_ms, 7).unwrap();
+    pair.request(b"question", deadline_ms, 7).unwrap();
     pair.exchange();
     let id = request_id(&pair.acceptor.event());
     (pair, id)
 }
 
 #[test]
-fn w_20_a_request_is_answered_once() {
-    let (mut pair, id) = asked(0);
+fn w_20_a_request_gets_exactly_one_reply() {
+    let (mut pair, id) = pair_with_request(0);
     assert_eq!(
         pair.acceptor
             .connection
@@ -47,10 +47,10 @@ fn w_20_a_request_is_answered_once() {
 }
 
 #[test]
-fn w_20_answers_come_in_any_order() {
+fn w_20_replies_may_arrive_in_any_order() {
     let mut pair = Pair::with_subject(Limits::default());
     for token in 0..10 {
-        pair.ask(&[token as u8], 0, token).unwrap();
+        pair.request(&[token as u8], 0, token).unwrap();
     }
     pair.exchange();
     let requests = pair.acceptor.take_events();
@@ -74,7 +74,7 @@ fn w_20_answers_come_in_any_order() {
 fn w_20_large_requests_and_replies_arrive_whole() {
     let mut pair = Pair::with_subject(Limits::default());
     for size in [65_535, 65_536, 65_537, 131_072, 1_000_000] {
-        pair.ask(&pattern(size), 1_000, 1).unwrap();
+        pair.request(&pattern(size), 1_000, 1).unwrap();
         pair.exchange();
         let request = pair.acceptor.event();
         let Event::Request {
@@ -104,8 +104,8 @@ fn w_20_large_requests_and_replies_arrive_whole() {
 }
 
 #[test]
-fn w_21_a_fault_carries_code_class_and_text() {
-    let (mut pair, id) = asked(0);
+fn w_21_a_fault_carries_its_code_retry_class_and_text() {
+    let (mut pair, id) = pair_with_request(0);
     let code = FaultCode::Rejected(0x1234);
     pair.acceptor
         .connection
@@ -126,7 +126,7 @@ fn w_21_a_fault_carries_code_class_and_text() {
 
 #[test]
 fn w_22_an_expired_request_is_cancelled_at_both_sides() {
-    let (mut pair, id) = asked(100);
+    let (mut pair, id) = pair_with_request(100);
     pair.advance(101);
     assert_eq!(pair.dialer.event(), Event::Expired { token: 7 });
     assert_eq!(pair.acceptor.event(), Event::Cancelled { id });
@@ -145,8 +145,8 @@ fn w_22_an_expired_request_is_cancelled_at_both_sides() {
 }
 
 #[test]
-fn w_22_a_deadline_holds_to_the_nanosecond() {
-    let (mut pair, _) = asked(100);
+fn w_22_a_request_expires_exactly_at_its_deadline() {
+    let (mut pair, _) = pair_with_request(100);
     let deadline = pair.now.after_millis(100);
     pair.dialer
         .timeout(Time::from_nanos(deadline.as_nanos() - 1))
@@ -157,8 +157,8 @@ fn w_22_a_deadline_holds_to_the_nanosecond() {
 }
 
 #[test]
-fn w_22_a_request_that_expires_on_the_way_is_never_started() {
-    let mut end = victim_with_subject(Limits::default());
+fn w_22_a_request_that_expires_between_fragments_is_never_started() {
+    let mut end = connected_with_subject(Limits::default());
     let body = [
         &100_u32.to_le_bytes()[..],
         &5_000_u32.to_le_bytes(),
@@ -171,15 +171,15 @@ fn w_22_a_request_that_expires_on_the_way_is_never_started() {
     let rest = frame(Kind::Request, LAST | 4, 0, 0x1_0000, &[0; 904]);
     end.read(late, &rest).unwrap();
     assert!(end.take_events().is_empty());
-    let answer = end.write(late);
-    assert_eq!(answer[4], Kind::Fault as u8);
-    assert_eq!(answer[16..19], [4, 0, 0], "deadline exceeded, not started");
+    let reply = end.write(late);
+    assert_eq!(reply[4], Kind::Fault as u8);
+    assert_eq!(reply[16..19], [4, 0, 0], "deadline exceeded, not started");
     assert_eq!(end.connection.statistics().dropped_unstarted, 1);
 }
 
 #[test]
-fn w_23_a_cancelled_request_keeps_its_slot_until_it_is_answered() {
-    let (mut pair, id) = asked(0);
+fn w_23_a_cancelled_request_keeps_its_slot_until_the_peer_replies() {
+    let (mut pair, id) = pair_with_request(0);
     assert_eq!(pair.dialer.connection.cancel(pair.now, id), Some(7));
     assert_eq!(pair.dialer.connection.cancel(pair.now, id), None);
     pair.exchange();
@@ -196,9 +196,9 @@ fn w_23_a_cancelled_request_keeps_its_slot_until_it_is_answered() {
 }
 
 #[test]
-fn w_23_nothing_of_a_request_follows_its_cancel() {
+fn w_23_no_fragment_of_a_request_is_sent_after_its_cancel() {
     let mut pair = Pair::with_subject(Limits::default());
-    let id = pair.ask(&pattern(1_000_000), 0, 7).unwrap();
+    let id = pair.request(&pattern(1_000_000), 0, 7).unwrap();
     let first = pair.dialer.connection.poll_output(pair.now).to_vec();
     pair.dialer.connection.consume_output();
     assert_eq!(pair.dialer.connection.cancel(pair.now, id), Some(7));
@@ -215,7 +215,7 @@ fn w_23_nothing_of_a_request_follows_its_cancel() {
 
 #[test]
 fn w_23_a_reply_that_crosses_a_cancel_is_dropped() {
-    let (mut pair, id) = asked(0);
+    let (mut pair, id) = pair_with_request(0);
     pair.acceptor
         .connection
         .reply(id, Body::Borrowed(b"answer"))
@@ -229,11 +229,11 @@ fn w_23_a_reply_that_crosses_a_cancel_is_dropped() {
 }
 
 #[test]
-fn w_24_what_never_left_may_be_asked_again() {
+fn w_24_only_unsent_requests_are_safe_to_retry_after_a_lost_connection() {
     let mut pair = Pair::with_subject(Limits::default());
-    pair.ask(b"left", 0, 1).unwrap();
+    pair.request(b"left", 0, 1).unwrap();
     pair.exchange();
-    pair.ask(b"stayed", 0, 2).unwrap();
+    pair.request(b"stayed", 0, 2).unwrap();
     let mut tokens = pair.dialer.connection.take_outstanding();
     tokens.sort_by_key(|(token, _)| *token);
     assert_eq!(tokens, [(1, Retry::Unknown), (2, Retry::NotStarted)]);
@@ -241,9 +241,9 @@ fn w_24_what_never_left_may_be_asked_again() {
 }
 
 #[test]
-fn w_24_what_a_dying_connection_dropped_was_never_started() {
+fn w_24_a_request_discarded_by_a_connection_error_counts_as_not_started() {
     let mut pair = Pair::with_subject(Limits::default());
-    pair.ask(b"stayed", 0, 2).unwrap();
+    pair.request(b"stayed", 0, 2).unwrap();
     let garbage = frame(Kind::Hello, 0, 0, 0, b"");
     pair.dialer.read(pair.now, &garbage).unwrap_err();
     assert_eq!(
@@ -254,14 +254,14 @@ fn w_24_what_a_dying_connection_dropped_was_never_started() {
 
 #[test]
 fn a_token_finds_its_request() {
-    let (pair, id) = asked(0);
+    let (pair, id) = pair_with_request(0);
     assert_eq!(pair.dialer.connection.find_token(7), Some(id));
     assert_eq!(pair.dialer.connection.find_token(8), None);
 }
 
 #[test]
-fn w_20_a_reply_that_is_too_long_leaves_the_request_open() {
-    let (mut pair, id) = asked(0);
+fn w_20_a_request_can_still_be_failed_after_an_oversize_reply_is_refused() {
+    let (mut pair, id) = pair_with_request(0);
     let limit = Limits::default().message_bytes_max;
     let body = Body::Owned(vec![0; limit as usize + 1].into());
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Input cut at every byte means the same as input in one piece.
+//! A connection behaves the same however its input is split into reads (W-61).
 
 use ztransport_proto::frame::{
     CONTINUED, Kind, LAST, METADATA, PREFACE, credit_body, fault_body, reason_body,
@@ -7,7 +7,8 @@ use ztransport_proto::{Body, Error, Event, FaultCode, Limits, Retry, Role, Time}
 
 use crate::support::{End, frame, hello_frame, settings};
 
-/// One frame of every type that an acceptor can be sent.
+/// A dialer's byte stream with a wide range of frame types, including fragments and a skippable
+/// frame.
 fn conversation() -> Vec<u8> {
     let hello = hello_frame(&settings("a", Limits::default()));
     let metadata = [&6_u16.to_le_bytes()[..], b"\x01\x02\x00kvv"].concat();
@@ -57,7 +58,8 @@ fn conversation() -> Vec<u8> {
     .concat()
 }
 
-/// An acceptor that has two requests and a message of its own under way once it is greeted.
+/// An acceptor that sends two requests and a one-way message right after the handshake, so that the
+/// replies and credit in its input are valid.
 struct Reader {
     end: End,
     busy: bool,
@@ -85,8 +87,8 @@ impl Reader {
     }
 
     fn finish(mut self) -> (Vec<Event>, Vec<u8>) {
-        let said = self.end.write(Time::ZERO);
-        (self.end.events, said)
+        let output = self.end.write(Time::ZERO);
+        (self.end.events, output)
     }
 }
 
@@ -96,45 +98,43 @@ fn read_in(pieces: &[&[u8]]) -> (Vec<Event>, Vec<u8>) {
     reader.finish()
 }
 
-/// The bytes up to the end of HELLO: behind them the reader makes requests.
-fn greeting_bytes() -> usize {
+/// The length of the preface and HELLO, after which `Reader` sends its requests.
+fn handshake_bytes() -> usize {
     PREFACE.len() + hello_frame(&settings("a", Limits::default())).len()
 }
 
-/// W-61.
 #[test]
-fn every_split_point_gives_the_same_events_and_bytes() {
+fn w_61_splitting_the_input_at_any_byte_gives_the_same_events_and_output() {
     let bytes = conversation();
-    let (greeting, rest) = bytes.split_at(greeting_bytes());
-    let whole = read_in(&[greeting, rest]);
+    let (handshake, rest) = bytes.split_at(handshake_bytes());
+    let whole = read_in(&[handshake, rest]);
     assert_eq!(whole.0.len(), 14);
     for at in 0..=rest.len() {
         let (left, right) = rest.split_at(at);
-        assert_eq!(read_in(&[greeting, left, right]), whole, "cut at byte {at}");
+        assert_eq!(read_in(&[handshake, left, right]), whole, "cut at byte {at}");
     }
-    for at in 0..greeting.len() {
-        let (left, right) = greeting.split_at(at);
+    for at in 0..handshake.len() {
+        let (left, right) = handshake.split_at(at);
         assert_eq!(
             read_in(&[left, right, rest]),
             whole,
-            "greeting cut at byte {at}"
+            "handshake split at byte {at}"
         );
     }
 }
 
 #[test]
-fn w_61_single_bytes_give_the_same_events_and_bytes() {
+fn w_61_reading_one_byte_at_a_time_gives_the_same_events_and_output() {
     let bytes = conversation();
-    let (greeting, rest) = bytes.split_at(greeting_bytes());
+    let (handshake, rest) = bytes.split_at(handshake_bytes());
     let singles: Vec<&[u8]> = bytes.chunks(1).collect();
-    assert_eq!(read_in(&singles), read_in(&[greeting, rest]));
+    assert_eq!(read_in(&singles), read_in(&[handshake, rest]));
 }
 
-/// W-55.
 #[test]
-fn the_end_of_bytes_inside_a_message_is_never_clean() {
+fn w_55_end_of_input_inside_a_frame_is_a_truncation_error() {
     let hello = hello_frame(&settings("a", Limits::default()));
-    let greeting = [
+    let handshake = [
         PREFACE.to_vec(),
         hello,
         frame(Kind::Subject, 0, 1, 0, b"log"),
@@ -145,7 +145,7 @@ fn the_end_of_bytes_inside_a_message_is_never_clean() {
     let boundary = frames[0].len();
     for at in 0..=stream.len() {
         let mut end = End::new(Role::Acceptor, settings("b", Limits::default()));
-        end.read(Time::ZERO, &greeting).unwrap();
+        end.read(Time::ZERO, &handshake).unwrap();
         end.take_events();
         end.read(Time::ZERO, &stream[..at]).unwrap();
         assert_eq!(
@@ -164,8 +164,8 @@ fn the_end_of_bytes_inside_a_message_is_never_clean() {
 }
 
 #[test]
-fn w_55_an_end_between_fragments_is_truncated() {
-    let mut end = crate::support::victim_with_subject(Limits::default());
+fn w_55_end_of_input_between_fragments_is_a_truncation_error() {
+    let mut end = crate::support::connected_with_subject(Limits::default());
     let body = [&9_000_u32.to_le_bytes()[..], &[0; 4_096]].concat();
     end.read(Time::ZERO, &frame(Kind::Send, 0, 1, 0, &body))
         .unwrap();
@@ -173,7 +173,7 @@ fn w_55_an_end_between_fragments_is_truncated() {
 }
 
 #[test]
-fn an_end_before_hello_is_no_clean_end() {
+fn w_55_end_of_input_before_hello_is_an_error() {
     for bytes in [0, 8] {
         let mut end = End::new(Role::Acceptor, settings("b", Limits::default()));
         end.read(Time::ZERO, &PREFACE[..bytes]).unwrap();

@@ -1,9 +1,9 @@
-//! Streams: both ways, half-close, reset, acknowledgement.
+//! Streams: messages in both directions, half-close, reset and acknowledgement.
 
 use ztransport_proto::frame::{Kind, LAST};
 use ztransport_proto::{Body, Event, FaultCode, Limits, Role, SendError, Time};
 
-use crate::support::{Pair, frame, least_limits, pattern, victim_with_subject, whole};
+use crate::support::{Pair, frame, minimum_limits, pattern, connected_with_subject, whole};
 
 /// A pair with one stream that the dialer has opened.
 fn opened(limits: Limits) -> (Pair, u64) {
@@ -40,7 +40,7 @@ fn data(id: u64, bytes: &[u8]) -> Event {
 }
 
 #[test]
-fn w_34_ids_tell_who_opened_a_stream() {
+fn w_34_the_low_bit_of_a_stream_id_shows_which_side_opened_it() {
     let (mut pair, id) = opened(Limits::default());
     assert_eq!(id & 1, 1);
     pair.acceptor.connection.subject("jobs").unwrap();
@@ -54,7 +54,7 @@ fn w_34_ids_tell_who_opened_a_stream() {
 }
 
 #[test]
-fn w_35_messages_go_both_ways_in_order() {
+fn w_35_stream_messages_arrive_in_order_in_both_directions() {
     let (mut pair, id) = opened(Limits::default());
     for size in [1, 100_000, 2, 0, 65_537] {
         let body = || Body::Owned(pattern(size).into());
@@ -68,7 +68,7 @@ fn w_35_messages_go_both_ways_in_order() {
 }
 
 #[test]
-fn w_36_a_stream_ends_at_each_side_alone() {
+fn w_36_each_direction_of_a_stream_ends_independently() {
     let (mut pair, id) = opened(Limits::default());
     pair.dialer
         .connection
@@ -100,7 +100,7 @@ fn w_36_a_stream_ends_at_each_side_alone() {
 }
 
 #[test]
-fn w_36_a_stream_closes_when_all_is_consumed() {
+fn w_36_an_ended_stream_closes_once_all_its_messages_are_consumed() {
     let (mut pair, id) = opened(Limits::default());
     pair.dialer
         .connection
@@ -123,7 +123,7 @@ fn w_36_a_stream_closes_when_all_is_consumed() {
 }
 
 #[test]
-fn w_36_the_end_waits_behind_fragments() {
+fn w_36_stream_end_follows_the_fragments_of_the_last_message() {
     let (mut pair, id) = opened(Limits::default());
     let large = Body::Owned(pattern(300_000).into());
     pair.dialer.connection.stream_send(id, large).unwrap();
@@ -137,7 +137,7 @@ fn w_36_the_end_waits_behind_fragments() {
 
 #[test]
 fn w_37_a_reset_ends_both_ways_and_frees_the_slot() {
-    let (mut pair, id) = opened(least_limits());
+    let (mut pair, id) = opened(minimum_limits());
     pair.acceptor
         .connection
         .stream_send(id, Body::Borrowed(b"crossing"))
@@ -158,7 +158,7 @@ fn w_37_a_reset_ends_both_ways_and_frees_the_slot() {
 }
 
 #[test]
-fn w_37_resets_that_cross_meet() {
+fn w_37_simultaneous_resets_close_the_stream_without_events() {
     let (mut pair, id) = opened(Limits::default());
     pair.dialer
         .connection
@@ -173,7 +173,7 @@ fn w_37_resets_that_cross_meet() {
 }
 
 #[test]
-fn w_37_a_reset_cuts_a_message_in_fragments() {
+fn w_37_a_reset_discards_a_partially_received_message() {
     let (mut pair, id) = opened(Limits::default());
     let large = Body::Owned(pattern(900_000).into());
     pair.dialer.connection.stream_send(id, large).unwrap();
@@ -191,7 +191,7 @@ fn w_37_a_reset_cuts_a_message_in_fragments() {
 }
 
 #[test]
-fn w_37_a_reset_after_the_end_is_no_offence() {
+fn w_37_a_reset_after_both_sides_finished_is_harmless() {
     let (mut pair, id) = opened(Limits::default());
     pair.dialer.connection.stream_finish(id).unwrap();
     pair.exchange();
@@ -206,7 +206,7 @@ fn w_37_a_reset_after_the_end_is_no_offence() {
 }
 
 #[test]
-fn w_38_what_is_consumed_is_acknowledged() {
+fn w_38_consumed_stream_messages_are_acknowledged_cumulatively() {
     let (mut pair, id) = opened(Limits::default());
     for _ in 0..10 {
         pair.dialer
@@ -234,8 +234,8 @@ fn w_38_what_is_consumed_is_acknowledged() {
 }
 
 #[test]
-fn w_38_a_full_stream_tells_when_there_is_room() {
-    let (mut pair, id) = opened(least_limits());
+fn w_38_a_blocked_stream_gets_an_event_when_credit_returns() {
+    let (mut pair, id) = opened(minimum_limits());
     let sent = (0..100).take_while(|_| {
         pair.dialer
             .connection
@@ -261,14 +261,14 @@ fn w_38_a_full_stream_tells_when_there_is_room() {
 }
 
 #[test]
-fn w_34_more_streams_than_allowed_are_refused_here_and_there() {
-    let mut pair = Pair::with_subject(least_limits());
+fn w_34_sender_and_receiver_enforce_streams_max() {
+    let mut pair = Pair::with_subject(minimum_limits());
     let ids: Vec<u64> = (0..4).map(|_| open(&mut pair)).collect();
     let body = Body::Borrowed(b"");
     let fifth = pair.dialer.connection.open_stream(pair.now, 1, body, &[]);
     assert_eq!(fifth, Err(SendError::Limit("streams_max")));
     assert_eq!(ids.len(), 4);
-    let mut end = victim_with_subject(least_limits());
+    let mut end = connected_with_subject(minimum_limits());
     let opens: Vec<Vec<u8>> = (0..5)
         .map(|slot| {
             frame(
@@ -286,19 +286,19 @@ fn w_34_more_streams_than_allowed_are_refused_here_and_there() {
 }
 
 #[test]
-fn w_34_what_a_stream_is_opened_with_at_its_limit() {
+fn w_34_the_opening_payload_of_a_stream_is_limited_to_64_kib() {
     let mut pair = Pair::with_subject(Limits::default());
-    for (bytes, taken) in [(65_535, true), (65_536, true), (65_537, false)] {
+    for (bytes, accepted) in [(65_535, true), (65_536, true), (65_537, false)] {
         let body = Body::Owned(vec![0; bytes].into());
         let opened = pair.dialer.connection.open_stream(pair.now, 1, body, &[]);
-        assert_eq!(opened.is_ok(), taken, "{bytes} bytes");
+        assert_eq!(opened.is_ok(), accepted, "{bytes} bytes");
     }
     pair.exchange();
     assert_eq!(pair.acceptor.take_events().len(), 2);
 }
 
 #[test]
-fn w_35_frames_that_break_a_streams_rules() {
+fn w_35_invalid_stream_frame_sequences_close_the_connection() {
     const ID: u64 = 0x1_0001;
     let open = || frame(Kind::StreamOpen, LAST, 1, ID, b"");
     let end = || frame(Kind::StreamEnd, 0, 0, ID, b"");
@@ -328,15 +328,15 @@ fn w_35_frames_that_break_a_streams_rules() {
         ),
     ];
     for (index, (frames, reason)) in cases.iter().enumerate() {
-        let mut victim = victim_with_subject(Limits::default());
-        let error = victim.read(Time::ZERO, &frames.concat()).unwrap_err();
+        let mut receiver = connected_with_subject(Limits::default());
+        let error = receiver.read(Time::ZERO, &frames.concat()).unwrap_err();
         assert_eq!(error.reason(), *reason, "case {index}");
     }
 }
 
 #[test]
-fn w_37_a_reset_stream_still_keeps_its_window() {
-    let mut end = victim_with_subject(least_limits());
+fn w_37_the_window_is_still_enforced_on_a_stream_that_was_reset() {
+    let mut end = connected_with_subject(minimum_limits());
     let open = frame(Kind::StreamOpen, LAST, 1, 0x1_0001, b"");
     end.read(Time::ZERO, &open).unwrap();
     end.connection
@@ -352,8 +352,8 @@ fn w_37_a_reset_stream_still_keeps_its_window() {
 }
 
 #[test]
-fn streams_of_an_unknown_role_do_not_exist() {
-    let mut end = crate::support::victim(Role::Dialer, Limits::default());
+fn commands_on_an_unknown_stream_send_nothing() {
+    let mut end = crate::support::connected(Role::Dialer, Limits::default());
     assert_eq!(
         end.connection.stream_finish(0x1_0001),
         Err(SendError::Unknown)

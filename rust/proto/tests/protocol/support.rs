@@ -1,14 +1,16 @@
-//! Two connections and a clock that only moves when told, and a lone one for hostile bytes.
+//! Test fixtures: a pair of connections with a virtual clock, and a single connection that is fed
+//! handwritten frames.
 
 use std::sync::Arc;
 
 use ztransport_proto::frame::{Header, Kind, PREFACE, put};
-use ztransport_proto::limits::OUTPUT_LENT_BYTES_MAX;
+use ztransport_proto::limits::OUTPUT_POLL_BYTES_MAX;
 use ztransport_proto::{
     Body, Connection, Error, Event, Limits, Payload, Role, SendError, Settings, Time, hello,
 };
 
-/// Events taken in one call: small, so that every test also tests stopping early.
+/// The event limit of each `handle_input` call. It is small, so that every test also exercises
+/// stopping early.
 const EVENTS_MAX: usize = 7;
 
 pub(crate) fn settings(node_id: &str, limits: Limits) -> Arc<Settings> {
@@ -22,8 +24,8 @@ pub(crate) fn settings(node_id: &str, limits: Limits) -> Arc<Settings> {
     })
 }
 
-/// The least that every limit may be.
-pub(crate) fn least_limits() -> Limits {
+/// Limits with all windows and sizes at their minimum.
+pub(crate) fn minimum_limits() -> Limits {
     Limits {
         message_bytes_max: 65_536,
         connection_bytes_max: 4 << 20,
@@ -60,7 +62,7 @@ pub(crate) fn hello_frame(settings: &Settings) -> Vec<u8> {
     frame(Kind::Hello, 0, 0, 0, &hello::encode(settings))
 }
 
-/// The payload as bytes of its own, so that it outlives the input.
+/// Replaces a payload that refers to `input` with a copy, so that it outlives the input.
 fn owned(payload: &mut Payload, input: &[u8]) {
     *payload = Payload::Whole(payload.as_slice(input).to_vec().into());
 }
@@ -82,7 +84,7 @@ fn own(mut event: Event, input: &[u8]) -> Event {
     event
 }
 
-/// A connection with the bytes that wait for it and the events it gave.
+/// One end of a connection, with its unconsumed input and the events that it has produced.
 pub(crate) struct End {
     pub(crate) connection: Connection,
     inbox: Vec<u8>,
@@ -99,7 +101,7 @@ impl End {
         }
     }
 
-    /// Puts bytes into the inbox and reads it as far as possible.
+    /// Appends `bytes` to the unconsumed input and parses as much as possible.
     pub(crate) fn read(&mut self, now: Time, bytes: &[u8]) -> Result<(), Error> {
         self.inbox.extend_from_slice(bytes);
         loop {
@@ -126,7 +128,7 @@ impl End {
         self.connection.handle_timeout(now, &mut self.events)
     }
 
-    /// All output that waits. The application has everything that was handed out before.
+    /// Confirms all one-way messages delivered so far, then removes and returns all pending output.
     pub(crate) fn write(&mut self, now: Time) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.connection.confirm();
@@ -137,7 +139,7 @@ impl End {
                 return bytes;
             }
             assert!(
-                chunk.len() <= OUTPUT_LENT_BYTES_MAX,
+                chunk.len() <= OUTPUT_POLL_BYTES_MAX,
                 "a chunk of {}",
                 chunk.len()
             );
@@ -150,7 +152,7 @@ impl End {
         std::mem::take(&mut self.events)
     }
 
-    /// The one event that has happened.
+    /// Asserts that exactly one event is pending, and returns it.
     pub(crate) fn event(&mut self) -> Event {
         let events = self.take_events();
         assert_eq!(events.len(), 1, "{events:?}");
@@ -162,24 +164,25 @@ impl End {
     }
 }
 
-/// A connection that has greeted a peer which now may send anything.
-pub(crate) fn victim(role: Role, limits: Limits) -> End {
-    let mut end = End::new(role, settings("victim", limits));
+/// A connection that has completed the handshake, and whose peer is simulated by handwritten
+/// frames.
+pub(crate) fn connected(role: Role, limits: Limits) -> End {
+    let mut end = End::new(role, settings("local", limits));
     let mut bytes = if role == Role::Acceptor {
         PREFACE.to_vec()
     } else {
         Vec::new()
     };
-    bytes.extend(hello_frame(&settings("attacker", Limits::default())));
+    bytes.extend(hello_frame(&settings("remote", Limits::default())));
     end.read(Time::ZERO, &bytes).unwrap();
     end.write(Time::ZERO);
     end.events.clear();
     end
 }
 
-/// A victim to which subject 1 was announced.
-pub(crate) fn victim_with_subject(limits: Limits) -> End {
-    let mut end = victim(Role::Acceptor, limits);
+/// An acceptor that has completed the handshake, and to which subject 1 was announced.
+pub(crate) fn connected_with_subject(limits: Limits) -> End {
+    let mut end = connected(Role::Acceptor, limits);
     end.read(Time::ZERO, &frame(Kind::Subject, 0, 1, 0, b"log"))
         .unwrap();
     end.events.clear();
@@ -194,8 +197,8 @@ pub(crate) struct Pair {
 }
 
 impl Pair {
-    /// A pair that has not exchanged anything.
-    pub(crate) fn silent(dialer: Limits, acceptor: Limits) -> Self {
+    /// Creates a pair that has not exchanged any bytes yet.
+    pub(crate) fn before_handshake(dialer: Limits, acceptor: Limits) -> Self {
         Self {
             dialer: End::new(Role::Dialer, settings("a", dialer)),
             acceptor: End::new(Role::Acceptor, settings("b", acceptor)),
@@ -203,9 +206,9 @@ impl Pair {
         }
     }
 
-    /// A pair that has greeted.
+    /// Creates a pair that has completed the handshake.
     pub(crate) fn new(limits: Limits) -> Self {
-        let mut pair = Self::silent(limits.clone(), limits);
+        let mut pair = Self::before_handshake(limits.clone(), limits);
         pair.exchange();
         assert_eq!(pair.dialer.event(), Event::Greeted);
         assert_eq!(pair.acceptor.event(), Event::Greeted);
@@ -224,7 +227,7 @@ impl Pair {
         pair
     }
 
-    /// Carries bytes until both sides have nothing to say.
+    /// Transfers bytes in both directions until neither side has output.
     pub(crate) fn exchange(&mut self) {
         loop {
             let there = self.dialer.write(self.now);
@@ -237,7 +240,8 @@ impl Pair {
         }
     }
 
-    /// Lets time pass, in the steps that the connections ask for.
+    /// Advances the virtual clock by `millis`, firing each timer and exchanging the resulting
+    /// output.
     pub(crate) fn advance(&mut self, millis: u64) {
         let until = self.now.after_millis(millis);
         while self.now < until {
@@ -253,8 +257,8 @@ impl Pair {
         }
     }
 
-    /// The dialer asks on subject 1.
-    pub(crate) fn ask(
+    /// Sends a request from the dialer on subject 1. A `deadline_ms` of 0 means none.
+    pub(crate) fn request(
         &mut self,
         bytes: &[u8],
         deadline_ms: u64,
@@ -272,7 +276,7 @@ pub(crate) fn whole(bytes: &[u8]) -> Payload {
     Payload::Whole(bytes.to_vec().into())
 }
 
-/// Bytes in which every position differs from its neighbours.
+/// Returns `count` bytes in which neighbours differ, so that misplaced bytes are detected.
 pub(crate) fn pattern(count: usize) -> Vec<u8> {
     (0..count).map(|index| (index % 251) as u8).collect()
 }

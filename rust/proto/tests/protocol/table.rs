@@ -1,30 +1,30 @@
-//! The table of states and frames, and every header against it.
+//! Checks the state table, and every combination of frame type and flags against it.
 
 use ztransport_proto::frame::{CONTINUED, Kind, LAST, METADATA, PREFACE};
 use ztransport_proto::table::{Phase, Verdict, decide};
 use ztransport_proto::{Limits, Role, State, Time};
 
-use crate::support::{End, raw_frame, settings, victim, victim_with_subject};
+use crate::support::{End, raw_frame, settings, connected, connected_with_subject};
 
-/// What a frame must lead to, written down apart from the table of the implementation.
+/// The expected action for a frame, written independently of the implementation's table.
 fn expected(phase: Phase, kind: u8) -> Verdict {
     match (phase, kind) {
         (Phase::Closed, _) => Verdict::Discard,
         (_, 0 | 0x12..=0x7f) => Verdict::Unknown,
-        (Phase::DialerGreeting, 0x01 | 0x05) | (Phase::AcceptorGreeting, 0x01) => Verdict::Take,
-        (Phase::DialerGreeting | Phase::AcceptorGreeting, _) | (_, 0x01) => Verdict::Refuse,
+        (Phase::DialerHandshake, 0x01 | 0x05) | (Phase::AcceptorHandshake, 0x01) => Verdict::Accept,
+        (Phase::DialerHandshake | Phase::AcceptorHandshake, _) | (_, 0x01) => Verdict::Refuse,
         (_, 0x80..) => Verdict::Skip,
-        _ => Verdict::Take,
+        _ => Verdict::Accept,
     }
 }
 
 #[test]
-fn w_7_every_state_and_type_is_decided() {
+fn w_7_the_state_table_has_the_expected_action_for_every_state_and_frame_type() {
     let phases = [
-        Phase::DialerGreeting,
-        Phase::AcceptorGreeting,
+        Phase::DialerHandshake,
+        Phase::AcceptorHandshake,
         Phase::Open,
-        Phase::Leaving,
+        Phase::GoAwaySent,
         Phase::Closed,
     ];
     for phase in phases {
@@ -38,7 +38,7 @@ fn w_7_every_state_and_type_is_decided() {
     }
 }
 
-/// Flags that a type may carry, in every combination that is allowed.
+/// All flag combinations that are valid for a frame type.
 fn allowed_flags(kind: Kind) -> &'static [u8] {
     match kind {
         Kind::Request | Kind::Send => &[
@@ -64,15 +64,15 @@ fn reason(end: &mut End, kind: u8, flags: u8) -> Option<&'static str> {
 }
 
 #[test]
-fn every_header_value_of_an_open_connection() {
+fn w_6_an_open_connection_rejects_every_invalid_type_and_flag_combination() {
     for kind in 0..=u8::MAX {
         for flags in 0..=u8::MAX {
-            let mut end = victim_with_subject(Limits::default());
+            let mut end = connected_with_subject(Limits::default());
             let reason = reason(&mut end, kind, flags);
-            let said = end.write(Time::ZERO);
+            let output = end.write(Time::ZERO);
             let at = format!("type {kind:#04x} flags {flags:#04x}");
             match (kind, Kind::from_wire(kind)) {
-                (0x80.., _) => assert_eq!((reason, said.len()), (None, 0), "{at}"),
+                (0x80.., _) => assert_eq!((reason, output.len()), (None, 0), "{at}"),
                 (_, None) => assert_eq!(reason, Some("unknown_frame"), "{at}"),
                 (_, Some(Kind::Hello)) => assert_eq!(reason, Some("wrong_state"), "{at}"),
                 (_, Some(known)) if allowed_flags(known).contains(&flags) => {
@@ -83,16 +83,16 @@ fn every_header_value_of_an_open_connection() {
                 }
                 _ => assert_eq!(reason, Some("bad_flags"), "{at}"),
             }
-            let told = said
+            let reported = output
                 .chunks(16)
                 .any(|header| header[4..] == [5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-            assert_eq!(reason.is_some(), told, "{at}: the peer is told why");
+            assert_eq!(reason.is_some(), reported, "{at}: a FAULT reports the error");
         }
     }
 }
 
 #[test]
-fn every_header_value_before_hello() {
+fn w_12_every_invalid_header_before_hello_fails_with_the_expected_reason() {
     for kind in 0..=u8::MAX {
         for flags in 0..=u8::MAX {
             let mut end = End::new(Role::Acceptor, settings("b", Limits::default()));
@@ -112,7 +112,7 @@ fn every_header_value_before_hello() {
 #[test]
 fn a_bad_header_is_refused_before_its_body() {
     for (kind, flags) in [(0x12, 0), (0x01, 0), (0x07, 0x80), (0x0d, 1), (0x06, 0)] {
-        let mut end = victim(Role::Acceptor, Limits::default());
+        let mut end = connected(Role::Acceptor, Limits::default());
         let bytes = raw_frame(kind, flags, 1, 1, &[0; 64]);
         assert!(
             end.read(Time::ZERO, &bytes[..16]).is_err(),
@@ -122,7 +122,7 @@ fn a_bad_header_is_refused_before_its_body() {
 }
 
 #[test]
-fn w_5_subject_and_id_are_set_exactly_where_they_mean_something() {
+fn w_5_subject_and_id_must_be_nonzero_exactly_where_the_frame_type_uses_them() {
     let set = |subject: u16, id: u64| [(0, 0), (subject, 0), (0, id), (subject, id)];
     let allowed = |kind: Kind| match kind {
         Kind::Hello | Kind::Ping | Kind::Pong | Kind::GoAway | Kind::Confirm | Kind::Blocked => {
@@ -142,7 +142,7 @@ fn w_5_subject_and_id_are_set_exactly_where_they_mean_something() {
             } else {
                 0
             };
-            let mut end = victim_with_subject(Limits::default());
+            let mut end = connected_with_subject(Limits::default());
             let bytes = raw_frame(kind as u8, flags, subject, id, &[]);
             let error = end.read(Time::ZERO, &bytes).err();
             let detail = error.as_ref().map_or("", |error| error.detail());
@@ -159,8 +159,8 @@ fn w_5_subject_and_id_are_set_exactly_where_they_mean_something() {
 }
 
 #[test]
-fn w_16_a_later_fragment_of_a_request_names_no_subject() {
-    let mut end = victim_with_subject(Limits::default());
+fn w_16_a_continuation_fragment_of_a_request_must_have_no_subject() {
+    let mut end = connected_with_subject(Limits::default());
     let bytes = raw_frame(Kind::Request as u8, CONTINUED | LAST, 1, 9, &[0; 64]);
     assert_eq!(
         end.read(Time::ZERO, &bytes).unwrap_err().reason(),

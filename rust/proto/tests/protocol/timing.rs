@@ -1,15 +1,15 @@
-//! Time: HELLO, pings, silence, slow frames, a driver that stands still.
+//! Timeouts: HELLO, keepalive pings, liveness, slow frames, and stalls of the local event loop.
 
 use ztransport_proto::frame::{Kind, LAST, PREFACE};
 use ztransport_proto::{Body, Event, Limits, Role, Time};
 
-use crate::support::{End, Pair, frame, pattern, settings, victim, victim_with_subject};
+use crate::support::{End, Pair, frame, pattern, settings, connected, connected_with_subject};
 
 fn at(millis: u64) -> Time {
     Time::ZERO.after_millis(millis)
 }
 
-/// Calls the timeout whenever it is due, until an error or `until`.
+/// Fires each timer up to `until`. Returns the time and reason of the first error, if any.
 fn run(end: &mut End, until: Time) -> Result<(), (Time, &'static str)> {
     while let Some(next) = end.connection.poll_timeout().filter(|next| *next <= until) {
         end.timeout(next).map_err(|error| (next, error.reason()))?;
@@ -29,7 +29,7 @@ fn without_hello_the_connection_ends_after_two_seconds() {
 }
 
 #[test]
-fn the_deadline_is_total_and_not_renewed_by_bytes() {
+fn w_46_partial_input_does_not_extend_the_hello_timeout() {
     let mut end = End::new(Role::Acceptor, settings("b", Limits::default()));
     for (second, byte) in PREFACE.iter().enumerate() {
         end.read(at(second as u64 * 240), &[*byte]).unwrap();
@@ -38,7 +38,7 @@ fn the_deadline_is_total_and_not_renewed_by_bytes() {
 }
 
 #[test]
-fn w_46_hello_just_in_time() {
+fn w_46_hello_just_before_the_timeout_is_accepted() {
     let mut end = End::new(Role::Dialer, settings("a", Limits::default()));
     let hello = crate::support::hello_frame(&settings("b", Limits::default()));
     end.read(at(1_999), &hello).unwrap();
@@ -46,30 +46,30 @@ fn w_46_hello_just_in_time() {
 }
 
 #[test]
-fn a_silent_peer_is_found_after_fifteen_seconds() {
-    let mut end = victim(Role::Acceptor, Limits::default());
+fn w_47_a_silent_peer_is_disconnected_after_fifteen_seconds() {
+    let mut end = connected(Role::Acceptor, Limits::default());
     let found = run(&mut end, at(60_000));
     assert_eq!(found, Err((at(15_000), "silent")));
     assert_eq!(end.connection.statistics().sent.pings, 1);
 }
 
 #[test]
-fn w_47_any_new_byte_is_a_sign_of_life() {
-    let mut end = victim(Role::Acceptor, Limits::default());
+fn w_47_any_new_byte_restarts_the_liveness_timeout() {
+    let mut end = connected(Role::Acceptor, Limits::default());
     let ping = frame(Kind::Ping, 0, 0, 0, &[0; 8]);
     for (second, byte) in ping.iter().enumerate() {
         end.read(at(1_000 + second as u64 * 300), &[*byte]).unwrap();
     }
-    let heard = 1_000 + 300 * (ping.len() as u64 - 1);
+    let last_input = 1_000 + 300 * (ping.len() as u64 - 1);
     assert_eq!(
         run(&mut end, at(60_000)),
-        Err((at(heard + 15_000), "silent"))
+        Err((at(last_input + 15_000), "silent"))
     );
 }
 
 #[test]
-fn w_47_the_same_bytes_again_are_no_sign_of_life() {
-    let mut end = victim(Role::Acceptor, Limits::default());
+fn w_47_unconsumed_bytes_passed_in_again_do_not_restart_the_liveness_timeout() {
+    let mut end = connected(Role::Acceptor, Limits::default());
     let part = &frame(Kind::Ping, 0, 0, 0, &[0; 8])[..10];
     let mut events = Vec::new();
     for second in 1..=9 {
@@ -79,9 +79,9 @@ fn w_47_the_same_bytes_again_are_no_sign_of_life() {
             .unwrap();
         assert_eq!(run(&mut end, now), Ok(()));
     }
-    // The frame that does not go on is given up before its sender is.
+    // With the default limits, the incomplete frame times out before the liveness timeout passes.
     assert_eq!(run(&mut end, at(60_000)), Err((at(11_000), "slow_frame")));
-    let mut end = victim(
+    let mut end = connected(
         Role::Acceptor,
         Limits {
             assembly_grace_ms: 60_000,
@@ -115,7 +115,7 @@ fn w_48_pings_measure_the_round_trip() {
 
 #[test]
 fn w_48_the_round_trip_is_smoothed() {
-    let mut end = victim(Role::Acceptor, Limits::default());
+    let mut end = connected(Role::Acceptor, Limits::default());
     let mut now = 0;
     for (value, trip) in [(1, 80), (2, 160)] {
         now += 5_000;
@@ -132,23 +132,22 @@ fn w_48_the_round_trip_is_smoothed() {
 }
 
 #[test]
-fn w_48_a_peer_that_is_impatient_is_pinged_more_often() {
+fn w_48_a_peer_with_a_short_liveness_timeout_is_pinged_more_often() {
     let patient = Limits::default();
     let impatient = Limits {
         liveness_timeout_ms: 900,
         ping_interval_ms: 300,
         ..patient.clone()
     };
-    let mut pair = Pair::silent(patient, impatient);
+    let mut pair = Pair::before_handshake(patient, impatient);
     pair.exchange();
     pair.advance(3_000);
     assert_eq!(pair.dialer.connection.statistics().sent.pings, 10);
 }
 
-/// W-52.
 #[test]
-fn a_frame_that_drips_is_closed() {
-    let mut end = victim_with_subject(Limits::default());
+fn w_52_a_frame_below_the_minimum_rate_closes_the_connection() {
+    let mut end = connected_with_subject(Limits::default());
     let bytes = frame(Kind::Send, LAST, 1, 0, &pattern(65_536));
     let mut closed = None;
     for second in 1..30 {
@@ -166,8 +165,8 @@ fn a_frame_that_drips_is_closed() {
 }
 
 #[test]
-fn a_message_that_drips_in_fragments_is_closed() {
-    let mut end = victim_with_subject(Limits::default());
+fn w_52_a_fragmented_message_below_the_minimum_rate_closes_the_connection() {
+    let mut end = connected_with_subject(Limits::default());
     let body = [&(4_u32 << 20).to_le_bytes()[..], &pattern(4_096)].concat();
     end.read(at(0), &frame(Kind::Send, 0, 1, 0, &body)).unwrap();
     let mut closed = None;
@@ -184,8 +183,8 @@ fn a_message_that_drips_in_fragments_is_closed() {
 }
 
 #[test]
-fn w_52_an_honest_slow_message_arrives() {
-    let mut end = victim_with_subject(Limits::default());
+fn w_52_a_slow_message_above_the_minimum_rate_is_delivered() {
+    let mut end = connected_with_subject(Limits::default());
     let total = 65_536 * 4;
     let body = [&(total as u32).to_le_bytes()[..], &pattern(65_536)].concat();
     end.read(at(0), &frame(Kind::Send, 0, 1, 0, &body)).unwrap();
@@ -200,7 +199,7 @@ fn w_52_an_honest_slow_message_arrives() {
 }
 
 #[test]
-fn w_49_a_driver_that_stood_still_disconnects_nobody() {
+fn w_49_a_stalled_local_event_loop_does_not_time_out_the_peer() {
     for stall in [5_000, 30_000, 600_000] {
         let mut pair = Pair::with_subject(Limits::default());
         pair.dialer
@@ -226,7 +225,7 @@ fn w_49_a_driver_that_stood_still_disconnects_nobody() {
 fn w_53_an_idle_connection_holds_little_memory() {
     let mut pair = Pair::with_subject(Limits::default());
     for token in 0..100 {
-        pair.ask(&pattern(5_000), 0, token).unwrap();
+        pair.request(&pattern(5_000), 0, token).unwrap();
     }
     pair.exchange();
     for event in pair.acceptor.take_events() {

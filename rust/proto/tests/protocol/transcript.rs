@@ -1,4 +1,4 @@
-//! Reads and replays transcripts: see tests/vectors/README.md for their lines.
+//! Parses and replays transcripts. tests/vectors/README.md describes their format.
 
 use std::fmt::Write;
 
@@ -8,10 +8,10 @@ use ztransport_proto::{
     Role, SendError, Settings, Time,
 };
 
-/// Events taken in one call: no transcript has more.
+/// The event limit of each `handle_input` call, which no transcript reaches.
 const EVENTS_MAX: usize = 100;
 
-/// Bytes as hexadecimal digits; long runs of one byte as `00*65536`.
+/// Formats bytes as hexadecimal digits, with long runs of one byte written as `00*65536`.
 fn hex(bytes: &[u8]) -> String {
     let mut text = String::new();
     for run in bytes.chunk_by(|left, right| left == right) {
@@ -39,7 +39,7 @@ fn unhex(words: &[&str]) -> Vec<u8> {
 
 fn number(word: &str) -> u64 {
     word.parse()
-        .unwrap_or_else(|_| panic!("{word:?} is no number"))
+        .unwrap_or_else(|_| panic!("{word:?} is not a number"))
 }
 
 fn time(time: Option<Time>) -> String {
@@ -69,7 +69,7 @@ fn zt() -> (Protocols, Settings) {
     (Protocols::Zt, settings)
 }
 
-/// Zeebe's protocol under its default cluster name, offering no heartbeats.
+/// The configuration for Zeebe transcripts: the default cluster name, and no heartbeats.
 fn zeebe(advertise: &str) -> (Protocols, Settings) {
     let limits = Limits {
         zeebe_heartbeat_interval_ms: 0,
@@ -85,14 +85,15 @@ fn zeebe(advertise: &str) -> (Protocols, Settings) {
     (Protocols::Zeebe(Compression::None), settings)
 }
 
-/// One connection under replay.
+/// The state of a connection while a transcript is replayed.
 struct Replay {
     connection: Codec,
     now: Time,
     inbox: Vec<u8>,
-    /// Bytes of the inbox that the last step has consumed.
+    /// The bytes of `inbox` that the current step has consumed. They are removed only after its
+    /// events are formatted, because payloads refer to them.
     consumed: usize,
-    said: String,
+    output: String,
 }
 
 impl Replay {
@@ -113,24 +114,24 @@ impl Replay {
             now: Time::ZERO,
             inbox: Vec::new(),
             consumed: 0,
-            said: String::new(),
+            output: String::new(),
         }
     }
 
-    fn say(&mut self, line: &str) {
-        writeln!(self.said, "{line}").unwrap();
+    fn record(&mut self, line: &str) {
+        writeln!(self.output, "{line}").unwrap();
     }
 
     fn step(&mut self, line: &str) {
-        self.say(line);
+        self.record(line);
         let words: Vec<&str> = line.split_whitespace().collect();
         let mut events = Vec::new();
         let result = match words[0] {
             "in" => self.read(&unhex(&words[1..]), &mut events),
             "claim" => self.read(&unhex(&words[1..]), &mut events).inspect(|()| {
                 let detail = "no certificate bears it out";
-                let unbelieved = Error::new(Reason::IdentityNotAllowed, detail);
-                self.connection.refuse(&unbelieved);
+                let identity_error = Error::new(Reason::IdentityNotAllowed, detail);
+                self.connection.refuse(&identity_error);
             }),
             "end" => self
                 .connection
@@ -141,23 +142,23 @@ impl Replay {
             }
             "do" => {
                 let result = self.command(&words[1..]);
-                self.say(&format!("done {result}"));
+                self.record(&format!("done {result}"));
                 Ok(())
             }
-            other => panic!("no line begins with {other:?}"),
+            other => panic!("unknown step {other:?}"),
         };
         for event in &events {
             let text = self.describe(event);
-            self.say(&format!("event {text}"));
+            self.record(&format!("event {text}"));
         }
         if let Err(error) = result {
-            self.say(&format!("error {}", error.reason()));
+            self.record(&format!("error {}", error.reason()));
         }
         self.inbox.drain(..self.consumed);
         self.consumed = 0;
         self.write();
         let next = time(self.connection.poll_timeout());
-        self.say(&format!("next {next}"));
+        self.record(&format!("next {next}"));
     }
 
     fn read(&mut self, bytes: &[u8], events: &mut Vec<Event>) -> Result<(), Error> {
@@ -180,7 +181,7 @@ impl Replay {
             self.connection.consume_output();
         }
         if !bytes.is_empty() {
-            self.say(&format!("out {}", hex(&bytes)));
+            self.record(&format!("out {}", hex(&bytes)));
         }
     }
 
@@ -199,8 +200,8 @@ impl Replay {
             "request" => {
                 let token = number(words[2]);
                 let deadline = words[3].parse().ok().map(Time::from_nanos);
-                let asked = connection.request(self.now, id as u16, body(4), deadline, &[], token);
-                format!("{asked:?}")
+                let result = connection.request(self.now, id as u16, body(4), deadline, &[], token);
+                format!("{result:?}")
             }
             "cancel" => format!("{:?}", connection.cancel(self.now, id)),
             "reply" => done(connection.reply(id, body(2))),
@@ -232,7 +233,7 @@ impl Replay {
                 connection.goaway(code(words[1]), words[2]);
                 done(Ok(()))
             }
-            other => panic!("no command is called {other:?}"),
+            other => panic!("unknown command {other:?}"),
         }
     }
 
@@ -318,7 +319,7 @@ impl Replay {
             Event::StreamAcknowledged { id, count } => format!("acknowledged {id} {count}"),
             Event::StreamRoom { id } => format!("stream_room {id}"),
             Event::StreamClosed { id } => format!("closed {id}"),
-            other => panic!("{other:?} is not of a stream"),
+            other => panic!("{other:?} is not a stream event"),
         }
     }
 }
@@ -327,17 +328,17 @@ fn is_step(line: &str) -> bool {
     ["role", "time", "in", "claim", "end", "do"].contains(&line.split(' ').next().unwrap_or(""))
 }
 
-/// Replays the steps of a transcript and gives back all of it as it happened.
+/// Runs the steps of a transcript, and returns the complete transcript that they actually produce.
 pub(crate) fn replay(text: &str) -> String {
     let mut steps = text.lines().filter(|line| is_step(line));
     let role = steps.next().unwrap_or_default();
     let mut replay = Replay::new(role);
     let comments = text.lines().take_while(|line| line.starts_with('#'));
-    comments.for_each(|line| replay.say(line));
-    replay.say(role);
+    comments.for_each(|line| replay.record(line));
+    replay.record(role);
     replay.write();
     let next = time(replay.connection.poll_timeout());
-    replay.say(&format!("next {next}"));
+    replay.record(&format!("next {next}"));
     steps.for_each(|line| replay.step(line));
-    replay.said
+    replay.output
 }

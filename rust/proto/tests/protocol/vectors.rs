@@ -1,8 +1,9 @@
-//! The golden transcripts, replayed.
+//! Replays the golden transcripts in tests/vectors.
 
 use crate::transcript::replay;
 
-/// What happened must be what is written; a difference shows the whole transcript as it is now.
+/// Asserts that replaying a transcript reproduces it. On failure, prints the whole actual
+/// transcript.
 fn check(name: &str, written: &str) {
     let happened = replay(written);
     assert!(
@@ -23,26 +24,26 @@ macro_rules! transcripts {
 }
 
 transcripts! {
-    w_2_transcript_of_an_acceptor: "acceptor",
-    w_2_transcript_of_a_dialer: "dialer",
-    w_3_transcript_of_a_wrong_cluster: "wrong_cluster",
-    w_46_transcript_of_a_dialer_that_is_late: "late",
-    w_57_transcript_of_a_claim_that_is_not_believed: "claim",
-    w_57_transcript_of_a_dialer_that_is_not_believed: "claim_dialer",
-    w_1_transcript_of_a_bad_preface: "bad_preface",
-    w_20_transcript_of_requests: "requests",
-    w_22_transcript_of_deadlines: "deadlines",
-    w_23_transcript_of_cancels: "cancels",
-    w_18_transcript_of_fragments: "fragments",
-    w_32_transcript_of_credit: "credit",
-    w_32_transcript_of_a_peer_that_waits: "blocked",
-    w_36_transcript_of_a_stream: "stream",
-    w_47_transcript_of_silence: "silence",
-    w_44_transcript_of_goaway: "goaway",
-    w_43_transcript_of_the_last_messages: "confirm",
-    w_70_transcript_of_a_zeebe_listener: "zeebe_acceptor",
-    w_70_transcript_of_a_zeebe_dialer: "zeebe_dialer",
-    w_71_transcript_of_a_zeebe_listener_in_version_1: "zeebe_acceptor_v1",
-    w_71_transcript_of_a_zeebe_dialer_in_version_1: "zeebe_dialer_v1",
-    w_70_transcript_of_another_zeebe_cluster: "zeebe_wrong_cluster",
+    w_2_an_acceptors_handshake_matches_its_transcript: "acceptor",
+    w_2_a_dialers_handshake_matches_its_transcript: "dialer",
+    w_3_a_cluster_mismatch_matches_its_transcript: "wrong_cluster",
+    w_46_a_hello_timeout_matches_its_transcript: "late",
+    w_57_an_acceptor_rejecting_an_identity_matches_its_transcript: "claim",
+    w_57_a_dialer_whose_identity_is_rejected_matches_its_transcript: "claim_dialer",
+    w_1_a_bad_preface_matches_its_transcript: "bad_preface",
+    w_20_requests_match_their_transcript: "requests",
+    w_22_deadlines_match_their_transcript: "deadlines",
+    w_23_cancellations_match_their_transcript: "cancels",
+    w_18_fragments_match_their_transcript: "fragments",
+    w_32_credit_frames_match_their_transcript: "credit",
+    w_32_a_blocked_sender_matches_its_transcript: "blocked",
+    w_36_a_stream_matches_its_transcript: "stream",
+    w_47_a_liveness_timeout_matches_its_transcript: "silence",
+    w_44_goaway_matches_its_transcript: "goaway",
+    w_43_confirm_frames_match_their_transcript: "confirm",
+    w_70_a_zeebe_listener_matches_its_transcript: "zeebe_acceptor",
+    w_70_a_zeebe_dialer_matches_its_transcript: "zeebe_dialer",
+    w_71_a_version_1_zeebe_listener_matches_its_transcript: "zeebe_acceptor_v1",
+    w_71_a_version_1_zeebe_dialer_matches_its_transcript: "zeebe_dialer_v1",
+    w_70_a_zeebe_cluster_mismatch_matches_its_transcript: "zeebe_wrong_cluster",
 }

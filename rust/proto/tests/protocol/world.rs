@@ -1,4 +1,4 @@
-//! Two connections and the model beside them: every operation is done to both.
+//! Two connections and a model of their expected state. Every operation is applied to both.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,32 +8,32 @@ use ztransport_proto::{Body, FaultCode, Retry, SendError};
 use crate::operations::{Operation, SUBJECTS, limits};
 use crate::support::{End, Pair, pattern};
 
-/// What one side knows of a stream.
+/// The model of a stream at one side.
 #[derive(Default)]
 pub(crate) struct Stream {
-    /// Messages that arrived and are not consumed: their sizes.
+    /// The sizes of the messages that have arrived and are not consumed.
     pub(crate) held: VecDeque<usize>,
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
     pub(crate) finished: bool,
 }
 
-/// What one side knows.
+/// The model of one side of the connection.
 #[derive(Default)]
 pub(crate) struct Side {
-    /// Messages of the peer on each subject that have not arrived.
+    /// The sizes of the peer's one-way messages that are still in transit, by subject.
     pub(crate) expected: BTreeMap<u16, VecDeque<usize>>,
     pub(crate) held: BTreeMap<u16, VecDeque<usize>>,
-    /// Our requests that wait: token to id.
+    /// The ids of our requests that await a reply, by token.
     pub(crate) waiting: BTreeMap<u64, u64>,
-    /// The answers that were given to our requests.
-    pub(crate) answers: BTreeMap<u64, usize>,
-    /// The peer's requests that run: id to token.
+    /// The sizes of the replies that the peer has sent to our requests, by token.
+    pub(crate) replies: BTreeMap<u64, usize>,
+    /// The tokens of the peer's requests that we have not replied to, by id.
     pub(crate) running: BTreeMap<u64, u64>,
     /// Tokens of the peer's requests that have arrived.
     pub(crate) seen: BTreeSet<u64>,
     pub(crate) streams: BTreeMap<u64, Stream>,
-    /// Messages of the peer on each stream that have not arrived.
+    /// The sizes of the peer's stream messages that are still in transit, by stream id.
     pub(crate) arriving: BTreeMap<u64, VecDeque<usize>>,
     pub(crate) refused_subjects: BTreeSet<u16>,
     pub(crate) refused_streams: BTreeSet<u64>,
@@ -51,7 +51,7 @@ pub(crate) fn nth<K: Copy + Ord, V>(map: &BTreeMap<K, V>, pick: usize) -> Option
     map.keys().nth(pick % map.len().max(1)).copied()
 }
 
-/// A message that carries its own length and, in a request, its token.
+/// A payload of `size` bytes: the token, followed by a pattern that the receiver verifies.
 fn message(size: usize, token: u64) -> Body<'static> {
     let mut bytes = pattern(size);
     bytes[..8].copy_from_slice(&token.to_le_bytes());
@@ -89,7 +89,7 @@ impl World {
             Operation::Send { subject, size } => self.send(side, subject, size),
             Operation::Request { size, deadline_ms } => self.request(side, size, deadline_ms),
             Operation::Cancel { pick } => self.cancel(side, pick),
-            Operation::Answer { pick, size, fails } => self.answer(side, pick, size, fails),
+            Operation::Reply { pick, size, fails } => self.reply(side, pick, size, fails),
             Operation::Release { subject } => self.release(side, subject),
             Operation::Open => self.open(side),
             Operation::Data { pick, size } => self.data(side, pick, size),
@@ -124,13 +124,14 @@ impl World {
         let (token, now) = (self.token, self.pair.now);
         let deadline = (deadline_ms > 10).then(|| now.after_millis(deadline_ms));
         let body = message(size, token);
-        // Most are passed on for one of three callers.
+        // Three requests in four are forwarded for one of three callers. Caller 0 is the node
+        // itself.
         let caller = token % 4;
-        let asker = Caller { token, caller };
+        let origin = Caller { token, caller };
         match self
             .end(side)
             .connection
-            .request(now, 1, body, deadline, &[], asker)
+            .request(now, 1, body, deadline, &[], origin)
         {
             Ok(id) => assert_eq!(self.sides[side].waiting.insert(token, id), None),
             Err(SendError::NoCredit | SendError::NoShare | SendError::WouldBlock) => {
@@ -150,7 +151,7 @@ impl World {
         assert_eq!(self.end(side).connection.cancel(now, id), Some(token));
     }
 
-    pub(crate) fn answer(&mut self, side: usize, pick: usize, size: usize, fails: bool) {
+    pub(crate) fn reply(&mut self, side: usize, pick: usize, size: usize, fails: bool) {
         let Some(id) = nth(&self.sides[side].running, pick) else {
             return;
         };
@@ -162,7 +163,7 @@ impl World {
                 .unwrap();
         } else {
             connection.reply(id, message(size, token)).unwrap();
-            self.sides[1 - side].answers.insert(token, size);
+            self.sides[1 - side].replies.insert(token, size);
         }
     }
 
@@ -250,15 +251,16 @@ impl World {
         self.end(side).connection.release_stream(id, count, bytes);
     }
 
-    /// Moves all output into transit and lets some of what is in transit arrive.
+    /// Moves a side's output into transit, and delivers up to `bytes` of what is in transit to the
+    /// other side.
     pub(crate) fn deliver(&mut self, side: usize, bytes: usize) {
         let now = self.pair.now;
-        let said = self.end(side).write(now);
+        let output = self.end(side).write(now);
         let transit = &mut self.sides[side].transit;
-        transit.extend(said);
+        transit.extend(output);
         let arrived: Vec<u8> = transit.drain(..bytes.min(transit.len())).collect();
         self.end(1 - side).read(now, &arrived).unwrap();
-        self.look();
+        self.check_events();
     }
 
     pub(crate) fn advance(&mut self, millis: u64) {
@@ -267,6 +269,6 @@ impl World {
         for side in 0..2 {
             self.end(side).timeout(now).unwrap();
         }
-        self.look();
+        self.check_events();
     }
 }

@@ -1,4 +1,4 @@
-//! Zeebe's protocol (W-70 to W-86), driven through the dialect that a driver holds.
+//! Zeebe's protocol (W-70 to W-86), tested through `Codec` as a driver uses it.
 
 use ztransport_proto::zeebe::Compression;
 use ztransport_proto::{
@@ -11,12 +11,12 @@ const HANDSHAKE: [u8; 6] = [0xeb, 0x6e, 0xec, 0x8a, 0, 2];
 /// The address block `a:1`.
 const ADDRESS: [u8; 7] = [0, 1, b'a', 0, 0, 0, 1];
 
-/// One side, and what it was told with payloads copied.
+/// One side of a connection, and the events that it has produced with copies of their payloads.
 struct Side {
     codec: Codec,
     now: Time,
     inbox: Vec<u8>,
-    told: Vec<(Event, Vec<u8>)>,
+    events: Vec<(Event, Vec<u8>)>,
 }
 
 fn settings(limits: Limits) -> Settings {
@@ -29,7 +29,7 @@ fn settings(limits: Limits) -> Settings {
     }
 }
 
-fn quiet() -> Limits {
+fn without_heartbeats() -> Limits {
     Limits {
         zeebe_heartbeat_interval_ms: 0,
         ..Limits::default()
@@ -43,20 +43,20 @@ impl Side {
             codec,
             now: Time::ZERO,
             inbox: Vec::new(),
-            told: Vec::new(),
+            events: Vec::new(),
         }
     }
 
     fn dialer() -> Self {
-        Self::new(Role::Dialer, Protocols::Zeebe(Compression::None), quiet())
+        Self::new(Role::Dialer, Protocols::Zeebe(Compression::None), without_heartbeats())
     }
 
-    /// An acceptor that has read handshake and address.
+    /// Creates an acceptor that has received the dialer's handshake and address block.
     fn acceptor(limits: Limits) -> Self {
         let mut side = Self::new(Role::Acceptor, Protocols::Zeebe(Compression::None), limits);
         side.read(&[&HANDSHAKE[..], &ADDRESS].concat()).unwrap();
         assert_eq!(side.write(), HANDSHAKE);
-        side.told.clear();
+        side.events.clear();
         side
     }
 
@@ -74,7 +74,7 @@ impl Side {
                 Event::Fault { text, .. } => text.as_slice(&self.inbox).to_vec(),
                 _ => Vec::new(),
             };
-            self.told.push((event, bytes));
+            self.events.push((event, bytes));
         }
         self.inbox
             .drain(..*used.as_ref().unwrap_or(&self.inbox.len()));
@@ -101,7 +101,7 @@ impl Side {
             .map(|()| events)
     }
 
-    fn ask(&mut self, token: u64, payload: &[u8]) -> Result<u64, SendError> {
+    fn request(&mut self, token: u64, payload: &[u8]) -> Result<u64, SendError> {
         let subject = self.codec.subject("s")?;
         let body = Body::Borrowed(payload);
         self.codec
@@ -113,7 +113,7 @@ impl Side {
             Event::Request { id, .. } => Some(*id),
             _ => None,
         };
-        self.told.iter().filter_map(id).collect()
+        self.events.iter().filter_map(id).collect()
     }
 }
 
@@ -131,7 +131,7 @@ fn request(id: u8, payload: &[u8], subject: &str) -> Vec<u8> {
     frame
 }
 
-/// Moves bytes both ways until nothing is left.
+/// Transfers bytes in both directions until neither side has output.
 fn exchange(left: &mut Side, right: &mut Side) {
     loop {
         let (out, back) = (left.write(), right.write());
@@ -159,7 +159,7 @@ fn w_70_the_first_bytes_choose_the_protocol() {
             let mut side = Side::new(
                 Role::Acceptor,
                 Protocols::Any(Some(Compression::None), None),
-                quiet(),
+                without_heartbeats(),
             );
             side.read(&bytes[..cut]).unwrap();
             side.read(&bytes[cut..]).unwrap();
@@ -169,11 +169,11 @@ fn w_70_the_first_bytes_choose_the_protocol() {
     let mut other = Side::new(
         Role::Acceptor,
         Protocols::Any(Some(Compression::None), None),
-        quiet(),
+        without_heartbeats(),
     );
     let error = other.read(b"\xeb\x6e\xec\x8b").unwrap_err();
     assert_eq!(error.kind(), Reason::BadPreface);
-    let mut closed = Side::new(Role::Acceptor, Protocols::Zt, quiet());
+    let mut closed = Side::new(Role::Acceptor, Protocols::Zt, without_heartbeats());
     assert_eq!(
         closed.read(&HANDSHAKE).unwrap_err().kind(),
         Reason::BadPreface
@@ -181,20 +181,20 @@ fn w_70_the_first_bytes_choose_the_protocol() {
 }
 
 #[test]
-fn w_70_an_unknown_version_is_answered_with_the_latest() {
+fn w_70_an_unknown_version_gets_the_latest_from_a_listener_and_fails_a_dialer() {
     for version in [0, 7, 0xffff_u16] {
-        let mut side = Side::new(Role::Acceptor, Protocols::Zeebe(Compression::None), quiet());
+        let mut side = Side::new(Role::Acceptor, Protocols::Zeebe(Compression::None), without_heartbeats());
         let [high, low] = version.to_be_bytes();
         side.read(&[0xeb, 0x6e, 0xec, 0x8a, high, low]).unwrap();
         assert_eq!(side.write(), HANDSHAKE);
         let mut dialer = Side::dialer();
-        let answer = [0xeb, 0x6e, 0xec, 0x8a, high, low];
-        assert_eq!(dialer.read(&answer).unwrap_err().kind(), Reason::BadVersion);
+        let reply = [0xeb, 0x6e, 0xec, 0x8a, high, low];
+        assert_eq!(dialer.read(&reply).unwrap_err().kind(), Reason::BadVersion);
     }
 }
 
 #[test]
-fn w_70_another_preamble_is_another_cluster() {
+fn w_70_a_different_preamble_is_a_wrong_cluster_error() {
     let mut dialer = Side::dialer();
     let error = dialer.read(&[0xeb, 0x6f]).unwrap_err();
     assert_eq!(
@@ -203,9 +203,10 @@ fn w_70_another_preamble_is_another_cluster() {
     );
 }
 
-/// T11: a handshake need not arrive in one read, and bytes behind it are not lost.
+/// The handshake may be split across reads, and bytes that arrive together with it must not be
+/// lost.
 #[test]
-fn w_72_every_split_point_gives_the_same() {
+fn w_72_splitting_the_input_does_not_change_requests_or_output() {
     let large = vec![7; 20_000];
     let all = [
         &HANDSHAKE[..],
@@ -220,14 +221,14 @@ fn w_72_every_split_point_gives_the_same() {
         let mut side = Side::new(
             Role::Acceptor,
             Protocols::Any(Some(Compression::None), None),
-            quiet(),
+            without_heartbeats(),
         );
         let mut from = 0;
         for cut in cuts.iter().copied().chain([all.len()]) {
             side.read(&all[from..cut]).unwrap();
             from = cut;
         }
-        let bytes: Vec<_> = side.told.iter().map(|(_, bytes)| bytes.clone()).collect();
+        let bytes: Vec<_> = side.events.iter().map(|(_, bytes)| bytes.clone()).collect();
         (side.requests(), bytes, side.write())
     };
     let whole = outcome(&[]);
@@ -240,19 +241,19 @@ fn w_72_every_split_point_gives_the_same() {
 }
 
 #[test]
-fn w_72_a_subject_is_utf_8() {
-    let mut side = Side::acceptor(quiet());
+fn w_72_a_subject_with_invalid_utf_8_or_a_negative_length_is_an_error() {
+    let mut side = Side::acceptor(without_heartbeats());
     let error = side.read(b"\x01\x01\x00\x00\x01\xff").unwrap_err();
     assert_eq!(error.kind(), Reason::BadSubject);
-    let mut side = Side::acceptor(quiet());
+    let mut side = Side::acceptor(without_heartbeats());
     let error = side.read(b"\x01\x01\x00\xff\xff").unwrap_err();
     assert_eq!(error.kind(), Reason::BadFrame);
 }
 
 #[test]
-fn w_74_a_dialer_only_asks_and_a_listener_only_answers() {
-    let mut acceptor = Side::acceptor(quiet());
-    assert_eq!(acceptor.ask(1, b""), unsupported());
+fn w_74_only_the_dialer_sends_requests_and_only_the_listener_replies() {
+    let mut acceptor = Side::acceptor(without_heartbeats());
+    assert_eq!(acceptor.request(1, b""), unsupported());
     assert_eq!(
         acceptor.read(b"\x02\x01\x00\x00").unwrap_err().kind(),
         Reason::WrongState
@@ -268,16 +269,16 @@ fn unsupported() -> Result<u64, SendError> {
 }
 
 #[test]
-fn w_74_nothing_is_asked_before_the_handshake() {
+fn w_74_requests_are_refused_before_the_handshake_completes() {
     let mut dialer = Side::dialer();
-    assert_eq!(dialer.ask(1, b""), Err(SendError::Closed));
+    assert_eq!(dialer.request(1, b""), Err(SendError::Closed));
     dialer.read(&HANDSHAKE).unwrap();
-    assert_eq!(dialer.ask(1, b""), Ok(1));
+    assert_eq!(dialer.request(1, b""), Ok(1));
 }
 
 #[test]
-fn w_74_there_are_no_streams_and_no_metadata() {
-    let (mut dialer, _) = pair(Compression::None, quiet());
+fn w_74_streams_and_metadata_are_unsupported() {
+    let (mut dialer, _) = pair(Compression::None, without_heartbeats());
     let subject = dialer.codec.subject("s").unwrap();
     let opened = dialer
         .codec
@@ -289,8 +290,8 @@ fn w_74_there_are_no_streams_and_no_metadata() {
 }
 
 #[test]
-fn w_75_faults_have_the_three_statuses_that_zeebe_knows() {
-    for (code, text, status, said) in [
+fn w_75_fault_codes_map_to_zeebes_three_error_statuses() {
+    for (code, text, status, expected) in [
         (FaultCode::NoHandler, "whatever", 1, "s"),
         (FaultCode::HandlerFailure, "why", 2, "why"),
         (FaultCode::Protocol, "how", 3, "how"),
@@ -302,18 +303,18 @@ fn w_75_faults_have_the_three_statuses_that_zeebe_knows() {
             "rejected with code 0x1007: no",
         ),
     ] {
-        let mut side = Side::acceptor(quiet());
+        let mut side = Side::acceptor(without_heartbeats());
         side.read(&request(9, b"", "s")).unwrap();
         let id = side.requests()[0];
         side.codec.fault(id, code, Retry::Failed, text).unwrap();
         let out = side.write();
         assert_eq!((out[8], out[out.len() - 1]), (9, status), "{code}");
-        assert_eq!(&out[10..out.len() - 1], said.as_bytes());
+        assert_eq!(&out[10..out.len() - 1], expected.as_bytes());
     }
 }
 
 #[test]
-fn w_75_statuses_become_typed_faults() {
+fn w_75_error_statuses_map_to_fault_codes_and_retry_classes() {
     for (status, code, retry) in [
         (1, FaultCode::NoHandler, Retry::NotStarted),
         (2, FaultCode::HandlerFailure, Retry::Failed),
@@ -321,9 +322,9 @@ fn w_75_statuses_become_typed_faults() {
     ] {
         let mut dialer = Side::dialer();
         dialer.read(&[&HANDSHAKE[..], &ADDRESS].concat()).unwrap();
-        dialer.ask(5, b"").unwrap();
+        dialer.request(5, b"").unwrap();
         dialer.read(&[2, 1, 1, b'x', status]).unwrap();
-        let (event, _) = dialer.told.last().unwrap();
+        let (event, _) = dialer.events.last().unwrap();
         assert!(
             matches!(event, Event::Fault { token: 5, code: c, retry: r, .. } if (*c, *r) == (code, retry)),
             "{event:?}"
@@ -331,35 +332,35 @@ fn w_75_statuses_become_typed_faults() {
     }
     let mut dialer = Side::dialer();
     dialer.read(&[&HANDSHAKE[..], &ADDRESS].concat()).unwrap();
-    dialer.ask(5, b"").unwrap();
+    dialer.request(5, b"").unwrap();
     assert_eq!(
         dialer.read(&[2, 1, 0, 4]).unwrap_err().kind(),
         Reason::BadFrame
     );
 }
 
-/// T19: refused on its head, before any of it is kept, and nobody else's call is harmed.
+/// An oversized request is refused from its head, and the next request is still served.
 #[test]
-fn w_76_a_message_at_its_limit() {
+fn w_76_sender_and_receiver_enforce_the_message_size_limit() {
     let limit = 65_536;
     let limits = Limits {
         zeebe_message_bytes_max: limit as u32,
-        ..quiet()
+        ..without_heartbeats()
     };
-    for (bytes, taken) in [(limit - 1, true), (limit, true), (limit + 1, false)] {
+    for (bytes, accepted) in [(limit - 1, true), (limit, true), (limit + 1, false)] {
         let mut side = Side::acceptor(limits.clone());
         side.read(&request(1, &vec![7; bytes], "s")).unwrap();
         side.read(&request(2, b"x", "s")).unwrap();
         assert_eq!(
             side.requests().len(),
-            1 + usize::from(taken),
+            1 + usize::from(accepted),
             "{bytes} bytes"
         );
         let refused = String::from_utf8_lossy(&side.write()).contains("zeebe_message_bytes_max");
-        assert_eq!(refused, !taken);
+        assert_eq!(refused, !accepted);
         let (mut dialer, _) = pair(Compression::None, limits.clone());
-        let asked = dialer.ask(1, &vec![7; bytes]);
-        assert_eq!(asked.is_ok(), taken);
+        let result = dialer.request(1, &vec![7; bytes]);
+        assert_eq!(result.is_ok(), accepted);
     }
 }
 
@@ -367,11 +368,11 @@ fn w_76_a_message_at_its_limit() {
 fn w_76_a_reply_that_is_too_long_fails_only_its_call() {
     let limits = Limits {
         zeebe_message_bytes_max: 65_536,
-        ..quiet()
+        ..without_heartbeats()
     };
     let (mut dialer, _) = pair(Compression::None, limits);
-    dialer.ask(1, b"").unwrap();
-    dialer.ask(2, b"").unwrap();
+    dialer.request(1, b"").unwrap();
+    dialer.request(2, b"").unwrap();
     let mut reply = ADDRESS.to_vec();
     reply.extend_from_slice(&[2, 1, 0x81, 0x80, 0x04]);
     reply.extend_from_slice(&vec![7; 65_537]);
@@ -379,23 +380,23 @@ fn w_76_a_reply_that_is_too_long_fails_only_its_call() {
     for piece in reply.chunks(10_000) {
         dialer.read(piece).unwrap();
     }
-    let told = &dialer.told[dialer.told.len() - 2..];
+    let events = &dialer.events[dialer.events.len() - 2..];
     assert!(matches!(
-        told[0].0,
+        events[0].0,
         Event::Fault {
             token: 1,
             code: FaultCode::Limit,
             ..
         }
     ));
-    assert_eq!((&told[1].0, &told[1].1[..]).1, b"y");
+    assert_eq!((&events[1].0, &events[1].1[..]).1, b"y");
 }
 
 #[test]
-fn w_76_subjects_at_their_limit() {
+fn w_76_requests_on_too_many_or_overlong_subjects_get_an_error_reply() {
     let limits = Limits {
         subjects_max: 16,
-        ..quiet()
+        ..without_heartbeats()
     };
     let mut side = Side::acceptor(limits);
     for number in 0..20 {
@@ -409,12 +410,11 @@ fn w_76_subjects_at_their_limit() {
     assert!(out.ends_with(&format!("{}\u{1}", "x".repeat(256))));
 }
 
-/// T23.
 #[test]
-fn w_77_replies_to_nothing_are_dropped_and_a_flood_of_them_closes() {
+fn w_77_unmatched_replies_are_dropped_and_more_than_1000_close_the_connection() {
     let mut dialer = Side::dialer();
     dialer.read(&[&HANDSHAKE[..], &ADDRESS].concat()).unwrap();
-    dialer.ask(1, b"").unwrap();
+    dialer.request(1, b"").unwrap();
     for count in 1..=1_001 {
         assert_eq!(
             dialer.read(b"\x02\x55\x00\x00").is_ok(),
@@ -422,13 +422,13 @@ fn w_77_replies_to_nothing_are_dropped_and_a_flood_of_them_closes() {
             "reply {count}"
         );
     }
-    assert_eq!(dialer.told.len(), 1);
+    assert_eq!(dialer.events.len(), 1);
     assert_eq!(dialer.codec.take_outstanding(), [(1, Retry::NotStarted)]);
 }
 
 #[test]
 fn w_78_a_deadline_ends_one_call_and_a_late_reply_is_dropped() {
-    let (mut dialer, _) = pair(Compression::None, quiet());
+    let (mut dialer, _) = pair(Compression::None, without_heartbeats());
     let subject = dialer.codec.subject("s").unwrap();
     let deadline = Some(Time::ZERO.after_millis(5_000));
     let now = dialer.now;
@@ -436,12 +436,12 @@ fn w_78_a_deadline_ends_one_call_and_a_late_reply_is_dropped() {
         .codec
         .request(now, subject, Body::Borrowed(b""), deadline, &[], 1)
         .unwrap();
-    dialer.ask(2, b"").unwrap();
-    let cancelled = dialer.ask(3, b"").unwrap();
+    dialer.request(2, b"").unwrap();
+    let cancelled = dialer.request(3, b"").unwrap();
     assert_eq!(dialer.codec.cancel(now, cancelled), Some(3));
     assert_eq!(dialer.at(4_999).unwrap(), []);
     assert_eq!(dialer.at(5_000).unwrap(), [Event::Expired { token: 1 }]);
-    let told = dialer.told.len();
+    let events = dialer.events.len();
     dialer
         .read(
             &[
@@ -451,14 +451,14 @@ fn w_78_a_deadline_ends_one_call_and_a_late_reply_is_dropped() {
             .concat(),
         )
         .unwrap();
-    assert_eq!(dialer.told.len(), told + 1);
+    assert_eq!(dialer.events.len(), events + 1);
     let statistics = dialer.codec.statistics();
     assert_eq!((statistics.late_answers, statistics.ignored_ids), (2, 0));
 }
 
 #[test]
-fn w_79_a_one_way_message_is_a_request_whose_answer_is_dropped() {
-    let (mut dialer, mut acceptor) = pair(Compression::None, quiet());
+fn w_79_a_one_way_message_is_a_request_whose_reply_is_dropped() {
+    let (mut dialer, mut acceptor) = pair(Compression::None, without_heartbeats());
     let subject = dialer.codec.subject("s").unwrap();
     dialer
         .codec
@@ -467,17 +467,17 @@ fn w_79_a_one_way_message_is_a_request_whose_answer_is_dropped() {
     exchange(&mut dialer, &mut acceptor);
     let id = acceptor.requests()[0];
     acceptor.codec.reply(id, Body::Borrowed(b"")).unwrap();
-    let told = dialer.told.len();
+    let events = dialer.events.len();
     exchange(&mut dialer, &mut acceptor);
     assert_eq!(
-        (dialer.told.len(), dialer.codec.statistics().late_answers),
-        (told, 1)
+        (dialer.events.len(), dialer.codec.statistics().late_answers),
+        (events, 1)
     );
 }
 
 #[test]
-fn w_79_a_side_that_leaves_learns_that_its_messages_were_read() {
-    let (mut dialer, mut acceptor) = pair(Compression::None, quiet());
+fn w_79_a_draining_dialer_waits_for_proof_that_its_messages_were_read() {
+    let (mut dialer, mut acceptor) = pair(Compression::None, without_heartbeats());
     let subject = dialer.codec.subject("s").unwrap();
     let sent = dialer.codec.send(subject, Body::Borrowed(b"x"), &[]);
     sent.unwrap();
@@ -486,17 +486,17 @@ fn w_79_a_side_that_leaves_learns_that_its_messages_were_read() {
     let is_known = |side: &Side| (side.codec.has_delivered(), side.codec.is_drained());
     assert_eq!(is_known(&dialer), (false, false));
     acceptor.read(&written).unwrap();
-    assert_eq!(acceptor.requests().len(), 1, "the other is no message");
+    assert_eq!(acceptor.requests().len(), 1, "the barrier is not delivered");
     exchange(&mut dialer, &mut acceptor);
     assert_eq!(is_known(&dialer), (true, true));
 }
 
-/// T24: what is not answered, or not read, stops the reading and nothing else.
+/// Both running requests and unsent replies fill the window.
 #[test]
-fn w_80_a_full_window_stops_the_reading() {
+fn w_80_a_full_request_window_pauses_reading() {
     let limits = Limits {
         request_window_count: 64,
-        ..quiet()
+        ..without_heartbeats()
     };
     let mut side = Side::acceptor(limits);
     for number in 0..70 {
@@ -505,7 +505,7 @@ fn w_80_a_full_window_stops_the_reading() {
     assert_eq!((side.requests().len(), side.codec.is_full()), (64, true));
     let ids = side.requests();
     side.codec.reply(ids[0], Body::Borrowed(b"y")).unwrap();
-    assert!(side.codec.is_full(), "the answer has not left");
+    assert!(side.codec.is_full(), "the reply is unsent");
     side.write();
     assert!(!side.codec.is_full());
     side.read(&[]).unwrap();
@@ -519,10 +519,10 @@ fn w_80_a_full_window_stops_the_reading() {
 }
 
 #[test]
-fn w_80_time_without_reading_is_not_held_against_the_peer() {
+fn w_80_the_peer_does_not_time_out_while_reading_is_paused() {
     let limits = Limits {
         request_window_count: 64,
-        ..quiet()
+        ..without_heartbeats()
     };
     let mut side = Side::acceptor(limits);
     for number in 0..65 {
@@ -533,12 +533,12 @@ fn w_80_time_without_reading_is_not_held_against_the_peer() {
 }
 
 #[test]
-fn w_81_what_is_taken_as_one_way_frees_its_place_when_consumed() {
+fn w_81_consuming_a_one_way_message_resumes_reading() {
     let limits = Limits {
         connection_bytes_max: 4 << 20,
         zeebe_message_bytes_max: 65_536,
         message_bytes_max: 65_536,
-        ..quiet()
+        ..without_heartbeats()
     };
     let mut side = Side::acceptor(limits);
     for number in 0..19 {
@@ -550,15 +550,15 @@ fn w_81_what_is_taken_as_one_way_frees_its_place_when_consumed() {
     assert_eq!((side.requests().len(), side.codec.is_full()), (17, true));
     side.codec.release_subject(1, 1, 60_000);
     assert!(!side.codec.is_full());
-    for (count, why) in [(18, "the next may be one-way too"), (19, "it was not")] {
+    for (count, why) in [(18, "request 18 may be one-way and fill the window"), (19, "request 18 was not one-way")] {
         side.read(&[]).unwrap();
         assert_eq!(side.requests().len(), count, "{why}");
     }
-    assert_eq!(side.write(), b"", "one-way messages are not answered");
+    assert_eq!(side.write(), b"", "one-way messages get no reply");
 }
 
 #[test]
-fn w_82_heartbeats_keep_a_quiet_connection_and_their_absence_ends_it() {
+fn w_82_an_idle_connection_stays_open_until_its_heartbeats_stop() {
     let (mut dialer, mut acceptor) = pair(Compression::None, Limits::default());
     for millis in [5_000, 10_000, 15_000, 20_000] {
         dialer.at(millis).unwrap();
@@ -567,7 +567,7 @@ fn w_82_heartbeats_keep_a_quiet_connection_and_their_absence_ends_it() {
     }
     assert_eq!(dialer.codec.statistics().sent.pings, 4);
     assert_eq!(acceptor.codec.statistics().received.pings, 4);
-    assert_eq!((dialer.told.len(), acceptor.told.len()), (1, 1));
+    assert_eq!((dialer.events.len(), acceptor.events.len()), (1, 1));
     dialer.at(25_000).unwrap();
     dialer.write();
     assert_eq!(dialer.at(35_000).unwrap_err().kind(), Reason::Silent);
@@ -587,14 +587,14 @@ fn w_82_a_peer_without_heartbeats_may_be_silent() {
     dialer
         .read(&[&ADDRESS[..], b"\x02\x01\x03abc\x01"].concat())
         .unwrap();
-    assert_eq!((dialer.told.len(), dialer.codec.poll_timeout()), (1, None));
+    assert_eq!((dialer.events.len(), dialer.codec.poll_timeout()), (1, None));
     let mut acceptor = Side::acceptor(Limits::default());
     assert_eq!(acceptor.codec.poll_timeout(), None);
     assert!(acceptor.at(1_000_000).is_ok());
 }
 
 #[test]
-fn w_82_a_listener_may_send_heartbeats_of_its_own() {
+fn w_82_a_listener_may_send_unsolicited_heartbeats() {
     let protocols = Protocols::Zeebe(Compression::None);
     let mut dialer = Side::new(Role::Dialer, protocols, Limits::default());
     let beat = request(1, b"", "internal-heartbeat");
@@ -620,14 +620,13 @@ fn w_82_a_listener_may_send_heartbeats_of_its_own() {
     }
 }
 
-/// T1, T2, T3.
 #[test]
-fn w_83_a_handshake_that_does_not_come_ends_after_two_seconds() {
+fn w_83_an_incomplete_handshake_times_out_after_two_seconds() {
     for protocols in [
         Protocols::Zeebe(Compression::None),
         Protocols::Any(Some(Compression::None), None),
     ] {
-        let mut side = Side::new(Role::Acceptor, protocols, quiet());
+        let mut side = Side::new(Role::Acceptor, protocols, without_heartbeats());
         for (index, byte) in HANDSHAKE[..3].iter().enumerate() {
             side.now = Time::ZERO.after_millis(500 * index as u64);
             side.read(&[*byte]).unwrap();
@@ -637,50 +636,49 @@ fn w_83_a_handshake_that_does_not_come_ends_after_two_seconds() {
     }
 }
 
-/// T20.
 #[test]
-fn w_83_a_frame_that_drips_is_closed() {
-    let mut side = Side::acceptor(quiet());
+fn w_83_a_frame_below_the_minimum_rate_closes_the_connection() {
+    let mut side = Side::acceptor(without_heartbeats());
     side.read(&request(1, &vec![7; 1 << 20], "s")[..30_000])
         .unwrap();
     assert!(side.at(9_950).is_ok());
     let error = side.at(10_000).unwrap_err();
     assert_eq!(error.kind(), Reason::SlowFrame);
-    let mut side = Side::acceptor(quiet());
+    let mut side = Side::acceptor(without_heartbeats());
     side.read(&[1]).unwrap();
     assert_eq!(side.at(10_000).unwrap_err().kind(), Reason::SlowFrame);
 }
 
 #[test]
-fn w_84_everything_behind_the_handshake_is_compressed() {
+fn w_84_requests_and_replies_round_trip_with_compression() {
     for compression in [Compression::Gzip, Compression::Snappy] {
         let (mut dialer, mut acceptor) = pair(compression, Limits::default());
         let payload: Vec<u8> = (0..200_000_u32)
             .map(|n| (n.wrapping_mul(n) >> 7) as u8)
             .collect();
         for length in [0, 1, 200_000] {
-            dialer.ask(length as u64, &payload[..length]).unwrap();
+            dialer.request(length as u64, &payload[..length]).unwrap();
             exchange(&mut dialer, &mut acceptor);
             let id = *acceptor.requests().last().unwrap();
-            let got = acceptor.told.last().unwrap().1.clone();
+            let got = acceptor.events.last().unwrap().1.clone();
             acceptor.codec.reply(id, Body::Borrowed(&got)).unwrap();
             exchange(&mut dialer, &mut acceptor);
             assert!(
-                dialer.told.last().unwrap().1 == payload[..length],
+                dialer.events.last().unwrap().1 == payload[..length],
                 "{compression:?}"
             );
         }
     }
 }
 
-/// T26: an answer to nothing, a hundred thousand times in a few hundred bytes.
+/// The input is a million replies to an unknown id, compressed to a few kilobytes.
 #[test]
-fn w_84_what_unpacks_to_far_more_than_it_is_is_refused() {
+fn w_84_a_decompression_bomb_closes_the_connection() {
     use std::io::Write;
     let limits = Limits {
         unknown_ids_max: u32::MAX,
         zeebe_message_bytes_max: 65_536,
-        ..quiet()
+        ..without_heartbeats()
     };
     let mut dialer = Side::new(Role::Dialer, Protocols::Zeebe(Compression::Gzip), limits);
     let plain = [&ADDRESS[..], &[2, 0x55, 0, 0].repeat(1 << 20)].concat();
@@ -691,12 +689,11 @@ fn w_84_what_unpacks_to_far_more_than_it_is_is_refused() {
     assert!(dialer.codec.statistics().ignored_ids < 1 << 18);
 }
 
-/// T15.
 #[test]
-fn w_85_an_end_inside_a_frame_is_truncated() {
+fn w_85_end_of_input_inside_a_frame_is_a_truncation_error() {
     let frame = request(1, &[7; 20_000], "s");
     for cut in (0..=40).chain(frame.len() - 10..=frame.len()) {
-        let mut side = Side::acceptor(quiet());
+        let mut side = Side::acceptor(without_heartbeats());
         side.read(&frame[..cut]).unwrap();
         let ended = side
             .codec
@@ -712,8 +709,8 @@ fn w_85_an_end_inside_a_frame_is_truncated() {
 }
 
 #[test]
-fn w_85_a_node_that_leaves_finishes_what_runs_and_declines_the_rest() {
-    let mut side = Side::acceptor(quiet());
+fn w_85_a_draining_listener_finishes_running_requests_and_declines_new_ones() {
+    let mut side = Side::acceptor(without_heartbeats());
     side.read(&request(1, b"x", "s")).unwrap();
     side.codec.goaway(FaultCode::ShuttingDown, "bye");
     side.read(&request(2, b"x", "s")).unwrap();

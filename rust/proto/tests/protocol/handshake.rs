@@ -1,14 +1,14 @@
-//! The preface, HELLO and what a dialer may say before it is answered.
+//! The ZT/1 handshake: the preface, HELLO, and what a dialer may send before the acceptor's HELLO.
 
 use ztransport_proto::error::Error;
 use ztransport_proto::frame::{Kind, LAST, PREFACE};
 use ztransport_proto::hello::{self, Hello};
 use ztransport_proto::{Blame, Event, FaultCode, Limits, Reason, Role, SendError, State, Time};
 
-use crate::support::{End, Pair, frame, hello_frame, least_limits, settings, victim};
+use crate::support::{End, Pair, frame, hello_frame, minimum_limits, settings, connected};
 
-/// The bytes of a dialer's greeting.
-fn greeting() -> Vec<u8> {
+/// The preface and HELLO of a dialer.
+fn handshake() -> Vec<u8> {
     [
         PREFACE.to_vec(),
         hello_frame(&settings("a", Limits::default())),
@@ -20,16 +20,16 @@ fn acceptor() -> End {
     End::new(Role::Acceptor, settings("b", Limits::default()))
 }
 
-/// The code in the one frame that an acceptor says to a peer it refuses.
+/// Asserts that the output is exactly one FAULT frame, and returns its code.
 fn refusal(end: &mut End) -> u16 {
-    let said = end.write(Time::ZERO);
-    let length = u32::from_le_bytes(said[..4].try_into().unwrap()) as usize;
-    assert_eq!((said[4], said.len()), (Kind::Fault as u8, 16 + length));
-    u16::from_le_bytes([said[16], said[17]])
+    let output = end.write(Time::ZERO);
+    let length = u32::from_le_bytes(output[..4].try_into().unwrap()) as usize;
+    assert_eq!((output[4], output.len()), (Kind::Fault as u8, 16 + length));
+    u16::from_le_bytes([output[16], output[17]])
 }
 
 #[test]
-fn w_1_every_other_first_byte_is_refused_at_once() {
+fn w_1_the_first_wrong_byte_of_the_preface_closes_the_connection() {
     for at in 0..PREFACE.len() {
         let mut bytes = PREFACE;
         bytes[at] ^= 0x20;
@@ -42,7 +42,7 @@ fn w_1_every_other_first_byte_is_refused_at_once() {
 }
 
 #[test]
-fn w_2_both_sides_learn_who_the_other_is() {
+fn w_2_the_handshake_exchanges_node_ids_and_limits() {
     let pair = Pair::new(Limits::default());
     let peer = pair.acceptor.connection.peer().unwrap();
     assert_eq!((&*peer.cluster, &*peer.node_id), ("orders", "a"));
@@ -52,9 +52,9 @@ fn w_2_both_sides_learn_who_the_other_is() {
 }
 
 #[test]
-fn w_2_an_acceptor_is_silent_until_it_is_greeted() {
+fn w_2_an_acceptor_sends_nothing_before_the_dialers_hello() {
     let mut end = acceptor();
-    let bytes = greeting();
+    let bytes = handshake();
     end.read(Time::ZERO, &bytes[..bytes.len() - 1]).unwrap();
     assert!(end.write(Time::ZERO).is_empty());
     assert_eq!(end.connection.subject("log"), Err(SendError::Closed));
@@ -65,8 +65,8 @@ fn w_2_an_acceptor_is_silent_until_it_is_greeted() {
 }
 
 #[test]
-fn w_3_a_wrong_cluster_is_told_to_both_sides() {
-    let mut pair = Pair::silent(Limits::default(), Limits::default());
+fn w_3_a_cluster_mismatch_is_reported_to_both_sides() {
+    let mut pair = Pair::before_handshake(Limits::default(), Limits::default());
     let mut other = (*settings("b", Limits::default())).clone();
     other.cluster = "billing".into();
     pair.acceptor = End::new(Role::Acceptor, other.into());
@@ -86,7 +86,7 @@ fn w_3_a_wrong_cluster_is_told_to_both_sides() {
 }
 
 #[test]
-fn w_3_a_dialer_refuses_a_wrong_cluster_too() {
+fn w_3_a_dialer_refuses_an_acceptor_of_another_cluster() {
     let mut end = End::new(Role::Dialer, settings("a", Limits::default()));
     let mut other = (*settings("b", Limits::default())).clone();
     other.cluster = "billing".into();
@@ -94,17 +94,17 @@ fn w_3_a_dialer_refuses_a_wrong_cluster_too() {
     assert_eq!(error.reason(), "wrong_cluster");
 }
 
-fn unbelieved() -> Error {
+fn identity_error() -> Error {
     let detail = "no certificate bears it out";
     Error::new(Reason::IdentityNotAllowed, detail)
 }
 
 #[test]
-fn w_57_a_claim_that_is_not_believed_is_told_in_place_of_hello() {
-    let mut pair = Pair::silent(Limits::default(), Limits::default());
+fn w_57_an_acceptor_that_rejects_an_identity_sends_a_fault_instead_of_hello() {
+    let mut pair = Pair::before_handshake(Limits::default(), Limits::default());
     let there = pair.dialer.write(pair.now);
     pair.acceptor.read(pair.now, &there).unwrap();
-    pair.acceptor.connection.refuse(&unbelieved());
+    pair.acceptor.connection.refuse(&identity_error());
     let back = pair.acceptor.write(pair.now);
     assert_eq!(back[4], Kind::Fault as u8);
     let error = pair.dialer.read(pair.now, &back).unwrap_err();
@@ -116,22 +116,22 @@ fn w_57_a_claim_that_is_not_believed_is_told_in_place_of_hello() {
 }
 
 #[test]
-fn w_57_a_dialer_may_not_believe_either() {
-    let mut pair = Pair::silent(Limits::default(), Limits::default());
+fn w_57_a_dialer_can_reject_the_acceptors_identity() {
+    let mut pair = Pair::before_handshake(Limits::default(), Limits::default());
     let there = pair.dialer.write(pair.now);
     pair.acceptor.read(pair.now, &there).unwrap();
     let back = pair.acceptor.write(pair.now);
     pair.dialer.read(pair.now, &back).unwrap();
-    pair.dialer.connection.refuse(&unbelieved());
+    pair.dialer.connection.refuse(&identity_error());
     let there = pair.dialer.write(pair.now);
     let error = pair.acceptor.read(pair.now, &there).unwrap_err();
     assert_eq!(error.reason(), "identity_not_allowed");
 }
 
-/// W-46: whoever came too late learns that it did, and not that a protocol was broken.
+/// A dialer whose HELLO is late must see a timeout, not a protocol violation.
 #[test]
-fn w_46_a_greeting_that_is_late_is_told_to_the_dialer() {
-    let mut pair = Pair::silent(Limits::default(), Limits::default());
+fn w_46_the_acceptors_hello_timeout_is_reported_to_the_dialer() {
+    let mut pair = Pair::before_handshake(Limits::default(), Limits::default());
     let there = pair.dialer.write(pair.now);
     let late = Time::ZERO.after_millis(Limits::default().hello_timeout_ms.into());
     let mut events = Vec::new();
@@ -146,11 +146,11 @@ fn w_46_a_greeting_that_is_late_is_told_to_the_dialer() {
     assert!(!there.is_empty() && pair.dialer.write(pair.now).is_empty());
 }
 
-/// After the greeting nothing says what it was that took too long.
+/// After the handshake, a fault with `DeadlineExceeded` cannot mean the HELLO timeout.
 #[test]
-fn w_46_a_deadline_that_is_told_later_is_the_peers_own_matter() {
+fn w_46_a_timeout_fault_after_the_handshake_is_reported_as_peer_fault() {
     let mut pair = Pair::new(Limits::default());
-    let error = Error::new(Reason::Silent, "nothing was heard");
+    let error = Error::new(Reason::Silent, "liveness timeout");
     pair.acceptor.connection.refuse(&error);
     let back = pair.acceptor.write(pair.now);
     let error = pair.dialer.read(pair.now, &back).unwrap_err();
@@ -171,7 +171,7 @@ fn decoded(more: &[u8]) -> Result<Hello, &'static str> {
 }
 
 #[test]
-fn w_9_hello_comes_back_as_it_was_written() {
+fn w_9_hello_round_trips() {
     let settings = settings("a", Limits::default());
     let hello = Hello::decode(&hello::encode(&settings)).unwrap();
     assert_eq!(
@@ -192,7 +192,7 @@ fn w_9_hello_comes_back_as_it_was_written() {
 }
 
 #[test]
-fn w_9_unknown_fields_are_skipped_and_the_order_is_not() {
+fn w_9_unknown_hello_fields_are_skipped_but_tags_must_ascend() {
     assert!(decoded(&field(999, b"new")).is_ok());
     let ascending = [
         field(11, &5_000_u32.to_le_bytes()),
@@ -212,12 +212,12 @@ fn w_9_unknown_fields_are_skipped_and_the_order_is_not() {
 }
 
 #[test]
-fn w_9_hello_cut_anywhere_is_refused() {
-    let body = hello::encode(&settings("a", least_limits()));
+fn w_9_hello_truncated_inside_a_field_is_refused() {
+    let body = hello::encode(&settings("a", minimum_limits()));
     let ends: Vec<usize> = (0..body.len())
         .filter(|end| Hello::decode(&body[..*end]).is_ok())
         .collect();
-    // Cut between two fields behind the required ones it is a shorter HELLO, not a broken one.
+    // A cut between two fields, after the required ones, leaves a valid shorter HELLO.
     let mut expected = Vec::new();
     let mut at = 0;
     while at < body.len() {
@@ -230,21 +230,21 @@ fn w_9_hello_cut_anywhere_is_refused() {
 }
 
 #[test]
-fn w_9_sizes_at_their_limit() {
+fn w_9_hello_is_limited_to_4096_bytes_and_an_address_to_255() {
     let base = required().len() + 4;
-    for (bytes, taken) in [(4_095, true), (4_096, true), (4_097, false)] {
+    for (bytes, accepted) in [(4_095, true), (4_096, true), (4_097, false)] {
         let result = decoded(&field(999, &vec![0; bytes - base]));
-        assert_eq!(result.is_ok(), taken, "{bytes} bytes");
+        assert_eq!(result.is_ok(), accepted, "{bytes} bytes");
     }
-    for (bytes, taken) in [(254, true), (255, true), (256, false)] {
+    for (bytes, accepted) in [(254, true), (255, true), (256, false)] {
         let result = decoded(&field(4, &vec![b'x'; bytes]));
-        assert_eq!(result.is_ok(), taken, "an address of {bytes} bytes");
+        assert_eq!(result.is_ok(), accepted, "an address of {bytes} bytes");
     }
 }
 
 #[test]
-fn w_9_roles_at_their_limit() {
-    for (count, bytes, taken) in [
+fn w_9_hello_allows_up_to_16_roles_of_1_to_64_bytes() {
+    for (count, bytes, accepted) in [
         (0, 1, true),
         (15, 64, true),
         (16, 64, true),
@@ -255,29 +255,29 @@ fn w_9_roles_at_their_limit() {
     ] {
         let role = [vec![bytes as u8], vec![b'r'; bytes]].concat();
         let result = decoded(&field(13, &role.repeat(count)));
-        assert_eq!(result.is_ok(), taken, "{count} of {bytes} bytes");
+        assert_eq!(result.is_ok(), accepted, "{count} of {bytes} bytes");
         let mut settings = (*settings("a", Limits::default())).clone();
         settings.roles = vec!["r".repeat(bytes); count];
-        if taken {
+        if accepted {
             let hello = Hello::decode(&hello::encode(&settings)).unwrap();
             assert_eq!(hello.roles, settings.roles);
         }
-        assert_eq!(hello::are_roles(&settings.roles), taken);
+        assert_eq!(hello::are_roles(&settings.roles), accepted);
     }
     assert!(decoded(&field(13, b"\x02r")).is_err() && decoded(&field(13, b"\x01\xff")).is_err());
 }
 
 #[test]
-fn w_10_a_version_is_told_to_the_other_side() {
+fn w_10_a_version_mismatch_is_reported_to_both_sides() {
     let mut newer = hello_frame(&settings("a", Limits::default()));
-    // The range stands behind the header and the first field's tag and length.
+    // The version range follows the frame header and the first field's tag and length.
     newer[20..24].copy_from_slice(&[2, 0, 2, 0]);
     let mut end = acceptor();
     let error = end.read(Time::ZERO, &[&PREFACE[..], &newer].concat());
     assert_eq!(error.unwrap_err().reason(), "bad_version");
     let mut dialer = End::new(Role::Dialer, settings("a", Limits::default()));
-    let said = end.write(Time::ZERO);
-    let error = dialer.read(Time::ZERO, &said).unwrap_err();
+    let output = end.write(Time::ZERO);
+    let error = dialer.read(Time::ZERO, &output).unwrap_err();
     assert_eq!(
         (error.reason(), error.code(), error.is_from_peer()),
         ("bad_version", FaultCode::VersionRefused, true)
@@ -285,7 +285,7 @@ fn w_10_a_version_is_told_to_the_other_side() {
 }
 
 #[test]
-fn w_10_a_version_must_be_spoken_by_both() {
+fn w_10_the_peers_version_range_must_include_ours() {
     for (min, max, result) in [
         (1, 1, Ok(())),
         (0, 1, Ok(())),
@@ -308,7 +308,7 @@ fn w_10_a_version_must_be_spoken_by_both() {
 }
 
 #[test]
-fn w_11_hello_never_lowers_the_initial_windows() {
+fn w_11_hello_with_a_limit_below_its_minimum_is_refused() {
     let four = u32::to_le_bytes;
     let eight = u64::to_le_bytes;
     let two = |most: u32, count: u32| [four(most), four(count)].concat();
@@ -329,15 +329,15 @@ fn w_11_hello_never_lowers_the_initial_windows() {
 }
 
 #[test]
-fn w_12_a_dialer_may_send_within_the_initial_windows() {
-    let mut pair = Pair::silent(Limits::default(), Limits::default());
+fn w_12_a_dialer_may_send_within_the_initial_windows_before_hello() {
+    let mut pair = Pair::before_handshake(Limits::default(), Limits::default());
     assert_eq!(pair.dialer.connection.subject("log"), Ok(1));
-    for (count, taken) in [(63, true), (64, true), (65, false)] {
+    for (count, accepted) in [(63, true), (64, true), (65, false)] {
         let sent = pair.dialer.connection.statistics().requests_in_flight;
         for token in sent..count - 1 {
-            pair.ask(b"x", 0, token).unwrap();
+            pair.request(b"x", 0, token).unwrap();
         }
-        assert_eq!(pair.ask(b"x", 0, count).is_ok(), taken, "request {count}");
+        assert_eq!(pair.request(b"x", 0, count).is_ok(), accepted, "request {count}");
     }
     pair.exchange();
     assert_eq!(pair.acceptor.events.len(), 2 + 64);
@@ -345,11 +345,11 @@ fn w_12_a_dialer_may_send_within_the_initial_windows() {
         pair.dialer.take_events(),
         [Event::Greeted, Event::RequestRoom]
     );
-    assert!(pair.ask(b"x", 0, 65).is_ok());
+    assert!(pair.request(b"x", 0, 65).is_ok());
 }
 
 #[test]
-fn w_12_everything_but_hello_is_refused_before_it() {
+fn w_12_frames_before_hello_close_the_connection() {
     for kind in Kind::ALL {
         for role in [Role::Dialer, Role::Acceptor] {
             let mut end = End::new(role, settings("x", Limits::default()));
@@ -370,8 +370,8 @@ fn w_12_everything_but_hello_is_refused_before_it() {
 #[test]
 fn w_13_a_second_hello_ends_the_connection() {
     for role in [Role::Dialer, Role::Acceptor] {
-        let mut end = victim(role, Limits::default());
-        let again = hello_frame(&settings("attacker", Limits::default()));
+        let mut end = connected(role, Limits::default());
+        let again = hello_frame(&settings("remote", Limits::default()));
         assert_eq!(
             end.read(Time::ZERO, &again).unwrap_err().reason(),
             "wrong_state"
@@ -380,9 +380,9 @@ fn w_13_a_second_hello_ends_the_connection() {
 }
 
 #[test]
-fn w_44_goaway_serves_what_crossed_it_and_finishes_what_runs() {
+fn w_44_running_calls_and_calls_that_cross_goaway_are_served() {
     let mut pair = Pair::with_subject(Limits::default());
-    pair.ask(b"running", 0, 1).unwrap();
+    pair.request(b"running", 0, 1).unwrap();
     pair.exchange();
     let Event::Request { id, .. } = pair.acceptor.event() else {
         panic!()
@@ -390,7 +390,7 @@ fn w_44_goaway_serves_what_crossed_it_and_finishes_what_runs() {
     pair.acceptor
         .connection
         .goaway(FaultCode::ShuttingDown, "rolling restart");
-    pair.ask(b"crossed it", 0, 2).unwrap();
+    pair.request(b"crossed it", 0, 2).unwrap();
     let body = ztransport_proto::Body::Borrowed;
     let (dialer, now) = (&mut pair.dialer.connection, pair.now);
     let stream = dialer.open_stream(now, 1, body(b""), &[]).unwrap();
@@ -404,13 +404,13 @@ fn w_44_goaway_serves_what_crossed_it_and_finishes_what_runs() {
     let events = pair.dialer.take_events();
     let is_goaway = |event: &Event| matches!(event, Event::GoAway { code, .. } if *code == FaultCode::ShuttingDown);
     assert!(events.len() == 1 && is_goaway(&events[0]), "{events:?}");
-    assert_eq!(pair.ask(b"refused", 0, 3), Err(SendError::GoingAway));
+    assert_eq!(pair.request(b"refused", 0, 3), Err(SendError::GoingAway));
     assert_eq!(pair.dialer.send(1, b"refused"), Err(SendError::GoingAway));
-    let leaving = &mut pair.acceptor.connection;
-    leaving.reply(id, body(b"done")).unwrap();
-    leaving.reply(crossed, body(b"done")).unwrap();
-    assert!(!leaving.is_drained());
-    leaving.stream_finish(stream).unwrap();
+    let closing = &mut pair.acceptor.connection;
+    closing.reply(id, body(b"done")).unwrap();
+    closing.reply(crossed, body(b"done")).unwrap();
+    assert!(!closing.is_drained());
+    closing.stream_finish(stream).unwrap();
     pair.exchange();
     let events = pair.dialer.take_events();
     assert!(matches!(events[0], Event::Reply { token: 1, .. }));
@@ -420,22 +420,22 @@ fn w_44_goaway_serves_what_crossed_it_and_finishes_what_runs() {
 }
 
 #[test]
-fn w_44_an_acceptor_that_leaves_before_it_is_greeted_says_so_after_hello() {
+fn w_44_goaway_during_the_handshake_is_sent_after_hello() {
     let mut end = acceptor();
     end.connection.goaway(FaultCode::ShuttingDown, "");
     assert!(end.write(Time::ZERO).is_empty());
-    end.read(Time::ZERO, &greeting()).unwrap();
-    let said = end.write(Time::ZERO);
-    let second = 16 + u32::from_le_bytes(said[..4].try_into().unwrap()) as usize;
+    end.read(Time::ZERO, &handshake()).unwrap();
+    let output = end.write(Time::ZERO);
+    let second = 16 + u32::from_le_bytes(output[..4].try_into().unwrap()) as usize;
     assert_eq!(
-        (said[4], said[second + 4]),
+        (output[4], output[second + 4]),
         (Kind::Hello as u8, Kind::GoAway as u8)
     );
 }
 
 #[test]
 fn w_45_nothing_is_read_after_an_error() {
-    let mut end = victim(Role::Acceptor, Limits::default());
+    let mut end = connected(Role::Acceptor, Limits::default());
     end.read(Time::ZERO, &frame(Kind::Hello, 0, 0, 0, b""))
         .unwrap_err();
     end.write(Time::ZERO);
