@@ -260,7 +260,8 @@ impl Assembly {
         if self.next.is_none_or(|next| next > now) {
             return Ok(());
         }
-        let deadline = |message: &Message| self.min_rate.deadline(message.began, message.bytes.len());
+        let deadline =
+            |message: &Message| self.min_rate.deadline(message.began, message.bytes.len());
         self.next = self.messages.values().map(deadline).min();
         if self.next.is_some_and(|next| next <= now) {
             return Err(Error::new(

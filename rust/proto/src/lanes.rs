@@ -298,10 +298,7 @@ impl Lanes {
             return;
         };
         self.bytes -= lane.items.iter().map(Item::cost).sum::<usize>();
-        self.release_started(
-            lane.started,
-            lane.items.front().map_or(0, Item::reply_cost),
-        );
+        self.release_started(lane.started, lane.items.front().map_or(0, Item::reply_cost));
         self.order.retain(|other| *other != key);
         self.waiting.retain(|other| *other != key);
     }
@@ -330,7 +327,13 @@ mod tests {
     fn drain(lanes: &mut Lanes) -> Vec<(u64, u8, usize)> {
         let fragments = std::iter::from_fn(|| lanes.next_frame());
         fragments
-            .map(|fragment| (fragment.header.id, fragment.header.flags, fragment.payload.len()))
+            .map(|fragment| {
+                (
+                    fragment.header.id,
+                    fragment.header.flags,
+                    fragment.payload.len(),
+                )
+            })
             .collect()
     }
 
@@ -386,7 +389,10 @@ mod tests {
         let mut lanes = lanes(200_000);
         lanes.push(Key::Reply(1), item(Kind::Reply, 1, 150_000));
         lanes.push(Key::Reply(2), item(Kind::Reply, 2, 150_000));
-        assert_eq!(lanes.next_frame().map(|fragment| fragment.header.id), Some(1));
+        assert_eq!(
+            lanes.next_frame().map(|fragment| fragment.header.id),
+            Some(1)
+        );
         lanes.remove(Key::Reply(1));
         assert_eq!(drain(&mut lanes).len(), 3);
         assert_eq!((lanes.bytes(), lanes.started, lanes.reply_bytes), (0, 0, 0));

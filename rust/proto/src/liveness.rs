@@ -75,7 +75,13 @@ impl Liveness {
     /// those are an incomplete frame. That frame is the same as in the last call unless `progress`
     /// was made.
     #[inline]
-    pub(crate) fn note_parsed(&mut self, now: Time, leftover: usize, partial: bool, progress: bool) {
+    pub(crate) fn note_parsed(
+        &mut self,
+        now: Time,
+        leftover: usize,
+        partial: bool,
+        progress: bool,
+    ) {
         self.leftover = leftover;
         if !partial || leftover == 0 {
             self.partial = None;

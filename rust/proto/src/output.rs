@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use crate::codec::append;
 use crate::frame::{Header, put};
 use crate::lanes::Lanes;
-use crate::limits::{HEADER_BYTES, OUTPUT_CHUNK_BYTES, OUTPUT_POLL_BYTES_MAX, OUTPUT_MARK_BYTES};
+use crate::limits::{HEADER_BYTES, OUTPUT_CHUNK_BYTES, OUTPUT_MARK_BYTES, OUTPUT_POLL_BYTES_MAX};
 
 /// The buffer capacity that an idle connection keeps.
 const IDLE_BYTES: usize = 4 * 1024;

@@ -175,7 +175,11 @@ impl Outgoing {
         let (Some(deadline), slots) = (deadline, &self.slots) else {
             return;
         };
-        let is_live = |id| slots.get(slot_of(id)).is_some_and(|request| request.id == id);
+        let is_live = |id| {
+            slots
+                .get(slot_of(id))
+                .is_some_and(|request| request.id == id)
+        };
         self.deadlines
             .push(deadline, id, self.in_flight as usize, is_live);
     }
@@ -247,7 +251,9 @@ impl Outgoing {
     /// The id of the request with this token, by looking at all.
     #[must_use]
     pub(crate) fn find_token(&self, token: u64) -> Option<u64> {
-        let found = |request: &&OutgoingRequest| request.id != 0 && request.waiting && request.origin.token == token;
+        let found = |request: &&OutgoingRequest| {
+            request.id != 0 && request.waiting && request.origin.token == token
+        };
         self.slots.iter().find(found).map(|request| request.id)
     }
 
@@ -437,8 +443,12 @@ impl Incoming {
 
     /// Marks a running request as cancelled. Returns `false` if it is not running.
     pub(crate) fn cancel(&mut self, id: u64) -> bool {
-        let running = self.get_mut(id).filter(|entry| entry.status == Status::Running);
-        running.map(|entry| entry.status = Status::Cancelled).is_some()
+        let running = self
+            .get_mut(id)
+            .filter(|entry| entry.status == Status::Running);
+        running
+            .map(|entry| entry.status = Status::Cancelled)
+            .is_some()
     }
 
     /// Cancels the next running request whose deadline has passed, and returns its id.

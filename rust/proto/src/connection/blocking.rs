@@ -71,7 +71,9 @@ impl Connection {
                         .sent
                         .need(bytes, self.peer.stream_window(), stream.is_awaited, false)
                 }
-                None => Need::Window { must_send_blocked: false },
+                None => Need::Window {
+                    must_send_blocked: false,
+                },
             },
             Flow::Opening(_) => Need::Budget {
                 claim: Claim::new(0, bytes, true),

@@ -60,7 +60,9 @@ impl Connection {
         let outgoing = &self.outgoing;
         let number = self
             .subjects
-            .insert(name, self.peer.subjects_max, |number| outgoing.is_idle(number))
+            .insert(name, self.peer.subjects_max, |number| {
+                outgoing.is_idle(number)
+            })
             .ok_or(SendError::Limit("subjects_max"))?;
         self.outgoing.reset_subject(number);
         if self.unblock(Flow::Subject(number)) | self.unblock(Flow::Opening(number)) {
@@ -141,7 +143,13 @@ impl Connection {
             self.blocking.requests.output = true;
             return Err(SendError::WouldBlock);
         }
-        if !self.fits_request(caller, subject, bytes, &self.held_by_peer, self.peer.shares()) {
+        if !self.fits_request(
+            caller,
+            subject,
+            bytes,
+            &self.held_by_peer,
+            self.peer.shares(),
+        ) {
             return Err(self.refuse_request(caller, subject, bytes));
         }
         if size > FRAGMENT_BYTES_MAX && !self.output.lanes.can_start() {
@@ -342,7 +350,10 @@ impl Connection {
         if self.is_closed() {
             return Err(SendError::Closed);
         }
-        if !matches!(self.incoming.status(id), Status::Running | Status::Cancelled) {
+        if !matches!(
+            self.incoming.status(id),
+            Status::Running | Status::Cancelled
+        ) {
             return Err(SendError::Unknown);
         }
         self.put_fault(id, code, retry, text);
@@ -415,7 +426,8 @@ impl Connection {
     /// Starts a graceful shutdown by sending GOAWAY. Calls in flight continue; close the connection
     /// when [`is_drained`](Self::is_drained) returns `true`.
     pub fn goaway(&mut self, code: FaultCode, text: &str) {
-        if matches!(self.phase, Phase::GoAwaySent | Phase::Closed) || self.deferred_goaway.is_some() {
+        if matches!(self.phase, Phase::GoAwaySent | Phase::Closed) || self.deferred_goaway.is_some()
+        {
             return;
         }
         let body = reason_body(code, text);
@@ -447,7 +459,8 @@ impl Connection {
             .fill(|header, position| ended.push((header, position)));
         for (header, position) in ended {
             if header.kind == Kind::Reply as u8 {
-                self.incoming.complete(header.id, position, &mut self.held_locally);
+                self.incoming
+                    .complete(header.id, position, &mut self.held_locally);
             } else if header.kind == Kind::StreamEnd as u8 {
                 self.note_end_written(header.id);
             }

@@ -89,7 +89,8 @@ impl Connection {
             let text = "a confirmation goes back or exceeds what was sent";
             return Err(Error::new(Reason::BadCredit, text));
         }
-        let has_advanced = count > confirmations.peer_delivered || is_last && !confirmations.last_received;
+        let has_advanced =
+            count > confirmations.peer_delivered || is_last && !confirmations.last_received;
         confirmations.peer_delivered = count;
         confirmations.last_received |= is_last;
         if has_advanced {

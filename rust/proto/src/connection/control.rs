@@ -23,8 +23,11 @@ impl Connection {
             let detail = format!("this node is not in cluster {:?}", hello.cluster);
             return Err(Error::new(Reason::WrongCluster, detail));
         }
-        self.liveness.complete_handshake(hello.liveness_timeout_ms, self.now);
-        self.output.lanes.set_reply_bytes_max(hello.shares().replies());
+        self.liveness
+            .complete_handshake(hello.liveness_timeout_ms, self.now);
+        self.output
+            .lanes
+            .set_reply_bytes_max(hello.shares().replies());
         *self.peer = hello;
         self.hello_received = true;
         self.phase = Phase::Open;

@@ -168,18 +168,25 @@ impl Connection {
     fn put_subject_credit(&mut self, number: u16) {
         let window = self.settings.limits.subject_window();
         let subject = self.peer_subjects.get_mut(number);
-        let total = subject.and_then(|subject| subject.credit.report(window, &mut self.held_locally));
+        let total =
+            subject.and_then(|subject| subject.credit.report(window, &mut self.held_locally));
         if let Some(total) = total {
             self.put_credit(number, 0, total);
         }
     }
 
     pub(super) fn report_subjects(&mut self) {
-        let (window, held) = (self.settings.limits.subject_window(), &mut self.held_locally);
-        let reports = self.peer_subjects.iter_mut().filter_map(|(number, subject)| {
-            let total = subject.credit.report(window, held)?;
-            Some((number, total))
-        });
+        let (window, held) = (
+            self.settings.limits.subject_window(),
+            &mut self.held_locally,
+        );
+        let reports = self
+            .peer_subjects
+            .iter_mut()
+            .filter_map(|(number, subject)| {
+                let total = subject.credit.report(window, held)?;
+                Some((number, total))
+            });
         for (subject, total) in reports.collect::<Vec<_>>() {
             self.put_credit(subject, 0, total);
         }

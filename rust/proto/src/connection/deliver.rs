@@ -62,7 +62,12 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) fn start_request(&mut self, id: u64, message: CompleteMessage, events: &mut Vec<Event>) {
+    pub(super) fn start_request(
+        &mut self,
+        id: u64,
+        message: CompleteMessage,
+        events: &mut Vec<Event>,
+    ) {
         let CompleteMessage {
             subject,
             deadline,

@@ -128,7 +128,8 @@ impl Connection {
         let mut at = self.read_preface(input)?;
         let mut partial = self.preface_due;
         let begun = self.incoming.begun();
-        while !partial && events.len() < self.events_max(self.incoming.begun() - begun, events_max) {
+        while !partial && events.len() < self.events_max(self.incoming.begun() - begun, events_max)
+        {
             let Some(frame) = self.next_frame(input, at)? else {
                 partial = true;
                 break;

@@ -53,7 +53,12 @@ impl Connection {
         }
     }
 
-    pub(super) fn start_stream(&mut self, id: u64, message: CompleteMessage, events: &mut Vec<Event>) {
+    pub(super) fn start_stream(
+        &mut self,
+        id: u64,
+        message: CompleteMessage,
+        events: &mut Vec<Event>,
+    ) {
         let CompleteMessage {
             subject,
             metadata,
@@ -137,7 +142,8 @@ impl Connection {
     }
 
     fn remove_stream(&mut self, id: u64) {
-        self.streams.remove(id, &mut self.held_by_peer, &mut self.held_locally);
+        self.streams
+            .remove(id, &mut self.held_by_peer, &mut self.held_locally);
         self.reports.flows.remove(&Flow::Stream(id));
         self.unblock(Flow::Stream(id));
     }

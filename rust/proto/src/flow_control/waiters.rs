@@ -116,7 +116,9 @@ impl Waiters {
             },
         );
         match need {
-            Need::Window { must_send_blocked } => self.needing_blocked.extend(must_send_blocked.then_some(flow)),
+            Need::Window { must_send_blocked } => self
+                .needing_blocked
+                .extend(must_send_blocked.then_some(flow)),
             Need::Budget {
                 claim,
                 takes_number,

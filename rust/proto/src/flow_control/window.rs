@@ -181,7 +181,10 @@ impl Sender {
     /// make the receiver send CREDIT unprompted.
     #[must_use]
     pub(crate) fn must_send_blocked(&self, max: Window) -> bool {
-        self.is_taken() || !self.window.reaches_credit_threshold(&self.sent, &self.consumed, max)
+        self.is_taken()
+            || !self
+                .window
+                .reaches_credit_threshold(&self.sent, &self.consumed, max)
     }
 
     /// The total number of messages sent.
@@ -289,7 +292,8 @@ impl Receiver {
     /// unreported.
     #[must_use]
     pub(crate) fn is_due(&self, max: Window) -> bool {
-        self.window.reaches_credit_threshold(&self.released, &self.reported, max)
+        self.window
+            .reaches_credit_threshold(&self.released, &self.reported, max)
     }
 
     /// Whether the application has taken all received bytes, even if it has not finished the
@@ -309,7 +313,8 @@ impl Receiver {
     /// BLOCKED.
     #[must_use]
     pub(crate) fn peer_expects_credit(&self, max: Window) -> bool {
-        self.window.reaches_credit_threshold(&self.received, &self.reported, max)
+        self.window
+            .reaches_credit_threshold(&self.received, &self.reported, max)
     }
 
     /// Whether the next CREDIT would change enough for a peer without `BYTE_CREDIT` not to count it
@@ -426,7 +431,12 @@ mod tests {
             ..WINDOW
         };
         let need = ends.sender.need(4 * START, legacy, true, false);
-        assert_eq!(need, Need::Window { must_send_blocked: true });
+        assert_eq!(
+            need,
+            Need::Window {
+                must_send_blocked: true
+            }
+        );
         assert!(ends.send(4 * START));
     }
 

@@ -70,7 +70,10 @@ impl Compressor {
                 // Writing to memory cannot fail.
                 let written = std::io::Write::write_all(encoder, bytes);
                 let flushed = std::io::Write::flush(encoder);
-                debug_assert!(written.is_ok() && flushed.is_ok(), "writing to memory cannot fail");
+                debug_assert!(
+                    written.is_ok() && flushed.is_ok(),
+                    "writing to memory cannot fail"
+                );
                 std::mem::swap(encoder.get_mut(), compressed);
             }
         }
@@ -281,7 +284,10 @@ mod tests {
 
     const BOTH: [Compression; 2] = [Compression::Gzip, Compression::Snappy];
 
-    fn decompress_all(decompressor: &mut Decompressor, mut input: &[u8]) -> Result<(Vec<u8>, usize), Error> {
+    fn decompress_all(
+        decompressor: &mut Decompressor,
+        mut input: &[u8],
+    ) -> Result<(Vec<u8>, usize), Error> {
         let mut out = Vec::new();
         loop {
             let before = out.len();
@@ -320,8 +326,10 @@ mod tests {
                 .compress(b"some text, some text, some text", &mut compressed);
             for end in 0..=compressed.len() {
                 let mut decompressor = Decompressor::new(compression, 0).unwrap();
-                let (mut out, rest) = decompress_all(&mut decompressor, &compressed[..end]).unwrap();
-                let (more, rest) = decompress_all(&mut decompressor, &compressed[end - rest..]).unwrap();
+                let (mut out, rest) =
+                    decompress_all(&mut decompressor, &compressed[..end]).unwrap();
+                let (more, rest) =
+                    decompress_all(&mut decompressor, &compressed[end - rest..]).unwrap();
                 out.extend(more);
                 assert_eq!((out.len(), rest), (31, 0), "{compression:?} cut at {end}");
             }
@@ -353,7 +361,10 @@ mod tests {
             &[2, 1, 0, 0, 0],
         ] {
             let mut snappy = Decompressor::new(Compression::Snappy, 0).unwrap();
-            assert!(snappy.decompress(bytes, &mut Vec::new()).is_err(), "{bytes:?}");
+            assert!(
+                snappy.decompress(bytes, &mut Vec::new()).is_err(),
+                "{bytes:?}"
+            );
         }
     }
 
@@ -378,6 +389,12 @@ mod tests {
         );
         assert!(decompressor.decompress(b"x", &mut Vec::new()).is_err());
         let damaged = [&GZIP_HEADER[..], &body, &[0; 8]].concat();
-        assert!(decompress_all(&mut Decompressor::new(Compression::Gzip, 0).unwrap(), &damaged).is_err());
+        assert!(
+            decompress_all(
+                &mut Decompressor::new(Compression::Gzip, 0).unwrap(),
+                &damaged
+            )
+            .is_err()
+        );
     }
 }

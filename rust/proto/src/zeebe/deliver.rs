@@ -39,7 +39,13 @@ impl Connection {
     }
 
     #[inline]
-    fn start(&mut self, head: &Head, subject: u16, received: Received<'_>, events: &mut Vec<Event>) {
+    fn start(
+        &mut self,
+        head: &Head,
+        subject: u16,
+        received: Received<'_>,
+        events: &mut Vec<Event>,
+    ) {
         let payload = received.into_payload();
         self.statistics.received.requests.add(head.length);
         let id = self.incoming.begin(head.id, subject, head.length);
@@ -54,7 +60,13 @@ impl Connection {
 
     /// The slow path for requests: a subject's first request, heartbeats, and any request during a
     /// graceful shutdown.
-    fn handle_uncommon_request(&mut self, head: &Head, name: &str, received: Received<'_>, events: &mut Vec<Event>) {
+    fn handle_uncommon_request(
+        &mut self,
+        head: &Head,
+        name: &str,
+        received: Received<'_>,
+        events: &mut Vec<Event>,
+    ) {
         match name {
             heartbeat::SETUP_SUBJECT => self.reply_to_setup(head, received.as_slice()),
             heartbeat::HEARTBEAT_SUBJECT => self.reply_to_heartbeat(head),
@@ -103,7 +115,8 @@ impl Connection {
         let timeout_ms = limits.liveness_timeout_ms;
         let interval_ms = limits.zeebe_heartbeat_interval_ms.min(timeout_ms / 3);
         let interval_ms = (interval_ms > 0).then_some(interval_ms);
-        self.heartbeat.note_listener_heartbeat(interval_ms, timeout_ms);
+        self.heartbeat
+            .note_listener_heartbeat(interval_ms, timeout_ms);
         self.statistics.received.pings += 1;
         Ok(())
     }
@@ -141,7 +154,13 @@ impl Connection {
     }
 
     #[inline]
-    fn deliver_reply(&mut self, token: u64, status: u8, received: Received<'_>, events: &mut Vec<Event>) {
+    fn deliver_reply(
+        &mut self,
+        token: u64,
+        status: u8,
+        received: Received<'_>,
+        events: &mut Vec<Event>,
+    ) {
         let bytes = received.as_slice().len();
         if status == status::OK {
             self.statistics.received.replies.add(bytes);
@@ -157,7 +176,8 @@ impl Connection {
         let limits = &self.settings.limits;
         let (is_ok, timeout_ms) = (status == status::OK, limits.liveness_timeout_ms);
         let interval_ms = limits.zeebe_heartbeat_interval_ms.min(timeout_ms / 3);
-        self.heartbeat.handle_reply(is_ok, payload, interval_ms, timeout_ms);
+        self.heartbeat
+            .handle_reply(is_ok, payload, interval_ms, timeout_ms);
     }
 
     /// Counts a dropped reply that matches no request. Fails after `unknown_ids_max` of them.
@@ -224,7 +244,11 @@ fn fault(token: u64, status: u8, detail: &[u8]) -> Event {
             let text = format!("no handler for {detail}");
             (FaultCode::NoHandler, Retry::NotStarted, text)
         }
-        status::HANDLER_EXCEPTION => (FaultCode::HandlerFailure, Retry::Failed, detail.into_owned()),
+        status::HANDLER_EXCEPTION => (
+            FaultCode::HandlerFailure,
+            Retry::Failed,
+            detail.into_owned(),
+        ),
         _ => (FaultCode::Protocol, Retry::Unknown, detail.into_owned()),
     };
     let text = Payload::Whole(text.into_bytes().into());

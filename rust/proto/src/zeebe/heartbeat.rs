@@ -100,7 +100,13 @@ impl Heartbeat {
 
     /// Dialer: handles the reply to an offer or heartbeat. If it accepts the offer, `interval_ms`
     /// and `timeout_ms` take effect.
-    pub(super) fn handle_reply(&mut self, ok: bool, reply: &[u8], interval_ms: u32, timeout_ms: u32) {
+    pub(super) fn handle_reply(
+        &mut self,
+        ok: bool,
+        reply: &[u8],
+        interval_ms: u32,
+        timeout_ms: u32,
+    ) {
         self.outstanding = None;
         if self.interval_ms.is_none() && ok && accepts(reply) {
             (self.interval_ms, self.timeout_ms) = (Some(interval_ms), Some(timeout_ms));

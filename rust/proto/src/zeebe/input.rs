@@ -171,7 +171,10 @@ impl Connection {
         }
         self.statistics.received.wire_bytes += at as u64;
         let left = input.len() - at;
-        let received_bytes = self.partial.as_ref().map_or(0, |partial| partial.received_bytes + 1);
+        let received_bytes = self
+            .partial
+            .as_ref()
+            .map_or(0, |partial| partial.received_bytes + 1);
         let waiting = if events.len() < max {
             left + self.decompressed.len()
         } else {
@@ -235,9 +238,13 @@ impl Connection {
                 break;
             }
             let (before, decompressor) = (decompressed.len(), self.decompressor.as_mut());
-            let decompress =
-                |decompressor: &mut super::Decompressor| decompressor.decompress(&input[at..], &mut decompressed);
-            let consumed = decompressor.map(decompress).transpose()?.unwrap_or_default();
+            let decompress = |decompressor: &mut super::Decompressor| {
+                decompressor.decompress(&input[at..], &mut decompressed)
+            };
+            let consumed = decompressor
+                .map(decompress)
+                .transpose()?
+                .unwrap_or_default();
             at += consumed;
             if consumed == 0 && decompressed.len() == before {
                 break;
@@ -319,7 +326,8 @@ impl Connection {
     }
 
     fn begin_partial(&mut self, head: Head, is_oversize: bool, events: &mut Vec<Event>) {
-        let is_wanted = !is_oversize && (head.kind == Kind::Request || self.outgoing.is_waiting(head.id));
+        let is_wanted =
+            !is_oversize && (head.kind == Kind::Request || self.outgoing.is_waiting(head.id));
         if is_oversize {
             self.refuse_oversize(&head, events);
         }
@@ -398,7 +406,9 @@ impl Connection {
     ) -> Result<(), Error> {
         self.frames += 1;
         match head.kind {
-            Kind::Request if self.role == Role::Dialer => self.handle_listener_heartbeat(&tail[2..]),
+            Kind::Request if self.role == Role::Dialer => {
+                self.handle_listener_heartbeat(&tail[2..])
+            }
             Kind::Request => self.handle_request(head, received, &tail[2..], events),
             Kind::Reply => self.handle_reply(head, received, tail[0], events),
         }

@@ -141,7 +141,9 @@ impl Output {
             self.polled = self.front().len().min(OUTPUT_CHUNK_BYTES);
         }
         if self.sent < self.uncompressed_until {
-            self.polled = self.polled.min((self.uncompressed_until - self.sent) as usize);
+            self.polled = self
+                .polled
+                .min((self.uncompressed_until - self.sent) as usize);
         }
         if self.compressor.is_none() || self.polled == 0 || self.sent < self.uncompressed_until {
             return &self.front()[..self.polled];
@@ -165,7 +167,11 @@ impl Output {
     pub(super) fn consume(&mut self) {
         let polled = std::mem::take(&mut self.polled);
         let is_compressed = self.sent >= self.uncompressed_until;
-        self.compressed_bytes += if is_compressed { self.compressed.len() } else { polled } as u64;
+        self.compressed_bytes += if is_compressed {
+            self.compressed.len()
+        } else {
+            polled
+        } as u64;
         match self.kept.front_mut() {
             Some(kept) if kept.at == self.sent => {
                 kept.at += polled as u64;

@@ -34,7 +34,10 @@ impl Connection {
             self.statistics.expired += 1;
             events.push(Event::Expired { token });
         }
-        let is_due = self.heartbeat.next_heartbeat().is_some_and(|at| at <= self.now);
+        let is_due = self
+            .heartbeat
+            .next_heartbeat()
+            .is_some_and(|at| at <= self.now);
         if is_due && !self.input_ended {
             self.send_heartbeat();
         }
@@ -53,7 +56,10 @@ impl Connection {
     }
 
     fn next_deadline(&self) -> Option<Time> {
-        let beat = self.heartbeat.next_heartbeat().filter(|_| !self.input_ended);
+        let beat = self
+            .heartbeat
+            .next_heartbeat()
+            .filter(|_| !self.input_ended);
         let liveness = self.liveness.next_deadline(self.heartbeat.timeout_ms());
         [self.outgoing.next_deadline(), beat, liveness]
             .into_iter()

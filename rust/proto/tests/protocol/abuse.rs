@@ -3,7 +3,9 @@
 use ztransport_proto::frame::{Kind, LAST, credit_body, fault_body, reason_body};
 use ztransport_proto::{Body, Event, FaultCode, Limits, Retry, Role, Time};
 
-use crate::support::{End, Pair, frame, minimum_limits, pattern, raw_frame, connected_with_subject};
+use crate::support::{
+    End, Pair, connected_with_subject, frame, minimum_limits, pattern, raw_frame,
+};
 
 /// Feeds `end` up to `count` inputs. Returns how many it accepted, and the reason of the error that
 /// stopped it.

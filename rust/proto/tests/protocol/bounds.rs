@@ -4,7 +4,7 @@
 use ztransport_proto::frame::{Kind, LAST};
 use ztransport_proto::{Body, Event, FaultCode, Limits, SendError, Time};
 
-use crate::support::{Pair, frame, minimum_limits, pattern, connected_with_subject};
+use crate::support::{Pair, connected_with_subject, frame, minimum_limits, pattern};
 
 /// Sends a one-way message on a subject with this name.
 fn send(pair: &mut Pair, name: &str, bytes: &[u8]) -> Result<(), SendError> {
@@ -363,8 +363,8 @@ fn w_59_unread_replies_stay_bounded_when_all_requests_arrive_in_one_read() {
     let (acceptor, mut at) = (&mut pair.acceptor.connection, 0);
     while at < input.len() {
         let mut events = Vec::new();
-        let accepted = acceptor.handle_input(pair.now, &input[at..], &mut events, usize::MAX);
-        at += accepted.unwrap();
+        let consumed = acceptor.handle_input(pair.now, &input[at..], &mut events, usize::MAX);
+        at += consumed.unwrap();
         for event in events {
             if let Event::Request { id, .. } = event {
                 let reply = Body::Owned(pattern(60_000).into());

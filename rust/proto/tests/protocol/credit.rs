@@ -4,7 +4,7 @@ use ztransport_proto::event::Caller;
 use ztransport_proto::frame::{Kind, LAST, credit_body};
 use ztransport_proto::{Body, Event, FaultCode, Limits, Retry, SendError, Time};
 
-use crate::support::{Pair, frame, minimum_limits, pattern, connected_with_subject};
+use crate::support::{Pair, connected_with_subject, frame, minimum_limits, pattern};
 
 /// Sends one-way messages from the dialer until one is refused. Returns the number sent and the
 /// refusal.
@@ -24,7 +24,12 @@ fn request_until_refused(pair: &mut Pair, subject: u16, bytes: &[u8]) -> usize {
 
 /// Sends requests on behalf of `caller` until one is refused. Returns the number sent and the
 /// refusal.
-fn forward_until_refused(pair: &mut Pair, caller: u64, subject: u16, bytes: &[u8]) -> (usize, SendError) {
+fn forward_until_refused(
+    pair: &mut Pair,
+    caller: u64,
+    subject: u16,
+    bytes: &[u8],
+) -> (usize, SendError) {
     let connection = &mut pair.dialer.connection;
     let subject = connection.subject(&format!("s{subject}")).unwrap();
     for token in 0.. {
@@ -39,7 +44,10 @@ fn forward_until_refused(pair: &mut Pair, caller: u64, subject: u16, bytes: &[u8
 #[test]
 fn w_30_one_way_messages_are_refused_above_the_subjects_count_window() {
     let mut pair = Pair::with_subject(minimum_limits());
-    assert_eq!(send_until_refused(&mut pair, b"x"), (256, SendError::NoCredit));
+    assert_eq!(
+        send_until_refused(&mut pair, b"x"),
+        (256, SendError::NoCredit)
+    );
     pair.exchange();
     assert_eq!(pair.acceptor.take_events().len(), 256);
     assert_eq!(pair.dialer.connection.statistics().unconfirmed, 256);
@@ -89,7 +97,10 @@ fn w_32_credit_is_sent_when_half_the_window_is_consumed() {
     pair.exchange();
     assert_eq!(pair.dialer.event(), Event::Room { subject: 1 });
     assert_eq!(pair.dialer.connection.statistics().unconfirmed, 128);
-    assert_eq!(send_until_refused(&mut pair, b"x"), (128, SendError::NoCredit));
+    assert_eq!(
+        send_until_refused(&mut pair, b"x"),
+        (128, SendError::NoCredit)
+    );
 }
 
 #[test]
@@ -176,7 +187,8 @@ fn w_25_each_subject_gets_half_of_the_remaining_request_bytes() {
     // One subject gets half of the 2.56 MiB outside the reserve, and each further one half of the
     // rest.
     let mut pair = Pair::with_subject(minimum_limits());
-    let accepted = [1, 2, 3].map(|subject| request_until_refused(&mut pair, subject, &pattern(65_536)));
+    let accepted =
+        [1, 2, 3].map(|subject| request_until_refused(&mut pair, subject, &pattern(65_536)));
     assert_eq!(accepted, [20, 10, 5]);
 }
 
@@ -215,14 +227,20 @@ fn forwarded_requests_of_some_callers_leave_bytes_for_other_callers() {
     assert!(forward_until_refused(&mut pair, 4, 1, &pattern(1 << 20)).0 > 0);
     // One caller on one subject gets a third of the 3 MiB budget for requests.
     let mut pair = Pair::with_subject(minimum_limits());
-    assert_eq!(forward_until_refused(&mut pair, 1, 1, &pattern(65_536)).0, 16);
+    assert_eq!(
+        forward_until_refused(&mut pair, 1, 1, &pattern(65_536)).0,
+        16
+    );
 }
 
 /// The reply that frees the slot belongs to a cancelled request, so it causes no `Reply` event.
 #[test]
 fn a_late_reply_to_a_cancelled_request_wakes_a_blocked_caller() {
     let mut pair = Pair::new(minimum_limits());
-    assert_eq!(forward_until_refused(&mut pair, 1, 1, b"x"), (64, SendError::NoCredit));
+    assert_eq!(
+        forward_until_refused(&mut pair, 1, 1, b"x"),
+        (64, SendError::NoCredit)
+    );
     pair.exchange();
     assert_eq!(pair.dialer.take_events(), []);
     pair.dialer.connection.cancel_all(pair.now);
@@ -234,7 +252,10 @@ fn a_late_reply_to_a_cancelled_request_wakes_a_blocked_caller() {
     pair.acceptor.connection.reply(*id, reply).unwrap();
     pair.exchange();
     assert!(pair.dialer.take_events().contains(&Event::RequestRoom));
-    assert_eq!(forward_until_refused(&mut pair, 1, 1, b"x"), (1, SendError::NoCredit));
+    assert_eq!(
+        forward_until_refused(&mut pair, 1, 1, b"x"),
+        (1, SendError::NoCredit)
+    );
     assert!(pair.dialer.connection.poll_timeout() > Some(pair.now));
 }
 

@@ -3,7 +3,7 @@
 use ztransport_proto::frame::{Kind, LAST};
 use ztransport_proto::{Event, FaultCode, Limits, Role, Time};
 
-use crate::support::{Pair, frame, pattern, connected_with_subject};
+use crate::support::{Pair, connected_with_subject, frame, pattern};
 
 fn send_goaway(pair: &mut Pair) {
     pair.dialer.connection.goaway(FaultCode::ShuttingDown, "");
@@ -65,10 +65,16 @@ fn w_43_the_final_confirm_is_sent_after_all_pending_fragments() {
     pair.acceptor.read(pair.now, &goaway).unwrap();
     let output = pair.acceptor.write(pair.now);
     let last = frame(Kind::Confirm, LAST, 0, 0, &[0; 8]);
-    assert!(output.ends_with(&last), "the final CONFIRM follows the message");
+    assert!(
+        output.ends_with(&last),
+        "the final CONFIRM follows the message"
+    );
     assert!(output.len() > large.len());
     pair.dialer.read(pair.now, &output).unwrap();
-    assert!(!pair.dialer.connection.is_drained(), "a CONFIRM is still owed");
+    assert!(
+        !pair.dialer.connection.is_drained(),
+        "a CONFIRM is still owed"
+    );
     pair.exchange();
     assert!(pair.dialer.connection.is_drained());
     assert_eq!(pair.acceptor.connection.unconfirmed(), 0);

@@ -5,7 +5,7 @@ use ztransport_proto::frame::{Kind, LAST, PREFACE};
 use ztransport_proto::hello::{self, Hello};
 use ztransport_proto::{Blame, Event, FaultCode, Limits, Reason, Role, SendError, State, Time};
 
-use crate::support::{End, Pair, frame, hello_frame, minimum_limits, settings, connected};
+use crate::support::{End, Pair, connected, frame, hello_frame, minimum_limits, settings};
 
 /// The preface and HELLO of a dialer.
 fn handshake() -> Vec<u8> {
@@ -95,7 +95,7 @@ fn w_3_a_dialer_refuses_an_acceptor_of_another_cluster() {
 }
 
 fn identity_error() -> Error {
-    let detail = "no certificate bears it out";
+    let detail = "the certificate does not match the node id";
     Error::new(Reason::IdentityNotAllowed, detail)
 }
 
@@ -337,7 +337,11 @@ fn w_12_a_dialer_may_send_within_the_initial_windows_before_hello() {
         for token in sent..count - 1 {
             pair.request(b"x", 0, token).unwrap();
         }
-        assert_eq!(pair.request(b"x", 0, count).is_ok(), accepted, "request {count}");
+        assert_eq!(
+            pair.request(b"x", 0, count).is_ok(),
+            accepted,
+            "request {count}"
+        );
     }
     pair.exchange();
     assert_eq!(pair.acceptor.events.len(), 2 + 64);

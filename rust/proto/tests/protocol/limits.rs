@@ -4,7 +4,7 @@ use ztransport_proto::frame::{CONTINUED, Header, Kind, LAST, METADATA};
 use ztransport_proto::limits::FRAME_BODY_BYTES_MAX;
 use ztransport_proto::{Body, Event, Limits, SendError, Time};
 
-use crate::support::{Pair, frame, pattern, connected_with_subject};
+use crate::support::{Pair, connected_with_subject, frame, pattern};
 
 fn header(kind: Kind, flags: u8, length: u32) -> Vec<u8> {
     let (subject, id) = if kind == Kind::Send { (1, 0) } else { (0, 0) };

@@ -2,15 +2,15 @@
 //! as `w_12_` names the clause (W-12) that a test covers.
 #![allow(
     clippy::unwrap_used,
-    reason = "a test that cannot go on should stop there"
+    reason = "a failed unwrap is a failed test"
 )]
 
 mod abuse;
 mod acknowledgements;
 mod bounds;
 mod credit;
-mod handshake;
 mod draining;
+mod handshake;
 mod limits;
 mod messages;
 mod model;

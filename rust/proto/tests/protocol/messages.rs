@@ -3,7 +3,7 @@
 use ztransport_proto::frame::{CONTINUED, Kind, LAST, METADATA};
 use ztransport_proto::{Body, Event, Limits, SendError, Time, metadata};
 
-use crate::support::{Pair, frame, pattern, connected_with_subject, whole};
+use crate::support::{Pair, connected_with_subject, frame, pattern, whole};
 
 fn fails_with(frames: &[Vec<u8>]) -> &'static str {
     let mut end = connected_with_subject(Limits::default());

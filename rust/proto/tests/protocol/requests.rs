@@ -3,7 +3,7 @@
 use ztransport_proto::frame::{Kind, LAST};
 use ztransport_proto::{Body, Event, FaultCode, Limits, Retry, SendError, Time};
 
-use crate::support::{Pair, frame, pattern, connected_with_subject, whole};
+use crate::support::{Pair, connected_with_subject, frame, pattern, whole};
 
 fn request_id(event: &Event) -> u64 {
     let Event::Request { id, .. } = event else {

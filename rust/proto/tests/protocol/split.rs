@@ -111,7 +111,11 @@ fn w_61_splitting_the_input_at_any_byte_gives_the_same_events_and_output() {
     assert_eq!(whole.0.len(), 14);
     for at in 0..=rest.len() {
         let (left, right) = rest.split_at(at);
-        assert_eq!(read_in(&[handshake, left, right]), whole, "cut at byte {at}");
+        assert_eq!(
+            read_in(&[handshake, left, right]),
+            whole,
+            "cut at byte {at}"
+        );
     }
     for at in 0..handshake.len() {
         let (left, right) = handshake.split_at(at);

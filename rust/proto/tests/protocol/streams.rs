@@ -3,7 +3,7 @@
 use ztransport_proto::frame::{Kind, LAST};
 use ztransport_proto::{Body, Event, FaultCode, Limits, Role, SendError, Time};
 
-use crate::support::{Pair, frame, minimum_limits, pattern, connected_with_subject, whole};
+use crate::support::{Pair, connected_with_subject, frame, minimum_limits, pattern, whole};
 
 /// A pair with one stream that the dialer has opened.
 fn opened(limits: Limits) -> (Pair, u64) {

@@ -4,7 +4,7 @@ use ztransport_proto::frame::{CONTINUED, Kind, LAST, METADATA, PREFACE};
 use ztransport_proto::table::{Phase, Verdict, decide};
 use ztransport_proto::{Limits, Role, State, Time};
 
-use crate::support::{End, raw_frame, settings, connected, connected_with_subject};
+use crate::support::{End, connected, connected_with_subject, raw_frame, settings};
 
 /// The expected action for a frame, written independently of the implementation's table.
 fn expected(phase: Phase, kind: u8) -> Verdict {
@@ -86,7 +86,11 @@ fn w_6_an_open_connection_rejects_every_invalid_type_and_flag_combination() {
             let reported = output
                 .chunks(16)
                 .any(|header| header[4..] == [5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-            assert_eq!(reason.is_some(), reported, "{at}: a FAULT reports the error");
+            assert_eq!(
+                reason.is_some(),
+                reported,
+                "{at}: a FAULT reports the error"
+            );
         }
     }
 }

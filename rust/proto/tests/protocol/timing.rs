@@ -3,7 +3,7 @@
 use ztransport_proto::frame::{Kind, LAST, PREFACE};
 use ztransport_proto::{Body, Event, Limits, Role, Time};
 
-use crate::support::{End, Pair, frame, pattern, settings, connected, connected_with_subject};
+use crate::support::{End, Pair, connected, connected_with_subject, frame, pattern, settings};
 
 fn at(millis: u64) -> Time {
     Time::ZERO.after_millis(millis)

@@ -130,8 +130,8 @@ impl Replay {
             "in" => self.read(&unhex(&words[1..]), &mut events),
             "claim" => self.read(&unhex(&words[1..]), &mut events).inspect(|()| {
                 let detail = "no certificate bears it out";
-                let identity_error = Error::new(Reason::IdentityNotAllowed, detail);
-                self.connection.refuse(&identity_error);
+                let error = Error::new(Reason::IdentityNotAllowed, detail);
+                self.connection.refuse(&error);
             }),
             "end" => self
                 .connection

@@ -48,7 +48,11 @@ impl Side {
     }
 
     fn dialer() -> Self {
-        Self::new(Role::Dialer, Protocols::Zeebe(Compression::None), without_heartbeats())
+        Self::new(
+            Role::Dialer,
+            Protocols::Zeebe(Compression::None),
+            without_heartbeats(),
+        )
     }
 
     /// Creates an acceptor that has received the dialer's handshake and address block.
@@ -183,7 +187,11 @@ fn w_70_the_first_bytes_choose_the_protocol() {
 #[test]
 fn w_70_an_unknown_version_gets_the_latest_from_a_listener_and_fails_a_dialer() {
     for version in [0, 7, 0xffff_u16] {
-        let mut side = Side::new(Role::Acceptor, Protocols::Zeebe(Compression::None), without_heartbeats());
+        let mut side = Side::new(
+            Role::Acceptor,
+            Protocols::Zeebe(Compression::None),
+            without_heartbeats(),
+        );
         let [high, low] = version.to_be_bytes();
         side.read(&[0xeb, 0x6e, 0xec, 0x8a, high, low]).unwrap();
         assert_eq!(side.write(), HANDSHAKE);
@@ -550,7 +558,10 @@ fn w_81_consuming_a_one_way_message_resumes_reading() {
     assert_eq!((side.requests().len(), side.codec.is_full()), (17, true));
     side.codec.release_subject(1, 1, 60_000);
     assert!(!side.codec.is_full());
-    for (count, why) in [(18, "request 18 may be one-way and fill the window"), (19, "request 18 was not one-way")] {
+    for (count, why) in [
+        (18, "request 18 may be one-way and fill the window"),
+        (19, "request 18 was not one-way"),
+    ] {
         side.read(&[]).unwrap();
         assert_eq!(side.requests().len(), count, "{why}");
     }
@@ -587,7 +598,10 @@ fn w_82_a_peer_without_heartbeats_may_be_silent() {
     dialer
         .read(&[&ADDRESS[..], b"\x02\x01\x03abc\x01"].concat())
         .unwrap();
-    assert_eq!((dialer.events.len(), dialer.codec.poll_timeout()), (1, None));
+    assert_eq!(
+        (dialer.events.len(), dialer.codec.poll_timeout()),
+        (1, None)
+    );
     let mut acceptor = Side::acceptor(Limits::default());
     assert_eq!(acceptor.codec.poll_timeout(), None);
     assert!(acceptor.at(1_000_000).is_ok());
