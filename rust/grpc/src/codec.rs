@@ -178,10 +178,6 @@ impl ExternalCodec for Connection {
         self.names.name(subject)
     }
 
-    fn peer_subjects_count(&self) -> u16 {
-        self.names.len()
-    }
-
     fn is_drained(&self) -> bool {
         let is_quiet = match &self.http {
             Http::Open(http) => {

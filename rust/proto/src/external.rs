@@ -156,11 +156,6 @@ pub trait ExternalCodec: fmt::Debug + Send {
         ""
     }
 
-    /// How many subjects the peer uses: they are numbered from 1.
-    fn peer_subjects_count(&self) -> u16 {
-        0
-    }
-
     /// Whether the peer is still waiting for the reply to its request `id`.
     fn is_awaited(&self, _id: u64) -> bool {
         false
@@ -233,11 +228,6 @@ pub trait ExternalCodec: fmt::Debug + Send {
     /// of each and whether it is safe to retry.
     fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {
         Vec::new()
-    }
-
-    /// Only tests of the built-in codecs need this.
-    fn find_token(&self, _token: u64) -> Option<u64> {
-        None
     }
 
     /// Cancels our request. Returns its token, or `None` if it has ended.

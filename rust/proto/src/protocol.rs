@@ -369,13 +369,6 @@ impl Codec {
         any_protocol!(self, codec => codec.peer_subject(subject))
     }
 
-    /// How many subjects the peer uses: they are numbered from 1.
-    #[inline]
-    #[must_use]
-    pub fn peer_subjects_count(&self) -> u16 {
-        any_protocol!(self, codec => codec.peer_subjects_count())
-    }
-
     /// The number of our requests whose callers still await a reply.
     #[inline]
     #[must_use]
@@ -387,12 +380,6 @@ impl Codec {
     /// each and whether it is safe to retry.
     pub fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {
         any_protocol!(self, codec => codec.take_outstanding())
-    }
-
-    /// The id of the request with this token.
-    #[must_use]
-    pub fn find_token(&self, token: u64) -> Option<u64> {
-        any_protocol!(self, codec => codec.find_token(token))
     }
 
     /// Whether nothing is in flight in either direction and the send buffer is empty, so that the
@@ -517,13 +504,6 @@ impl Codec {
             codec => codec.release_subject(subject, count, bytes),
             codec.release_subject(count, bytes),
             ());
-    }
-
-    /// Tells the peer now what has been consumed on a subject.
-    pub fn flush_credit(&mut self, subject: u16) {
-        if let Some(codec) = self.zt() {
-            codec.flush_credit(subject);
-        }
     }
 
     /// Starts a graceful shutdown: running calls continue, and the peer may start no new ones.

@@ -248,15 +248,6 @@ impl Outgoing {
         self.deadlines.next()
     }
 
-    /// The id of the request with this token, by looking at all.
-    #[must_use]
-    pub(crate) fn find_token(&self, token: u64) -> Option<u64> {
-        let found = |request: &&OutgoingRequest| {
-            request.id != 0 && request.waiting && request.origin.token == token
-        };
-        self.slots.iter().find(found).map(|request| request.id)
-    }
-
     /// Abandons all awaited requests, and returns their tokens and retry classes. `sent` is how
     /// much output was sent: a request at or after that position never started.
     pub(crate) fn take_waiting(&mut self, sent: u64) -> Vec<(u64, Retry)> {

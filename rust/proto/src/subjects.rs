@@ -282,13 +282,6 @@ impl Incoming {
         }
     }
 
-    /// How many keys there are.
-    #[inline]
-    #[must_use]
-    pub(crate) fn len(&self) -> u16 {
-        self.names.len() as u16
-    }
-
     /// The subject name with this key, or an empty string if there is none.
     #[must_use]
     pub(crate) fn name_of(&self, key: u16) -> &str {
@@ -381,6 +374,6 @@ mod tests {
         theirs.begin_input(|_| false);
         let keys = ["d", "e"].map(|name| theirs.insert(1, name, 1).unwrap());
         assert!(keys.iter().all(|key| *key <= 2), "{keys:?}");
-        assert_eq!((theirs.len(), theirs.name_of(keys[1])), (3, "e"));
+        assert_eq!((theirs.names.len(), theirs.name_of(keys[1])), (3, "e"));
     }
 }

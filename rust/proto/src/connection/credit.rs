@@ -158,13 +158,6 @@ impl Connection {
         }
     }
 
-    /// Tells the peer now what has been consumed on a subject.
-    pub fn flush_credit(&mut self, subject: u16) {
-        if let Some(number) = self.peer_subjects.number_of(subject) {
-            self.put_subject_credit(number);
-        }
-    }
-
     fn put_subject_credit(&mut self, number: u16) {
         let window = self.settings.limits.subject_window();
         let subject = self.peer_subjects.get_mut(number);

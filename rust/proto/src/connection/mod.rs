@@ -195,13 +195,6 @@ impl Connection {
         self.peer_subjects.name_of(subject)
     }
 
-    /// The greatest number of a subject that the peer uses.
-    #[inline]
-    #[must_use]
-    pub fn peer_subjects_count(&self) -> u16 {
-        self.peer_subjects.len()
-    }
-
     /// The number of our requests whose callers still await a reply.
     #[must_use]
     pub const fn outstanding(&self) -> usize {
@@ -225,12 +218,6 @@ impl Connection {
     /// each and whether it is safe to retry, which it is if no byte of the request was sent.
     pub fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {
         self.outgoing.take_waiting(self.output.sent())
-    }
-
-    /// The id of the request with this token. It looks at all requests.
-    #[must_use]
-    pub fn find_token(&self, token: u64) -> Option<u64> {
-        self.outgoing.find_token(token)
     }
 
     /// Whether the connection can close without loss: nothing is in flight in either direction, and

@@ -180,12 +180,6 @@ impl Connection {
         self.peer_names.name(subject)
     }
 
-    /// How many subjects the peer uses: they are numbered from 1.
-    #[must_use]
-    pub fn peer_subjects_count(&self) -> u16 {
-        self.peer_names.len()
-    }
-
     /// The number of our requests whose callers still await a reply.
     #[must_use]
     pub fn outstanding(&self) -> usize {
@@ -196,12 +190,6 @@ impl Connection {
     /// each and whether it is safe to retry.
     pub fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {
         self.outgoing.take_waiting(self.output.sent())
-    }
-
-    /// The id of the request with this token. It looks at all requests.
-    #[must_use]
-    pub fn find_token(&self, token: u64) -> Option<u64> {
-        self.outgoing.find_token(token)
     }
 
     /// Whether nothing is in flight in either direction and the send buffer is empty.
@@ -224,12 +212,6 @@ impl Connection {
     #[must_use]
     pub const fn has_received_barrier(&self) -> bool {
         self.has_received_barrier
-    }
-
-    /// The allocated capacity of the send buffer, in bytes.
-    #[must_use]
-    pub fn output_capacity(&self) -> usize {
-        self.output.capacity()
     }
 
     /// The number of one-way messages that may still be in the send buffer. The protocol has no

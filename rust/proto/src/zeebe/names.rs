@@ -20,12 +20,6 @@ impl Names {
         self.names.get(index).map_or("", |name| name)
     }
 
-    /// How many there are: at most 65,535, as a number has 16 bits.
-    #[inline]
-    pub(super) fn len(&self) -> u16 {
-        self.names.len() as u16
-    }
-
     /// Whether there is a name with this number.
     #[inline]
     pub(super) fn contains(&self, number: u16) -> bool {

@@ -98,12 +98,6 @@ impl Outgoing {
         self.deadlines.next()
     }
 
-    /// The id of the request with this token, by looking at all.
-    pub(super) fn find_token(&self, token: u64) -> Option<u64> {
-        let mut entries = self.waiting.iter();
-        entries.find_map(|(id, entry)| (entry.token == token).then_some(*id))
-    }
-
     /// Removes all awaited requests, and returns their tokens and retry classes in the order of
     /// sending. `sent` is how much output was sent: a request at or after that position never
     /// started.

@@ -203,11 +203,6 @@ impl Output {
         (self.ready, self.kept) = (Vec::new(), VecDeque::new());
         (self.head, self.kept_bytes, self.polled) = (0, 0, 0);
     }
-
-    /// The allocated capacity in bytes, excluding payloads that are shared with the application.
-    pub(super) fn capacity(&self) -> usize {
-        self.ready.capacity() + self.compressed.capacity()
-    }
 }
 
 #[cfg(test)]
@@ -257,7 +252,7 @@ mod tests {
     fn a_large_payload_is_not_copied_and_is_released_once_sent() {
         let payload = Bytes::from(vec![7; LONG]);
         let mut output = written(&[Body::Owned(payload.clone())]);
-        assert!(output.capacity() < OUTPUT_CHUNK_BYTES);
+        assert!(output.ready.capacity() < OUTPUT_CHUNK_BYTES);
         assert!(!payload.is_unique());
         // Each payload needs its own chunks. Three more hold the request's head, its tail together
         // with the reply's head, and the reply's tail.

@@ -46,6 +46,12 @@ fn serve(pair: &mut Pair) -> Vec<(String, usize)> {
     accepted
 }
 
+/// The number of subject names that the acceptor holds in memory.
+fn subject_keys(pair: &Pair) -> usize {
+    let names = (1..).map(|key| pair.acceptor.connection.peer_subject(key));
+    names.take_while(|name| !name.is_empty()).count()
+}
+
 #[test]
 fn w_14_reusing_numbers_allows_any_number_of_subjects_on_one_connection() {
     let mut pair = Pair::new(minimum_limits());
@@ -69,7 +75,7 @@ fn w_14_reusing_numbers_allows_any_number_of_subjects_on_one_connection() {
     pair.exchange();
     accepted.extend(serve(&mut pair));
     assert_eq!(accepted, sent);
-    assert!(pair.acceptor.connection.peer_subjects_count() < 64);
+    assert!(subject_keys(&pair) < 64);
 }
 
 #[test]
@@ -79,7 +85,7 @@ fn w_14_reassigning_a_subject_number_with_unconsumed_messages_is_an_error() {
     let mut end = connected_with_subject(Limits::default());
     end.read(Time::ZERO, &message).unwrap();
     end.connection.release_subject(1, 1, 1);
-    end.connection.flush_credit(1);
+    end.connection.report();
     end.read(Time::ZERO, &rename).unwrap();
     end.read(Time::ZERO, &message).unwrap();
     let error = end.read(Time::ZERO, &rename).unwrap_err();
@@ -137,7 +143,7 @@ fn w_14_thousands_of_unread_subjects_do_not_block_a_new_one() {
         pair.exchange();
         assert_eq!(serve(&mut pair).len(), 1);
     }
-    let used = pair.acceptor.connection.peer_subjects_count();
+    let used = subject_keys(&pair);
     assert!(used <= 1_025, "{used} numbers for one name at a time");
     for number in 0..6_000 {
         send(&mut pair, &format!("orders.{number}"), b"x").unwrap();

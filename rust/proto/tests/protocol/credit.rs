@@ -110,12 +110,12 @@ fn w_32_a_blocked_sender_is_woken_only_when_its_message_fits() {
     send_until_refused(&mut pair, &quarter);
     pair.exchange();
     pair.acceptor.connection.release_subject(1, 1, 10);
-    pair.acceptor.connection.flush_credit(1);
+    pair.acceptor.connection.report();
     pair.exchange();
     assert!(pair.dialer.take_events().is_empty());
     pair.acceptor.connection.release_subject(1, 0, 65_526);
     pair.acceptor.connection.release_subject(1, 1, 0);
-    pair.acceptor.connection.flush_credit(1);
+    pair.acceptor.connection.report();
     pair.exchange();
     assert_eq!(pair.dialer.event(), Event::Room { subject: 1 });
 }

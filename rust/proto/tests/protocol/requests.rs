@@ -253,13 +253,6 @@ fn w_24_a_request_discarded_by_a_connection_error_counts_as_not_started() {
 }
 
 #[test]
-fn a_token_finds_its_request() {
-    let (pair, id) = pair_with_request(0);
-    assert_eq!(pair.dialer.connection.find_token(7), Some(id));
-    assert_eq!(pair.dialer.connection.find_token(8), None);
-}
-
-#[test]
 fn w_20_a_request_can_still_be_failed_after_an_oversize_reply_is_refused() {
     let (mut pair, id) = pair_with_request(0);
     let limit = Limits::default().message_bytes_max;

@@ -208,7 +208,7 @@ impl Replay {
             "fault" => done(connection.fault(id, code(words[2]), Retry::Failed, words[3])),
             "release" => {
                 connection.release_subject(id as u16, number(words[2]) as u32, number(words[3]));
-                connection.flush_credit(id as u16);
+                connection.report();
                 done(Ok(()))
             }
             "open" => format!(

@@ -147,7 +147,6 @@ impl World {
         };
         let id = self.sides[side].waiting.remove(&token).unwrap();
         let now = self.pair.now;
-        assert_eq!(self.end(side).connection.find_token(token), Some(id));
         assert_eq!(self.end(side).connection.cancel(now, id), Some(token));
     }
 
