@@ -52,9 +52,10 @@
 
 // The modules form layers. Each may import only those before it in this list:
 //
-//   time, limits, fault, error, metadata, event, codec, frame, table, flow_control, overhead,
-//   deadlines, hello, request, subjects, stream, assembly, lanes, output, liveness, statistics,
-//   connection and zeebe (the files of each add methods to one type), external, protocol
+//   time, limits, fault, error, metadata, payload, event, codec, frame, table, flow_control,
+//   overhead, deadlines, hello, request, subjects, stream, assembly, lanes, output, liveness,
+//   statistics, connection and zeebe (the files of each add methods to one type), external,
+//   protocol
 //
 // `event` is independent of ZT/1, so that other codecs can produce the same events.
 mod assembly;
@@ -74,6 +75,7 @@ mod liveness;
 pub mod metadata;
 mod output;
 pub mod overhead;
+mod payload;
 pub mod protocol;
 mod request;
 pub mod statistics;

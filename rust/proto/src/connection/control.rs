@@ -1,13 +1,13 @@
-//! Incoming control frames: HELLO, SUBJECT, FAULT, CANCEL, PING, PONG and GOAWAY.
+//! Incoming control frames: HELLO, SUBJECT, FAULT, CANCEL, PING and PONG.
 
 use super::Connection;
 use super::input::Frame;
 use crate::assembly::Key;
 use crate::codec::Reader;
 use crate::error::{Error, Reason};
-use crate::event::{Event, SendError};
+use crate::event::Event;
 use crate::fault::FaultCode;
-use crate::frame::{Header, Kind, read_fault, read_reason};
+use crate::frame::{Header, Kind, read_fault};
 use crate::hello::Hello;
 use crate::request::Status;
 use crate::table::{Phase, Role};
@@ -41,13 +41,6 @@ impl Connection {
         events.push(Event::Greeted);
         self.reconsider_all();
         Ok(())
-    }
-
-    pub(super) fn put_goaway(&mut self, body: &[u8]) {
-        self.phase = Phase::GoAwaySent;
-        self.output
-            .put_control(Header::new(Kind::GoAway, 0, 0, 0), body);
-        self.put_confirm();
     }
 
     pub(super) fn handle_subject(
@@ -138,24 +131,5 @@ impl Connection {
             return Ok(());
         }
         self.charge_overhead()
-    }
-
-    pub(super) fn handle_goaway(
-        &mut self,
-        frame: Frame<'_>,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Error> {
-        let (code, _) = read_reason(frame.body())?;
-        if self.goaway_received {
-            return self.charge_overhead();
-        }
-        self.goaway_received = true;
-        self.refusal.get_or_insert(SendError::GoingAway);
-        self.report_subjects();
-        events.push(Event::GoAway {
-            code,
-            text: frame.payload(2..frame.len()),
-        });
-        Ok(())
     }
 }

@@ -17,25 +17,29 @@ use crate::statistics::Statistics;
 use crate::stream::Streams;
 use crate::table::{Phase, Role, State};
 use crate::time::Time;
-use crate::{request, subjects};
+use crate::request::{Incoming, Outgoing, Status};
+use crate::subjects;
 
 use blocking::Blocking;
-use confirm::Confirmations;
 use credit::Reports;
 use deliver::CompleteMessage;
+use drain::Confirmations;
 
 mod admit;
 mod blocking;
 mod command;
-mod confirm;
 mod control;
 mod credit;
 mod deliver;
+mod drain;
 mod input;
 mod message;
 mod postpone;
+mod request;
 mod stream;
+mod subject;
 mod timeout;
+mod transmit;
 
 /// One ZT/1 connection: bytes, commands and a time in; bytes, events and a next deadline out.
 ///
@@ -64,8 +68,8 @@ pub struct Connection {
     /// them.
     refusal: Option<SendError>,
     output: Output,
-    outgoing: request::Outgoing,
-    incoming: request::Incoming,
+    outgoing: Outgoing,
+    incoming: Incoming,
     /// Incoming requests that are held back until the peer reads its replies, by id (W-59).
     postponed: BTreeMap<u64, CompleteMessage>,
     subjects: subjects::Outgoing,
@@ -126,8 +130,8 @@ impl Connection {
             deferred_goaway: None,
             refusal: (!is_dialer).then_some(SendError::Closed),
             output: Output::default(),
-            outgoing: request::Outgoing::default(),
-            incoming: request::Incoming::default(),
+            outgoing: Outgoing::default(),
+            incoming: Incoming::default(),
             postponed: BTreeMap::new(),
             subjects: subjects::Outgoing::default(),
             peer_subjects: subjects::Incoming::default(),
@@ -176,6 +180,10 @@ impl Connection {
         }
     }
 
+    fn is_closed(&self) -> bool {
+        self.phase == Phase::Closed
+    }
+
     /// Whether this side dialled or accepted the connection.
     #[must_use]
     pub const fn role(&self) -> Role {
@@ -211,27 +219,13 @@ impl Connection {
     /// handling.
     #[must_use]
     pub fn is_awaited(&self, id: u64) -> bool {
-        self.incoming.status(id) == request::Status::Running
+        self.incoming.status(id) == Status::Running
     }
 
     /// After the connection is lost, removes the requests that await a reply. Returns the token of
     /// each and whether it is safe to retry, which it is if no byte of the request was sent.
     pub fn take_outstanding(&mut self) -> Vec<(u64, Retry)> {
         self.outgoing.take_waiting(self.output.sent())
-    }
-
-    /// Whether the connection can close without loss: nothing is in flight in either direction, and
-    /// the send buffer is empty.
-    ///
-    /// A side that has sent GOAWAY also waits until the peer has confirmed all one-way messages and
-    /// promised to start nothing new. After the end of input, it no longer waits for anything that
-    /// the peer would have to send.
-    #[must_use]
-    pub fn is_drained(&self) -> bool {
-        let open = self.outgoing.in_flight() + self.streams.open_count();
-        let is_settled = open == 0 && (self.phase != Phase::GoAwaySent || self.is_confirmed());
-        let is_flushed = self.output.is_empty() && !self.owes_confirmation();
-        (self.input_ended || is_settled) && self.incoming.running() == 0 && is_flushed
     }
 
     /// The allocated capacity of the send buffer, in bytes.

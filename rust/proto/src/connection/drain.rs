@@ -22,7 +22,9 @@ use super::Connection;
 use super::input::Frame;
 use crate::codec::Reader;
 use crate::error::{Error, Reason};
-use crate::frame::{Header, Kind, LAST};
+use crate::event::{Event, SendError};
+use crate::fault::FaultCode;
+use crate::frame::{Header, Kind, LAST, read_reason, reason_body};
 use crate::table::Phase;
 
 /// The CONFIRM counts of both sides.
@@ -41,6 +43,61 @@ pub(super) struct Confirmations {
 }
 
 impl Connection {
+    /// Starts a graceful shutdown by sending GOAWAY. Calls in flight continue; close the connection
+    /// when [`is_drained`](Self::is_drained) returns `true`.
+    pub fn goaway(&mut self, code: FaultCode, text: &str) {
+        if matches!(self.phase, Phase::GoAwaySent | Phase::Closed) || self.deferred_goaway.is_some()
+        {
+            return;
+        }
+        let body = reason_body(code, text);
+        if self.hello_received {
+            self.put_goaway(&body);
+        } else {
+            self.deferred_goaway = Some(body);
+        }
+    }
+
+    pub(super) fn put_goaway(&mut self, body: &[u8]) {
+        self.phase = Phase::GoAwaySent;
+        self.output
+            .put_control(Header::new(Kind::GoAway, 0, 0, 0), body);
+        self.put_confirm();
+    }
+
+    pub(super) fn handle_goaway(
+        &mut self,
+        frame: Frame<'_>,
+        events: &mut Vec<Event>,
+    ) -> Result<(), Error> {
+        let (code, _) = read_reason(frame.body())?;
+        if self.goaway_received {
+            return self.charge_overhead();
+        }
+        self.goaway_received = true;
+        self.refusal.get_or_insert(SendError::GoingAway);
+        self.report_subjects();
+        events.push(Event::GoAway {
+            code,
+            text: frame.payload(2..frame.len()),
+        });
+        Ok(())
+    }
+
+    /// Whether the connection can close without loss: nothing is in flight in either direction, and
+    /// the send buffer is empty.
+    ///
+    /// A side that has sent GOAWAY also waits until the peer has confirmed all one-way messages and
+    /// promised to start nothing new. After the end of input, it no longer waits for anything that
+    /// the peer would have to send.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        let open = self.outgoing.in_flight() + self.streams.open_count();
+        let is_settled = open == 0 && (self.phase != Phase::GoAwaySent || self.is_confirmed());
+        let is_flushed = self.output.is_empty() && !self.owes_confirmation();
+        (self.input_ended || is_settled) && self.incoming.running() == 0 && is_flushed
+    }
+
     /// Records that the application has received all one-way messages returned so far. While the
     /// connection is draining, this sends CONFIRM.
     pub fn confirm(&mut self) {
@@ -59,7 +116,7 @@ impl Connection {
     }
 
     /// Whether the connection is draining and has received messages that it has not confirmed yet.
-    pub(super) fn owes_confirmation(&self) -> bool {
+    fn owes_confirmation(&self) -> bool {
         self.is_draining() && self.confirmations.reported < self.statistics.received.sends.messages
     }
 
@@ -116,7 +173,7 @@ impl Connection {
     }
 
     /// Whether the peer has confirmed all our one-way messages and promised to start nothing new.
-    pub(super) fn is_confirmed(&self) -> bool {
+    fn is_confirmed(&self) -> bool {
         self.confirmations.last_received && self.unconfirmed() == 0
     }
 }

@@ -1,0 +1,213 @@
+//! Outgoing requests: their flow control, frames and cancellation.
+
+use super::Connection;
+use crate::assembly::Key;
+use crate::event::{Body, Caller, SendError};
+use crate::flow_control::{Bounds, Held, Limit, NO_CALLER, Shares};
+use crate::frame::{CONTINUED, Header, Kind, LAST, METADATA};
+use crate::lanes::{Item, fragment_bytes, message_fields};
+use crate::limits::{FRAGMENT_BYTES_MAX, REQUEST_OUTPUT_FACTOR};
+use crate::time::Time;
+
+impl Connection {
+    /// Sends a request, and returns its id for [`cancel`](Self::cancel). The outcome arrives as a
+    /// `Reply`, `Fault` or `Expired` event with the caller's token.
+    pub fn request(
+        &mut self,
+        now: Time,
+        subject: u16,
+        body: Body<'_>,
+        deadline: Option<Time>,
+        metadata: &[u8],
+        origin: impl Into<Caller>,
+    ) -> Result<u64, SendError> {
+        let origin = origin.into();
+        self.now = now;
+        let size = body.size();
+        self.check_message(subject, size, metadata)?;
+        let bytes = size + metadata.len();
+        self.check_request_credit(origin.caller, subject, size, bytes)?;
+        let subject = self.assign_number(subject)?;
+        let (position, held) = (self.output.written(), &mut self.held_by_peer);
+        let id = self
+            .outgoing
+            .insert(subject, origin, deadline, bytes, position, held);
+        self.statistics.sent.requests.add(bytes);
+        self.put_request(subject, id, body, deadline, metadata);
+        Ok(id)
+    }
+
+    #[inline]
+    fn check_request_credit(
+        &mut self,
+        caller: u64,
+        subject: u16,
+        size: usize,
+        bytes: usize,
+    ) -> Result<(), SendError> {
+        if self.output.bytes() >= REQUEST_OUTPUT_FACTOR * self.settings.limits.output_bytes_high {
+            self.blocking.requests.output = true;
+            return Err(SendError::WouldBlock);
+        }
+        if !self.fits_request(
+            caller,
+            subject,
+            bytes,
+            &self.held_by_peer,
+            self.peer.shares(),
+        ) {
+            return Err(self.refuse_request(caller, subject, bytes));
+        }
+        if size > FRAGMENT_BYTES_MAX && !self.output.lanes.can_start() {
+            self.blocking.requests.lane = true;
+            return Err(SendError::WouldBlock);
+        }
+        Ok(())
+    }
+
+    /// Records that a request lacks credit and returns the refusal. Sends BLOCKED if credit for
+    /// messages would free enough of the budget.
+    fn refuse_request(&mut self, caller: u64, subject: u16, bytes: usize) -> SendError {
+        self.blocking.requests.credit = true;
+        // The request is retried after every reply anyway, so BLOCKED helps only if uncredited
+        // messages are the sole obstacle.
+        let held = Held {
+            messages: 0,
+            ..self.held_by_peer
+        };
+        if self.fits_request(caller, subject, bytes, &held, self.peer.shares()) {
+            self.send_blocked();
+        }
+        self.request_refusal(caller)
+    }
+
+    /// Chooses the error that shows how much is blocked: all requests (`WouldBlock`), all of this
+    /// caller's (`NoShare`), or only those on this subject (`NoCredit`).
+    fn request_refusal(&self, caller: u64) -> SendError {
+        if self.outgoing.is_full(self.peer.request_window_count) {
+            SendError::WouldBlock
+        } else if (self.outgoing.callers).has_used_share(caller, &self.request_bounds()) {
+            SendError::NoShare
+        } else {
+            SendError::NoCredit
+        }
+    }
+
+    fn request_bounds(&self) -> Bounds {
+        let (window, shares) = (self.peer.request_window_count, self.peer.shares());
+        self.outgoing.bounds(window, &self.held_by_peer, shares)
+    }
+
+    #[inline]
+    fn fits_request(
+        &self,
+        caller: u64,
+        subject: u16,
+        bytes: usize,
+        held: &Held,
+        shares: Shares,
+    ) -> bool {
+        let window = self.peer.request_window_count;
+        if caller != NO_CALLER {
+            let bounds = self.outgoing.bounds(window, held, shares);
+            return self.outgoing.callers.fits(caller, subject, bytes, &bounds);
+        }
+        self.outgoing.fits(subject, bytes, window, held, shares)
+    }
+
+    /// The limit that currently blocks `caller`'s requests on `subject`, for diagnostics.
+    #[must_use]
+    pub fn request_limit(&self, caller: u64, subject: &str) -> Limit {
+        let unlimited = Shares {
+            bytes: u64::MAX,
+            ..self.peer.shares()
+        };
+        if self.refusal.is_some() {
+            Limit::Connection
+        } else if !self.fits_request(
+            caller,
+            self.subjects.number(subject),
+            0,
+            &self.held_by_peer,
+            unlimited,
+        ) {
+            Limit::RequestCount
+        } else if self.blocking.requests.output || self.blocking.requests.lane {
+            Limit::SendBuffer
+        } else {
+            Limit::ConnectionBytes
+        }
+    }
+
+    /// Writes a request. Its first frame bypasses the lanes, because request ids must increase on
+    /// the wire.
+    #[inline]
+    fn put_request(
+        &mut self,
+        subject: u16,
+        id: u64,
+        body: Body<'_>,
+        deadline: Option<Time>,
+        metadata: &[u8],
+    ) {
+        let deadline_ms = deadline.map_or(0, |deadline| {
+            let nanos = deadline.saturating_since(self.now);
+            nanos.div_ceil(1_000_000).clamp(1, u32::MAX.into()) as u32
+        });
+        let payload = body.as_slice();
+        if payload.len() <= FRAGMENT_BYTES_MAX && metadata.is_empty() {
+            let header = Header::new(Kind::Request, LAST, subject, id);
+            return self.output.put(header, &deadline_ms.to_le_bytes(), payload);
+        }
+        let (first, rest) = payload.split_at(fragment_bytes(payload.len()));
+        let flags = if metadata.is_empty() { 0 } else { METADATA };
+        let flags = flags | if rest.is_empty() { LAST } else { 0 };
+        let total = (!rest.is_empty()).then_some(payload.len() as u32);
+        let fields = message_fields(Some(deadline_ms), total, metadata);
+        self.output.put(
+            Header::new(Kind::Request, flags, subject, id),
+            &fields,
+            first,
+        );
+        if !rest.is_empty() {
+            let header = Header::new(Kind::Request, CONTINUED, 0, id);
+            let (sent, body) = (first.len(), body.into_bytes());
+            let item = Item {
+                header,
+                metadata: Box::default(),
+                body,
+                sent,
+            };
+            self.output.lanes.push(Key::Request(id), item);
+        }
+    }
+
+    /// Cancels our request and sends CANCEL. The request keeps its slot in the window until the
+    /// peer replies. Returns its token, or `None` if it is already finished or cancelled.
+    pub fn cancel(&mut self, now: Time, id: u64) -> Option<u64> {
+        self.now = now;
+        let token = self.outgoing.abandon(id)?;
+        self.put_cancel(id);
+        Some(token)
+    }
+
+    /// Sends CANCEL for all our outstanding requests, because this side is about to close. Their
+    /// callers are failed separately, through [`take_outstanding`](Self::take_outstanding).
+    pub fn cancel_all(&mut self, now: Time) {
+        self.now = now;
+        for id in self.outgoing.waiting_ids() {
+            self.put_cancel(id);
+        }
+    }
+
+    /// Drops a request's unsent fragments and queues CANCEL. It is an ordered frame, so that it
+    /// cannot overtake the fragments that are already in the output.
+    pub(super) fn put_cancel(&mut self, id: u64) {
+        if !self.is_closed() {
+            self.output.lanes.remove(Key::Request(id));
+            self.output
+                .put(Header::new(Kind::Cancel, 0, 0, id), &[], &[]);
+            self.statistics.sent.cancels += 1;
+        }
+    }
+}
