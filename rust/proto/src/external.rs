@@ -95,7 +95,7 @@ pub trait ExternalCodec: fmt::Debug + Send {
     /// yet.
     fn output_bytes(&self) -> usize;
 
-    /// Whether the driver must stop reading until pending output has been sent.
+    /// Whether the driver must stop reading, because the codec has not processed earlier input yet.
     fn is_full(&self) -> bool;
 
     /// The name of the protocol.
@@ -107,8 +107,8 @@ pub trait ExternalCodec: fmt::Debug + Send {
     /// The peer's identity and limits, once the handshake is complete.
     fn peer(&self) -> Option<&Hello>;
 
-    /// Whether the protocol has ended without an error. The driver then closes the connection once
-    /// it is drained.
+    /// Whether the protocol allows no further calls, as after a server's GOAWAY. The driver then
+    /// closes the connection once it is drained.
     fn is_over(&self) -> bool {
         self.state() == State::Closed
     }
@@ -125,7 +125,7 @@ pub trait ExternalCodec: fmt::Debug + Send {
     /// Starts a graceful shutdown: sends GOAWAY, so that the peer starts no new calls.
     fn goaway(&mut self, code: FaultCode, text: &str);
 
-    /// Ends all running calls as cleanly as the protocol allows, because the connection is about to
+    /// Ends all running calls with a status for their callers, because the connection is about to
     /// close.
     fn end_all(&mut self);
 

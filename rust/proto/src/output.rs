@@ -1,8 +1,8 @@
 //! The send buffer of a ZT/1 connection.
 //!
-//! It has two queues. Control frames, such as CREDIT and PING, overtake the ordered frames, so that
-//! a backlog of messages cannot delay them. A *position* is an offset into all ordered frames ever
-//! queued; comparing one with the bytes sent shows whether a given frame has been sent.
+//! The buffer has two queues. Control frames, such as CREDIT and PING, overtake the ordered frames,
+//! so that a backlog of messages cannot delay them. A *position* is an offset into all ordered
+//! frames ever queued; comparing one with the bytes sent shows whether a given frame has been sent.
 
 use std::collections::VecDeque;
 

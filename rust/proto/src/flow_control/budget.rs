@@ -3,9 +3,9 @@
 //! The receiver enforces only the totals (W-54). The sender divides them by two rules of its own:
 //!
 //! 1. **Fair share.** A flow must leave at least as much free as it holds, so that no single flow
-//! can exhaust the budget: [`is_fair`].
+//!    can exhaust the budget: [`is_fair`].
 //! 2. **Reserve.** The last part of the budget is kept for messages that are likely to be consumed,
-//! so that unread flows cannot block those that are read: [`Priority`].
+//!    so that unread flows cannot block those that are read: [`Priority`].
 
 use super::{MESSAGE_OVERHEAD_BYTES, SMALL_FLOW_BYTES_MAX};
 use crate::limits::{Limits, REQUEST_WINDOW_COUNT_CEILING};

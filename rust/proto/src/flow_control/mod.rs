@@ -48,7 +48,8 @@ const WINDOW_BYTES_INITIAL: u64 = 256 * 1024;
 /// The bytes that each message counts in the connection budget beyond its payload and metadata
 /// (W-54).
 const MESSAGE_OVERHEAD_BYTES: u64 = 256;
-/// A flow with no more than this in flight has priority over bulk transfers.
+/// A flow with at most this many bytes in flight has priority over bulk transfers in the connection
+/// budget.
 const SMALL_FLOW_BYTES_MAX: u64 = 8 * 1024;
 /// A peer without the capability `BYTE_CREDIT` counts a CREDIT as flooding if it frees no more than
 /// this many bytes and does not advance the message count (W-31).

@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// When a subscriber takes messages one at a time, their credit is batched up to this count.
+/// The maximum number of messages whose credit is batched while a subscriber takes them one at a
+/// time.
 const CREDIT_COUNT_MAX: u32 = 64;
 
 /// The progress of a stream's reader since it was last reported.

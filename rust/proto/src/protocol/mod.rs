@@ -154,7 +154,7 @@ impl Codec {
         }
     }
 
-    /// Whether an external codec's protocol has ended without an error, so that the driver should
+    /// Whether an external codec's protocol allows no further calls, so that the driver should
     /// close the connection once it is drained.
     #[inline]
     #[must_use]

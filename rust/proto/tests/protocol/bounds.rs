@@ -283,7 +283,8 @@ fn streams_that_each_fill_the_send_buffer_are_served_round_robin() {
     let mut pair = Pair::new(limits);
     let ids = [(); 3].map(|()| open_stream(&mut pair));
     let (mut woken, mut served) = (ids.to_vec(), Vec::new());
-    // The first stream is also the first to wait, so it has the first two rounds.
+    // The first stream fills the buffer and is also the first to block, so it is served in the
+    // first two rounds.
     for _ in 0..7 {
         for id in woken.drain(..) {
             while pair
