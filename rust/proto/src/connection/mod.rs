@@ -13,12 +13,12 @@ use crate::hello::{self, Hello, Settings};
 use crate::liveness::Liveness;
 use crate::output::Output;
 use crate::overhead::Overhead;
+use crate::request::{Incoming, Outgoing, Status};
 use crate::statistics::Statistics;
 use crate::stream::Streams;
+use crate::subjects;
 use crate::table::{Phase, Role, State};
 use crate::time::Time;
-use crate::request::{Incoming, Outgoing, Status};
-use crate::subjects;
 
 use blocking::Blocking;
 use credit::Reports;

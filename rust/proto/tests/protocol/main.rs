@@ -1,9 +1,6 @@
 //! Tests the rules of docs/protocol through the crate's public API, in virtual time. A prefix such
 //! as `w_12_` names the clause (W-12) that a test covers.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a failed unwrap is a failed test"
-)]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod abuse;
 mod acknowledgements;
