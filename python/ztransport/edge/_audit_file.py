@@ -1,4 +1,4 @@
-"""One file of an audit log while it is written: its lines, its tree and its checkpoint."""
+"""Appends to one file of an audit log, and maintains its Merkle tree and signed checkpoint."""
 
 from __future__ import annotations
 
@@ -29,13 +29,16 @@ _logger = logging.getLogger("ztransport.audit")
 
 
 class File:
-    """A file of the log that is written."""
+    """An audit log file that is open for appending."""
 
     def __init__(self, path: Path, key: SigningKey, worker: int, *, is_last: bool = True) -> None:
-        """Open or make it. Raises `LogChanged` or `OSError`. It may take seconds.
+        """Open or create the file, and verify it, which may take seconds.
 
-        A last file of an earlier release gets the worker into its next checkpoint. One before it
-        keeps its origin, because the next file is chained to that checkpoint.
+        Checkpoints of earlier releases have no worker number in their origin line. The log's last
+        file gets the number with its next checkpoint. An older file keeps its origin, because its
+        successor is chained to the hash of that checkpoint.
+
+        Raises `LogChanged` or `OSError`.
         """
         self.path = path
         self._origin = origin_of(key.name, worker, path)
@@ -43,7 +46,8 @@ class File:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
         self._descriptor = os.open(path, flags, 0o640)
         self.waiting = bytearray()
-        """Whole lines, or the rest of one, that could not be written yet."""
+        """Bytes that could not be written yet: whole lines, and the rest of a partly written one.
+        """
         try:
             self.found = log = self._read()
             check_worker(log, worker, path)
@@ -59,19 +63,21 @@ class File:
         self._signed, self._state, _ = log.note
         self.previous = self._state.previous if self._state else b""
         self._is_closed = log.note.is_closed
-        """No line is written while the checkpoint says that none follows."""
+        """Whether the checkpoint marks the file as closed. Lines are buffered until it is reopened.
+        """
         if unsigned := log.tree.size - log.signed:
             _logger.warning("%s: the last %d lines are signed only now", path, unsigned)
 
     def _read(self) -> Log:
         if not checkpoint_path(self.path).exists() and not os.fstat(self._descriptor).st_size:
-            # Signed before the first line, so that a log without a checkpoint is one that lost it.
+            # Sign before the first line, so that a missing checkpoint always indicates tampering.
             self._sign(Checkpoint(self._origin, 0, Tree().root), State())
             _sync_folder(self.path.parent)
         return read_log(self.path, self._key.verifier)
 
     def _cut_off_rest(self) -> int:
-        """Cut off a line that a power failure has left half written; return whether there was."""
+        """Truncate a line that a power failure left incomplete. Return 1 if there was one, else 0.
+        """
         rest = os.fstat(self._descriptor).st_size - self.bytes_count
         if rest:
             _logger.warning("%s: the last %d bytes are no whole line and cut off", self.path, rest)
@@ -80,11 +86,11 @@ class File:
 
     @property
     def waiting_count(self) -> int:
-        """Lines that are not written, or not to their end."""
+        """The number of buffered lines, including a partly written one."""
         return self.waiting.count(b"\n")
 
     def append(self, line: bytes) -> None:
-        """Write a line, unless others wait. Raises `OSError` if it has to wait, too."""
+        """Write a line, or buffer it behind earlier ones. A failed write buffers it and raises."""
         self.tree.append(line)
         line += b"\n"
         self.bytes_count += len(line)
@@ -101,7 +107,7 @@ class File:
             self.write_waiting()
 
     def write_waiting(self) -> None:
-        """Write the lines that wait. Raises `OSError`."""
+        """Write the buffered lines. Raises `OSError`."""
         while self.waiting:
             del self.waiting[: os.write(self._descriptor, self.waiting)]
 
@@ -109,15 +115,18 @@ class File:
         return Checkpoint(self._origin, self.tree.size, self.tree.root)
 
     def final_digest(self) -> bytes:
-        """Return the hash of the checkpoint that closes it now; Ed25519 is deterministic."""
+        """Return the hash of the checkpoint that would close the file now.
+
+        Ed25519 signatures are deterministic, so the hash is known before that checkpoint is saved.
+        """
         note = self._key.note(self._checkpoint(), State(True, self.previous))
         return sha256(note.encode()).digest()
 
     async def save(self, *, closing: bool) -> None:
-        """Write what waits, and sign it. Raises `OSError`."""
+        """Write the buffered lines and sign a checkpoint. Raises `OSError`."""
         if self._is_closed and (self.waiting or not closing):
             await trio.to_thread.run_sync(self._sign, self._signed, State(False, self.previous))
-            # After a power failure, the closed checkpoint must not come back before new lines.
+            # Make the rename durable: a power failure must not leave new lines in a closed file.
             await trio.to_thread.run_sync(_sync_folder, self.path.parent)
             self._is_closed = False
         self.write_waiting()
@@ -129,7 +138,7 @@ class File:
                 await trio.to_thread.run_sync(_sync_folder, self.path.parent)
 
     def _sign(self, checkpoint: Checkpoint, state: State) -> None:
-        """Sign a checkpoint once its lines are on the disk. Raises `OSError`. It may take long."""
+        """Flush the lines to disk, then replace the checkpoint. Blocks, and raises `OSError`."""
         if not os.fstat(self._descriptor).st_nlink:
             reason = "it was deleted while the edge wrote it: restart the edge"
             raise FileNotFoundError(errno.ENOENT, reason, str(self.path))
@@ -145,13 +154,13 @@ class File:
         self._signed, self._state = checkpoint, state
 
     def close(self) -> None:
-        """Close it. A line that comes later cannot be written."""
+        """Close the descriptor. Later writes fail with `OSError`."""
         os.close(self._descriptor)
         self._descriptor = -1
 
 
 def _sync_folder(folder: Path) -> None:
-    """Make sure that new files are there after a power failure."""
+    """Flush a directory, so that created and renamed files survive a power failure."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

@@ -1,4 +1,4 @@
-"""Who may call what: a table that only grants. What no rule allows is denied.
+"""Authorization by an allow list: a call is denied unless a rule allows it.
 
 A file of rules is TOML:
 
@@ -69,7 +69,7 @@ class Access:
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
         """Continue a call, or raise `Rejected`."""
-        # Later interceptors may change the call.
+        # Copy the fields now: later interceptors may change the call before a stream is rechecked.
         asked = (
             call.caller,
             call.method,
@@ -88,7 +88,7 @@ class Access:
         return await Guard(check).run(call, proceed)
 
     def expect_unknown_jobs(self) -> None:
-        """Warn, now and at each reload, of rules that need the type of every job."""
+        """Warn, now and at each reload, about rules that cannot match a job of unknown type."""
         self._expects_unknown_jobs = True
         warn_of_unknown_jobs(self._place, self._table.rules)
 
@@ -113,7 +113,8 @@ class Access:
         denial: zt.Rejected | None,
         physical_tenant: str,
     ) -> Mapping[str, object]:
-        """As `require`; return what the audit log says of the decision."""
+        """Check a call as `require` does, and return the audit fields that describe the decision.
+        """
         table, numbers = self._current(), []
         for tenant in tenants or ("",):
             if number := table.find(caller, method, resource, tenant, physical_tenant):
@@ -130,7 +131,10 @@ class Access:
         return table.described(numbers)
 
     def may_try(self, caller: Caller, method: str, physical_tenant: str = "") -> bool:
-        """Whether a call could pass for some resource. Others must not learn a job's type."""
+        """Whether the caller may use the method on any resource at all.
+
+        Only such callers may learn a job's type, for example from an error message.
+        """
         return not self._enforce or self.allows(caller, method, None, "", physical_tenant)
 
     def allows(
@@ -145,7 +149,7 @@ class Access:
         return self._current().find(caller, method, resource, tenant, physical_tenant) > 0
 
     def _tenants_of(self, call: Call, resource: str) -> list[str] | None:
-        """Return the tenants that the rules name for a call; `None` if it may have any."""
+        """Return the tenants that the rules grant for a call; `None` if it is not restricted."""
         if not self._enforce:
             return None
         return self._current().tenants(call.caller, call.method, resource, call.physical_tenant)

@@ -1,16 +1,17 @@
-"""The audit log of an edge: lines of JSON for each call, signed so that changes are visible.
+"""The edge's audit log: JSON lines for each call, signed so that tampering can be detected.
 
-It is the first interceptor, so that calls that others refuse have their line too:
+The log is the first interceptor, so it also records the calls that later interceptors refuse:
 
     async with AuditLog("/var/log/edge", "audit.key") as audit:
         ...  # an edge whose interceptors are (audit, ...)
 
 A line is written before a call is forwarded, before each batch of jobs is delivered, and when a
-call ends, each with a ``write`` of its own: a process that is killed has done nothing without a
-line. Once a second a checkpoint is signed; after a power failure all lines up to it are there.
+call ends. Each line has its own ``write``, so a killed process has done nothing that the log does
+not show. A checkpoint is signed once a second, and the lines that it covers survive a power
+failure.
 
-The log is a folder with numbered files, ``000001.jsonl`` and so on, each with its checkpoint.
-`ztransport.edge.signed_log` has their format and checks them.
+The log is a folder of numbered files, ``000001.jsonl`` and so on, each with its checkpoint.
+`ztransport.edge.signed_log` defines their format and verifies them.
 """
 
 from __future__ import annotations
@@ -53,27 +54,27 @@ OnFailure = Literal["refuse", "continue"]
 """What happens to calls while the log cannot be written."""
 
 CHECKPOINT_SECONDS: Final = 1.0
-"""Time between two checkpoints while calls end, and between two attempts to write."""
+"""Interval between checkpoints while lines are logged, and between retries of a failed write."""
 
 WARNING_SECONDS: Final = 60.0
-"""Time between two warnings about the same failure."""
+"""Minimum interval between two log messages about the same write failure."""
 
 FILE_BYTES_MAX: Final = 64 << 20
-"""The length at which the next file begins: an edge reads the last one when it starts."""
+"""File size at which the log rotates. It bounds start-up time: an edge reads its last files."""
 
 WAITING_BYTES_MAX: Final = 16 << 20
-"""Lines that wait in memory until they can be written."""
+"""Limit of the lines buffered in memory while writes fail. Further lines are counted as lost."""
 
 TEXT_LENGTH_MAX: Final = 512
-"""Where `audit_fields` cuts texts."""
+"""Length to which `audit_fields` truncates each text field."""
 
 SUMMARY_SECONDS: Final = 60.0
-"""Time between two lines that count the refused calls without a line."""
+"""Minimum interval between summary lines, which count the refused calls that got no line."""
 
 DENIED: Final = (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
 
 UNCERTAIN: Final = (Status.CANCELLED, Status.DEADLINE_EXCEEDED, Status.ABORTED)
-"""A forwarded call that ends so may have had its effect."""
+"""Statuses after which it is unknown whether a forwarded call took effect."""
 
 _LINE: Final = b'{"time":"%s","sequence":%d%s%s%s}'
 
@@ -86,29 +87,31 @@ _SUMMARY: Final = {
     "result": "OMITTED",
     "status": "",
 }
-"""A summary has the fields that every line has."""
+"""The fixed fields of a summary line, so that it has the same fields as every other line."""
 
 _FRAME_BYTES: Final = 80
-"""About what the time, the number and the writer add to a line."""
+"""Estimated bytes that the timestamp, sequence number and node name add to a line's body."""
 
 _logger = logging.getLogger("ztransport.audit")
 
 
 class AuditLog:
-    """Writes the lines of each call that passes through it. Use it with ``async with`` under Trio.
+    """An interceptor that logs every call. Use it with ``async with`` under Trio.
 
-    ``key`` is a file that `ztransport audit key` made. It also holds the name of this edge. A new
-    file begins after ``file_bytes_max`` bytes.
+    ``key`` is a file created by `ztransport audit key`. It also holds the name of this edge. The
+    log rotates to a new file after ``file_bytes_max`` bytes.
 
     While a line or a checkpoint cannot be written, for example because the disk is full,
     ``on_failure="refuse"`` refuses calls and jobs with ``UNAVAILABLE``; ``"continue"`` does not.
-    Both write an error to the logger ``ztransport.audit`` and try again every second. Lines wait in
-    memory until then. If there are too many, the next line says how many are ``lost``.
+    Both write an error to the logger ``ztransport.audit`` and retry every second. Lines are
+    buffered in memory meanwhile. If the buffer overflows, the next line reports how many are
+    ``lost``.
 
-    Refused calls have a budget; beyond it they are counted in one line a minute.
+    Lines for refused calls are rate-limited. Calls above the limit are counted in one summary line
+    a minute.
 
-    ``worker`` is the number of this process, if several share the key. It is signed, so that one's
-    log cannot pass for another's. ``copy`` is called with each line, and must not block.
+    ``worker`` is the number of this process, if several share the key. It is signed, so that one
+    worker's log cannot pass for another's. ``copy`` is called with each line, and must not block.
     """
 
     def __init__(
@@ -138,7 +141,7 @@ class AuditLog:
         self._file_bytes_max = file_bytes_max
         self._lock = -1
         self._files: list[File] = []
-        """The last one is written; the one before it may wait for its last checkpoint."""
+        """The open files. Lines go to the last; earlier ones await their final checkpoint."""
         self._sequence = 0
         self._lost = 0
         self._now = 0
@@ -148,13 +151,14 @@ class AuditLog:
         self._warn_at = 0.0
         self._written = trio.Event()
         self._is_saved = True
-        """Whether the next line has to set `_written`, which costs as much as its hash."""
+        """False once `_written` is set. Testing this flag for each line is cheaper than setting it.
+        """
         self._saving = trio.Lock()
 
     async def __aenter__(self) -> Self:
-        """Open the log, and go on where it ended.
+        """Open the log, and append after its last line.
 
-        Raises `ConfigurationError` if it was changed, is in use, or cannot be opened.
+        Raises `ConfigurationError` if the log was tampered with, is in use, or cannot be opened.
         """
         self._context = self._opened()
         await self._context.__aenter__()
@@ -166,11 +170,11 @@ class AuditLog:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Sign the last lines and close the log: calls have to be at their end."""
+        """Sign the last lines and close the log. All calls must have ended by now."""
         await self._context.__aexit__(kind, error, traceback)
 
     async def __call__(self, call: Call, proceed: Proceed) -> bytes:
-        """Let a call go on, and write its lines."""
+        """Continue a call, and write its audit lines."""
         if not self._files:
             raise ConfigurationError("the audit log is not open: use it with `async with`")
         if self._failure is not None:
@@ -182,7 +186,7 @@ class AuditLog:
             first = first or self._sequence + 1
             details = {"jobs": list(map(str, jobs)), **call.details} if jobs else call.details
             self._append(audit_fields(call, event, "", first, details))
-            if self._failure is not None and event != "RETURNED":  # jobs must go back in any case
+            if self._failure is not None and event != "RETURNED":  # undelivered jobs are always returned
                 self._require_writable()
 
         call.recorder = record
@@ -202,7 +206,7 @@ class AuditLog:
 
     @property
     def problem(self) -> str:
-        """Why the edge is not healthy; empty unless calls are refused."""
+        """The reason for failing the readiness probe; empty unless calls are being refused."""
         return "the audit log cannot be written" if self.is_refusing else ""
 
     def _require_writable(self) -> None:
@@ -210,7 +214,7 @@ class AuditLog:
             raise Rejected(Status.UNAVAILABLE, "the audit log cannot be written: try again later")
 
     async def save(self) -> None:
-        """Write what waits, and sign what is written."""
+        """Write any buffered lines, and sign a checkpoint that covers all lines."""
         await self._save(closing=False)
 
     async def _save(self, *, closing: bool) -> None:
@@ -225,13 +229,13 @@ class AuditLog:
                 await self._files[0].save(closing=closing)
                 if not closing:
                     await self._begin_next_file()
-            except (OSError, LogChanged) as error:  # the next file may be there, from elsewhere
+            except (OSError, LogChanged) as error:  # LogChanged: a foreign next file exists
                 self._failed(error)
             else:
                 self._works_again()
 
     def _summarise(self, *, closing: bool) -> None:
-        """Write how many refused calls have no line of their own."""
+        """Write a summary line, if one is due, that counts the refused calls without a line."""
         now = trio.current_time()
         is_due = now >= self._summary_at and not self._refusals.is_disk_low
         if self._refusals.omitted and (is_due or closing):
@@ -309,10 +313,10 @@ class AuditLog:
     def _record_failure(self, call: Call, error: BaseException, first: int) -> None:
         status, details = _status(call, error), call.details
         result = _result(call, status, was_started=first > 0)
-        # Once a call is forwarded, the text is the upstream's and may quote the message.
+        # After forwarding, the error text comes from the upstream and may quote the payload.
         if not first and isinstance(error, Error):
             details.setdefault("reason", error.text)
-        if result == "DENIED":  # callers without a right must not be able to write long lines
+        if result == "DENIED":  # unauthorized callers must not be able to write long lines
             details = {name: one for name, one in details.items() if not isinstance(one, list)}
         body = audit_fields(call, result, status.name, first, details)
         was_allowed = "rule" in details and result != "DENIED"
@@ -320,7 +324,7 @@ class AuditLog:
             self._append(body)
 
     def _admits(self, call: Call, body: bytes) -> bool:
-        """Whether a refused call gets a line."""
+        """Whether the rate limit for refused calls allows a line for this call."""
         address = call.details.get("client_address") or (call.peer.address or "").rpartition(":")[0]
         self._written.set()
         size = len(body) + _FRAME_BYTES
@@ -349,7 +353,10 @@ class AuditLog:
             self._copy(line + b"\n")
 
     def _set_time(self, now: int, tree: Tree) -> bytes:
-        """Begin a millisecond. For a new second, return the signature of all lines before."""
+        """Update the cached timestamp text. In a new second, also return a ``signature`` field.
+
+        That field signs all earlier lines of the file, so verification can locate a change.
+        """
         is_same_second, self._now = now // 1_000 == self._now // 1_000, now
         date = self._time[:-5] if is_same_second else _date(now // 1_000)
         self._time = b"%s.%03dZ" % (date, now % 1_000)
@@ -381,7 +388,7 @@ class AuditLog:
 
 
 def _status(call: Call, error: BaseException) -> Status:
-    """Return the status that the client gets."""
+    """Return the gRPC status that the client receives when its call ends with ``error``."""
     rest = error.split(trio.Cancelled)[1] if isinstance(error, BaseExceptionGroup) else error
     if rest is not None and not isinstance(rest, trio.Cancelled):
         return Status.of(error)
@@ -394,12 +401,12 @@ def _date(second: int) -> bytes:
 
 
 def _fields(**values: object) -> bytes:
-    """Return members of a JSON object, after a comma."""
+    """Encode ``values`` as JSON object members with a leading comma, to append to a line."""
     return b"," + json.dumps(values, separators=(",", ":"))[1:-1].encode()
 
 
 def _result(call: Call, status: Status, *, was_started: bool) -> str:
-    # A call to an upstream that has no reply yet may be unary.
+    # Every call of an unknown method arrives as a stream; before its first reply it may be unary.
     is_stream = call.stream is not None and (call.is_retry_safe or call.has_replies)
     if is_stream and status in (Status.CANCELLED, Status.DEADLINE_EXCEEDED):
         return "CLOSED"

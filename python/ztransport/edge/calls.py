@@ -1,4 +1,4 @@
-"""A client's call on its way through the edge, and its caller."""
+"""The data that interceptors work on: a client's `Call` and its authenticated `Caller`."""
 
 from __future__ import annotations
 
@@ -20,41 +20,41 @@ Proof = Literal["token", "certificate", "password", "none"]
 """The kind of credentials that a caller presents."""
 
 Source = Literal["token", "certificate", "file", "directory", "proxy"]
-"""Where a caller's name comes from."""
+"""The system that vouches for a caller's name."""
 
 Event = Literal["STARTED", "ACTIVATED", "RETURNED"]
-"""What the edge is about to do: forward a call, deliver jobs, or return them."""
+"""An action that is audited before it happens: forwarding a call, delivering or returning jobs."""
 
 CALLER: Final = "caller"
-"""The header that names the caller to brokers and upstreams. A client's own is dropped."""
+"""The header that carries the caller's name to brokers and upstreams. A client cannot set it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Who makes a call."""
+    """The identity on whose behalf a call is made."""
 
     name: str
     """The name that rules and the audit log use; empty if it is unknown."""
     kind: CallerKind
-    """What has this name."""
+    """Whether the name belongs to a program or a person."""
     proof: Proof
-    """How it was authenticated."""
+    """The kind of credentials with which the caller authenticated."""
     source: Source | None = field(default=None, compare=False)
-    """Where the name comes from. A rule with ``sources`` never matches a caller without one."""
+    """The system that vouches for the name. Rules with ``sources`` never match `None`."""
     subject: str = field(default="", compare=False)
-    """The claim ``sub`` of its token: the person for whom a client acts."""
+    """The token's ``sub`` claim: the person for whom a client acts."""
     client: str = field(default="", compare=False)
-    """The application to which its token was issued."""
+    """The application to which the token was issued."""
     groups: frozenset[str] = field(default=frozenset(), compare=False)
-    """Its groups, from its token or the directory."""
+    """The caller's groups, from the token or the LDAP directory."""
     roles: frozenset[str] = field(default=frozenset(), compare=False)
-    """The roles in its token."""
+    """The roles listed in the token."""
     scopes: frozenset[str] = field(default=frozenset(), compare=False)
-    """The scopes of its token."""
+    """The OAuth scopes of the token."""
 
     @property
     def header(self) -> dict[str, bytes]:
-        """The metadata that names it to brokers; empty for a caller without a name."""
+        """The metadata that carries the caller's name to brokers; empty if there is no name."""
         return {CALLER: self.name.encode()} if self.name else {}
 
 
@@ -64,53 +64,54 @@ ANONYMOUS: Final = Caller("", "anonymous", "none")
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """One call. Interceptors read it, and may change what the next ones get."""
+    """One client call. An interceptor may change its fields for the interceptors after it."""
 
     method: str
     """Service and method, such as ``gateway_protocol.Gateway/CompleteJob``."""
     payload: bytes = field(repr=False)
-    """The client's message. Empty for a call to an upstream that is not one of Zeebe's."""
+    """The request message. Empty for a call to an upstream, unless it is a Zeebe method."""
     metadata: dict[str, bytes] = field(repr=False)
     """The client's headers."""
     peer: zt.Peer
     """The client's connection, or that of the proxy in front."""
     deadline: float | None = None
-    """When the client stops waiting, on Trio's clock; `None` if it does not."""
+    """The client's deadline on Trio's clock; `None` if it has set none."""
     stream: zt.Stream | None = None
     """The client's stream; `None` for a method that is known to be unary."""
     caller: Caller = ANONYMOUS
-    """Who calls, once the edge has authenticated the call."""
+    """The caller's identity; anonymous until the edge has authenticated the call."""
     resource: str = ""
-    """What the call is about, such as a job's type; empty if it has no resource."""
+    """The resource that access rules match, such as a job type; empty if the call has none."""
     partition: int = 0
-    """The partition that has it, from 1 on; 0 if any will do."""
+    """The partition that the call must go to, numbered from 1; 0 if any will do."""
     is_idle: bool = False
-    """Whether it only polled for jobs and got none, which needs no audit line."""
+    """Whether the call was a poll that found no jobs, which needs no audit line."""
     details: dict[str, object] = field(default_factory=dict)
-    """More fields for its lines in the audit log, such as ``key`` and ``tenant``."""
+    """Extra fields for the call's audit lines, such as ``key`` and ``tenant``."""
     checks: tuple[Callable[[], None], ...] = field(default=(), repr=False)
-    """Run before each batch of jobs; each raises `Rejected` if the caller has lost its right."""
+    """Checks run before each batch of jobs; each raises `Rejected` if access was revoked."""
     recorder: Callable[[Call, Event, Sequence[int]], None] | None = field(default=None, repr=False)
-    """Set by the audit log."""
+    """The function through which `record` writes a line; set by the audit log."""
     tenants: tuple[str, ...] = ()
-    """The tenants that it names; empty if it carries none."""
+    """The tenants that the request names; empty if it names none."""
     wait: float = 0.0
-    """Seconds that its message asks a broker to wait for a result."""
+    """Seconds for which the request asks a broker to wait for a result."""
     denial: zt.Rejected | None = field(default=None, repr=False)
-    """Raised if no rule allows the call, in place of the usual error: its job is unknown."""
+    """The error to raise instead of the usual one if no rule matches; set for unknown jobs."""
     request: zt.Message | zt.Stream | None = field(default=None, repr=False)
-    """The call as the node received it, which takes response headers and trailers."""
+    """The request as the node received it. Response headers and trailers are set on it."""
     is_retry_safe: bool = True
-    """Whether the edge may still end it with ``UNAVAILABLE``, which makes clients repeat it."""
+    """Whether the call may still fail with ``UNAVAILABLE``, which makes clients retry it."""
     has_replies: bool = False
-    """Whether an upstream has sent a message for it."""
+    """Whether at least one response message has arrived for the call."""
     is_guarded: bool = False
-    """Whether its `checks` also run periodically."""
+    """Whether a revocation guard runs `checks` periodically for this stream."""
     physical_tenant: str = ""
-    """What its header ``camunda-physical-tenant`` selects; empty for the default one."""
+    """The value of the header ``camunda-physical-tenant``; empty for the default tenant."""
 
     def check(self, *more: Callable[[], object]) -> None:
-        """Run its `checks` and ``more``. The audit log gets the reason of a refusal."""
+        """Run `checks` and ``more``. If one raises `Rejected`, note its reason for the audit log.
+        """
         try:
             for check in self.checks + more:
                 check()
@@ -125,7 +126,7 @@ class Call:
 
     @property
     def name(self) -> str:
-        """The method without its service."""
+        """The method's name without the service, such as ``CompleteJob``."""
         return self.method.rpartition("/")[2]
 
 

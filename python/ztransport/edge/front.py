@@ -1,4 +1,4 @@
-"""The client side of an edge: interceptors and health, whatever is behind it."""
+"""The client-facing half that both kinds of edge share: interceptors and health reporting."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ HEALTH_SECONDS: Final = 0.25
 class _HasHealth(Protocol):
     @property
     def problem(self) -> str:
-        """Why this interceptor makes calls fail; empty if it does not."""
+        """The reason why this interceptor currently fails calls; empty if it is healthy."""
 
 
 class Front(ABC):
@@ -51,7 +51,7 @@ class Front(ABC):
         return not self._problems()
 
     def _problems(self) -> list[str]:
-        """Return why it is not healthy, for the readiness probe."""
+        """Return the reasons why the edge is unhealthy, for the readiness probe."""
         found = [problem for step in self._watched if (problem := step.problem)]
         return found if self._can_forward() else ["no upstream or broker is available", *found]
 
@@ -60,7 +60,7 @@ class Front(ABC):
         return (self.node,)
 
     def serve(self, interceptors: Sequence[Interceptor]) -> None:
-        """Begin to accept calls, which pass ``interceptors`` in their order."""
+        """Register the call handlers. Every call passes through ``interceptors`` in order."""
         self._tables = [step for step in interceptors if isinstance(step, Access)]
         self._steps = list(interceptors)
         self._watched = [step for step in self._steps if isinstance(step, _HasHealth)]
@@ -77,7 +77,7 @@ class Front(ABC):
         authentication: Interceptor | None,
         rest: Sequence[Interceptor],
     ) -> AsyncIterator[None]:
-        """`serve` at an address, and report health, for the time of a block."""
+        """Listen on ``address`` and report gRPC health while the ``async with`` block runs."""
         if not all(map(callable, rest)):
             raise zt.ConfigurationError('access is an interceptor, such as Access("access.toml")')
         first = [step for step in (audit, authentication) if step is not None]
@@ -105,9 +105,10 @@ class Front(ABC):
         return reply
 
     def _fix_tenants(self, call: Call, subject: zeebe.Subject) -> zeebe.Subject:
-        """Make a confined worker's request name its tenants.
+        """Write the granted tenants into the request of a worker that is restricted to some.
 
-        The gateway would choose those of the edge's own token, and so activate jobs of others.
+        Otherwise the gateway would use the tenants of the edge's own token, and activate jobs that
+        this worker may not see.
         """
         for table in self._tables:
             if (granted := table._tenants_of(call, subject.resource)) is not None:
@@ -116,7 +117,7 @@ class Front(ABC):
         return subject
 
     def _admit_tenant(self, call: Call, tenant: str) -> None:
-        """Raise `Rejected` unless a worker may have a job of a tenant that it has not named."""
+        """Raise `Rejected` unless the worker may get jobs of a tenant that its request omitted."""
         asked = call.caller, call.method, call.resource, (tenant,), None, call.physical_tenant
         call.check(*(partial(table.require, *asked) for table in self._tables))
 
@@ -133,7 +134,7 @@ class Front(ABC):
                 self.node.set_health(reported := not reported)
 
     async def _unary(self, message: zt.Message) -> bytes:
-        try:  # as `_run`, without a coroutine more for each call
+        try:  # `_run` is inlined here, to save a coroutine per call
             return await self._proceed(_call(message, message.payload, None))
         except zt.Error as error:
             error.passed_on()
@@ -160,7 +161,7 @@ class Front(ABC):
 
     @abstractmethod
     async def _locate(self, call: Call, subject: zeebe.Subject, proceed: Proceed) -> bytes:
-        """Add what the message of one of Zeebe's calls does not say, and continue the call."""
+        """Set a Zeebe call's partition or job type, which its request may lack, and continue it."""
 
     @abstractmethod
     async def _forward(self, call: Call) -> bytes: ...
@@ -169,7 +170,8 @@ class Front(ABC):
 def _read_physical_tenant(call: Call) -> None:
     name = call.metadata[zeebe.PHYSICAL_TENANT].decode(errors="replace")
     call.details["physical_tenant"] = name
-    # A pattern could match the joined values of a repeated header, of which a gateway takes one.
+    # Repeated headers are joined by commas. A rule could match the joined text, while the gateway
+    # uses only one of the values.
     if "," in name:
         raise zt.Rejected(Status.INVALID_ARGUMENT, f"send one value in {zeebe.PHYSICAL_TENANT}")
     call.physical_tenant = "" if name == zeebe.DEFAULT_PHYSICAL_TENANT else name

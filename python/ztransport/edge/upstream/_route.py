@@ -1,4 +1,4 @@
-"""How a call gets to an upstream: which one, with what metadata, and the status if that fails."""
+"""Routes a call to an upstream: load balancing, retries, forwarded metadata and error statuses."""
 
 from __future__ import annotations
 
@@ -37,34 +37,37 @@ if TYPE_CHECKING:
 Pairs = list[tuple[str, bytes]]
 
 REPEATABLE: Final = frozenset((zeebe.ACTIVATE, zeebe.STREAM, zeebe.TOPOLOGY))
-"""Calls that a client may repeat whatever became of them: jobs that nobody got time out."""
+"""Methods that are safe to retry after any failure, because undelivered jobs time out."""
 
 CONNECTIONS_MAX: Final = 64
-"""Connections to one address. Another is opened only when all are at their limit of calls."""
+"""Connection limit per address. Another opens only when all have reached their call limit."""
 
 WAIT_SECONDS: Final = 5.0
 """How long a call waits for a connection that is being opened, or for a free stream."""
 
 POLL_SECONDS: Final = 0.05
-"""How often it looks for a free stream meanwhile."""
+"""Interval at which a waiting call checks whether a connection has capacity again."""
 
 ATTEMPTS_MAX: Final = 8
 
 _EDGE_HEADERS: Final = (AUTHORIZATION, "proxy-authorization", CALLER)
-"""A client's values for these are not forwarded with its other metadata."""
+"""Headers that the edge sets itself, and so removes from the client's metadata."""
 
 _METHOD: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
-"""Any other path could mean one method to the rules and another to the upstream."""
+"""Valid method paths. With any other, the access rules and the upstream could disagree on which
+method is meant.
+"""
 
 
 class Attempts(group.Call):
-    """A call through the group. Unlike a program's, it fails at once if all upstreams are down."""
+    """The attempts of one call. Unlike a group's call, it fails at once if all upstreams are down.
+    """
 
     def __init__(self, upstreams: Upstreams, call: Call, seconds: float) -> None:
         super().__init__(upstreams.pool, call.method, None, 0.0, None)
         self.deadline = self.pool.now() + seconds
         self.chosen: Replica | None = None
-        """The upstream of the first attempt, until that begins."""
+        """The upstream selected for the first attempt; `None` once that attempt has started."""
         self._upstreams, self._details, self._count = upstreams, call.details, 0
 
     async def next_replica(self) -> Replica:
@@ -73,7 +76,7 @@ class Attempts(group.Call):
         return replica or self.pick() or await self.wait()
 
     def pick(self) -> Replica | None:
-        """Choose one without waiting."""
+        """Choose an upstream with free capacity, without waiting; `None` if there is none."""
         pool = self.pool
         replica = pool.balancer.pick(0.0, None, self.tried)
         if replica is None and self.tried and not isinstance(self._error, Overloaded):
@@ -88,7 +91,8 @@ class Attempts(group.Call):
         return replica
 
     def _is_last_resort(self, replica: Replica) -> bool:
-        """One that is not serving answers for itself if there is no other."""
+        """Whether to use an upstream that reports NOT_SERVING, because no healthy one is expected.
+        """
         return replica.health != "silent" and not self._is_healthy_one_expected()
 
     def _is_healthy_one_expected(self) -> bool:
@@ -96,7 +100,7 @@ class Attempts(group.Call):
         return any(each.is_pending and not each.is_unhealthy for each in replicas)
 
     async def wait(self) -> Replica:
-        """Wait for one that is reconnecting, or is at its limit of calls."""
+        """Wait for an upstream that is connecting or at its call limit. Raises `Rejected`."""
         pool = self.pool
         until = min(pool.now() + WAIT_SECONDS, self.deadline)
         while (replica := self.pick()) is None:
@@ -116,7 +120,7 @@ class Attempts(group.Call):
         )
 
     def retries(self, replica: Replica, error: Error) -> bool:
-        """Decide whether a call that an upstream has not processed goes to another."""
+        """Whether to retry a failed call: only if it was not processed, and attempts remain."""
         return self._count < ATTEMPTS_MAX and super().retries(replica, error)
 
 
@@ -173,7 +177,7 @@ class UpstreamRoute(Route[Attempts]):
     def open_stream(
         self, choice: Attempts, first: bytes, metadata: Metadata
     ) -> Awaitable[zt.Stream]:
-        """Open a call that moves to another upstream if the first does not process it."""
+        """Open a stream, which is retried at another upstream if the first does not process it."""
         return group.open_stream(choice, first, metadata, choice.deadline)
 
     def status(self, call: Call, error: Error) -> Error:
@@ -193,13 +197,16 @@ def _code(call: Call, error: Error) -> int:
         return Status.RESOURCE_EXHAUSTED
     if isinstance(error, NotSupported):
         return Status.INTERNAL
-    # Workers and watchers come back after UNAVAILABLE, and some stop for good after ABORTED.
+    # Job workers and watch clients reconnect after UNAVAILABLE; some give up after ABORTED.
     may_return = error.retry_safe or call.is_retry_safe or call.has_replies
     return Status.UNAVAILABLE if may_return else Status.ABORTED
 
 
 def _with_repeats(pairs: Pairs, request: zt.Message | zt.Stream) -> Pairs:
-    """Part the values that a dictionary joins with commas, unless an interceptor changed them."""
+    """Restore repeated headers, which the metadata dictionary has joined with commas.
+
+    A header that an interceptor has changed keeps its new value.
+    """
     joined = request.metadata
     kept = {name for name, value in pairs if joined.get(name) == value}
     changed = [pair for pair in pairs if pair[0] not in kept]
@@ -213,5 +220,5 @@ def _is_method(path: str) -> bool:
 
 @lru_cache(1_024)
 def _header_value(name: str) -> bytes:
-    """Percent-encode what gRPC allows in no header, and ``%`` itself."""
+    """Percent-encode ``%`` and the characters that a gRPC header value may not contain."""
     return quote(name, safe="!\"#$&'()*+,/:;<=>?@[\\]^`{|}").encode()
