@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use crate::error::{Failure, FailureKind};
 
-/// A place to listen on or to dial.
+/// An address to listen on or to dial.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Address {
     /// An IP address and port.
@@ -40,7 +40,7 @@ impl Address {
         Ok(Address::Name(host.to_owned(), port))
     }
 
-    /// The name a certificate of this address must carry.
+    /// Returns the name that the certificate of a server at this address must contain.
     pub(crate) fn host(&self) -> String {
         match self {
             Address::Ip(address) => address.ip().to_string(),
@@ -49,7 +49,8 @@ impl Address {
         }
     }
 
-    /// The `:authority` of HTTP/2 requests to this address, whose host a `server_name` replaces.
+    /// Returns the `:authority` for HTTP/2 requests to this address. A `server_name` replaces the
+    /// host.
     pub(crate) fn authority(&self, server_name: Option<&str>) -> String {
         let host = server_name.map_or_else(|| self.host(), str::to_owned);
         let port = match self {
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_is_read_and_written_alike() {
+    fn every_address_form_round_trips_through_parse_and_display() {
         for text in [
             "127.0.0.1:80",
             "[::1]:26502",
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_addresses_say_what_to_write() {
+    fn malformed_addresses_are_configuration_errors() {
         for text in [
             "",
             "host",

@@ -1,4 +1,4 @@
-//! The output of one loop iteration for the binding.
+//! The events and messages that [`Engine::poll`](crate::Engine::poll) delivers to the application.
 
 use ztransport_proto::event::{Event, Payload};
 use ztransport_proto::fault::Retry;
@@ -9,100 +9,106 @@ use crate::keys::{ConnectionKey, NodeKey, PeerKey};
 use crate::node::PeerInfo;
 use crate::value::Value;
 
-/// An event of a peer other than a message.
+/// An event of a peer or node other than a message.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum PeerEvent {
-    /// A new peer came in through a listener and has greeted.
+    /// An inbound connection has completed the protocol handshake and become a new peer.
     Accepted,
-    /// A listener of the node has turned a dialer away, or was turned away by it.
+    /// An inbound connection failed: a listener refused the dialer, or the dialer refused the
+    /// listener.
     Refused {
-        /// Why.
+        /// The cause of the refusal.
         error: Failure,
     },
-    /// A dialled peer has greeted, for the first time, again, or over a connection that takes the
-    /// place of another. That one finishes what runs on it.
+    /// A dialled peer has completed the protocol handshake: on its first connection, after a
+    /// redial, or on a replacement connection. In the last case, running calls finish on the old
+    /// connection.
     Up,
-    /// A connection has ended, and with it the streams and requests that came by it. Its peer may have
-    /// another.
+    /// A connection has ended, and with it the streams and requests that arrived on it. The peer
+    /// may still have another connection.
     Ended {
-        /// Which one.
+        /// The connection that ended.
         connection: ConnectionKey,
-        /// Why; none after an orderly end.
+        /// The cause; `None` after a graceful shutdown.
         error: Option<Failure>,
-        /// What was kept with it.
+        /// The user data that was attached to the connection.
         value: Value,
     },
-    /// One-way messages may be sent again after a refusal.
+    /// One-way messages that got `WouldBlock` while a replaced connection was still delivering may
+    /// be retried.
     Room,
-    /// A request has been queued for long.
+    /// A request has been queued for unusually long. The application may log a warning.
     LongWait {
-        /// Its subject.
+        /// The request's subject.
         subject: String,
-        /// What it waits for.
+        /// The limit that holds the request back.
         limit: Limit,
     },
-    /// The first dial failed: the key is dead.
+    /// The first dial failed. The peer is removed, and its key is no longer valid.
     ConnectFailed {
-        /// Why.
+        /// The cause of the failure.
         error: Failure,
-        /// What was kept with the peer.
+        /// The user data that was attached to the peer.
         value: Value,
     },
-    /// A waiting call ends without an answer.
+    /// A call has failed without a reply.
     Failed {
-        /// The call's token.
+        /// The token that the application passed with the request.
         token: u64,
-        /// Whether it may be sent again without doing its work twice.
+        /// Whether the request can be retried without being executed twice.
         retry: Retry,
-        /// Why.
+        /// The cause of the failure.
         error: Failure,
     },
     /// The peer has no connection any more.
     Down {
-        /// Why; none after an orderly end.
+        /// The cause; `None` after a graceful shutdown.
         error: Option<Failure>,
-        /// What was kept with the peer, if its key is dead; none while it is dialled again.
+        /// The peer's user data if the peer is removed; `None` while it is being redialled.
         gone: Option<Value>,
-        /// Milliseconds until the next attempt to reach it; none if one runs, or there will be none.
+        /// Milliseconds until the next dial; `None` if a dial is in progress or none will follow.
         next_ms: Option<u64>,
     },
-    /// A peer that was lost could not be reached again; it is dialled on.
+    /// An attempt to redial a disconnected peer has failed. Redialling continues.
     Unreached {
-        /// Why.
+        /// The cause of the failure.
         error: Failure,
         /// Milliseconds until the next attempt.
         next_ms: u64,
     },
-    /// The host loop must look up this name and call `resolved`.
+    /// The event loop must resolve this host name and pass the result to
+    /// [`Engine::resolved`](crate::Engine::resolved).
     Resolve {
         /// The host name.
         host: String,
-        /// The port the addresses should carry.
+        /// The port for the resolved addresses.
         port: u16,
     },
-    /// The host loop must look up this seed of a membership and call `resolved_seed`.
+    /// The event loop must resolve the host name of a membership's seed and pass the result to
+    /// [`Engine::resolved_seed`](crate::Engine::resolved_seed).
     ResolveSeed {
         /// The host name.
         host: String,
-        /// The port the addresses should carry.
+        /// The port for the resolved addresses.
         port: u16,
     },
-    /// Something has changed in the node's membership: call `take_members`.
+    /// The node's membership has changed. [`Member::take_news`](crate::Member::take_news) returns
+    /// the changes.
     Members,
-    /// One-way messages that were passed on to this peer are lost: it went away before there was
-    /// room for them.
+    /// One-way messages that were queued for forwarding to this peer are lost: the peer closed
+    /// before it granted credit, or they were refused.
     Undelivered {
-        /// Their subject.
+        /// The subject of the lost messages.
         subject: String,
-        /// How many.
+        /// The number of lost messages.
         count: u64,
-        /// Why.
+        /// The cause of the loss.
         error: Failure,
     },
     /// The event loop has not run for so long that the node's peers may have disconnected.
     LoopBlocked {
-        /// A lower bound of that time.
+        /// A lower bound on the duration of the stall.
         milliseconds: u64,
     },
     /// A draining node has nothing in flight any more.
@@ -110,7 +116,8 @@ pub enum PeerEvent {
 }
 
 impl PeerEvent {
-    /// What comes back with the end of its owner.
+    /// Returns the user data that this event hands back, if it is the final event of a peer or
+    /// connection.
     pub(crate) fn value(&mut self) -> Option<&mut Value> {
         match self {
             PeerEvent::Ended { value, .. } | PeerEvent::ConnectFailed { value, .. } => Some(value),
@@ -120,45 +127,48 @@ impl PeerEvent {
     }
 }
 
-/// What a call of `poll` found.
+/// The result of [`Engine::poll`](crate::Engine::poll).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Poll {
-    /// Nothing is left: wait for the descriptor.
+    /// No work is left: flush, then wait until the descriptor is readable.
     Idle,
-    /// The batch holds work: do it and poll again.
+    /// The batch contains events: handle them and poll again.
     Work,
-    /// The turn is used up: let others run, then poll again without waiting.
+    /// The budget of this loop iteration is used up: flush, let other tasks run, then poll again
+    /// without waiting.
     Yield,
 }
 
 /// The events and messages of one peer, and the buffer that holds the messages.
 #[derive(Debug)]
 pub struct Batch {
-    /// Whose they are.
+    /// The peer that the events belong to.
     pub peer: PeerKey,
-    /// The connection that brought the messages: their ids and numbers mean something there alone.
+    /// The connection that the messages arrived on. Their ids and subject numbers are valid only on
+    /// it.
     pub connection: ConnectionKey,
     /// The node the peer belongs to.
     pub node: NodeKey,
-    /// Handle these first, in order.
+    /// Peer events, to be handled in order and before `events`.
     pub notices: Vec<PeerEvent>,
-    /// Then these, in order.
+    /// Messages and other protocol events, to be handled in order.
     pub events: Vec<Event>,
-    /// Who the peer is, with `Accepted` and `Up`. It may be gone by now.
+    /// The peer's identity, set with `Accepted` and `Up`. It is a copy, because the peer may
+    /// already have disconnected.
     pub info: Option<Box<PeerInfo>>,
-    /// Subjects that the peer has numbered since its last batch: number and name.
+    /// The number and name of each subject that the peer has announced since its last batch.
     pub subjects: Vec<(u16, String)>,
-    /// Plaintext as read; what lies before `parsed` has become events.
+    /// Plaintext input. The bytes before `parsed` have been turned into events.
     pub(crate) input: Vec<u8>,
-    /// Where the span of an event's payload counts from.
+    /// The offset in `input` to which the payload spans of events are relative.
     pub(crate) base: usize,
     pub(crate) parsed: usize,
-    /// The connection the unparsed rest belongs to.
-    pub(crate) link: Option<ConnectionKey>,
+    /// The connection that the unparsed rest of `input` belongs to.
+    pub(crate) unparsed_from: Option<ConnectionKey>,
 }
 
 impl Batch {
-    /// An empty batch; one is enough for an engine's life.
+    /// Creates an empty batch. One batch can be reused for every poll of an engine.
     #[must_use]
     pub fn new() -> Batch {
         Batch {
@@ -172,7 +182,7 @@ impl Batch {
             input: Vec::new(),
             base: 0,
             parsed: 0,
-            link: None,
+            unparsed_from: None,
         }
     }
 

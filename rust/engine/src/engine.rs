@@ -29,14 +29,14 @@ use crate::value::Value;
 /// Settings of an engine.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EngineSettings {
-    /// What it does while nothing is ready.
+    /// Whether the event loop sleeps or busy-polls while nothing is ready.
     pub idle: IdleStrategy,
 }
 
 /// The engine of one event loop: all sockets, the clock, and each peer's protocol state.
 ///
-/// Commands only queue; [`poll`](Engine::poll) reads, [`flush`](Engine::flush) writes. It never
-/// blocks and knows nothing of Python.
+/// Commands queue output; [`poll`](Engine::poll) reads and [`flush`](Engine::flush) writes. The
+/// engine never blocks and knows nothing of Python.
 pub struct Engine<O: Os = System> {
     turn: Turn<O>,
 }
@@ -48,16 +48,18 @@ impl<O: Os> std::fmt::Debug for Engine<O> {
 }
 
 impl Engine {
-    /// Makes an engine with its poller and timer.
+    /// Creates an engine with its own poller and timer.
     ///
     /// # Errors
-    /// `Os` if the system refuses a descriptor, `Configuration` if the spin is out of range.
+    /// `Os` if a descriptor cannot be created; `Configuration` if the spin duration is out of
+    /// range.
     pub fn new(settings: EngineSettings) -> Result<Engine, Failure> {
         let os = System::new().map_err(|error| Failure::os("no poller", &error))?;
         Engine::on(os, settings)
     }
 
-    /// The same descriptor, for whoever waits for it without the engine at hand.
+    /// Returns a shared handle to the descriptor of [`as_fd`](Engine::as_fd), so that a thread can
+    /// wait on it without borrowing the engine.
     #[must_use]
     pub fn descriptor(&self) -> Arc<OwnedFd> {
         self.turn.connections.reactor.os.descriptor()
@@ -83,10 +85,10 @@ impl Engine {
 }
 
 impl<O: Os> Engine<O> {
-    /// Makes an engine on a system of its own.
+    /// Creates an engine on another implementation of [`Os`], such as the simulator's.
     ///
     /// # Errors
-    /// `Os` if the system has no clock, `Configuration` if the spin is out of range.
+    /// `Os` if the clock cannot be created; `Configuration` if the spin duration is out of range.
     pub fn on(os: O, settings: EngineSettings) -> Result<Engine<O>, Failure> {
         settings.idle.check()?;
         let reactor = Reactor::new(os)?;
@@ -94,51 +96,54 @@ impl<O: Os> Engine<O> {
         Ok(Engine { turn })
     }
 
-    // The turn.
+    // Polling and flushing.
 
-    /// Finds the next work of this turn.
+    /// Fills `batch` with the next events of the current turn, and starts a turn if none is
+    /// running.
     ///
-    /// Call it until it says `Idle` or `Yield`, doing the work in `batch` each time; commands may
+    /// Call it until it returns `Idle` or `Yield`, handling `batch` after each `Work`; commands may
     /// be given in between. Then call [`flush`](Engine::flush).
     ///
     /// # Errors
-    /// `Os` if the poller itself fails; the engine is unusable then.
+    /// `Os` if the poller fails. The engine is then unusable.
     #[inline]
     pub fn poll(&mut self, batch: &mut Batch) -> Result<Poll, Failure> {
         self.turn.poll(batch)
     }
 
-    /// Tells that a task has begun to deal with a message. A turn ends after
-    /// [`TURN_TASKS_MAX`](crate::limits::TURN_TASKS_MAX) of them, so that they can run.
+    /// Records that the application has started a task for a message. `poll` yields after
+    /// [`TURN_TASKS_MAX`](crate::limits::TURN_TASKS_MAX) tasks, so that they can run.
     #[inline]
     pub fn note_task(&mut self) {
         self.turn.tasks += 1;
     }
 
-    /// Writes everything that waits, one write for each connection. Ends a turn.
+    /// Writes all pending output, batched per connection. Call it at the end of each loop
+    /// iteration.
     pub fn flush(&mut self) {
         self.turn.flush();
     }
 
-    /// Makes the descriptor readable: the host has work of its own for the next turn.
+    /// Makes the descriptor readable, so that the event loop polls again for work of the
+    /// application's own.
     pub fn wake(&mut self) {
         self.turn.connections.reactor.wake();
     }
 
-    /// Makes the descriptor readable at a time of the engine's clock.
+    /// Makes the descriptor readable at time `at` of the engine's clock.
     pub fn wake_at(&mut self, at: Time) {
         self.turn.connections.reactor.schedule(at, Owner::Wake);
     }
 
-    /// Flushes for a host that may have been busy for long since the last turn.
+    /// Reads the clock and then flushes. Use it when much time may have passed since the last poll.
     pub fn flush_now(&mut self) {
-        self.turn.connections.reactor.renew();
+        self.turn.connections.reactor.refresh_clock();
         self.turn.flush();
     }
 
     // Time.
 
-    /// The engine's clock, as of this turn.
+    /// Returns the cached time of the last clock reading.
     #[must_use]
     pub fn now(&self) -> Time {
         self.turn.connections.reactor.now()
@@ -150,7 +155,8 @@ impl<O: Os> Engine<O> {
         self.turn.connections.reactor.clock()
     }
 
-    /// The bound of an idle spin that makes sense now; none if the host loop should block.
+    /// Returns the nanoseconds for which the event loop should busy-poll now; `None` if it should
+    /// sleep.
     #[must_use]
     pub fn spin_nanos(&self) -> Option<u64> {
         let connections = &self.turn.connections;
@@ -161,39 +167,42 @@ impl<O: Os> Engine<O> {
         self.turn.idle.spin_nanos(quiet)
     }
 
-    /// Tells what became of such a spin: how long it lasted, and whether work came.
+    /// Reports the outcome of a busy poll to the idle strategy: its duration, and whether it found
+    /// work.
     pub fn note_spin(&mut self, nanos: u64, found: bool) {
         let draw = self.turn.connections.reactor.random_below(u64::MAX);
         self.turn.idle.note_spin(nanos, found, draw);
     }
 
-    /// Whether output was queued outside of a turn since this was last asked.
+    /// Whether output was queued outside a turn since the last call, so that the event loop must
+    /// schedule a flush.
     pub fn wants_flush(&mut self) -> bool {
         self.turn.connections.wants_flush()
     }
 
-    /// Whether output has waited for longer than a turn should keep it.
+    /// Whether output has been pending for so long that it should be flushed before the loop
+    /// iteration ends.
     pub fn flush_overdue(&mut self) -> bool {
         self.turn.connections.reactor.read_clock();
         self.turn.connections.has_aged_output()
     }
 
-    // What the user keeps.
+    // User data.
 
-    /// What is kept with a node; none if it is closed.
+    /// Returns the user data of a node; `None` if the node is closed.
     pub fn node_value(&mut self, node: NodeKey) -> Option<&mut Value> {
         let slot = self.turn.nodes.slot_of(node).ok()?;
         self.turn.nodes.get_mut(slot).map(|node| &mut node.value)
     }
 
-    /// What is kept with a peer; none when the user was told of its end.
+    /// Returns the user data of a peer; `None` once the peer's final event has been delivered.
     #[inline]
     pub fn peer_value(&mut self, peer: PeerKey) -> Option<&mut Value> {
         let Turn { peers, nodes, .. } = &mut self.turn;
         (peers.value(peer)).or_else(|| nodes.value_of_ended_peer(peer))
     }
 
-    /// What is kept with a connection; none when the user was told of its end.
+    /// Returns the user data of a connection; `None` once its `Ended` event has been delivered.
     #[inline]
     pub fn connection_value(&mut self, connection: ConnectionKey) -> Option<&mut Value> {
         let Turn {
@@ -202,7 +211,7 @@ impl<O: Os> Engine<O> {
         (connections.value(connection)).or_else(|| nodes.value_of_ended_connection(connection))
     }
 
-    /// Takes back all that is kept, for a user that ends.
+    /// Removes and returns all user data, for an application that is shutting the engine down.
     pub fn take_values(&mut self) -> Vec<Value> {
         let turn = &mut self.turn;
         let (connections, peers) = (turn.connections.take_values(), turn.peers.take_values());
@@ -217,18 +226,19 @@ impl<O: Os> Engine<O> {
     /// Opens a node. It neither listens nor dials yet.
     ///
     /// # Errors
-    /// `Configuration` if the cluster's name or the limits cannot work.
+    /// `Configuration` if the cluster name, the limits or other settings are invalid.
     pub fn open_node(&mut self, settings: NodeSettings) -> Result<NodeKey, Failure> {
         self.turn
             .nodes
             .open(&mut self.turn.connections.reactor, settings)
     }
 
-    /// Listens on `address` and returns it with the port that was bound. A node that advertises
-    /// nothing else advertises this.
+    /// Listens on `address` and returns it with the port that was bound. The node advertises that
+    /// address unless another is configured.
     ///
     /// # Errors
-    /// `AddressInUse`, `Configuration` for any other address or node that cannot listen.
+    /// `AddressInUse`; `Configuration` if the address is unusable or the node lacks a certificate
+    /// for TLS.
     pub fn listen(&mut self, node: NodeKey, address: &str) -> Result<String, Failure> {
         let slot = self.turn.nodes.slot_of(node)?;
         let Turn {
@@ -237,10 +247,11 @@ impl<O: Os> Engine<O> {
         nodes.listen(&connections.reactor, slot, address, false)
     }
 
-    /// Listens with `SO_REUSEPORT`: the kernel spreads connections over all sockets that do so.
+    /// Listens with `SO_REUSEPORT`: the kernel spreads connections over all sockets that share the
+    /// port.
     ///
     /// # Errors
-    /// Those of [`listen`](Engine::listen); `Configuration` for a Unix socket.
+    /// As for [`listen`](Engine::listen); `Configuration` for a Unix socket.
     pub fn listen_shared(&mut self, node: NodeKey, address: &str) -> Result<String, Failure> {
         let slot = self.turn.nodes.slot_of(node)?;
         let Turn {
@@ -249,17 +260,17 @@ impl<O: Os> Engine<O> {
         nodes.listen(&connections.reactor, slot, address, true)
     }
 
-    /// Accepts the connections of a socket that listens already, and returns its address.
+    /// Accepts connections from a socket that is already listening, and returns its address.
     ///
     /// # Errors
-    /// `Configuration` for a node that cannot listen.
+    /// `Configuration` if the node lacks a certificate for TLS.
     pub fn accept_from(&mut self, node: NodeKey, socket: Listening<O>) -> Result<String, Failure> {
         let slot = self.turn.nodes.slot_of(node)?;
         let reactor = &self.turn.connections.reactor;
         self.turn.nodes.accept_from(reactor, slot, socket)
     }
 
-    /// Closes a node's listeners. Its connections go on.
+    /// Closes a node's listeners. Existing connections stay open.
     pub fn stop_listening(&mut self, node: NodeKey) {
         let turn = &mut self.turn;
         if let Ok(slot) = turn.nodes.slot_of(node) {
@@ -267,8 +278,8 @@ impl<O: Os> Engine<O> {
         }
     }
 
-    /// The address others are told, empty if there is none, and whether listeners take Zeebe's
-    /// protocol; none if the node is closed.
+    /// Returns the node's advertised address (empty if it has none), and whether its listeners
+    /// accept Zeebe's protocol; `None` if the node is closed.
     #[must_use]
     pub fn advertised(&self, node: NodeKey) -> Option<(&str, bool)> {
         let nodes = &self.turn.nodes;
@@ -283,13 +294,13 @@ impl<O: Os> Engine<O> {
         Some(self.turn.nodes.statistics(&self.turn.connections, slot))
     }
 
-    /// Gives a node other keys and trust: handshakes that begin from now on use them, accepted and
-    /// dialled alike. Connections go on, but for those whose peer's certificate is on a revocation
-    /// list by now: they end at once. Returns how many those were.
+    /// Replaces a node's TLS keys and trusted CAs for all later handshakes, inbound and outbound.
+    /// Existing connections stay open unless the peer's certificate is now revoked. Returns the
+    /// number of connections closed for that reason.
     ///
     /// # Errors
-    /// `Configuration` for a node that was opened without TLS, and for a material without a
-    /// certificate if the node listens. The old material stays in force then.
+    /// `Configuration` if the node was opened without TLS, or if it listens and `material` has no
+    /// certificate. The old material then stays in use.
     pub fn reload_tls(
         &mut self,
         node: NodeKey,
@@ -304,29 +315,31 @@ impl<O: Os> Engine<O> {
         Ok(refused)
     }
 
-    /// Takes nothing new, tells the peers, and finishes what runs. Ends in `PeerEvent::Drained`.
+    /// Starts a graceful shutdown of a node: it stops listening, refuses new calls, sends GOAWAY
+    /// and lets running calls finish. Ends with `PeerEvent::Drained`.
     pub fn drain_node(&mut self, node: NodeKey) {
         self.turn.drain_node(node);
     }
 
-    /// While `is_held`, a draining node keeps its connections open for work that the engine does
-    /// not know of, such as the handlers of one-way messages.
+    /// While `is_held`, a draining node keeps its connections open for work that the engine cannot
+    /// see, such as the handlers of one-way messages.
     pub fn hold_drain(&mut self, node: NodeKey, is_held: bool) {
         self.turn.hold_drain(node, is_held);
     }
 
-    /// Ends a node at once: what still waits fails, and its keys are dead. Returns what was kept with it.
+    /// Closes a node immediately: pending calls fail, and all its keys become invalid. Returns its
+    /// user data.
     pub fn close_node(&mut self, node: NodeKey) -> Value {
         self.turn.close_node(node)
     }
 
     // Peers.
 
-    /// Starts to dial `address`. Ends in `PeerEvent::Up` or `PeerEvent::ConnectFailed`.
+    /// Starts to dial `address`. Ends with `PeerEvent::Up` or `PeerEvent::ConnectFailed`.
     ///
     /// # Errors
-    /// `Configuration` for a malformed address, and for a server's name without TLS; `ShuttingDown` if
-    /// the node drains, `Closed` if it is gone, `Limit` at `PEERS_MAX`.
+    /// `Configuration` for a malformed address, or a `server_name` without TLS; `ShuttingDown` if
+    /// the node is draining; `Closed` if it is closed; `Limit` at `PEERS_MAX`.
     pub fn connect(
         &mut self,
         node: NodeKey,
@@ -335,7 +348,7 @@ impl<O: Os> Engine<O> {
     ) -> Result<PeerKey, Failure> {
         let slot = self.turn.nodes.slot_of(node)?;
         let turn = &mut self.turn;
-        turn.connections.reactor.renew();
+        turn.connections.reactor.refresh_clock();
         let peer = (turn.peers).connect(
             &mut turn.connections,
             &mut turn.nodes,
@@ -347,15 +360,16 @@ impl<O: Os> Engine<O> {
         peer
     }
 
-    /// The answer to `PeerEvent::Resolve`.
+    /// Supplies the result of the name lookup that `PeerEvent::Resolve` requested.
     pub fn resolved(&mut self, peer: PeerKey, addresses: Result<Vec<SocketAddr>, String>) {
         let turn = &mut self.turn;
-        turn.connections.reactor.renew();
+        turn.connections.reactor.refresh_clock();
         (turn.peers).resolved(&mut turn.connections, &mut turn.nodes, peer, addresses);
         turn.settle();
     }
 
-    /// Closes a peer in order; it is not dialled again. Ends in `PeerEvent::Down` with `gone`.
+    /// Closes a peer gracefully and stops redialling it. Ends with a `PeerEvent::Down` that has
+    /// `gone` set.
     pub fn close_peer(&mut self, peer: PeerKey) {
         self.turn.close_peer(peer);
     }
@@ -367,21 +381,21 @@ impl<O: Os> Engine<O> {
         slot.map_or_else(|_| Vec::new(), |slot| self.turn.peers.of_node(slot))
     }
 
-    /// Those of them that it has dialled into a pool.
+    /// Returns the pooled peers of a node, which it redials when they disconnect.
     #[must_use]
     pub fn pooled_peers(&self, node: NodeKey) -> Vec<PeerKey> {
         let slot = self.turn.nodes.slot_of(node);
         slot.map_or_else(|_| Vec::new(), |slot| self.turn.peers.pooled_by(slot))
     }
 
-    /// Whether the peer has greeted and its connection stands.
+    /// Whether the peer has an established connection.
     #[must_use]
     pub fn is_up(&self, peer: PeerKey) -> bool {
         let current = self.turn.peers.get(peer).ok().and_then(|peer| peer.current);
         current.is_some_and(|current| self.turn.connections.get(current).is_some())
     }
 
-    /// Whether a call or a forwarded message waits for the peer.
+    /// Whether a call or a forwarded message is queued for the peer.
     #[must_use]
     pub fn has_waiting(&self, peer: PeerKey) -> bool {
         self.turn.calls.has_waiting(peer)
@@ -398,7 +412,7 @@ impl<O: Os> Engine<O> {
         codec.is_some_and(Codec::has_capacity) && !self.has_waiting(peer)
     }
 
-    /// Who a peer is, as far as its present connection tells.
+    /// Returns a peer's identity and addresses, as known from its current connection.
     #[must_use]
     pub fn peer_info(&self, peer: PeerKey) -> Option<PeerInfo> {
         self.turn.peers.info(&self.turn.connections, peer)
@@ -415,8 +429,8 @@ impl<O: Os> Engine<O> {
         })
     }
 
-    /// Bytes that the engine holds of what has come by a connection: input that is not parsed, messages
-    /// that have arrived in part, and what is to be passed on and waits for its receiver.
+    /// Returns the bytes that the engine buffers for a connection's input: unparsed bytes, partly
+    /// received messages, and messages queued for forwarding.
     #[must_use]
     pub fn held_bytes(&self, from: ConnectionKey) -> usize {
         let input = self
@@ -424,18 +438,19 @@ impl<O: Os> Engine<O> {
             .connections
             .get(from)
             .map_or(0, Connection::input_bytes);
-        input + self.turn.calls.passed_bytes(from)
+        input + self.turn.calls.forwarded_bytes(from)
     }
 
     // Calls.
 
-    /// Sends a request, or queues it while the peer is dialled again or out of credit.
+    /// Sends a request, or queues it while the peer has no connection or no credit.
     ///
-    /// Ends exactly once for `token`: `Event::Reply`, `Event::Fault`, `Event::Expired` or
+    /// Exactly one event follows for `token`: `Event::Reply`, `Event::Fault`, `Event::Expired` or
     /// `PeerEvent::Failed`, unless [`cancel`](Engine::cancel) comes first.
     ///
     /// # Errors
-    /// `NoPeer`, `Draining`, `Oversize` beyond what the peer takes, `Limit` if the queue is full.
+    /// `NoPeer`; `Draining`; `Oversize` above the peer's message size limit; `Limit` if the queue
+    /// is full.
     pub fn request(
         &mut self,
         peer: PeerKey,
@@ -448,11 +463,12 @@ impl<O: Os> Engine<O> {
         self.request_in_batch(peer, subject, body, timeout, metadata, token, false)
     }
 
-    /// The same for a request of a batch. If an earlier one was accepted it `is_batched`, and waits
-    /// whatever the queue's limits are: its caller holds all the payloads anyway.
+    /// Like [`request`](Engine::request), for one request of a batch. Set `is_batched` once an
+    /// earlier request of the batch has been accepted. The request then bypasses the queue's
+    /// limits, since its caller holds all the payloads in memory anyway.
     ///
     /// # Errors
-    /// Those of [`request`](Engine::request).
+    /// As for [`request`](Engine::request).
     #[inline]
     #[expect(clippy::too_many_arguments, reason = "those of `request`, and a flag")]
     pub fn request_in_batch(
@@ -466,10 +482,10 @@ impl<O: Os> Engine<O> {
         is_batched: bool,
     ) -> Result<CallKey, Refusal> {
         let turn = &mut self.turn;
-        if turn.nodes.is_leaving(turn.peers.get(peer)?.node) {
+        if turn.nodes.is_draining(turn.peers.get(peer)?.node) {
             return Err(Refusal::Draining);
         }
-        let now = turn.connections.reactor.renew();
+        let now = turn.connections.reactor.refresh_clock();
         let request = Request {
             is_batched,
             subject,
@@ -480,36 +496,39 @@ impl<O: Os> Engine<O> {
         let (connections, nodes, peers) = (&mut turn.connections, &turn.nodes, &turn.peers);
         let call = (turn.calls).request(connections, nodes, peers, peer, request, token)?;
         if !turn.connections.reactor.is_in_turn() {
-            turn.hurry(call);
+            turn.flush_early(call);
         }
         Ok(call)
     }
 
-    /// Sends the headers and trailers with which a gRPC server answers `call` to the gRPC client of
-    /// the request `id`, as they arrive. The reply or status still comes to the caller.
+    /// Relays the response headers and trailers of `call`, which goes to a gRPC server, to the
+    /// inbound gRPC request `id` as they arrive. The reply or status is still delivered to the
+    /// application.
     pub fn relay_metadata(&mut self, call: CallKey, to: ConnectionKey, id: u64) {
         self.turn.calls.relay_metadata(call, (to, id));
     }
 
-    /// Gives up on a call. After `true` nothing is heard of its token again.
+    /// Cancels a call. Returns `true` if it was still pending; no event is delivered for its token
+    /// afterwards.
     pub fn cancel(&mut self, call: CallKey) -> bool {
-        self.turn.connections.reactor.renew();
+        self.turn.connections.reactor.refresh_clock();
         self.turn.calls.cancel(&mut self.turn.connections, call)
     }
 
-    /// Answers a request.
+    /// Sends the reply to a request.
     ///
     /// # Errors
-    /// `Unknown` if it was answered or its caller is gone, `Oversize` beyond what the peer takes.
+    /// `Unknown` if the request already has a reply or its caller has disconnected; `Oversize`
+    /// above the peer's message size limit.
     pub fn reply(&mut self, from: ConnectionKey, id: u64, body: Body<'_>) -> Result<(), Refusal> {
-        let answer = |codec: &mut Codec, _| codec.reply(id, body);
-        self.turn.connections.command(from, answer)
+        let respond = |codec: &mut Codec, _| codec.reply(id, body);
+        self.turn.connections.command(from, respond)
     }
 
-    /// Answers a request with a fault. The text is cut to the protocol's bound.
+    /// Replies to a request with a fault. The text is truncated to the protocol's limit.
     ///
     /// # Errors
-    /// `Unknown` if it was answered or its caller is gone.
+    /// `Unknown` if the request already has a reply or its caller has disconnected.
     pub fn fault(
         &mut self,
         from: ConnectionKey,
@@ -518,12 +537,13 @@ impl<O: Os> Engine<O> {
         retry: Retry,
         text: &str,
     ) -> Result<(), Refusal> {
-        let answer = |codec: &mut Codec, _| codec.fault(id, code, retry, text);
-        self.turn.connections.command(from, answer)
+        let respond = |codec: &mut Codec, _| codec.fault(id, code, retry, text);
+        self.turn.connections.command(from, respond)
     }
 
-    /// Takes a request as a one-way message, where the peer's protocol does not tell them apart:
-    /// then it is not answered, and is given back with [`release`](Engine::release).
+    /// Treats a request as a one-way message, for protocols that do not distinguish the two
+    /// (Zeebe's). It then gets no reply, and must be freed with [`release`](Engine::release).
+    /// Returns whether the request was converted.
     pub fn take_as_send(&mut self, from: ConnectionKey, id: u64) -> bool {
         let take = |codec: &mut Codec, _| Ok(codec.take_as_send(id));
         self.turn.connections.command(from, take) == Ok(true)
@@ -532,7 +552,8 @@ impl<O: Os> Engine<O> {
     /// Sends a one-way message.
     ///
     /// # Errors
-    /// `WouldBlock` without credit, room or connection: wait for `Event::Room` or `PeerEvent::Up`.
+    /// `WouldBlock` without credit, buffer space or a connection. Retry after `Event::Room`,
+    /// `PeerEvent::Room` or `PeerEvent::Up`.
     #[inline]
     pub fn send(
         &mut self,
@@ -547,8 +568,8 @@ impl<O: Os> Engine<O> {
         peers.send(connections, peer, subject, body, metadata)
     }
 
-    /// Why [`send`](Engine::send) or [`open_stream`](Engine::open_stream) has just returned
-    /// `WouldBlock`.
+    /// Returns the reason for the `WouldBlock` that [`send`](Engine::send) or
+    /// [`open_stream`](Engine::open_stream) has just returned.
     pub fn take_blocked(&mut self, peer: PeerKey) -> Blocked {
         let Turn {
             connections, peers, ..
@@ -559,25 +580,27 @@ impl<O: Os> Engine<O> {
         blocked.unwrap_or_default()
     }
 
-    /// The application has consumed one-way messages of a peer's subject.
+    /// Returns flow-control credit to the sender for one-way messages that the application has
+    /// consumed.
     pub fn release(&mut self, from: ConnectionKey, subject: u16, count: u32, bytes: u64) {
-        self.tell(from, |codec| codec.release_subject(subject, count, bytes));
+        self.command_if_open(from, |codec| codec.release_subject(subject, count, bytes));
     }
 
-    /// Gives the codec of a connection something that nobody needs when it has ended.
-    fn tell(&mut self, connection: ConnectionKey, say: impl FnOnce(&mut Codec)) {
-        let said = (self.turn.connections).command(connection, |codec, _| {
-            say(codec);
+    /// Runs `act` on a connection's codec, or does nothing if the connection has ended.
+    fn command_if_open(&mut self, connection: ConnectionKey, act: impl FnOnce(&mut Codec)) {
+        let result = (self.turn.connections).command(connection, |codec, _| {
+            act(codec);
             Ok(())
         });
-        said.unwrap_or_default();
+        result.unwrap_or_default();
     }
 
-    /// Passes the request `id` on. Its reply, fault, cancellation and deadline are relayed; nothing
-    /// more comes to the caller of this method. A request for which nobody waits is not passed on.
+    /// Forwards the inbound request `id`. The engine relays its reply, fault, cancellation and
+    /// deadline, so the application gets no further event for it. A request that its caller has
+    /// already cancelled is not forwarded.
     ///
     /// # Errors
-    /// Those of [`request`](Engine::request); the request is still unanswered then.
+    /// As for [`request`](Engine::request). The application must then still reply to the request.
     pub fn forward(
         &mut self,
         forward: Forward<'_>,
@@ -585,16 +608,18 @@ impl<O: Os> Engine<O> {
         deadline: Option<Time>,
     ) -> Result<(), Refusal> {
         let turn = &mut self.turn;
-        turn.connections.reactor.renew();
+        turn.connections.reactor.refresh_clock();
         let (connections, nodes, peers) = (&mut turn.connections, &turn.nodes, &turn.peers);
         (turn.calls).forward(connections, nodes, peers, forward, id, deadline)
     }
 
-    /// Passes a one-way message on, at once or as soon as there is room. Its sender gets the credit
-    /// back when it has left, so that a slow receiver slows the sender down.
+    /// Forwards a one-way message, immediately or as soon as the next hop grants credit. The
+    /// sender's credit is returned only then, so back-pressure from a slow receiver reaches the
+    /// sender.
     ///
     /// # Errors
-    /// Those of [`send`](Engine::send) but `WouldBlock`; the credit is still to be released then.
+    /// As for [`send`](Engine::send), except `WouldBlock`. The application must then still release
+    /// the credit.
     pub fn forward_send(&mut self, forward: Forward<'_>, number: u16) -> Result<(), Refusal> {
         let turn = &mut self.turn;
         (turn.calls).forward_send(&mut turn.connections, &turn.peers, forward, number)
@@ -602,12 +627,12 @@ impl<O: Os> Engine<O> {
 
     // Streams.
 
-    /// Opens a stream on a subject of the peer; `body` is what it is opened with. The stream lives as
-    /// long as the connection that is returned with its id.
+    /// Opens a stream on a subject of the peer, with `body` as its opening payload. Returns the
+    /// connection and the stream's id. The stream cannot outlive that connection.
     ///
     /// # Errors
-    /// `WouldBlock` while the peer is down, `Limit` if it has as many streams as it takes,
-    /// `Draining`, `Oversize`.
+    /// `WouldBlock` while the peer is down; `Limit` at the peer's maximum number of streams;
+    /// `Draining`; `Oversize`.
     pub fn open_stream(
         &mut self,
         peer: PeerKey,
@@ -618,10 +643,11 @@ impl<O: Os> Engine<O> {
         self.open_stream_until(peer, subject, body, None, metadata)
     }
 
-    /// The same with a deadline for the whole call, which only streams to gRPC servers have.
+    /// Like [`open_stream`](Engine::open_stream), with a deadline for the whole call. Only streams
+    /// to gRPC servers use the deadline.
     ///
     /// # Errors
-    /// Those of [`open_stream`](Engine::open_stream).
+    /// As for [`open_stream`](Engine::open_stream).
     pub fn open_stream_until(
         &mut self,
         peer: PeerKey,
@@ -632,10 +658,10 @@ impl<O: Os> Engine<O> {
     ) -> Result<(ConnectionKey, u64), Refusal> {
         let turn = &mut self.turn;
         let entry = turn.peers.get(peer)?;
-        if turn.nodes.is_leaving(entry.node) || entry.takes_no_more(&turn.connections) {
+        if turn.nodes.is_draining(entry.node) || entry.is_going_away(&turn.connections) {
             return Err(Refusal::Draining);
         }
-        turn.connections.reactor.renew();
+        turn.connections.reactor.refresh_clock();
         let connection = turn.peers.open_connection(&turn.connections, peer)?;
         let opened = turn.connections.command(connection, |codec, now| {
             let subject = codec.subject(subject)?;
@@ -658,16 +684,16 @@ impl<O: Os> Engine<O> {
         self.turn.connections.command(on, send)
     }
 
-    /// Says that this side sends no more on the stream.
+    /// Half-closes a stream: this side sends no more messages on it.
     ///
     /// # Errors
-    /// `Unknown` once it is reset or finished.
+    /// `Unknown` if the stream is already reset or finished.
     pub fn stream_finish(&mut self, on: ConnectionKey, id: u64) -> Result<(), Refusal> {
         let finish = |codec: &mut Codec, _| codec.stream_finish(id);
         self.turn.connections.command(on, finish)
     }
 
-    /// Gives the stream up, both ways.
+    /// Aborts a stream in both directions.
     pub fn stream_reset(
         &mut self,
         on: ConnectionKey,
@@ -676,17 +702,20 @@ impl<O: Os> Engine<O> {
         retry: Retry,
         text: &str,
     ) {
-        self.tell(on, |codec| codec.stream_reset(id, code, retry, text));
+        self.command_if_open(on, |codec| codec.stream_reset(id, code, retry, text));
     }
 
-    /// Asks whether a stream that could also be read to its end may be reset (W-39).
+    /// Whether a stream that could also be read to its end may be reset instead. Such resets are
+    /// rate-limited for peers that would count them as a flood (W-39), and `true` uses one up.
     pub fn spend_optional_reset(&mut self, on: ConnectionKey, id: u64) -> bool {
         let connections = &mut self.turn.connections;
-        let asked = connections.command(on, |codec, now| Ok(codec.spend_optional_reset(now, id)));
-        asked.unwrap_or(true)
+        let may_reset =
+            connections.command(on, |codec, now| Ok(codec.spend_optional_reset(now, id)));
+        may_reset.unwrap_or(true)
     }
 
-    /// Why [`stream_send`](Engine::stream_send) has just returned `WouldBlock`.
+    /// Returns the reason for the `WouldBlock` that [`stream_send`](Engine::stream_send) has just
+    /// returned.
     pub fn take_stream_blocked(&mut self, on: ConnectionKey) -> Blocked {
         let blocked = self
             .turn
@@ -695,47 +724,50 @@ impl<O: Os> Engine<O> {
         blocked.unwrap_or_default()
     }
 
-    /// The reader of the stream has taken or finished messages.
+    /// Reports that the stream's reader has received or finished messages, which yields credit and
+    /// acknowledgements for the sender.
     pub fn advance_stream(&mut self, on: ConnectionKey, id: u64, progress: Progress) {
-        self.tell(on, |codec| codec.advance_stream(id, progress));
+        self.command_if_open(on, |codec| codec.advance_stream(id, progress));
     }
 
     /// Sends the acknowledgements of all streams of a connection without delay.
     pub fn flush_acknowledgements(&mut self, on: ConnectionKey) {
-        self.tell(on, Codec::flush_acknowledgements);
+        self.command_if_open(on, Codec::flush_acknowledgements);
     }
 
     /// Acknowledges `count` more messages of the stream, and credits `bytes` more.
     pub fn release_stream(&mut self, on: ConnectionKey, id: u64, count: u32, bytes: u64) {
-        self.tell(on, |codec| codec.release_stream(id, count, bytes));
+        self.command_if_open(on, |codec| codec.release_stream(id, count, bytes));
     }
 
-    /// Tells the peer what was consumed without waiting for half a window of it.
+    /// Sends a stream's credit now, without waiting until half of the window has been consumed.
     pub fn flush_credit_stream(&mut self, on: ConnectionKey, id: u64) {
-        self.tell(on, |codec| codec.flush_credit_stream(id));
+        self.command_if_open(on, |codec| codec.flush_credit_stream(id));
     }
 
-    /// The application waits for the stream's next message, which may then take the last room.
+    /// Records that the application is waiting for the stream's next message, which may then use
+    /// the last of the connection's credit.
     pub fn await_stream(&mut self, on: ConnectionKey, id: u64) {
-        self.tell(on, |codec| codec.await_stream(id));
+        self.command_if_open(on, |codec| codec.await_stream(id));
     }
 
-    // Protocols that the engine does not know: peers that only dial in and are answered.
+    // External codecs (gRPC), for inbound connections.
 
-    /// Has the listeners of a node take a protocol over HTTP/2, too, whose connections `host` makes.
-    /// They are peers like others: TLS, limits and draining hold for them.
-    pub fn accept_external(&mut self, node: NodeKey, host: Arc<dyn CodecFactory>) {
+    /// Makes a node's listeners also accept a protocol over HTTP/2, with codecs created by
+    /// `factory`. Its clients are ordinary peers: TLS, limits and draining apply to them.
+    pub fn accept_external(&mut self, node: NodeKey, factory: Arc<dyn CodecFactory>) {
         let slot = self.turn.nodes.slot_of(node).ok();
         if let Some(node) = slot.and_then(|slot| self.turn.nodes.get_mut(slot)) {
-            node.external = Some(host);
+            node.external = Some(factory);
         }
     }
 
-    /// Sets something about the response to such a peer's request or stream.
+    /// Sets an option, such as headers or trailers, on the response to a request or stream of an
+    /// external codec.
     ///
     /// # Errors
-    /// `Unsupported` for other peers, for invalid metadata and for headers that are late; `Unknown` if
-    /// the call has ended or its caller is gone.
+    /// `Unsupported` for other codecs, invalid metadata or headers that come too late; `Unknown` if
+    /// the call has ended or its caller has disconnected.
     pub fn set_call_option(
         &mut self,
         from: ConnectionKey,
@@ -748,13 +780,13 @@ impl<O: Os> Engine<O> {
 
     // Membership.
 
-    /// Makes a listening node a member of its cluster, under its node id. What happens is told by
-    /// `PeerEvent::Members`.
+    /// Joins a listening node to its cluster's membership, under its node id. Changes are signalled
+    /// by `PeerEvent::Members`.
     ///
     /// # Errors
-    /// `Configuration` for a node that does not listen on an IP address or is a member already,
-    /// and for settings, properties or seeds that cannot be; `AddressInUse` if the UDP port of the
-    /// node's address is taken; `Os`.
+    /// `Configuration` if the node does not listen on an IP address or is a member already, or for
+    /// invalid settings, properties or seeds; `AddressInUse` if the UDP port of the node's address
+    /// is in use; `Os`.
     pub fn open_membership(
         &mut self,
         node: NodeKey,
@@ -774,7 +806,7 @@ impl<O: Os> Engine<O> {
         self.turn.members.get(slot)
     }
 
-    /// The answer to `PeerEvent::ResolveSeed`.
+    /// Supplies the result of the name lookup that `PeerEvent::ResolveSeed` requested.
     pub fn resolved_seed(&mut self, node: NodeKey, host: &str, addresses: &[SocketAddr]) {
         let Turn { members, nodes, .. } = &mut self.turn;
         if let Ok(slot) = nodes.slot_of(node) {
@@ -782,7 +814,8 @@ impl<O: Os> Engine<O> {
         }
     }
 
-    /// Ends a membership without a word: to the others it is dead unless it has left.
+    /// Stops a membership without notifying the other members. They declare it dead unless it has
+    /// left first.
     pub fn close_membership(&mut self, node: NodeKey) {
         let turn = &mut self.turn;
         if let Ok(slot) = turn.nodes.slot_of(node) {

@@ -10,37 +10,37 @@ use ztransport_tls as tls;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FailureKind {
-    /// The address is taken, or may not be bound by this user.
+    /// The address is in use, or this user may not bind it.
     AddressInUse,
     /// This side closed the peer or the node.
     Closed,
-    /// A value given by the caller cannot work.
+    /// A setting or argument is invalid.
     Configuration,
     /// No connection could be made: refused, unreachable, unknown host or timed out.
     ConnectFailed,
-    /// A working connection ended before the work on it did.
+    /// An established connection ended while calls were still running on it.
     ConnectionLost,
     /// The deadline of a call passed while it waited for a connection or for credit.
     DeadlineExceeded,
-    /// The TLS handshake or the greeting did not finish in time.
+    /// The TLS handshake or the exchange of HELLO did not finish in time.
     HandshakeTimeout,
     /// A named limit was reached.
     Limit(&'static str),
-    /// The operating system refused, with this errno.
+    /// A system call failed with this errno.
     Os(i32),
-    /// Nothing was heard from the peer for its liveness timeout.
+    /// Nothing was received from the peer within the liveness timeout.
     PeerSilent,
-    /// The peer broke the protocol, for the named reason.
+    /// The peer violated the protocol, for the named reason.
     Protocol(&'static str),
     /// The peer is shutting down.
     ShuttingDown,
-    /// The peer did not read what was sent to it.
+    /// The peer did not read its input within the write-stall limit.
     SlowConsumer,
     /// TLS failed.
     Tls(tls::ErrorKind),
-    /// The peer's protocol has no such thing.
+    /// The peer's protocol lacks the requested feature.
     Unsupported,
-    /// The peer speaks TLS and this side was told to use plaintext.
+    /// The peer uses TLS, and this side is configured for plaintext.
     TlsPeer,
     /// The peer belongs to another cluster.
     WrongCluster,
@@ -57,7 +57,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A failure of this kind, with its cause in words.
+    /// Creates a failure with a human-readable cause.
     pub fn new(kind: FailureKind, cause: impl Into<String>) -> Failure {
         Failure {
             kind,
@@ -68,12 +68,12 @@ impl Failure {
         }
     }
 
-    /// Says what to do about it.
-    pub(crate) fn remedied(self, remedy: &'static str) -> Failure {
+    /// Attaches advice on how to fix the failure.
+    pub(crate) fn with_remedy(self, remedy: &'static str) -> Failure {
         Failure { remedy, ..self }
     }
 
-    /// Says with whom it happened, unless that is known.
+    /// Attaches a description of the peer, unless the failure already has one.
     pub(crate) fn at(self, peer: impl FnOnce() -> String) -> Failure {
         let peer = self.peer.or_else(|| Some(peer().into()));
         Failure { peer, ..self }
@@ -92,7 +92,8 @@ impl Failure {
         }
     }
 
-    /// This machine cannot listen at an address: a matter of settings, whatever the reason is.
+    /// Builds the failure for an address that cannot be bound. Any errno other than "in use" or
+    /// "permission denied" counts as a configuration error.
     pub(crate) fn listening(address: &str, error: &std::io::Error) -> Failure {
         let remedy = match error.kind() {
             std::io::ErrorKind::AddrInUse => {
@@ -101,7 +102,8 @@ impl Failure {
             std::io::ErrorKind::PermissionDenied => "choose a port or path that this user may bind",
             _ => "choose an address of this machine",
         };
-        let failure = Failure::os(&format!("cannot listen on {address}"), error).remedied(remedy);
+        let failure =
+            Failure::os(&format!("cannot listen on {address}"), error).with_remedy(remedy);
         match failure.kind {
             FailureKind::Os(_) => Failure {
                 kind: FailureKind::Configuration,
@@ -111,12 +113,12 @@ impl Failure {
         }
     }
 
-    /// No connection to an address could be made.
+    /// Builds the failure for a TCP or Unix connection that could not be opened.
     pub(crate) fn unreachable(address: &str, error: &std::io::Error) -> Failure {
         let cause = format!("cannot be reached: {error}");
         Failure::new(FailureKind::ConnectFailed, cause)
             .at(|| address.to_owned())
-            .remedied("check the address and that the peer runs")
+            .with_remedy("check the address and that the peer runs")
     }
 
     pub(crate) fn closed() -> Failure {
@@ -129,7 +131,7 @@ impl Failure {
             tls::ErrorKind::HandshakeTimeout => FailureKind::HandshakeTimeout,
             kind => FailureKind::Tls(kind.clone()),
         };
-        Failure::new(kind, error.cause()).remedied(error.remedy())
+        Failure::new(kind, error.cause()).with_remedy(error.remedy())
     }
 
     pub(crate) fn protocol(error: &proto::Error) -> Failure {
@@ -143,28 +145,28 @@ impl Failure {
             "bad_version" => FailureKind::Tls(tls::ErrorKind::ProtocolVersionRefused),
             reason => FailureKind::Protocol(reason),
         };
-        Failure::new(kind, error.cause()).remedied(error.kind().remedy())
+        Failure::new(kind, error.cause()).with_remedy(error.kind().remedy())
     }
 
-    /// What a caller should act on.
+    /// Returns the kind of failure, for callers to match on.
     #[must_use]
     pub fn kind(&self) -> &FailureKind {
         &self.kind
     }
 
-    /// The peer it happened with: its address, and its node id if it has told one.
+    /// Returns the peer involved: its address, and its node id if it has sent one.
     #[must_use]
     pub fn peer(&self) -> Option<&str> {
         self.peer.as_deref()
     }
 
-    /// What happened, in one line.
+    /// Returns a one-line description of the cause.
     #[must_use]
     pub fn cause(&self) -> &str {
         &self.cause
     }
 
-    /// What can be done about it; empty where nothing is to be said.
+    /// Returns advice on how to fix the failure; empty if there is none.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
         self.remedy
@@ -235,26 +237,27 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Why a command was refused. A refused command has no effect.
+/// The reason for which a command was refused. A refused command has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The peer or the node is draining: nothing new is taken.
+    /// The peer or the node is draining and accepts no new calls.
     Draining,
     /// A named limit is reached.
     Limit(&'static str),
-    /// The peer is gone, or was never one of this engine's.
+    /// The peer has been removed, or belongs to another engine.
     NoPeer,
-    /// The message is larger than the peer takes.
+    /// The message exceeds the peer's size limit.
     Oversize {
-        /// The largest message the peer takes, in bytes.
+        /// The largest message that the peer accepts, in bytes.
         limit: u64,
     },
-    /// The id was answered already, or the caller and its connection are gone.
+    /// The request or stream id is not open: it already has a reply, or its connection has ended.
     Unknown,
-    /// The peer's protocol has no such thing; the text says what.
+    /// The peer's protocol lacks the feature that the text names.
     Unsupported(&'static str),
-    /// No credit or no room now: wait for room and try again.
+    /// There is no credit, buffer space or connection at present. Retry after the event that
+    /// announces it.
     WouldBlock,
 }
 
@@ -282,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_failure_of_a_handshake_is_counted_under_a_name_of_its_own() {
+    fn each_tls_handshake_error_has_its_own_close_reason() {
         use tls::ErrorKind::{
             ALPNRefused, BadCertificate, CertificateExpired, CertificateNotYetValid,
             CertificateRevoked, CertificateVersion, ClientCertificateRequired, IdentityNotAllowed,

@@ -16,7 +16,8 @@ pub struct ConnectionKey {
 }
 
 impl ConnectionKey {
-    /// What a codec knows it by when requests are passed on for it. It is never 0.
+    /// Returns the caller id that codecs use for requests forwarded from this connection. It is
+    /// never 0, which stands for the application.
     pub(crate) fn to_caller(self) -> u64 {
         u64::from(self.slot) << 32 | u64::from(self.serial)
     }
@@ -29,7 +30,7 @@ pub struct NodeKey {
     pub(crate) serial: u32,
 }
 
-/// A call that has not ended.
+/// An outgoing request that is queued or awaits its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallKey {
     pub(crate) slot: u32,
@@ -37,7 +38,7 @@ pub struct CallKey {
 }
 
 impl CallKey {
-    /// The codec's token of the call.
+    /// Packs the key into the token that the codec returns with the reply.
     pub(crate) fn to_token(self) -> u64 {
         u64::from(self.slot) << 32 | u64::from(self.serial)
     }

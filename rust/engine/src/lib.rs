@@ -1,7 +1,57 @@
-//! Sockets, a clock and TLS around the pure protocol: a single-threaded, readiness-driven engine.
+//! A single-threaded, non-blocking I/O engine that drives the sans-I/O protocol codecs with
+//! sockets, a clock and TLS, inside the application's event loop.
 //!
-//! [`Engine`] owns one epoll descriptor with all its sockets. Whoever drives it waits until that
-//! descriptor is readable, calls [`Engine::poll`] until nothing is left, then [`Engine::flush`].
+//! [`Engine`] owns one epoll descriptor for all its sockets and timers. Whenever that descriptor is
+//! readable, the event loop runs a *turn*: it calls [`Engine::poll`] and handles each [`Batch`] of
+//! events until no work is left, and then calls [`Engine::flush`] to write the output.
+//!
+//! In this example, a node listens on loopback, dials itself and replies to its own request:
+//!
+//! ```
+//! use rustix::event::{PollFd, PollFlags, poll};
+//! use ztransport_engine::{Batch, DialOptions, Engine, NodeSettings, Poll};
+//! use ztransport_proto::{Body, Event};
+//!
+//! let mut engine = Engine::new(Default::default())?;
+//! let node = engine.open_node(NodeSettings {
+//!     cluster: "example".to_owned(),
+//!     node_id: "node-1".to_owned(),
+//!     advertise: String::new(),
+//!     roles: Vec::new(),
+//!     limits: Default::default(),
+//!     links: Default::default(),
+//!     tls: None,
+//!     accept: None,
+//!     dial: None,
+//!     zeebe: Default::default(),
+//! })?;
+//! let address = engine.listen(node, "127.0.0.1:0")?;
+//! let peer = engine.connect(node, &address, &DialOptions::POOLED)?;
+//! engine.request(peer, "echo", Body::Borrowed(b"ping"), None, &[], 1).expect("the queue is empty");
+//!
+//! let (mut batch, mut reply) = (Batch::new(), None);
+//! while reply.is_none() {
+//!     let polled = engine.poll(&mut batch)?;
+//!     for event in &batch.events {
+//!         match event {
+//!             Event::Request { id, payload, .. } => {
+//!                 let body = Body::Borrowed(batch.bytes(payload));
+//!                 engine.reply(batch.connection, *id, body).expect("the request is open");
+//!             }
+//!             Event::Reply { payload, .. } => reply = Some(batch.bytes(payload).to_vec()),
+//!             _ => {}
+//!         }
+//!     }
+//!     if polled != Poll::Work {
+//!         engine.flush();
+//!     }
+//!     if polled == Poll::Idle {
+//!         poll(&mut [PollFd::from_borrowed_fd(engine.as_fd(), PollFlags::IN)], None)?;
+//!     }
+//! }
+//! assert_eq!(reply.unwrap(), b"ping");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 mod address;
 pub mod batch;

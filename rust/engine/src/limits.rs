@@ -2,137 +2,159 @@
 
 use ztransport_proto::limits::{FRAGMENT_BYTES_SENT, GRPC_PATIENCE_MS};
 
-/// Bytes read from one socket in one turn: more would starve the other connections.
+/// Bytes read from one socket in one turn (loop iteration). More would starve the other
+/// connections.
 pub const READ_BYTES_PER_TURN: usize = 256 * 1024;
-/// Bytes read over all connections in one turn.
+/// Bytes read from all connections together before `poll` yields to the event loop.
 pub const TURN_BYTES_MAX: usize = 1024 * 1024;
-/// Messages handed out in one turn.
+/// Messages delivered to the application before `poll` yields to the event loop.
 pub const TURN_MESSAGES_MAX: usize = 4_096;
-/// Tasks that the host begins in one turn: they answer before the next requests are handed out.
+/// Handler tasks that the application may start before `poll` yields, so that they can reply before
+/// more requests are delivered.
 pub const TURN_TASKS_MAX: usize = 32;
-/// Messages handed out in one batch.
+/// Messages delivered in one batch.
 pub const BATCH_MESSAGES_MAX: usize = 1_024;
-/// How long the only busy connection is read before the poller is asked about the others.
+/// Time for which the only active connection is read directly, before the poller is checked for the
+/// others.
 pub const READ_AHEAD_NANOS: u64 = 500_000;
-/// Length of one turn.
+/// Time after which `poll` yields to the event loop.
 pub const TURN_NANOS_MAX: u64 = 2_000_000;
-/// Age at which output is written without waiting for the end of the turn: the peer works on the
-/// first messages while the next are made.
+/// Age at which pending output is written without waiting for the end of the loop iteration, so
+/// that the peer can work on the first messages while the next are produced.
 pub const OUTPUT_AGE_NANOS_MAX: u64 = 80_000;
-/// The same for gRPC requests. An edge spends nearly the shorter age on each call, and would
-/// write every second one.
+/// Age at which pending gRPC requests are written. It exceeds `OUTPUT_AGE_NANOS_MAX` because an
+/// edge spends nearly that long on each call, and would write after every second one.
 pub const GRPC_REQUEST_AGE_NANOS_MAX: u64 = 1_000_000;
-/// A message that follows a pause of this length is written at once: its sender may compute next.
+/// A message that follows a pause of this length is written immediately, because its sender may go
+/// on to compute without yielding.
 pub const WRITE_PAUSE_NANOS: u64 = 1_000_000;
-/// Output of one connection at which it is written in mid-turn.
+/// Pending output of one connection at which it is written without waiting for the end of the loop
+/// iteration.
 pub const OUTPUT_BYTES_MID_TURN: usize = SEAL_AHEAD_BYTES_MAX;
-/// Bytes sealed ahead of the socket: what is sealed cannot be overtaken by a control frame. It is
-/// two fragments, so that a write ends without a small third segment.
+/// Bytes encrypted ahead of the socket. A control frame cannot overtake encrypted bytes, so this
+/// bounds its delay. The value is two fragments, so that a write does not end with a small third
+/// TCP segment.
 pub const SEAL_AHEAD_BYTES_MAX: usize = 2 * FRAGMENT_BYTES_SENT;
-/// Unsent bytes the kernel keeps before it stops calling the socket writable.
+/// `TCP_NOTSENT_LOWAT`: unsent bytes in the kernel above which a socket is not writable.
 pub const NOT_SENT_LOW_WATER_BYTES: u32 = 128 * 1024;
-/// Sockets reported by one wait.
+/// The maximum number of readiness events from one call of the poller.
 pub const READY_MAX: usize = 256;
 /// Connections accepted from one listener each time it is reported ready.
 pub const ACCEPTS_PER_TURN: usize = 32;
-/// Handshakes advanced in any turn that also served established connections.
+/// Handshake steps that are always allowed in a loop iteration that also serves established
+/// connections.
 pub const HANDSHAKES_PER_BUSY_TURN: usize = 1;
-/// Handshakes advanced in any turn without other traffic.
+/// Handshake steps that are always allowed in a loop iteration without other traffic.
 pub const HANDSHAKES_PER_IDLE_TURN: usize = 16;
-/// Beyond those, handshakes run for this percentage of the time for which they were kept waiting.
+/// Deferred handshakes get this percentage of their waiting time as extra processing time.
 pub const HANDSHAKE_SHARE_PERCENT: u64 = 50;
-/// The longest that they delay established connections at a time.
+/// The maximum extra time for which handshakes may delay established connections in one loop
+/// iteration.
 pub const HANDSHAKE_SHARE_NANOS_MAX: u64 = 250_000_000;
 /// A handshake is stalled when its peer has not responded to our last message for this long.
 pub const HANDSHAKE_STALL_NANOS: u64 = 1_000_000_000;
-/// Handshakes are making progress for this long after one has finished.
+/// Handshakes count as making progress for this long after one has finished.
 pub const HANDSHAKE_PROGRESS_NANOS: u64 = 100_000_000;
-/// Without progress, a silent peer gets this much time for each handshake that the limit allows. A
-/// backlog of silent sockets is thus cleared at 5,000 a second, whatever the limit is.
+/// While no handshake finishes, a peer that has sent no complete message may be evicted after this
+/// time multiplied by the number of pending handshakes. A backlog of silent sockets is thus cleared
+/// at 5,000 a second, whatever the handshake limit is.
 pub const SILENT_NANOS_PER_HANDSHAKE: u64 = 200_000;
-/// Redials begun after one poll, unless handshakes were left waiting: then it is one.
+/// Redials started after one call of the poller. While handshakes are being deferred, only one is
+/// started.
 pub const REDIALS_PER_POLL: usize = 16;
 /// Sockets that are checked for unread input in one search for a stalled handshake.
 pub const HANDSHAKE_PEEKS_MAX: usize = 8;
-/// Pause of a listener whose handshakes are at their limit.
+/// Time for which a listener pauses when its pending handshakes are at their limit.
 pub const ACCEPT_RETRY_NANOS: u64 = 5_000_000;
-/// The least time between two attempts to reach a peer when `connect` cuts its backoff short.
+/// The minimum time between two dials of a peer when `connect` cuts its backoff short.
 pub const EARLY_REDIAL_NANOS_MIN: u64 = 250_000_000;
-/// Pause of a listener after the system ran out of descriptors or memory.
+/// Time for which a listener pauses after the system has run out of descriptors or memory.
 pub const ACCEPT_PAUSE_NANOS: u64 = 100_000_000;
-/// Bytes read and discarded from a refused peer so that it can still read why.
+/// Bytes discarded from a refused peer before its socket is closed. Reading on avoids a TCP reset,
+/// which could destroy the fault that explains the refusal.
 pub const LINGER_BYTES_MAX: usize = 1024 * 1024;
-/// Connections waiting in the kernel's accept queue.
+/// The length of the kernel's accept queue.
 pub const LISTEN_BACKLOG: i32 = 1_024;
-/// Idle spinning is allowed only so long after the last traffic.
+/// `IdleStrategy::Spin` busy-polls only within this time after the last traffic.
 pub const SPIN_TRAFFIC_NANOS_MAX: u64 = 1_000_000;
-/// Longest spin that may be asked for.
+/// The longest busy poll that `IdleStrategy::Spin` may be configured with.
 pub const SPIN_MICROS_MAX: u32 = 150;
-/// Longest spin in a rally, in which single messages go back and forth. It has to reach over the
-/// other side's sleep, so that both sides can begin.
+/// The longest busy poll during ping-pong traffic. It must cover the peer's wake-up from sleep, or
+/// two sleeping sides could never both start polling.
 pub const PING_PONG_SPIN_NANOS_MAX: u64 = 100_000;
-/// What a spin in a rally may last for long: about what falling asleep and waking cost both sides,
-/// cold caches included. Trio alone takes half of it for an answer on a slow machine.
-pub const PING_PONG_QUICK_NANOS_MAX: u64 = 80_000;
-/// Longest pause between two messages of a rally whose sides sleep.
+/// A busy poll that finds work within this time counts as fast. That is about what sleeping and
+/// waking cost both sides, cold caches included. On a slow machine, Trio alone needs half of it to
+/// reply.
+pub const PING_PONG_FAST_NANOS_MAX: u64 = 80_000;
+/// The longest gap between two messages that still counts as ping-pong traffic, allowing for both
+/// sides to sleep.
 pub const PING_PONG_GAP_NANOS_MAX: u64 = 250_000;
-/// Turns of one message each that make a rally.
+/// Single-message loop iterations after which traffic counts as ping-pong.
 pub const PING_PONG_TURNS_MIN: u32 = 16;
-/// Turns that the first failed spin costs: the turn it failed in, and no other.
-pub const PING_PONG_REST_TURNS_MIN: u32 = 1;
-/// Turns without a spin after a failed one at most: they double with each failure.
-pub const PING_PONG_REST_TURNS_MAX: u32 = 1_024;
-/// Half of it are late finds in a row that count as a failure.
-pub const PING_PONG_PATIENCE_MAX: u32 = 8;
-/// Early finds after which the next failure counts as the first.
-pub const PING_PONG_QUICK_TURNS: u32 = 64;
-/// The last part of a connection's greatest age, in percent: it is replaced at a random moment
-/// within it, so that connections that began together do not all end together.
+/// The initial bound of the backoff after a failed busy poll, in loop iterations. With 1, only the
+/// iteration of the failure goes without polling.
+pub const PING_PONG_BACKOFF_TURNS_MIN: u32 = 1;
+/// The maximum backoff after a failed busy poll, in loop iterations. The bound doubles with each
+/// failure.
+pub const PING_PONG_BACKOFF_TURNS_MAX: u32 = 1_024;
+/// The budget for slow busy polls: each costs 2, and a fast one restores 1. Exhausting it counts as
+/// a failed poll.
+pub const PING_PONG_SLOW_BUDGET_MAX: u32 = 8;
+/// Fast busy polls after which the backoff is reset to its initial bound.
+pub const PING_PONG_FAST_TURNS: u32 = 64;
+/// A connection is replaced at a random moment within this last percentage of its maximum age, so
+/// that connections opened together are not replaced together.
 pub const CONNECTION_AGE_SPREAD_PERCENT: u64 = 20;
-/// How long one address of a name may be silent before the next is tried, too (RFC 8305, section 8).
+/// Time that a TCP connect gets before the name's next address is dialled in parallel (RFC 8305,
+/// section 8).
 pub const NEXT_ADDRESS_NANOS: u64 = 250_000_000;
-/// The same for one that has taken the connection and not greeted yet: its process may stand still.
+/// Time that a connected socket gets to send HELLO before the next address is dialled in parallel.
+/// The kernel accepts connections even for a stalled process.
 pub const NEXT_ADDRESS_CONNECTED_NANOS: u64 = 1_000_000_000;
-/// Shorter delays of the event loop are below any liveness timeout.
+/// Event loop stalls shorter than this are ignored, since they are below any liveness timeout.
 pub const STALL_NANOS_MIN: u64 = 50_000_000;
-/// The delay from which gRPC clients may disconnect. They do not advertise their keepalive timeout.
+/// The event loop stall from which gRPC clients are assumed to disconnect. They do not advertise
+/// their keepalive timeout.
 pub const GRPC_STALL_MS: u64 = 2_000;
-/// How often the event loop's delay is measured while gRPC clients may be connected.
+/// The interval at which event loop stalls are measured while gRPC clients may be connected.
 pub const STALL_PROBE_NANOS: u64 = 1_000_000_000;
-/// Peers of one engine, dialled and accepted.
+/// The maximum number of peers of one engine, dialled and accepted.
 pub const PEERS_MAX: usize = 1 << 20;
 
 /// The configurable limits of a node's connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
-    /// From the accepted or connected socket to the end of the TLS handshake. A total, not an idle time.
+    /// Timeout from an accepted or connected socket to the end of the TLS handshake. Incoming bytes
+    /// do not extend it.
     pub handshake_timeout_ms: u64,
-    /// From the first SYN to a connected socket, for each address tried.
+    /// Timeout for the TCP handshake with each address tried.
     pub connect_timeout_ms: u64,
-    /// How long a peer may leave written bytes unread before it is cut off.
+    /// Time for which a peer may leave our output unread before it is disconnected.
     pub write_stall_ms: u64,
-    /// The same for a gRPC client; 0 for [`ConnectionLimits::grpc_write_stall`]'s choice.
+    /// `write_stall_ms` for gRPC connections. With 0, [`ConnectionLimits::grpc_write_stall`]
+    /// chooses.
     pub grpc_write_stall_ms: u64,
-    /// How long a refused or closing peer is read so that it learns why.
+    /// Time for which the input of a refused or closing peer is discarded, so that it can read our
+    /// last bytes before a TCP reset.
     pub linger_ms: u64,
-    /// Age by which a connection is replaced, without a call noticing; 0 for none. Dialled
-    /// connections of pooled peers, and accepted ones whose protocol can tell the dialer.
+    /// Age by which a connection is replaced, without failing a call; 0 for no limit. It applies to
+    /// connections of pooled peers, and to accepted connections whose protocol has GOAWAY.
     pub connection_age_max_ms: u64,
-    /// How long what runs on a connection that is being replaced may take.
+    /// Time that running calls get to finish on a connection that is being replaced.
     pub retire_timeout_ms: u64,
-    /// First upper bound of the random wait before a re-dial.
+    /// The initial upper bound of the random backoff before a redial.
     pub redial_base_ms: u64,
-    /// Last upper bound of that wait.
+    /// The maximum to which the bound of the redial backoff doubles.
     pub redial_cap_ms: u64,
-    /// Accepted connections of one node.
+    /// The maximum number of accepted connections of one node.
     pub connections_max: usize,
-    /// Accepted connections of one node that have not yet proven themselves.
+    /// The maximum number of a node's accepted connections that have not finished their handshake.
     pub handshakes_max: usize,
-    /// The same from one source address.
+    /// The maximum number of unfinished handshakes from one IP address.
     pub handshakes_per_source_max: usize,
-    /// Calls that wait for a connection or for credit, for each peer.
+    /// The maximum number of calls queued for one peer while it has no connection or credit.
     pub pending_calls_max: usize,
-    /// Bytes of such calls, for each peer.
+    /// The maximum payload bytes of the calls queued for one peer.
     pub pending_bytes_max: usize,
 }
 
@@ -158,8 +180,9 @@ impl Default for ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// Milliseconds that a gRPC client may leave bytes unread: its own limit if that is set, otherwise
-    /// the general one if that was changed, otherwise [`GRPC_PATIENCE_MS`].
+    /// Returns the milliseconds for which a gRPC peer may leave our output unread:
+    /// `grpc_write_stall_ms` if it is set, else `write_stall_ms` if that differs from its default,
+    /// else [`GRPC_PATIENCE_MS`].
     #[must_use]
     pub fn grpc_write_stall(&self) -> u64 {
         match (self.grpc_write_stall_ms, self.write_stall_ms) {
@@ -175,7 +198,7 @@ const _: () = {
     assert!(BATCH_MESSAGES_MAX <= TURN_MESSAGES_MAX);
     assert!(HANDSHAKES_PER_BUSY_TURN <= HANDSHAKES_PER_IDLE_TURN);
     assert!(CONNECTION_AGE_SPREAD_PERCENT < 100);
-    assert!(PING_PONG_QUICK_NANOS_MAX <= PING_PONG_SPIN_NANOS_MAX);
+    assert!(PING_PONG_FAST_NANOS_MAX <= PING_PONG_SPIN_NANOS_MAX);
     assert!(PING_PONG_SPIN_NANOS_MAX <= PING_PONG_GAP_NANOS_MAX);
-    assert!(PING_PONG_REST_TURNS_MIN <= PING_PONG_REST_TURNS_MAX);
+    assert!(PING_PONG_BACKOFF_TURNS_MIN <= PING_PONG_BACKOFF_TURNS_MAX);
 };

@@ -15,74 +15,76 @@ use crate::limits::ConnectionLimits;
 /// A node's identity and connection limits.
 #[derive(Clone, Debug)]
 pub struct NodeSettings {
-    /// Peers of another cluster are refused.
+    /// The cluster's name. Peers with another cluster name are refused.
     pub cluster: String,
-    /// This node's name in its greetings.
+    /// The node's id, which it sends in its HELLO.
     pub node_id: String,
-    /// The address told to others; empty if this node cannot be dialled.
+    /// The address advertised to peers; empty if this node cannot be dialled.
     pub advertise: String,
-    /// What this node is for, told in its greetings.
+    /// The roles, such as `broker`, that the node claims in its HELLO.
     pub roles: Vec<String>,
-    /// The protocol's bounds.
+    /// The protocol's limits.
     pub limits: Limits,
-    /// The keys and trust of this node.
+    /// The node's TLS keys and trusted CAs.
     pub tls: Option<Arc<tls::Material>>,
-    /// What its listeners take; none: TLS where there are keys and trust, else plaintext.
+    /// Whether listeners accept TLS, plaintext or both. `None` means TLS if `tls` is set, else
+    /// plaintext.
     pub accept: Option<Accept>,
-    /// How it dials; none: with TLS where there is trust, else in plaintext.
+    /// Whether the node dials with TLS. `None` means TLS if `tls` is set, else plaintext.
     pub dial: Option<Dialling>,
-    /// The connections' bounds.
+    /// The limits and timeouts of the node's connections.
     pub links: ConnectionLimits,
-    /// How this node speaks Zeebe's protocol.
+    /// The settings for Zeebe's protocol.
     pub zeebe: ZeebeSettings,
 }
 
-/// What listeners accept.
+/// The transport security that a node's listeners accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accept {
-    /// Plaintext alone.
+    /// Only plaintext.
     Plaintext,
-    /// Both, told by the first bytes: for the time in which a cluster is switched, node by node.
+    /// Both TLS and plaintext, detected from the first bytes. This serves to migrate a cluster to
+    /// TLS node by node.
     Permissive,
-    /// TLS alone.
+    /// Only TLS.
     Tls,
 }
 
-/// How a node dials. TLS never falls back to plaintext.
+/// The transport security of a node's outbound connections. TLS never falls back to plaintext.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialling {
-    /// In plaintext.
+    /// Dial in plaintext.
     Plaintext,
-    /// With TLS.
+    /// Dial with TLS.
     Tls,
 }
 
 /// The settings for Zeebe's protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ZeebeSettings {
-    /// Whether the listeners take it. Dialling with it is always possible.
+    /// Whether listeners accept Zeebe's protocol. Dialling with it is always possible.
     pub is_accepted: bool,
-    /// How its bytes are compressed, both ways: every node of a cluster must be told the same.
+    /// The compression in both directions. All nodes of a cluster must be configured alike.
     pub compression: Compression,
 }
 
 /// A snapshot of a node's counters.
 #[derive(Clone, Debug, Default)]
 pub struct NodeStatistics {
-    /// Connections that are open now, both ways.
+    /// Open connections, inbound and outbound.
     pub connections: usize,
-    /// Accepted connections that have not proven themselves yet.
+    /// Accepted connections that have not finished their handshake.
     pub handshaking: usize,
-    /// Of all connections, those in plaintext, by the peer's node id, or by its address where it
-    /// has not told one.
+    /// The number of plaintext connections by the peer's node id, or by its address if it has sent
+    /// no id.
     pub plaintext_connections: BTreeMap<String, usize>,
     /// Connections accepted since the node opened.
     pub accepted: u64,
     /// Connections dialled since the node opened.
     pub dialled: u64,
-    /// Times other keys and trust were taken.
+    /// The number of times that the TLS material was reloaded.
     pub tls_reloads: u64,
-    /// One-way messages that were passed on and lost, because the next node went away or refused them.
+    /// Forwarded one-way messages that were lost because the next hop closed or refused them.
     pub undelivered: u64,
     /// Ended connections by reason.
     pub closed: BTreeMap<&'static str, u64>,
@@ -90,28 +92,28 @@ pub struct NodeStatistics {
     pub bytes_received: u64,
     /// Bytes written to sockets.
     pub bytes_sent: u64,
-    /// Turns of the engine.
+    /// The number of turns (loop iterations) that the engine has run.
     pub turns: u64,
-    /// The longest turn, in nanoseconds, the handlers inside it included.
+    /// The longest turn (loop iteration) in nanoseconds, including the handlers that ran inside it.
     pub turn_nanos_max: u64,
-    /// The protocol's counts over all connections, ended ones included.
+    /// The protocol's counters, summed over open and closed connections.
     pub protocol: ProtocolStatistics,
 }
 
 /// A snapshot of a peer's counters.
 #[derive(Clone, Debug, Default)]
 pub struct PeerStatistics {
-    /// The protocol's counts on the present connection.
+    /// The protocol's counters on the current connection.
     pub protocol: ProtocolStatistics,
-    /// Bytes read from the present socket.
+    /// Bytes read on the current connection.
     pub bytes_received: u64,
-    /// Bytes written to the present socket.
+    /// Bytes written on the current connection.
     pub bytes_sent: u64,
     /// Bytes that wait to be written.
     pub queue_bytes: usize,
     /// Calls that wait for a connection or for credit.
     pub pending_calls: usize,
-    /// Times the peer was dialled again.
+    /// The number of times that the peer was redialled.
     pub redials: u64,
     /// One-way messages that were sent and never confirmed, over all connections.
     pub unconfirmed: u64,
@@ -122,24 +124,24 @@ pub struct PeerStatistics {
 pub struct PeerInfo {
     /// The address that was dialled, or the one the peer came from.
     pub address: String,
-    /// This side's address; none while there is no connection.
+    /// This side's address; `None` while there is no connection.
     pub local_address: Option<String>,
-    /// The node id the peer greeted with.
+    /// The node id in the peer's HELLO.
     pub node_id: String,
-    /// The address the peer says it can be dialled at; empty if it cannot.
+    /// The address that the peer advertises; empty if it cannot be dialled.
     pub advertise: String,
-    /// What the peer says it is for.
+    /// The roles that the peer claims.
     pub roles: Vec<String>,
-    /// What it speaks: `zt/1` or `zeebe`; empty while there is no connection.
+    /// The connection's protocol: `zt/1`, `zeebe` or `grpc`; empty while there is no connection.
     pub protocol: &'static str,
-    /// What TLS agreed on; none in plaintext.
+    /// The negotiated TLS session; `None` in plaintext.
     pub tls: Option<tls::Session>,
     /// Whether the peer came in through a listener.
     pub inbound: bool,
 }
 
 impl NodeSettings {
-    /// What its listeners take.
+    /// Returns the listeners' accept mode, with the default resolved.
     pub(crate) fn accepts(&self) -> Accept {
         let by_keys = match self.tls {
             Some(_) => Accept::Tls,
@@ -148,7 +150,7 @@ impl NodeSettings {
         self.accept.unwrap_or(by_keys)
     }
 
-    /// The keys and trust to dial with; none: in plaintext.
+    /// Returns the TLS material to dial with; `None` if the node dials in plaintext.
     pub(crate) fn dials_with(&self) -> Option<&Arc<tls::Material>> {
         match self.dial {
             Some(Dialling::Plaintext) => None,
@@ -156,13 +158,13 @@ impl NodeSettings {
         }
     }
 
-    /// Errs where TLS is asked for and there is nothing to do it with, and for roles out of bounds.
+    /// Fails if the roles exceed their limits, or if a TLS mode is set without TLS material.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         if !are_roles(&self.roles) {
             let text = format!("roles are at most {ROLES_MAX} of 1 to {ROLE_BYTES_MAX} bytes each");
             return Err(Failure::new(FailureKind::Configuration, text));
         }
-        let asked = match (self.accept, self.dial) {
+        let setting = match (self.accept, self.dial) {
             (Some(Accept::Tls), _) => "accept=\"tls\"",
             (Some(Accept::Permissive), _) => "accept=\"permissive\"",
             (_, Some(Dialling::Tls)) => "dial=\"tls\"",
@@ -171,7 +173,7 @@ impl NodeSettings {
         if self.tls.is_some() {
             return Ok(());
         }
-        let text = format!("{asked} needs a TLS configuration: give one, or choose plaintext");
+        let text = format!("{setting} needs a TLS configuration: give one, or choose plaintext");
         Err(Failure::new(FailureKind::Configuration, text))
     }
 }

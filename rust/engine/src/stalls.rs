@@ -1,7 +1,8 @@
-//! Notices that the event loop has not run for so long that peers take this node for dead.
+//! Detects event loop stalls that are long enough for peers to consider this node dead.
 //!
-//! Keepalives are sent by the event loop on purpose: a thread would keep the connections of a hung
-//! process alive. So a stall can only be measured afterwards, by how late a timer is handled.
+//! The event loop sends the keepalives on purpose: a separate thread would keep the connections of
+//! a hung process alive. So a stall can only be measured afterwards, from how late a timer is
+//! handled.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,8 @@ impl Stalls {
         }
     }
 
-    /// Call it on each poll, after reading the clock and before a new turn begins.
+    /// Reports a stall if the gap since the last poll was one. Call it on each poll, after reading
+    /// the clock and before a new turn begins.
     #[inline]
     pub(crate) fn check<O: Os>(&mut self, connections: &Connections<O>, nodes: &mut Nodes<O>) {
         let now = connections.reactor.now();
@@ -38,7 +40,8 @@ impl Stalls {
         }
     }
 
-    /// gRPC connections have no frequent timer that could be late, so this provides one.
+    /// Schedules a periodic timer while gRPC clients may be connected. Their connections have no
+    /// frequent timer of their own whose lateness would reveal a stall.
     #[inline]
     pub(crate) fn probe<O: Os>(&mut self, reactor: &mut Reactor<O>, nodes: &Nodes<O>) {
         if reactor.now() >= self.probe_at && nodes.may_have_grpc_clients() {
@@ -51,10 +54,10 @@ impl Stalls {
 #[cold]
 fn report<O: Os>(connections: &Connections<O>, nodes: &mut Nodes<O>, polled_at: Time) {
     let reactor = &connections.reactor;
-    // Between turns, the loop may sleep until the alarm.
-    let due_at = match (reactor.is_in_turn(), reactor.alarm_at()) {
+    // Between turns, sleeping until the timer fires is not a stall.
+    let due_at = match (reactor.is_in_turn(), reactor.timer_at()) {
         (true, _) => polled_at,
-        (false, Some(alarm_at)) => alarm_at.max(polled_at),
+        (false, Some(timer_at)) => timer_at.max(polled_at),
         (false, None) => return,
     };
     let nanos = reactor.now().saturating_since(due_at);
@@ -62,19 +65,19 @@ fn report<O: Os>(connections: &Connections<O>, nodes: &mut Nodes<O>, polled_at: 
         return;
     }
     let milliseconds = nanos / 1_000_000;
-    let at_risk = connections.iter().filter(|link| link.greeted);
-    let at_risk = at_risk.filter(|link| milliseconds >= tolerance_ms(link));
-    for node in at_risk.map(|link| link.node).collect::<BTreeSet<_>>() {
+    let at_risk = connections.iter().filter(|conn| conn.is_established);
+    let at_risk = at_risk.filter(|conn| milliseconds >= tolerance_ms(conn));
+    for node in at_risk.map(|conn| conn.node).collect::<BTreeSet<_>>() {
         let event = PeerEvent::LoopBlocked { milliseconds };
-        nodes.tell(node, PeerKey::default(), event);
+        nodes.push_event(node, PeerKey::default(), event);
     }
 }
 
-/// How late a keepalive may be before the peer disconnects.
-fn tolerance_ms<O: Os>(link: &Connection<O>) -> u64 {
-    let limits = link.protocol_limits();
-    let protocol = link.codec.as_ref().map(ztransport_proto::Codec::protocol);
-    let timeout_ms = match (protocol, link.hello()) {
+/// Returns how late our keepalive may be before the peer disconnects, in milliseconds.
+fn tolerance_ms<O: Os>(conn: &Connection<O>) -> u64 {
+    let limits = conn.protocol_limits();
+    let protocol = conn.codec.as_ref().map(ztransport_proto::Codec::protocol);
+    let timeout_ms = match (protocol, conn.hello()) {
         (Some("grpc"), _) => return GRPC_STALL_MS,
         (Some("zt/1"), Some(hello)) => hello.liveness_timeout_ms,
         _ => limits.liveness_timeout_ms,

@@ -1,4 +1,7 @@
-//! The engine's layers, and one loop iteration over them. Commands go down from calls to peers to
+//! The engine's layers, and the *turn*: the engine's part of one event loop iteration.
+//!
+//! A turn starts with the first call of [`Turn::poll`], and ends when that returns `Idle` or has
+//! used up its budget of bytes, messages, tasks or time. Commands go down from calls to peers to
 //! connections. Events wait in each layer's queue until [`Turn::settle`] drains them.
 
 use std::collections::VecDeque;
@@ -22,7 +25,7 @@ use crate::limits::{
 };
 use crate::members::{GOSSIP_SUBJECT, Members};
 use crate::os::{Idle, IdleStrategy, Os, Owner, Reactor, Ready, Source};
-use crate::peers::{Nodes, Peers, check_claim, displace_unproven, down};
+use crate::peers::{Nodes, Peers, check_claim, displace_unauthenticated, down};
 use crate::stalls::Stalls;
 use crate::value::Value;
 
@@ -36,7 +39,7 @@ enum Priority {
     Listener,
 }
 
-/// All layers of an engine, and the state of its current iteration.
+/// All layers of an engine, and the state of its current turn (loop iteration).
 pub(crate) struct Turn<O: Os> {
     pub(crate) connections: Connections<O>,
     pub(crate) nodes: Nodes<O>,
@@ -50,18 +53,22 @@ pub(crate) struct Turn<O: Os> {
     /// Redials that may still begin before the next poll.
     redials_left: usize,
     stalls: Stalls,
-    /// The connection whose messages the host has been given, to be confirmed when it comes back.
+    /// The connection of the batch that the application is handling. The next poll confirms the
+    /// delivery.
     delivering: Option<ConnectionKey>,
-    /// The only connection that was ready when the poller was asked last. If it was so the time
-    /// before, too, the next message is likely to be its: until the time here it is read at once.
-    alone: (Option<ConnectionKey>, Time),
-    /// The present turn, or the last: when it began, whether it has asked the poller, its messages.
+    /// The only connection that the poller last reported, and a deadline. If it was also the only
+    /// one the time before, it probably has the next message, so it is read without polling until
+    /// that deadline.
+    sole_reader: (Option<ConnectionKey>, Time),
+    /// The start of the current turn, or of the last one.
     began: Time,
+    /// Whether this turn has already called the poller.
     polled: bool,
+    /// The number of events that this turn has delivered.
     pub(crate) messages: usize,
-    /// Tasks that the host has begun for them.
+    /// The number of handler tasks that the application has started in this turn.
     pub(crate) tasks: usize,
-    /// Time that handshakes had earned and have spent in it, by which it may be longer.
+    /// Time that deferred handshakes have spent in this turn, which extends its time budget.
     extra_nanos: u64,
 }
 
@@ -81,7 +88,7 @@ impl<O: Os> Turn<O> {
             handshakes: HandshakeBudget::default(),
             redials_left: 0,
             delivering: None,
-            alone: (None, Time::ZERO),
+            sole_reader: (None, Time::ZERO),
             polled: false,
             messages: 0,
             tasks: 0,
@@ -89,10 +96,10 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    /// Finds the next work.
+    /// Fills `batch` with the next events, and starts a turn if none is running.
     ///
     /// # Errors
-    /// `Os` if the poller itself fails.
+    /// `Os` if the poller fails.
     pub(crate) fn poll(&mut self, batch: &mut Batch) -> Result<Poll, Failure> {
         batch.clear();
         let now = self.connections.reactor.read_clock();
@@ -110,11 +117,11 @@ impl<O: Os> Turn<O> {
                 self.end_turn(batch);
                 return Ok(Poll::Yield);
             }
-            if let Some(connection) = batch.link {
+            if let Some(connection) = batch.unparsed_from {
                 let verdict = self.connections.parse(batch);
-                self.take(connection, verdict, batch);
+                self.handle_input(connection, verdict, batch);
             }
-            if !batch.is_empty() || self.take_notices(batch) {
+            if !batch.is_empty() || self.take_peer_events(batch) {
                 return Ok(Poll::Work);
             }
             if !self.advance(batch)? {
@@ -127,11 +134,12 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    /// The host has dealt with the last batch. Where a side leaves, the peer learns what was delivered.
+    /// Notifies the codec that the application has handled the last batch. During a shutdown, the
+    /// codec then confirms the delivered messages to the peer.
     fn confirm_delivered(&mut self) {
         if let Some(connection) = self.delivering.take() {
-            let codec = self.connections.with(connection, |link, _| {
-                link.codec.as_mut().map(Codec::confirm);
+            let codec = self.connections.with(connection, |conn, _| {
+                conn.codec.as_mut().map(Codec::confirm);
             });
             codec.unwrap_or_default();
         }
@@ -146,19 +154,19 @@ impl<O: Os> Turn<O> {
     }
 
     fn end_turn(&mut self, batch: &mut Batch) {
-        self.connections.keep_rest(batch);
+        self.connections.defer_unparsed(batch);
         let now = self.connections.reactor.now();
         self.nodes.note_turn(now.saturating_since(self.began));
         self.idle.note_turn(self.messages, self.began, now);
-        self.members.beat();
+        self.members.note_loop_alive();
         (self.stalls).probe(&mut self.connections.reactor, &self.nodes);
         self.connections.reactor.end_turn();
-        if !self.nodes.notices.is_empty() || !self.peers.redials_due.is_empty() {
+        if !self.nodes.events.is_empty() || !self.peers.redials_due.is_empty() {
             self.connections.reactor.wake();
         }
     }
 
-    /// Writes everything that waits, one write for each connection.
+    /// Writes all pending output. Settling and draining can queue more, hence the second pass.
     pub(crate) fn flush(&mut self) {
         self.connections.flush_all();
         self.settle();
@@ -171,9 +179,10 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    /// A lone call leaves at once; others are gathered until the end of the turn. After a turn that
-    /// answered many, more calls are about to come: the first of them is not lone.
-    pub(crate) fn hurry(&mut self, call: CallKey) {
+    /// Writes a call made outside a turn immediately if it is the only one on its connection; other
+    /// calls are batched until they are overdue. After a turn that delivered several messages, more
+    /// calls are likely to follow, so the first of them is batched too.
+    pub(crate) fn flush_early(&mut self, call: CallKey) {
         let connection = self.calls.connection_of(call);
         let lone =
             connection.filter(|key| self.messages <= 1 && self.connections.has_lone_call(*key));
@@ -184,24 +193,25 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    fn take_notices(&mut self, batch: &mut Batch) -> bool {
-        let Some((peer, node, notice)) = self.nodes.notices.pop_front() else {
+    fn take_peer_events(&mut self, batch: &mut Batch) -> bool {
+        let Some((peer, node, event)) = self.nodes.events.pop_front() else {
             return false;
         };
         (batch.peer, batch.node) = (peer, node);
-        batch.notices.push(notice);
-        // Drained notices carry no peer: the node tells them apart.
-        while let Some((next, owner, _)) = self.nodes.notices.front()
+        batch.notices.push(event);
+        // Node events such as `Drained` all have the default peer key, so compare the node too.
+        while let Some((next, owner, _)) = self.nodes.events.front()
             && (*next, *owner) == (peer, node)
-            && let Some((_, _, notice)) = self.nodes.notices.pop_front()
+            && let Some((_, _, event)) = self.nodes.events.pop_front()
         {
-            batch.notices.push(notice);
+            batch.notices.push(event);
         }
         true
     }
 
-    /// Does one thing that is ready: due deadlines first, then connections with unparsed frames, then
-    /// sockets, which are asked for once in a turn. `false` when nothing is left.
+    /// Performs one unit of work, and returns `false` if there is none. Expired timers come first,
+    /// then connections with unparsed input, then ready sockets, then redials. The poller is called
+    /// at most once a turn.
     fn advance(&mut self, batch: &mut Batch) -> Result<bool, Failure> {
         if let Some(owner) = self.connections.reactor.pop_due() {
             self.due(owner, batch);
@@ -209,7 +219,7 @@ impl<O: Os> Turn<O> {
         }
         if let Some(connection) = self.connections.pop_backlog() {
             let verdict = self.connections.resume(connection, batch);
-            self.take(connection, verdict, batch);
+            self.handle_input(connection, verdict, batch);
             return Ok(true);
         }
         if self.ready.is_empty() && self.redial() {
@@ -232,8 +242,8 @@ impl<O: Os> Turn<O> {
         Ok(true)
     }
 
-    /// Begins a redial that is due. Redials come after the ready sockets: thousands of them would
-    /// otherwise keep the connections that they have begun from ever being served.
+    /// Starts one redial that is due. Redials come after the ready sockets, because thousands of
+    /// them would otherwise starve the connections that they have already opened.
     #[inline]
     fn redial(&mut self) -> bool {
         if self.peers.redials_due.is_empty() || self.redials_left == 0 {
@@ -252,8 +262,8 @@ impl<O: Os> Turn<O> {
         match ready.source {
             Source::Connection(slot, serial) => {
                 match self.connections.get(ConnectionKey { slot, serial }) {
-                    Some(link) if link.greeted => Priority::Established,
-                    Some(link) if link.is_handshaking() && link.bytes_received == 0 => {
+                    Some(conn) if conn.is_established => Priority::Established,
+                    Some(conn) if conn.is_handshaking() && conn.bytes_received == 0 => {
                         Priority::NewHandshake
                     }
                     _ => Priority::BegunHandshake,
@@ -264,11 +274,11 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    /// Serves a listener or a connection that is not established, as far as their budget allows.
+    /// Serves a listener or a connection that is not yet established, within the handshake budget.
     fn serve_handshake(&mut self, ready: Ready, batch: &mut Batch) {
         if let Source::Connection(slot, serial) = ready.source
-            && let Some(link) = self.connections.get(ConnectionKey { slot, serial })
-            && link.is_handshaking()
+            && let Some(conn) = self.connections.get(ConnectionKey { slot, serial })
+            && conn.is_handshaking()
             && !self.handshakes.take_step()
         {
             return;
@@ -279,7 +289,8 @@ impl<O: Os> Turn<O> {
         self.extra_nanos += self.handshakes.spend(began, now);
     }
 
-    /// Accepts waiting connections. That costs little, so earned time allows as many as one poll reports.
+    /// Accepts waiting connections. Accepting is cheap, so while handshakes have earned time, the
+    /// limit rises to `READY_MAX`.
     fn accept(&mut self, listener: u32) {
         let count_max = match self.handshakes.has_time() {
             true => READY_MAX,
@@ -294,10 +305,15 @@ impl<O: Os> Turn<O> {
         self.handshakes.defer();
     }
 
-    /// While one connection alone has messages, it is read without asking the poller first. That lasts
-    /// only for a moment, or a busy one would hide all others. Returns whether there was something.
+    /// Reads the only active connection without calling the poller first, which saves a system
+    /// call. This lasts at most `READ_AHEAD_NANOS`, so that a busy connection cannot starve the
+    /// others. Returns whether it produced input or events.
     fn read_ahead(&mut self, batch: &mut Batch) -> bool {
-        let Some(connection) = self.alone.0.filter(|_| self.began < self.alone.1) else {
+        let Some(connection) = self
+            .sole_reader
+            .0
+            .filter(|_| self.began < self.sole_reader.1)
+        else {
             return false;
         };
         let before = self.connections.used.bytes;
@@ -310,13 +326,14 @@ impl<O: Os> Turn<O> {
         self.serve(ready, batch);
         let has_read = self.connections.used.bytes > before;
         if !has_read {
-            self.alone = (None, Time::ZERO);
+            self.sole_reader = (None, Time::ZERO);
         }
-        // Events may be due without input, and a batch belongs to one connection.
+        // A read can yield events without new bytes. Stop then too, since a batch holds only one
+        // connection's events.
         has_read || !batch.is_empty()
     }
 
-    /// Asks the poller, and queues what is ready by priority.
+    /// Calls the poller, and queues the readiness events by priority.
     fn wait_ready(&mut self) -> Result<(), Failure> {
         self.found.clear();
         let waited = self.connections.reactor.os.wait(&mut self.found);
@@ -334,7 +351,7 @@ impl<O: Os> Turn<O> {
         self.redials_left = REDIALS_PER_POLL;
         self.ready.extend(&found);
         self.found = found;
-        let alone = match self.found[..] {
+        let sole_reader = match self.found[..] {
             [
                 Ready {
                     source: Source::Connection(slot, serial),
@@ -343,19 +360,23 @@ impl<O: Os> Turn<O> {
             ] => Some(ConnectionKey { slot, serial }),
             _ => None,
         };
-        let until = (alone == self.alone.0).then(|| self.began.after_nanos(READ_AHEAD_NANOS));
-        self.alone = (alone, until.unwrap_or(Time::ZERO));
+        let until =
+            (sole_reader == self.sole_reader.0).then(|| self.began.after_nanos(READ_AHEAD_NANOS));
+        self.sole_reader = (sole_reader, until.unwrap_or(Time::ZERO));
         Ok(())
     }
 
     fn serve(&mut self, ready: Ready, batch: &mut Batch) {
         match ready.source {
-            // The due deadlines have been run already: only the wake-up is left to take.
+            // `advance` handles expired deadlines separately, so only the timer needs clearing.
             Source::Timer => self.connections.reactor.acknowledge(),
             Source::Listener(slot) => self.accept(slot),
             Source::Gossip(slot) => {
                 let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-                for peer in self.members.pump(connections, nodes, &mut self.peers, slot) {
+                for peer in
+                    self.members
+                        .handle_notification(connections, nodes, &mut self.peers, slot)
+                {
                     self.close_peer(peer);
                 }
                 self.settle();
@@ -363,7 +384,7 @@ impl<O: Os> Turn<O> {
             Source::Connection(slot, serial) => {
                 let connection = ConnectionKey { slot, serial };
                 let verdict = self.connections.serve(ready, connection, batch);
-                self.take(connection, verdict, batch);
+                self.handle_input(connection, verdict, batch);
             }
         }
     }
@@ -373,11 +394,12 @@ impl<O: Os> Turn<O> {
         match owner {
             Owner::Connection(connection) => {
                 let verdict = connections.due(connection, batch);
-                self.take(connection, verdict, batch);
+                self.handle_input(connection, verdict, batch);
             }
             Owner::Peer(peer) => {
                 self.calls.expire(connections, nodes, &self.peers, peer);
-                self.calls.go_on(connections, nodes, &self.peers, peer);
+                self.calls
+                    .continue_round(connections, nodes, &self.peers, peer);
                 self.peers.due(connections, nodes, peer);
                 self.settle();
             }
@@ -389,32 +411,33 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    /// Takes what a connection has brought: first its events are handed out, then it goes on or ends.
-    fn take(&mut self, connection: ConnectionKey, verdict: Verdict, batch: &mut Batch) {
+    /// Routes the events that a connection has put into `batch`, and only then applies `verdict`,
+    /// so that its messages are delivered before its close event.
+    fn handle_input(&mut self, connection: ConnectionKey, verdict: Verdict, batch: &mut Batch) {
         if !batch.events.is_empty() {
             self.messages += batch.events.len();
-            self.hand_out(connection, batch);
+            self.prepare_batch(connection, batch);
         }
-        self.connections.conclude(connection, verdict);
-        let link = self.connections.get(connection);
-        let replaced = link.filter(|link| link.is_shutting_down());
-        if let Some(peer) = replaced.and_then(|link| link.peer)
-            && self.peers.may_follow(&self.connections, peer)
+        self.connections.apply_verdict(connection, verdict);
+        let conn = self.connections.get(connection);
+        let replaced = conn.filter(|conn| conn.is_shutting_down());
+        if let Some(peer) = replaced.and_then(|conn| conn.peer)
+            && self.peers.update_send_order(&self.connections, peer)
         {
-            self.follow(peer);
+            self.resume_sends(peer);
         }
         self.settle();
     }
 
-    /// Empties the queues of the parts.
+    /// Drains the event queues of the connection and peer layers into the layers above them.
     pub(crate) fn settle(&mut self) {
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-        if connections.news.is_empty() && self.peers.gone.is_empty() && nodes.notices.is_empty() {
+        if connections.events.is_empty() && self.peers.gone.is_empty() && nodes.events.is_empty() {
             return;
         }
         loop {
-            if let Some(news) = self.connections.news.pop_front() {
-                self.hear(news);
+            if let Some(event) = self.connections.events.pop_front() {
+                self.handle_connection_event(event);
             } else if let Some(gone) = self.peers.gone.pop_front() {
                 self.members.peer_gone(gone.node, gone.peer);
                 self.calls
@@ -423,17 +446,17 @@ impl<O: Os> Turn<O> {
                 break;
             }
         }
-        if !self.nodes.notices.is_empty() {
+        if !self.nodes.events.is_empty() {
             self.connections.reactor.wake();
         }
     }
 
-    fn hear(&mut self, news: ConnectionEvent) {
+    fn handle_connection_event(&mut self, event: ConnectionEvent) {
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-        match news {
+        match event {
             ConnectionEvent::Connected(connection) => {
-                let link = connections.get(connection);
-                let Some((peer, node)) = link.and_then(|link| Some((link.peer?, link.node))) else {
+                let conn = connections.get(connection);
+                let Some((peer, node)) = conn.and_then(|conn| Some((conn.peer?, conn.node))) else {
                     return;
                 };
                 if let Some(node) = nodes.get_mut(node) {
@@ -441,7 +464,7 @@ impl<O: Os> Turn<O> {
                 }
                 self.peers.connected(connections, peer);
             }
-            ConnectionEvent::Old {
+            ConnectionEvent::Aged {
                 connection,
                 is_expired,
             } => self.replace(connection, is_expired),
@@ -449,53 +472,57 @@ impl<O: Os> Turn<O> {
                 nodes.note_end(&ended);
                 self.calls.connection_ended(connections, nodes, &ended);
                 let Some(peer) = ended.peer else { return };
-                if ended.greeted {
-                    let notice = PeerEvent::Ended {
+                if ended.is_established {
+                    let event = PeerEvent::Ended {
                         connection: ended.connection,
                         error: ended.failure.clone(),
                         value: std::mem::take(&mut ended.value),
                     };
-                    nodes.tell(ended.node, peer, notice);
+                    nodes.push_event(ended.node, peer, event);
                 }
                 self.peers.ended(connections, nodes, peer, &ended);
-                if self.peers.may_follow(connections, peer) {
-                    self.follow(peer);
+                if self.peers.update_send_order(connections, peer) {
+                    self.resume_sends(peer);
                 }
             }
         }
     }
 
-    /// A connection has lived long enough. A dialler has the next one first; an acceptor tells the
-    /// dialler, where the protocol can say so without losing a call.
+    /// Starts replacing a connection that has reached its maximum age or whose peer's certificate
+    /// `is_expired`. A dialer opens the next connection first. An acceptor sends GOAWAY, so that
+    /// the dialer does; without GOAWAY in the protocol, age alone closes nothing.
     fn replace(&mut self, connection: ConnectionKey, is_expired: bool) {
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-        let Some(link) = connections.get(connection) else {
+        let Some(conn) = connections.get(connection) else {
             return;
         };
-        let is_accepted = link.role == Role::Acceptor;
-        let can_tell = link.codec.as_ref().is_some_and(Codec::has_goaway);
-        let peer = link.peer.filter(|_| !is_accepted);
+        let is_accepted = conn.role == Role::Acceptor;
+        let has_goaway = conn.codec.as_ref().is_some_and(Codec::has_goaway);
+        let peer = conn.peer.filter(|_| !is_accepted);
         let has_successor = peer.is_some_and(|peer| self.peers.replace(connections, nodes, peer));
         if is_expired {
-            // Nothing new is begun over an identity that has run out: calls wait for the next one.
+            // An expired certificate must not carry new calls, so they are queued for the next
+            // connection.
             connections.shut_down(connection, Graceful::Expired { has_successor });
-        } else if is_accepted && can_tell {
+        } else if is_accepted && has_goaway {
             connections.shut_down(connection, Graceful::Replaced);
         }
     }
 
-    /// One-way messages that had to wait for those on the connection before may go.
-    fn follow(&mut self, peer: PeerKey) {
+    /// Retries the one-way messages that were waiting for a replaced connection to deliver its own,
+    /// and notifies the application.
+    fn resume_sends(&mut self, peer: PeerKey) {
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-        self.calls.pump(connections, nodes, &self.peers, peer);
+        self.calls
+            .send_queued(connections, nodes, &self.peers, peer);
         if let Ok(entry) = self.peers.get(peer) {
-            nodes.tell(entry.node, peer, PeerEvent::Room);
+            nodes.push_event(entry.node, peer, PeerEvent::Room);
         }
     }
 
-    // How it ends.
+    // Shutdown.
 
-    /// Takes nothing new, tells the peers, and finishes what runs. Ends in `PeerEvent::Drained`.
+    /// Starts draining a node. [`Turn::check_drained`] completes the drain.
     pub(crate) fn drain_node(&mut self, node: NodeKey) {
         let Ok(slot) = self.nodes.slot_of(node) else {
             return;
@@ -506,17 +533,17 @@ impl<O: Os> Turn<O> {
             _ => return,
         }
         nodes.draining += 1;
-        connections.reactor.renew();
+        connections.reactor.refresh_clock();
         nodes.close_listeners(&connections.reactor, slot);
-        // Calls that were not sent yet are something new.
+        // Queued calls have not started, so they fail as retry-safe like new ones.
         let failure = Failure::new(FailureKind::ShuttingDown, "this node is draining");
         for peer in self.peers.of_node(slot) {
             self.calls.fail_waiting(connections, nodes, peer, &failure);
             self.peers.drain(connections, peer, &failure);
         }
         for connection in connections.of_node(slot) {
-            connections.with(connection, |link, _| {
-                if let Some(codec) = &mut link.codec {
+            connections.with(connection, |conn, _| {
+                if let Some(codec) = &mut conn.codec {
                     codec.goaway(FaultCode::ShuttingDown, "the node is shutting down");
                 }
             });
@@ -536,18 +563,17 @@ impl<O: Os> Turn<O> {
         }
     }
 
-    /// What still runs for one peer may have something to send to another: so the connections of a
-    /// node that drains close together, when everything has ended on all of them. Those that have not
-    /// greeted are not worth waiting for.
+    /// Closes the connections of each draining node that has no work left, and reports `Drained`
+    /// once all are closed. Connections that are not established yet are closed immediately.
     fn check_drained(&mut self) {
-        for slot in self.nodes.leaving() {
+        for slot in self.nodes.draining_slots() {
             let is_over = !self.has_work(slot);
             for connection in self.connections.of_node(slot) {
-                let has_greeted = self
+                let is_established = self
                     .connections
                     .get(connection)
-                    .is_some_and(|link| link.greeted);
-                if is_over || !has_greeted {
+                    .is_some_and(|conn| conn.is_established);
+                if is_over || !is_established {
                     let failure = Failure::new(FailureKind::ShuttingDown, "this node was drained");
                     self.connections
                         .close(connection, Close::Finished(Some(failure)));
@@ -560,26 +586,27 @@ impl<O: Os> Turn<O> {
                 }
                 self.nodes.draining -= 1;
                 self.nodes
-                    .tell(slot, PeerKey::default(), PeerEvent::Drained);
+                    .push_event(slot, PeerKey::default(), PeerEvent::Drained);
                 self.connections.reactor.wake();
             }
         }
     }
 
     fn has_work(&self, node: u32) -> bool {
-        let mut connections = self.connections.iter().filter(|link| link.node == node);
-        let awaits = |peer| self.peers.get(peer).is_ok_and(|peer| peer.node == node);
+        let mut connections = self.connections.iter().filter(|conn| conn.node == node);
+        let is_of_node = |peer| self.peers.get(peer).is_ok_and(|peer| peer.node == node);
         self.nodes.get(node).is_some_and(|node| node.is_drain_held)
-            || connections.any(|link| link.greeted && !link.is_settled())
-            || self.calls.awaited().any(awaits)
+            || connections.any(|conn| conn.is_established && !conn.is_settled())
+            || self.calls.peers_with_queued_messages().any(is_of_node)
     }
 
-    /// Ends a node at once: what still waits fails, and its keys are dead. Returns what was kept with it.
+    /// Closes a node immediately: pending calls fail, and all its keys become invalid. Returns its
+    /// user data.
     pub(crate) fn close_node(&mut self, node: NodeKey) -> Value {
         let Ok(slot) = self.nodes.slot_of(node) else {
             return Value::default();
         };
-        self.connections.reactor.renew();
+        self.connections.reactor.refresh_clock();
         self.members.close(&self.connections.reactor, slot);
         self.nodes.close_listeners(&self.connections.reactor, slot);
         for connection in self.connections.of_node(slot) {
@@ -594,78 +621,85 @@ impl<O: Os> Turn<O> {
         self.nodes.remove(slot)
     }
 
-    /// Closes a peer in order; it is not dialled again. Ends in `PeerEvent::Down` with `gone`.
+    /// Closes a peer gracefully and stops redialling it. Ends with a `PeerEvent::Down` that has
+    /// `gone` set.
     pub(crate) fn close_peer(&mut self, peer: PeerKey) {
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-        connections.reactor.renew();
-        let unanswered = self.peers.close(connections, peer);
+        connections.reactor.refresh_clock();
+        let outstanding = self.peers.close(connections, peer);
         let failure = Failure::closed();
         self.calls
-            .fail_sent(connections, nodes, &unanswered, &failure);
+            .fail_sent(connections, nodes, &outstanding, &failure);
         self.settle();
     }
 
-    // What came.
+    // Delivery.
 
-    /// Sets whose batch it is, and takes out what is the engine's own business.
-    fn hand_out(&mut self, connection: ConnectionKey, batch: &mut Batch) {
-        let link = self.connections.get(connection);
-        if link.is_some_and(|link| !link.greeted) {
-            let greeting = batch
+    /// Labels a batch with its peer and node, and handles the events that concern the engine:
+    /// HELLO, GOAWAY, subject names, gossip and replies.
+    fn prepare_batch(&mut self, connection: ConnectionKey, batch: &mut Batch) {
+        let conn = self.connections.get(connection);
+        if conn.is_some_and(|conn| !conn.is_established) {
+            let hello = batch
                 .events
                 .iter()
                 .position(|event| *event == Event::Greeted);
-            if let Some(greeting) = greeting {
-                batch.events.remove(greeting);
-                self.greeted(connection, batch);
+            if let Some(hello) = hello {
+                batch.events.remove(hello);
+                self.handle_hello(connection, batch);
             }
         }
-        let link = self.connections.get(connection).filter(|link| link.greeted);
-        let Some((peer, node)) = link.and_then(|link| Some((link.peer?, link.node))) else {
+        let conn = self
+            .connections
+            .get(connection)
+            .filter(|conn| conn.is_established);
+        let Some((peer, node)) = conn.and_then(|conn| Some((conn.peer?, conn.node))) else {
             return batch.events.clear();
         };
         (batch.peer, batch.node, batch.connection) = (peer, self.nodes.key_of(node), connection);
         self.delivering = Some(connection);
         self.name_subjects(connection, batch);
         self.note_goaway(connection, batch);
-        self.members.take_sealed(&mut self.connections, node, batch);
-        self.calls.take_answers(&mut self.connections, batch);
+        self.members.take_gossip(&mut self.connections, node, batch);
+        self.calls.route_replies(&mut self.connections, batch);
         if self.calls.is_anything_waiting() {
             let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-            self.calls.pump(connections, nodes, &self.peers, peer);
+            self.calls
+                .send_queued(connections, nodes, &self.peers, peer);
         }
     }
 
-    /// The greeting makes the peer, if it may call itself what it does.
-    fn greeted(&mut self, connection: ConnectionKey, batch: &mut Batch) {
+    /// Handles a HELLO: checks the claimed identity, creates or updates the peer, and reports
+    /// `Accepted` or `Up`.
+    fn handle_hello(&mut self, connection: ConnectionKey, batch: &mut Batch) {
         if let Err(failure) = check_claim(&self.connections, &self.nodes, connection) {
             let detail = "the node id or a role does not match the certificate";
             return self
                 .connections
                 .refuse_identity(connection, detail, failure);
         }
-        // Its handshake may have begun before the lists that are in force now.
+        // Check revocation again, since the lists may have been reloaded during the handshake.
         let (connections, nodes) = (&mut self.connections, &mut self.nodes);
         let node = connections
             .get(connection)
-            .and_then(|link| nodes.get(link.node));
+            .and_then(|conn| nodes.get(conn.node));
         let material = node.and_then(|node| node.settings.tls.as_ref());
         if material.is_some_and(|material| connections.refuse_revoked(connection, material)) {
             return;
         }
-        let Some(link) = connections.get(connection) else {
+        let Some(conn) = connections.get(connection) else {
             return;
         };
-        nodes.note_proof(link, connections.reactor.now());
-        let (node, dialled) = (link.node, link.peer);
-        let made = dialled.or_else(|| self.peers.accept(connections, node, connection));
-        let Some(peer) = made else {
+        nodes.note_established(conn, connections.reactor.now());
+        let (node, dialled) = (conn.node, conn.peer);
+        let peer = dialled.or_else(|| self.peers.accept(connections, node, connection));
+        let Some(peer) = peer else {
             let text = "the maximum number of peers is connected";
             let failure = Failure::new(FailureKind::Limit("peers_max"), text);
             return connections.close(connection, Close::Lost(failure));
         };
-        connections.greet(connection, peer);
-        displace_unproven(connections, nodes, connection);
+        connections.establish(connection, peer);
+        displace_unauthenticated(connections, nodes, connection);
         if dialled.is_some() {
             self.peers.up(connections, peer, connection);
             self.members.peer_up(connections, &self.peers, node, peer);
@@ -677,7 +711,8 @@ impl<O: Os> Turn<O> {
         batch.info = self.peers.info(connections, peer).map(Box::new);
     }
 
-    /// Names go with the messages: when the host asks for one the connection may be gone.
+    /// Copies the names of newly announced subjects into the batch, because the connection may have
+    /// closed by the time that the application needs them.
     fn name_subjects(&mut self, connection: ConnectionKey, batch: &mut Batch) {
         let named = |event: &Event| match event {
             Event::SubjectAnnounced { subject } => Some(*subject),
@@ -686,21 +721,22 @@ impl<O: Os> Turn<O> {
         if !batch.events.iter().any(|event| named(event).is_some()) {
             return;
         }
-        self.connections.with(connection, |link, _| {
-            let Some(codec) = &link.codec else { return };
+        self.connections.with(connection, |conn, _| {
+            let Some(codec) = &conn.codec else { return };
             for number in batch.events.iter().filter_map(named) {
                 let name = codec.peer_subject(number).to_owned();
                 if name == GOSSIP_SUBJECT {
-                    link.sealed_subject = Some(number);
-                } else if link.sealed_subject == Some(number) {
-                    link.sealed_subject = None;
+                    conn.gossip_subject = Some(number);
+                } else if conn.gossip_subject == Some(number) {
+                    conn.gossip_subject = None;
                 }
                 batch.subjects.push((number, name));
             }
         });
     }
 
-    /// A peer that says GOAWAY closes when it has heard that we begin nothing more here.
+    /// Starts to dial a replacement if the batch contains a GOAWAY with which the peer began a
+    /// shutdown.
     fn note_goaway(&mut self, connection: ConnectionKey, batch: &Batch) {
         let is_goaway = |event: &Event| matches!(event, Event::GoAway { .. });
         if !batch.events.iter().any(is_goaway) {

@@ -1,12 +1,33 @@
-//! How threads share one engine with its event loop: the lock, and the wake-ups of both sides.
+//! Shares one engine between its event loop and other threads: the lock, and the wake-ups of both
+//! sides.
 //!
-//! The loop holds a [`Lock`] except while it sleeps. Any other thread, a *guest*, takes it to call
-//! the engine. A guest that must wait for an outcome blocks on its [`Sleeper`]. One such guest polls
-//! the engine in place of the loop, so that its reply arrives without a switch of threads;
-//! [`Wakeups`] hands that right out, and wakes the loop for the work that guests leave to it.
+//! The event loop holds a [`Lock`] except while it sleeps. Any other thread, an *application
+//! thread*, acquires the lock to call the engine, and blocks on a [`Sleeper`] if it must wait for a
+//! result. One waiting thread polls the engine in place of the loop, so that its reply arrives
+//! without a thread switch. [`Wakeups`] grants that role, and wakes the loop for work that
+//! application threads leave to it.
 //!
-//! The protocols reach the system only through the traits here, which the tests replace in
-//! order to check all interleavings with loom.
+//! The algorithms reach the system only through this crate's traits, which the tests replace in
+//! order to check the interleavings with loom.
+//!
+//! Here an application thread gets the lock once the loop releases it to sleep:
+//!
+//! ```
+//! use std::sync::atomic::{AtomicU32, AtomicUsize};
+//! use ztransport_handoff::{Lock, this_thread};
+//!
+//! let lock = Lock::<AtomicU32, AtomicUsize>::default();
+//! // The Python binding releases the GIL around `block()`.
+//! lock.acquire_for_loop(this_thread(), |block| block());
+//! std::thread::scope(|scope| {
+//!     scope.spawn(|| {
+//!         lock.acquire_for_guest(this_thread(), |block| block());
+//!         assert!(lock.is_held_by(this_thread()) && !lock.is_loop(this_thread()));
+//!         lock.release();
+//!     });
+//!     lock.release();
+//! });
+//! ```
 
 mod linux;
 mod lock;
@@ -18,20 +39,20 @@ pub use linux::Descriptors;
 pub use lock::{Lock, this_thread};
 pub use sleep::{Polling, Sleeper, Wakeups};
 
-/// An atomic number. All operations are sequentially consistent.
+/// An atomic integer. All operations are sequentially consistent.
 pub trait Atomic<T>: Default + Sync {
     /// Reads the value.
     fn load(&self) -> T;
     /// Writes the value.
     fn store(&self, value: T);
-    /// Writes the value, and returns the former one.
+    /// Writes the value, and returns the previous one.
     fn swap(&self, value: T) -> T;
-    /// Writes `new` if the value is `old`, and returns whether it was.
+    /// Compare-and-swap: writes `new` if the value is `old`, and returns whether it did.
     fn replace_if(&self, old: T, new: T) -> bool;
 }
 
-/// A futex: an atomic number that threads can wait on.
-pub trait Word: Atomic<u32> {
+/// An atomic integer that threads can wait on.
+pub trait Futex: Atomic<u32> {
     /// Adds to the value, wrapping around.
     fn add(&self, change: i32);
     /// Blocks if the value is `seen`, until a wake-up, a signal or the timeout.
@@ -40,15 +61,15 @@ pub trait Word: Atomic<u32> {
     fn wake(&self);
 }
 
-/// The level-triggered events that the loop and the polling guest block on.
+/// The level-triggered events that the event loop and the polling application thread block on.
 pub trait Events {
-    /// Sets or clears the event that makes the loop run a turn.
+    /// Sets or clears the event that makes the event loop poll the engine.
     fn set_loop_event(&self, is_set: bool);
-    /// Sets whether work for the engine wakes the loop.
+    /// Sets whether the engine's descriptor wakes the event loop.
     fn set_loop_watching(&self, is_watching: bool);
-    /// Ends the present or the next [`poll`](Events::poll).
+    /// Interrupts the current [`poll`](Events::poll), or the next one if none is running.
     fn interrupt_poll(&self);
-    /// Blocks until the engine has work, an interruption, a signal or the timeout. Returns whether
-    /// the engine has work.
+    /// Blocks until the engine has work, `interrupt_poll` is called, a signal arrives or the
+    /// timeout passes. Returns whether the engine has work.
     fn poll(&self, timeout: Option<Duration>) -> bool;
 }

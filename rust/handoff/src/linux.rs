@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, epoll, eventfd, poll};
 use rustix::thread::futex;
 
-use crate::{Atomic, Events, Word};
+use crate::{Atomic, Events, Futex};
 
 macro_rules! atomic {
     ($atomic:ty, $number:ty) => {
@@ -41,7 +41,7 @@ macro_rules! atomic {
 atomic!(AtomicU32, u32);
 atomic!(AtomicUsize, usize);
 
-impl Word for AtomicU32 {
+impl Futex for AtomicU32 {
     #[inline]
     fn add(&self, change: i32) {
         self.fetch_add(change.cast_unsigned(), SeqCst);
@@ -62,17 +62,18 @@ impl Word for AtomicU32 {
     }
 }
 
-/// The descriptors that the loop and the polling guest block on.
+/// The descriptors that the event loop and the polling application thread block on.
 pub struct Descriptors {
     engine: Arc<OwnedFd>,
-    /// What the loop polls: `loop_event`, and the engine's descriptor unless a guest polls that.
+    /// The epoll set that the event loop waits on: `loop_event`, and the engine's descriptor unless
+    /// an application thread is polling that.
     watched: OwnedFd,
     loop_event: OwnedFd,
     poller_event: OwnedFd,
 }
 
 impl Descriptors {
-    /// Opens them around the descriptor that is readable when the engine has work.
+    /// Creates the descriptors. `engine` must be readable whenever the engine has work.
     ///
     /// # Errors
     /// The process has no descriptors left.
@@ -91,7 +92,7 @@ impl Descriptors {
         })
     }
 
-    /// Returns the descriptor that is readable when the loop must run a turn.
+    /// Returns the descriptor that is readable when the event loop must poll the engine.
     pub fn watched(&self) -> BorrowedFd<'_> {
         self.watched.as_fd()
     }
@@ -105,7 +106,7 @@ impl Events for Descriptors {
     fn set_loop_watching(&self, is_watching: bool) {
         let mut events = epoll::EventFlags::empty();
         events.set(epoll::EventFlags::IN, is_watching);
-        // It allocates nothing, and both descriptors are open: it cannot fail.
+        // `epoll::modify` cannot fail here: it allocates nothing, and both descriptors are open.
         let data = epoll::EventData::new_u64(0);
         epoll::modify(&self.watched, &self.engine, data, events).ok();
     }

@@ -1,15 +1,16 @@
-//! The lock that lets guests use an engine while its event loop sleeps.
+//! The lock that lets application threads use an engine while its event loop sleeps.
 
-use crate::{Atomic, Word};
+use crate::{Atomic, Futex};
 
-const NOBODY: usize = 0;
+const UNLOCKED: usize = 0;
 
-/// The states of the loop. Guests do not take the lock while it is `NEXT`.
+/// The values of `loop_state`. While it is `NEXT`, application threads leave the lock to the event
+/// loop.
 const NOT_WAITING: u32 = 0;
 const WAITING: u32 = 1;
 const NEXT: u32 = 2;
 
-/// Returns a number that no other living thread has: the address of something of its own.
+/// Returns a non-zero id that is unique among running threads: the address of a thread-local.
 #[inline]
 #[must_use]
 pub fn this_thread() -> usize {
@@ -17,70 +18,70 @@ pub fn this_thread() -> usize {
     HERE.with(|here| std::ptr::from_ref(here) as usize)
 }
 
-/// A lock that starves neither the guests nor the loop.
+/// A lock that starves neither the application threads nor the event loop.
 ///
-/// The loop goes after the guests that wait when it arrives, since a busy loop would otherwise take
-/// the lock straight back. Once further guests have overtaken it, it is next: without the GIL, a
-/// few busy guests are enough for one of them to be waiting at all times.
+/// The loop yields to the threads that are already waiting when it arrives, since a busy loop would
+/// otherwise take the lock straight back. Once later threads have overtaken it, it gets priority:
+/// without the GIL, a few busy threads are enough for one of them to be waiting at all times.
 ///
-/// The methods take the number of the calling thread. Those that may block take a function that
-/// runs the blocking call, so that the caller can release the GIL around it.
+/// The methods take the caller's id from [`this_thread`]. Those that may block also take a function
+/// that runs the blocking call, so that the caller can release the GIL around it.
 #[derive(Default)]
 pub struct Lock<W, T> {
     holder: T,
     loop_thread: T,
-    waiting_guests: W,
+    waiting_threads: W,
     loop_state: W,
     /// Counts the releases that had waiters. A waiter reads it before it tries the lock and sleeps
     /// only while it is unchanged, so it cannot miss a release in between.
     releases: W,
 }
 
-impl<W: Word, T: Atomic<usize>> Lock<W, T> {
-    /// Takes the lock for the loop, unless it has it already.
+impl<W: Futex, T: Atomic<usize>> Lock<W, T> {
+    /// Acquires the lock for the event loop, unless the loop already holds it.
     pub fn acquire_for_loop(&self, thread: usize, block: impl Fn(&(dyn Fn() + Sync))) {
         self.loop_thread.store(thread);
         self.loop_state.store(WAITING);
-        let (arrived, guests_ahead) = (self.releases.load(), self.waiting_guests.load());
+        let (arrived, threads_ahead) = (self.releases.load(), self.waiting_threads.load());
         self.wait_until(block, || {
-            let is_overtaken = self.releases.load().wrapping_sub(arrived) > guests_ahead;
+            let is_overtaken = self.releases.load().wrapping_sub(arrived) > threads_ahead;
             if is_overtaken {
                 self.loop_state.store(NEXT);
             }
-            let may_take = is_overtaken || self.waiting_guests.load() == 0;
+            let may_take = is_overtaken || self.waiting_threads.load() == 0;
             self.is_held_by(thread) || (may_take && self.try_take(thread))
         });
         self.loop_state.store(NOT_WAITING);
     }
 
-    /// Takes the lock for a guest.
+    /// Acquires the lock for an application thread.
     #[inline]
     pub fn acquire_for_guest(&self, thread: usize, block: impl Fn(&(dyn Fn() + Sync))) {
         let try_take = || self.loop_state.load() != NEXT && self.try_take(thread);
         if !try_take() {
-            self.waiting_guests.add(1);
+            self.waiting_threads.add(1);
             self.wait_until(block, try_take);
-            self.waiting_guests.add(-1);
+            self.waiting_threads.add(-1);
         }
     }
 
     /// Releases the lock.
     #[inline]
     pub fn release(&self) {
-        self.holder.store(NOBODY);
-        if self.waiting_guests.load() > 0 || self.loop_state.load() != NOT_WAITING {
+        self.holder.store(UNLOCKED);
+        if self.waiting_threads.load() > 0 || self.loop_state.load() != NOT_WAITING {
             self.releases.add(1);
             self.releases.wake();
         }
     }
 
-    /// Whether a thread holds the lock.
+    /// Whether `thread` holds the lock.
     #[inline]
     pub fn is_held_by(&self, thread: usize) -> bool {
         self.holder.load() == thread
     }
 
-    /// Whether a thread is the loop's.
+    /// Whether `thread` runs the event loop.
     #[inline]
     pub fn is_loop(&self, thread: usize) -> bool {
         self.loop_thread.load() == thread
@@ -88,7 +89,7 @@ impl<W: Word, T: Atomic<usize>> Lock<W, T> {
 
     #[inline]
     fn try_take(&self, thread: usize) -> bool {
-        self.holder.replace_if(NOBODY, thread)
+        self.holder.replace_if(UNLOCKED, thread)
     }
 
     #[inline(never)]

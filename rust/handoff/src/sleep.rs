@@ -1,19 +1,19 @@
-//! How guests wait for an outcome, and wake each other and the loop.
+//! Blocking application threads until their results arrive, and waking them and the event loop.
 
 use std::time::Duration;
 
-use crate::{Events, Word};
+use crate::{Events, Futex};
 
-/// What the loop and the guests of one engine share for their wake-ups.
+/// The wake-up state that the event loop and the application threads of one engine share.
 pub struct Wakeups<W, E> {
     events: E,
-    /// Mirrors the loop's event, so that a burst of calls makes one system call.
+    /// Whether the loop's event is set. This copy lets a burst of wake-ups cost one system call.
     is_loop_woken: W,
     has_poller: W,
 }
 
-impl<W: Word, E: Events> Wakeups<W, E> {
-    /// Begins with the loop watching the engine, and no event set.
+impl<W: Futex, E: Events> Wakeups<W, E> {
+    /// Creates the state, with the event loop watching the engine and no event set.
     pub fn new(events: E) -> Self {
         Wakeups {
             events,
@@ -22,12 +22,12 @@ impl<W: Word, E: Events> Wakeups<W, E> {
         }
     }
 
-    /// Returns the events that it was made with.
+    /// Returns the events that were passed to [`Wakeups::new`].
     pub fn events(&self) -> &E {
         &self.events
     }
 
-    /// Makes the loop run a turn. The caller holds the lock.
+    /// Makes the event loop poll the engine. The caller must hold the lock.
     #[inline]
     pub fn wake_loop(&self) {
         if self.is_loop_woken.load() == 0 {
@@ -36,14 +36,16 @@ impl<W: Word, E: Events> Wakeups<W, E> {
         }
     }
 
-    /// The loop begins a turn, and holds the lock.
+    /// Clears the wake-up when the event loop starts to poll the engine. The caller must hold the
+    /// lock.
     pub fn begin_turn(&self) {
         if self.is_loop_woken.swap(0) == 1 {
             self.events.set_loop_event(false);
         }
     }
 
-    /// Takes the polling over from the loop; none if another guest has.
+    /// Takes over polling the engine from the event loop; `None` if another application thread
+    /// already has.
     pub fn take_polling(&self) -> Option<Polling<'_, W, E>> {
         (self.has_poller.swap(1) == 0).then(|| {
             self.events.set_loop_watching(false);
@@ -52,12 +54,13 @@ impl<W: Word, E: Events> Wakeups<W, E> {
     }
 }
 
-/// The right to poll the engine. The loop gets it back when this is dropped.
-pub struct Polling<'a, W: Word, E: Events>(&'a Wakeups<W, E>);
+/// The exclusive right to poll the engine's descriptor. Dropping it returns that to the event loop.
+pub struct Polling<'a, W: Futex, E: Events>(&'a Wakeups<W, E>);
 
-impl<W: Word, E: Events> Drop for Polling<'_, W, E> {
+impl<W: Futex, E: Events> Drop for Polling<'_, W, E> {
     fn drop(&mut self) {
-        // In this order, or the loop would watch alongside the next poller.
+        // Restore the loop's watch before freeing the role, or the loop could end up watching
+        // alongside the next polling thread.
         self.0.events.set_loop_watching(true);
         self.0.has_poller.store(0);
     }
@@ -68,19 +71,20 @@ const SLEEPING: u32 = 1;
 const POLLING: u32 = 2;
 const RESUMED: u32 = 3;
 
-/// One wait of a guest: what a future is to a task.
+/// A one-shot signal on which an application thread waits for one result, as a task waits on a
+/// future.
 #[derive(Default)]
 pub struct Sleeper<W> {
     state: W,
 }
 
-impl<W: Word> Sleeper<W> {
-    /// Whether the wait is over.
+impl<W: Futex> Sleeper<W> {
+    /// Whether [`resume`](Sleeper::resume) has been called.
     pub fn is_resumed(&self) -> bool {
         self.state.load() == RESUMED
     }
 
-    /// Ends the wait, from any thread.
+    /// Ends the wait. Any thread may call this.
     pub fn resume<E: Events>(&self, wakeups: &Wakeups<W, E>) {
         match self.state.swap(RESUMED) {
             SLEEPING => self.state.wake(),
@@ -89,8 +93,8 @@ impl<W: Word> Sleeper<W> {
         }
     }
 
-    /// Blocks until it is resumed, a signal arrives, `timeout` has passed or, with `polling`, the
-    /// engine has work. It may also return early. Returns whether the engine has work.
+    /// Blocks until the sleeper is resumed, a signal arrives, `timeout` passes or, with `polling`,
+    /// the engine has work. Spurious wake-ups are possible. Returns whether the engine has work.
     pub fn block<E: Events>(
         &self,
         polling: Option<&Polling<'_, W, E>>,

@@ -1,100 +1,108 @@
-//! Queued calls by caller and then by subject, so that no caller waits behind another.
+//! Round-robin queues by caller and then by subject, so that a blocked caller does not hold up the
+//! others.
 
 use std::collections::{HashMap, VecDeque};
 
-use super::lanes::{Lanes, Offered, REFUSALS_MAX};
+use super::subjects::{BLOCKED_SUBJECTS_MAX, Offered, SubjectQueues};
 
-/// The queued calls for one peer, under the caller ids of that peer's codec.
+/// The queued calls for one peer, keyed by the caller ids that the peer's codec uses for flow
+/// control.
 #[derive(Debug)]
-pub(super) struct Callers<T> {
-    lanes: HashMap<u64, Lanes<T>>,
-    /// The callers in the order of their turns.
-    turns: VecDeque<u64>,
+pub(super) struct CallerQueues<T> {
+    queues: HashMap<u64, SubjectQueues<T>>,
+    /// The callers in round-robin order.
+    order: VecDeque<u64>,
 }
 
-impl<T> Default for Callers<T> {
-    fn default() -> Callers<T> {
-        Callers {
-            lanes: HashMap::new(),
-            turns: VecDeque::new(),
+impl<T> Default for CallerQueues<T> {
+    fn default() -> CallerQueues<T> {
+        CallerQueues {
+            queues: HashMap::new(),
+            order: VecDeque::new(),
         }
     }
 }
 
-impl<T> Callers<T> {
+impl<T> CallerQueues<T> {
     pub(super) fn is_empty(&self) -> bool {
-        self.lanes.is_empty()
+        self.queues.is_empty()
     }
 
-    pub(super) fn has(&self, caller: u64, subject: &str) -> bool {
-        let lanes = self.lanes.get(&caller);
-        lanes.is_some_and(|lanes| lanes.has(subject))
+    pub(super) fn has(&self, caller_id: u64, subject: &str) -> bool {
+        let queues = self.queues.get(&caller_id);
+        queues.is_some_and(|queues| queues.has(subject))
     }
 
-    pub(super) fn push(&mut self, caller: u64, subject: &str, entry: T) {
-        let lanes = self.lanes.entry(caller).or_insert_with(|| {
-            self.turns.push_back(caller);
-            Lanes::default()
+    pub(super) fn push(&mut self, caller_id: u64, subject: &str, entry: T) {
+        let queues = self.queues.entry(caller_id).or_insert_with(|| {
+            self.order.push_back(caller_id);
+            SubjectQueues::default()
         });
-        lanes.push(subject, entry);
+        queues.push(subject, entry);
     }
 
-    /// There may be room: each caller gets a turn for each of its subjects.
-    pub(super) fn renew(&mut self) {
-        self.lanes.values_mut().for_each(Lanes::renew);
+    /// Starts a round in which every subject of every caller is tried once. Call it when credit may
+    /// have arrived.
+    pub(super) fn start_round(&mut self) {
+        self.queues
+            .values_mut()
+            .for_each(SubjectQueues::start_round);
     }
 
-    /// There may be room for this caller. Returns whether it had no turn to come.
-    pub(super) fn renew_one(&mut self, caller: u64) -> bool {
-        let lanes = self.lanes.get_mut(&caller);
-        lanes.is_some_and(|lanes| {
-            let is_news = !lanes.has_turns();
-            lanes.renew();
-            is_news
+    /// Starts a round for one caller. Returns `true` if that caller was not in a round already.
+    pub(super) fn start_round_for(&mut self, caller_id: u64) -> bool {
+        let queues = self.queues.get_mut(&caller_id);
+        queues.is_some_and(|queues| {
+            let was_idle = !queues.has_unvisited();
+            queues.start_round();
+            was_idle
         })
     }
 
-    /// Offers what waits, caller by caller. Returns whether some had no turn, although there may be room
-    /// for them.
+    /// Offers queued entries to `take`, caller by caller. Returns `true` if it stopped at
+    /// `BLOCKED_SUBJECTS_MAX` with subjects left to try in this round.
     pub(super) fn offer(&mut self, mut take: impl FnMut(&str, &T) -> Offered) -> bool {
-        let mut refusals = REFUSALS_MAX;
-        for _ in 0..self.turns.len() {
-            let Some(caller) = self.turns.pop_front() else {
+        let mut blocked_left = BLOCKED_SUBJECTS_MAX;
+        for _ in 0..self.order.len() {
+            let Some(caller_id) = self.order.pop_front() else {
                 break;
             };
-            let Some(lanes) = self.lanes.get_mut(&caller) else {
+            let Some(queues) = self.queues.get_mut(&caller_id) else {
                 continue;
             };
-            let offered = lanes.offer(&mut refusals, &mut take);
-            if lanes.is_empty() {
-                self.lanes.remove(&caller);
+            let offered = queues.offer(&mut blocked_left, &mut take);
+            if queues.is_empty() {
+                self.queues.remove(&caller_id);
                 continue;
             }
-            if offered == Offered::Full {
-                self.turns.push_front(caller);
+            if offered == Offered::ConnectionBlocked {
+                self.order.push_front(caller_id);
                 return false;
             }
-            self.turns.push_back(caller);
-            if refusals == 0 {
+            self.order.push_back(caller_id);
+            if blocked_left == 0 {
                 break;
             }
         }
-        self.lanes.values().any(Lanes::has_turns)
+        self.queues.values().any(SubjectQueues::has_unvisited)
     }
 
-    /// Keeps only some entries.
+    /// Removes the entries for which `keep` is false, and the queues that become empty.
     pub(super) fn retain(&mut self, keep: impl Fn(&T) -> bool) {
-        let lanes = &mut self.lanes;
-        lanes.values_mut().for_each(|lanes| lanes.retain(&keep));
-        lanes.retain(|_, lanes| !lanes.is_empty());
-        self.turns.retain(|caller| lanes.contains_key(caller));
+        let queues = &mut self.queues;
+        queues.values_mut().for_each(|queues| queues.retain(&keep));
+        queues.retain(|_, queues| !queues.is_empty());
+        self.order
+            .retain(|caller_id| queues.contains_key(caller_id));
     }
 
-    /// All that waits, caller by caller and subject by subject.
+    /// Returns all queued entries, grouped by caller and then by subject.
     pub(super) fn into_entries(mut self) -> impl Iterator<Item = T> {
-        let turns = std::mem::take(&mut self.turns).into_iter();
-        let lanes = turns.filter_map(move |caller| self.lanes.remove(&caller));
-        lanes.flat_map(Lanes::into_lanes).flat_map(|(_, lane)| lane)
+        let order = std::mem::take(&mut self.order).into_iter();
+        let queues = order.filter_map(move |caller_id| self.queues.remove(&caller_id));
+        queues
+            .flat_map(SubjectQueues::into_queues)
+            .flat_map(|(_, queue)| queue)
     }
 }
 
@@ -105,23 +113,23 @@ mod tests {
     const GREEDY: u64 = 1;
     const OTHER: u64 = 2;
 
-    fn filled(subjects: usize) -> Callers<u64> {
-        let mut callers = Callers::default();
+    fn filled(subjects: usize) -> CallerQueues<u64> {
+        let mut callers = CallerQueues::default();
         (0..subjects).for_each(|n| callers.push(GREEDY, &format!("poll.{n}"), GREEDY));
         callers.push(OTHER, "poll.0", OTHER);
-        callers.renew();
+        callers.start_round();
         callers
     }
 
     #[test]
-    fn a_caller_that_is_held_back_is_asked_once_and_stops_no_other() {
-        let mut callers = filled(2 * REFUSALS_MAX);
+    fn a_blocked_caller_is_tried_once_and_does_not_block_others() {
+        let mut callers = filled(2 * BLOCKED_SUBJECTS_MAX);
         let mut seen = Vec::new();
         let has_more = callers.offer(|_, entry| {
             seen.push(*entry);
             match *entry {
-                GREEDY => Offered::Held,
-                _ => Offered::Taken,
+                GREEDY => Offered::CallerBlocked,
+                _ => Offered::Consumed,
             }
         });
         assert_eq!((seen, has_more), (vec![GREEDY, OTHER], false));
@@ -129,28 +137,28 @@ mod tests {
     }
 
     #[test]
-    fn one_look_is_bounded_and_the_next_begins_with_the_others() {
-        let mut callers = filled(REFUSALS_MAX + 1);
+    fn an_offer_stops_at_the_blocked_limit_and_the_next_starts_with_another_caller() {
+        let mut callers = filled(BLOCKED_SUBJECTS_MAX + 1);
         let mut seen = Vec::new();
         for has_more in [true, false] {
             let offered = callers.offer(|_, entry| {
                 seen.push(*entry);
-                Offered::Refused
+                Offered::SubjectBlocked
             });
             assert_eq!(offered, has_more);
         }
-        assert_eq!(seen[REFUSALS_MAX..], [OTHER, GREEDY]);
+        assert_eq!(seen[BLOCKED_SUBJECTS_MAX..], [OTHER, GREEDY]);
     }
 
     #[test]
-    fn a_full_connection_ends_the_look_and_the_caller_keeps_its_turn() {
+    fn a_blocked_connection_stops_the_round_and_the_caller_stays_first() {
         let mut callers = filled(3);
         for _ in 0..2 {
-            callers.renew();
+            callers.start_round();
             let mut seen = Vec::new();
             let has_more = callers.offer(|_, entry| {
                 seen.push(*entry);
-                Offered::Full
+                Offered::ConnectionBlocked
             });
             assert_eq!((seen, has_more), (vec![GREEDY], false));
         }

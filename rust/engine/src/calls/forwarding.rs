@@ -8,8 +8,8 @@ use ztransport_proto::event::{Body, Event, Payload};
 use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::time::Time;
 
-use super::lanes::{Lanes, Offered, REFUSALS_MAX};
-use super::{Caller, Calls, Place, Request};
+use super::subjects::{BLOCKED_SUBJECTS_MAX, Offered, SubjectQueues};
+use super::{Caller, Calls, Location, Request};
 use crate::batch::{Batch, PeerEvent};
 use crate::connections::Connections;
 use crate::error::{Failure, FailureKind, Refusal};
@@ -22,23 +22,24 @@ const LATE: &str = "the deadline passed at the node that forwarded the request";
 /// A message to forward.
 #[derive(Debug)]
 pub struct Forward<'a> {
-    /// The connection it came by.
+    /// The connection that the message arrived on.
     pub from: ConnectionKey,
-    /// Who will get it.
+    /// The peer to forward the message to.
     pub to: PeerKey,
-    /// Its subject there.
+    /// The subject to send it on.
     pub subject: &'a str,
-    /// The message.
+    /// The payload.
     pub body: Body<'a>,
-    /// Its metadata.
+    /// The encoded metadata.
     pub metadata: &'a [u8],
 }
 
-/// A one-way message that waits for credit. Its sender gets credit once it is forwarded.
+/// A one-way message that is queued until the next hop grants credit. Its sender gets credit back
+/// once it is forwarded.
 #[derive(Debug)]
 pub(super) struct Forwarded {
     from: ConnectionKey,
-    /// The sender's number of its subject.
+    /// The subject's number on the sender's connection.
     number: u16,
     body: Bytes,
     metadata: Box<[u8]>,
@@ -49,18 +50,18 @@ impl Forwarded {
         self.body.len() + self.metadata.len()
     }
 
-    /// Gives the sender its credit back.
+    /// Returns the message's flow-control credit to its sender.
     fn release<O: Os>(&self, connections: &mut Connections<O>) {
         release(connections, self.from, self.number, self.bytes() as u64);
     }
 }
 
 impl Calls {
-    /// Passes a request on. Its answer, cancellation and deadline are passed on, too. A request for
-    /// which nobody waits is not.
+    /// Forwards a request, and later relays its reply, cancellation and deadline. A request that
+    /// its caller has already cancelled is not forwarded.
     ///
     /// # Errors
-    /// Those of a request; this one is still unanswered then.
+    /// As for [`Calls::request`]. The application must then still reply to the incoming request.
     pub(crate) fn forward<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -71,7 +72,7 @@ impl Calls {
         deadline: Option<Time>,
     ) -> Result<(), Refusal> {
         let from = forward.from;
-        let codec = connections.get(from).and_then(|link| link.codec.as_ref());
+        let codec = connections.get(from).and_then(|conn| conn.codec.as_ref());
         if !codec.is_some_and(|codec| codec.is_awaited(id)) {
             fault(
                 connections,
@@ -90,17 +91,19 @@ impl Calls {
             metadata: forward.metadata,
             deadline,
         };
-        let asker = Caller::Peer(from, id);
-        let call = self.ask(connections, nodes, peers, forward.to, request, asker)?;
-        self.passed.entry(from).or_default().insert(id, call);
+        let caller = Caller::Peer(from, id);
+        let call = self.start(connections, nodes, peers, forward.to, request, caller)?;
+        self.forwarded.entry(from).or_default().insert(id, call);
         Ok(())
     }
 
-    /// Passes a one-way message on, at once or as soon as there is room. Its sender gets the credit
-    /// back when it has left, so that a slow receiver slows the sender down.
+    /// Forwards a one-way message, immediately or as soon as the next hop grants credit. The
+    /// sender's credit is returned only then, so back-pressure from a slow receiver reaches the
+    /// sender.
     ///
     /// # Errors
-    /// Those of a one-way message but `WouldBlock`; the credit is still to be released then.
+    /// As for [`Peers::send`], except `WouldBlock`. The application must then still release the
+    /// credit.
     pub(crate) fn forward_send<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -133,16 +136,17 @@ impl Calls {
         Ok(())
     }
 
-    /// Bytes of what came by a connection, is to be passed on and still waits here.
-    pub(crate) fn passed_bytes(&self, from: ConnectionKey) -> usize {
+    /// Returns the bytes of the requests and messages from `from` that are still queued for
+    /// forwarding.
+    pub(crate) fn forwarded_bytes(&self, from: ConnectionKey) -> usize {
         let calls = self
-            .passed
+            .forwarded
             .get(&from)
             .into_iter()
             .flat_map(BTreeMap::values);
-        let calls = calls.filter_map(|key| match &self.get(*key)?.place {
-            Place::Waiting(unsent) => Some(unsent.body.len() + unsent.metadata.len()),
-            Place::Sent(..) => None,
+        let calls = calls.filter_map(|key| match &self.get(*key)?.location {
+            Location::Waiting(unsent) => Some(unsent.body.len() + unsent.metadata.len()),
+            Location::Sent(..) => None,
         });
         let messages = self
             .waiting
@@ -152,66 +156,70 @@ impl Calls {
         calls.sum::<usize>() + own.map(Forwarded::bytes).sum::<usize>()
     }
 
-    /// Sends the one-way messages that wait for room at a peer, as far as there is some. Returns whether
-    /// some had no turn.
-    pub(super) fn pass_waiting<O: Os>(
+    /// Sends the one-way messages queued for a peer, as far as its credit allows. Returns `true` if
+    /// subjects are left to try in this round.
+    pub(super) fn forward_queued<O: Os>(
         &self,
         connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         peers: &Peers,
         to: PeerKey,
-        messages: &mut Lanes<Forwarded>,
+        messages: &mut SubjectQueues<Forwarded>,
     ) -> bool {
-        let mut refusals = REFUSALS_MAX;
-        messages.offer(&mut refusals, |subject, message| {
+        let mut blocked_left = BLOCKED_SUBJECTS_MAX;
+        messages.offer(&mut blocked_left, |subject, message| {
             let body = Body::Owned(message.body.clone());
             let sent = peers.send(connections, to, subject, body, &message.metadata);
             if matches!(sent, Err(Refusal::WouldBlock | Refusal::NoPeer)) {
-                return Offered::Refused;
+                return Offered::SubjectBlocked;
             }
             message.release(connections);
             if let Err(refusal) = sent {
                 let text = format!("the next hop refused it: {refusal:?}");
                 let node = peers.get(to).map_or(u32::MAX, |peer| peer.node);
                 let failure = Failure::new(FailureKind::Closed, text);
-                tell_undelivered(nodes, node, to, subject, 1, &failure);
+                report_undelivered(nodes, node, to, subject, 1, &failure);
             }
-            Offered::Taken
+            Offered::Consumed
         });
-        messages.has_turns()
+        messages.has_unvisited()
     }
 
-    /// A peer is gone for good: what was to be passed on to it is lost, which is counted and told.
-    pub(super) fn lose<O: Os>(
+    /// Drops the messages queued for a peer that has been removed. Counts and reports the loss, and
+    /// returns the credit to their senders.
+    pub(super) fn drop_undelivered<O: Os>(
         &self,
         connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         node: u32,
         to: PeerKey,
-        messages: Lanes<Forwarded>,
+        messages: SubjectQueues<Forwarded>,
         failure: &Failure,
     ) {
-        for (subject, lane) in messages.into_lanes() {
-            tell_undelivered(nodes, node, to, &subject, lane.len() as u64, failure);
-            lane.iter().for_each(|message| message.release(connections));
+        for (subject, queue) in messages.into_queues() {
+            report_undelivered(nodes, node, to, &subject, queue.len() as u64, failure);
+            queue
+                .iter()
+                .for_each(|message| message.release(connections));
         }
     }
 
-    /// The caller of a request that was passed on has given up: so does this node, and it frees the
-    /// caller's slot. Returns whether the request was passed on.
-    pub(super) fn cancel_passed<O: Os>(
+    /// Propagates the cancellation of a forwarded request to the next hop, and sends the fault that
+    /// frees the request's slot in the caller's window. Returns `false` if the request was not
+    /// forwarded.
+    pub(super) fn cancel_forwarded<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         connection: ConnectionKey,
         id: u64,
     ) -> bool {
-        let own = self.passed.get(&connection);
+        let own = self.forwarded.get(&connection);
         let Some(key) = own.and_then(|own| own.get(&id)).copied() else {
             return false;
         };
         let deadline = self.get(key).and_then(|call| call.deadline);
         self.cancel(connections, key);
-        // The caller's own clock may be behind: then it still waits, and is told why.
+        // The caller's clock may lag ours, so it may still be waiting: report the deadline to it.
         let is_late = deadline.is_some_and(|deadline| deadline <= connections.reactor.now());
         let (code, text) = match is_late {
             true => (FaultCode::DeadlineExceeded, LATE),
@@ -222,8 +230,8 @@ impl Calls {
     }
 }
 
-/// Gives the answer of a call to who asked.
-pub(super) fn pass_back<O: Os>(
+/// Relays the outcome of a forwarded call (reply, fault or expiry) to the original caller.
+pub(super) fn relay_reply<O: Os>(
     connections: &mut Connections<O>,
     to: ConnectionKey,
     id: u64,
@@ -259,7 +267,7 @@ pub(super) fn pass_back<O: Os>(
     }
 }
 
-/// Answers with a fault. The caller may be gone by now: then nobody waits for it.
+/// Replies to a request with a fault. Errors are ignored, since the caller may have disconnected.
 pub(super) fn fault<O: Os>(
     connections: &mut Connections<O>,
     to: ConnectionKey,
@@ -272,14 +280,14 @@ pub(super) fn fault<O: Os>(
 }
 
 fn release<O: Os>(connections: &mut Connections<O>, from: ConnectionKey, number: u16, bytes: u64) {
-    // A sender that is gone needs no credit.
+    // A sender that has disconnected needs no credit.
     let _ = connections.command(from, |codec, _| {
         codec.release_subject(number, 1, bytes);
         Ok(())
     });
 }
 
-fn tell_undelivered<O: Os>(
+fn report_undelivered<O: Os>(
     nodes: &mut Nodes<O>,
     node: u32,
     to: PeerKey,
@@ -290,10 +298,10 @@ fn tell_undelivered<O: Os>(
     if let Some(node) = nodes.get_mut(node) {
         node.counters.undelivered += count;
     }
-    let notice = PeerEvent::Undelivered {
+    let event = PeerEvent::Undelivered {
         subject: subject.to_owned(),
         count,
         error: failure.clone(),
     };
-    nodes.tell(node, to, notice);
+    nodes.push_event(node, to, event);
 }

@@ -1,25 +1,27 @@
-//! What only requests to gRPC servers need: transparent retries, and the metadata of responses.
+//! Features specific to requests to gRPC servers: transparent retries, and response metadata.
 //!
-//! A request that the server has provably not processed is queued again (gRFC A6). It then waits like
-//! any other, and fails as retry-safe if the peer gets no new connection.
+//! A request that the server has provably not processed is queued again (gRFC A6). It then waits
+//! like any other, and fails as retry-safe if the peer gets no new connection.
 
 use ztransport_proto::event::Event;
 use ztransport_proto::external::CallOption;
 
-use super::{Caller, Calls, Place, Unsent};
+use super::{Caller, Calls, Location, Unsent};
 use crate::connections::Connections;
 use crate::keys::{CallKey, ConnectionKey};
 use crate::os::Os;
 
-/// How often a call is repeated. Each time it has waited for a new connection or a free stream.
-const REPEATS_MAX: u8 = 8;
+/// The maximum number of transparent retries of a call. Each waits for a new connection or a free
+/// HTTP/2 stream.
+const RETRIES_MAX: u8 = 8;
 
 pub(super) struct GrpcCall {
     /// A copy of the request, in case it must be sent again.
     unsent: Unsent,
-    repeats_left: u8,
+    retries_left: u8,
     was_refused: bool,
-    /// The request of a client that gets the response's metadata in place of the engine's user.
+    /// The inbound request (connection and id) to which the response's metadata is relayed, instead
+    /// of being delivered to the application.
     relay: Option<(ConnectionKey, u64)>,
     has_relayed_headers: bool,
 }
@@ -28,7 +30,7 @@ impl GrpcCall {
     pub(super) fn new(unsent: Unsent) -> Box<GrpcCall> {
         Box::new(GrpcCall {
             unsent,
-            repeats_left: REPEATS_MAX,
+            retries_left: RETRIES_MAX,
             was_refused: false,
             relay: None,
             has_relayed_headers: false,
@@ -37,7 +39,7 @@ impl GrpcCall {
 }
 
 impl Calls {
-    /// Sends the metadata of a call's response to the client that has made the request `to`.
+    /// Arranges for the response metadata of call `key` to be relayed to the inbound request `to`.
     pub(crate) fn relay_metadata(&mut self, key: CallKey, to: (ConnectionKey, u64)) {
         let call = self.calls.get_mut(key.slot as usize);
         let call = call.filter(|call| call.serial == key.serial);
@@ -46,7 +48,8 @@ impl Calls {
         }
     }
 
-    /// Relays the metadata in an event. Returns whether it is for the engine's user instead.
+    /// Relays the response metadata in `event` to the gRPC client behind the call, if there is one.
+    /// Returns `true` if the event must be delivered to the application instead.
     pub(super) fn take_metadata<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -64,12 +67,12 @@ impl Calls {
         let key = CallKey::of_token(*token);
         let call = self.calls.get_mut(key.slot as usize);
         let call = call.filter(|call| call.serial == key.serial);
-        let Some((asker, Some(grpc))) = call.map(|call| (call.asker, &mut call.grpc)) else {
+        let Some((caller, Some(grpc))) = call.map(|call| (call.caller, &mut call.grpc)) else {
             return false;
         };
-        let (to, id) = match (asker, grpc.relay) {
+        let (to, id) = match (caller, grpc.relay) {
             (Caller::Peer(to, id), _) | (_, Some((to, id))) => (to, id),
-            (Caller::Host(own), None) => {
+            (Caller::Local(own), None) => {
                 *token = own;
                 return !is_early;
             }
@@ -79,15 +82,15 @@ impl Calls {
         let headers = is_first.then_some(CallOption::Headers { block, flush });
         let trailers = trailers.as_deref().map(CallOption::Trailers);
         for option in headers.into_iter().chain(trailers) {
-            // Only a gRPC client that still waits can receive them.
+            // This fails harmlessly unless the caller is a gRPC client that is still waiting.
             let _ = connections.command(to, |codec, _| codec.set_call_option(id, option));
         }
         false
     }
 
-    /// Queues an unprocessed call again, and returns whether it has. One that `is_refused` by an
-    /// overloaded server is repeated only once.
-    pub(super) fn repeat<O: Os>(
+    /// Requeues a call that the server has not processed, and returns whether it did. A call that
+    /// an overloaded server has refused (`is_refused`) is retried only once.
+    pub(super) fn retry_unprocessed<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         key: CallKey,
@@ -97,25 +100,25 @@ impl Calls {
         let Some(call) = call.filter(|call| call.serial == key.serial) else {
             return false;
         };
-        let (Place::Sent(..), Some(kept)) = (&call.place, &mut call.grpc) else {
+        let (Location::Sent(..), Some(kept)) = (&call.location, &mut call.grpc) else {
             return false;
         };
-        if kept.repeats_left == 0 || (is_refused && kept.was_refused) {
+        if kept.retries_left == 0 || (is_refused && kept.was_refused) {
             return false;
         }
-        kept.repeats_left -= 1;
+        kept.retries_left -= 1;
         kept.was_refused |= is_refused;
-        let (mut unsent, caller) = (kept.unsent.clone(), call.asker.caller());
+        let (mut unsent, caller_id) = (kept.unsent.clone(), call.caller.id());
         let queue = self.waiting.entry(call.peer).or_default();
         queue.push(
             connections,
             call.peer,
             key,
-            caller,
+            caller_id,
             call.deadline,
             &mut unsent,
         );
-        call.place = Place::Waiting(Box::new(unsent));
+        call.location = Location::Waiting(Box::new(unsent));
         true
     }
 }

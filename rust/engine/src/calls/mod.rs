@@ -1,11 +1,14 @@
-//! Calls: their callers, their location, and the queues for a connection or credit. A forwarded
-//! call belongs to the connection that it arrived on, and ends with it.
+//! Outgoing requests, from the moment they are made until their reply.
+//!
+//! A call is either sent on one connection, or queued until its peer has a connection and credit.
+//! Its caller is the application or, for a forwarded call, the connection that the request arrived
+//! on. A forwarded call is cancelled when that connection ends.
 
 mod callers;
 mod forwarding;
 mod grpc;
-mod lanes;
 mod queue;
+mod subjects;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -24,39 +27,41 @@ use crate::error::{Failure, FailureKind, Refusal};
 use crate::keys::{CallKey, ConnectionKey, PeerKey};
 use crate::os::{Os, Owner};
 use crate::peers::{Gone, Nodes, Peers};
-use forwarding::{fault, pass_back};
+use forwarding::{fault, relay_reply};
 use grpc::GrpcCall;
-use lanes::Offered;
 use queue::Queue;
+use subjects::Offered;
 
-/// Calls that have ended while they waited may keep so many more places in their lanes than there are
-/// calls, before they are swept out.
+/// A queued call that is cancelled or expires leaves a stale key in its queue. Stale keys are swept
+/// out when they outnumber the live calls by more than this.
 const STALE_MAX: usize = 64;
 
-/// A request as the caller gives it.
+/// The arguments of an outgoing request.
 pub(crate) struct Request<'a> {
     pub(crate) subject: &'a str,
     pub(crate) body: Body<'a>,
     pub(crate) metadata: &'a [u8],
     pub(crate) deadline: Option<Time>,
-    /// Whether it continues a batch, which counts against the queue's limits only once.
+    /// Whether the request continues a batch. Only a batch's first request counts against the
+    /// queue's limits.
     pub(crate) is_batched: bool,
 }
 
 /// The caller that waits for a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Caller {
-    /// The engine's user, by its token.
-    Host(u64),
-    /// The peer whose request was passed on.
+    /// The application, with the token that it passed.
+    Local(u64),
+    /// A peer whose request is being forwarded: its connection and the request's id there.
     Peer(ConnectionKey, u64),
 }
 
 impl Caller {
-    /// What the codec of the peer knows it by.
-    fn caller(self) -> u64 {
+    /// Returns the id by which the codec shares the request window fairly among callers; 0 for the
+    /// application.
+    fn id(self) -> u64 {
         match self {
-            Caller::Host(_) => 0,
+            Caller::Local(_) => 0,
             Caller::Peer(connection, _) => connection.to_caller(),
         }
     }
@@ -64,23 +69,23 @@ impl Caller {
     fn of(self, call: CallKey) -> event::Caller {
         event::Caller {
             token: call.to_token(),
-            caller: self.caller(),
+            caller: self.id(),
         }
     }
 }
 
-/// Where a call is.
-enum Place {
+/// Whether a call is still queued or has been sent.
+enum Location {
     Waiting(Box<Unsent>),
-    /// An answer counts only if it comes from there.
+    /// Sent on this connection with this request id. Only a reply from that connection is accepted.
     Sent(ConnectionKey, u64),
 }
 
 #[derive(Clone)]
 struct Unsent {
     subject: Box<str>,
-    /// When its wait counts as long.
-    long_at: Time,
+    /// The time at which the queued call is reported with `PeerEvent::LongWait`.
+    long_wait_at: Time,
     body: Bytes,
     metadata: Box<[u8]>,
     is_batched: bool,
@@ -90,7 +95,7 @@ impl Unsent {
     fn of(request: Request<'_>) -> Unsent {
         Unsent {
             subject: request.subject.into(),
-            long_at: Time::ZERO,
+            long_wait_at: Time::ZERO,
             body: request.body.into_bytes(),
             metadata: request.metadata.into(),
             is_batched: request.is_batched,
@@ -100,12 +105,12 @@ impl Unsent {
 
 struct Call {
     serial: u32,
-    asker: Caller,
+    caller: Caller,
     peer: PeerKey,
     node: u32,
     deadline: Option<Time>,
-    place: Place,
-    /// None unless its peer is a gRPC server.
+    location: Location,
+    /// Retry and metadata state; `None` unless the peer is a gRPC server.
     grpc: Option<Box<GrpcCall>>,
 }
 
@@ -114,16 +119,16 @@ struct Call {
 pub(crate) struct Calls {
     calls: Slab<Call>,
     serial: u32,
-    /// Calls that were passed on, by the connection and the id of the request.
-    passed: HashMap<ConnectionKey, BTreeMap<u64, CallKey>>,
+    /// Forwarded calls, by the connection and id of the inbound request.
+    forwarded: HashMap<ConnectionKey, BTreeMap<u64, CallKey>>,
     waiting: HashMap<PeerKey, Queue>,
 }
 
 impl Calls {
-    /// Asks a peer for the engine's user.
+    /// Sends or queues a request on behalf of the application.
     ///
     /// # Errors
-    /// `NoPeer`, `Oversize` beyond what the peer takes, `Limit` if the queue is full.
+    /// `NoPeer`; `Oversize` above the peer's message size limit; `Limit` if the queue is full.
     pub(crate) fn request<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -133,63 +138,64 @@ impl Calls {
         request: Request<'_>,
         token: u64,
     ) -> Result<CallKey, Refusal> {
-        self.ask(
+        self.start(
             connections,
             nodes,
             peers,
             peer,
             request,
-            Caller::Host(token),
+            Caller::Local(token),
         )
     }
 
-    fn ask<O: Os>(
+    fn start<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         nodes: &Nodes<O>,
         peers: &Peers,
         peer: PeerKey,
         mut request: Request<'_>,
-        asker: Caller,
+        caller: Caller,
     ) -> Result<CallKey, Refusal> {
         let entry = peers.get(peer)?;
         let node = entry.node;
         let connection = match peers.open_connection(connections, peer) {
-            Ok(connection) if !self.is_behind(peer, asker, request.subject) => connection,
-            _ => return self.wait(connections, nodes, peers, peer, request, asker),
+            Ok(connection) if !self.has_queued_before(peer, caller, request.subject) => connection,
+            _ => return self.wait(connections, nodes, peers, peer, request, caller),
         };
         let key = self.next_key();
         if entry.is_grpc_server() {
             request.body = Body::Owned(request.body.into_bytes());
         }
-        // A body is cheap to keep a second handle of: it is a slice or counted.
-        let (body, who) = (request.body.clone(), asker.of(key));
+        // Cloning the body is cheap: it is a borrowed slice or reference-counted.
+        let (body, origin) = (request.body.clone(), caller.of(key));
         let sent = connections.command(connection, |codec, now| {
             let subject = codec.subject(request.subject)?;
             let (deadline, metadata) = (request.deadline, request.metadata);
-            codec.request(now, subject, body, deadline, metadata, who)
+            codec.request(now, subject, body, deadline, metadata, origin)
         });
         match sent {
             Ok(id) => {
                 self.calls.insert(Call {
                     serial: key.serial,
-                    asker,
+                    caller,
                     peer,
                     node,
                     deadline: request.deadline,
-                    place: Place::Sent(connection, id),
+                    location: Location::Sent(connection, id),
                     grpc: (entry.is_grpc_server()).then(|| GrpcCall::new(Unsent::of(request))),
                 });
                 Ok(key)
             }
-            Err(Refusal::WouldBlock) => self.wait(connections, nodes, peers, peer, request, asker),
+            Err(Refusal::WouldBlock) => self.wait(connections, nodes, peers, peer, request, caller),
             Err(refusal) => Err(refusal),
         }
     }
 
-    /// Whether others wait already that must go first.
-    fn is_behind(&self, peer: PeerKey, asker: Caller, subject: &str) -> bool {
-        let has = |queue: &Queue| queue.calls.has(asker.caller(), subject);
+    /// Whether the caller already has queued calls on this subject, which a new call must not
+    /// overtake.
+    fn has_queued_before(&self, peer: PeerKey, caller: Caller, subject: &str) -> bool {
+        let has = |queue: &Queue| queue.calls.has(caller.id(), subject);
         !self.waiting.is_empty() && self.waiting.get(&peer).is_some_and(has)
     }
 
@@ -205,15 +211,15 @@ impl Calls {
         find(&self.calls, key)
     }
 
-    /// Where a call was sent.
+    /// Returns the connection that a call was sent on; `None` if it is queued or has ended.
     pub(crate) fn connection_of(&self, key: CallKey) -> Option<ConnectionKey> {
-        match self.get(key)?.place {
-            Place::Sent(connection, _) => Some(connection),
-            Place::Waiting(_) => None,
+        match self.get(key)?.location {
+            Location::Sent(connection, _) => Some(connection),
+            Location::Waiting(_) => None,
         }
     }
 
-    // Waiting.
+    // Queueing.
 
     fn wait<O: Os>(
         &mut self,
@@ -222,10 +228,10 @@ impl Calls {
         peers: &Peers,
         peer: PeerKey,
         request: Request<'_>,
-        asker: Caller,
+        caller: Caller,
     ) -> Result<CallKey, Refusal> {
         let entry = peers.get(peer)?;
-        if entry.takes_no_more(connections) {
+        if entry.is_going_away(connections) {
             return Err(Refusal::Draining);
         }
         let slot = entry.node;
@@ -237,27 +243,27 @@ impl Calls {
             return Err(Refusal::Oversize { limit });
         }
         let key = self.next_key();
-        let (queue, caller) = (self.waiting.entry(peer).or_default(), asker.caller());
+        let (queue, caller_id) = (self.waiting.entry(peer).or_default(), caller.id());
         if !request.is_batched {
-            queue.check(&node.limits, caller, bytes)?;
+            queue.check(&node.limits, caller_id, bytes)?;
         }
         let deadline = request.deadline;
         let mut unsent = Unsent::of(request);
-        queue.push(connections, peer, key, caller, deadline, &mut unsent);
+        queue.push(connections, peer, key, caller_id, deadline, &mut unsent);
         let grpc = (entry.is_grpc_server()).then(|| GrpcCall::new(unsent.clone()));
         self.calls.insert(Call {
             serial: key.serial,
-            asker,
+            caller,
             peer,
             node: slot,
             deadline,
-            place: Place::Waiting(Box::new(unsent)),
+            location: Location::Waiting(Box::new(unsent)),
             grpc,
         });
         Ok(key)
     }
 
-    /// Whether something waits for any peer.
+    /// Whether a call or a forwarded message is queued for any peer.
     #[inline]
     pub(crate) fn is_anything_waiting(&self) -> bool {
         !self.waiting.is_empty()
@@ -267,41 +273,42 @@ impl Calls {
         self.waiting.get(&peer).map_or(0, |queue| queue.all.0)
     }
 
-    /// Whether a call or a forwarded message waits for a peer.
+    /// Whether a call or a forwarded message is queued for this peer.
     pub(crate) fn has_waiting(&self, peer: PeerKey) -> bool {
         let is_used = |queue: &Queue| queue.all.0 > 0 || !queue.messages.is_empty();
         self.waiting.get(&peer).is_some_and(is_used)
     }
 
-    /// Peers for which one-way messages wait that were passed on.
-    pub(crate) fn awaited(&self) -> impl Iterator<Item = PeerKey> {
+    /// Returns the peers for which forwarded one-way messages are queued.
+    pub(crate) fn peers_with_queued_messages(&self) -> impl Iterator<Item = PeerKey> {
         let waiting = self.waiting.iter();
         let has_messages = waiting.filter(|(_, queue)| !queue.messages.is_empty());
         has_messages.map(|(peer, _)| *peer)
     }
 
-    /// There may be room at a peer: sends what waits for it.
-    pub(crate) fn pump<O: Os>(
+    /// Sends the calls and messages queued for a peer, which may have gained credit or a
+    /// connection. If the peer is going away, its queued calls fail instead.
+    pub(crate) fn send_queued<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         peers: &Peers,
         peer: PeerKey,
     ) {
-        if (peers.get(peer)).is_ok_and(|entry| entry.takes_no_more(connections)) {
+        if (peers.get(peer)).is_ok_and(|entry| entry.is_going_away(connections)) {
             let failure = Failure::new(FailureKind::ShuttingDown, "the peer is shutting down");
             return self.fail_waiting(connections, nodes, peer, &failure);
         }
         if let Some(queue) = self.waiting.get_mut(&peer) {
-            queue.calls.renew();
-            queue.messages.renew();
-            self.go_on(connections, nodes, peers, peer);
+            queue.calls.start_round();
+            queue.messages.start_round();
+            self.continue_round(connections, nodes, peers, peer);
         }
     }
 
-    /// Sends what waits for a peer and had no turn yet, each subject in order, as far as there is
-    /// credit.
-    pub(crate) fn go_on<O: Os>(
+    /// Continues the current round over a peer's queues, sending as far as credit allows. If the
+    /// round is cut short to bound the work, a timer resumes it after 1 ms.
+    pub(crate) fn continue_round<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
@@ -317,7 +324,8 @@ impl Calls {
                 self.send_waiting(connections, nodes, &mut queue, connection, subject, *key)
             });
             queue.calls = calls;
-            if self.pass_waiting(connections, nodes, peers, peer, &mut queue.messages) || has_more {
+            if self.forward_queued(connections, nodes, peers, peer, &mut queue.messages) || has_more
+            {
                 let soon = connections.reactor.now().after_millis(1);
                 connections.reactor.schedule(soon, Owner::Peer(peer));
             }
@@ -338,28 +346,30 @@ impl Calls {
     ) -> Offered {
         let call = self.calls.get_mut(key.slot as usize);
         let Some(call) = call.filter(|call| call.serial == key.serial) else {
-            return Offered::Taken;
+            return Offered::Consumed;
         };
-        let Place::Waiting(unsent) = &call.place else {
-            return Offered::Taken;
+        let Location::Waiting(unsent) = &call.location else {
+            return Offered::Consumed;
         };
-        let who = call.asker.of(key);
-        let sent = connections.with(connection, |link, now| {
-            let codec = link.codec.as_mut().ok_or(SendError::Closed)?;
+        let origin = call.caller.of(key);
+        let sent = connections.with(connection, |conn, now| {
+            let codec = conn.codec.as_mut().ok_or(SendError::Closed)?;
             let subject = codec.subject(subject)?;
             let body = Body::Owned(unsent.body.clone());
             let metadata = &unsent.metadata;
-            codec.request(now, subject, body, call.deadline, metadata, who)
+            codec.request(now, subject, body, call.deadline, metadata, origin)
         });
         let sent = sent.unwrap_or(Err(SendError::Closed));
         match sent {
-            Err(SendError::NoCredit) => return Offered::Refused,
-            Err(SendError::NoShare) => return Offered::Held,
-            Err(error) if Refusal::from(error) == Refusal::WouldBlock => return Offered::Full,
+            Err(SendError::NoCredit) => return Offered::SubjectBlocked,
+            Err(SendError::NoShare) => return Offered::CallerBlocked,
+            Err(error) if Refusal::from(error) == Refusal::WouldBlock => {
+                return Offered::ConnectionBlocked;
+            }
             _ => queue.forget(key, call, unsent),
         }
         match sent {
-            Ok(id) => call.place = Place::Sent(connection, id),
+            Ok(id) => call.location = Location::Sent(connection, id),
             Err(error) => {
                 let kind = match Refusal::from(error) {
                     Refusal::Unsupported(_) => FailureKind::Unsupported,
@@ -370,10 +380,10 @@ impl Calls {
                 self.fail(connections, nodes, key, Retry::NotStarted, &failure);
             }
         }
-        Offered::Taken
+        Offered::Consumed
     }
 
-    /// Ends the calls to a peer whose deadlines have passed while they waited, and reports long waits.
+    /// Fails the calls queued for a peer whose deadlines have passed, and reports long waits.
     pub(crate) fn expire<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -398,7 +408,7 @@ impl Calls {
                     self.limit_of(connections, peers, key).zip(self.get(key))
                 {
                     let subject = subject.to_owned();
-                    nodes.tell(call.node, peer, PeerEvent::LongWait { subject, limit });
+                    nodes.push_event(call.node, peer, PeerEvent::LongWait { subject, limit });
                 }
             } else {
                 return queue.schedule(connections, peer);
@@ -406,7 +416,7 @@ impl Calls {
         }
     }
 
-    /// The subject of a queued call, and what it waits for.
+    /// Returns the subject of a queued call and the limit that holds it back.
     fn limit_of<O: Os>(
         &self,
         connections: &Connections<O>,
@@ -414,16 +424,16 @@ impl Calls {
         key: CallKey,
     ) -> Option<(&str, Limit)> {
         let call = self.get(key)?;
-        let Place::Waiting(unsent) = &call.place else {
+        let Location::Waiting(unsent) = &call.location else {
             return None;
         };
         let connection = peers.open_connection(connections, call.peer).ok();
         let codec = connection.and_then(|key| connections.get(key)?.codec.as_ref());
-        let limit = codec.map(|codec| codec.request_limit(call.asker.caller(), &unsent.subject));
+        let limit = codec.map(|codec| codec.request_limit(call.caller.id(), &unsent.subject));
         Some((&unsent.subject, limit.unwrap_or_default()))
     }
 
-    /// Ends all calls that wait for a peer.
+    /// Fails all calls queued for a peer, as retry-safe.
     pub(crate) fn fail_waiting<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -440,19 +450,20 @@ impl Calls {
         }
     }
 
-    // Ending.
+    // Completion.
 
-    /// Takes a call out of all lists.
+    /// Removes a call from the slab and from every index, and returns it.
     fn take<O: Os>(&mut self, connections: &mut Connections<O>, key: CallKey) -> Option<Call> {
         self.get(key)?;
         let call = self.calls.remove(key.slot as usize);
-        if let Place::Waiting(unsent) = &call.place
+        if let Location::Waiting(unsent) = &call.location
             && let Some(queue) = self.waiting.get_mut(&call.peer)
         {
             queue.forget(key, &call, unsent);
             queue.stale += 1;
-            // The next one of its subject may need less room, and no event says so.
-            if queue.calls.renew_one(call.asker.caller()) {
+            // The next call on this subject may be smaller and fit the available credit. No event
+            // would trigger that attempt, so schedule one.
+            if queue.calls.start_round_for(call.caller.id()) {
                 let now = connections.reactor.now();
                 connections.reactor.schedule(now, Owner::Peer(call.peer));
             }
@@ -465,24 +476,25 @@ impl Calls {
                 self.waiting.remove(&call.peer);
             }
         }
-        if let Caller::Peer(connection, id) = call.asker
-            && let Some(own) = self.passed.get_mut(&connection)
+        if let Caller::Peer(connection, id) = call.caller
+            && let Some(own) = self.forwarded.get_mut(&connection)
         {
             own.remove(&id);
             if own.is_empty() {
-                self.passed.remove(&connection);
+                self.forwarded.remove(&connection);
             }
         }
         Some(call)
     }
 
-    /// Gives up on a call. After `true` nothing is heard of it again.
+    /// Cancels a call. Returns `true` if it was still pending; no event is delivered for it
+    /// afterwards.
     pub(crate) fn cancel<O: Os>(&mut self, connections: &mut Connections<O>, key: CallKey) -> bool {
         let Some(call) = self.take(connections, key) else {
             return false;
         };
-        if let Place::Sent(connection, id) = call.place {
-            // Without the connection there is nothing to take back.
+        if let Location::Sent(connection, id) = call.location {
+            // If the connection has ended, there is nothing to cancel at the peer.
             let _ = connections.command(connection, |codec, now| {
                 codec.cancel(now, id);
                 Ok(())
@@ -491,7 +503,8 @@ impl Calls {
         true
     }
 
-    /// A call ends without an answer.
+    /// Fails a call: the application gets `PeerEvent::Failed`, and a forwarded call's caller gets a
+    /// fault.
     fn fail<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -503,15 +516,15 @@ impl Calls {
         let Some(call) = self.take(connections, key) else {
             return;
         };
-        match call.asker {
-            Caller::Host(token) => {
+        match call.caller {
+            Caller::Local(token) => {
                 let error = error.clone();
-                let notice = PeerEvent::Failed {
+                let event = PeerEvent::Failed {
                     token,
                     retry,
                     error,
                 };
-                nodes.tell(call.node, call.peer, notice);
+                nodes.push_event(call.node, call.peer, event);
             }
             Caller::Peer(connection, id) => {
                 let code = match error.kind() {
@@ -525,8 +538,8 @@ impl Calls {
         }
     }
 
-    /// A connection has ended: what was asked on it has no answer, and for whom it passed on calls
-    /// nobody waits.
+    /// Handles the end of a connection: fails the requests sent on it, and cancels those forwarded
+    /// from it.
     pub(crate) fn connection_ended<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -537,9 +550,9 @@ impl Calls {
             let text = "the peer closed before it replied";
             Failure::new(FailureKind::ConnectionLost, text)
         });
-        self.fail_sent(connections, nodes, &ended.unanswered, &error);
+        self.fail_sent(connections, nodes, &ended.outstanding, &error);
         for key in self
-            .passed
+            .forwarded
             .remove(&ended.connection)
             .unwrap_or_default()
             .into_values()
@@ -548,30 +561,31 @@ impl Calls {
         }
     }
 
-    /// Ends calls that were sent and will have no answer, by their tokens.
+    /// Fails sent calls, given by their tokens, that will get no reply. gRPC calls that the server
+    /// has not processed are requeued instead.
     pub(crate) fn fail_sent<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
-        unanswered: &[(u64, Retry)],
+        outstanding: &[(u64, Retry)],
         error: &Failure,
     ) {
-        for (token, retry) in unanswered {
+        for (token, retry) in outstanding {
             let key = CallKey::of_token(*token);
-            if *retry != Retry::NotStarted || !self.repeat(connections, key, false) {
+            if *retry != Retry::NotStarted || !self.retry_unprocessed(connections, key, false) {
                 self.fail(connections, nodes, key, *retry, error);
             }
         }
     }
 
-    /// A peer is gone for good: all that waits for it ends.
+    /// Fails everything that is queued for a removed peer, and queues the peer's final event.
     pub(crate) fn peer_gone<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         gone: Gone,
     ) {
-        let error = match &gone.notice {
+        let error = match &gone.event {
             PeerEvent::ConnectFailed { error, .. }
             | PeerEvent::Down {
                 error: Some(error), ..
@@ -579,9 +593,9 @@ impl Calls {
             _ => Failure::closed(),
         };
         self.fail_waiting(connections, nodes, gone.peer, &error);
-        nodes.tell(gone.node, gone.peer, gone.notice);
+        nodes.push_event(gone.node, gone.peer, gone.event);
         if let Some(queue) = self.waiting.remove(&gone.peer) {
-            self.lose(
+            self.drop_undelivered(
                 connections,
                 nodes,
                 gone.node,
@@ -592,9 +606,10 @@ impl Calls {
         }
     }
 
-    /// Finds out for whom the answers in a batch are. Those of calls that were passed on leave it, as
-    /// do answers for which nobody waits any more.
-    pub(crate) fn take_answers<O: Os>(
+    /// Matches the replies in a batch with their calls. Replies for the application stay in the
+    /// batch, with its token restored. Replies to forwarded calls are relayed and removed, and
+    /// replies to cancelled calls are dropped.
+    pub(crate) fn route_replies<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         batch: &mut Batch,
@@ -609,7 +624,7 @@ impl Calls {
                 code,
                 retry: Retry::NotStarted,
                 ..
-            } if self.repeat(
+            } if self.retry_unprocessed(
                 connections,
                 CallKey::of_token(*token),
                 *code == FaultCode::Overloaded,
@@ -619,33 +634,33 @@ impl Calls {
             }
             Event::Reply { token, .. } | Event::Fault { token, .. } | Event::Expired { token } => {
                 let key = CallKey::of_token(*token);
-                match self.take(connections, key).map(|call| call.asker) {
-                    Some(Caller::Host(own)) => {
+                match self.take(connections, key).map(|call| call.caller) {
+                    Some(Caller::Local(own)) => {
                         *token = own;
                         true
                     }
                     Some(Caller::Peer(connection, id)) => {
-                        pass_back(connections, connection, id, event, batch);
+                        relay_reply(connections, connection, id, event, batch);
                         false
                     }
                     None => false,
                 }
             }
-            Event::Cancelled { id } => !self.cancel_passed(connections, batch.connection, *id),
+            Event::Cancelled { id } => !self.cancel_forwarded(connections, batch.connection, *id),
             _ => true,
         });
         batch.events = events;
     }
 }
 
-/// The call of `key`, unless it has ended and another took its slot.
+/// Returns the call for `key`, or `None` if it has ended, even if its slot has been reused.
 fn find(calls: &Slab<Call>, key: CallKey) -> Option<&Call> {
     let call = calls.get(key.slot as usize);
     call.filter(|call| call.serial == key.serial)
 }
 
-/// Why a call that waits ends with its deadline; `cause` is why the last attempt to reach the peer
-/// failed.
+/// Builds the error for a queued call whose deadline has passed. `cause` is the failure of the last
+/// attempt to reach the peer.
 fn overdue(limit: Limit, cause: Option<&Failure>) -> Failure {
     let text = match cause.filter(|_| limit == Limit::Connection) {
         Some(cause) => format!(

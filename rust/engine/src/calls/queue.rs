@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ztransport_proto::flow_control::LONG_WAIT_MS;
 use ztransport_proto::time::Time;
 
-use super::callers::Callers;
+use super::callers::CallerQueues;
 use super::forwarding::Forwarded;
-use super::lanes::Lanes;
+use super::subjects::SubjectQueues;
 use super::{Call, Unsent};
 use crate::connections::Connections;
 use crate::error::Refusal;
@@ -18,34 +18,35 @@ use crate::os::{Os, Owner};
 /// The calls to one peer that wait for a connection or for credit.
 #[derive(Default)]
 pub(super) struct Queue {
-    /// Some may have ended meanwhile.
-    pub(super) calls: Callers<CallKey>,
-    /// One-way messages that were passed on. The windows of their senders bound them.
-    pub(super) messages: Lanes<Forwarded>,
+    /// The keys of the queued calls, including stale keys of calls that have since ended.
+    pub(super) calls: CallerQueues<CallKey>,
+    /// Forwarded one-way messages. Their senders' flow-control windows bound this queue.
+    pub(super) messages: SubjectQueues<Forwarded>,
     pub(super) deadlines: BTreeSet<(Time, CallKey)>,
-    /// When each call will have waited long, until that is reported.
+    /// The time at which each call is due to be reported with `PeerEvent::LongWait`.
     pub(super) long_waits: BTreeSet<(Time, CallKey)>,
-    /// The earliest alarm that is set for either.
-    alarm: Option<Time>,
-    /// Calls and their bytes.
+    /// The earliest timer that is scheduled for `deadlines` or `long_waits`.
+    timer_at: Option<Time>,
+    /// The number of queued calls, and their payload bytes.
     pub(super) all: (usize, usize),
-    /// Those of them that count against the limits.
+    /// The number and bytes of the calls that count against the limits: all except batch
+    /// continuations.
     limited: (usize, usize),
-    /// The same for each caller whose calls are passed on.
-    passed: BTreeMap<u64, (usize, usize)>,
+    /// The number and bytes of the forwarded calls, by caller id.
+    forwarded: BTreeMap<u64, (usize, usize)>,
     pub(super) stale: usize,
 }
 
 impl Queue {
-    /// Whether a call with so many bytes may wait. A caller whose calls are passed on leaves others as
-    /// much room as it has.
+    /// Checks that a call of `bytes` bytes fits into the queue. A forwarding caller's own calls
+    /// count twice, so it always leaves as much capacity to other callers as it uses.
     pub(super) fn check(
         &self,
         limits: &ConnectionLimits,
-        caller: u64,
+        caller_id: u64,
         bytes: usize,
     ) -> Result<(), Refusal> {
-        let own = self.passed.get(&caller).copied().unwrap_or_default();
+        let own = self.forwarded.get(&caller_id).copied().unwrap_or_default();
         if own.0 + self.limited.0 >= limits.pending_calls_max {
             return Err(Refusal::Limit("pending_calls_max"));
         }
@@ -55,7 +56,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Sets an alarm for the next deadline or long wait, unless one comes early enough.
+    /// Schedules a timer for the next deadline or long wait, unless an earlier timer is pending.
     pub(super) fn schedule<O: Os>(&mut self, connections: &mut Connections<O>, peer: PeerKey) {
         let next = self
             .deadlines
@@ -63,60 +64,60 @@ impl Queue {
             .into_iter()
             .chain(self.long_waits.first())
             .min();
-        let alarm = self
-            .alarm
-            .filter(|alarm| *alarm > connections.reactor.now());
+        let timer_at = self
+            .timer_at
+            .filter(|timer_at| *timer_at > connections.reactor.now());
         if let Some(&(at, _)) = next
-            && alarm.is_none_or(|alarm| alarm > at)
+            && timer_at.is_none_or(|timer_at| timer_at > at)
         {
-            self.alarm = Some(at);
+            self.timer_at = Some(at);
             connections.reactor.schedule(at, Owner::Peer(peer));
         }
     }
 
-    /// A call waits from now on.
+    /// Queues a call, and schedules its deadline and its long-wait report.
     pub(super) fn push<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         peer: PeerKey,
         key: CallKey,
-        caller: u64,
+        caller_id: u64,
         deadline: Option<Time>,
         unsent: &mut Unsent,
     ) {
-        self.count(caller, unsent.body.len(), unsent.is_batched);
-        self.calls.push(caller, &unsent.subject, key);
-        unsent.long_at = connections.reactor.now().after_millis(LONG_WAIT_MS);
-        self.long_waits.insert((unsent.long_at, key));
+        self.count(caller_id, unsent.body.len(), unsent.is_batched);
+        self.calls.push(caller_id, &unsent.subject, key);
+        unsent.long_wait_at = connections.reactor.now().after_millis(LONG_WAIT_MS);
+        self.long_waits.insert((unsent.long_wait_at, key));
         self.deadlines.extend(deadline.map(|at| (at, key)));
         self.schedule(connections, peer);
     }
 
-    fn count(&mut self, caller: u64, bytes: usize, is_batched: bool) {
+    fn count(&mut self, caller_id: u64, bytes: usize, is_batched: bool) {
         self.all = (self.all.0 + 1, self.all.1 + bytes);
         if !is_batched {
             self.limited = (self.limited.0 + 1, self.limited.1 + bytes);
         }
-        if caller > 0 {
-            let own = self.passed.entry(caller).or_default();
+        if caller_id > 0 {
+            let own = self.forwarded.entry(caller_id).or_default();
             *own = (own.0 + 1, own.1 + bytes);
         }
     }
 
-    /// A call waits no more.
+    /// Removes a call from the counts and timers. Its key stays in `calls`.
     pub(super) fn forget(&mut self, key: CallKey, call: &Call, unsent: &Unsent) {
-        let (caller, bytes) = (call.asker.caller(), unsent.body.len());
+        let (caller_id, bytes) = (call.caller.id(), unsent.body.len());
         self.all = (self.all.0 - 1, self.all.1 - bytes);
         if !unsent.is_batched {
             self.limited = (self.limited.0 - 1, self.limited.1 - bytes);
         }
-        if let Some(own) = self.passed.get_mut(&caller) {
+        if let Some(own) = self.forwarded.get_mut(&caller_id) {
             *own = (own.0 - 1, own.1 - bytes);
             if own.0 == 0 {
-                self.passed.remove(&caller);
+                self.forwarded.remove(&caller_id);
             }
         }
-        self.long_waits.remove(&(unsent.long_at, key));
+        self.long_waits.remove(&(unsent.long_wait_at, key));
         if let Some(deadline) = call.deadline {
             self.deadlines.remove(&(deadline, key));
         }

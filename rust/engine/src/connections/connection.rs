@@ -23,23 +23,25 @@ use crate::limits::{
 use crate::os::{Os, PeerIdentity, Socket};
 use crate::value::Value;
 
-/// Carried bytes a link keeps room for while it is idle.
+/// The capacity that an idle connection keeps in its buffer for incomplete frames.
 const CARRY_BYTES_KEPT: usize = 4 * 1024;
 
-/// Plaintext of so many bytes is written from where it lies; less is gathered, to be written at once.
+/// Plaintext output of at least this size is written directly from the codec's buffer. Smaller
+/// pieces are copied together, to save system calls.
 const DIRECT_BYTES_MIN: usize = 16 * 1024;
 
 /// The parts from which a connection is built.
 pub(crate) struct Parts<O: Os> {
     pub(crate) socket: O::Socket,
     pub(crate) filter: Filter,
-    /// What the codec may turn out to be.
+    /// The protocols that the connection may speak; ALPN or the first bytes select one.
     pub(crate) protocols: Protocols,
     pub(crate) role: Role,
     pub(crate) node: u32,
-    /// Who dialled it; none for an accepted one, whose peer is made when it has greeted.
+    /// The peer being dialled; `None` for an accepted connection, whose peer is created after its
+    /// HELLO.
     pub(crate) peer: Option<PeerKey>,
-    /// The address that was dialled, as its user wrote it.
+    /// The dialled address as the application gave it, before name resolution.
     pub(crate) dialled: Option<Arc<str>>,
     /// The peer's address, for counting handshakes by source.
     pub(crate) source: Option<IpAddr>,
@@ -52,7 +54,7 @@ pub(crate) struct Connection<O: Os> {
     pub(crate) key: ConnectionKey,
     pub(super) socket: O::Socket,
     pub(crate) filter: Filter,
-    /// Exists from the end of the TLS handshake on.
+    /// The protocol's state machine; `None` until the TLS handshake has finished.
     pub(crate) codec: Option<Codec>,
     protocols: Protocols,
     pub(crate) role: Role,
@@ -67,35 +69,37 @@ pub(crate) struct Connection<O: Os> {
     pub(super) write_half: WriteHalf,
     pub(super) shutdown: Shutdown,
     pub(super) close_reason: Option<CloseReason>,
-    pub(crate) greeted: bool,
-    /// During the handshake, since when it is the peer's turn.
+    /// Whether the peer's HELLO has arrived and its identity has been accepted.
+    pub(crate) is_established: bool,
+    /// During the handshake, the time since which we have been waiting for the peer's next message.
     pub(crate) waiting_since: Time,
-    /// Opened bytes that do not make a whole frame yet.
+    /// Plaintext input that is not parsed yet: an incomplete frame, or frames deferred to a later
+    /// loop iteration.
     pub(super) carry: Vec<u8>,
-    /// Whether it is on the list of those with output.
+    /// Whether the connection is on the list of connections with output to flush.
     pub(super) dirty: bool,
-    /// What the poller watches for: input, and room to write. None if it does not know the socket.
+    /// The poller's interest as (readable, writable); `None` if the socket is not registered.
     pub(super) watched: Option<(bool, bool)>,
-    /// When the present phase must have ended.
+    /// The time at which the current phase, or a graceful shutdown, times out.
     pub(super) phase_deadline: Option<Time>,
-    /// The wake-up that is scheduled for this link.
+    /// The earliest timer that is scheduled for this connection.
     pub(super) wake_at: Option<Time>,
-    /// When it must be replaced, because of its age.
+    /// The time at which the connection reaches its maximum age and must be replaced.
     pub(super) retire_at: Option<Time>,
-    /// When the peer's certificate ends, if the link should end with it.
+    /// The expiry of the peer's certificate, if the connection is configured to end with it.
     pub(super) expire_at: Option<Time>,
     pub(super) lingered_bytes: usize,
-    /// The number of the subject of sealed datagrams.
-    pub(crate) sealed_subject: Option<u16>,
+    /// The number that the peer has assigned to the gossip subject on this connection.
+    pub(crate) gossip_subject: Option<u16>,
     pub(crate) bytes_received: u64,
     pub(crate) bytes_sent: u64,
-    /// What the user keeps with it.
+    /// The application's user data.
     pub(super) value: Value,
 }
 
 /// The result of reading the socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Arrived {
+pub(super) enum ReadResult {
     Nothing,
     Bytes(usize),
     End,
@@ -109,30 +113,30 @@ pub(super) enum Flushed {
 }
 
 impl<O: Os> Connection<O> {
-    pub(super) fn new(key: ConnectionKey, made: Parts<O>, now: Time) -> Connection<O> {
-        let (phase, limit_ms) = match made.role {
-            Role::Dialer => (Phase::Connecting, made.limits.connect_timeout_ms),
-            Role::Acceptor => (Phase::Handshaking, made.limits.handshake_timeout_ms),
+    pub(super) fn new(key: ConnectionKey, parts: Parts<O>, now: Time) -> Connection<O> {
+        let (phase, limit_ms) = match parts.role {
+            Role::Dialer => (Phase::Connecting, parts.limits.connect_timeout_ms),
+            Role::Acceptor => (Phase::Handshaking, parts.limits.handshake_timeout_ms),
         };
         Connection {
             key,
-            socket: made.socket,
-            filter: made.filter,
+            socket: parts.socket,
+            filter: parts.filter,
             codec: None,
-            protocols: made.protocols,
-            role: made.role,
-            node: made.node,
-            peer: made.peer,
-            dialled: made.dialled,
-            source: made.source,
-            protocol: made.protocol,
-            limits: made.limits,
+            protocols: parts.protocols,
+            role: parts.role,
+            node: parts.node,
+            peer: parts.peer,
+            dialled: parts.dialled,
+            source: parts.source,
+            protocol: parts.protocol,
+            limits: parts.limits,
             phase,
             read_half: ReadHalf::Open,
             write_half: WriteHalf::Open,
             shutdown: Shutdown::None,
             close_reason: None,
-            greeted: false,
+            is_established: false,
             waiting_since: now,
             carry: Vec::new(),
             dirty: false,
@@ -142,7 +146,7 @@ impl<O: Os> Connection<O> {
             retire_at: None,
             expire_at: None,
             lingered_bytes: 0,
-            sealed_subject: None,
+            gossip_subject: None,
             bytes_received: 0,
             bytes_sent: 0,
             value: Value::default(),
@@ -151,7 +155,7 @@ impl<O: Os> Connection<O> {
 
     // Input.
 
-    /// The TCP handshake has ended well.
+    /// Starts the TLS or protocol handshake after the TCP connection has been established.
     pub(super) fn connected(&mut self, now: Time) {
         self.tune();
         self.phase = Phase::Handshaking;
@@ -161,10 +165,12 @@ impl<O: Os> Connection<O> {
         }
     }
 
-    /// Sets the socket's options. One that refuses them is broken: the first read will tell.
+    /// Sets the socket options. An error is ignored: it means a broken socket, which the first read
+    /// detects.
     pub(super) fn tune(&self) {
         let limits = &self.protocol.limits;
-        // The kernel also counts the time in which the peer's receive window is closed.
+        // `TCP_USER_TIMEOUT` also counts time in which the peer's receive window is closed, so for
+        // gRPC it must cover the write-stall limit.
         let dead_after = match self.is_grpc() {
             true => (self.limits.grpc_write_stall()).max(limits.grpc_liveness_timeout().into()),
             false => limits.liveness_timeout_ms.into(),
@@ -181,9 +187,11 @@ impl<O: Os> Connection<O> {
         matches!(self.codec, Some(Codec::External(_)))
     }
 
-    /// The bytes below the protocol are ready: starts it.
+    /// Creates the codec once the transport is ready: after the TLS handshake, or immediately in
+    /// plaintext.
     pub(super) fn open_codec(&mut self, now: Time) {
-        // What may follow the handshake: with TLS the agreed protocol, and without one only Zeebe's.
+        // With TLS, only the protocol that ALPN selected may follow. If it selected none, only
+        // Zeebe's may.
         let protocols = match self.identity().is_alpn_agreed() {
             Some(is_zt) => self
                 .protocols
@@ -197,7 +205,8 @@ impl<O: Os> Connection<O> {
         self.phase_deadline = None;
     }
 
-    /// Moves what did not make a whole frame to where more of it will be read.
+    /// Moves the unparsed bytes of earlier reads into `input`, so that new bytes are appended to
+    /// them.
     pub(super) fn take_carry(&mut self, input: &mut Vec<u8>) {
         input.clear();
         append(input, &self.carry);
@@ -205,20 +214,21 @@ impl<O: Os> Connection<O> {
         self.carry.shrink_to(CARRY_BYTES_KEPT);
     }
 
-    /// Reads one share of the socket and appends it, opened, to `input`.
+    /// Reads from the socket once, with space for `READ_BYTES_PER_TURN`, and appends the plaintext
+    /// to `input`.
     pub(super) fn read(
         &mut self,
         now: Time,
         cipher: &mut Vec<u8>,
         input: &mut Vec<u8>,
-    ) -> Result<Arrived, Failure> {
+    ) -> Result<ReadResult, Failure> {
         cipher.clear();
         let is_plain = self.filter.is_plain();
         let sink = if is_plain { &mut *input } else { &mut *cipher };
         let count = match self.socket.read(sink, READ_BYTES_PER_TURN) {
             Ok(count) => count,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                return Ok(Arrived::Nothing);
+                return Ok(ReadResult::Nothing);
             }
             Err(error) => return Err(broken("reading", &error)),
         };
@@ -226,14 +236,14 @@ impl<O: Os> Connection<O> {
         if count == 0 {
             let ended = self.filter.handle_end();
             return ended
-                .map(|()| Arrived::End)
+                .map(|()| ReadResult::End)
                 .map_err(|error| Failure::tls(&error));
         }
         self.open(now, cipher, input)?;
-        Ok(Arrived::Bytes(count))
+        Ok(ReadResult::Bytes(count))
     }
 
-    /// Takes what was read through the filter.
+    /// Decrypts the bytes just read into `input`, and advances the TLS handshake.
     fn open(
         &mut self,
         now: Time,
@@ -241,7 +251,7 @@ impl<O: Os> Connection<O> {
         input: &mut Vec<u8>,
     ) -> Result<(), Failure> {
         if let Filter::Undecided(_) = self.filter {
-            // The first bytes tell what a permissive listener has met.
+            // A permissive listener detects TLS or plaintext from the first bytes.
             self.filter.decide(cipher);
             match self.filter {
                 Filter::Undecided(_) => return Ok(()),
@@ -273,10 +283,11 @@ impl<O: Os> Connection<O> {
 
     // Output.
 
-    /// Seals and writes until nothing is left or the socket is full.
+    /// Seals (encrypts) and writes output until none is left or the socket is full.
     ///
-    /// Sealing happens only when the socket has taken everything before, so what is sealed but not
-    /// written stays bounded and a blocked connection gathers its small messages into few records.
+    /// More output is sealed only after the socket has accepted all earlier output. That bounds the
+    /// sealed but unwritten bytes, and lets a blocked connection combine its small messages into
+    /// few TLS records.
     pub(super) fn flush(&mut self, now: Time) -> Result<Flushed, Failure> {
         debug_assert_ne!(self.write_half, WriteHalf::Closed);
         loop {
@@ -290,7 +301,8 @@ impl<O: Os> Connection<O> {
         }
     }
 
-    /// Returns whether anything was sealed.
+    /// Moves codec output into the filter, up to about `SEAL_AHEAD_BYTES_MAX`. Returns whether the
+    /// filter has bytes to write.
     fn seal(&mut self, now: Time) -> Result<bool, Failure> {
         if self.filter.is_handshaking() {
             return Ok(false);
@@ -344,10 +356,10 @@ impl<O: Os> Connection<O> {
         Flushed::Blocked
     }
 
-    // The two halves.
+    // Half-closed connections.
 
-    /// Writing has failed. What the peer sent before is still read and delivered: it may hold
-    /// messages, or a better reason than the errno.
+    /// Closes the write half after a failed write. Input that the peer sent earlier is still read
+    /// and delivered: it may contain messages, or a fault that explains more than the errno.
     pub(super) fn break_write_half(&mut self, now: Time, failure: Failure) {
         self.write_half = WriteHalf::Closed;
         self.close_reason = Some(CloseReason::Failed(failure));
@@ -360,7 +372,8 @@ impl<O: Os> Connection<O> {
             .map_or(HalfClose::Cancel, Codec::half_close)
     }
 
-    /// What a peer has left behind is handled for as long as that makes progress (W-79, W-80).
+    /// Extends the deadline of a half-closed connection, so that requests already received are
+    /// handled for as long as the application makes progress (W-79, W-80).
     #[inline]
     pub(super) fn note_progress(&mut self, now: Time) {
         let timeout_ms = match (self.read_half, self.write_half) {
@@ -394,7 +407,7 @@ impl<O: Os> Connection<O> {
         }
     }
 
-    /// Takes the close reason out if it is a failure.
+    /// Takes the close reason if it is a failure, and leaves any other reason in place.
     pub(super) fn take_failure(&mut self) -> Option<Failure> {
         match self.close_reason.take() {
             Some(CloseReason::Failed(failure)) => Some(failure),
@@ -410,9 +423,9 @@ impl<O: Os> Connection<O> {
         self.shutdown != Shutdown::None
     }
 
-    // What it needs.
+    // State queries.
 
-    /// Whether anything waits to be sealed or written.
+    /// Whether output is waiting to be sealed or written.
     #[inline]
     pub(crate) fn has_output(&self) -> bool {
         self.filter.pending_bytes() > 0
@@ -422,22 +435,23 @@ impl<O: Os> Connection<O> {
                 .is_some_and(|codec| codec.output_bytes() > 0)
     }
 
-    /// Whether so much waits that it should leave before the end of the turn.
+    /// Whether enough output is queued to write it now, without waiting for the end of the loop
+    /// iteration.
     #[inline]
-    pub(super) fn is_brimming(&self) -> bool {
+    pub(super) fn has_large_output(&self) -> bool {
         let queued = self.codec.as_ref().map_or(0, Codec::output_bytes);
         queued >= OUTPUT_BYTES_MID_TURN && self.write_half == WriteHalf::Open
     }
 
-    /// What the poller should watch for: input, and room to write. None for a broken socket that is not
-    /// read now, which the poller would report without end.
+    /// Returns the poller interest as (readable, writable). A broken socket that is not being read
+    /// gets `None`, because a level-triggered poller would report it continuously.
     pub(super) fn interest(&self) -> Option<(bool, bool)> {
         let writes =
             self.phase == Phase::Connecting || matches!(self.write_half, WriteHalf::Blocked(_));
         (!self.is_detached()).then_some((self.read_half == ReadHalf::Open, writes))
     }
 
-    /// When this link must be looked at even if nothing arrives.
+    /// Returns the earliest time at which one of the connection's timeouts expires.
     pub(super) fn deadline(&self) -> Option<Time> {
         if self.phase == Phase::Lingering {
             return self.phase_deadline;
@@ -448,7 +462,7 @@ impl<O: Os> Connection<O> {
         deadlines.flatten().min()
     }
 
-    /// When the peer will have left written bytes unread for too long.
+    /// Returns the time at which a blocked write times out because the peer is not reading.
     pub(super) fn stall_at(&self) -> Option<Time> {
         let WriteHalf::Blocked(since) = self.write_half else {
             return None;
@@ -459,21 +473,22 @@ impl<O: Os> Connection<O> {
         }))
     }
 
-    /// Whether anything may be begun here: the peer has greeted, and the link is not being replaced. A
-    /// call that was given to a peer that never greets would end with the attempt to reach it.
+    /// Whether new calls and messages may start on this connection. That needs the peer's HELLO,
+    /// because a call sent earlier would fail with an unsuccessful dial. It ends when a shutdown
+    /// reaches `Shutdown::Fenced`.
     #[inline]
-    pub(crate) fn takes_new(&self) -> bool {
-        self.greeted && self.shutdown < Shutdown::Fenced
+    pub(crate) fn accepts_new_calls(&self) -> bool {
+        self.is_established && self.shutdown < Shutdown::Fenced
     }
 
-    /// Whether everything that was begun here has ended.
+    /// Whether all calls and streams on this connection have ended, and no writable output is left.
     pub(crate) fn is_settled(&self) -> bool {
         self.codec.as_ref().is_none_or(Codec::is_drained)
             && (!self.has_output() || self.is_closed_both_ways())
     }
 
-    /// Whether it can be closed without loss: one side wants no more of it, and everything that was
-    /// begun on it, by either side, has ended.
+    /// Whether the connection can be closed without loss: one side has begun a shutdown, and all
+    /// calls and streams of both sides have ended.
     pub(super) fn is_done(&self) -> bool {
         match (self.shutdown, self.read_half) {
             (Shutdown::Flushing, _) if !self.has_output() && self.unconfirmed() == 0 => true,
@@ -484,35 +499,37 @@ impl<O: Os> Connection<O> {
         }
     }
 
-    /// One-way messages that the peer has not confirmed.
+    /// Returns the number of one-way messages that the peer has not confirmed.
     pub(crate) fn unconfirmed(&self) -> u64 {
         self.codec.as_ref().map_or(0, Codec::unconfirmed)
     }
 
-    /// Whether one-way messages may follow on another connection without overtaking any of this one.
+    /// Whether all one-way messages sent here are delivered, so that messages on another connection
+    /// cannot overtake them.
     pub(crate) fn has_delivered(&self) -> bool {
         self.codec.as_ref().is_none_or(Codec::has_delivered)
     }
 
-    /// The same for the messages of one subject.
+    /// Whether all one-way messages sent here on `subject` are delivered.
     pub(crate) fn has_delivered_on(&self, subject: &str) -> bool {
         let codec = self.codec.as_ref();
         codec.is_none_or(|codec| codec.has_delivered_on(subject))
     }
 
-    /// Bytes of input that is not parsed, and of messages that have arrived in part.
+    /// Returns the bytes of unparsed input and of partly received messages.
     pub(crate) fn input_bytes(&self) -> usize {
         let codec = self.codec.as_ref();
         let arriving = codec.map_or(0, |codec| codec.statistics().assembly_bytes);
         self.carry.len() + arriving as usize
     }
 
-    // Its life.
+    // Lifecycle.
 
-    /// It has greeted: from now on its time runs. `earlier` spreads the ends of connections that
-    /// began together.
-    pub(super) fn greet(&mut self, now: Time, earlier: impl FnOnce(u64) -> u64) {
-        self.greeted = true;
+    /// Marks the protocol handshake as complete, and sets the deadlines for maximum age and
+    /// certificate expiry. `earlier` returns a random number below its argument, which shortens the
+    /// age so that connections opened together are not replaced together.
+    pub(super) fn establish(&mut self, now: Time, earlier: impl FnOnce(u64) -> u64) {
+        self.is_established = true;
         if self.is_grpc() {
             self.tune();
         }
@@ -536,25 +553,25 @@ impl<O: Os> Connection<O> {
         self.socket.has_input()
     }
 
-    // Who is at the other end.
+    // The peer's identity and address.
 
-    /// What the peer has said of itself.
+    /// Returns the peer's HELLO, once it has arrived.
     pub(crate) fn hello(&self) -> Option<&Hello> {
         self.codec.as_ref().and_then(Codec::peer)
     }
 
-    /// What is known of the peer apart from what it claims.
+    /// Returns the identity that the transport has verified, as opposed to the claims in the HELLO.
     pub(crate) fn identity(&self) -> &dyn PeerIdentity {
         self.socket.peer_identity(&self.filter)
     }
 
-    /// Where the peer is: the address that was dialled, or what the socket tells.
+    /// Returns the peer's address: the dialled one, or else the socket's remote address.
     pub(crate) fn address(&self) -> String {
         if let Some(dialled) = &self.dialled {
             return dialled.to_string();
         }
         let address = self.socket.peer_ip().map(|address| address.to_string());
-        // The system forgets the address of a peer that is gone.
+        // `getpeername` fails once the peer has reset the connection.
         let address = address.or_else(|| self.source.map(|ip| ip.to_string()));
         address.unwrap_or_else(|| "unix:".to_owned())
     }
@@ -565,21 +582,21 @@ impl<O: Os> Connection<O> {
         address.map_or_else(|| "unix:".to_owned(), |address| address.to_string())
     }
 
-    /// Where the peer is, and who it says it is.
-    pub(super) fn place(&self) -> String {
+    /// Returns the peer's address and claimed node id, for error messages.
+    pub(super) fn describe_peer(&self) -> String {
         match self.hello().filter(|hello| !hello.node_id.is_empty()) {
             Some(hello) => format!("{} (node {})", self.address(), hello.node_id.escape_debug()),
             None => self.address(),
         }
     }
 
-    /// The IP address and port of the peer; none on a Unix socket.
+    /// Returns the peer's IP address and port; `None` on a Unix socket.
     pub(crate) fn peer_ip(&self) -> Option<std::net::SocketAddr> {
         self.socket.peer_ip()
     }
 }
 
-/// Writes plaintext from where it lies; 0 if the socket is full.
+/// Writes plaintext directly to the socket. Returns the bytes written, or 0 if the socket is full.
 fn write_some(socket: &mut impl io::Write, output: &[u8]) -> Result<usize, Failure> {
     match socket.write(output) {
         Ok(count) => Ok(count),
@@ -594,7 +611,8 @@ fn broken(doing: &str, error: &io::Error) -> Failure {
     Failure::new(FailureKind::ConnectionLost, text)
 }
 
-/// A TLS record on a plaintext connection: a hello to a listener, an alert to a dialer.
+/// Fails if a plaintext connection starts with a TLS record: a ClientHello at a listener, or an
+/// alert at a dialer.
 fn check_first_bytes(role: Role, input: &[u8]) -> Result<(), Failure> {
     let (content, text) = match role {
         Role::Acceptor => (
@@ -609,7 +627,7 @@ fn check_first_bytes(role: Role, input: &[u8]) -> Result<(), Failure> {
     if input.len() >= 2 && input[0] == content && input[1] == 0x03 {
         let remedy =
             "give both sides TLS, or neither; during a migration, a listener can be permissive";
-        return Err(Failure::new(FailureKind::TlsPeer, text).remedied(remedy));
+        return Err(Failure::new(FailureKind::TlsPeer, text).with_remedy(remedy));
     }
     Ok(())
 }

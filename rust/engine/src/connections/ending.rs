@@ -1,4 +1,5 @@
-//! How connections end: gracefully by [`Connections::shut_down`], or at once by [`Connections::close`].
+//! Closing connections: gracefully with [`Connections::shut_down`], or immediately with
+//! [`Connections::close`].
 
 use std::sync::Arc;
 
@@ -18,36 +19,38 @@ use crate::limits::{LINGER_BYTES_MAX, READ_BYTES_PER_TURN};
 use crate::os::{Os, Socket};
 
 impl<O: Os> Connections<O> {
-    /// Sends GOAWAY. The connection closes when what runs on it has ended, or after a timeout.
+    /// Starts a graceful shutdown by sending GOAWAY. The connection closes when its running calls
+    /// and streams have ended, or after a timeout.
     pub(crate) fn shut_down(&mut self, key: ConnectionKey, why: Graceful) {
-        self.with(key, |link, now| link.shut_down(now, why));
+        self.with(key, |conn, now| conn.shut_down(now, why));
     }
 
-    /// The peer has sent GOAWAY. Returns whether it did so before us.
+    /// Records the peer's GOAWAY. Returns `true` if the peer began the shutdown, and not this side.
     pub(crate) fn note_goaway(&mut self, key: ConnectionKey) -> bool {
-        let is_first = self.with(key, |link, _| {
-            let codec = link.codec.as_ref();
-            let is_first = link.shutdown < Shutdown::Draining
+        let is_first = self.with(key, |conn, _| {
+            let codec = conn.codec.as_ref();
+            let is_first = conn.shutdown < Shutdown::Draining
                 && codec.is_some_and(|codec| codec.state() == State::Draining);
             if is_first {
                 let failure = Failure::new(FailureKind::ShuttingDown, "the peer is shutting down");
-                link.close_reason = Some(CloseReason::Failed(failure));
+                conn.close_reason = Some(CloseReason::Failed(failure));
             }
             is_first
         });
         is_first.unwrap_or_default()
     }
 
-    /// The user has closed the peer: the connection stays only to deliver one-way messages. If it
-    /// does, its calls are returned now and not with [`ConnectionEvent::Ended`].
+    /// Closes a connection whose peer the application has closed. If one-way messages are
+    /// unconfirmed, the connection stays open to deliver them. Its outstanding calls are then
+    /// returned here and not with [`ConnectionEvent::Ended`].
     pub(crate) fn note_peer_closed(&mut self, key: ConnectionKey) -> Vec<(u64, Retry)> {
-        let cancelled = self.with(key, |link, now| {
-            let codec = link.codec.as_mut();
-            let codec = codec.filter(|codec| link.greeted && codec.unconfirmed() > 0)?;
+        let cancelled = self.with(key, |conn, now| {
+            let codec = conn.codec.as_mut();
+            let codec = codec.filter(|codec| conn.is_established && codec.unconfirmed() > 0)?;
             codec.cancel_all(now);
-            let unanswered = maybe_started(codec.take_outstanding());
-            link.shut_down(now, Graceful::Closed);
-            Some(unanswered)
+            let outstanding = maybe_started(codec.take_outstanding());
+            conn.shut_down(now, Graceful::Closed);
+            Some(outstanding)
         });
         cancelled.flatten().unwrap_or_else(|| {
             self.close(key, Close::Cancelled);
@@ -63,30 +66,30 @@ impl<O: Os> Connections<O> {
     }
 
     pub(super) fn close_slot(&mut self, slot: usize, how: Close) {
-        let (now, link) = (self.reactor.now(), &mut self.connections[slot]);
+        let (now, conn) = (self.reactor.now(), &mut self.connections[slot]);
         let is_graceful = matches!(how, Close::Finished(_) | Close::Cancelled);
-        let lingers = link.write_half != WriteHalf::Closed && !matches!(how, Close::Lost(_));
+        let lingers = conn.write_half != WriteHalf::Closed && !matches!(how, Close::Lost(_));
         let failure = match how {
-            Close::Unneeded => return self.drop_link(slot),
-            Close::Finished(failure) => link.take_failure().or(failure),
+            Close::Unneeded => return self.remove_slot(slot),
+            Close::Finished(failure) => conn.take_failure().or(failure),
             Close::Cancelled => {
-                if let Some(codec) = &mut link.codec {
+                if let Some(codec) = &mut conn.codec {
                     codec.cancel_all(now);
                     codec.report();
                 }
-                link.take_failure().or_else(|| Some(Failure::closed()))
+                conn.take_failure().or_else(|| Some(Failure::closed()))
             }
             Close::Refused(failure) | Close::Lost(failure) => Some(failure),
         };
-        let ended = link.ended(failure, is_graceful);
-        self.tell(ConnectionEvent::Ended(Box::new(ended)));
+        let ended = conn.ended(failure, is_graceful);
+        self.push_event(ConnectionEvent::Ended(Box::new(ended)));
         match lingers {
             true => self.linger(slot),
-            false => self.drop_link(slot),
+            false => self.remove_slot(slot),
         }
     }
 
-    /// Closes a connection with a fault that tells the peer why its identity is not accepted.
+    /// Closes a connection, and sends the peer a fault that explains why its identity is refused.
     pub(crate) fn refuse_identity(
         &mut self,
         key: ConnectionKey,
@@ -102,10 +105,10 @@ impl<O: Os> Connections<O> {
         self.close_slot(slot, Close::Refused(failure));
     }
 
-    /// Ends a connection whose peer's certificate is on the revocation lists of `material`, and tells
-    /// the peer. Returns whether it was.
+    /// Closes the connection with a fault if a revocation list in `material` contains the peer's
+    /// certificate. Returns whether it did.
     pub(crate) fn refuse_revoked(&mut self, key: ConnectionKey, material: &Arc<Material>) -> bool {
-        let Some(Filter::Tls(filter)) = self.get(key).map(|link| &link.filter) else {
+        let Some(Filter::Tls(filter)) = self.get(key).map(|conn| &conn.filter) else {
             return false;
         };
         if filter.is_made_with(material) {
@@ -119,82 +122,84 @@ impl<O: Os> Connections<O> {
         true
     }
 
-    /// Sends what is queued and the end of our side, then reads until the peer is gone too.
+    /// Starts a lingering close: sends the queued output and FIN, then discards input until the
+    /// peer closes too.
     fn linger(&mut self, slot: usize) {
-        let (now, link) = (self.reactor.now(), &mut self.connections[slot]);
-        link.phase = Phase::Lingering;
-        link.phase_deadline = Some(now.after_millis(link.limits.linger_ms));
-        link.carry = Vec::new();
-        if link.read_half == ReadHalf::Paused {
-            link.read_half = ReadHalf::Open;
+        let (now, conn) = (self.reactor.now(), &mut self.connections[slot]);
+        conn.phase = Phase::Lingering;
+        conn.phase_deadline = Some(now.after_millis(conn.limits.linger_ms));
+        conn.carry = Vec::new();
+        if conn.read_half == ReadHalf::Paused {
+            conn.read_half = ReadHalf::Open;
         }
-        self.write_last(slot);
+        self.flush_lingering(slot);
         if self.connections.contains(slot) {
             self.watch(slot);
         }
     }
 
-    /// Writes what a lingering link still has, then closes our side once. One whose peer has ended, too,
-    /// is over.
-    pub(super) fn write_last(&mut self, slot: usize) {
+    /// Writes the remaining output of a lingering connection, then closes the write half. The
+    /// connection is removed if the write fails or the peer has closed too.
+    pub(super) fn flush_lingering(&mut self, slot: usize) {
         let now = self.reactor.now();
-        let link = &mut self.connections[slot];
-        let flushed = link.flush(now);
+        let conn = &mut self.connections[slot];
+        let flushed = conn.flush(now);
         if flushed == Ok(Flushed::All) {
-            link.filter.close();
-            // One more write for close_notify; a socket that is full now closes without it.
-            let _ = link.flush(now);
-            link.write_half = WriteHalf::Closed;
-            link.socket.finish_writing();
+            conn.filter.close();
+            // Try once to write `close_notify`. If the socket is full, it closes without the alert.
+            let _ = conn.flush(now);
+            conn.write_half = WriteHalf::Closed;
+            conn.socket.finish_writing();
         }
-        if flushed.is_err() || link.is_closed_both_ways() {
-            self.drop_link(slot);
+        if flushed.is_err() || conn.is_closed_both_ways() {
+            self.remove_slot(slot);
         }
     }
 
-    /// A lingering link is looked at: its time may be over.
-    pub(super) fn linger_on(&mut self, slot: usize) -> Verdict {
+    /// Removes a lingering connection whose deadline has passed, or else reschedules its timer.
+    pub(super) fn check_linger_deadline(&mut self, slot: usize) -> Verdict {
         let now = self.reactor.now();
         match self.connections[slot]
             .phase_deadline
             .is_some_and(|end| end <= now)
         {
-            true => self.drop_link(slot),
+            true => self.remove_slot(slot),
             false => self.watch(slot),
         }
-        Verdict::GoesOn
+        Verdict::Continue
     }
 
-    /// Reads on after everything was said, so that no reset destroys what the peer has yet to read.
+    /// Reads and discards the input of a lingering connection. Closing with unread input would send
+    /// a TCP reset, which could destroy data that the peer has not read yet.
     pub(super) fn discard(&mut self, slot: usize) {
         self.cipher.clear();
-        let link = &mut self.connections[slot];
-        match link.socket.read(&mut self.cipher, READ_BYTES_PER_TURN) {
+        let conn = &mut self.connections[slot];
+        match conn.socket.read(&mut self.cipher, READ_BYTES_PER_TURN) {
             Ok(count) if count > 0 => {
-                link.lingered_bytes += count;
-                if link.lingered_bytes > LINGER_BYTES_MAX {
-                    self.drop_link(slot);
+                conn.lingered_bytes += count;
+                if conn.lingered_bytes > LINGER_BYTES_MAX {
+                    self.remove_slot(slot);
                 }
             }
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
-            _ => self.drop_link(slot),
+            _ => self.remove_slot(slot),
         }
     }
 
-    pub(super) fn drop_link(&mut self, slot: usize) {
-        let link = self.connections.remove(slot);
-        self.reactor.os.remove(&link.socket);
+    pub(super) fn remove_slot(&mut self, slot: usize) {
+        let conn = self.connections.remove(slot);
+        self.reactor.os.remove(&conn.socket);
     }
 
-    /// Drops what still lingers of a node that closes.
+    /// Removes the lingering connections of a node that is closing.
     pub(crate) fn drop_lingering(&mut self, node: u32) {
         let os = &self.reactor.os;
-        self.connections.retain(|_, link| {
-            let goes = link.node == node && link.phase == Phase::Lingering;
-            if goes {
-                os.remove(&link.socket);
+        self.connections.retain(|_, conn| {
+            let is_dropped = conn.node == node && conn.phase == Phase::Lingering;
+            if is_dropped {
+                os.remove(&conn.socket);
             }
-            !goes
+            !is_dropped
         });
     }
 }
@@ -244,20 +249,20 @@ impl<O: Os> Connection<O> {
         }
     }
 
-    /// Takes out what the layers above need of a connection that closes.
+    /// Extracts the final state of a closing connection for the layers above.
     fn ended(&mut self, failure: Option<Failure>, is_graceful: bool) -> Ended {
-        let failure = failure.map(|failure| failure.at(|| self.place()));
-        let unanswered = self.codec.as_mut().map(Codec::take_outstanding);
-        let unanswered = unanswered.unwrap_or_default();
+        let failure = failure.map(|failure| failure.at(|| self.describe_peer()));
+        let outstanding = self.codec.as_mut().map(Codec::take_outstanding);
+        let outstanding = outstanding.unwrap_or_default();
         let is_lost = |failure: &Failure| *failure.kind() == FailureKind::ConnectionLost;
         let has_left = self.read_half == ReadHalf::Closed || failure.as_ref().is_some_and(is_lost);
         Ended {
-            has_only_knocked: self.bytes_received == 0 && has_left,
+            was_port_probe: self.bytes_received == 0 && has_left,
             connection: self.key,
             node: self.node,
             peer: self.peer.take(),
             role: self.role,
-            greeted: self.greeted,
+            is_established: self.is_established,
             was_connecting: self.phase == Phase::Connecting,
             source: self.source,
             label: match (&failure, &self.close_reason) {
@@ -266,9 +271,9 @@ impl<O: Os> Connection<O> {
                 (None, _) => "closed_in_order",
             },
             failure,
-            unanswered: match is_graceful {
-                true => maybe_started(unanswered),
-                false => unanswered,
+            outstanding: match is_graceful {
+                true => maybe_started(outstanding),
+                false => outstanding,
             },
             unconfirmed: self.unconfirmed(),
             statistics: self.codec.as_ref().map(Codec::statistics),
@@ -279,10 +284,11 @@ impl<O: Os> Connection<O> {
     }
 }
 
-/// A connection that closes gracefully still sends what is queued, so any call on it may start.
-fn maybe_started(mut unanswered: Vec<(u64, Retry)>) -> Vec<(u64, Retry)> {
-    unanswered
+/// Marks all calls as possibly started, because a connection that closes gracefully still sends its
+/// queued output.
+fn maybe_started(mut outstanding: Vec<(u64, Retry)>) -> Vec<(u64, Retry)> {
+    outstanding
         .iter_mut()
         .for_each(|(_, retry)| *retry = Retry::Unknown);
-    unanswered
+    outstanding
 }

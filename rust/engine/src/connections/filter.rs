@@ -13,11 +13,11 @@ use crate::os::PeerIdentity;
 
 /// A byte filter for one connection.
 pub(crate) enum Filter {
-    /// Bytes pass as they are.
+    /// Plaintext: bytes are not transformed.
     Plain(Plain),
     /// TLS 1.3.
     Tls(Box<tls::Filter>),
-    /// A listener that takes both and has not read enough to know.
+    /// A connection of a permissive listener, before its first bytes have shown whether it is TLS.
     Undecided(Box<Undecided>),
 }
 
@@ -29,11 +29,11 @@ pub(crate) struct Undecided {
     first: Vec<u8>,
 }
 
-/// How a TLS record with a hello begins: its content type and the high byte of its version. A
-/// cluster whose Zeebe preamble begins so is refused when its node opens.
+/// The first two bytes of a TLS ClientHello record: the content type and the major version. A node
+/// refuses a cluster name whose Zeebe preamble starts with them.
 pub(crate) const TLS_HELLO: [u8; 2] = [0x16, 0x03];
 
-/// The plaintext filter: bytes that wait for the socket.
+/// The plaintext filter, which only buffers output for the socket.
 #[derive(Default)]
 pub(crate) struct Plain {
     waiting: Vec<u8>,
@@ -54,7 +54,7 @@ impl Filter {
         Ok(Filter::Tls(Box::new(filter)))
     }
 
-    /// Takes a certificate for this name, too.
+    /// Also accepts a server certificate for `name`, in addition to the dialled host.
     pub(crate) fn known_as(self, name: Option<&str>) -> Filter {
         match (self, name) {
             (Filter::Tls(tls), Some(name)) => Filter::Tls(Box::new(tls.known_as(name))),
@@ -66,7 +66,8 @@ impl Filter {
         Filter::Tls(Box::new(tls::Filter::accept_with(material, alpn)))
     }
 
-    /// Takes TLS and plaintext, told apart by the first bytes.
+    /// Creates a filter that accepts both TLS and plaintext, and detects which from the first
+    /// bytes.
     pub(crate) fn accept_either(material: &Arc<tls::Material>, alpn: tls::Alpn) -> Filter {
         Filter::Undecided(Box::new(Undecided {
             material: Arc::clone(material),
@@ -75,8 +76,8 @@ impl Filter {
         }))
     }
 
-    /// Looks at the first bytes where it is not known yet what they are. Those that cannot tell are
-    /// kept and taken out of `bytes`; they stand before the rest once it is known.
+    /// Resolves an undecided filter to TLS or plaintext. If `bytes` are too few to decide, they are
+    /// moved into the filter; the call that decides puts them back in front of `bytes`.
     pub(crate) fn decide(&mut self, bytes: &mut Vec<u8>) {
         let Filter::Undecided(undecided) = self else {
             return;
@@ -93,12 +94,12 @@ impl Filter {
         };
     }
 
-    /// Whether TLS agreed on HTTP/2.
+    /// Whether ALPN selected HTTP/2.
     pub(crate) fn is_http2_agreed(&self) -> bool {
         matches!(self, Filter::Tls(tls) if tls.is_http2_agreed())
     }
 
-    /// Whether bytes pass as they are, and none wait.
+    /// Whether the filter is plaintext and has no buffered output.
     pub(crate) fn is_empty_plain(&self) -> bool {
         matches!(self, Filter::Plain(plain) if plain.waiting.is_empty())
     }
@@ -131,7 +132,7 @@ impl Filter {
         }
     }
 
-    /// One write to the socket.
+    /// Writes pending bytes to the socket with one system call.
     pub(crate) fn write_to(&mut self, socket: &mut dyn Write) -> io::Result<usize> {
         match self {
             Filter::Plain(plain) => plain.write_to(socket),
@@ -140,21 +141,22 @@ impl Filter {
         }
     }
 
-    /// Says that nothing more will be sealed.
+    /// Queues TLS's `close_notify`. Nothing may be sealed afterwards.
     pub(crate) fn close(&mut self) {
         if let Filter::Tls(tls) = self {
             tls.close();
         }
     }
 
-    /// A listener has waited for the handshake for long enough: the dialer is told, if TLS can.
+    /// Abandons a timed-out handshake at a listener, and queues a TLS alert for the dialer if
+    /// possible.
     pub(crate) fn give_up(&mut self) {
         if let Filter::Tls(tls) = self {
             tls.give_up();
         }
     }
 
-    /// The peer's FIN has come.
+    /// Handles the peer's FIN. With TLS, a FIN without `close_notify` is an error.
     pub(crate) fn handle_end(&mut self) -> Result<(), tls::Error> {
         match self {
             Filter::Plain(_) | Filter::Undecided(_) => Ok(()),
@@ -162,7 +164,7 @@ impl Filter {
         }
     }
 
-    /// Whether the peer said, inside TLS, that it will send no more.
+    /// Whether the peer has sent TLS's `close_notify`.
     pub(crate) fn peer_has_closed(&self) -> bool {
         match self {
             Filter::Plain(_) | Filter::Undecided(_) => false,
@@ -218,7 +220,8 @@ impl Plain {
         if self.written == self.waiting.len() {
             self.waiting.clear();
             self.written = 0;
-            // An idle connection keeps no large buffer; a busy one gets it back at once.
+            // Free the memory of a large burst, but keep enough that steady traffic does not
+            // reallocate.
             self.waiting.shrink_to(2 * SEAL_AHEAD_BYTES_MAX);
         }
         Ok(count)

@@ -1,8 +1,8 @@
-//! How much of the event loop's time TLS handshakes get.
+//! The share of the event loop's time that TLS handshakes get.
 //!
-//! Established connections are served first, and a few handshakes follow in each turn. That alone
-//! starves handshakes when the loop's iterations are long. So handshakes that were kept waiting earn
-//! a share of the time that has passed since, and spend it after the next poll.
+//! Each loop iteration serves established connections first, and then a few handshakes. That alone
+//! starves handshakes when iterations are long. So deferred handshakes earn a share of the time for
+//! which they were kept waiting, and spend it after the next poll.
 
 use ztransport_proto::time::Time;
 
@@ -14,7 +14,7 @@ use crate::limits::{
 /// The budget of the handshakes and listeners that one poll has reported ready.
 #[derive(Debug, Default)]
 pub(crate) struct HandshakeBudget {
-    /// When the last step ended, if any was taken since the last poll.
+    /// The end of the last handshake step, if any has run since the last poll.
     served_at: Option<Time>,
     /// Whether a ready socket was left unserved. The loop cannot have slept since then.
     has_deferred: bool,
@@ -24,7 +24,7 @@ pub(crate) struct HandshakeBudget {
 }
 
 impl HandshakeBudget {
-    /// The poller was asked. `is_busy` if it has also reported established connections.
+    /// Resets the budget after a poll. `is_busy` means that established connections are ready too.
     pub(crate) fn renew(&mut self, now: Time, is_busy: bool) {
         let since = self.served_at.filter(|_| self.has_deferred);
         let waited = since.map_or(0, |since| now.saturating_since(since));
@@ -35,12 +35,12 @@ impl HandshakeBudget {
         };
     }
 
-    /// Whether anything that was ready has been left for the next poll.
+    /// Whether a ready handshake or listener has been deferred to the next poll.
     pub(crate) fn has_deferred(&self) -> bool {
         self.has_deferred
     }
 
-    /// Whether earned time is left.
+    /// Whether any of the time that handshakes earned by waiting is left.
     pub(crate) fn has_time(&self) -> bool {
         self.nanos_left > 0
     }
@@ -57,12 +57,13 @@ impl HandshakeBudget {
         may_step
     }
 
-    /// Connections are left waiting in a listener's backlog.
+    /// Records that connections remain in a listener's backlog.
     pub(crate) fn defer(&mut self) {
         self.has_deferred = true;
     }
 
-    /// Charges work that has just ended. Returns the part of it that earned time has paid for.
+    /// Charges the work from `began` to `now` to the earned time. Returns the nanoseconds that it
+    /// covered.
     pub(crate) fn spend(&mut self, began: Time, now: Time) -> u64 {
         let paid = now.saturating_since(began).min(self.nanos_left);
         self.nanos_left -= paid;
@@ -77,7 +78,8 @@ mod tests {
 
     const STEP_NANOS: u64 = 250_000;
 
-    /// Steps in each of three iterations of a busy loop, with no end of waiting handshakes.
+    /// Returns the number of handshake steps in each of three iterations of a busy loop, given an
+    /// endless supply of handshakes.
     fn steps(iteration_ms: u64) -> [usize; 3] {
         let (mut budget, mut now) = (HandshakeBudget::default(), Time::ZERO);
         [(); 3].map(|()| {
@@ -100,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn time_in_which_no_handshake_waited_earns_nothing() {
+    fn the_handshake_budget_does_not_grow_while_none_is_waiting() {
         let mut budget = HandshakeBudget::default();
         assert!(budget.take_step());
         budget.spend(Time::ZERO, Time::ZERO);

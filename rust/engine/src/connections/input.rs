@@ -8,7 +8,7 @@ use ztransport_proto::protocol::HalfClose;
 use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
-use super::connection::{Arrived, Connection};
+use super::connection::{Connection, ReadResult};
 use super::state::{Close, CloseReason, Phase, ReadHalf};
 use super::{ConnectionEvent, Connections, Verdict};
 use crate::batch::Batch;
@@ -18,15 +18,15 @@ use crate::limits::BATCH_MESSAGES_MAX;
 use crate::os::{Os, Ready, Socket};
 
 impl<O: Os> Connections<O> {
-    /// Takes what a connection is ready for and leaves what came in the batch. Once that was handed
-    /// out, [`conclude`](Links::conclude) needs the verdict.
+    /// Handles a readiness event of a connection, and puts the resulting events into `batch`. After
+    /// routing them, the caller must pass the verdict to [`Connections::apply_verdict`].
     pub(crate) fn serve(&mut self, ready: Ready, key: ConnectionKey, batch: &mut Batch) -> Verdict {
         let slot = key.slot as usize;
         let is_here = |connections: &Slab<Connection<O>>| {
-            connections.get(slot).is_some_and(|link| link.key == key)
+            connections.get(slot).is_some_and(|conn| conn.key == key)
         };
         if !is_here(&self.connections) {
-            return Verdict::GoesOn;
+            return Verdict::Continue;
         }
         if ready.writable && matches!(self.connections[slot].watched, Some((_, true))) {
             match self.connections[slot].phase {
@@ -34,62 +34,63 @@ impl<O: Os> Connections<O> {
                 _ => self.flush(slot),
             }
             if !is_here(&self.connections) {
-                return Verdict::GoesOn;
+                return Verdict::Continue;
             }
         }
-        let link = &self.connections[slot];
-        let (phase, is_unwatched) = (link.phase, link.read_half != ReadHalf::Open);
+        let conn = &self.connections[slot];
+        let (phase, is_unwatched) = (conn.phase, conn.read_half != ReadHalf::Open);
         match phase {
-            Phase::Connecting => Verdict::GoesOn,
+            Phase::Connecting => Verdict::Continue,
             Phase::Lingering => {
                 if ready.readable {
                     self.discard(slot);
                 }
-                Verdict::GoesOn
+                Verdict::Continue
             }
-            _ if is_unwatched && !ready.broken => Verdict::GoesOn,
-            _ if is_unwatched => self.broke_unread(slot),
+            _ if is_unwatched && !ready.broken => Verdict::Continue,
+            _ if is_unwatched => self.broke_while_paused(slot),
             _ => self.read(slot, ready.readable, batch),
         }
     }
 
-    /// A socket has broken while it was not read.
-    fn broke_unread(&mut self, slot: usize) -> Verdict {
+    /// Handles a socket error or hang-up that is reported while the connection is not being read.
+    fn broke_while_paused(&mut self, slot: usize) -> Verdict {
         let text = "the peer disconnected while its requests were running";
         let failure = Failure::new(FailureKind::ConnectionLost, text);
         self.connections[slot].break_write_half(self.reactor.now(), failure);
-        Verdict::GoesOn
+        Verdict::Continue
     }
 
-    /// Parses on what a connection has carried over from an earlier turn.
+    /// Parses the input that a connection has carried over from an earlier loop iteration.
     pub(crate) fn resume(&mut self, key: ConnectionKey, batch: &mut Batch) -> Verdict {
         let slot = self.slot_of(key);
         match slot.filter(|slot| self.connections[*slot].read_half != ReadHalf::Paused) {
             Some(slot) => self.read(slot, false, batch),
-            None => Verdict::GoesOn,
+            None => Verdict::Continue,
         }
     }
 
-    /// Reads one share of a socket and parses it.
+    /// Reads from the socket once, if it is `readable`, and parses the input into `batch`.
     fn read(&mut self, slot: usize, readable: bool, batch: &mut Batch) -> Verdict {
-        self.keep_rest(batch);
+        self.defer_unparsed(batch);
         let now = self.reactor.now();
-        let link = &mut self.connections[slot];
-        link.take_carry(&mut batch.input);
-        (batch.base, batch.parsed, batch.link) = (0, 0, Some(link.key));
+        let conn = &mut self.connections[slot];
+        conn.take_carry(&mut batch.input);
+        (batch.base, batch.parsed, batch.unparsed_from) = (0, 0, Some(conn.key));
         let arrived = match readable {
-            true => link.read(now, &mut self.cipher, &mut batch.input),
-            false => Ok(Arrived::Nothing),
+            true => conn.read(now, &mut self.cipher, &mut batch.input),
+            false => Ok(ReadResult::Nothing),
         };
-        if let Ok(Arrived::Bytes(count)) = arrived {
+        if let Ok(ReadResult::Bytes(count)) = arrived {
             self.used.bytes += count;
             self.last_traffic = now;
         }
         match (self.parse(batch), arrived) {
-            (Verdict::GoesOn, Err(failure)) => self.failed(slot, failure),
-            // Frames that are still to be parsed come first: the end will be read again after them.
-            (Verdict::GoesOn, Ok(Arrived::End))
-                if batch.link.is_none() && self.connections[slot].read_half != ReadHalf::Paused =>
+            (Verdict::Continue, Err(failure)) => self.failed(slot, failure),
+            // Handle EOF only after all frames are parsed. Otherwise a later read returns it again.
+            (Verdict::Continue, Ok(ReadResult::End))
+                if batch.unparsed_from.is_none()
+                    && self.connections[slot].read_half != ReadHalf::Paused =>
             {
                 self.ended(slot, batch)
             }
@@ -97,96 +98,100 @@ impl<O: Os> Connections<O> {
         }
     }
 
-    /// Parses on where the last batch of this turn stopped.
+    /// Parses the next events from the batch's input, starting where the previous call stopped.
     pub(crate) fn parse(&mut self, batch: &mut Batch) -> Verdict {
-        let slot = batch.link.and_then(|key| self.slot_of(key));
+        let slot = batch.unparsed_from.and_then(|key| self.slot_of(key));
         let Some(slot) = slot.filter(|slot| self.connections[*slot].codec.is_some()) else {
-            batch.link = None;
-            return Verdict::GoesOn;
+            batch.unparsed_from = None;
+            return Verdict::Continue;
         };
         let now = self.reactor.now();
-        let link = &mut self.connections[slot];
-        let Some(codec) = &mut link.codec else {
-            return Verdict::GoesOn;
+        let conn = &mut self.connections[slot];
+        let Some(codec) = &mut conn.codec else {
+            return Verdict::Continue;
         };
         assert!(batch.is_empty(), "a batch belongs to one connection");
         batch.base = batch.parsed;
         let input = &batch.input[batch.base..];
         let parsed = codec.handle_input(now, input, &mut batch.events, BATCH_MESSAGES_MAX);
-        link.read_half = match link.read_half {
+        conn.read_half = match conn.read_half {
             ReadHalf::Closed => ReadHalf::Closed,
             _ if codec.is_full() => ReadHalf::Paused,
             _ => ReadHalf::Open,
         };
-        link.note_progress(now);
+        conn.note_progress(now);
         batch.parsed += *parsed.as_ref().unwrap_or(&input.len());
         let is_full = batch.events.len() >= REQUESTS_AT_ONCE;
         if !is_full || parsed.is_err() {
-            self.carry_rest(batch);
+            self.carry_unparsed(batch);
         }
         if let Err(error) = parsed {
             return Verdict::Close(Close::Refused(Failure::protocol(&error)));
         }
-        let link = &self.connections[slot];
-        let is_all = batch.link.is_none() && link.read_half == ReadHalf::Open;
-        if is_all && link.filter.peer_has_closed() {
+        let conn = &self.connections[slot];
+        let is_all = batch.unparsed_from.is_none() && conn.read_half == ReadHalf::Open;
+        if is_all && conn.filter.peer_has_closed() {
             return self.ended(slot, batch);
         }
-        Verdict::GoesOn
+        Verdict::Continue
     }
 
-    /// Gives an unfinished batch back to its link, to be parsed on in the next turn.
-    pub(crate) fn keep_rest(&mut self, batch: &mut Batch) {
-        if let Some(key) = self.carry_rest(batch) {
+    /// Returns the batch's unparsed input to its connection, and schedules it for parsing in the
+    /// next loop iteration.
+    pub(crate) fn defer_unparsed(&mut self, batch: &mut Batch) {
+        if let Some(key) = self.carry_unparsed(batch) {
             self.backlog.push_back(key);
         }
     }
 
-    /// Gives the unparsed rest back to its link, to be parsed when more has come.
-    fn carry_rest(&mut self, batch: &mut Batch) -> Option<ConnectionKey> {
-        let key = batch.link.take()?;
+    /// Moves the batch's unparsed input into the carry buffer of its connection, and returns that
+    /// connection.
+    fn carry_unparsed(&mut self, batch: &mut Batch) -> Option<ConnectionKey> {
+        let key = batch.unparsed_from.take()?;
         let slot = self.slot_of(key)?;
         let carry = &mut self.connections[slot].carry;
         append(carry, batch.unparsed());
         Some(key)
     }
 
-    /// The next connection whose carried bytes may hold whole frames.
+    /// Pops the next connection whose carried-over input may contain complete frames.
     pub(crate) fn pop_backlog(&mut self) -> Option<ConnectionKey> {
         self.backlog.pop_front()
     }
 
-    /// The peer will send no more. Answers it still waits for are sent before the link closes.
+    /// Handles the end of the peer's input. If the protocol allows half-closing, the connection
+    /// stays open until the running requests have their replies.
     fn ended(&mut self, slot: usize, batch: &mut Batch) -> Verdict {
         let now = self.reactor.now();
-        let link = &mut self.connections[slot];
-        link.read_half = ReadHalf::Closed;
-        link.note_progress(now);
-        let leftover = link.carry.len();
-        let Some(codec) = &mut link.codec else {
+        let conn = &mut self.connections[slot];
+        conn.read_half = ReadHalf::Closed;
+        conn.note_progress(now);
+        let leftover = conn.carry.len();
+        let Some(codec) = &mut conn.codec else {
             let text = "the peer closed the connection before the handshake was complete";
             let early = || Failure::new(FailureKind::ConnectionLost, text);
-            return Verdict::Close(Close::Lost(link.take_failure().unwrap_or_else(early)));
+            return Verdict::Close(Close::Lost(conn.take_failure().unwrap_or_else(early)));
         };
         let result = codec.handle_end(now, leftover, &mut batch.events);
         let is_awaited =
             codec.half_close() != HalfClose::Cancel && codec.statistics().requests_running > 0;
         match result {
             Err(error) => Verdict::Close(Close::Refused(Failure::protocol(&error))),
-            Ok(()) if is_awaited => Verdict::GoesOn,
+            Ok(()) if is_awaited => Verdict::Continue,
             Ok(()) => Verdict::Close(Close::Finished(None)),
         }
     }
 
     fn failed(&mut self, slot: usize, failure: Failure) -> Verdict {
-        let link = &mut self.connections[slot];
-        let failure = link.take_failure().unwrap_or(failure);
+        let conn = &mut self.connections[slot];
+        let failure = conn.take_failure().unwrap_or(failure);
         match failure.kind() {
             FailureKind::ConnectionLost => Verdict::Close(Close::Lost(failure)),
-            FailureKind::TlsPeer if link.role == Role::Acceptor => {
-                // The answer is a ZT/1 fault in plaintext, by which the dialer knows what it met.
+            FailureKind::TlsPeer if conn.role == Role::Acceptor => {
+                // Respond with a plaintext ZT/1 fault, from which the TLS dialer learns that this
+                // listener is plaintext.
                 let detail = "a plaintext listener received TLS";
-                if let Some(codec) = &mut link.codec {
+                if let Some(codec) = &mut conn.codec {
                     codec.refuse(&ProtocolError::new(Reason::BadPreface, detail));
                 }
                 Verdict::Close(Close::Refused(failure))
@@ -195,98 +200,99 @@ impl<O: Os> Connections<O> {
         }
     }
 
-    /// What a connection has brought was handed out: now it goes on, or ends.
-    pub(crate) fn conclude(&mut self, key: ConnectionKey, verdict: Verdict) {
+    /// Keeps or closes a connection according to `verdict`, after its events have been routed.
+    pub(crate) fn apply_verdict(&mut self, key: ConnectionKey, verdict: Verdict) {
         let Some(slot) = self.slot_of(key) else {
             return;
         };
         match verdict {
-            Verdict::GoesOn => {
+            Verdict::Continue => {
                 self.note_output(slot);
-                self.tend(slot);
+                self.reconcile(slot);
             }
             Verdict::Close(how) => self.close_slot(slot, how),
         }
     }
 
-    /// A deadline of a connection may have passed.
+    /// Handles a connection's timer by checking each of its timeouts. The timer may be stale.
     pub(crate) fn due(&mut self, key: ConnectionKey, batch: &mut Batch) -> Verdict {
         let now = self.reactor.now();
-        let link = self.connections.get_mut(key.slot as usize);
-        let Some(link) = link.filter(|link| link.key == key) else {
-            return Verdict::GoesOn;
+        let conn = self.connections.get_mut(key.slot as usize);
+        let Some(conn) = conn.filter(|conn| conn.key == key) else {
+            return Verdict::Continue;
         };
-        link.wake_at = None;
-        if link.phase == Phase::Lingering {
-            return self.linger_on(key.slot as usize);
+        conn.wake_at = None;
+        if conn.phase == Phase::Lingering {
+            return self.check_linger_deadline(key.slot as usize);
         }
         let has_passed = |at: Option<Time>| at.is_some_and(|at| at <= now);
-        if has_passed(link.phase_deadline) {
-            return self.overstayed(key.slot as usize);
+        if has_passed(conn.phase_deadline) {
+            return self.phase_timed_out(key.slot as usize);
         }
-        if has_passed(link.retire_at) || has_passed(link.expire_at) {
-            link.retire_at = None;
-            let is_expired = link.expire_at.take_if(|end| *end <= now).is_some();
-            if link.phase == Phase::Open && !link.is_shutting_down() {
+        if has_passed(conn.retire_at) || has_passed(conn.expire_at) {
+            conn.retire_at = None;
+            let is_expired = conn.expire_at.take_if(|end| *end <= now).is_some();
+            if conn.phase == Phase::Open && !conn.is_shutting_down() {
                 let connection = key;
-                self.tell(ConnectionEvent::Old {
+                self.push_event(ConnectionEvent::Aged {
                     connection,
                     is_expired,
                 });
             }
-            return Verdict::GoesOn;
+            return Verdict::Continue;
         }
-        if has_passed(link.stall_at()) {
+        if has_passed(conn.stall_at()) {
             let text =
                 "the peer did not read what was sent to it in time: it is overloaded or stuck";
-            link.socket.abandon();
-            let failure = Failure::new(FailureKind::SlowConsumer, text).remedied(
+            conn.socket.abandon();
+            let failure = Failure::new(FailureKind::SlowConsumer, text).with_remedy(
                 "raise Limits.write_stall_ms (gRPC: grpc_write_stall_ms) if it needs more time",
             );
             return Verdict::Close(Close::Lost(failure));
         }
-        let codec = link.codec.as_mut();
+        let codec = conn.codec.as_mut();
         let Some(codec) = codec.filter(|codec| has_passed(codec.poll_timeout())) else {
-            return Verdict::GoesOn;
+            return Verdict::Continue;
         };
         batch.base = 0;
         match codec.handle_timeout(now, &mut batch.events) {
-            Ok(()) => Verdict::GoesOn,
+            Ok(()) => Verdict::Continue,
             Err(error) if error.kind() == Reason::Silent => {
-                link.socket.abandon();
+                conn.socket.abandon();
                 Verdict::Close(Close::Lost(Failure::protocol(&error)))
             }
             Err(error) => Verdict::Close(Close::Refused(Failure::protocol(&error))),
         }
     }
 
-    /// The time for a phase is over.
-    fn overstayed(&mut self, slot: usize) -> Verdict {
-        let link = &mut self.connections[slot];
-        match link.phase {
+    /// Closes a connection that has exceeded the timeout for connecting, the TLS handshake or
+    /// shutdown.
+    fn phase_timed_out(&mut self, slot: usize) -> Verdict {
+        let conn = &mut self.connections[slot];
+        match conn.phase {
             Phase::Connecting => {
                 let error = std::io::Error::from(std::io::ErrorKind::TimedOut);
-                Verdict::Close(Close::Lost(Failure::unreachable(&link.address(), &error)))
+                Verdict::Close(Close::Lost(Failure::unreachable(&conn.address(), &error)))
             }
             Phase::Handshaking => {
                 let text = "the TLS handshake did not finish in time";
                 let remedy = "check whether the peer is stuck, or does not speak TLS at all";
-                let failure = Failure::new(FailureKind::HandshakeTimeout, text).remedied(remedy);
-                // A dialer has no means to tell why it goes, before the listener has answered.
-                if link.role == Role::Dialer {
+                let failure = Failure::new(FailureKind::HandshakeTimeout, text).with_remedy(remedy);
+                // A dialer cannot send an alert before the listener has responded.
+                if conn.role == Role::Dialer {
                     return Verdict::Close(Close::Lost(failure));
                 }
-                link.filter.give_up();
+                conn.filter.give_up();
                 Verdict::Close(Close::Refused(failure))
             }
-            Phase::Open if matches!(link.close_reason, Some(CloseReason::Retired(_))) => {
+            Phase::Open if matches!(conn.close_reason, Some(CloseReason::Retired(_))) => {
                 let text = "the connection was replaced, and its running calls did not finish in time: raise retire_timeout_ms";
                 let failure = Failure::new(FailureKind::ConnectionLost, text);
-                link.close_reason = Some(CloseReason::Failed(failure));
+                conn.close_reason = Some(CloseReason::Failed(failure));
                 Verdict::Close(Close::Cancelled)
             }
             _ => Verdict::Close(Close::Lost(
-                link.take_failure().unwrap_or_else(Failure::closed),
+                conn.take_failure().unwrap_or_else(Failure::closed),
             )),
         }
     }

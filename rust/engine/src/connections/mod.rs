@@ -1,7 +1,7 @@
 //! All connections. Every access goes through [`Connections::with`], which then updates the
 //! pending-output list, the poller and the timer.
 //!
-//! Events for the layers above wait in one queue, [`Connections::news`], which each iteration drains.
+//! Events for the layers above wait in [`Connections::events`], which each loop iteration drains.
 
 mod connection;
 mod ending;
@@ -35,14 +35,14 @@ use crate::value::Value;
 
 /// A connection event for the layers above.
 pub(crate) enum ConnectionEvent {
-    /// The TCP handshake of a dialled one has ended well.
+    /// A dialled connection has completed its TCP handshake.
     Connected(ConnectionKey),
-    /// It has reached its greatest age, or its peer's certificate has expired.
-    Old {
+    /// The connection has reached its maximum age, or the peer's certificate has expired.
+    Aged {
         connection: ConnectionKey,
         is_expired: bool,
     },
-    /// It has ended: nothing is found under its key any more.
+    /// The connection has closed, and its key is no longer valid.
     Ended(Box<Ended>),
 }
 
@@ -52,18 +52,18 @@ pub(crate) struct Ended {
     pub(crate) node: u32,
     pub(crate) peer: Option<PeerKey>,
     pub(crate) role: Role,
-    pub(crate) greeted: bool,
-    /// Whether the peer went away without having said anything.
-    pub(crate) has_only_knocked: bool,
-    /// Whether not even a TCP connection came about.
+    pub(crate) is_established: bool,
+    /// Whether the peer disconnected without sending a byte, as a TCP health check does.
+    pub(crate) was_port_probe: bool,
+    /// Whether the connection failed before the TCP handshake completed.
     pub(crate) was_connecting: bool,
     pub(crate) source: Option<std::net::IpAddr>,
-    /// Why; none after an orderly end.
+    /// The cause; `None` after a graceful shutdown.
     pub(crate) failure: Option<Failure>,
-    /// The close reason, as it is counted.
+    /// The close reason under which the statistics count the connection.
     pub(crate) label: &'static str,
-    /// Calls that have no answer, by their tokens, and whether they may be sent again.
-    pub(crate) unanswered: Vec<(u64, Retry)>,
+    /// The token of each call that got no reply, and whether it is safe to retry.
+    pub(crate) outstanding: Vec<(u64, Retry)>,
     pub(crate) unconfirmed: u64,
     pub(crate) statistics: Option<Statistics>,
     pub(crate) bytes_received: u64,
@@ -71,10 +71,10 @@ pub(crate) struct Ended {
     pub(crate) value: Value,
 }
 
-/// What happens to a connection after its input has been delivered.
+/// Whether a connection stays open after its input has been delivered.
 #[derive(Debug)]
 pub(crate) enum Verdict {
-    GoesOn,
+    Continue,
     Close(Close),
 }
 
@@ -87,16 +87,16 @@ pub(crate) struct Used {
 pub(crate) struct Connections<O: Os> {
     pub(crate) reactor: Reactor<O>,
     connections: Slab<Connection<O>>,
-    /// Those with output, to be written at the end of the turn.
+    /// Connections with output, to be written at the end of the loop iteration.
     dirty: VecDeque<ConnectionKey>,
     dirty_since: Option<Time>,
     flush_wanted: bool,
-    /// Those whose carried bytes may hold whole frames.
+    /// Connections whose carried-over input may contain complete frames.
     backlog: VecDeque<ConnectionKey>,
-    pub(crate) news: VecDeque<ConnectionEvent>,
+    pub(crate) events: VecDeque<ConnectionEvent>,
     pub(crate) used: Used,
     pub(crate) last_traffic: Time,
-    /// Ciphertext as read: one buffer for all connections.
+    /// The read buffer for ciphertext, shared by all connections.
     cipher: Vec<u8>,
 }
 
@@ -110,20 +110,20 @@ impl<O: Os> Connections<O> {
             dirty_since: None,
             flush_wanted: false,
             backlog: VecDeque::new(),
-            news: VecDeque::new(),
+            events: VecDeque::new(),
             used: Used::default(),
             cipher: Vec::new(),
         }
     }
 
-    // Finding one.
+    // Lookup and access.
 
-    /// The slot of a connection that those above know.
+    /// Returns the slot of a connection; `None` if it has closed or is only lingering.
     #[inline]
     pub(super) fn slot_of(&self, key: ConnectionKey) -> Option<usize> {
         let slot = key.slot as usize;
-        let link = self.connections.get(slot)?;
-        (link.key == key && link.phase != Phase::Lingering).then_some(slot)
+        let conn = self.connections.get(slot)?;
+        (conn.key == key && conn.phase != Phase::Lingering).then_some(slot)
     }
 
     #[inline]
@@ -131,7 +131,7 @@ impl<O: Os> Connections<O> {
         self.slot_of(key).map(|slot| &self.connections[slot])
     }
 
-    /// What the user keeps with a connection.
+    /// Returns the user data of a connection.
     pub(crate) fn value(&mut self, key: ConnectionKey) -> Option<&mut Value> {
         let slot = self.slot_of(key)?;
         Some(&mut self.connections[slot].value)
@@ -140,25 +140,26 @@ impl<O: Os> Connections<O> {
     pub(crate) fn take_values(&mut self) -> impl Iterator<Item = Value> {
         self.connections
             .iter_mut()
-            .map(|(_, link)| std::mem::take(&mut link.value))
+            .map(|(_, conn)| std::mem::take(&mut conn.value))
     }
 
-    /// All connections that those above know.
+    /// Iterates over all connections except lingering ones, which the layers above consider closed.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection<O>> {
-        let connections = self.connections.iter().map(|(_, link)| link);
-        connections.filter(|link| link.phase != Phase::Lingering)
+        let connections = self.connections.iter().map(|(_, conn)| conn);
+        connections.filter(|conn| conn.phase != Phase::Lingering)
     }
 
     pub(crate) fn sockets(&self) -> impl Iterator<Item = &O::Socket> {
-        self.connections.iter().map(|(_, link)| &link.socket)
+        self.connections.iter().map(|(_, conn)| &conn.socket)
     }
 
     pub(crate) fn of_node(&self, node: u32) -> Vec<ConnectionKey> {
-        let own = self.iter().filter(|link| link.node == node);
-        own.map(|link| link.key).collect()
+        let own = self.iter().filter(|conn| conn.node == node);
+        own.map(|conn| conn.key).collect()
     }
 
-    /// The one door to a connection; none if it has ended.
+    /// Runs `act` on a connection, then updates the pending-output list, the poller and the timer
+    /// to match its new state. Returns `None` if the connection has ended.
     #[inline]
     pub(crate) fn with<T>(
         &mut self,
@@ -171,10 +172,10 @@ impl<O: Os> Connections<O> {
         Some(result)
     }
 
-    /// Gives a command to the protocol of a connection.
+    /// Runs a command on a connection's codec.
     ///
     /// # Errors
-    /// `Unknown` if the connection has ended, and what the codec refuses.
+    /// `Unknown` if the connection has ended; otherwise the codec's error.
     #[inline]
     pub(crate) fn command<T>(
         &mut self,
@@ -185,10 +186,10 @@ impl<O: Os> Connections<O> {
         self.command_at(slot, command)
     }
 
-    /// The same for a command that begins something.
+    /// Like [`Connections::command`], for a command that starts a new call or message.
     ///
     /// # Errors
-    /// `WouldBlock` too, where nothing may be begun.
+    /// `WouldBlock` if the connection accepts no new calls; otherwise the codec's error.
     #[inline]
     pub(crate) fn begin<T>(
         &mut self,
@@ -196,7 +197,7 @@ impl<O: Os> Connections<O> {
         command: impl FnOnce(&mut Codec, Time) -> Result<T, SendError>,
     ) -> Result<T, Refusal> {
         let slot = self.slot_of(key);
-        let open = slot.filter(|slot| self.connections[*slot].takes_new());
+        let open = slot.filter(|slot| self.connections[*slot].accepts_new_calls());
         self.command_at(open.ok_or(Refusal::WouldBlock)?, command)
     }
 
@@ -215,30 +216,32 @@ impl<O: Os> Connections<O> {
         commanded
     }
 
-    /// A connection that waits to be written is tended then, once for all that was said.
+    /// Updates the bookkeeping after a connection was accessed. For one that is already on the
+    /// pending-output list, this is deferred to the flush, so many commands cost one update.
     #[inline]
     fn changed(&mut self, slot: usize) {
-        let link = &self.connections[slot];
-        if !link.dirty || link.is_brimming() {
+        let conn = &self.connections[slot];
+        if !conn.dirty || conn.has_large_output() {
             self.note_output(slot);
-            self.tend(slot);
+            self.reconcile(slot);
         }
     }
 
-    // The lists.
+    // Pending output, poller and timer.
 
-    /// Puts a connection with output on the list of those to be written; what is much leaves now.
+    /// Puts a connection with output on the pending-output list, or writes immediately if the
+    /// output is large.
     #[inline]
     pub(super) fn note_output(&mut self, slot: usize) {
-        let link = &mut self.connections[slot];
-        if link.is_brimming() {
+        let conn = &mut self.connections[slot];
+        if conn.has_large_output() {
             return self.write(slot);
         }
-        // One whose socket is full is written when that has room.
-        if link.dirty || link.write_half != WriteHalf::Open || !link.has_output() {
+        // A connection whose socket is full is written when the poller reports it writable.
+        if conn.dirty || conn.write_half != WriteHalf::Open || !conn.has_output() {
             return;
         }
-        link.dirty = true;
+        conn.dirty = true;
         if self.dirty.is_empty() {
             self.dirty_since = Some(self.reactor.now());
             self.flush_wanted = !self.reactor.is_in_turn();
@@ -246,39 +249,41 @@ impl<O: Os> Connections<O> {
         self.dirty.push_back(self.connections[slot].key);
     }
 
-    /// Brings the poller and the alarm up to what a connection needs now, and ends one that is done.
+    /// Updates the poller and the timer from a connection's state, and closes the connection if it
+    /// has finished.
     #[inline]
-    pub(super) fn tend(&mut self, slot: usize) {
-        let Some(link) = self.connections.get_mut(slot) else {
+    pub(super) fn reconcile(&mut self, slot: usize) {
+        let Some(conn) = self.connections.get_mut(slot) else {
             return;
         };
-        if link.is_detached() {
-            if link.is_closed_both_ways() && link.half_close() != HalfClose::Finish {
-                let failure = link.take_failure().unwrap_or_else(Failure::closed);
+        if conn.is_detached() {
+            if conn.is_closed_both_ways() && conn.half_close() != HalfClose::Finish {
+                let failure = conn.take_failure().unwrap_or_else(Failure::closed);
                 return self.close_slot(slot, Close::Lost(failure));
             }
-            link.discard_output(self.reactor.now());
+            conn.discard_output(self.reactor.now());
         }
-        if link.phase == Phase::Open && link.is_done() {
+        if conn.phase == Phase::Open && conn.is_done() {
             return self.close_slot(slot, Close::Finished(None));
         }
-        if link.read_half == ReadHalf::Paused && !link.codec.as_ref().is_some_and(Codec::is_full) {
-            link.read_half = ReadHalf::Open;
-            self.backlog.push_back(link.key);
+        if conn.read_half == ReadHalf::Paused && !conn.codec.as_ref().is_some_and(Codec::is_full) {
+            conn.read_half = ReadHalf::Open;
+            self.backlog.push_back(conn.key);
             self.reactor.wake();
         }
         self.watch(slot);
     }
 
     fn watch(&mut self, slot: usize) {
-        let link = &mut self.connections[slot];
-        let interest = link.interest();
-        if interest != link.watched {
-            let (os, socket) = (&self.reactor.os, &link.socket);
-            let source = Source::Connection(link.key.slot, link.key.serial);
-            match (std::mem::replace(&mut link.watched, interest), interest) {
+        let conn = &mut self.connections[slot];
+        let interest = conn.interest();
+        if interest != conn.watched {
+            let (os, socket) = (&self.reactor.os, &conn.socket);
+            let source = Source::Connection(conn.key.slot, conn.key.serial);
+            match (std::mem::replace(&mut conn.watched, interest), interest) {
                 (_, None) => os.remove(socket),
-                // Only a broken socket comes back. If the poller is full, its deadline ends it.
+                // Only a broken socket is ever registered again. If that fails, the connection's
+                // deadline closes it.
                 (None, Some((_, writes))) => drop(os.add(socket, source, writes)),
                 (Some(_), Some((reads, writes))) => {
                     let watched = os.watch(socket, source, reads, writes);
@@ -286,29 +291,29 @@ impl<O: Os> Connections<O> {
                 }
             }
         }
-        // One whose output waits to be written is scheduled then, once for all its messages.
-        let deadline = if link.dirty { None } else { link.deadline() };
+        // With output pending, the timer is set after the flush, once for all the messages.
+        let deadline = if conn.dirty { None } else { conn.deadline() };
         let Some(at) = deadline else {
             return;
         };
         let at = at.max(Time::from_nanos(1));
-        if link.wake_at.is_none_or(|wake| wake > at) {
-            link.wake_at = Some(at);
-            let owner = Owner::Connection(link.key);
+        if conn.wake_at.is_none_or(|wake| wake > at) {
+            conn.wake_at = Some(at);
+            let owner = Owner::Connection(conn.key);
             self.reactor.schedule(at, owner);
         }
     }
 
-    fn tell(&mut self, news: ConnectionEvent) {
-        self.news.push_back(news);
+    fn push_event(&mut self, event: ConnectionEvent) {
+        self.events.push_back(event);
         self.reactor.wake();
     }
 
-    // Beginning.
+    // Opening.
 
-    /// Takes a connection in; none if the system cannot watch one more socket. A plaintext acceptor
-    /// starts its protocol at once.
-    pub(crate) fn add(&mut self, made: Parts<O>) -> Option<ConnectionKey> {
+    /// Adds a connection; `None` if the poller cannot register its socket. An accepted plaintext
+    /// connection starts its codec immediately.
+    pub(crate) fn add(&mut self, parts: Parts<O>) -> Option<ConnectionKey> {
         let serial = self.reactor.next_serial();
         let entry = self.connections.vacant_entry();
         let slot = entry.key();
@@ -317,87 +322,88 @@ impl<O: Os> Connections<O> {
             serial,
         };
         let now = self.reactor.now();
-        let link = entry.insert(Connection::new(key, made, now));
+        let conn = entry.insert(Connection::new(key, parts, now));
         let source = Source::Connection(key.slot, key.serial);
-        let writes = link.phase == Phase::Connecting;
-        if (self.reactor.os.add(&link.socket, source, writes)).is_err() {
+        let writes = conn.phase == Phase::Connecting;
+        if (self.reactor.os.add(&conn.socket, source, writes)).is_err() {
             self.connections.remove(slot);
             return None;
         }
-        if link.role == Role::Acceptor {
-            link.tune();
-            if !link.filter.is_handshaking() {
-                link.open_codec(now);
+        if conn.role == Role::Acceptor {
+            conn.tune();
+            if !conn.filter.is_handshaking() {
+                conn.open_codec(now);
             }
         }
         self.note_output(slot);
-        self.tend(slot);
+        self.reconcile(slot);
         Some(key)
     }
 
-    /// The attempt to connect has ended.
+    /// Handles the result of a non-blocking `connect`.
     pub(super) fn connected(&mut self, slot: usize) {
-        let link = &mut self.connections[slot];
-        let key = link.key;
-        match link.socket.connected() {
+        let conn = &mut self.connections[slot];
+        let key = conn.key;
+        match conn.socket.connected() {
             Ok(()) => {
-                link.connected(self.reactor.now());
-                self.tell(ConnectionEvent::Connected(key));
+                conn.connected(self.reactor.now());
+                self.push_event(ConnectionEvent::Connected(key));
                 self.note_output(slot);
-                self.tend(slot);
+                self.reconcile(slot);
             }
             Err(error) => {
-                let failure = Failure::unreachable(&link.address(), &error);
+                let failure = Failure::unreachable(&conn.address(), &error);
                 self.close_slot(slot, Close::Lost(failure));
             }
         }
     }
 
-    /// The peer has greeted and is who it says it is.
-    pub(crate) fn greet(&mut self, key: ConnectionKey, peer: PeerKey) {
+    /// Marks a connection as established for `peer`, after its HELLO has arrived and its identity
+    /// has been accepted.
+    pub(crate) fn establish(&mut self, key: ConnectionKey, peer: PeerKey) {
         let Some(slot) = self.slot_of(key) else {
             return;
         };
         let (now, reactor) = (self.reactor.now(), &mut self.reactor);
-        let link = &mut self.connections[slot];
-        link.greet(now, |spread| reactor.random_below(spread));
-        link.peer = Some(peer);
-        self.tend(slot);
+        let conn = &mut self.connections[slot];
+        conn.establish(now, |spread| reactor.random_below(spread));
+        conn.peer = Some(peer);
+        self.reconcile(slot);
     }
 
     // Output.
 
-    /// Writes what one connection has.
+    /// Writes the output of one connection, and updates the poller and the timer.
     fn flush(&mut self, slot: usize) {
         self.write(slot);
-        self.tend(slot);
+        self.reconcile(slot);
     }
 
     pub(super) fn write(&mut self, slot: usize) {
         let now = self.reactor.now();
-        let Some(link) = self.connections.get_mut(slot) else {
+        let Some(conn) = self.connections.get_mut(slot) else {
             return;
         };
-        link.dirty = false;
-        match link.phase {
+        conn.dirty = false;
+        match conn.phase {
             Phase::Connecting => {}
-            _ if link.write_half == WriteHalf::Closed => {}
-            Phase::Lingering => self.write_last(slot),
+            _ if conn.write_half == WriteHalf::Closed => {}
+            Phase::Lingering => self.flush_lingering(slot),
             _ => {
-                if let Err(failure) = link.flush(now) {
-                    link.break_write_half(now, failure);
+                if let Err(failure) = conn.flush(now) {
+                    conn.break_write_half(now, failure);
                 }
             }
         }
     }
 
-    /// Writes all that waits, one write for each connection. Writing may end one, and that may give
-    /// others something to write: the list can grow while it is worked off.
+    /// Writes the output of all connections on the pending-output list. A write can close a
+    /// connection and thereby queue output on others, so the list may grow during the loop.
     pub(crate) fn flush_all(&mut self) {
         while let Some(key) = self.dirty.pop_front() {
             let slot = key.slot as usize;
-            let is_meant = |link: &Connection<O>| link.key == key && link.dirty;
-            if self.connections.get(slot).is_some_and(is_meant) {
+            let is_match = |conn: &Connection<O>| conn.key == key && conn.dirty;
+            if self.connections.get(slot).is_some_and(is_match) {
                 self.flush(slot);
             }
         }
@@ -405,12 +411,12 @@ impl<O: Os> Connections<O> {
         self.dirty_since = None;
     }
 
-    /// Writes what one connection has without waiting for the end of the turn.
+    /// Writes the output of one connection without waiting for the end of the loop iteration.
     pub(crate) fn flush_one(&mut self, key: ConnectionKey) {
         if let Some(slot) = self.slot_of(key) {
             self.flush(slot);
         }
-        // Where nothing else waits nobody needs to be woken for it.
+        // If this was the only pending output, the event loop need not be woken to flush.
         if self.dirty.back() == Some(&key) {
             self.dirty.pop_back();
         }
@@ -420,28 +426,29 @@ impl<O: Os> Connections<O> {
         }
     }
 
-    /// Whether a connection has one call under way, which was not written yet.
+    /// Whether a connection has unwritten output and exactly one outstanding call.
     pub(crate) fn has_lone_call(&self, key: ConnectionKey) -> bool {
-        let link = self.get(key).filter(|link| link.dirty);
-        let codec = link.and_then(|link| link.codec.as_ref());
+        let conn = self.get(key).filter(|conn| conn.dirty);
+        let codec = conn.and_then(|conn| conn.codec.as_ref());
         codec.is_some_and(|codec| codec.outstanding() == 1)
     }
 
-    /// Whether output was queued outside of a turn since this was last asked.
+    /// Whether output was queued outside a loop iteration since the last call. Clears the flag.
     pub(crate) fn wants_flush(&mut self) -> bool {
         std::mem::take(&mut self.flush_wanted)
     }
 
-    /// Whether output has waited for longer than a turn should keep it.
+    /// Whether output has been pending for longer than `OUTPUT_AGE_NANOS_MAX`.
     pub(crate) fn has_aged_output(&self) -> bool {
         self.has_output_older_than(OUTPUT_AGE_NANOS_MAX)
     }
 
-    /// The same for a caller that has just queued a request on a connection.
+    /// Whether pending output is overdue after a request was queued on `key`. gRPC connections may
+    /// wait for the longer `GRPC_REQUEST_AGE_NANOS_MAX`.
     pub(crate) fn has_aged_requests(&self, key: Option<ConnectionKey>) -> bool {
-        let link = || key.and_then(|key| self.get(key));
+        let conn = || key.and_then(|key| self.get(key));
         self.has_aged_output()
-            && (!link().is_some_and(Connection::is_grpc)
+            && (!conn().is_some_and(Connection::is_grpc)
                 || self.has_output_older_than(GRPC_REQUEST_AGE_NANOS_MAX))
     }
 

@@ -11,17 +11,18 @@ pub(crate) enum Phase {
     Connecting,
     /// The TLS handshake is under way.
     Handshaking,
-    /// The protocol runs.
+    /// The codec is running.
     Open,
-    /// Closed for the layers above. Queued output is still written, and input is discarded until the
-    /// peer closes too, so that no TCP reset destroys what it has yet to read.
+    /// Closed as far as the layers above are concerned. Queued output is still written, and input
+    /// is discarded until the peer closes too, so that no TCP reset destroys data that the peer has
+    /// yet to read.
     Lingering,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadHalf {
     Open,
-    /// The codec is full: input waits in the socket.
+    /// The codec's buffers are full, so input is left in the socket.
     Paused,
     /// All input has been read.
     Closed,
@@ -30,54 +31,55 @@ pub(super) enum ReadHalf {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteHalf {
     Open,
-    /// The socket has accepted nothing since then.
+    /// The socket has accepted no bytes since this time.
     Blocked(Time),
-    /// Shut down by us, or broken. The read half goes on.
+    /// Shut down by us, or broken. Reading continues.
     Closed,
 }
 
-/// How far a graceful shutdown has come. It only moves forward.
+/// The stage of a graceful shutdown. It only moves forward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Shutdown {
     None,
     /// The peer sent GOAWAY first, so it is the side that closes.
     ByPeer,
-    /// We have sent GOAWAY, and close when everything that runs has ended.
+    /// We have sent GOAWAY, and close when all running calls and streams have ended.
     Draining,
-    /// Also, our own new calls wait for the next connection.
+    /// Like `Draining`, and our own new calls are queued for the next connection.
     Fenced,
     /// Our calls are cancelled. We close when the peer has confirmed the last one-way messages.
     Flushing,
 }
 
-/// Why a connection is closing. A failure replaces any other reason.
+/// The reason for which a connection is closing. A failure overrides any other reason.
 #[derive(Debug)]
 pub(super) enum CloseReason {
-    /// It is being replaced, and is counted under this label.
+    /// The connection is being replaced. The statistics count it under this label.
     Retired(&'static str),
-    /// Whatever still runs on it fails with this.
+    /// Calls that are still running on the connection fail with this error.
     Failed(Failure),
 }
 
-/// What starts a graceful shutdown.
+/// The trigger of a graceful shutdown.
 #[derive(Debug)]
 pub(crate) enum Graceful {
-    /// It has reached its maximum age, or a newer connection has taken its place.
+    /// The connection has reached its maximum age, or a newer one has replaced it.
     Replaced,
     /// The peer's certificate has expired.
     Expired { has_successor: bool },
     /// An authenticated peer has claimed the node id of this unauthenticated one.
     Displaced(Failure),
-    /// The user has closed the peer.
+    /// The application has closed the peer.
     Closed,
 }
 
-/// How a connection is closed at once.
+/// The ways to close a connection immediately.
 #[derive(Debug)]
 pub(crate) enum Close {
-    /// Queued output is still sent. The failure is the reason unless there is an earlier one.
+    /// Queued output is still sent. The failure becomes the close reason unless one is already
+    /// recorded.
     Finished(Option<Failure>),
-    /// The same, after cancelling our calls at the peer.
+    /// Our outstanding calls are cancelled at the peer, and queued output is still sent.
     Cancelled,
     /// The queued alert or fault is still sent.
     Refused(Failure),

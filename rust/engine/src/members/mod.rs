@@ -24,15 +24,18 @@ use crate::keys::PeerKey;
 use crate::node::NodeSettings;
 use crate::os::{Os, Reactor, Source, entropy, wall_clock_ms};
 use crate::peers::{Nodes, Peers};
-use gossip::{Command, Datagrams, Driver, Runner, Seed, Shared, announced, misuse, to_wire, told};
-use streams::Streams;
+use gossip::{
+    Command, Datagrams, Driver, Runner, Seed, Shared, advertised_name, misuse, to_wire,
+    with_own_name,
+};
+use streams::GossipConnections;
 
 /// The changes since the last poll.
 #[derive(Debug, Default)]
 pub struct MemberChanges {
-    /// Members as they are now, in the order of their changes.
+    /// The new record of each member that changed, in the order of the changes.
     pub changes: Vec<Seen>,
-    /// How the membership has ended, if it has.
+    /// The reason for which the membership has ended, if it has.
     pub end: Option<End>,
 }
 
@@ -41,12 +44,10 @@ pub struct MemberChanges {
 pub(crate) struct Members(HashMap<u32, Member>);
 
 impl Members {
-    /// Makes a listening node a member of its cluster, under its node id.
+    /// Joins a listening node to its cluster's membership, and starts its gossip thread.
     ///
     /// # Errors
-    /// `Configuration` for a node that does not listen on an IP address or is a member already,
-    /// and for settings, properties or seeds that cannot be; `AddressInUse` if the UDP port of the
-    /// node's address is taken; `Os`.
+    /// As for [`Engine::open_membership`](crate::Engine::open_membership).
     pub(crate) fn open<O: Os>(
         &mut self,
         reactor: &Reactor<O>,
@@ -67,10 +68,10 @@ impl Members {
         let protocol = settings.protocol.clone();
         let own_name = verified_name(node, bound)?;
         let mut identity = identity(node, bound, settings)?;
-        let properties = announced(own_name.as_deref(), identity.properties);
+        let properties = with_own_name(own_name.as_deref(), identity.properties);
         identity.properties = properties.map_err(|error| misuse(&error))?;
-        let made = gossip_node::Node::new(protocol, &identity, shared.now());
-        let driver = Driver::new(made.map_err(|error| misuse(&error))?, streams_only);
+        let gossip = gossip_node::Node::new(protocol, &identity, shared.now());
+        let driver = Driver::new(gossip.map_err(|error| misuse(&error))?, streams_only);
         let socket = match streams_only {
             true => None,
             false => Some(bind(bound)?),
@@ -78,11 +79,12 @@ impl Members {
         let resolves = seeds.iter().any(|seed| seed.name.is_some());
         let runner = Runner::start(driver, socket, resolves, shared);
         let runner = runner.map_err(|error| Failure::os("no thread for gossip", &error))?;
-        let bell = runner.shared.bell.as_fd();
-        let added = reactor.os.add_bell(bell, Source::Gossip(slot));
+        let loop_notifier = runner.shared.loop_notifier.as_fd();
+        let added = reactor.os.add_notifier(loop_notifier, Source::Gossip(slot));
         added.map_err(|error| Failure::os("cannot wait for gossip", &error))?;
         let known = Seed::known(&seeds);
-        // Without an address to greet yet, the member is not alone: its seeds are to be found.
+        // If no seed is resolved yet, delay the join: an empty list would mean that this member
+        // starts a cluster alone.
         if seeds.is_empty() || !known.is_empty() {
             runner.shared.command(Command::Seeds(known));
         }
@@ -93,7 +95,7 @@ impl Members {
         let member = Member {
             runner,
             seeds,
-            streams: Streams::new(reactor.now()),
+            streams: GossipConnections::new(reactor.now()),
             own_name,
             epoch,
         };
@@ -101,8 +103,10 @@ impl Members {
         Ok(())
     }
 
+    /// Returns the membership of the node in `slot`.
+    ///
     /// # Errors
-    /// `Configuration` for a node that is not a member, and after a fork.
+    /// `Configuration` if the node is not a member, or in a forked child.
     pub(crate) fn get(&mut self, slot: u32) -> Result<&mut Member, Failure> {
         let member = self.0.get_mut(&slot);
         let member = member.ok_or_else(|| configuration("the node is not a member"))?;
@@ -114,7 +118,7 @@ impl Members {
         Ok(member)
     }
 
-    /// The answer to `PeerEvent::ResolveSeed`.
+    /// Applies the result of the name lookup that `PeerEvent::ResolveSeed` requested.
     pub(crate) fn resolved<O: Os>(
         &mut self,
         nodes: &mut Nodes<O>,
@@ -125,31 +129,33 @@ impl Members {
         let (Some(member), Some(node)) = (self.0.get_mut(&slot), nodes.get_mut(slot)) else {
             return;
         };
-        let mut news = false;
+        let mut has_changed = false;
         for seed in &mut member.seeds {
-            let asked = seed.name.as_ref();
-            if let Some((_, port)) = asked.filter(|(name, _)| name == host) {
+            let name = seed.name.as_ref();
+            if let Some((_, port)) = name.filter(|(name, _)| name == host) {
                 let found = addresses.iter().map(|ip| SocketAddr::new(ip.ip(), *port));
                 let found: Vec<SocketAddr> = found.collect();
                 for address in &found {
                     node.names.looked_up(*address, host);
                 }
-                news |= seed.learn(&found);
+                has_changed |= seed.learn(&found);
             }
         }
-        if news {
+        if has_changed {
             let known = Seed::known(&member.seeds);
             member.runner.shared.command(Command::Seeds(known));
         }
     }
 
-    /// Ends a membership without a word: to the others it is dead unless it has left. Returns the peers
-    /// it had dialled for itself.
+    /// Stops a membership without notifying the other members, who declare it dead unless it has
+    /// left first. Returns the peers that it had dialled for gossip.
     pub(crate) fn close<O: Os>(&mut self, reactor: &Reactor<O>, slot: u32) -> Vec<PeerKey> {
         let Some(member) = self.0.remove(&slot) else {
             return Vec::new();
         };
-        reactor.os.remove_bell(member.runner.shared.bell.as_fd());
+        reactor
+            .os
+            .remove_notifier(member.runner.shared.loop_notifier.as_fd());
         member.streams.peers()
     }
 
@@ -161,15 +167,17 @@ impl Members {
         open.map(|socket| socket.as_fd().as_raw_fd())
     }
 
-    /// The host loop turns: that is a sign of life.
-    pub(crate) fn beat(&self) {
+    /// Records for every membership's lag monitor that the event loop is running.
+    pub(crate) fn note_loop_alive(&self) {
         for member in self.0.values() {
-            member.runner.shared.beat();
+            member.runner.shared.note_loop_alive();
         }
     }
 
-    /// Does what a membership's thread has asked for. Returns the connections it needs no more.
-    pub(crate) fn pump<O: Os>(
+    /// Handles a notification from a gossip thread: sends its datagrams over connections, and
+    /// queues its events for the application. Returns the idle gossip peers, which the caller
+    /// closes.
+    pub(crate) fn handle_notification<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
@@ -180,16 +188,16 @@ impl Members {
             return Vec::new();
         };
         let shared = &member.runner.shared;
-        shared.bell.acknowledge();
-        shared.beat();
-        let mut outlet = shared.outlet();
-        let datagrams = std::mem::take(&mut outlet.streams);
-        for (address, name) in outlet.changes.iter().map(told) {
+        shared.loop_notifier.acknowledge();
+        shared.note_loop_alive();
+        let mut to_loop = shared.to_loop();
+        let datagrams = std::mem::take(&mut to_loop.streams);
+        for (address, name) in to_loop.changes.iter().map(advertised_name) {
             node.names.learn(address, name);
         }
-        let resolve = std::mem::take(&mut outlet.resolve);
-        let news = std::mem::take(&mut outlet.news) || outlet.end.is_some();
-        drop(outlet);
+        let resolve = std::mem::take(&mut to_loop.resolve);
+        let has_changed = std::mem::take(&mut to_loop.has_changed) || to_loop.end.is_some();
+        drop(to_loop);
         for datagram in datagrams {
             member
                 .streams
@@ -198,17 +206,17 @@ impl Members {
         if resolve {
             let names = member.seeds.iter().filter_map(|seed| seed.name.clone());
             for (host, port) in names {
-                let notice = PeerEvent::ResolveSeed { host, port };
-                nodes.tell(slot, PeerKey::default(), notice);
+                let event = PeerEvent::ResolveSeed { host, port };
+                nodes.push_event(slot, PeerKey::default(), event);
             }
         }
-        if news {
-            nodes.tell(slot, PeerKey::default(), PeerEvent::Members);
+        if has_changed {
+            nodes.push_event(slot, PeerKey::default(), PeerEvent::Members);
         }
         member.streams.idle(connections.reactor.now())
     }
 
-    /// A dialled peer has greeted: the datagrams that waited for it leave.
+    /// Sends the gossip datagrams that were queued for a peer that has just connected.
     pub(crate) fn peer_up<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -221,15 +229,16 @@ impl Members {
         }
     }
 
-    /// A peer is gone, and with it the datagrams that waited for it.
+    /// Drops the gossip datagrams that were queued for a removed peer.
     pub(crate) fn peer_gone(&mut self, slot: u32, peer: PeerKey) {
         if let Some(member) = self.0.get_mut(&slot) {
             member.streams.forget(peer);
         }
     }
 
-    /// Takes sealed datagrams out of a batch: they are the membership's.
-    pub(crate) fn take_sealed<O: Os>(
+    /// Moves gossip datagrams from a batch to the node's gossip thread, so that the application
+    /// never sees them.
+    pub(crate) fn take_gossip<O: Os>(
         &self,
         connections: &mut Connections<O>,
         slot: u32,
@@ -239,7 +248,7 @@ impl Members {
             return;
         }
         if let Some(member) = self.0.get(&slot) {
-            member.take_sealed(connections, batch);
+            member.take_gossip(connections, batch);
         }
     }
 }
@@ -248,16 +257,17 @@ impl Members {
 pub struct Member {
     runner: Runner,
     seeds: Vec<Seed>,
-    streams: Streams,
-    /// The name others find in this node's certificate, if that does not hold its address.
+    streams: GossipConnections,
+    /// The name by which other members verify our certificate, if it does not contain our IP
+    /// address.
     own_name: Option<String>,
-    /// The newest key epoch that was asked for here.
+    /// The epoch of the newest cluster key installed through this handle.
     epoch: u8,
 }
 
 impl Member {
-    fn ask(&self, command: Command) -> Result<(), Failure> {
-        if self.runner.shared.outlet().end.is_some() {
+    fn send_command(&self, command: Command) -> Result<(), Failure> {
+        if self.runner.shared.to_loop().end.is_some() {
             return Err(misuse(&Misuse::Departed));
         }
         if self.runner.shared.command(command) {
@@ -267,24 +277,24 @@ impl Member {
         Err(Failure::new(FailureKind::Limit("commands_max"), text))
     }
 
-    /// Tells all members other properties, which are encoded.
+    /// Replaces this member's properties with `encoded`, and gossips them to the cluster.
     ///
     /// # Errors
-    /// `Configuration` for properties that break a rule, `Closed` after the membership has ended.
+    /// `Configuration` for invalid properties; `Closed` after the membership has ended.
     pub fn update_properties(&mut self, encoded: Vec<u8>) -> Result<(), Failure> {
         let checked = Properties::new(&encoded).map(|_| ());
         checked.map_err(|error| misuse(&Misuse::Properties(error.0)))?;
-        let announced = announced(self.own_name.as_deref(), encoded);
-        self.ask(Command::Properties(
-            announced.map_err(|error| misuse(&error))?,
+        let encoded = with_own_name(self.own_name.as_deref(), encoded);
+        self.send_command(Command::Properties(
+            encoded.map_err(|error| misuse(&error))?,
         ))
     }
 
-    /// Begins to replace the cluster key here and returns the new key's epoch.
+    /// Starts rotating the cluster key on this member, and returns the new key's epoch.
     ///
     /// # Errors
-    /// `Configuration` for a key that has not 32 bytes, where nothing is sealed, and while another
-    /// rotation runs; `Closed` after the membership has ended.
+    /// `Configuration` if the key is not 32 bytes long, gossip is not encrypted, or another
+    /// rotation is in progress; `Closed` after the membership has ended.
     pub fn install_key(&mut self, key: &[u8]) -> Result<u8, Failure> {
         let key: [u8; KEY_BYTES] = key
             .try_into()
@@ -298,23 +308,24 @@ impl Member {
             Some(_) => {}
         }
         let next = self.epoch.wrapping_add(1);
-        self.ask(Command::InstallKey(next, key))?;
+        self.send_command(Command::InstallKey(next, key))?;
         self.epoch = next;
         Ok(next)
     }
 
-    /// Leaves for good. Ends in [`End::Left`] once that was told.
+    /// Leaves the cluster permanently. The membership ends with [`End::Left`] once that has been
+    /// announced.
     ///
     /// # Errors
-    /// `Limit` if too many commands wait for the gossip thread.
+    /// `Limit` if the gossip thread's command queue is full.
     pub fn leave(&mut self) -> Result<(), Failure> {
-        match self.ask(Command::Leave) {
+        match self.send_command(Command::Leave) {
             Err(failure) if *failure.kind() == FailureKind::Closed => Ok(()),
             result => result,
         }
     }
 
-    /// A snapshot of the membership, and how many connections it has dialled.
+    /// Returns a snapshot of the membership, and the number of connections that it has dialled.
     #[must_use]
     pub fn status(&self) -> (MemberStatus, usize) {
         let mut status = self.runner.shared.status().clone();
@@ -323,20 +334,20 @@ impl Member {
         (status, self.streams.len())
     }
 
-    /// Takes what has changed since the last call.
+    /// Returns the membership changes since the last call.
     pub fn take_news(&mut self) -> MemberChanges {
         let shared = &self.runner.shared;
-        let mut outlet = shared.outlet();
-        let news = MemberChanges {
-            changes: std::mem::take(&mut outlet.changes).into(),
-            end: outlet.end,
+        let mut to_loop = shared.to_loop();
+        let changes = MemberChanges {
+            changes: std::mem::take(&mut to_loop.changes).into(),
+            end: to_loop.end,
         };
-        let held = outlet.held;
-        drop(outlet);
+        let held = to_loop.held;
+        drop(to_loop);
         if held {
-            shared.wake.ring();
+            shared.thread_notifier.notify();
         }
-        news
+        changes
     }
 }
 
@@ -352,7 +363,7 @@ fn identity(
     Ok(Identity {
         cluster: node.cluster.clone(),
         name: node.node_id.clone(),
-        address: to_wire(told_address(&node.advertise, bound)?),
+        address: to_wire(advertised_address(&node.advertise, bound)?),
         reach,
         properties: settings.properties,
         generation: wall_clock_ms(),
@@ -361,14 +372,15 @@ fn identity(
     })
 }
 
-/// The name others find in a node's certificate, if that does not hold its address.
+/// Returns the name by which other members must verify the node's certificate; `None` without TLS,
+/// or if the certificate contains the node's IP address.
 fn verified_name(node: &NodeSettings, bound: SocketAddr) -> Result<Option<String>, Failure> {
     let Some(tls) = &node.tls else {
         return Ok(None);
     };
-    let told = told_address(&node.advertise, bound)?;
+    let advertised = advertised_address(&node.advertise, bound)?;
     let host = Address::parse(&node.advertise)?.host();
-    Ok(tls.name_instead_of(told.ip(), &[&host, &node.node_id]))
+    Ok(tls.name_instead_of(advertised.ip(), &[&host, &node.node_id]))
 }
 
 fn configuration(text: &str) -> Failure {
@@ -391,27 +403,28 @@ fn parse_seeds(seeds: &[String]) -> Result<Vec<Seed>, Failure> {
 fn bind(address: SocketAddr) -> Result<Datagrams, Failure> {
     let what = format!("cannot bind the gossip socket to UDP {address}");
     Datagrams::bind(address).map_err(|error| {
-        Failure::os(&what, &error).remedied(
+        Failure::os(&what, &error).with_remedy(
             "open the node on another port, or set transport=\"tcp\" to gossip without UDP",
         )
     })
 }
 
-/// Where others reach this member: what its node tells them, looked up once if it is a name.
-fn told_address(advertise: &str, bound: SocketAddr) -> Result<SocketAddr, Failure> {
+/// Returns the IP address at which other members reach this one: the node's advertised address,
+/// resolved once if it is a host name.
+fn advertised_address(advertise: &str, bound: SocketAddr) -> Result<SocketAddr, Failure> {
     let found = advertise
         .to_socket_addrs()
         .ok()
         .and_then(|mut found| found.find(|address| address.is_ipv4() == bound.is_ipv4()));
-    let told = found.ok_or_else(|| {
+    let advertised = found.ok_or_else(|| {
         configuration(&format!(
             "the advertised address {advertise:?} has no IP address, which other members need"
         ))
     })?;
-    if told.ip().is_unspecified() {
+    if advertised.ip().is_unspecified() {
         return Err(configuration(
             "the node listens on a wildcard address: set advertise= to the address that other members should dial",
         ));
     }
-    Ok(told)
+    Ok(advertised)
 }

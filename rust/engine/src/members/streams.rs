@@ -7,42 +7,43 @@ use ztransport_proto::event::{Body, Event};
 use ztransport_proto::time::Time;
 
 use super::Member;
-use super::gossip::{GOSSIP_SUBJECT, ROOM_BYTES, StreamDatagram, StreamInput};
+use super::gossip::{GOSSIP_SUBJECT, READ_BUFFER_BYTES, StreamDatagram, StreamInput};
 use crate::batch::Batch;
 use crate::connections::Connections;
 use crate::keys::PeerKey;
 use crate::os::Os;
 use crate::peers::{DialOptions, Nodes, Peers};
 
-/// Connections one membership has dialled for itself at most.
-const LINKS_MAX: usize = 4_096;
-/// Sealed datagrams that wait for one of them to come up at most; further ones are dropped.
-const LINK_WAITING_MAX: usize = 16;
-/// Such a connection is closed after so long without use.
-const LINK_IDLE_MS: u64 = 90_000;
+/// The maximum number of connections that one membership dials for gossip.
+const DIALLED_MAX: usize = 4_096;
+/// The maximum number of datagrams queued for a gossip connection that is still being dialled.
+/// Further ones are dropped.
+const QUEUED_DATAGRAMS_MAX: usize = 16;
+/// A connection that was dialled for gossip is closed after this long without use.
+const IDLE_TIMEOUT_MS: u64 = 90_000;
 
 /// A connection that was dialled for sealed datagrams.
 struct Dialled {
     peer: PeerKey,
-    /// What waits until it is up.
+    /// Datagrams queued until the connection is established.
     waiting: Vec<Vec<u8>>,
     used: Time,
 }
 
 /// Connections dialled for gossip, by address and by peer.
-pub(super) struct Streams {
+pub(super) struct GossipConnections {
     by_address: HashMap<SocketAddr, Dialled>,
     addresses: HashMap<PeerKey, SocketAddr>,
-    /// Datagrams that found no room.
+    /// Datagrams dropped because a limit was reached or the connection had no credit.
     pub(super) dropped: u64,
-    /// Datagrams for connections that never came up.
+    /// Datagrams dropped because their connection could not be established.
     pub(super) unconnected: u64,
     swept: Time,
 }
 
-impl Streams {
-    pub(super) fn new(now: Time) -> Streams {
-        Streams {
+impl GossipConnections {
+    pub(super) fn new(now: Time) -> GossipConnections {
+        GossipConnections {
             by_address: HashMap::new(),
             addresses: HashMap::new(),
             dropped: 0,
@@ -60,7 +61,7 @@ impl Streams {
         self.by_address.insert(address, dialled);
     }
 
-    /// The peer is gone; what waited for it is lost.
+    /// Forgets a removed peer, and counts its queued datagrams as lost.
     pub(super) fn forget(&mut self, peer: PeerKey) {
         if let Some(address) = self.addresses.remove(&peer) {
             let lost = self.by_address.remove(&address);
@@ -68,14 +69,14 @@ impl Streams {
         }
     }
 
-    /// What waits for a peer that has come up.
+    /// Removes and returns the datagrams queued for a peer.
     fn take_waiting(&mut self, peer: PeerKey) -> Vec<Vec<u8>> {
         let address = self.addresses.get(&peer);
         let dialled = address.and_then(|address| self.by_address.get_mut(address));
         dialled.map_or_else(Vec::new, |dialled| std::mem::take(&mut dialled.waiting))
     }
 
-    /// Something has come from a peer.
+    /// Records that a peer's connection was used, which postpones its idle timeout.
     fn touch(&mut self, peer: PeerKey, now: Time) {
         let address = self.addresses.get(&peer);
         if let Some(dialled) = address.and_then(|address| self.by_address.get_mut(address)) {
@@ -83,9 +84,10 @@ impl Streams {
         }
     }
 
-    /// Those that were not used for long, looked for now and then.
+    /// Returns the peers whose connections have been idle for `IDLE_TIMEOUT_MS`. The sweep runs at
+    /// most eight times in that period.
     pub(super) fn idle(&mut self, now: Time) -> Vec<PeerKey> {
-        let idle_nanos = LINK_IDLE_MS * 1_000_000;
+        let idle_nanos = IDLE_TIMEOUT_MS * 1_000_000;
         if now.saturating_since(self.swept) < idle_nanos / 8 {
             return Vec::new();
         }
@@ -103,9 +105,10 @@ impl Streams {
     }
 }
 
-impl Streams {
-    /// Sends over the connection its receiver's datagrams came over, over one that the node has
-    /// pooled, or over one of the membership's own. One that finds no room is lost, as in a network.
+impl GossipConnections {
+    /// Sends a datagram over the first usable connection: the one on which the receiver's datagrams
+    /// arrived, the node's pooled one, or one dialled for gossip. Without credit the datagram is
+    /// dropped, like a lost packet.
     pub(super) fn send<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -114,17 +117,21 @@ impl Streams {
         node: u32,
         datagram: StreamDatagram,
     ) {
-        let StreamDatagram { to, back, bytes } = datagram;
+        let StreamDatagram {
+            to,
+            return_path,
+            bytes,
+        } = datagram;
         let own = self.by_address.get(&to).map(|dialled| dialled.peer);
         let pooled = peers.pooled(node, to.to_string());
-        for peer in [back, pooled, own].into_iter().flatten() {
+        for peer in [return_path, pooled, own].into_iter().flatten() {
             if peers.open_connection(connections, peer).is_ok() {
                 return self.send_over(connections, peers, peer, &bytes);
             }
         }
-        let is_full = self.by_address.len() >= LINKS_MAX;
+        let is_full = self.by_address.len() >= DIALLED_MAX;
         match self.by_address.get_mut(&to) {
-            Some(dialled) if dialled.waiting.len() < LINK_WAITING_MAX => {
+            Some(dialled) if dialled.waiting.len() < QUEUED_DATAGRAMS_MAX => {
                 dialled.waiting.push(bytes);
             }
             None if !is_full => {
@@ -169,7 +176,7 @@ impl Streams {
             &DialOptions::default(),
         );
         let used = connections.reactor.now();
-        // A dial that fails at once has taken its peer along.
+        // A dial that fails immediately has already removed its peer.
         match dialled.ok().filter(|peer| peers.get(*peer).is_ok()) {
             Some(peer) => {
                 let waiting = vec![bytes];
@@ -184,7 +191,7 @@ impl Streams {
         }
     }
 
-    /// A dialled peer has greeted: what waited for it leaves.
+    /// Sends the datagrams that were queued for a peer that has just connected.
     pub(super) fn peer_up<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -198,12 +205,13 @@ impl Streams {
 }
 
 impl Member {
-    /// Takes sealed datagrams out of a batch and gives their sender the credit back.
-    pub(super) fn take_sealed<O: Os>(&self, connections: &mut Connections<O>, batch: &mut Batch) {
-        let Some(link) = connections.get(batch.connection) else {
+    /// Moves gossip datagrams from a batch to the gossip thread, and returns their credit to the
+    /// sender.
+    pub(super) fn take_gossip<O: Os>(&self, connections: &mut Connections<O>, batch: &mut Batch) {
+        let Some(conn) = connections.get(batch.connection) else {
             return;
         };
-        let (Some(number), Some(from)) = (link.sealed_subject, link.peer_ip()) else {
+        let (Some(number), Some(from)) = (conn.gossip_subject, conn.peer_ip()) else {
             return;
         };
         let (mut count, mut sum) = (0, 0);
@@ -226,14 +234,15 @@ impl Member {
             self.runner.shared.datagram(StreamInput {
                 peer: batch.peer,
                 from,
-                // One that is too long is cut, as at the socket, and refused.
-                bytes: bytes[..bytes.len().min(ROOM_BYTES)].to_vec(),
+                // Truncate an oversized datagram as the UDP socket would, so that it is rejected in
+                // the same way.
+                bytes: bytes[..bytes.len().min(READ_BUFFER_BYTES)].to_vec(),
             });
             false
         });
         batch.events = events;
         if count > 0 {
-            // The connection stands: its messages were just read.
+            // The connection is still open, since these messages were just read from it.
             let _ = connections.command(batch.connection, |codec, _| {
                 codec.release_subject(number, count, sum);
                 Ok(())
@@ -259,8 +268,8 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_handed_out_once_or_lost_with_the_peer() {
-        let mut streams = Streams::new(Time::ZERO);
+    fn queued_datagrams_are_taken_once_or_counted_as_lost_with_their_peer() {
+        let mut streams = GossipConnections::new(Time::ZERO);
         let [first, second] = ["127.0.0.1:1", "127.0.0.1:2"].map(|text| text.parse().unwrap());
         streams.insert(first, dialled(1, Time::ZERO));
         streams.insert(second, dialled(2, Time::ZERO));
@@ -270,18 +279,18 @@ mod tests {
         streams.forget(peer);
         streams.forget(key(2));
         assert_eq!((streams.len(), streams.dropped), (0, 0));
-        assert_eq!(streams.unconnected, 2, "of the one that did not come up");
+        assert_eq!(streams.unconnected, 2, "queued for the second peer");
     }
 
     #[test]
     fn only_unused_connections_are_idle() {
-        let mut streams = Streams::new(Time::ZERO);
+        let mut streams = GossipConnections::new(Time::ZERO);
         let [old, new] = ["127.0.0.1:1", "127.0.0.1:2"].map(|text| text.parse().unwrap());
-        let now = Time::from_nanos(LINK_IDLE_MS * 1_000_000);
+        let now = Time::from_nanos(IDLE_TIMEOUT_MS * 1_000_000);
         streams.insert(old, dialled(1, Time::ZERO));
         streams.insert(new, dialled(2, Time::ZERO));
         streams.touch(key(2), now);
         assert_eq!(streams.idle(now), [key(1)]);
-        assert!(streams.idle(now).is_empty(), "not looked for again so soon");
+        assert!(streams.idle(now).is_empty(), "sweeps are rate-limited");
     }
 }

@@ -1,4 +1,19 @@
 //! The idle strategy: whether the event loop busy-polls before it sleeps.
+//!
+//! When two nodes exchange single messages in turn (ping-pong traffic), each sleeps while the other
+//! works, and the two wake-ups can cost more latency and CPU time than the round trip itself. Busy
+//! polling, or *spinning*, avoids them: the loop calls `epoll_wait` with a zero timeout until work
+//! arrives or a bound passes. With any other traffic it wastes CPU time, so
+//! [`IdleStrategy::Adaptive`] spins only while that is likely to pay.
+//!
+//! The engine only decides; the event loop does the polling. Before it sleeps, the loop gets a
+//! bound from `Engine::spin_nanos`, calls [`spin`], and reports the outcome to `Engine::note_spin`.
+//! Spinning starts after `PING_PONG_TURNS_MIN` loop iterations with one closely following message
+//! each, and an iteration with several messages restarts that count. A spin fails if it finds
+//! nothing, or if spins repeatedly find work too late to have been worth it. After a failure the
+//! loop goes without spinning for a number of iterations whose bound doubles each time, so a slow
+//! peer costs little. The number is random, because two sides with equal backoffs could alternate
+//! for ever, each spinning only while the other sleeps.
 
 use std::os::fd::BorrowedFd;
 
@@ -7,23 +22,23 @@ use ztransport_proto::time::Time;
 use super::System;
 use crate::error::{Failure, FailureKind};
 use crate::limits::{
-    PING_PONG_GAP_NANOS_MAX, PING_PONG_PATIENCE_MAX, PING_PONG_QUICK_NANOS_MAX,
-    PING_PONG_QUICK_TURNS, PING_PONG_REST_TURNS_MAX, PING_PONG_REST_TURNS_MIN,
+    PING_PONG_BACKOFF_TURNS_MAX, PING_PONG_BACKOFF_TURNS_MIN, PING_PONG_FAST_NANOS_MAX,
+    PING_PONG_FAST_TURNS, PING_PONG_GAP_NANOS_MAX, PING_PONG_SLOW_BUDGET_MAX,
     PING_PONG_SPIN_NANOS_MAX, PING_PONG_TURNS_MIN, SPIN_MICROS_MAX, SPIN_TRAFFIC_NANOS_MAX,
 };
 
-/// What the engine does while nothing is ready.
+/// The event loop's behaviour while the engine has no work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum IdleStrategy {
-    /// Let the host loop block in the kernel.
+    /// Block in the kernel immediately.
     #[default]
     Sleep,
-    /// Look again for a bounded time before blocking, but only in a rally: while single messages go
-    /// back and forth so fast that sleeping in between would cost more processor time.
+    /// Busy-poll briefly before blocking, but only during ping-pong traffic: while single messages
+    /// alternate so fast that sleeping between them would cost more CPU time.
     Adaptive,
-    /// After recent traffic, look again and again for a bounded time before blocking.
+    /// Busy-poll for a bounded time before blocking, whenever there has been recent traffic.
     Spin {
-        /// The bound in microseconds, at most 150.
+        /// The longest busy poll in microseconds, from 1 to 150.
         max_us: u32,
     },
 }
@@ -56,17 +71,19 @@ impl Idle {
         }
     }
 
-    /// A turn has ended that began then and handed out so many messages.
+    /// Records a finished turn (loop iteration), with the number of messages that it delivered.
     pub(crate) fn note_turn(&mut self, messages: usize, began: Time, ended: Time) {
         self.ping_pong.note_turn(messages, began, ended);
     }
 
-    /// A spin has ended. `draw` is any number: it spreads what two sides do at once.
-    pub(crate) fn note_spin(&mut self, nanos: u64, found: bool, draw: u64) {
-        self.ping_pong.note_spin(nanos, found, draw);
+    /// Records the outcome of a busy poll. `random` is any random number, used to jitter the
+    /// backoff.
+    pub(crate) fn note_spin(&mut self, nanos: u64, found: bool, random: u64) {
+        self.ping_pong.note_spin(nanos, found, random);
     }
 
-    /// The bound of a spin that makes sense now, `quiet_nanos` after the last traffic.
+    /// Returns the nanoseconds to busy-poll for, given the time since the last traffic; `None` to
+    /// sleep.
     pub(crate) fn spin_nanos(&self, quiet_nanos: u64) -> Option<u64> {
         match self.strategy {
             IdleStrategy::Sleep => None,
@@ -80,40 +97,39 @@ impl Idle {
 
 /// Detects ping-pong traffic, in which each side waits for the other's single message.
 ///
-/// Every iteration then has one message and the next follows soon, whereas pipelined traffic often
-/// has two. A poll that finds nothing, or several that find something late, cause an exponentially
-/// growing number of iterations without polling. A wrong guess therefore costs little.
+/// Every loop iteration then has one message and the next follows soon, whereas pipelined traffic
+/// often has several. The module's documentation describes the backoff after failed busy polls.
 #[derive(Debug)]
 struct PingPong {
-    /// When the last turn with messages ended.
+    /// The end of the last loop iteration that had messages.
     ended: Time,
-    /// Turns of one message that still have to pass before the next spin.
-    rest: u32,
-    /// What the next failure makes of that.
-    rest_after_failure: u32,
-    /// What is left before late finds count as a failure: each takes two, and an early one gives
-    /// one back.
-    patience: u32,
-    /// Early finds without a failure in between.
-    quick: u32,
-    /// Whether the last turn allows a spin. One turn allows one.
-    is_due: bool,
+    /// Single-message loop iterations that must still pass before the next busy poll.
+    backoff_turns: u32,
+    /// The upper bound of `backoff_turns` after the next failed busy poll.
+    next_backoff_max: u32,
+    /// The remaining budget for slow busy polls: each costs 2, and a fast one restores 1. Reaching
+    /// 0 counts as a failure.
+    slow_budget: u32,
+    /// Fast busy polls since the last failure.
+    fast_spins: u32,
+    /// Whether the loop may busy-poll now. Each qualifying iteration allows one poll.
+    may_spin: bool,
 }
 
 impl PingPong {
     fn new() -> PingPong {
         PingPong {
             ended: Time::ZERO,
-            rest: PING_PONG_TURNS_MIN,
-            rest_after_failure: PING_PONG_REST_TURNS_MIN,
-            patience: PING_PONG_PATIENCE_MAX,
-            quick: 0,
-            is_due: false,
+            backoff_turns: PING_PONG_TURNS_MIN,
+            next_backoff_max: PING_PONG_BACKOFF_TURNS_MIN,
+            slow_budget: PING_PONG_SLOW_BUDGET_MAX,
+            fast_spins: 0,
+            may_spin: false,
         }
     }
 
     fn is_on(&self) -> bool {
-        self.is_due
+        self.may_spin
     }
 
     fn note_turn(&mut self, messages: usize, began: Time, ended: Time) {
@@ -122,51 +138,53 @@ impl PingPong {
         }
         let gap = began.saturating_since(self.ended);
         self.ended = ended;
-        self.is_due = false;
+        self.may_spin = false;
         if messages > 1 {
-            self.rest = self.rest.max(PING_PONG_TURNS_MIN);
+            self.backoff_turns = self.backoff_turns.max(PING_PONG_TURNS_MIN);
         } else if gap > PING_PONG_GAP_NANOS_MAX {
-            self.rest = self.rest.max(PING_PONG_REST_TURNS_MIN);
-        } else if self.rest > 0 {
-            self.rest -= 1;
+            self.backoff_turns = self.backoff_turns.max(PING_PONG_BACKOFF_TURNS_MIN);
+        } else if self.backoff_turns > 0 {
+            self.backoff_turns -= 1;
         } else {
-            self.is_due = true;
+            self.may_spin = true;
         }
     }
 
-    fn note_spin(&mut self, nanos: u64, found: bool, draw: u64) {
-        self.is_due = false;
+    fn note_spin(&mut self, nanos: u64, found: bool, random: u64) {
+        self.may_spin = false;
         if !found {
-            return self.fail(draw);
+            return self.fail(random);
         }
-        if nanos > PING_PONG_QUICK_NANOS_MAX {
-            self.patience = self.patience.saturating_sub(2);
-            if self.patience == 0 {
-                self.fail(draw);
+        if nanos > PING_PONG_FAST_NANOS_MAX {
+            self.slow_budget = self.slow_budget.saturating_sub(2);
+            if self.slow_budget == 0 {
+                self.fail(random);
             }
             return;
         }
-        self.patience = (self.patience + 1).min(PING_PONG_PATIENCE_MAX);
-        self.quick += 1;
-        if self.quick >= PING_PONG_QUICK_TURNS {
-            self.quick = 0;
-            self.rest_after_failure = PING_PONG_REST_TURNS_MIN;
+        self.slow_budget = (self.slow_budget + 1).min(PING_PONG_SLOW_BUDGET_MAX);
+        self.fast_spins += 1;
+        if self.fast_spins >= PING_PONG_FAST_TURNS {
+            self.fast_spins = 0;
+            self.next_backoff_max = PING_PONG_BACKOFF_TURNS_MIN;
         }
     }
 
-    /// The rest is drawn: two sides that always looked in turn would never meet awake.
-    fn fail(&mut self, draw: u64) {
-        let half = self.rest_after_failure / 2;
-        self.rest = half + (draw % u64::from(half + 1)) as u32;
-        self.rest_after_failure = (2 * self.rest_after_failure).min(PING_PONG_REST_TURNS_MAX);
-        self.patience = PING_PONG_PATIENCE_MAX;
-        self.quick = 0;
+    /// Backs off after a failed busy poll. The backoff is random, because two sides with equal
+    /// backoffs could alternate and never poll at the same time.
+    fn fail(&mut self, random: u64) {
+        let half = self.next_backoff_max / 2;
+        self.backoff_turns = half + (random % u64::from(half + 1)) as u32;
+        self.next_backoff_max = (2 * self.next_backoff_max).min(PING_PONG_BACKOFF_TURNS_MAX);
+        self.slow_budget = PING_PONG_SLOW_BUDGET_MAX;
+        self.fast_spins = 0;
     }
 }
 
-/// Spins until `descriptor` has work or the bound has passed; returns whether it has work.
+/// Busy-polls until `descriptor` has work or `bound_nanos` have passed. Returns whether it has
+/// work.
 ///
-/// Takes no engine, so that a binding can release its interpreter meanwhile.
+/// This does not borrow the engine, so that a binding can release the GIL meanwhile.
 #[must_use]
 pub fn spin(descriptor: BorrowedFd<'_>, bound_nanos: u64) -> bool {
     let started = std::time::Instant::now();
@@ -183,10 +201,10 @@ pub fn spin(descriptor: BorrowedFd<'_>, bound_nanos: u64) -> bool {
 mod tests {
     use super::*;
 
-    const QUICK: u64 = PING_PONG_QUICK_NANOS_MAX;
+    const FAST: u64 = PING_PONG_FAST_NANOS_MAX;
     const WORK: u64 = 10_000;
 
-    /// A side that takes turns on a virtual clock.
+    /// One side of a ping-pong exchange, on a virtual clock.
     struct Side {
         ping_pong: PingPong,
         now: u64,
@@ -204,15 +222,15 @@ mod tests {
             }
         }
 
-        /// The loop is idle for `wait`, then a turn of so many messages comes.
+        /// Idles for `wait` nanoseconds, then runs a loop iteration with `messages` messages.
         fn turn(&mut self, wait: u64, messages: usize) {
             if self.ping_pong.is_on() {
                 let spun = wait.min(PING_PONG_SPIN_NANOS_MAX);
                 self.spins += 1;
                 self.spun_nanos += spun;
-                let draw = self.now;
+                let random = self.now;
                 self.ping_pong
-                    .note_spin(spun, wait <= PING_PONG_SPIN_NANOS_MAX, draw);
+                    .note_spin(spun, wait <= PING_PONG_SPIN_NANOS_MAX, random);
             }
             let began = self.now + wait;
             self.now = began + WORK;
@@ -228,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_wants_to_spin_does_so_until_it_is_quiet() {
+    fn the_spin_strategy_busy_polls_only_after_recent_traffic() {
         let idle = Idle::new(IdleStrategy::Spin { max_us: 50 });
         assert_eq!(idle.spin_nanos(0), Some(50_000));
         assert_eq!(idle.spin_nanos(SPIN_TRAFFIC_NANOS_MAX), None);
@@ -236,67 +254,72 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_after_a_failure_is_spread_over_its_second_half() {
+    fn backoff_after_a_failed_spin_is_between_half_and_all_of_its_bound() {
         let mut ping_pong = PingPong::new();
-        for draw in [0, 1, 7, 0, 1, 1_000_000_007] {
-            let longest = ping_pong.rest_after_failure;
-            ping_pong.fail(draw);
-            assert!((longest / 2..=longest).contains(&ping_pong.rest), "{draw}");
+        for random in [0, 1, 7, 0, 1, 1_000_000_007] {
+            let longest = ping_pong.next_backoff_max;
+            ping_pong.fail(random);
+            assert!(
+                (longest / 2..=longest).contains(&ping_pong.backoff_turns),
+                "{random}"
+            );
         }
     }
 
     #[test]
-    fn a_rally_is_spun_once_it_has_lasted() {
+    fn busy_polling_starts_after_sustained_ping_pong_traffic() {
         let mut side = Side::new();
         let turns = u64::from(PING_PONG_TURNS_MIN);
-        assert_eq!(side.spins_of(turns + 1, QUICK, 1), 0);
-        assert_eq!(side.spins_of(1_000, QUICK, 1), 1_000);
+        assert_eq!(side.spins_of(turns + 1, FAST, 1), 0);
+        assert_eq!(side.spins_of(1_000, FAST, 1), 1_000);
     }
 
     #[test]
-    fn turns_of_two_messages_are_no_rally() {
+    fn pipelined_traffic_is_not_busy_polled() {
         let mut side = Side::new();
-        assert_eq!(side.spins_of(1_000, QUICK, 2), 0);
+        assert_eq!(side.spins_of(1_000, FAST, 2), 0);
         for _ in 0..100 {
-            assert_eq!(side.spins_of(u64::from(PING_PONG_TURNS_MIN), QUICK, 1), 0);
-            side.turn(QUICK, 2);
+            assert_eq!(side.spins_of(u64::from(PING_PONG_TURNS_MIN), FAST, 1), 0);
+            side.turn(FAST, 2);
         }
     }
 
     #[test]
-    fn the_end_of_a_rally_costs_one_spin_and_silence_none() {
+    fn busy_polling_stops_after_one_failed_spin_when_traffic_ends() {
         let mut side = Side::new();
-        side.spins_of(100, QUICK, 1);
+        side.spins_of(100, FAST, 1);
         assert!(side.ping_pong.is_on());
         side.ping_pong.note_spin(PING_PONG_SPIN_NANOS_MAX, false, 0);
         assert!(!side.ping_pong.is_on());
-        // A turn without messages, such as a timer's, is no reason to look again.
+        // An iteration without messages, such as a timer's, does not restart busy polling.
         let now = Time::from_nanos(side.now);
         side.ping_pong.note_turn(0, now, now);
         assert!(!side.ping_pong.is_on());
     }
 
     #[test]
-    fn a_rally_goes_on_soon_after_one_stumble() {
+    fn busy_polling_resumes_soon_after_one_late_message() {
         let mut side = Side::new();
-        side.spins_of(1_000, QUICK, 1);
-        // A late message, and one so late that it ends a spin without a find.
+        side.spins_of(1_000, FAST, 1);
+        // A slow message, one that comes after the busy poll has given up, and one that exceeds the
+        // ping-pong gap.
         for wait in [
-            QUICK + 1,
+            FAST + 1,
             PING_PONG_SPIN_NANOS_MAX + 1,
             PING_PONG_GAP_NANOS_MAX + 1,
         ] {
             side.turn(wait, 1);
-            side.spins_of(1 + u64::from(PING_PONG_REST_TURNS_MIN), QUICK, 1);
-            assert_eq!(side.spins_of(1_000, QUICK, 1), 1_000, "{wait} ns");
+            side.spins_of(1 + u64::from(PING_PONG_BACKOFF_TURNS_MIN), FAST, 1);
+            assert_eq!(side.spins_of(1_000, FAST, 1), 1_000, "{wait} ns");
         }
     }
 
     #[test]
-    fn a_wrong_guess_costs_little() {
-        // A peer that is always late, late for a sleeper, or late every other time.
+    fn a_slow_peer_costs_under_a_microsecond_of_busy_polling_per_message() {
+        // A peer that is always slow, always slower than the longest busy poll, or slow every other
+        // time.
         for waits in [
-            [QUICK + 1; 2],
+            [FAST + 1; 2],
             [PING_PONG_SPIN_NANOS_MAX + 1; 2],
             [1, 90_000],
         ] {
@@ -311,13 +334,13 @@ mod tests {
     }
 
     #[test]
-    fn messages_far_apart_are_never_waited_for_awake() {
+    fn sparse_messages_are_never_busy_polled() {
         let mut side = Side::new();
         assert_eq!(side.spins_of(10_000, PING_PONG_GAP_NANOS_MAX + 1, 1), 0);
     }
 
     #[test]
-    fn a_spin_out_of_range_is_refused() {
+    fn a_spin_duration_out_of_range_is_refused() {
         for (max_us, fine) in [
             (0, false),
             (1, true),

@@ -29,9 +29,9 @@ pub enum Source {
     Connection(u32, u32),
     /// A listening socket.
     Listener(u32),
-    /// The clock's alarm.
+    /// The clock's timer.
     Timer,
-    /// The bell of a membership, by its node's slot.
+    /// The notifier of a gossip thread, with the slot of its node.
     Gossip(u32),
 }
 
@@ -40,66 +40,67 @@ impl Source {
     pub const SERIAL_MASK: u32 = (1 << 30) - 1;
 }
 
-/// A source and what it is ready for.
+/// A readiness event from the poller.
 #[derive(Clone, Copy, Debug)]
 pub struct Ready {
-    /// Which source.
+    /// The source that is ready.
     pub source: Source,
     /// Whether reading or accepting would not block.
     pub readable: bool,
-    /// Whether writing would not block, or a connect has ended.
+    /// Whether writing would not block, or a non-blocking connect has finished.
     pub writable: bool,
-    /// Whether the connection is gone: nothing can be written any more. It is reported unasked.
+    /// Whether the socket has an error or has hung up, so that writing is impossible. This is
+    /// reported regardless of the registered interest.
     pub broken: bool,
 }
 
-/// The system that an engine runs on. Its poller works in level mode: a source is reported again
-/// for as long as it is ready.
+/// The system that an engine runs on. Its poller is level-triggered: a source is reported for as
+/// long as it is ready.
 pub trait Os {
     /// A stream socket.
     type Socket: Socket;
     /// The clock.
     type Clock: Clock;
 
-    /// Makes the clock. The poller reports its alarm as [`Source::Timer`].
+    /// Creates the clock. The poller reports its timer as [`Source::Timer`].
     ///
     /// # Errors
-    /// Those of the system.
+    /// The timer cannot be created or registered.
     fn clock(&self) -> io::Result<Self::Clock>;
 
-    /// A number that differs from engine to engine, to spread what they do. It is not 0.
+    /// Returns a non-zero seed for the engine's jitter, different for each engine.
     fn seed(&self) -> u64;
 
-    /// Starts to connect. The socket becomes writable when that has ended, well or badly.
+    /// Starts a non-blocking connect. The socket becomes writable when it has succeeded or failed.
     ///
     /// # Errors
-    /// Those of the system.
+    /// The socket cannot be created, or the connect fails immediately.
     fn connect(&self, address: &SockAddr) -> io::Result<Self::Socket>;
 
     /// Listens on an address.
     ///
     /// # Errors
-    /// Those of the system.
+    /// The socket cannot be created or bound.
     fn listen(&self, address: &SockAddr) -> io::Result<Self::Socket>;
 
-    /// Listens on an address that other sockets may share.
+    /// Listens on an address that other sockets may share (`SO_REUSEPORT`).
     ///
     /// # Errors
-    /// Those of the system.
+    /// The socket cannot be created or bound; `Unsupported` by default.
     fn listen_shared(&self, _address: &SockAddr) -> io::Result<Self::Socket> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Watches a socket for input, and also for room to write if `writable`.
+    /// Registers a socket with the poller for reading, and also for writing if `writable`.
     ///
     /// # Errors
-    /// Those of the system.
+    /// The poller cannot register another socket.
     fn add(&self, socket: &Self::Socket, source: Source, writable: bool) -> io::Result<()>;
 
-    /// Changes what a socket is watched for.
+    /// Changes the poller's interest in a registered socket.
     ///
     /// # Errors
-    /// Those of the system.
+    /// The socket is not registered.
     fn watch(
         &self,
         socket: &Self::Socket,
@@ -108,28 +109,29 @@ pub trait Os {
         writable: bool,
     ) -> io::Result<()>;
 
-    /// Watches a socket no longer.
+    /// Removes a socket from the poller.
     fn remove(&self, socket: &Self::Socket);
 
-    /// Appends all that is ready, without blocking.
+    /// Appends the pending readiness events to `ready`, without blocking.
     ///
     /// # Errors
-    /// Those of the system.
+    /// The poller has failed.
     fn wait(&self, ready: &mut Vec<Ready>) -> io::Result<()>;
 
-    /// Watches the bell of a membership, whose thread and UDP socket are the real system's.
+    /// Registers the descriptor with which a gossip thread wakes the event loop. That thread and
+    /// its UDP socket always use the real system.
     ///
     /// # Errors
-    /// `Unsupported` where there is no real system.
-    fn add_bell(&self, _bell: BorrowedFd<'_>, _source: Source) -> io::Result<()> {
+    /// `Unsupported` in a simulated system.
+    fn add_notifier(&self, _notifier: BorrowedFd<'_>, _source: Source) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Watches such a bell no longer.
-    fn remove_bell(&self, _bell: BorrowedFd<'_>) {}
+    /// Removes a gossip thread's notifier from the poller.
+    fn remove_notifier(&self, _notifier: BorrowedFd<'_>) {}
 }
 
-/// What the layer below the protocol knows of the peer: TLS, or a simulator in its place.
+/// The peer's identity as verified below the protocol: by TLS, or by a simulator in its place.
 pub trait PeerIdentity {
     /// Whether the connection is plaintext, so that nothing identifies the peer.
     fn is_plain(&self) -> bool;
@@ -137,10 +139,11 @@ pub trait PeerIdentity {
     /// Whether the peer has presented a certificate and proven that it has the key.
     fn is_proven(&self) -> bool;
 
-    /// Whether ALPN selected `zt/1`; none in plaintext.
+    /// Whether ALPN selected `zt/1`; `None` in plaintext.
     fn is_alpn_agreed(&self) -> Option<bool>;
 
-    /// How long the peer's certificate is still valid, if the connection should end with it.
+    /// Returns the remaining validity of the peer's certificate, if the connection is configured to
+    /// end with it.
     fn expires_in(&self) -> Option<Duration>;
 
     /// Checks that the certificate, if there is one, allows this node id and these roles.
@@ -152,52 +155,55 @@ pub trait PeerIdentity {
 
 /// A connected, connecting or listening stream socket that never blocks.
 pub trait Socket: io::Write + Sized {
-    /// Takes one waiting connection and the address it comes from (none on a Unix socket).
+    /// Accepts one connection, and returns it with its source address (`None` on a Unix socket).
     ///
     /// # Errors
-    /// `WouldBlock` if none waits, and those of the system.
+    /// `WouldBlock` if none is waiting, or the error of `accept`.
     fn accept(&self) -> io::Result<(Self, Option<IpAddr>)>;
 
-    /// Sets what every TCP connection needs; Unix sockets need nothing.
+    /// Sets the options of a TCP connection, with `dead_after` as its `TCP_USER_TIMEOUT`. Does
+    /// nothing on a Unix socket.
     ///
     /// # Errors
-    /// Those of the system.
+    /// The error of `setsockopt`.
     fn tune(&self, dead_after: Duration) -> io::Result<()>;
 
-    /// How an attempt to connect ended.
+    /// Returns the result of a non-blocking connect.
     ///
     /// # Errors
-    /// Why it failed.
+    /// The reason for which the connect failed.
     fn connected(&self) -> io::Result<()>;
 
-    /// Appends what has arrived, at most the room that is reserved here; 0 bytes are the end.
+    /// Reserves `capacity` bytes in `into`, and reads into its spare capacity. Returns the number
+    /// of bytes read, or 0 at EOF.
     ///
     /// # Errors
-    /// `WouldBlock` if nothing has arrived, and those of the system.
-    fn read(&self, into: &mut Vec<u8>, room: usize) -> io::Result<usize>;
+    /// `WouldBlock` if nothing has arrived, or the error of `read`.
+    fn read(&self, into: &mut Vec<u8>, capacity: usize) -> io::Result<usize>;
 
-    /// Whether bytes have arrived that were not read yet. A socket that cannot tell says no.
+    /// Whether unread bytes are waiting. An implementation that cannot check returns `false`.
     fn has_input(&self) -> bool {
         false
     }
 
-    /// Closing will reset the connection and give its unsent bytes back at once: for a peer that
-    /// does not read, the kernel would keep them for minutes.
+    /// Makes closing the socket send a TCP reset and free the unsent bytes immediately. For a peer
+    /// that does not read, the kernel would otherwise keep them for minutes.
     fn abandon(&self);
 
-    /// Closes our side for writing.
+    /// Shuts down the write half, which sends FIN.
     fn finish_writing(&self);
 
-    /// Ends a listener, also where a forked child still has its descriptor.
+    /// Stops a listener, even if a forked child still has its descriptor open.
     fn stop_listening(&self) {}
 
-    /// Our address; none on a Unix socket.
+    /// Returns the local address; `None` on a Unix socket.
     fn local_ip(&self) -> Option<SocketAddr>;
 
-    /// The peer's address; none on a Unix socket.
+    /// Returns the peer's address; `None` on a Unix socket.
     fn peer_ip(&self) -> Option<SocketAddr>;
 
-    /// Who the peer is. On a real system that is what `tls` has established.
+    /// Returns the peer's verified identity. On a real system that is `tls`; a simulator
+    /// substitutes its own.
     #[inline]
     fn peer_identity<'a>(&'a self, tls: &'a dyn PeerIdentity) -> &'a dyn PeerIdentity {
         tls
@@ -206,15 +212,15 @@ pub trait Socket: io::Write + Sized {
 
 /// A clock with one timer.
 pub trait Clock {
-    /// The time since the clock was made.
+    /// Returns the time since the clock was created.
     fn now(&self) -> Time;
 
-    /// Sets the alarm, in place of an earlier one.
+    /// Sets the timer to fire after `nanos`, replacing any earlier setting.
     ///
     /// # Errors
-    /// Those of the system.
+    /// The timer cannot be set.
     fn wake_after(&mut self, nanos: u64) -> io::Result<()>;
 
-    /// Stops an alarm that has gone off.
+    /// Clears a timer that has fired, so that the poller stops reporting it.
     fn acknowledge(&mut self);
 }

@@ -17,24 +17,27 @@ pub(crate) enum Owner {
     Peer(PeerKey),
     /// A paused listener.
     Listener(u32),
-    /// Nobody: the descriptor only has to become readable.
+    /// No owner: the deadline only makes the descriptor readable.
     Wake,
 }
 
-/// A system and the engine's state for it.
+/// An [`Os`] together with the engine's deadlines, cached time and random generator.
 pub(crate) struct Reactor<O: Os> {
     pub(crate) os: O,
     deadlines: Deadlines<O::Clock>,
     now: Time,
-    /// Whether a turn runs: it reads the clock itself, and arms the alarm at its end.
+    /// Whether a turn (loop iteration) is running. It refreshes `now` itself, and arms the timer
+    /// once at its end.
     in_turn: bool,
     serial: u32,
     random_state: u64,
 }
 
 impl<O: Os> Reactor<O> {
+    /// Creates a reactor on `os`.
+    ///
     /// # Errors
-    /// `Os` if the system has no clock.
+    /// `Os` if the clock cannot be created.
     pub(crate) fn new(os: O) -> Result<Reactor<O>, Failure> {
         let clock = os.clock();
         let clock = clock.map_err(|error| Failure::os("no timer", &error))?;
@@ -48,15 +51,16 @@ impl<O: Os> Reactor<O> {
         })
     }
 
-    /// The clock as it was read last.
+    /// Returns the cached time of the last clock reading.
     #[inline]
     pub(crate) fn now(&self) -> Time {
         self.now
     }
 
-    /// Reads the clock. Within a turn its own reading serves.
+    /// Returns the current time. During a loop iteration the cached time is recent enough;
+    /// otherwise this reads the clock.
     #[inline]
-    pub(crate) fn renew(&mut self) -> Time {
+    pub(crate) fn refresh_clock(&mut self) -> Time {
         if !self.in_turn {
             self.read_clock();
         }
@@ -68,7 +72,7 @@ impl<O: Os> Reactor<O> {
         self.now
     }
 
-    /// The time now.
+    /// Reads the clock without updating the cached time.
     pub(crate) fn clock(&self) -> Time {
         self.deadlines.clock.now()
     }
@@ -87,7 +91,8 @@ impl<O: Os> Reactor<O> {
         self.in_turn
     }
 
-    /// Adds a deadline. Deadlines are not taken back: an owner checks whether one still holds.
+    /// Adds a deadline. Deadlines cannot be cancelled: when one fires, its owner checks whether it
+    /// still applies.
     pub(crate) fn schedule(&mut self, at: Time, owner: Owner) {
         self.deadlines.due.push(Reverse((at, owner)));
         if !self.in_turn {
@@ -95,43 +100,45 @@ impl<O: Os> Reactor<O> {
         }
     }
 
-    /// Makes the descriptor readable soon: there is work that no socket will announce.
+    /// Makes the descriptor readable soon, for work that no socket will signal.
     pub(crate) fn wake(&mut self) {
         if !self.in_turn {
             self.schedule(self.now, Owner::Wake);
         }
     }
 
-    /// The owner of the earliest deadline that has passed.
+    /// Removes the earliest deadline if it has passed, and returns its owner.
     pub(crate) fn pop_due(&mut self) -> Option<Owner> {
         self.deadlines.pop_due(self.now)
     }
 
-    /// Sets the alarm for the earliest deadline.
+    /// Sets the timer for the earliest deadline.
     pub(crate) fn arm(&mut self) {
-        // Only a closed timer descriptor could fail here, and it lives as long as the engine.
+        // This could fail only on a closed timer descriptor, which stays open as long as the engine
+        // exists.
         let armed = self.deadlines.arm(self.now);
         debug_assert!(armed.is_ok(), "the timer descriptor is open");
     }
 
-    /// When the alarm goes off, or went off if it was not acknowledged yet.
-    pub(crate) fn alarm_at(&self) -> Option<Time> {
-        self.deadlines.armed.map(|_| self.deadlines.rings_at)
+    /// Returns the time at which the timer fires, or fired if it has not been acknowledged yet.
+    pub(crate) fn timer_at(&self) -> Option<Time> {
+        self.deadlines.armed.map(|_| self.deadlines.fires_at)
     }
 
-    /// Takes the alarm that has gone off.
+    /// Clears the timer after it has fired.
     pub(crate) fn acknowledge(&mut self) {
         self.deadlines.clock.acknowledge();
         self.deadlines.armed = None;
     }
 
-    /// Grows by one for everything that gets a key.
+    /// Returns the next serial number, which distinguishes a key from earlier keys for the same
+    /// slot.
     pub(crate) fn next_serial(&mut self) -> u32 {
         self.serial = self.serial % Source::SERIAL_MASK + 1;
         self.serial
     }
 
-    /// A number below `bound` for spreading what peers do; not for secrets.
+    /// Returns a random number below `bound`, for jitter. It is not cryptographically secure.
     pub(crate) fn random_below(&mut self, bound: u64) -> u64 {
         // xorshift64* (Vigna, 2016).
         self.random_state ^= self.random_state >> 12;
@@ -146,8 +153,9 @@ struct Deadlines<C> {
     clock: C,
     due: BinaryHeap<Reverse<(Time, Owner)>>,
     armed: Option<Time>,
-    /// The real time of that alarm: a deadline may have been in the past when it was set.
-    rings_at: Time,
+    /// The time at which the timer really fires. It is later than `armed` if that deadline had
+    /// already passed.
+    fires_at: Time,
 }
 
 impl<C: Clock> Deadlines<C> {
@@ -156,7 +164,7 @@ impl<C: Clock> Deadlines<C> {
             clock,
             due: BinaryHeap::new(),
             armed: None,
-            rings_at: Time::ZERO,
+            fires_at: Time::ZERO,
         }
     }
 
@@ -170,13 +178,14 @@ impl<C: Clock> Deadlines<C> {
         let Some(Reverse((earliest, _))) = self.due.peek() else {
             return Ok(());
         };
-        // An alarm that has gone off stands until it is taken.
+        // No rearming is needed if the timer fires early enough. One that has fired stays readable
+        // until acknowledged.
         if self.armed.is_some_and(|armed| armed <= *earliest) {
             return Ok(());
         }
         let wait_nanos = earliest.as_nanos().saturating_sub(now.as_nanos()).max(1);
         self.armed = Some(*earliest);
-        self.rings_at = self.clock.now().after_nanos(wait_nanos);
+        self.fires_at = self.clock.now().after_nanos(wait_nanos);
         self.clock.wake_after(wait_nanos)
     }
 }
@@ -187,7 +196,7 @@ mod tests {
     use crate::os::system::SystemClock;
 
     #[test]
-    fn the_clock_follows_an_earlier_deadline() {
+    fn the_timer_is_armed_for_the_earliest_deadline() {
         let mut deadlines = Deadlines::new(SystemClock::new().unwrap());
         let now = Time::from_nanos(1);
         for seconds in [60, 30, 45] {
@@ -199,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn due_deadlines_come_in_order() {
+    fn due_deadlines_are_popped_earliest_first() {
         let mut deadlines = Deadlines::new(SystemClock::new().unwrap());
         for (at, slot) in [(30, 3), (10, 1), (20, 2)] {
             let entry = (Time::from_nanos(at), Owner::Listener(slot));
@@ -210,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn arming_is_skipped_while_an_earlier_wake_up_stands() {
+    fn a_later_deadline_does_not_rearm_the_timer() {
         let mut deadlines = Deadlines::new(SystemClock::new().unwrap());
         for (at, slot) in [(1_000, 0), (2_000, 1)] {
             let entry = (Time::from_nanos(at), Owner::Listener(slot));

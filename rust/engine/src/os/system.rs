@@ -68,10 +68,10 @@ impl System {
         Arc::clone(&self.epoll)
     }
 
-    /// Whether anything is ready now.
+    /// Whether the epoll descriptor has a ready event, without blocking.
     pub(crate) fn probe(epoll: BorrowedFd<'_>) -> bool {
-        let mut room = [MaybeUninit::uninit()];
-        matches!(epoll::wait(epoll, &mut room, Some(&NOW)), Ok((events, _)) if !events.is_empty())
+        let mut buffer = [MaybeUninit::uninit()];
+        matches!(epoll::wait(epoll, &mut buffer, Some(&NOW)), Ok((events, _)) if !events.is_empty())
     }
 }
 
@@ -81,7 +81,7 @@ impl Os for System {
 
     fn clock(&self) -> io::Result<SystemClock> {
         let clock = SystemClock::new()?;
-        self.add_bell(clock.as_fd(), Source::Timer)?;
+        self.add_notifier(clock.as_fd(), Source::Timer)?;
         Ok(clock)
     }
 
@@ -122,28 +122,29 @@ impl Os for System {
     }
 
     fn remove(&self, socket: &SystemSocket) {
-        self.remove_bell(socket.as_fd());
+        self.remove_notifier(socket.as_fd());
     }
 
-    fn add_bell(&self, bell: BorrowedFd<'_>, source: Source) -> io::Result<()> {
+    fn add_notifier(&self, notifier: BorrowedFd<'_>, source: Source) -> io::Result<()> {
         let flags = flags(true, false);
-        Ok(epoll::add(&self.epoll, bell, pack(source), flags)?)
+        Ok(epoll::add(&self.epoll, notifier, pack(source), flags)?)
     }
 
-    fn remove_bell(&self, bell: BorrowedFd<'_>) {
-        // The descriptor may be gone from the set already: nothing is lost then.
-        let _ = epoll::delete(&self.epoll, bell);
+    fn remove_notifier(&self, notifier: BorrowedFd<'_>) {
+        // An error only means that the descriptor was not registered.
+        let _ = epoll::delete(&self.epoll, notifier);
     }
 
     fn wait(&self, ready: &mut Vec<Ready>) -> io::Result<()> {
-        let mut room = [const { MaybeUninit::uninit() }; READY_MAX];
-        let events = match epoll::wait(&self.epoll, &mut room, Some(&NOW)) {
+        let mut buffer = [const { MaybeUninit::uninit() }; READY_MAX];
+        let events = match epoll::wait(&self.epoll, &mut buffer, Some(&NOW)) {
             Ok((events, _)) => events,
             Err(rustix::io::Errno::INTR) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
         ready.extend(events.iter().map(|event| {
-            // The kernel's record is packed: its fields are copied out before they are looked at.
+            // `epoll_event` is a packed struct, so its fields must be copied before they are
+            // borrowed.
             let (data, flags) = (event.data, event.flags);
             Ready {
                 source: unpack(data),
@@ -177,7 +178,7 @@ fn flags(readable: bool, writable: bool) -> epoll::EventFlags {
     flags
 }
 
-/// A socket of the kernel.
+/// A non-blocking TCP or Unix socket.
 #[derive(Debug)]
 pub struct SystemSocket(socket2::Socket);
 
@@ -198,7 +199,7 @@ impl SystemSocket {
             socket.0.set_reuse_port(reuse_port)?;
         }
         if address.is_ipv6() {
-            // `[::]` stands for every address of the machine, those of IPv4 too.
+            // A listener on `[::]` is dual-stack, so it accepts IPv4 too.
             let is_any = (address.as_socket()).is_some_and(|at| at.ip().is_unspecified());
             socket.0.set_only_v6(!is_any)?;
         }
@@ -242,8 +243,8 @@ impl Socket for SystemSocket {
         }
     }
 
-    fn read(&self, into: &mut Vec<u8>, room: usize) -> io::Result<usize> {
-        into.reserve(room);
+    fn read(&self, into: &mut Vec<u8>, capacity: usize) -> io::Result<usize> {
+        into.reserve(capacity);
         loop {
             match rustix::io::read(&self.0, spare_capacity(into)) {
                 Err(rustix::io::Errno::INTR) => {}
@@ -257,17 +258,17 @@ impl Socket for SystemSocket {
     }
 
     fn abandon(&self) {
-        // Only a socket that is broken already refuses this.
+        // This fails only if the socket is already broken.
         let _ = self.0.set_linger(Some(Duration::ZERO));
     }
 
     fn finish_writing(&self) {
-        // A peer that is gone cannot be told so: the read side finds out.
+        // This fails if the peer has disconnected, which the next read detects.
         let _ = self.0.shutdown(Shutdown::Write);
     }
 
     fn stop_listening(&self) {
-        // Only a socket that does not listen refuses this.
+        // This fails only if the socket is not listening.
         let _ = self.0.shutdown(Shutdown::Read);
     }
 
@@ -325,7 +326,7 @@ impl SystemClock {
 
 impl Clock for SystemClock {
     fn now(&self) -> Time {
-        // An engine that ran for 584 years is the only one whose clock would be cut off here.
+        // The cast truncates only after 584 years.
         Time::from_nanos(self.epoch.elapsed().as_nanos() as u64)
     }
 
@@ -335,7 +336,7 @@ impl Clock for SystemClock {
 
     fn acknowledge(&mut self) {
         let mut expirations = [0; 8];
-        // It may have been re-armed in between: then there is nothing to read.
+        // The read fails harmlessly if the timer was rearmed after it fired.
         let _ = rustix::io::read(&self.descriptor, &mut expirations);
     }
 }
@@ -363,7 +364,8 @@ fn set(descriptor: BorrowedFd<'_>, wait_nanos: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Which life of a name this is. A clock that stands before its epoch is corrected by the others.
+/// Returns milliseconds since the Unix epoch, for use as a member's generation number. A clock set
+/// before 1970 yields 1, which the other members then correct.
 pub(crate) fn wall_clock_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(1, |since| since.as_millis() as u64)
@@ -383,10 +385,10 @@ pub(crate) fn entropy() -> Result<u64, Failure> {
     }
 }
 
-/// Removes the socket of a listener that is gone.
+/// Removes the file of a Unix listener that has closed.
 pub(crate) fn remove_socket_file(path: Option<&Path>) {
     if let Some(path) = path {
-        // It may be gone already, which is what is wanted.
+        // An error is ignored: the file may have been removed already.
         let _ = std::fs::remove_file(path);
     }
 }
@@ -396,7 +398,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_survive_packing() {
+    fn sources_round_trip_through_epoll_data() {
         for source in [
             Source::Connection(0, 0),
             Source::Connection(u32::MAX, Source::SERIAL_MASK),

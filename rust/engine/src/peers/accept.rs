@@ -40,8 +40,8 @@ impl<O: Os> Nodes<O> {
             AcceptFailure::Pause => {
                 self.count_closed(node, "accept_paused");
                 let remedy = "raise the limit of open files, or lower connections_max";
-                let error = Failure::os("cannot accept connections", &error).remedied(remedy);
-                self.tell(node, PeerKey::default(), PeerEvent::Refused { error });
+                let error = Failure::os("cannot accept connections", &error).with_remedy(remedy);
+                self.push_event(node, PeerKey::default(), PeerEvent::Refused { error });
                 if let Some(oldest) = self.get(node).and_then(|node| node.handshakes.oldest()) {
                     evict(connections, oldest, "handshakes_max");
                 }
@@ -51,13 +51,14 @@ impl<O: Os> Nodes<O> {
         }
     }
 
-    /// Leaves new connections in the kernel's backlog for a while.
+    /// Stops accepting for `nanos`, which leaves new connections in the kernel's backlog.
     fn pause(&mut self, reactor: &mut Reactor<O>, listener: u32, nanos: u64) {
         self.watch_listener(reactor, listener, false);
         reactor.schedule(reactor.now().after_nanos(nanos), Owner::Listener(listener));
     }
 
-    /// A listener's pause is over.
+    /// Resumes a paused listener, starting with the connection that was waiting for a handshake
+    /// slot.
     pub(crate) fn resume(&mut self, connections: &mut Connections<O>, listener: u32) {
         let entry = self.listeners.get_mut(listener as usize);
         let Some(entry) = entry.filter(|entry| entry.paused) else {
@@ -115,8 +116,8 @@ impl<O: Os> Nodes<O> {
         node.count_closed("connections_max");
         let text = format!("{} connections are open", node.accepted_open);
         let error = Failure::new(FailureKind::Limit("connections_max"), text)
-            .remedied("raise Limits.connections_max, or add a server");
-        self.tell(slot, PeerKey::default(), PeerEvent::Refused { error });
+            .with_remedy("raise Limits.connections_max, or add a server");
+        self.push_event(slot, PeerKey::default(), PeerEvent::Refused { error });
     }
 
     fn begin_handshake(
@@ -129,7 +130,7 @@ impl<O: Os> Nodes<O> {
         let node = &mut self.nodes[slot as usize];
         node.counters.accepted += 1;
         let (alpn, protocols) = node.protocols();
-        let made = Parts {
+        let parts = Parts {
             socket,
             filter: accepting_filter(&node.settings, alpn),
             protocols,
@@ -141,19 +142,19 @@ impl<O: Os> Nodes<O> {
             protocol: Arc::clone(&node.protocol),
             limits: Arc::clone(&node.limits),
         };
-        if let Some(connection) = connections.add(made) {
+        if let Some(connection) = connections.add(parts) {
             node.accepted_open += 1;
             let now = connections.reactor.now();
             node.handshakes.begin(connection, source, now);
         }
     }
 
-    /// A connection has finished its handshake, HELLO included.
-    pub(crate) fn note_proof(&mut self, link: &Connection<O>, now: Time) {
-        if link.role == Role::Acceptor
-            && let Some(node) = self.nodes.get_mut(link.node as usize)
+    /// Removes an accepted connection from the pending handshakes once its HELLO has been accepted.
+    pub(crate) fn note_established(&mut self, conn: &Connection<O>, now: Time) {
+        if conn.role == Role::Acceptor
+            && let Some(node) = self.nodes.get_mut(conn.node as usize)
         {
-            node.handshakes.end(link.key, link.source, Some(now));
+            node.handshakes.end(conn.key, conn.source, Some(now));
         }
     }
 }
@@ -168,23 +169,24 @@ fn accepting_filter(settings: &NodeSettings, alpn: Alpn) -> Filter {
     match (settings.accepts(), &settings.tls) {
         (Accept::Tls, Some(tls)) => Filter::accept(tls, alpn),
         (Accept::Permissive, Some(tls)) => Filter::accept_either(tls, alpn),
-        // Neither of the others is let open without keys and trust.
+        // `NodeSettings::check` refuses the TLS modes without TLS material, so only plaintext
+        // remains.
         _ => Filter::plain(),
     }
 }
 
-/// What a failed accept means for the listener.
+/// The listener's reaction to an error of `accept`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AcceptFailure {
-    /// Nobody is waiting.
+    /// The backlog is empty.
     Empty,
-    /// That one connection is gone; the next may be fine.
+    /// Only this connection has failed, so accept the next.
     Skip,
-    /// The system has no room now: try again after a pause.
+    /// The system is out of descriptors or memory, or the error is unknown: retry after a pause.
     Pause,
 }
 
-/// Every errno has an answer, so that no error can end a listener.
+/// Maps every errno of `accept` to a reaction that keeps the listener open.
 fn classify(error: &io::Error) -> AcceptFailure {
     match Errno::from_io_error(error) {
         Some(Errno::AGAIN) => AcceptFailure::Empty,
@@ -209,9 +211,9 @@ fn classify(error: &io::Error) -> AcceptFailure {
 mod tests {
     use super::*;
 
-    /// T7: whatever errno an accept can give, the listener goes on.
+    /// Resource exhaustion pauses a listener, and the failure of one connection is skipped.
     #[test]
-    fn no_errno_ends_a_listener() {
+    fn no_accept_error_closes_a_listener() {
         for errno in 1..=133 {
             let verdict = classify(&io::Error::from_raw_os_error(errno));
             let expected = match errno {

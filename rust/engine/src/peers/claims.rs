@@ -10,40 +10,40 @@ use crate::keys::ConnectionKey;
 use crate::node::{Accept, NodeSettings};
 use crate::os::Os;
 
-/// Whether the peer on a connection, which has greeted, may call itself what it does.
+/// Checks that the peer on a connection may use the node id and roles that its HELLO claims.
 pub(crate) fn check_claim<O: Os>(
     connections: &Connections<O>,
     nodes: &Nodes<O>,
     connection: ConnectionKey,
 ) -> Result<(), Failure> {
-    let link = connections.get(connection);
-    let node = link.and_then(|link| nodes.get(link.node));
-    let hello = link.and_then(Connection::hello);
-    let (Some(link), Some(node), Some(hello)) = (link, node, hello) else {
+    let conn = connections.get(connection);
+    let node = conn.and_then(|conn| nodes.get(conn.node));
+    let hello = conn.and_then(Connection::hello);
+    let (Some(conn), Some(node), Some(hello)) = (conn, node, hello) else {
         return Ok(());
     };
     let node_id = &hello.node_id;
-    if link.identity().is_plain() {
-        check_unproven(&node.settings, node_id)?;
+    if conn.identity().is_plain() {
+        check_plaintext_allowed(&node.settings, node_id)?;
     } else {
-        link.identity().check_claim(node_id, &hello.roles)?;
+        conn.identity().check_claim(node_id, &hello.roles)?;
     }
-    match link.role == Role::Acceptor && !link.identity().is_proven() {
-        true => check_not_held(connections, link, node_id),
+    match conn.role == Role::Acceptor && !conn.identity().is_proven() {
+        true => check_not_held(connections, conn, node_id),
         false => Ok(()),
     }
 }
 
-/// The node id of whoever has dialled in with a certificate is not to be had without one. That we have
-/// dialled a node with TLS does not matter: that same node may still dial in plaintext while a cluster
-/// is switched.
+/// Refuses an unauthenticated peer that claims the node id of an authenticated inbound connection.
+/// Outbound connections do not count: during a migration to TLS, a node that we dial with TLS may
+/// itself still dial in plaintext.
 fn check_not_held<O: Os>(
     connections: &Connections<O>,
-    link: &Connection<O>,
+    conn: &Connection<O>,
     node_id: &str,
 ) -> Result<(), Failure> {
     let holds = |other: &Connection<O>| {
-        is_dialled_in(other, link.node, node_id) && other.identity().is_proven()
+        is_inbound_as(other, conn.node, node_id) && other.identity().is_proven()
     };
     if !connections.iter().any(holds) {
         return Ok(());
@@ -57,23 +57,23 @@ fn check_not_held<O: Os>(
     ))
 }
 
-/// Whoever shows a certificate takes its node id back: others who dialled in under it, without a
-/// certificate, finish what runs and leave.
-pub(crate) fn displace_unproven<O: Os>(
+/// If `connection` is authenticated, gracefully shuts down the unauthenticated inbound connections
+/// that claim the same node id. This applies only to permissive listeners.
+pub(crate) fn displace_unauthenticated<O: Os>(
     connections: &mut Connections<O>,
     nodes: &Nodes<O>,
     connection: ConnectionKey,
 ) {
-    let Some(link) = connections.get(connection) else {
+    let Some(conn) = connections.get(connection) else {
         return;
     };
-    let is_meant = link.role == Role::Acceptor && link.identity().is_proven();
-    let accepts = nodes.get(link.node).map(|node| node.settings.accepts());
-    let (true, Some(Accept::Permissive), Some(hello)) = (is_meant, accepts, link.hello()) else {
+    let is_match = conn.role == Role::Acceptor && conn.identity().is_proven();
+    let accepts = nodes.get(conn.node).map(|node| node.settings.accepts());
+    let (true, Some(Accept::Permissive), Some(hello)) = (is_match, accepts, conn.hello()) else {
         return;
     };
     let displaced = |other: &&Connection<O>| {
-        !other.identity().is_proven() && is_dialled_in(other, link.node, &hello.node_id)
+        !other.identity().is_proven() && is_inbound_as(other, conn.node, &hello.node_id)
     };
     let found = connections.iter().filter(displaced);
     let found: Vec<ConnectionKey> = found.map(|other| other.key).collect();
@@ -84,8 +84,9 @@ pub(crate) fn displace_unproven<O: Os>(
     }
 }
 
-/// Where names are compared, a peer without a certificate has none.
-fn check_unproven(settings: &NodeSettings, node_id: &str) -> Result<(), Failure> {
+/// Refuses a plaintext peer if the TLS settings restrict identities, since it has no certificate to
+/// match.
+fn check_plaintext_allowed(settings: &NodeSettings, node_id: &str) -> Result<(), Failure> {
     match &settings.tls {
         Some(tls) if !tls.admits_unproven() => Err(not_allowed(
             format!(
@@ -97,12 +98,12 @@ fn check_unproven(settings: &NodeSettings, node_id: &str) -> Result<(), Failure>
     }
 }
 
-fn is_dialled_in<O: Os>(link: &Connection<O>, node: u32, node_id: &str) -> bool {
-    let is_in = link.greeted && link.node == node && link.role == Role::Acceptor;
-    let claims = || link.hello().is_some_and(|hello| hello.node_id == node_id);
+fn is_inbound_as<O: Os>(conn: &Connection<O>, node: u32, node_id: &str) -> bool {
+    let is_in = conn.is_established && conn.node == node && conn.role == Role::Acceptor;
+    let claims = || conn.hello().is_some_and(|hello| hello.node_id == node_id);
     is_in && !node_id.is_empty() && claims()
 }
 
 fn not_allowed(cause: String, remedy: &'static str) -> Failure {
-    Failure::new(FailureKind::Tls(ErrorKind::IdentityNotAllowed), cause).remedied(remedy)
+    Failure::new(FailureKind::Tls(ErrorKind::IdentityNotAllowed), cause).with_remedy(remedy)
 }

@@ -24,7 +24,7 @@ use crate::limits::{
 use crate::os::{Os, Owner};
 use crate::value::Value;
 
-/// What a dialer speaks.
+/// The protocol of an outbound connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
     /// ZT/1.
@@ -36,23 +36,23 @@ pub enum Protocol {
     Grpc,
 }
 
-/// How a peer is dialled.
+/// The options of [`Engine::connect`](crate::Engine::connect).
 #[derive(Clone, Debug, Default)]
 pub struct DialOptions<'a> {
-    /// Whether all who connect to the same address share the peer. It is dialled again when its
-    /// connection is lost.
+    /// Whether all `connect` calls for the same address share one peer. A pooled peer is redialled
+    /// when its connection is lost.
     pub is_pooled: bool,
     /// Peers are shared only within a pool of this name.
     pub pool: &'a str,
-    /// What to speak.
+    /// The protocol to use.
     pub protocol: Protocol,
-    /// The name that the listener's certificate must hold, in place of the address's host. With
-    /// gRPC it is also the host that requests name.
+    /// The name that the server's certificate must contain, instead of the address's host. With
+    /// gRPC it is also the host in `:authority`.
     pub server_name: Option<&'a str>,
 }
 
 impl DialOptions<'_> {
-    /// A shared peer that speaks ZT/1.
+    /// The options for a pooled ZT/1 peer.
     pub const POOLED: DialOptions<'static> = DialOptions {
         is_pooled: true,
         pool: "",
@@ -69,35 +69,35 @@ pub(super) struct Dial {
     pub(super) protocol: Protocol,
     pub(super) server_name: Option<String>,
     pub(super) attempt: Attempt,
-    /// When the last attempt began.
+    /// The start of the last attempt.
     began_at: Time,
     /// Attempts that have failed since the peer was last up.
     pub(super) failures: u32,
-    /// Whether the peer was ever up: before that, a failure is the end.
+    /// Whether the peer has ever connected. Until then, a failed attempt removes it.
     pub(super) was_up: bool,
-    /// Whether its user has closed it.
+    /// Whether the application has closed the peer.
     pub(super) is_closed: bool,
     pub(super) last_failure: Option<Failure>,
 }
 
-/// What a peer is waiting for to get its next connection.
+/// The state of the attempt to get a peer's next connection.
 pub(super) enum Attempt {
-    /// It needs none.
+    /// No new connection is needed.
     Idle,
-    /// The host loop looks the name up.
+    /// The event loop is resolving the host name.
     Resolving,
-    /// Connections are being made.
+    /// Connections to one or more addresses are being opened.
     Racing(Race),
-    /// The next attempt starts then.
+    /// The next attempt starts at this time.
     BackingOff(Time),
 }
 
 /// A race among the addresses of one name, with staggered starts (RFC 8305, section 5). The first
 /// to complete the handshake wins.
 pub(super) struct Race {
-    pub(super) runners: Vec<ConnectionKey>,
+    pub(super) in_flight: Vec<ConnectionKey>,
     pub(super) candidates: VecDeque<SockAddr>,
-    /// When the next address is tried.
+    /// The time at which the next address is dialled.
     pub(super) next_at: Time,
 }
 
@@ -118,7 +118,7 @@ impl Dial {
         }
     }
 
-    /// Its name in the pool.
+    /// Returns the key under which the peer is pooled: its protocol, address, server name and pool.
     pub(super) fn pool_name(&self) -> String {
         let name = match self.protocol {
             Protocol::Zt => self.address.to_string(),
@@ -131,7 +131,8 @@ impl Dial {
         }
     }
 
-    /// The upper bound of the wait before the next attempt.
+    /// Returns the upper bound of the backoff before the next attempt. It doubles with each
+    /// failure.
     pub(super) fn back_off_ms(&self, limits: &ConnectionLimits) -> u64 {
         let doubled = limits
             .redial_base_ms
@@ -148,7 +149,7 @@ impl Dial {
 }
 
 impl Peers {
-    /// Begins an attempt: finds out which addresses to try.
+    /// Starts an attempt to connect. A host name is first handed to the event loop to resolve.
     pub(super) fn begin<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -173,12 +174,12 @@ impl Peers {
             Address::Name(host, port) => {
                 dial.attempt = Attempt::Resolving;
                 let node = peer.node;
-                nodes.tell(node, key, PeerEvent::Resolve { host, port });
+                nodes.push_event(node, key, PeerEvent::Resolve { host, port });
             }
         }
     }
 
-    /// The answer to `PeerEvent::Resolve`.
+    /// Continues an attempt with the result of the name lookup that `PeerEvent::Resolve` requested.
     pub(crate) fn resolved<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -193,7 +194,7 @@ impl Peers {
             return;
         }
         match addresses {
-            Ok(addresses) => self.race(connections, nodes, key, in_turns(addresses)),
+            Ok(addresses) => self.race(connections, nodes, key, interleave_families(addresses)),
             Err(text) => {
                 let text = format!("the host of {} is not known: {text}", dial.address);
                 let failure = Failure::new(FailureKind::ConnectFailed, text);
@@ -214,7 +215,7 @@ impl Peers {
         };
         let text = format!("no address is known for {}", dial.address);
         dial.attempt = Attempt::Racing(Race {
-            runners: Vec::new(),
+            in_flight: Vec::new(),
             candidates,
             next_at: Time::ZERO,
         });
@@ -222,7 +223,8 @@ impl Peers {
         self.try_next(connections, nodes, key, none);
     }
 
-    /// Tries the next address. With none left, and none under way, the attempt has failed.
+    /// Dials the next address of the race. If none is left and no connection is in flight, the
+    /// attempt fails with the last error.
     pub(super) fn try_next<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -233,7 +235,7 @@ impl Peers {
         let next_at = connections.reactor.now().after_nanos(NEXT_ADDRESS_NANOS);
         while let Some(race) = self.dial_mut(key).and_then(Dial::race_mut) {
             let Some(address) = race.candidates.pop_front() else {
-                if race.runners.is_empty() {
+                if race.in_flight.is_empty() {
                     self.attempt_failed(connections, nodes, key, failure);
                 }
                 return;
@@ -244,7 +246,7 @@ impl Peers {
                     let Some(race) = self.dial_mut(key).and_then(Dial::race_mut) else {
                         return;
                     };
-                    race.runners.push(connection);
+                    race.in_flight.push(connection);
                     race.next_at = next_at;
                     if !race.candidates.is_empty() {
                         connections.reactor.schedule(next_at, Owner::Peer(key));
@@ -265,31 +267,32 @@ impl Peers {
         let peer = self.get(key).map_err(|_| Failure::closed())?;
         let (node, dial) = (nodes.get(peer.node), peer.dial.as_ref());
         let (node, dial) = node.zip(dial).ok_or_else(Failure::closed)?;
-        let told: Arc<str> = dial.address.to_string().into();
+        let dialled: Arc<str> = dial.address.to_string().into();
         let filter =
-            dialling_filter(node, dial).map_err(|failure| failure.at(|| told.to_string()))?;
+            dialling_filter(node, dial).map_err(|failure| failure.at(|| dialled.to_string()))?;
         let protocols = dialled_protocols(node, dial)?;
         let socket = connections.reactor.os.connect(address);
-        let made = Parts {
-            socket: socket.map_err(|error| Failure::unreachable(&told, &error))?,
+        let parts = Parts {
+            socket: socket.map_err(|error| Failure::unreachable(&dialled, &error))?,
             filter,
             protocols,
             role: Role::Dialer,
             node: peer.node,
             peer: Some(key),
-            dialled: Some(told),
+            dialled: Some(dialled),
             source: None,
             protocol: Arc::clone(&node.protocol),
             limits: Arc::clone(&node.limits),
         };
-        connections.add(made).ok_or_else(|| {
+        connections.add(parts).ok_or_else(|| {
             let cause = "the system cannot watch one more socket";
             Failure::new(FailureKind::ConnectFailed, cause)
-                .remedied("raise fs.epoll.max_user_watches, or close connections")
+                .with_remedy("raise fs.epoll.max_user_watches, or close connections")
         })
     }
 
-    /// One address has taken the connection. It may still be silent: the race ends with a greeting.
+    /// Postpones dialling the next address, because one has completed its TCP handshake. The race
+    /// continues until a HELLO arrives, since that server may be stalled.
     pub(crate) fn connected<O: Os>(&mut self, connections: &mut Connections<O>, key: PeerKey) {
         let next_at = connections
             .reactor
@@ -309,28 +312,28 @@ impl Peers {
         key: PeerKey,
         failure: Failure,
     ) {
-        let is_kept = self.is_kept(nodes, key);
+        let will_redial = self.will_redial(nodes, key);
         let Some(peer) = self.get_mut(key) else {
             return;
         };
         let Some(dial) = &mut peer.dial else { return };
         dial.attempt = Attempt::Idle;
         dial.last_failure = Some(failure.clone());
-        if is_kept {
+        if will_redial {
             let node = peer.node;
             self.back_off(connections, nodes, key);
-            let notice = PeerEvent::Unreached {
+            let event = PeerEvent::Unreached {
                 error: failure,
                 next_ms: self.next_attempt_ms(connections, key).unwrap_or(0),
             };
-            nodes.tell(node, key, notice);
+            nodes.push_event(node, key, event);
         } else if peer.current.is_none() {
             let was_up = dial.was_up;
-            self.part(
+            self.finish(
                 key,
                 match was_up {
                     true => down(Some(failure)),
-                    // Not pooled ones are never dialled twice.
+                    // The peer was never up, so its first dial has failed.
                     false => PeerEvent::ConnectFailed {
                         error: failure,
                         value: Value::default(),
@@ -340,13 +343,13 @@ impl Peers {
         }
     }
 
-    /// Whether a peer is dialled again when its connection or an attempt ends.
-    pub(super) fn is_kept<O: Os>(&self, nodes: &Nodes<O>, key: PeerKey) -> bool {
+    /// Whether a peer is redialled when its connection or an attempt ends.
+    pub(super) fn will_redial<O: Os>(&self, nodes: &Nodes<O>, key: PeerKey) -> bool {
         let Ok(peer) = self.get(key) else {
             return false;
         };
         let keeps = |dial: &Dial| dial.is_pooled && dial.was_up && !dial.is_closed;
-        peer.dial.as_ref().is_some_and(keeps) && !nodes.is_leaving(peer.node)
+        peer.dial.as_ref().is_some_and(keeps) && !nodes.is_draining(peer.node)
     }
 
     /// Waits a random time below a doubling bound before the next attempt ("full jitter"), so that
@@ -371,7 +374,8 @@ impl Peers {
         connections.reactor.schedule(until, Owner::Peer(key));
     }
 
-    /// Cuts a peer's backoff short, because its user has reason to think that it is back.
+    /// Cuts a peer's backoff short, because a new `connect` suggests that it may be reachable
+    /// again.
     pub(super) fn redial_early<O: Os>(&mut self, connections: &mut Connections<O>, key: PeerKey) {
         let Some(dial) = self.dial_mut(key) else {
             return;
@@ -384,7 +388,7 @@ impl Peers {
         }
     }
 
-    /// Milliseconds until the peer is dialled again, if that has to wait.
+    /// Returns the milliseconds until the next redial, if the peer is backing off.
     pub(super) fn next_attempt_ms<O: Os>(
         &self,
         connections: &Connections<O>,
@@ -398,7 +402,8 @@ impl Peers {
         }
     }
 
-    /// A deadline of a peer may have passed.
+    /// Handles a peer's timer: queues a redial whose backoff is over, or dials the next address of
+    /// a race. The timer may be stale.
     pub(crate) fn due<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -440,9 +445,9 @@ impl Peers {
             return;
         };
         if let Attempt::Racing(race) = std::mem::replace(&mut dial.attempt, Attempt::Idle) {
-            race.runners
+            race.in_flight
                 .into_iter()
-                .for_each(|runner| connections.close(runner, Close::Unneeded));
+                .for_each(|racing| connections.close(racing, Close::Unneeded));
         }
     }
 }
@@ -474,16 +479,16 @@ fn dialling_filter(node: &Node, dial: &Dial) -> Result<Filter, Failure> {
     let host = dial.server_name.clone();
     let host = host.unwrap_or_else(|| dial.address.host());
     let filter = Filter::dial(tls, &host, alpn).map_err(|error| Failure::tls(&error))?;
-    let told = match (&dial.address, &dial.server_name) {
+    let name = match (&dial.address, &dial.server_name) {
         (Address::Ip(address), None) => node.names.of(*address),
         _ => None,
     };
-    Ok(filter.known_as(told))
+    Ok(filter.known_as(name))
 }
 
-/// The addresses of a name in the order of their trial: its families take turns, beginning with that
-/// of the first (RFC 8305, section 4).
-pub(super) fn in_turns(addresses: Vec<SocketAddr>) -> VecDeque<SockAddr> {
+/// Orders resolved addresses so that IPv6 and IPv4 alternate, starting with the family of the first
+/// (RFC 8305, section 4).
+pub(super) fn interleave_families(addresses: Vec<SocketAddr>) -> VecDeque<SockAddr> {
     let is_v6 = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (mut first, mut second): (VecDeque<_>, VecDeque<_>) = addresses
         .into_iter()
@@ -518,10 +523,10 @@ mod tests {
     }
 
     #[test]
-    fn the_families_of_a_name_take_turns() {
+    fn resolved_addresses_alternate_between_ipv6_and_ipv4() {
         let addresses = ["[::1]:1", "[::2]:1", "[::3]:1", "10.0.0.1:1"];
         let parsed = addresses.map(|text| text.parse().unwrap());
-        let ordered = in_turns(parsed.to_vec()).into_iter();
+        let ordered = interleave_families(parsed.to_vec()).into_iter();
         let ordered: Vec<String> = ordered
             .filter_map(|address| address.as_socket().map(|ip| ip.to_string()))
             .collect();

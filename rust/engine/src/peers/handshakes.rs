@@ -17,11 +17,11 @@ use crate::limits::{
 };
 use crate::os::Os;
 
-/// What to do with a connection that was just accepted.
+/// The decision about a newly accepted connection under the handshake limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
     Admit,
-    /// Admit it in place of a stalled handshake, because the named limit is reached.
+    /// Admit the connection and close this stalled handshake, because the named limit is reached.
     Evict(ConnectionKey, &'static str),
     Wait,
 }
@@ -29,13 +29,13 @@ pub(super) enum Admission {
 /// The handshakes that one limit counts.
 #[derive(Debug, Default)]
 struct Pending {
-    /// Oldest first, by the connection's serial number.
+    /// The pending connections, oldest first by serial number.
     connections: BTreeSet<(u32, ConnectionKey)>,
-    /// When one last finished, or when the first began.
+    /// The time at which a handshake last finished, or at which the set became non-empty.
     progress_at: Option<Time>,
 }
 
-/// The handshakes of one node, in all and by source address.
+/// The pending handshakes of one node, in total and by source address.
 #[derive(Debug, Default)]
 pub(super) struct Handshakes {
     all: Pending,
@@ -54,7 +54,7 @@ impl Handshakes {
         }
     }
 
-    /// A handshake has finished at some time, or else has failed.
+    /// Removes a handshake. `at` is the time at which it succeeded, or `None` if it failed.
     pub(super) fn end(&mut self, key: ConnectionKey, source: Option<IpAddr>, at: Option<Time>) {
         self.all.remove(key, at);
         if let Some(source) = source
@@ -73,7 +73,7 @@ impl Handshakes {
         limits: &ConnectionLimits,
         source: Option<IpAddr>,
     ) -> Admission {
-        // A source at its own limit pays for its newcomer itself.
+        // A source at its own limit can evict only its own handshakes.
         let (pending, limit) = match source.and_then(|source| self.by_source.get(&source)) {
             Some(own) if own.connections.len() >= limits.handshakes_per_source_max => {
                 (own, "handshakes_per_source_max")
@@ -85,7 +85,7 @@ impl Handshakes {
         stalled.map_or(Admission::Wait, |key| Admission::Evict(key, limit))
     }
 
-    /// The handshake that has had the longest time to finish.
+    /// Returns the oldest pending handshake.
     pub(super) fn oldest(&self) -> Option<ConnectionKey> {
         self.all.connections.first().map(|(_, key)| *key)
     }
@@ -104,8 +104,9 @@ impl Pending {
         self.progress_at = finished_at.or(self.progress_at);
     }
 
-    /// While none finishes, a peer that has not completed its first message gets less time, so that
-    /// silent sockets cannot hold up the backlog.
+    /// Returns the oldest handshake that is stalled on the peer's side. While no handshake
+    /// finishes, a peer that has not completed its first message gets less time, so that silent
+    /// sockets cannot hold up the backlog.
     fn oldest_stalled<O: Os>(&self, connections: &Connections<O>) -> Option<ConnectionKey> {
         let now = connections.reactor.now();
         let is_recent = |at| now.saturating_since(at) < HANDSHAKE_PROGRESS_NANOS;
@@ -114,16 +115,16 @@ impl Pending {
             true => HANDSHAKE_STALL_NANOS,
             false => self.connections.len() as u64 * SILENT_NANOS_PER_HANDSHAKE,
         };
-        let is_late = |link: &&Connection<O>| {
-            let waited = now.saturating_since(link.waiting_since);
-            let is_silent = link.bytes_sent == 0 && !link.has_output();
+        let is_late = |conn: &&Connection<O>| {
+            let waited = now.saturating_since(conn.waiting_since);
+            let is_silent = conn.bytes_sent == 0 && !conn.has_output();
             waited >= HANDSHAKE_STALL_NANOS || (is_silent && waited >= silent_nanos)
         };
-        let links = self.connections.iter();
-        let links = links.filter_map(|(_, key)| connections.get(*key));
-        let mut late = links.filter(is_late).take(HANDSHAKE_PEEKS_MAX);
-        // With unread input it is this side that is late.
-        late.find(|link| !link.has_unread_input())
-            .map(|link| link.key)
+        let pending = self.connections.iter();
+        let pending = pending.filter_map(|(_, key)| connections.get(*key));
+        let mut late = pending.filter(is_late).take(HANDSHAKE_PEEKS_MAX);
+        // Unread input means that the delay is ours and not the peer's.
+        late.find(|conn| !conn.has_unread_input())
+            .map(|conn| conn.key)
     }
 }

@@ -10,7 +10,7 @@ use crate::address::Address;
 use crate::error::{Failure, FailureKind};
 use crate::os::{Os, Socket, System, remove_socket_file};
 
-/// A socket that listens and belongs to no node. The kernel queues its clients meanwhile.
+/// A listening socket that no node has adopted yet. The kernel queues its clients meanwhile.
 pub struct Listening<O: Os = System> {
     pub(super) socket: O::Socket,
     /// The file of a Unix socket.
@@ -28,7 +28,7 @@ impl Listening {
     /// Listens without an engine; see [`Engine::accept_from`](crate::Engine::accept_from).
     ///
     /// # Errors
-    /// Those of [`Engine::listen_shared`](crate::Engine::listen_shared).
+    /// As for [`Engine::listen_shared`](crate::Engine::listen_shared).
     pub fn open(address: &str, reuse_port: bool) -> Result<Self, Failure> {
         let os = System::new().map_err(|error| Failure::listening(address, &error))?;
         Self::on(&os, address, reuse_port)
@@ -83,7 +83,8 @@ fn listen_ip<O: Os>(os: &O, address: &Address, reuse_port: bool) -> Result<O::So
     Err(failed(last))
 }
 
-/// A socket file nobody listens on any more, as a killed node leaves it, is replaced.
+/// Listens on a Unix socket. A stale socket file without a listener, as a killed process leaves
+/// behind, is replaced.
 fn listen_unix<O: Os>(os: &O, path: &Path) -> Result<O::Socket, Failure> {
     let failed = |error| Failure::listening(&format!("unix:{}", path.display()), &error);
     let address = SockAddr::unix(path).map_err(failed)?;

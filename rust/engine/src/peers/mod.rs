@@ -16,7 +16,7 @@ use ztransport_proto::Codec;
 use ztransport_proto::event::Body;
 use ztransport_proto::fault::Retry;
 
-pub(crate) use claims::{check_claim, displace_unproven};
+pub(crate) use claims::{check_claim, displace_unauthenticated};
 pub use dial::{DialOptions, Protocol};
 pub use listening::Listening;
 pub(crate) use nodes::Nodes;
@@ -36,46 +36,48 @@ use dial::{Attempt, Dial};
 pub(crate) struct Peer {
     key: PeerKey,
     pub(crate) node: u32,
-    /// The connection in use.
+    /// The connection on which new calls start.
     pub(crate) current: Option<ConnectionKey>,
-    /// Those that were replaced.
+    /// Replaced connections that are still finishing their calls.
     former: Vec<ConnectionKey>,
-    /// How to get the next one; none for an accepted peer.
+    /// The dialling state; `None` for an accepted peer.
     dial: Option<Dial>,
-    /// Whether one-way messages wait for those of their subject on the connections before.
-    is_behind: bool,
+    /// Whether a replaced connection may still have undelivered one-way messages. New messages on
+    /// the same subjects must wait for them.
+    awaits_former_delivery: bool,
     redials: u64,
     /// One-way messages sent on connections that ended before the peer confirmed them.
     unconfirmed: u64,
-    /// What is told of it when its last connection has ended.
-    farewell: Option<PeerEvent>,
-    /// What the user keeps with it.
+    /// The event to deliver once the peer's last connection has ended.
+    final_event: Option<PeerEvent>,
+    /// The application's user data.
     value: Value,
 }
 
 impl Peer {
-    /// Whether it is a gRPC server.
+    /// Whether the peer was dialled as a gRPC server.
     #[inline]
     pub(crate) fn is_grpc_server(&self) -> bool {
         (self.dial.as_ref()).is_some_and(|dial| dial.protocol == Protocol::Grpc)
     }
 
-    /// Whether it is a gRPC server that has sent GOAWAY and is not dialled again. Its connection may
-    /// stay for as long as a stream runs, so new calls must not wait for its end.
-    pub(crate) fn takes_no_more<O: Os>(&self, connections: &Connections<O>) -> bool {
-        let link = self.current.and_then(|current| connections.get(current));
+    /// Whether the peer is an unpooled gRPC server that has sent GOAWAY. It is not redialled, and
+    /// its connection may last as long as a stream runs, so new calls must fail instead of waiting.
+    pub(crate) fn is_going_away<O: Os>(&self, connections: &Connections<O>) -> bool {
+        let conn = self.current.and_then(|current| connections.get(current));
         self.is_grpc_server()
             && self.dial.as_ref().is_some_and(|dial| !dial.is_pooled)
-            && link.is_some_and(|link| link.codec.as_ref().is_some_and(Codec::is_left))
+            && conn.is_some_and(|conn| conn.codec.as_ref().is_some_and(Codec::is_left))
     }
 
-    /// Whether the messages of a subject that were sent on earlier connections have arrived.
+    /// Whether all messages on `subject` that were sent over replaced connections have been
+    /// delivered.
     fn has_delivered_on<O: Os>(&self, connections: &Connections<O>, subject: &str) -> bool {
         let mut former = self
             .former
             .iter()
             .filter_map(|former| connections.get(*former));
-        former.all(|link| link.has_delivered_on(subject))
+        former.all(|conn| conn.has_delivered_on(subject))
     }
 }
 
@@ -83,8 +85,8 @@ impl Peer {
 pub(crate) struct Gone {
     pub(crate) peer: PeerKey,
     pub(crate) node: u32,
-    /// The last that is told of it.
-    pub(crate) notice: PeerEvent,
+    /// The peer's final event.
+    pub(crate) event: PeerEvent,
 }
 
 /// All peers of an engine.
@@ -93,9 +95,9 @@ pub(crate) struct Peers {
     peers: Slab<Peer>,
     /// Pooled peers by node and address.
     pool: HashMap<(u32, String), PeerKey>,
-    /// Peers whose backoff is over, in that order. Some may have been dialled or closed since.
+    /// Peers whose backoff is over, oldest first. Some may have been dialled or closed since.
     pub(crate) redials_due: VecDeque<PeerKey>,
-    /// Peers that are gone, for the turn to tell.
+    /// Removed peers, queued until `Turn::settle` fails their calls and reports them.
     pub(crate) gone: VecDeque<Gone>,
 }
 
@@ -111,7 +113,7 @@ impl Peers {
         peer.filter(|peer| peer.key == key)
     }
 
-    /// What the user keeps with a peer.
+    /// Returns the user data of a peer.
     pub(crate) fn value(&mut self, key: PeerKey) -> Option<&mut Value> {
         self.get_mut(key).map(|peer| &mut peer.value)
     }
@@ -131,7 +133,7 @@ impl Peers {
         own.map(|(_, peer)| peer.key).collect()
     }
 
-    /// The pooled peers of a node, in no order.
+    /// Returns the pooled peers of a node, in arbitrary order.
     pub(crate) fn pooled_by(&self, node: u32) -> Vec<PeerKey> {
         let own = self.pool.iter().filter(|((owner, _), _)| *owner == node);
         own.map(|(_, peer)| *peer).collect()
@@ -142,10 +144,10 @@ impl Peers {
         self.pool.get(&(node, address)).copied()
     }
 
-    /// The connection on which something may be begun.
+    /// Returns the connection on which new calls to a peer may start.
     ///
     /// # Errors
-    /// `NoPeer`; `WouldBlock` while there is none.
+    /// `NoPeer`; `WouldBlock` while the peer has no such connection.
     #[inline]
     pub(crate) fn open_connection<O: Os>(
         &self,
@@ -153,15 +155,19 @@ impl Peers {
         key: PeerKey,
     ) -> Result<ConnectionKey, Refusal> {
         let current = self.get(key)?.current.ok_or(Refusal::WouldBlock)?;
-        let link = connections.get(current).filter(|link| link.takes_new());
-        link.map(|link| link.key).ok_or(Refusal::WouldBlock)
+        let conn = connections
+            .get(current)
+            .filter(|conn| conn.accepts_new_calls());
+        conn.map(|conn| conn.key).ok_or(Refusal::WouldBlock)
     }
 
     /// Sends a one-way message.
     ///
     /// # Errors
-    /// `WouldBlock` without credit, room or connection.
-    // Always inlined: passing these arguments on costs a one-way message 3 % of its instructions.
+    /// `WouldBlock` without credit, buffer space or a connection, or while a replaced connection is
+    /// still delivering messages on `subject`.
+    // Always inlined: passing these arguments through a call adds 3 % to the instructions of a
+    // one-way message.
     #[inline(always)]
     pub(crate) fn send<O: Os>(
         &self,
@@ -173,7 +179,7 @@ impl Peers {
     ) -> Result<(), Refusal> {
         let peer = self.get(key)?;
         let current = peer.current.ok_or(Refusal::WouldBlock)?;
-        if peer.is_behind && !peer.has_delivered_on(connections, subject) {
+        if peer.awaits_former_delivery && !peer.has_delivered_on(connections, subject) {
             return Err(Refusal::WouldBlock);
         }
         connections.begin(current, |codec, _| {
@@ -182,7 +188,7 @@ impl Peers {
         })
     }
 
-    // Coming.
+    // Adding peers.
 
     fn add(&mut self, serial: u32, node: u32, dial: Option<Dial>) -> Option<PeerKey> {
         if self.peers.len() >= PEERS_MAX {
@@ -199,16 +205,17 @@ impl Peers {
             current: None,
             former: Vec::new(),
             dial,
-            is_behind: false,
+            awaits_former_delivery: false,
             redials: 0,
             unconfirmed: 0,
-            farewell: None,
+            final_event: None,
             value: Value::default(),
         });
         Some(key)
     }
 
-    /// An accepted connection has greeted: it makes its peer. None at `PEERS_MAX`.
+    /// Creates the peer for an accepted connection whose HELLO has arrived. Returns `None` at
+    /// `PEERS_MAX`.
     pub(crate) fn accept<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -220,11 +227,11 @@ impl Peers {
         Some(key)
     }
 
-    /// Starts to dial, or finds the pooled peer.
+    /// Returns the pooled peer for `address`, or creates a peer and starts to dial.
     ///
     /// # Errors
-    /// `Configuration` for a malformed address, and for a server's name without TLS; `ShuttingDown` if
-    /// the node drains; `Limit` at `PEERS_MAX`.
+    /// `Configuration` for a malformed address, or a `server_name` without TLS; `ShuttingDown` if
+    /// the node is draining; `Limit` at `PEERS_MAX`.
     pub(crate) fn connect<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -262,10 +269,11 @@ impl Peers {
         Ok(key)
     }
 
-    // Connections that change.
+    // Connection changes.
 
-    /// A connection that was dialled has greeted: what is begun from now on is begun there. The one
-    /// before finishes what runs, and delivers its one-way messages before any is sent on the new one.
+    /// Makes a newly established connection the peer's current one, and ends the address race. A
+    /// previous connection shuts down gracefully. It finishes its running calls, and delivers its
+    /// one-way messages before any on the same subject is sent on the new one.
     pub(crate) fn up<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -273,7 +281,7 @@ impl Peers {
         next: ConnectionKey,
     ) {
         if let Some(race) = self.dial_mut(key).and_then(Dial::race_mut) {
-            race.runners.retain(|runner| *runner != next);
+            race.in_flight.retain(|racing| *racing != next);
         }
         self.drop_attempt(connections, key);
         let Some(peer) = self.get_mut(key) else {
@@ -288,15 +296,20 @@ impl Peers {
         };
         peer.former.push(former);
         connections.shut_down(former, Graceful::Replaced);
-        peer.is_behind |= connections
+        peer.awaits_former_delivery |= connections
             .get(former)
-            .is_some_and(|link| !link.has_delivered());
+            .is_some_and(|conn| !conn.has_delivered());
     }
 
-    /// Something has come by a connection that was replaced, or it has ended. Returns whether one-way
-    /// messages waited behind it, of which some may go now.
-    pub(crate) fn may_follow<O: Os>(&mut self, connections: &Connections<O>, key: PeerKey) -> bool {
-        let Some(peer) = self.get_mut(key).filter(|peer| peer.is_behind) else {
+    /// Rechecks whether the peer's replaced connections have delivered all one-way messages, after
+    /// one of them received input or ended. Returns `true` if sends were being held back and should
+    /// be retried.
+    pub(crate) fn update_send_order<O: Os>(
+        &mut self,
+        connections: &Connections<O>,
+        key: PeerKey,
+    ) -> bool {
+        let Some(peer) = self.get_mut(key).filter(|peer| peer.awaits_former_delivery) else {
             return false;
         };
         let has_all = |former: &ConnectionKey| {
@@ -304,27 +317,29 @@ impl Peers {
                 .get(*former)
                 .is_none_or(Connection::has_delivered)
         };
-        peer.is_behind = !peer.former.iter().all(has_all);
+        peer.awaits_former_delivery = !peer.former.iter().all(has_all);
         true
     }
 
-    /// Dials the connection that will take the place of the present one, which serves until then.
-    /// Returns whether there will be one: only a pooled peer that was up is dialled again.
+    /// Starts to dial a replacement for the peer's current connection, which stays in use until
+    /// then. Returns whether a replacement will come: only a pooled peer that has been up is
+    /// redialled.
     pub(crate) fn replace<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
         nodes: &mut Nodes<O>,
         key: PeerKey,
     ) -> bool {
-        let is_kept = self.is_kept(nodes, key);
+        let will_redial = self.will_redial(nodes, key);
         let is_idle = |dial: &mut Dial| matches!(dial.attempt, Attempt::Idle);
-        if is_kept && self.dial_mut(key).is_some_and(is_idle) {
+        if will_redial && self.dial_mut(key).is_some_and(is_idle) {
             self.begin(connections, nodes, key);
         }
-        is_kept
+        will_redial
     }
 
-    /// A connection of a peer has ended.
+    /// Updates a peer after one of its connections has ended: a replaced one, the current one, or
+    /// one of an address race.
     pub(crate) fn ended<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -348,17 +363,18 @@ impl Peers {
             peer.current = None;
             return self.lost(connections, nodes, key, ended.failure.clone());
         }
-        let runner = peer.dial.as_mut().and_then(Dial::race_mut);
-        let Some(race) = runner else { return };
-        race.runners.retain(|runner| *runner != ended.connection);
+        let race = peer.dial.as_mut().and_then(Dial::race_mut);
+        let Some(race) = race else { return };
+        race.in_flight.retain(|racing| *racing != ended.connection);
         let failure = ended.failure.clone().unwrap_or_else(Failure::closed);
-        match ended.was_connecting || !race.runners.is_empty() {
+        match ended.was_connecting || !race.in_flight.is_empty() {
             true => self.try_next(connections, nodes, key, failure),
             false => self.attempt_failed(connections, nodes, key, failure),
         }
     }
 
-    /// The connection in use is gone: another is being dialled already, or is after a random wait.
+    /// Handles the loss of the peer's current connection. A pooled peer is redialled after a
+    /// backoff, unless a dial is already in progress. Any other peer is removed.
     fn lost<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -366,41 +382,43 @@ impl Peers {
         key: PeerKey,
         failure: Option<Failure>,
     ) {
-        let is_kept = self.is_kept(nodes, key);
+        let will_redial = self.will_redial(nodes, key);
         let Some(peer) = self.get_mut(key) else {
             return;
         };
         let node = peer.node;
         let Some(dial) = &mut peer.dial else {
-            return self.part(key, down(failure));
+            return self.finish(key, down(failure));
         };
         dial.last_failure.clone_from(&failure);
-        if is_kept {
+        if will_redial {
             let is_idle = matches!(dial.attempt, Attempt::Idle);
             if is_idle {
                 self.back_off(connections, nodes, key);
             }
-            let notice = PeerEvent::Down {
+            let event = PeerEvent::Down {
                 error: failure,
                 gone: None,
                 next_ms: self.next_attempt_ms(connections, key),
             };
-            return nodes.tell(node, key, notice);
+            return nodes.push_event(node, key, event);
         }
-        // It would be dialled again, were it not for its node, which leaves.
-        let is_left = dial.is_pooled && !dial.is_closed;
-        let failure = if is_left {
+        // An open pooled peer gets here only if its node is draining, so report it as closed by
+        // this side.
+        let is_node_draining = dial.is_pooled && !dial.is_closed;
+        let failure = if is_node_draining {
             Some(Failure::closed())
         } else {
             failure
         };
         self.drop_attempt(connections, key);
-        self.part(key, down(failure));
+        self.finish(key, down(failure));
     }
 
-    // Going.
+    // Removing peers.
 
-    /// Closes a peer in order; it is not dialled again. Returns the calls that have no answer.
+    /// Closes a peer gracefully and stops redialling it. Returns the outstanding calls that the
+    /// caller must fail now.
     pub(crate) fn close<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -418,7 +436,7 @@ impl Peers {
             self.leave_pool(&name, key);
         }
         if has_ended {
-            self.part(key, down(None));
+            self.finish(key, down(None));
         }
         let closed = open
             .into_iter()
@@ -426,14 +444,14 @@ impl Peers {
         closed.collect()
     }
 
-    /// Others who dial the same address get a peer of their own from now on.
+    /// Removes a peer from the pool, so that the next `connect` to its address creates a new one.
     fn leave_pool(&mut self, name: &(u32, String), key: PeerKey) {
         if self.pool.get(name) == Some(&key) {
             self.pool.remove(name);
         }
     }
 
-    /// The node of a peer leaves: it needs no other connection.
+    /// Stops dialling a peer whose node is draining, and removes the peer if it has no connection.
     pub(crate) fn drain<O: Os>(
         &mut self,
         connections: &mut Connections<O>,
@@ -442,14 +460,15 @@ impl Peers {
     ) {
         self.drop_attempt(connections, key);
         if self.get(key).is_ok_and(|peer| peer.current.is_none()) {
-            self.part(key, down(Some(failure.clone())));
+            self.finish(key, down(Some(failure.clone())));
         }
     }
 
-    /// A peer is gone, once all of its connections have ended.
-    fn part(&mut self, key: PeerKey, farewell: PeerEvent) {
+    /// Marks a peer for removal with `final_event`. It is removed once its replaced connections
+    /// have ended.
+    fn finish(&mut self, key: PeerKey, final_event: PeerEvent) {
         if let Some(peer) = self.get_mut(key) {
-            peer.farewell.get_or_insert(farewell);
+            peer.final_event.get_or_insert(final_event);
             self.remove_if_over(key);
         }
     }
@@ -458,14 +477,14 @@ impl Peers {
         let Some(peer) = self.get_mut(key).filter(|peer| peer.former.is_empty()) else {
             return;
         };
-        let Some(notice) = peer.farewell.take() else {
+        let Some(event) = peer.final_event.take() else {
             return;
         };
-        self.remove(key, notice);
+        self.remove(key, event);
     }
 
-    /// Takes a peer out for good.
-    pub(crate) fn remove(&mut self, key: PeerKey, mut notice: PeerEvent) {
+    /// Removes a peer, and queues `event` with the peer's user data as its final event.
+    pub(crate) fn remove(&mut self, key: PeerKey, mut event: PeerEvent) {
         if self.get(key).is_err() {
             return;
         }
@@ -473,51 +492,51 @@ impl Peers {
         if let Some(dial) = &peer.dial {
             self.leave_pool(&(peer.node, dial.pool_name()), key);
         }
-        if let Some(value) = notice.value() {
+        if let Some(value) = event.value() {
             *value = peer.value;
         }
         self.gone.push_back(Gone {
             peer: key,
             node: peer.node,
-            notice,
+            event,
         });
     }
 
-    // Looking.
+    // Queries.
 
-    /// Why the last attempt to reach a peer came to nothing.
+    /// Returns the failure of the peer's last connection or dial, unless it has reconnected since.
     pub(crate) fn last_failure(&self, key: PeerKey) -> Option<&Failure> {
         self.get(key).ok()?.dial.as_ref()?.last_failure.as_ref()
     }
 
-    /// Who a peer is, as far as its present connection tells.
+    /// Returns a peer's identity and addresses, as known from its current connection.
     pub(crate) fn info<O: Os>(
         &self,
         connections: &Connections<O>,
         key: PeerKey,
     ) -> Option<PeerInfo> {
         let peer = self.get(key).ok()?;
-        let link = peer.current.and_then(|current| connections.get(current));
-        let hello = link.and_then(|link| link.hello());
+        let conn = peer.current.and_then(|current| connections.get(current));
+        let hello = conn.and_then(|conn| conn.hello());
         let dialled = peer.dial.as_ref().map(|dial| dial.address.to_string());
-        let address = dialled.or_else(|| link.map(Connection::address));
+        let address = dialled.or_else(|| conn.map(Connection::address));
         Some(PeerInfo {
             address: address.unwrap_or_else(|| "unix:".to_owned()),
-            local_address: link.map(Connection::local_address),
+            local_address: conn.map(Connection::local_address),
             node_id: hello.map(|hello| hello.node_id.clone()).unwrap_or_default(),
             advertise: hello
                 .map(|hello| hello.advertise.clone())
                 .unwrap_or_default(),
             roles: hello.map(|hello| hello.roles.clone()).unwrap_or_default(),
-            protocol: link
-                .and_then(|link| link.codec.as_ref())
+            protocol: conn
+                .and_then(|conn| conn.codec.as_ref())
                 .map_or("", |codec| codec.protocol()),
-            tls: link.and_then(|link| link.filter.session()),
+            tls: conn.and_then(|conn| conn.filter.session()),
             inbound: peer.dial.is_none(),
         })
     }
 
-    /// The counters of a peer, but for the calls that wait.
+    /// Returns a peer's counters, except `pending_calls`, which the calls layer fills in.
     pub(crate) fn statistics<O: Os>(
         &self,
         connections: &Connections<O>,
@@ -529,20 +548,20 @@ impl Peers {
             unconfirmed: peer.unconfirmed,
             ..PeerStatistics::default()
         };
-        if let Some(link) = peer.current.and_then(|current| connections.get(current)) {
-            let codec = link.codec.as_ref();
+        if let Some(conn) = peer.current.and_then(|current| connections.get(current)) {
+            let codec = conn.codec.as_ref();
             statistics.protocol = codec.map(Codec::statistics).unwrap_or_default();
-            statistics.bytes_received = link.bytes_received;
-            statistics.bytes_sent = link.bytes_sent;
+            statistics.bytes_received = conn.bytes_received;
+            statistics.bytes_sent = conn.bytes_sent;
             statistics.queue_bytes =
-                statistics.protocol.output_bytes as usize + link.filter.pending_bytes();
+                statistics.protocol.output_bytes as usize + conn.filter.pending_bytes();
             statistics.unconfirmed += statistics.protocol.unconfirmed;
         }
         Some(statistics)
     }
 }
 
-/// A peer that was up is gone.
+/// Builds the final event of a peer that is being removed.
 pub(crate) fn down(error: Option<Failure>) -> PeerEvent {
     PeerEvent::Down {
         error,

@@ -4,15 +4,16 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-/// Addresses whose name is remembered at most.
+/// The maximum number of addresses whose certificate name is remembered.
 const NAMES_MAX: usize = 65_536;
 
-/// Names by address.
+/// The certificate name to expect at each address.
 #[derive(Debug, Default)]
 pub(crate) struct Names(HashMap<SocketAddr, String>);
 
 impl Names {
-    /// Takes the name that is told with an address; none: it has none any more.
+    /// Records the name that a member advertises for its address, or forgets it if `name` is
+    /// `None`.
     pub(crate) fn learn(&mut self, address: SocketAddr, name: Option<&str>) {
         match name {
             Some(name) => self.put(address, name),
@@ -20,7 +21,7 @@ impl Names {
         }
     }
 
-    /// An address may have the name it was looked up by, until it tells another.
+    /// Records the host name that resolved to `address`, unless a name is already known for it.
     pub(crate) fn looked_up(&mut self, address: SocketAddr, host: &str) {
         if !self.0.contains_key(&address) {
             self.put(address, host);

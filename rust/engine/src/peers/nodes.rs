@@ -30,21 +30,23 @@ use crate::value::Value;
 pub(crate) struct Node {
     pub(crate) key: NodeKey,
     pub(crate) settings: NodeSettings,
-    /// What its connections share.
+    /// The protocol settings that all the node's connections share.
     pub(crate) protocol: Arc<Settings>,
     pub(crate) limits: Arc<ConnectionLimits>,
-    /// The names that peers are verified by, where their certificates do not hold their addresses.
+    /// The names by which peers are verified if their certificates do not contain their addresses.
     pub(crate) names: Names,
     pub(crate) draining: bool,
-    /// The application still works on one-way messages: a drain keeps the connections open.
+    /// Whether the application is still handling one-way messages, so that a drain must keep the
+    /// connections open.
     pub(crate) is_drain_held: bool,
     pub(crate) drained: bool,
-    /// Makes connections of a protocol that this engine does not know; none if listeners take none.
+    /// The factory for external codecs (gRPC); `None` if the listeners accept only built-in
+    /// protocols.
     pub(crate) external: Option<Arc<dyn CodecFactory>>,
     pub(super) accepted_open: usize,
     pub(super) handshakes: Handshakes,
     pub(crate) counters: Counters,
-    /// What the user keeps with it.
+    /// The application's user data.
     pub(crate) value: Value,
 }
 
@@ -79,9 +81,9 @@ pub(super) struct Listener<O: Os> {
 pub(crate) struct Nodes<O: Os> {
     pub(super) nodes: Slab<Node>,
     pub(super) listeners: Slab<Listener<O>>,
-    /// Nodes that drain and have not finished.
+    /// The number of nodes whose drain is in progress.
     pub(crate) draining: usize,
-    pub(crate) notices: VecDeque<(PeerKey, NodeKey, PeerEvent)>,
+    pub(crate) events: VecDeque<(PeerKey, NodeKey, PeerEvent)>,
 }
 
 impl<O: Os> Nodes<O> {
@@ -90,12 +92,14 @@ impl<O: Os> Nodes<O> {
             nodes: Slab::new(),
             listeners: Slab::new(),
             draining: 0,
-            notices: VecDeque::new(),
+            events: VecDeque::new(),
         }
     }
 
+    /// Returns the slot of an open node.
+    ///
     /// # Errors
-    /// `Closed` if the node is gone.
+    /// `Closed` if the node is closed.
     pub(crate) fn slot_of(&self, key: NodeKey) -> Result<u32, Failure> {
         match self.nodes.get(key.slot as usize) {
             Some(node) if node.key == key => Ok(key.slot),
@@ -117,48 +121,48 @@ impl<O: Os> Nodes<O> {
         self.get(slot).map(|node| node.key).unwrap_or_default()
     }
 
-    /// Whether a node takes nothing new, or is gone.
+    /// Whether a node is draining or closed, and so starts no new calls.
     #[inline]
-    pub(crate) fn is_leaving(&self, slot: u32) -> bool {
+    pub(crate) fn is_draining(&self, slot: u32) -> bool {
         self.get(slot).is_none_or(|node| node.draining)
     }
 
-    /// Nodes that drain and have not finished.
-    pub(crate) fn leaving(&self) -> Vec<u32> {
+    /// Returns the slots of the nodes whose drain is in progress.
+    pub(crate) fn draining_slots(&self) -> Vec<u32> {
         let nodes = self.nodes.iter();
-        let leaving = nodes.filter(|(_, node)| node.draining && !node.drained);
-        leaving.map(|(slot, _)| slot as u32).collect()
+        let draining_slots = nodes.filter(|(_, node)| node.draining && !node.drained);
+        draining_slots.map(|(slot, _)| slot as u32).collect()
     }
 
-    /// Queues what the user is to be told of a peer, or of the node itself.
-    pub(crate) fn tell(&mut self, node: u32, peer: PeerKey, notice: PeerEvent) {
+    /// Queues an event for the application. Events of the node itself have the default `peer` key.
+    pub(crate) fn push_event(&mut self, node: u32, peer: PeerKey, event: PeerEvent) {
         let node = self.key_of(node);
-        self.notices.push_back((peer, node, notice));
+        self.events.push_back((peer, node, event));
     }
 
-    /// What was kept with a peer that is gone, while the user was not told yet.
+    /// Returns the user data of a removed peer whose final event is still queued.
     pub(crate) fn value_of_ended_peer(&mut self, key: PeerKey) -> Option<&mut Value> {
-        let is_meant = |peer: PeerKey, notice: &PeerEvent| {
-            peer == key && !matches!(notice, PeerEvent::Ended { .. })
+        let is_match = |peer: PeerKey, event: &PeerEvent| {
+            peer == key && !matches!(event, PeerEvent::Ended { .. })
         };
-        let notices = self.notices.iter_mut();
-        let mut own = notices.filter(|(peer, _, notice)| is_meant(*peer, notice));
-        own.find_map(|(_, _, notice)| notice.value())
+        let events = self.events.iter_mut();
+        let mut own = events.filter(|(peer, _, event)| is_match(*peer, event));
+        own.find_map(|(_, _, event)| event.value())
     }
 
-    /// The same of a connection.
+    /// Returns the user data of a closed connection whose `Ended` event is still queued.
     pub(crate) fn value_of_ended_connection(&mut self, key: ConnectionKey) -> Option<&mut Value> {
-        let is_meant = |notice: &PeerEvent| matches!(notice, PeerEvent::Ended { connection, .. } if *connection == key);
-        let mut notices = self.notices.iter_mut();
-        notices.find(|(_, _, notice)| is_meant(notice))?.2.value()
+        let is_match = |event: &PeerEvent| matches!(event, PeerEvent::Ended { connection, .. } if *connection == key);
+        let mut events = self.events.iter_mut();
+        events.find(|(_, _, event)| is_match(event))?.2.value()
     }
 
-    /// What is kept with nodes, and what is on its way back.
+    /// Removes and returns the user data of all nodes and of all queued events.
     pub(crate) fn take_values(&mut self) -> impl Iterator<Item = Value> {
-        let notices = self.notices.drain(..);
-        let coming = notices.filter_map(|(_, _, mut notice)| notice.value().map(std::mem::take));
+        let events = self.events.drain(..);
+        let queued = events.filter_map(|(_, _, mut event)| event.value().map(std::mem::take));
         let kept = self.nodes.iter_mut();
-        coming.chain(kept.map(|(_, node)| std::mem::take(&mut node.value)))
+        queued.chain(kept.map(|(_, node)| std::mem::take(&mut node.value)))
     }
 
     pub(crate) fn may_have_grpc_clients(&self) -> bool {
@@ -175,8 +179,10 @@ impl<O: Os> Nodes<O> {
 
     // Opening and listening.
 
+    /// Validates the settings and adds a node.
+    ///
     /// # Errors
-    /// `Configuration` if the cluster's name or the limits cannot work.
+    /// `Configuration` if the cluster name, the limits or other settings are invalid.
     pub(crate) fn open(
         &mut self,
         reactor: &mut Reactor<O>,
@@ -196,7 +202,7 @@ impl<O: Os> Nodes<O> {
         Ok(key)
     }
 
-    /// Takes a node out; what was kept with it is returned.
+    /// Removes a node and returns its user data.
     pub(crate) fn remove(&mut self, slot: u32) -> Value {
         let node = self.nodes.remove(slot as usize);
         if node.draining && !node.drained {
@@ -208,7 +214,8 @@ impl<O: Os> Nodes<O> {
     /// Listens on `address` and returns it with the port that was bound.
     ///
     /// # Errors
-    /// `AddressInUse`, `Configuration` for any other address or node that cannot listen.
+    /// `AddressInUse`; `Configuration` if the address is unusable or the node lacks a certificate
+    /// for TLS.
     pub(crate) fn listen(
         &mut self,
         reactor: &Reactor<O>,
@@ -221,10 +228,10 @@ impl<O: Os> Nodes<O> {
         self.accept_from(reactor, slot, listening)
     }
 
-    /// Accepts the connections of a socket, and returns its address.
+    /// Adopts a listening socket, and returns its address.
     ///
     /// # Errors
-    /// `Configuration` for a node that cannot listen.
+    /// `Configuration` if the node lacks a certificate for TLS.
     pub(crate) fn accept_from(
         &mut self,
         reactor: &Reactor<O>,
@@ -259,10 +266,11 @@ impl<O: Os> Nodes<O> {
         }
     }
 
-    /// Takes other keys and trust, and returns how many connections they refuse.
+    /// Replaces a node's TLS material, and closes the connections whose certificates it revokes.
+    /// Returns their number.
     ///
     /// # Errors
-    /// `Configuration` for a node without TLS, and for keys that cannot serve its listeners.
+    /// `Configuration` if the node has no TLS, or if it listens and `material` has no certificate.
     pub(crate) fn reload_tls(
         &mut self,
         connections: &mut Connections<O>,
@@ -281,10 +289,10 @@ impl<O: Os> Nodes<O> {
         }
         let material = Arc::clone(entry.settings.tls.insert(material));
         entry.counters.tls_reloads += 1;
-        connections.reactor.renew();
+        connections.reactor.refresh_clock();
         let revoked = connections.of_node(slot).into_iter();
         Ok(revoked
-            .filter(|link| connections.refuse_revoked(*link, &material))
+            .filter(|conn| connections.refuse_revoked(*conn, &material))
             .count())
     }
 
@@ -318,7 +326,7 @@ impl<O: Os> Nodes<O> {
         });
     }
 
-    // Counting.
+    // Statistics.
 
     pub(super) fn count_closed(&mut self, node: u32, reason: &'static str) {
         if let Some(node) = self.nodes.get_mut(node as usize) {
@@ -326,8 +334,8 @@ impl<O: Os> Nodes<O> {
         }
     }
 
-    /// A connection has ended. Whoever listens has no call that could raise why a dialer was refused:
-    /// it is told.
+    /// Adds a closed connection to its node's counters. A refused inbound connection is also
+    /// reported as an event, because the listening side has no call that could return the error.
     pub(crate) fn note_end(&mut self, ended: &Ended) {
         if let Some(error) = ended
             .failure
@@ -335,14 +343,14 @@ impl<O: Os> Nodes<O> {
             .filter(|error| is_refusal(ended, error))
         {
             let error = error.clone();
-            self.tell(ended.node, PeerKey::default(), PeerEvent::Refused { error });
+            self.push_event(ended.node, PeerKey::default(), PeerEvent::Refused { error });
         }
         let Some(node) = self.nodes.get_mut(ended.node as usize) else {
             return;
         };
         if ended.role == Role::Acceptor {
             node.accepted_open -= 1;
-            if !ended.greeted {
+            if !ended.is_established {
                 node.handshakes.end(ended.connection, ended.source, None);
             }
         }
@@ -375,8 +383,8 @@ impl<O: Os> Nodes<O> {
             protocol: counters.ended,
             ..NodeStatistics::default()
         };
-        for link in connections.iter().filter(|link| link.node == slot) {
-            add_counts(&mut statistics, link);
+        for conn in connections.iter().filter(|conn| conn.node == slot) {
+            add_counts(&mut statistics, conn);
         }
         statistics
     }
@@ -401,7 +409,8 @@ impl Node {
         }
     }
 
-    /// What its listeners take, told by ALPN or the first bytes. Zeebe's dialers know nothing of ALPN.
+    /// Returns the ALPN policy and the protocols that the node's listeners accept. Zeebe's dialers
+    /// send no ALPN.
     pub(super) fn protocols(&self) -> (Alpn, Protocols) {
         let zeebe = &self.settings.zeebe;
         let zeebe = zeebe.is_accepted.then_some(zeebe.compression);
@@ -414,7 +423,8 @@ impl Node {
         (alpn, Protocols::Any(zeebe, self.external.clone()))
     }
 
-    /// Fills in what the user has left open of the advertised address: all of it, or port 0.
+    /// Completes the advertised address from the bound one: entirely if it is empty, or only the
+    /// port if that is 0.
     fn advertise(&mut self, bound: &str) {
         let advertised = &mut self.settings.advertise;
         if advertised.is_empty() {
@@ -436,7 +446,7 @@ fn protocol(settings: &NodeSettings) -> Settings {
     Settings {
         cluster: settings.cluster.clone(),
         node_id: settings.node_id.clone(),
-        // Port 0 stands for the bound port, and a node that does not listen has none.
+        // Port 0 is a placeholder for the bound port, so advertise nothing until the node listens.
         advertise: match settings.advertise.ends_with(":0") {
             true => String::new(),
             false => settings.advertise.clone(),
@@ -446,33 +456,34 @@ fn protocol(settings: &NodeSettings) -> Settings {
     }
 }
 
-/// Somebody who only looks whether the port is open says nothing, and is told of to nobody.
+/// Whether an inbound connection ended in a way that is reported as `PeerEvent::Refused`. Port
+/// probes, which send nothing, are not reported.
 fn is_refusal(ended: &Ended, error: &Failure) -> bool {
     ended.role == Role::Acceptor
-        && !ended.has_only_knocked
+        && !ended.was_port_probe
         && match error.kind() {
             FailureKind::Tls(_) | FailureKind::TlsPeer | FailureKind::WrongCluster => true,
             FailureKind::Closed | FailureKind::ShuttingDown => false,
-            _ => !ended.greeted,
+            _ => !ended.is_established,
         }
 }
 
-fn add_counts<O: Os>(statistics: &mut NodeStatistics, link: &Connection<O>) {
+fn add_counts<O: Os>(statistics: &mut NodeStatistics, conn: &Connection<O>) {
     statistics.connections += 1;
-    if link.identity().is_plain() {
-        let hello = link.hello().filter(|hello| !hello.node_id.is_empty());
-        let name = hello.map_or_else(|| link.address(), |hello| hello.node_id.clone());
+    if conn.identity().is_plain() {
+        let hello = conn.hello().filter(|hello| !hello.node_id.is_empty());
+        let name = hello.map_or_else(|| conn.address(), |hello| hello.node_id.clone());
         *statistics.plaintext_connections.entry(name).or_insert(0) += 1;
     }
-    statistics.bytes_received += link.bytes_received;
-    statistics.bytes_sent += link.bytes_sent;
-    if let Some(codec) = &link.codec {
+    statistics.bytes_received += conn.bytes_received;
+    statistics.bytes_sent += conn.bytes_sent;
+    if let Some(codec) = &conn.codec {
         statistics.protocol.merge(&codec.statistics());
     }
 }
 
-/// The second codec's preamble is the hash of the cluster's name and is told by the first bytes
-/// from TLS and from ZT/1: a name that would be mistaken for either cannot be used.
+/// Refuses a cluster name whose Zeebe preamble, a hash of the name, looks like the start of TLS or
+/// ZT/1. Listeners detect the protocol from those first bytes.
 fn check_cluster(cluster: &str) -> Result<(), Failure> {
     let bytes = ztransport_proto::zeebe::preamble(cluster);
     if bytes.starts_with(&TLS_HELLO) || bytes == ztransport_proto::frame::PREFACE[..4] {

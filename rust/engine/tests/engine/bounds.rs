@@ -1,10 +1,10 @@
-//! Places, bytes and sockets: each has a bound, and is given back when its user is gone.
+//! Queue slots, buffered bytes and sockets are bounded, and are freed when their owner ends.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpListener;
 
 use crate::pair::raw::{connect, dialer_bytes, drive_until_closed, read_to_end, send};
-use crate::pair::{Seen, Side, ask, connected, drive};
+use crate::pair::{Observed, Side, connected, drive, send_request};
 use ztransport_engine::{
     ConnectionKey, ConnectionLimits, DialOptions, Forward, PeerEvent, PeerKey, Refusal,
 };
@@ -28,12 +28,13 @@ fn with_client(server: Side) -> ([Side; 2], PeerKey) {
     connected(server, Side::new("client", None), "127.0.0.1:0")
 }
 
-/// Drives until the first side has got so many requests: their connections and ids.
+/// Drives the sides until the first has received `count` requests. Returns their connections and
+/// ids.
 fn requests(sides: &mut [Side], count: usize) -> Vec<(ConnectionKey, u64)> {
     let mut found = Vec::new();
     drive(sides, |sides| {
         for seen in sides[0].seen.drain(..) {
-            if let Seen::Event(from, Event::Request { id, .. }, _) = seen {
+            if let Observed::Event(from, Event::Request { id, .. }, _) = seen {
                 found.push((from, id));
             }
         }
@@ -43,23 +44,23 @@ fn requests(sides: &mut [Side], count: usize) -> Vec<(ConnectionKey, u64)> {
 }
 
 #[test]
-fn a_short_request_does_not_overtake_a_long_one_that_waits() {
+fn a_small_request_does_not_overtake_a_queued_large_one() {
     let (mut sides, peer) = with_client(Side::new("server", None));
     let long = vec![0; 3 << 20];
     let waiting = |side: &Side| side.engine.peer_statistics(peer).unwrap().pending_calls;
     while waiting(&sides[1]) == 0 {
         let engine = &mut sides[1].engine;
-        let asked = engine.request(peer, "echo", Body::Borrowed(&long), None, &[], 0);
-        asked.unwrap();
+        let request = engine.request(peer, "echo", Body::Borrowed(&long), None, &[], 0);
+        request.unwrap();
         let sent = 1 - waiting(&sides[1]);
         requests(&mut sides, sent);
     }
-    ask(&mut sides[1], peer, 1);
+    send_request(&mut sides[1], peer, 1);
     assert_eq!(waiting(&sides[1]), 2);
 }
 
 #[test]
-fn a_forwarded_call_that_ends_gives_its_own_bytes_back() {
+fn a_cancelled_forwarded_call_frees_its_bytes_in_the_queue() {
     let (mut sides, peer) = with_client(server(|_, links| links.pending_bytes_max = 1_000));
     let node = sides[0].node;
     let unresolved = sides[0]
@@ -69,10 +70,10 @@ fn a_forwarded_call_that_ends_gives_its_own_bytes_back() {
     let first = sides[1]
         .engine
         .request(peer, "echo", Body::Borrowed(b""), None, &[], 0);
-    (1..3).for_each(|token| ask(&mut sides[1], peer, token));
-    let asked = requests(&mut sides, 3);
-    let pass_on = |gateway: &mut Side, number: usize, bytes: usize| {
-        let ((from, id), body) = (asked[number], Body::Owned(vec![0; bytes].into()));
+    (1..3).for_each(|token| send_request(&mut sides[1], peer, token));
+    let request = requests(&mut sides, 3);
+    let forward_request = |gateway: &mut Side, number: usize, bytes: usize| {
+        let ((from, id), body) = (request[number], Body::Owned(vec![0; bytes].into()));
         let forward = Forward {
             from,
             to,
@@ -82,22 +83,22 @@ fn a_forwarded_call_that_ends_gives_its_own_bytes_back() {
         };
         gateway.engine.forward(forward, id, None)
     };
-    pass_on(&mut sides[0], 0, 100).unwrap();
-    pass_on(&mut sides[0], 1, 300).unwrap();
+    forward_request(&mut sides[0], 0, 100).unwrap();
+    forward_request(&mut sides[0], 1, 300).unwrap();
     sides[1].engine.cancel(first.unwrap());
     drive(&mut sides, |sides| {
         sides[0].engine.peer_statistics(to).unwrap().pending_calls == 1
     });
-    // The caller holds 300 bytes, and leaves as many to others.
+    // The caller's remaining 300 bytes count twice against the limit of 1,000, which leaves 400.
     assert_eq!(
-        pass_on(&mut sides[0], 2, 401),
+        forward_request(&mut sides[0], 2, 401),
         Err(Refusal::Limit("pending_bytes_max"))
     );
-    pass_on(&mut sides[0], 2, 400).unwrap();
+    forward_request(&mut sides[0], 2, 400).unwrap();
 }
 
 #[test]
-fn the_last_room_goes_to_a_stream_whose_reader_waits() {
+fn the_last_credit_goes_to_a_stream_whose_reader_is_waiting() {
     let (mut sides, peer) = with_client(Side::new("server", None));
     let long = vec![0; 4 << 20];
     let mut upload = || {
@@ -112,7 +113,7 @@ fn the_last_room_goes_to_a_stream_whose_reader_waits() {
         (!is_sent).then_some((on, id))
     };
     let (on, id) = (0..8).find_map(|_| upload()).unwrap();
-    ask(&mut sides[1], peer, 0);
+    send_request(&mut sides[1], peer, 0);
     let (from, _) = requests(&mut sides, 1)[0];
     sides[0].engine.await_stream(from, id);
     drive(&mut sides, |sides| {
@@ -124,9 +125,9 @@ fn the_last_room_goes_to_a_stream_whose_reader_waits() {
 }
 
 #[test]
-fn a_message_that_has_partly_arrived_is_held() {
+fn a_partly_received_message_counts_in_held_bytes() {
     let (mut sides, peer) = with_client(Side::new("server", None));
-    ask(&mut sides[1], peer, 0);
+    send_request(&mut sides[1], peer, 0);
     let (from, _) = requests(&mut sides, 1)[0];
     let long = Body::Owned(vec![0; 4 << 20].into());
     sides[1].engine.send(peer, "upload", long, &[]).unwrap();
@@ -137,7 +138,7 @@ fn a_message_that_has_partly_arrived_is_held() {
 }
 
 #[test]
-fn a_connection_that_has_ended_frees_its_place() {
+fn a_closed_connection_no_longer_counts_against_connections_max() {
     let (mut sides, address) = listening(server(|_, links| links.connections_max = 1));
     for _ in 0..3 {
         let mut stream = connect(&address);
@@ -147,8 +148,11 @@ fn a_connection_that_has_ended_frees_its_place() {
         drive(&mut sides, |sides| {
             sides[0].engine.peers(sides[0].node).is_empty()
         });
-        let is_refusal = |notice: &&PeerEvent| matches!(notice, PeerEvent::Refused { .. });
-        assert!(!sides[0].notices().iter().any(is_refusal), "it had greeted");
+        let is_refusal = |event: &&PeerEvent| matches!(event, PeerEvent::Refused { .. });
+        assert!(
+            !sides[0].peer_events().iter().any(is_refusal),
+            "it had sent HELLO"
+        );
     }
     let statistics = sides[0].engine.node_statistics(sides[0].node).unwrap();
     assert_eq!(statistics.accepted, 3);
@@ -156,7 +160,7 @@ fn a_connection_that_has_ended_frees_its_place() {
 }
 
 #[test]
-fn a_stranger_is_refused_and_not_read_for_ever() {
+fn a_refused_peer_that_keeps_sending_is_eventually_disconnected() {
     let (mut sides, address) = listening(server(|_, links| links.linger_ms = HOUR_MS));
     let mut stream = connect(&address);
     send(&mut stream, b"GET / HTTP/1.1\r\n\r\n");
@@ -168,7 +172,7 @@ fn a_stranger_is_refused_and_not_read_for_ever() {
     });
     assert!(is_cut);
     assert!(matches!(
-        sides[0].notices()[..],
+        sides[0].peer_events()[..],
         [PeerEvent::Refused { .. }]
     ));
 }
@@ -179,8 +183,8 @@ fn a_peer_that_does_not_read_is_reset() {
     let mut stream = connect(&address);
     send(&mut stream, &dialer_bytes(&[&b"x"[..]; 8]));
     for (from, id) in requests(&mut sides, 8) {
-        let answer = Body::Owned(vec![0; 4 << 20].into());
-        sides[0].engine.reply(from, id, answer).unwrap();
+        let response = Body::Owned(vec![0; 4 << 20].into());
+        sides[0].engine.reply(from, id, response).unwrap();
     }
     drive_until_closed(&mut sides, "slow_consumer", 1);
     let ended = stream.read_to_end(&mut Vec::new()).unwrap_err();
@@ -188,7 +192,7 @@ fn a_peer_that_does_not_read_is_reset() {
 }
 
 #[test]
-fn the_attempt_that_loses_the_race_of_addresses_is_closed() {
+fn the_losing_connection_of_an_address_race_is_closed() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let ([healthy], address) = listening(Side::new("server", None));
     let mut client = server(|limits, _| limits.hello_timeout_ms = 60_000);

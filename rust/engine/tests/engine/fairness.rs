@@ -1,13 +1,14 @@
-//! A connection that had input at every turn was the only one that was read.
+//! A connection that always has input must not starve the others.
 
-use crate::pair::{Side, answers, ask};
+use crate::pair::{Side, replied_tokens, send_request};
 use ztransport_engine::DialOptions;
 
-/// Far more than fit into the time for which one connection is preferred.
+/// Far more loop iterations than fit into the time for which one connection is read without
+/// polling.
 const TURNS_MAX: u64 = 20_000;
 
 #[test]
-fn a_newcomer_is_served_beside_a_client_that_never_pauses() {
+fn a_busy_client_does_not_starve_a_new_one() {
     let [mut server, mut busy, mut late] = ["s", "b", "l"].map(|name| Side::new(name, None));
     let address = server.engine.listen(server.node, "127.0.0.1:0").unwrap();
     let dial = |side: &mut Side| {
@@ -18,16 +19,16 @@ fn a_newcomer_is_served_beside_a_client_that_never_pauses() {
     for turn in 0..TURNS_MAX {
         if turn == 100 {
             let peer = dial(&mut late).unwrap();
-            ask(&mut late, peer, 0);
+            send_request(&mut late, peer, 0);
         }
-        ask(&mut busy, peer, turn);
+        send_request(&mut busy, peer, turn);
         for side in [&mut busy, &mut late, &mut server] {
             side.turn();
         }
         server.echo();
-        if answers(&late) == [0] {
+        if replied_tokens(&late) == [0] {
             return;
         }
     }
-    panic!("the newcomer got no answer in {TURNS_MAX} turns");
+    panic!("the newcomer got no reply in {TURNS_MAX} turns");
 }

@@ -1,4 +1,4 @@
-//! What broken and hostile peers do, and what the engine makes of it. Named by the abuse list's ids.
+//! The engine's reaction to misconfigured, broken and hostile peers.
 
 use std::net::Shutdown;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use crate::pair::raw::{
     connect, dialer, dialer_bytes, drain, drive_until_closed, events, handshake, read_to_end, send,
 };
 use crate::pair::{
-    Authority, Seen, Side, Standing, ask, authority, certificates, certificates_for, connected,
-    drive,
+    Ca, FixedClock, Observed, Side, certificates, certificates_for, connected, drive, new_ca,
+    send_request,
 };
 use ztransport_engine::{ConnectionLimits, DialOptions, Failure, FailureKind, PeerEvent};
 use ztransport_proto::Limits;
@@ -29,7 +29,7 @@ fn listening(
     ([side], address)
 }
 
-/// Dials and returns how it failed.
+/// Dials the server from the client, and returns both with the dial's failure.
 fn failure(server: Side, client: Side) -> ([Side; 2], Failure) {
     let mut sides = [server, client];
     let node = sides[0].node;
@@ -43,11 +43,11 @@ fn failure(server: Side, client: Side) -> ([Side; 2], Failure) {
     (sides, error)
 }
 
-/// How the second side's dial fails.
+/// Drives the sides until the second one's dial fails, and returns the failure.
 fn refused(sides: &mut [Side; 2]) -> Failure {
     let mut failure = None;
     drive(sides, |sides| {
-        failure = sides[1].notices().iter().find_map(|notice| match notice {
+        failure = sides[1].peer_events().iter().find_map(|event| match event {
             PeerEvent::ConnectFailed { error, .. } => Some(error.clone()),
             _ => None,
         });
@@ -61,7 +61,7 @@ fn counted(sides: &mut [Side], reason: &str) {
 }
 
 #[test]
-fn a_refused_connection_says_so() {
+fn dialling_a_closed_port_reports_connection_refused() {
     let mut side = Side::new("client", None);
     let unused = std::net::TcpListener::bind("127.0.0.1:0")
         .unwrap()
@@ -72,7 +72,8 @@ fn a_refused_connection_says_so() {
         .unwrap();
     let mut sides = [side];
     drive(&mut sides, |sides| !sides[0].seen.is_empty());
-    let [Seen::PeerEvent(_, PeerEvent::ConnectFailed { error, .. })] = &sides[0].seen[..] else {
+    let [Observed::PeerEvent(_, PeerEvent::ConnectFailed { error, .. })] = &sides[0].seen[..]
+    else {
         panic!("{:?}", sides[0].seen)
     };
     assert_eq!(*error.kind(), FailureKind::ConnectFailed);
@@ -80,7 +81,7 @@ fn a_refused_connection_says_so() {
 }
 
 #[test]
-fn a_call_that_waits_for_a_dial_learns_why_it_failed() {
+fn a_queued_call_fails_with_the_error_of_its_dial() {
     let mut side = Side::new("client", None);
     let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = unused.local_addr().unwrap().to_string();
@@ -89,15 +90,15 @@ fn a_call_that_waits_for_a_dial_learns_why_it_failed() {
         .engine
         .connect(side.node, &address, &DialOptions::POOLED)
         .unwrap();
-    ask(&mut side, peer, 7);
-    ask(&mut side, peer, 8);
+    send_request(&mut side, peer, 7);
+    send_request(&mut side, peer, 8);
     assert_eq!(side.engine.peer_statistics(peer).unwrap().pending_calls, 2);
     let mut sides = [side];
     drive(&mut sides, |sides| {
         let failed = sides[0]
-            .notices()
+            .peer_events()
             .into_iter()
-            .find_map(|notice| match notice {
+            .find_map(|event| match event {
                 PeerEvent::Failed {
                     token: 7,
                     retry,
@@ -112,18 +113,18 @@ fn a_call_that_waits_for_a_dial_learns_why_it_failed() {
 }
 
 #[test]
-fn a_taken_port_says_so() {
+fn listening_on_a_used_port_reports_address_in_use() {
     let mut side = Side::new("server", None);
     let address = side.engine.listen(side.node, "127.0.0.1:0").unwrap();
     let error = side.engine.listen(side.node, &address).unwrap_err();
     assert_eq!(*error.kind(), FailureKind::AddressInUse);
-    // An address for documentation (RFC 5737): no machine has it.
+    // No machine has this address, which RFC 5737 reserves for documentation.
     let error = side.engine.listen(side.node, "192.0.2.1:0").unwrap_err();
     assert_eq!(*error.kind(), FailureKind::Configuration);
 }
 
 #[test]
-fn wrong_cluster_is_told_to_both_sides() {
+fn a_cluster_name_mismatch_is_reported_on_both_sides() {
     let mut client = Side::new("client", None);
     let settings = ztransport_engine::NodeSettings {
         cluster: "other".to_owned(),
@@ -144,7 +145,7 @@ fn wrong_cluster_is_told_to_both_sides() {
 }
 
 #[test]
-fn a_plaintext_dialer_at_a_tls_listener_fails_typed_on_both_sides() {
+fn a_plaintext_dialer_at_a_tls_listener_is_diagnosed_on_both_sides() {
     let certificates = certificates();
     let server = Side::new("server", Some(certificates.server));
     let (mut sides, error) = failure(server, Side::new("client", None));
@@ -153,7 +154,7 @@ fn a_plaintext_dialer_at_a_tls_listener_fails_typed_on_both_sides() {
 }
 
 #[test]
-fn a_tls_dialer_at_a_plaintext_listener_fails_typed_on_both_sides() {
+fn a_tls_dialer_at_a_plaintext_listener_is_diagnosed_on_both_sides() {
     let certificates = certificates();
     let client = Side::new("client", Some(certificates.client));
     let (mut sides, error) = failure(Side::new("server", None), client);
@@ -165,7 +166,7 @@ fn a_tls_dialer_at_a_plaintext_listener_fails_typed_on_both_sides() {
 }
 
 #[test]
-fn a_wrong_name_and_a_missing_client_certificate_are_told_apart() {
+fn a_name_mismatch_and_a_missing_client_certificate_give_distinct_errors() {
     let other = certificates_for(&["broker.example"], tls::ClientAuth::None);
     let (_, error) = failure(
         Side::new("server", Some(other.server)),
@@ -176,10 +177,10 @@ fn a_wrong_name_and_a_missing_client_certificate_are_told_apart() {
         FailureKind::Tls(tls::ErrorKind::NameMismatch)
     );
 
-    let authority = authority();
-    let leaf = crate::pair::leaf(&authority, &["127.0.0.1"]);
-    let server = crate::pair::material(leaf, &authority.1, tls::ClientAuth::Required);
-    let trust = tls::TrustSource::Source(tls::Source::Bytes(authority.1.clone().into_bytes()));
+    let ca = new_ca();
+    let leaf = crate::pair::leaf(&ca, &["127.0.0.1"]);
+    let server = crate::pair::material(leaf, &ca.1, tls::ClientAuth::Required);
+    let trust = tls::TrustSource::Source(tls::Source::Bytes(ca.1.clone().into_bytes()));
     let options = tls::Options {
         trust: vec![trust],
         ..tls::Options::default()
@@ -197,7 +198,7 @@ fn a_wrong_name_and_a_missing_client_certificate_are_told_apart() {
 }
 
 #[test]
-fn silent_and_dripping_handshakes_end_at_a_total_deadline() {
+fn silent_and_incomplete_tls_handshakes_time_out() {
     let links = ConnectionLimits {
         handshake_timeout_ms: 50,
         ..ConnectionLimits::default()
@@ -219,7 +220,7 @@ fn silent_and_dripping_handshakes_end_at_a_total_deadline() {
 }
 
 #[test]
-fn tls_without_a_greeting_ends_at_its_own_deadline() {
+fn a_tls_connection_without_hello_times_out() {
     let certificates = certificates();
     let limits = Limits {
         hello_timeout_ms: 50,
@@ -235,8 +236,9 @@ fn tls_without_a_greeting_ends_at_its_own_deadline() {
     drive_until_closed(&mut sides, "handshake_timeout", 1);
 }
 
-/// A dialer that stands still until the listener has given up, before or after it has spoken.
-fn late(server: Option<Arc<tls::Material>>, client: Option<Arc<tls::Material>>, speaks: bool) {
+/// Checks that a dialer gets `HandshakeTimeout` if it stalls until the listener gives up. With
+/// `sends_first`, it stalls after sending its first bytes.
+fn late(server: Option<Arc<tls::Material>>, client: Option<Arc<tls::Material>>, sends_first: bool) {
     let limits = Limits {
         hello_timeout_ms: 50,
         ..Limits::default()
@@ -252,7 +254,7 @@ fn late(server: Option<Arc<tls::Material>>, client: Option<Arc<tls::Material>>, 
         .engine
         .connect(node, &address, &DialOptions::default())
         .unwrap();
-    if speaks {
+    if sends_first {
         drive(&mut client, |sides| {
             sides[0].engine.node_statistics(node).unwrap().bytes_sent > 0
         });
@@ -264,19 +266,19 @@ fn late(server: Option<Arc<tls::Material>>, client: Option<Arc<tls::Material>>, 
 }
 
 #[test]
-fn a_dialer_that_is_late_learns_it() {
+fn a_stalled_dialer_gets_the_listeners_handshake_timeout() {
     let certificates = certificates();
-    for speaks in [false, true] {
+    for sends_first in [false, true] {
         let server = certificates.server.clone();
-        late(Some(server), Some(certificates.client.clone()), speaks);
+        late(Some(server), Some(certificates.client.clone()), sends_first);
     }
     late(None, None, false);
 }
 
-/// Two nodes whose clocks differ: the one believes in its certificate, the other does not.
+/// The nodes' clocks differ, so a certificate is valid for its owner but not for the verifier.
 #[test]
-fn a_certificate_that_is_not_valid_at_this_time_between_two_nodes() {
-    let authority = authority();
+fn an_expired_or_not_yet_valid_certificate_is_reported_on_both_sides() {
+    let ca = new_ca();
     let (expired, early) = (
         tls::ErrorKind::CertificateExpired,
         tls::ErrorKind::CertificateNotYetValid,
@@ -285,18 +287,18 @@ fn a_certificate_that_is_not_valid_at_this_time_between_two_nodes() {
         (2031, expired.clone(), "certificate_expired"),
         (2019, early, "certificate_not_yet_valid"),
     ] {
-        let shown = || dated(&authority, 2025, tls::ClientAuth::None);
-        let judge = |auth| dated(&authority, year, auth);
+        let shown = || material_in_year(&ca, 2025, tls::ClientAuth::None);
+        let verifier = |auth| material_in_year(&ca, year, auth);
         let (mut sides, error) = failure(
             Side::new("server", Some(shown())),
-            Side::new("client", Some(judge(tls::ClientAuth::None))),
+            Side::new("client", Some(verifier(tls::ClientAuth::None))),
         );
         assert_eq!(*error.kind(), FailureKind::Tls(kind));
-        // One alert stands for both ends of the validity.
+        // TLS has one alert for both expired and not yet valid certificates.
         counted(&mut sides, "certificate_expired");
 
         let (mut sides, error) = failure(
-            Side::new("server", Some(judge(tls::ClientAuth::Required))),
+            Side::new("server", Some(verifier(tls::ClientAuth::Required))),
             Side::new("client", Some(shown())),
         );
         assert_eq!(*error.kind(), FailureKind::Tls(expired.clone()));
@@ -308,30 +310,30 @@ fn a_certificate_that_is_not_valid_at_this_time_between_two_nodes() {
     }
 }
 
-/// A node in a year; its certificate is good from 2020 to 2030 or, for those who live outside of
-/// that, always.
-fn dated(authority: &Authority, year: i32, client_auth: tls::ClientAuth) -> Arc<tls::Material> {
+/// Returns TLS material whose clock is fixed in `year`. Its certificate is valid from 2020 to 2030
+/// if `year` is in that range, and otherwise always.
+fn material_in_year(ca: &Ca, year: i32, client_auth: tls::ClientAuth) -> Arc<tls::Material> {
     let day = |year| rcgen::date_time_ymd(year, 1, 1);
     let mut params = rcgen::CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
     if (2020..2030).contains(&year) {
         (params.not_before, params.not_after) = (day(2020), day(2030));
     }
     let key = rcgen::KeyPair::generate().unwrap();
-    let chain = params.signed_by(&key, &authority.0).unwrap().pem();
+    let chain = params.signed_by(&key, &ca.0).unwrap().pem();
     let bytes = |pem: String| tls::Source::Bytes(pem.into_bytes());
     let options = tls::Options {
         certificate_chain: Some(bytes(chain)),
         private_key: Some(bytes(key.serialize_pem())),
-        trust: vec![tls::TrustSource::Source(bytes(authority.1.clone()))],
+        trust: vec![tls::TrustSource::Source(bytes(ca.1.clone()))],
         client_auth,
-        clock: Arc::new(Standing(day(year).unix_timestamp() as u64)),
+        clock: Arc::new(FixedClock(day(year).unix_timestamp() as u64)),
         ..tls::Options::default()
     };
     tls::Material::load(&options).unwrap()
 }
 
 #[test]
-fn the_oldest_handshake_makes_room_and_a_source_has_its_share() {
+fn stalled_handshakes_are_evicted_at_the_total_and_per_source_limits() {
     let links = ConnectionLimits {
         handshakes_max: 8,
         ..ConnectionLimits::default()
@@ -358,7 +360,7 @@ fn the_oldest_handshake_makes_room_and_a_source_has_its_share() {
 }
 
 #[test]
-fn connections_that_have_greeted_are_no_handshakes() {
+fn established_connections_do_not_count_against_handshakes_max() {
     let links = ConnectionLimits {
         handshakes_max: 8,
         ..ConnectionLimits::default()
@@ -382,7 +384,7 @@ fn connections_that_have_greeted_are_no_handshakes() {
 }
 
 #[test]
-fn a_refused_peer_that_talks_on_still_learns_why() {
+fn a_refused_peer_that_keeps_sending_still_receives_the_fault() {
     let (mut sides, address) = listening(None, Limits::default(), ConnectionLimits::default());
     let mut stream = connect(&address);
     send(&mut stream, b"GET / HTTP/1.1\r\n\r\n");
@@ -392,20 +394,20 @@ fn a_refused_peer_that_talks_on_still_learns_why() {
         sides[0].turn();
     }
     stream.set_nonblocking(false).unwrap();
-    let mut said = Vec::new();
-    std::io::Read::read_to_end(&mut stream, &mut said).unwrap();
-    assert!(!said.is_empty());
+    let mut received = Vec::new();
+    std::io::Read::read_to_end(&mut stream, &mut received).unwrap();
+    assert!(!received.is_empty());
 }
 
 #[test]
-fn what_has_arrived_in_part_counts_as_held() {
+fn an_incomplete_frame_counts_in_held_bytes() {
     let (mut sides, address) = listening(None, Limits::default(), ConnectionLimits::default());
     let mut stream = connect(&address);
     let bytes = dialer_bytes(&[&[b'x'; 5_000]]);
     send(&mut stream, &bytes[..bytes.len() - 1]);
     drive(&mut sides, |sides| {
         let from = sides[0].seen.iter().find_map(|seen| match seen {
-            Seen::Event(from, Event::SubjectAnnounced { .. }, _) => Some(*from),
+            Observed::Event(from, Event::SubjectAnnounced { .. }, _) => Some(*from),
             _ => None,
         });
         from.is_some_and(|from| sides[0].engine.held_bytes(from) > 4_000)
@@ -427,9 +429,9 @@ fn other_protocols_are_refused_and_counted() {
         );
         let mut stream = connect(&address);
         send(&mut stream, bytes);
-        let answer = read_to_end(&mut sides, &mut stream);
+        let response = read_to_end(&mut sides, &mut stream);
         assert_eq!(
-            answer,
+            response,
             [0x15, 3, 3, 0, 2, 2, 10],
             "one alert and nothing else"
         );
@@ -444,7 +446,7 @@ fn other_protocols_are_refused_and_counted() {
 }
 
 #[test]
-fn a_plaintext_end_inside_a_frame_is_truncation() {
+fn plaintext_eof_inside_a_frame_counts_as_connection_lost() {
     let bytes = dialer_bytes(&[b"one", b"two"]);
     let ends = frame_ends(&bytes);
     for cut in ends[0]..=bytes.len() {
@@ -470,7 +472,7 @@ fn a_plaintext_end_inside_a_frame_is_truncation() {
     }
 }
 
-/// Where each frame behind the preface ends.
+/// Returns the end offset of each frame after the preface.
 fn frame_ends(bytes: &[u8]) -> Vec<usize> {
     let mut at = ztransport_proto::limits::PREFACE_BYTES;
     let mut ends = Vec::new();
@@ -518,27 +520,27 @@ fn a_peer_that_dies_fails_its_calls_and_is_dialled_again() {
     let mut alone = [client];
     drive(&mut alone, |sides| {
         let failed = |n: &&PeerEvent| matches!(n, PeerEvent::Failed { token: 7, error, .. } if *error.kind() == FailureKind::ConnectionLost);
-        sides[0].notices().iter().any(failed)
+        sides[0].peer_events().iter().any(failed)
     });
     let [mut client] = alone;
     client
         .engine
         .request(peer, "echo", Body::Borrowed(b"y"), Some(LONG), &[], 8)
         .unwrap();
-    let mut reborn = Side::new("server", Some(certificates.server));
-    reborn.engine.listen(reborn.node, &address).unwrap();
-    let mut sides = [reborn, client];
+    let mut restarted = Side::new("server", Some(certificates.server));
+    restarted.engine.listen(restarted.node, &address).unwrap();
+    let mut sides = [restarted, client];
     drive(&mut sides, |sides| {
         sides[0].echo();
         sides[1]
             .seen
             .iter()
-            .any(|s| matches!(s, Seen::Event(_, Event::Reply { token: 8, .. }, _)))
+            .any(|s| matches!(s, Observed::Event(_, Event::Reply { token: 8, .. }, _)))
     });
 }
 
 #[test]
-fn replies_reach_a_peer_that_has_closed_its_side() {
+fn replies_reach_a_peer_that_has_half_closed() {
     let (mut sides, address) = listening(None, Limits::default(), ConnectionLimits::default());
     let mut codec = dialer();
     let subject = codec.subject("echo").unwrap();
@@ -559,14 +561,14 @@ fn replies_reach_a_peer_that_has_closed_its_side() {
     send(&mut stream, &drain(&mut codec));
     stream.shutdown(Shutdown::Write).unwrap();
     drive(&mut sides, |sides| requests(&sides[0]) == 3);
-    // The end of the peer's side has been read long before the answers are there.
+    // Let the server read the peer's FIN well before it replies.
     for _ in 0..10 {
         sides[0].turn();
     }
     sides[0].echo();
     sides[0].engine.flush();
-    let answer = read_to_end(&mut sides, &mut stream);
-    let replies = events(&mut codec, &answer);
+    let response = read_to_end(&mut sides, &mut stream);
+    let replies = events(&mut codec, &response);
     assert_eq!(
         replies
             .iter()
@@ -577,12 +579,13 @@ fn replies_reach_a_peer_that_has_closed_its_side() {
 }
 
 fn requests(side: &Side) -> usize {
-    let is_request = |seen: &&Seen| matches!(seen, Seen::Event(_, Event::Request { .. }, _));
+    let is_request =
+        |seen: &&Observed| matches!(seen, Observed::Event(_, Event::Request { .. }, _));
     side.seen.iter().filter(is_request).count()
 }
 
 #[test]
-fn a_peer_that_never_reads_is_cut_off() {
+fn a_peer_that_never_reads_is_closed_as_a_slow_consumer() {
     let links = ConnectionLimits {
         write_stall_ms: 50,
         ..ConnectionLimits::default()
@@ -605,15 +608,15 @@ fn a_peer_that_never_reads_is_cut_off() {
             .unwrap();
     }
     send(&mut stream, &drain(&mut codec));
-    let mut answered = 0;
+    let mut replied = 0;
     let node = sides[0].node;
     drive(&mut sides, |sides| {
         for seen in std::mem::take(&mut sides[0].seen) {
-            let Seen::Event(peer, Event::Request { id, .. }, _) = seen else {
+            let Observed::Event(peer, Event::Request { id, .. }, _) = seen else {
                 continue;
             };
             let huge = bytes::Bytes::from(vec![0; 4 << 20]);
-            answered += 1;
+            replied += 1;
             let _ = sides[0].engine.reply(peer, id, Body::Owned(huge));
         }
         for peer in sides[0].engine.peers(node) {
@@ -623,5 +626,5 @@ fn a_peer_that_never_reads_is_cut_off() {
         let closed = sides[0].engine.node_statistics(node).unwrap().closed;
         closed.contains_key("slow_consumer")
     });
-    assert!(answered > 0);
+    assert!(replied > 0);
 }

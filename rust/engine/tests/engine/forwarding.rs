@@ -1,27 +1,28 @@
-//! Answers that reached somebody else, and calls and messages that were lost or never ended.
+//! Replies reach the right caller, and no call or message is lost, across gateways, drains and
+//! reconnects.
 
-use crate::pair::{Seen, Side, answers, ask, connected, drive};
+use crate::pair::{Observed, Side, connected, drive, replied_tokens, send_request};
 use ztransport_engine::{ConnectionKey, DialOptions, Forward, PeerEvent, PeerKey, Refusal};
 use ztransport_proto::Limits;
 use ztransport_proto::Time;
 use ztransport_proto::event::{Body, Event};
 use ztransport_proto::fault::Retry;
 
-/// A request as it arrived.
-struct Asked {
+/// A received request, with the data needed to reply to it or forward it.
+struct Received {
     peer: PeerKey,
     from: ConnectionKey,
     id: u64,
     deadline: Option<Time>,
 }
 
-/// Takes the requests out of what a side has seen.
-fn take_requests(side: &mut Side) -> Vec<Asked> {
-    let (mut asked, mut rest) = (Vec::new(), Vec::new());
+/// Removes and returns the requests among a side's observed events.
+fn take_requests(side: &mut Side) -> Vec<Received> {
+    let (mut received, mut rest) = (Vec::new(), Vec::new());
     for seen in std::mem::take(&mut side.seen) {
         match seen {
-            Seen::Event(from, Event::Request { id, deadline, .. }, _) => {
-                asked.push(Asked {
+            Observed::Event(from, Event::Request { id, deadline, .. }, _) => {
+                received.push(Received {
                     peer: side.last,
                     from,
                     id,
@@ -32,45 +33,45 @@ fn take_requests(side: &mut Side) -> Vec<Asked> {
         }
     }
     side.seen = rest;
-    asked
+    received
 }
 
-/// Drives the sides until one of them has been asked.
-fn request(sides: &mut [Side], at: usize) -> Asked {
-    let mut asked = Vec::new();
+/// Drives the sides until side `at` has received a request, and returns it.
+fn request(sides: &mut [Side], at: usize) -> Received {
+    let mut received = Vec::new();
     drive(sides, |sides| {
-        asked = take_requests(&mut sides[at]);
-        !asked.is_empty()
+        received = take_requests(&mut sides[at]);
+        !received.is_empty()
     });
-    assert_eq!(asked.len(), 1);
-    asked.remove(0)
+    assert_eq!(received.len(), 1);
+    received.remove(0)
 }
 
-fn pass_on(side: &mut Side, asked: &Asked, to: PeerKey) {
-    pass_on_as(side, asked, to, "echo");
+fn forward_request(side: &mut Side, received: &Received, to: PeerKey) {
+    forward_request_as(side, received, to, "echo");
 }
 
-fn pass_on_as(side: &mut Side, asked: &Asked, to: PeerKey, subject: &str) {
+fn forward_request_as(side: &mut Side, received: &Received, to: PeerKey, subject: &str) {
     let forward = Forward {
-        from: asked.from,
+        from: received.from,
         to,
         subject,
         body: Body::Borrowed(b"x"),
         metadata: &[],
     };
-    let forwarded = side.engine.forward(forward, asked.id, asked.deadline);
+    let forwarded = side.engine.forward(forward, received.id, received.deadline);
     forwarded.unwrap();
 }
 
-fn reply(side: &mut Side, asked: &Asked, body: &'static [u8]) -> Result<(), Refusal> {
+fn reply(side: &mut Side, received: &Received, body: &'static [u8]) -> Result<(), Refusal> {
     side.engine
-        .reply(asked.from, asked.id, Body::Borrowed(body))
+        .reply(received.from, received.id, Body::Borrowed(body))
 }
 
-/// What a call was answered with.
-fn answer(side: &Side, token: u64) -> Option<Vec<u8>> {
+/// Returns the payload of the reply for `token`, if it has arrived.
+fn reply_body(side: &Side, token: u64) -> Option<Vec<u8>> {
     side.seen.iter().find_map(|seen| match seen {
-        Seen::Event(_, Event::Reply { token: of, .. }, bytes) if *of == token => {
+        Observed::Event(_, Event::Reply { token: of, .. }, bytes) if *of == token => {
             Some(bytes.clone())
         }
         _ => None,
@@ -78,13 +79,14 @@ fn answer(side: &Side, token: u64) -> Option<Vec<u8>> {
 }
 
 fn is_cancelled(side: &Side) -> bool {
-    let cancelled = |seen: &Seen| matches!(seen, Seen::Event(_, Event::Cancelled { .. }, _));
+    let cancelled =
+        |seen: &Observed| matches!(seen, Observed::Event(_, Event::Cancelled { .. }, _));
     side.seen.iter().any(cancelled)
 }
 
 fn is_down(side: &Side) -> bool {
-    let down = |notice: &&PeerEvent| matches!(notice, PeerEvent::Down { .. });
-    side.notices().iter().any(down)
+    let down = |event: &&PeerEvent| matches!(event, PeerEvent::Down { .. });
+    side.peer_events().iter().any(down)
 }
 
 /// A broker, a gateway that has dialled it, and a client that has dialled the gateway.
@@ -96,22 +98,23 @@ fn chain() -> ([Side; 3], PeerKey, PeerKey) {
     ([broker, gateway, client], upstream, peer)
 }
 
-/// The broker is deployed anew while a call waits, its caller gives up, and the next one asks.
+/// The broker restarts while a forwarded call is queued. The call moves to the new broker and is
+/// cancelled, and then a second call follows.
 #[test]
-fn the_answer_to_a_call_that_had_moved_reached_the_next_caller() {
+fn a_late_reply_to_a_cancelled_forwarded_call_does_not_reach_the_next_caller() {
     let (mut sides, upstream, peer) = chain();
     let address = sides[1].engine.peer_info(upstream).unwrap().address;
-    ask(&mut sides[1], upstream, 0);
+    send_request(&mut sides[1], upstream, 0);
     let kept = request(&mut sides, 0);
     let node = sides[0].node;
     sides[0].engine.drain_node(node);
-    let leaves = |seen: &Seen| matches!(seen, Seen::Event(_, Event::GoAway { .. }, _));
+    let leaves = |seen: &Observed| matches!(seen, Observed::Event(_, Event::GoAway { .. }, _));
     drive(&mut sides, |sides| sides[1].seen.iter().any(leaves));
     let body = Body::Borrowed(b"x");
     let engine = &mut sides[2].engine;
     let given_up = engine.request(peer, "echo", body.clone(), None, &[], 1);
-    let asked = request(&mut sides, 1);
-    pass_on(&mut sides[1], &asked, upstream);
+    let received = request(&mut sides, 1);
+    forward_request(&mut sides[1], &received, upstream);
     let mut late = Side::new("late", None);
     late.engine.listen(late.node, &address).unwrap();
     let [old, gateway, client] = sides;
@@ -119,24 +122,24 @@ fn the_answer_to_a_call_that_had_moved_reached_the_next_caller() {
     let first = request(&mut sides, 3);
     assert!(sides[2].engine.cancel(given_up.unwrap()));
     drive(&mut sides, |sides| is_cancelled(&sides[3]));
-    ask(&mut sides[2], peer, 2);
-    let asked = request(&mut sides, 1);
-    pass_on(&mut sides[1], &asked, upstream);
+    send_request(&mut sides[2], peer, 2);
+    let received = request(&mut sides, 1);
+    forward_request(&mut sides[1], &received, upstream);
     let second = request(&mut sides, 3);
     reply(&mut sides[3], &first, b"first").unwrap();
     reply(&mut sides[3], &second, b"second").unwrap();
-    drive(&mut sides, |sides| answer(&sides[2], 2).is_some());
-    assert_eq!(answer(&sides[2], 2).unwrap(), b"second");
+    drive(&mut sides, |sides| reply_body(&sides[2], 2).is_some());
+    assert_eq!(reply_body(&sides[2], 2).unwrap(), b"second");
     reply(&mut sides[0], &kept, b"done").unwrap();
-    drive(&mut sides, |sides| answers(&sides[1]) == [0]);
+    drive(&mut sides, |sides| replied_tokens(&sides[1]) == [0]);
 }
 
 #[test]
-fn calls_of_a_client_that_was_gone_ran_on_behind_a_gateway() {
+fn forwarded_calls_are_cancelled_when_their_client_disconnects() {
     let (mut sides, upstream, peer) = chain();
-    ask(&mut sides[2], peer, 1);
-    let asked = request(&mut sides, 1);
-    pass_on(&mut sides[1], &asked, upstream);
+    send_request(&mut sides[2], peer, 1);
+    let received = request(&mut sides, 1);
+    forward_request(&mut sides[1], &received, upstream);
     request(&mut sides, 0);
     let [broker, gateway, client] = sides;
     drop(client);
@@ -144,10 +147,10 @@ fn calls_of_a_client_that_was_gone_ran_on_behind_a_gateway() {
     drive(&mut sides, |sides| is_cancelled(&sides[0]));
 }
 
-/// Each of the polls is on a subject of its own. Those that are cancelled keep their places until they are
-/// answered, which nobody hears of.
+/// Each long poll has a subject of its own. A cancelled poll keeps its slot in the broker's window
+/// until the broker replies, and that reply produces no event.
 #[test]
-fn long_polls_of_one_client_stopped_the_others_behind_a_gateway() {
+fn one_clients_long_polls_do_not_block_other_clients_of_a_gateway() {
     const POLLS: usize = 300;
     let few = Limits {
         request_window_count: 64,
@@ -166,37 +169,42 @@ fn long_polls_of_one_client_stopped_the_others_behind_a_gateway() {
     let polls: Vec<_> = (0..POLLS as u64)
         .map(|token| poll(token).unwrap())
         .collect();
-    let (mut sides, mut passed, mut taken) = ([broker, gateway, greedy, other], 0, Vec::new());
+    let (mut sides, mut forwarded, mut taken) = ([broker, gateway, greedy, other], 0, Vec::new());
     drive(&mut sides, |sides| {
-        for asked in take_requests(&mut sides[1]) {
-            pass_on_as(&mut sides[1], &asked, upstream, &format!("poll.{passed}"));
-            passed += 1;
+        for received in take_requests(&mut sides[1]) {
+            forward_request_as(
+                &mut sides[1],
+                &received,
+                upstream,
+                &format!("poll.{forwarded}"),
+            );
+            forwarded += 1;
         }
-        passed == POLLS
+        forwarded == POLLS
     });
-    // A one-way message arrives behind all polls that the gateway has passed on.
-    let sent = (sides[1].engine).send(upstream, "passed", Body::Borrowed(b""), &[]);
+    // This one-way message is a marker: it arrives after all polls that the gateway has sent.
+    let sent = (sides[1].engine).send(upstream, "marker", Body::Borrowed(b""), &[]);
     sent.unwrap();
     drive(&mut sides, |sides| {
-        let is_send = |seen: &Seen| matches!(seen, Seen::Event(_, Event::Send { .. }, _));
+        let is_send = |seen: &Observed| matches!(seen, Observed::Event(_, Event::Send { .. }, _));
         taken.extend(take_requests(&mut sides[0]));
         sides[0].seen.iter().any(is_send)
     });
     assert_eq!(taken.len(), 128);
     for (token, subject) in [(1, "poll.299"), (2, "echo")] {
-        ask(&mut sides[3], peer, token);
-        let asked = request(&mut sides, 1);
-        pass_on_as(&mut sides[1], &asked, upstream, subject);
-        let asked = request(&mut sides, 0);
-        reply(&mut sides[0], &asked, b"quick").unwrap();
-        drive(&mut sides, |sides| answer(&sides[3], token).is_some());
+        send_request(&mut sides[3], peer, token);
+        let received = request(&mut sides, 1);
+        forward_request_as(&mut sides[1], &received, upstream, subject);
+        let received = request(&mut sides, 0);
+        reply(&mut sides[0], &received, b"quick").unwrap();
+        drive(&mut sides, |sides| reply_body(&sides[3], token).is_some());
     }
     for poll in &polls[..128] {
         assert!(sides[2].engine.cancel(*poll));
     }
     drive(&mut sides, |sides| is_cancelled(&sides[0]));
-    for asked in taken.drain(..) {
-        reply(&mut sides[0], &asked, b"late").unwrap();
+    for received in taken.drain(..) {
+        reply(&mut sides[0], &received, b"late").unwrap();
     }
     drive(&mut sides, |sides| {
         taken.extend(take_requests(&mut sides[0]));
@@ -204,15 +212,15 @@ fn long_polls_of_one_client_stopped_the_others_behind_a_gateway() {
     });
 }
 
-/// In plaintext a killed process ends its bytes like one that still reads.
+/// In plaintext, the FIN of a killed process looks like a half-close by a client that still reads.
 #[test]
-fn a_killed_client_was_taken_for_one_that_still_reads() {
+fn a_killed_plaintext_client_is_reported_down_despite_a_running_request() {
     let ([server, mut client], peer) = connected(
         Side::new("server", None),
         Side::new("client", None),
         "127.0.0.1:0",
     );
-    ask(&mut client, peer, 1);
+    send_request(&mut client, peer, 1);
     let mut sides = [server, client];
     request(&mut sides, 0);
     let [server, client] = sides;
@@ -220,41 +228,43 @@ fn a_killed_client_was_taken_for_one_that_still_reads() {
     drive(&mut [server], |sides| is_down(&sides[0]));
 }
 
-/// A worker leaves while it waits for an answer of its own, and a call waits for the worker.
+/// A draining worker's connection closes during the gateway's flush. That fails a call queued for
+/// the worker, and queues a fault on the client's connection.
 #[test]
-fn a_connection_that_got_output_during_a_flush_was_never_written_to() {
+fn output_queued_during_a_flush_is_written() {
     let (gateway, worker) = (Side::new("gateway", None), Side::new("worker", None));
     let ([gateway, worker], up) = connected(gateway, worker, "127.0.0.1:0");
     let client = Side::new("client", None);
     let ([gateway, client], peer) = connected(gateway, client, "127.0.0.1:0");
     let mut sides = [gateway, worker, client];
-    ask(&mut sides[1], up, 1);
+    send_request(&mut sides[1], up, 1);
     let registered = request(&mut sides, 0);
-    ask(&mut sides[0], registered.peer, 9);
+    send_request(&mut sides[0], registered.peer, 9);
     drive(&mut sides, |sides| {
         sides[1].seen = sides[1].echo();
-        answers(&sides[0]) == [9]
+        replied_tokens(&sides[0]) == [9]
     });
     let node = sides[1].node;
     sides[1].engine.drain_node(node);
-    let leaves = |seen: &Seen| matches!(seen, Seen::Event(_, Event::GoAway { .. }, _));
+    let leaves = |seen: &Observed| matches!(seen, Observed::Event(_, Event::GoAway { .. }, _));
     drive(&mut sides, |sides| sides[0].seen.iter().any(leaves));
-    ask(&mut sides[2], peer, 2);
-    let asked = request(&mut sides, 0);
-    pass_on(&mut sides[0], &asked, registered.peer);
+    send_request(&mut sides[2], peer, 2);
+    let received = request(&mut sides, 0);
+    forward_request(&mut sides[0], &received, registered.peer);
     reply(&mut sides[0], &registered, b"go").unwrap();
-    let failed = |seen: &Seen| matches!(seen, Seen::Event(_, Event::Fault { token: 2, .. }, _));
+    let failed =
+        |seen: &Observed| matches!(seen, Observed::Event(_, Event::Fault { token: 2, .. }, _));
     drive(&mut sides, |sides| sides[2].seen.iter().any(failed));
-    ask(&mut sides[2], peer, 3);
+    send_request(&mut sides[2], peer, 3);
     drive(&mut sides, |sides| {
         sides[0].seen = sides[0].echo();
-        answers(&sides[2]) == [3]
+        replied_tokens(&sides[2]) == [3]
     });
 }
 
-/// Ids begin anew on every connection, and a dialled peer keeps its key.
+/// Request ids restart on every connection, while a dialled peer keeps its key.
 #[test]
-fn an_answer_for_a_connection_that_was_lost_reached_the_next_one() {
+fn a_reply_for_a_lost_connection_is_not_sent_on_its_successor() {
     let (mut sides, peer) = connected(
         Side::new("server", None),
         Side::new("client", None),
@@ -265,12 +275,12 @@ fn an_answer_for_a_connection_that_was_lost_reached_the_next_one() {
         let mut accepted = None;
         drive(sides, |sides| {
             accepted = sides[0].seen.iter().find_map(|seen| match seen {
-                Seen::PeerEvent(peer, PeerEvent::Accepted) => Some(*peer),
+                Observed::PeerEvent(peer, PeerEvent::Accepted) => Some(*peer),
                 _ => None,
             });
             accepted.is_some()
         });
-        ask(&mut sides[0], accepted.unwrap(), 7);
+        send_request(&mut sides[0], accepted.unwrap(), 7);
         request(sides, 1)
     };
     let [server, client] = sides;
@@ -289,13 +299,13 @@ fn an_answer_for_a_connection_that_was_lost_reached_the_next_one() {
     assert_eq!(old.id, new.id);
     assert_eq!(reply(&mut sides[1], &old, b"old"), Err(Refusal::Unknown));
     reply(&mut sides[1], &new, b"new").unwrap();
-    drive(&mut sides, |sides| answer(&sides[0], 7).is_some());
-    assert_eq!(answer(&sides[0], 7).unwrap(), b"new");
+    drive(&mut sides, |sides| reply_body(&sides[0], 7).is_some());
+    assert_eq!(reply_body(&sides[0], 7).unwrap(), b"new");
 }
 
-/// On a subject that is new, and with more of them under way than one read takes.
+/// Covers a subject that is not announced yet, and more messages in flight than one read returns.
 #[test]
-fn the_last_messages_of_a_node_that_left_were_lost() {
+fn a_drain_delivers_the_last_one_way_messages() {
     for count in [1, 4_000] {
         let (mut sides, peer) = connected(
             Side::new("server", None),
@@ -309,18 +319,20 @@ fn the_last_messages_of_a_node_that_left_were_lost() {
         }
         let node = sides[1].node;
         sides[1].engine.drain_node(node);
-        let drained = |notice: &&PeerEvent| matches!(notice, PeerEvent::Drained);
-        drive(&mut sides, |sides| sides[1].notices().iter().any(drained));
-        let sends = |seen: &&Seen| matches!(seen, Seen::Event(_, Event::Send { .. }, _));
+        let drained = |event: &&PeerEvent| matches!(event, PeerEvent::Drained);
+        drive(&mut sides, |sides| {
+            sides[1].peer_events().iter().any(drained)
+        });
+        let sends = |seen: &&Observed| matches!(seen, Observed::Event(_, Event::Send { .. }, _));
         assert_eq!(sides[0].seen.iter().filter(sends).count(), count);
         let statistics = sides[1].engine.node_statistics(node).unwrap();
         assert_eq!(statistics.protocol.unconfirmed, 0);
     }
 }
 
-/// The receiver leaves or closes the peer before it would have told of the credit.
+/// The receiver drains, or closes the peer, before it would normally have sent the credit.
 #[test]
-fn messages_that_had_been_consumed_counted_as_lost() {
+fn consumed_messages_are_confirmed_before_the_receiver_closes() {
     for is_closed in [false, true] {
         let (mut sides, peer) = connected(
             Side::new("server", None),
@@ -332,7 +344,7 @@ fn messages_that_had_been_consumed_counted_as_lost() {
         let mut sender = None;
         drive(&mut sides, |sides| {
             for seen in std::mem::take(&mut sides[0].seen) {
-                if let Seen::Event(from, Event::Send { subject, .. }, bytes) = seen {
+                if let Observed::Event(from, Event::Send { subject, .. }, bytes) = seen {
                     let size = bytes.len() as u64;
                     sides[0].engine.release(from, subject, 1, size);
                     sender = Some(sides[0].last);
@@ -351,14 +363,14 @@ fn messages_that_had_been_consumed_counted_as_lost() {
     }
 }
 
-/// A gateway sends on what has come on the subject `news`.
-fn pass_on_messages(gateway: &mut Side, onward: PeerKey, metadata: &[u8]) {
+/// Forwards all one-way messages that the gateway has received to `onward`.
+fn forward_messages(gateway: &mut Side, onward: PeerKey, metadata: &[u8]) {
     for seen in std::mem::take(&mut gateway.seen) {
-        if let Seen::Event(from, Event::Send { subject, .. }, bytes) = seen {
+        if let Observed::Event(from, Event::Send { subject, .. }, bytes) = seen {
             let forward = Forward {
                 from,
                 to: onward,
-                subject: "news",
+                subject: "events",
                 body: Body::Owned(bytes.into()),
                 metadata,
             };
@@ -367,11 +379,11 @@ fn pass_on_messages(gateway: &mut Side, onward: PeerKey, metadata: &[u8]) {
     }
 }
 
-/// A reader consumes the messages that have come, each with this metadata; returns how many.
+/// Consumes the received messages, each of which carries `metadata`, and returns their number.
 fn consume(reader: &mut Side, metadata: &[u8]) -> u32 {
     let mut count = 0;
     for seen in std::mem::take(&mut reader.seen) {
-        if let Seen::Event(from, Event::Send { subject, .. }, bytes) = seen {
+        if let Observed::Event(from, Event::Send { subject, .. }, bytes) = seen {
             count += 1;
             let size = (bytes.len() + metadata.len()) as u64;
             reader.engine.release(from, subject, 1, size);
@@ -380,9 +392,10 @@ fn consume(reader: &mut Side, metadata: &[u8]) -> u32 {
     count
 }
 
-/// The next hop has room for a few messages only: the others wait, and hold their sender back.
+/// The next hop has credit for only a few messages. The others are queued, and back-pressure
+/// reaches their sender.
 #[test]
-fn messages_that_were_passed_on_were_dropped_for_want_of_room() {
+fn forwarded_messages_wait_for_credit_and_all_arrive() {
     let few = Limits {
         subject_window_count: 256,
         ..Limits::default()
@@ -400,13 +413,13 @@ fn messages_that_were_passed_on_were_dropped_for_want_of_room() {
     let mut metadata = Vec::new();
     ztransport_proto::metadata::append(&mut metadata, b"of", b"a sender far away");
     for _ in 0..COUNT {
-        let sent = (client.engine).send(peer, "news", Body::Borrowed(b"event"), &metadata);
+        let sent = (client.engine).send(peer, "events", Body::Borrowed(b"event"), &metadata);
         sent.unwrap();
     }
     let mut sides = [reader, gateway, client];
     let mut got = 0;
     drive(&mut sides, |sides| {
-        pass_on_messages(&mut sides[1], onward, &metadata);
+        forward_messages(&mut sides[1], onward, &metadata);
         got += consume(&mut sides[0], &metadata);
         got == COUNT
     });
@@ -417,10 +430,10 @@ fn messages_that_were_passed_on_were_dropped_for_want_of_room() {
     assert_eq!(sent.protocol.unconfirmed, 0);
 }
 
-/// A connection is replaced while the next hop takes nothing: messages of the same subject wait for
-/// those that are on their way, and no others do.
+/// A connection is replaced while the next hop consumes nothing. New messages wait for undelivered
+/// ones on the same subject, and other subjects are not blocked.
 #[test]
-fn later_messages_overtook_those_that_waited_at_a_gateway() {
+fn messages_on_a_new_connection_do_not_overtake_those_queued_at_a_gateway() {
     let links = ztransport_engine::ConnectionLimits {
         connection_age_max_ms: 100,
         ..ztransport_engine::ConnectionLimits::default()
@@ -439,35 +452,35 @@ fn later_messages_overtook_those_that_waited_at_a_gateway() {
     let client = Side::with("client", None, Limits::default(), links);
     let ([gateway, mut client], peer) = connected(gateway, client, "127.0.0.1:0");
     for _ in 0..300 {
-        let sent = (client.engine).send(peer, "news", Body::Borrowed(b"x"), &[]);
+        let sent = (client.engine).send(peer, "events", Body::Borrowed(b"x"), &[]);
         sent.unwrap();
     }
     let mut sides = [reader, gateway, client];
     let send =
         |side: &mut Side, subject| (side.engine).send(peer, subject, Body::Borrowed(b"y"), &[]);
     drive(&mut sides, |sides| {
-        pass_on_messages(&mut sides[1], onward, &[]);
-        let is_up = |notice: &&PeerEvent| matches!(notice, PeerEvent::Up);
-        sides[2].notices().iter().any(is_up)
+        forward_messages(&mut sides[1], onward, &[]);
+        let is_up = |event: &&PeerEvent| matches!(event, PeerEvent::Up);
+        sides[2].peer_events().iter().any(is_up)
     });
-    assert_eq!(send(&mut sides[2], "news"), Err(Refusal::WouldBlock));
+    assert_eq!(send(&mut sides[2], "events"), Err(Refusal::WouldBlock));
     assert_eq!(send(&mut sides[2], "other"), Ok(()));
     sides[2].seen.clear();
     drive(&mut sides, |sides| {
-        pass_on_messages(&mut sides[1], onward, &[]);
+        forward_messages(&mut sides[1], onward, &[]);
         consume(&mut sides[0], &[]);
-        let has_room = |notice: &&PeerEvent| matches!(notice, PeerEvent::Room);
-        sides[2].notices().iter().any(has_room) && send(&mut sides[2], "news").is_ok()
+        let is_ready = |event: &&PeerEvent| matches!(event, PeerEvent::Room);
+        sides[2].peer_events().iter().any(is_ready) && send(&mut sides[2], "events").is_ok()
     });
 }
 
-/// What is queued on a connection that closes in order still leaves, and the peer works on it.
+/// A connection that closes gracefully still sends its queued requests, so the peer executes them.
 #[test]
-fn a_call_that_still_left_with_a_closed_peer_was_called_not_started() {
+fn calls_flushed_while_closing_a_peer_are_not_reported_as_retry_safe() {
     let server = Side::new("server", None);
     let (mut sides, peer) = connected(server, Side::new("client", None), "127.0.0.1:0");
     for token in 1..=3 {
-        ask(&mut sides[1], peer, token);
+        send_request(&mut sides[1], peer, token);
     }
     sides[1].engine.close_peer(peer);
     let mut seen = 0;
@@ -476,18 +489,18 @@ fn a_call_that_still_left_with_a_closed_peer_was_called_not_started() {
         seen == 3
     });
     let retries = sides[1]
-        .notices()
+        .peer_events()
         .into_iter()
-        .filter_map(|notice| match notice {
+        .filter_map(|event| match event {
             PeerEvent::Failed { retry, .. } => Some(*retry),
             _ => None,
         });
     assert_eq!(retries.collect::<Vec<_>>(), [Retry::Unknown; 3]);
 }
 
-/// A message waits for a receiver that was never there, and is closed.
+/// The message is queued for a receiver that never completes its handshake and is then closed.
 #[test]
-fn a_message_that_cannot_be_passed_on_is_held_then_told() {
+fn a_message_queued_for_forwarding_is_reported_undelivered_when_its_peer_closes() {
     let (mut sides, _, peer) = chain();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
@@ -498,7 +511,7 @@ fn a_message_that_cannot_be_passed_on_is_held_then_told() {
     let mut sent = None;
     drive(&mut sides, |sides| {
         sent = sides[1].seen.iter().find_map(|seen| match seen {
-            Seen::Event(from, Event::Send { subject, .. }, _) => Some((*from, *subject)),
+            Observed::Event(from, Event::Send { subject, .. }, _) => Some((*from, *subject)),
             _ => None,
         });
         sent.is_some()
@@ -520,6 +533,6 @@ fn a_message_that_cannot_be_passed_on_is_held_then_told() {
     assert_eq!(gateway.engine.held_bytes(from), 1);
     gateway.engine.close_peer(to);
     assert_eq!(gateway.engine.held_bytes(from), 0);
-    let lost = |notice: &&PeerEvent| matches!(notice, PeerEvent::Undelivered { count: 1, .. });
-    drive(&mut sides, |sides| sides[1].notices().iter().any(lost));
+    let lost = |event: &&PeerEvent| matches!(event, PeerEvent::Undelivered { count: 1, .. });
+    drive(&mut sides, |sides| sides[1].peer_events().iter().any(lost));
 }

@@ -16,7 +16,7 @@ fn sides(links: ConnectionLimits) -> ([Side; 2], String) {
     ([server, Side::new("client", Some(tls.client))], address)
 }
 
-/// Four handshakes at a time, by either limit.
+/// Two sets of limits that allow four concurrent handshakes: in total, and per source address.
 fn narrow_limits() -> [ConnectionLimits; 2] {
     [(4, 1_024), (1_024, 4)].map(|(all, per_source)| ConnectionLimits {
         handshakes_max: all,
@@ -25,19 +25,19 @@ fn narrow_limits() -> [ConnectionLimits; 2] {
     })
 }
 
-/// Dials so many times, without retries, and waits until all are connected.
+/// Opens `count` unpooled connections, and waits until all are established.
 fn connect_all(sides: &mut [Side; 2], address: &str, count: usize) {
     let [_, client] = sides;
     let mut dial = |_| (client.engine).connect(client.node, address, &DialOptions::default());
     let peers: Vec<_> = (0..count).map(|index| dial(index).unwrap()).collect();
-    // Every ClientHello is on its way before the server looks.
+    // Send every ClientHello before the server runs.
     while statistics(client).dialled < count as u64 {
         client.turn();
     }
     client.engine.flush();
     drive(sides, |sides| {
         let has_failed = |event: &&PeerEvent| matches!(event, PeerEvent::ConnectFailed { .. });
-        assert!(!sides[1].notices().iter().any(has_failed));
+        assert!(!sides[1].peer_events().iter().any(has_failed));
         peers.iter().all(|peer| sides[1].engine.is_up(*peer))
     });
 }
@@ -47,7 +47,7 @@ fn statistics(side: &Side) -> NodeStatistics {
 }
 
 #[test]
-fn a_crowd_waits_for_handshakes_that_progress() {
+fn clients_beyond_the_handshake_limit_wait_and_all_connect() {
     for links in narrow_limits() {
         let (mut sides, address) = sides(links);
         connect_all(&mut sides, &address, 60);
@@ -57,7 +57,7 @@ fn a_crowd_waits_for_handshakes_that_progress() {
 }
 
 #[test]
-fn an_honest_client_gets_past_silent_and_stalled_sockets() {
+fn a_client_connects_despite_silent_and_stalled_handshakes() {
     for (links, sent) in narrow_limits().into_iter().zip([&b""[..], b"\x16\x03\x01"]) {
         let (mut sides, address) = sides(links);
         let mut crowd: Vec<TcpStream> = (0..100).map(|_| connect(&address)).collect();
@@ -83,7 +83,7 @@ fn a_handshake_that_stalls_after_the_servers_flight_is_evicted() {
 }
 
 #[test]
-fn a_full_node_reports_its_limit() {
+fn a_node_at_connections_max_reports_the_refusal() {
     let (mut sides, address) = sides(ConnectionLimits {
         connections_max: 2,
         ..ConnectionLimits::default()
@@ -91,14 +91,14 @@ fn a_full_node_reports_its_limit() {
     connect_all(&mut sides, &address, 2);
     let _third = connect(&address);
     drive(&mut sides, |sides| {
-        sides[0].notices().iter().any(|event| {
+        sides[0].peer_events().iter().any(|event| {
             matches!(event, PeerEvent::Refused { error } if error.reason() == "connections_max")
         })
     });
 }
 
 #[test]
-fn connect_cuts_a_backoff_short_with_one_dial() {
+fn repeated_connect_during_backoff_redials_early_and_only_once() {
     let links = ConnectionLimits {
         redial_base_ms: 86_400_000,
         redial_cap_ms: 86_400_000,

@@ -1,4 +1,4 @@
-//! Engines that talk to each other over real sockets.
+//! Integration tests of engines that are connected over real sockets.
 #![allow(clippy::unwrap_used, unreachable_pub, reason = "tests")]
 
 mod bounds;

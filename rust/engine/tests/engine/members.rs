@@ -1,4 +1,4 @@
-//! Memberships of several engines: over datagrams and over connections, sealed and in the clear.
+//! Cluster membership among several engines, over UDP and over connections.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,11 +29,11 @@ fn settings(seeds: &[&str], streams_only: bool) -> MembershipSettings {
     }
 }
 
-/// What each side has seen of each name: its state and its properties.
+/// Each side's view of the cluster: the state and properties of each member, by name.
 type Views = Vec<BTreeMap<String, (State, Vec<u8>)>>;
 
-/// Takes in what has changed.
-fn look(sides: &mut [Side], views: &mut Views) {
+/// Applies each side's pending membership changes to its view.
+fn update_views(sides: &mut [Side], views: &mut Views) {
     views.resize_with(sides.len(), BTreeMap::new);
     for (side, view) in sides.iter_mut().zip(views) {
         side.seen.clear();
@@ -42,8 +42,8 @@ fn look(sides: &mut [Side], views: &mut Views) {
         };
         for seen in member.take_news().changes {
             let profile = &seen.profile;
-            let told = (seen.state, profile.properties.to_vec());
-            view.insert(profile.name.to_string(), told);
+            let properties = (seen.state, profile.properties.to_vec());
+            view.insert(profile.name.to_string(), properties);
         }
     }
 }
@@ -52,7 +52,7 @@ fn count(view: &BTreeMap<String, (State, Vec<u8>)>, state: State) -> usize {
     view.values().filter(|(found, _)| *found == state).count()
 }
 
-/// Members that all see each other, each listening on loopback.
+/// Starts a cluster on loopback, and waits until all members see each other as alive.
 fn cluster(names: &[&str], streams_only: bool) -> (Vec<Side>, Views) {
     let material = streams_only.then(|| certificates().server);
     let mut sides: Vec<Side> = names
@@ -71,7 +71,7 @@ fn cluster(names: &[&str], streams_only: bool) -> (Vec<Side>, Views) {
     }
     let mut views = Views::new();
     drive(&mut sides, |sides| {
-        look(sides, &mut views);
+        update_views(sides, &mut views);
         let is_whole = |view| count(view, State::Alive) == names.len();
         views.iter().all(is_whole)
     });
@@ -79,20 +79,20 @@ fn cluster(names: &[&str], streams_only: bool) -> (Vec<Side>, Views) {
 }
 
 #[test]
-fn members_learn_what_others_say_of_themselves() {
+fn updated_properties_reach_all_members() {
     let (mut sides, mut views) = cluster(&["a", "b", "c"], false);
-    let told = Properties::encode(&BTreeMap::from([("zone", "b")])).unwrap();
+    let properties = Properties::encode(&BTreeMap::from([("zone", "b")])).unwrap();
     let node = sides[0].node;
     let member = sides[0].engine.member(node).unwrap();
-    member.update_properties(told.clone()).unwrap();
+    member.update_properties(properties.clone()).unwrap();
     let refused = member.update_properties(vec![0xFF]).unwrap_err();
     assert_eq!(*refused.kind(), FailureKind::Configuration);
     drive(&mut sides, |sides| {
-        look(sides, &mut views);
-        views.iter().all(|view| view["a"].1.ends_with(&told))
+        update_views(sides, &mut views);
+        views.iter().all(|view| view["a"].1.ends_with(&properties))
     });
     drive(&mut sides, |sides| {
-        look(sides, &mut views);
+        update_views(sides, &mut views);
         sides.iter_mut().all(|side| {
             let member = side.engine.member(side.node).unwrap();
             let (status, dialled) = member.status();
@@ -102,7 +102,7 @@ fn members_learn_what_others_say_of_themselves() {
 }
 
 #[test]
-fn a_member_that_leaves_is_told_from_one_that_is_gone() {
+fn a_member_that_leaves_becomes_left_and_one_that_vanishes_becomes_dead() {
     let (mut sides, mut views) = cluster(&["a", "b", "c", "d"], false);
     let node = sides[3].node;
     sides[3].engine.member(node).unwrap().leave().unwrap();
@@ -110,7 +110,7 @@ fn a_member_that_leaves_is_told_from_one_that_is_gone() {
     drive(&mut sides, |sides| {
         let member = sides[3].engine.member(node).unwrap();
         end = end.or(member.take_news().end);
-        look(sides, &mut views);
+        update_views(sides, &mut views);
         end.is_some() && views[..3].iter().all(|view| view["d"].0 == State::Left)
     });
     assert_eq!(end, Some(End::Left));
@@ -119,29 +119,29 @@ fn a_member_that_leaves_is_told_from_one_that_is_gone() {
     let closed = sides[2].engine.member(node).map(|_| ()).unwrap_err();
     assert_eq!(*closed.kind(), FailureKind::Configuration);
     drive(&mut sides, |sides| {
-        look(sides, &mut views);
+        update_views(sides, &mut views);
         views[..2].iter().all(|view| view["c"].0 == State::Dead)
     });
-    // The node is there still, and may join again.
+    // The node is still open, so it may join again.
     let again = settings(&[], false);
     sides[2].engine.open_membership(node, again).unwrap();
 }
 
 #[test]
-fn everything_travels_over_connections_where_datagrams_do_not() {
+fn membership_works_over_tls_connections_without_udp() {
     let (mut sides, mut views) = cluster(&["a", "b"], true);
     let node = sides[1].node;
     let dialled = sides[1].engine.member(node).unwrap().status().1;
     assert_eq!(dialled, 1, "the seed");
     sides[1].engine.close_membership(node);
     drive(&mut sides, |sides| {
-        look(sides, &mut views);
+        update_views(sides, &mut views);
         views[0]["b"].0 == State::Dead
     });
 }
 
 #[test]
-fn a_new_key_replaces_the_old_one() {
+fn cluster_key_rotation_completes_on_all_members() {
     let (mut sides, mut views) = cluster(&["a", "b"], false);
     for side in &mut sides {
         let member = side.engine.member(side.node).unwrap();
@@ -152,7 +152,7 @@ fn a_new_key_replaces_the_old_one() {
         assert_eq!(*running.kind(), FailureKind::Configuration);
     }
     drive(&mut sides, |sides| {
-        look(sides, &mut views);
+        update_views(sides, &mut views);
         sides.iter_mut().all(|side| {
             let (status, _) = side.engine.member(side.node).unwrap().status();
             status
@@ -162,9 +162,9 @@ fn a_new_key_replaces_the_old_one() {
     });
 }
 
-/// A certificate holds the name of the seed and not its address.
+/// With TLS, the certificate contains the seed's name and not its address.
 #[test]
-fn a_seed_may_be_a_name_that_the_host_looks_up() {
+fn a_seed_may_be_a_host_name_that_the_event_loop_resolves() {
     let tls = certificates_for(&["seed.example"], ClientAuth::None).server;
     for (tls, streams_only) in [(None, false), (Some(tls), true)] {
         let mut sides = vec![Side::new("a", tls.clone()), Side::new("b", tls)];
@@ -177,8 +177,8 @@ fn a_seed_may_be_a_name_that_the_host_looks_up() {
             side.engine.open_membership(side.node, opened).unwrap();
         }
         drive(&mut sides, |sides| {
-            let is_asked = |notice: &&PeerEvent| matches!(notice, PeerEvent::ResolveSeed { host, .. } if host == "seed.example");
-            sides[1].notices().iter().any(is_asked)
+            let is_resolve = |event: &&PeerEvent| matches!(event, PeerEvent::ResolveSeed { host, .. } if host == "seed.example");
+            sides[1].peer_events().iter().any(is_resolve)
         });
         let node = sides[1].node;
         let other = "127.0.0.1:1".parse().unwrap();
@@ -187,7 +187,7 @@ fn a_seed_may_be_a_name_that_the_host_looks_up() {
         engine.resolved_seed(node, "seed.example", &[address]);
         let mut views = Views::new();
         drive(&mut sides, |sides| {
-            look(sides, &mut views);
+            update_views(sides, &mut views);
             views.iter().all(|view| count(view, State::Alive) == 2)
         });
     }
@@ -197,7 +197,7 @@ fn a_seed_may_be_a_name_that_the_host_looks_up() {
 fn datagrams_that_cannot_be_sent_are_counted() {
     let mut side = Side::new("a", None);
     side.engine.listen(side.node, "127.0.0.1:0").unwrap();
-    // Its socket has no way to an address of the other family.
+    // An IPv4 socket cannot send to an IPv6 address.
     let opened = settings(&["[::1]:9"], false);
     side.engine.open_membership(side.node, opened).unwrap();
     drive(&mut [side], |sides| {
@@ -207,7 +207,7 @@ fn datagrams_that_cannot_be_sent_are_counted() {
 }
 
 #[test]
-fn a_node_is_a_member_once_and_listens() {
+fn a_membership_needs_a_listener_and_opens_only_once() {
     let mut side = Side::new("a", None);
     let refused = |side: &mut Side| {
         let opened = side.engine.open_membership(side.node, settings(&[], false));

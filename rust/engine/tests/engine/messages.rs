@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use crate::pair::{Seen, Side, certificates, connected, drive};
+use crate::pair::{Observed, Side, certificates, connected, drive};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use ztransport_engine::{
     Batch, ConnectionLimits, DialOptions, FailureKind, PeerEvent, PeerKey, Refusal,
@@ -32,7 +32,9 @@ fn replies(side: &Side) -> Vec<(u64, &[u8])> {
     side.seen
         .iter()
         .filter_map(|seen| match seen {
-            Seen::Event(_, Event::Reply { token, .. }, bytes) => Some((*token, bytes.as_slice())),
+            Observed::Event(_, Event::Reply { token, .. }, bytes) => {
+                Some((*token, bytes.as_slice()))
+            }
             _ => None,
         })
         .collect()
@@ -85,7 +87,7 @@ fn echo_of_every_size_over_mutual_tls() {
 #[test]
 fn echo_over_ipv6() {
     if let Err(error) = TcpListener::bind("[::1]:0") {
-        eprintln!("skipped: needs IPv6, and nobody can listen on [::1] here: {error}");
+        eprintln!("skipped: needs IPv6, and [::1] cannot be bound here: {error}");
         return;
     }
     echo_everywhere(true, "[::1]:0");
@@ -104,7 +106,7 @@ fn echo_over_a_unix_socket() {
 }
 
 #[test]
-fn a_slow_consumer_slows_its_producer_and_nobody_else() {
+fn a_slow_consumer_blocks_only_its_own_subject() {
     let (mut sides, peer) = sides(true, "127.0.0.1:0");
     let body = pattern(1_000);
     let mut sent = 0;
@@ -121,7 +123,8 @@ fn a_slow_consumer_slows_its_producer_and_nobody_else() {
             .send(peer, "slow", Body::Borrowed(&body), &[]);
         assert_eq!(refused, Err(Refusal::WouldBlock));
         let arrived = sides[0].seen.iter().filter(|s| is_send(s)).count();
-        // The window is full and everything has arrived: the producer waits.
+        // The window is full and all sent messages have arrived, so the producer is blocked on
+        // credit.
         arrived == sent && sent > 200
     });
     sides[1]
@@ -135,7 +138,7 @@ fn a_slow_consumer_slows_its_producer_and_nobody_else() {
     let mut accepted = None;
     drive(&mut sides, |sides| {
         for seen in sides[0].echo() {
-            if let Seen::Event(from, Event::Send { subject, .. }, _) = seen {
+            if let Observed::Event(from, Event::Send { subject, .. }, _) = seen {
                 accepted.get_or_insert((from, subject));
             }
         }
@@ -149,7 +152,7 @@ fn a_slow_consumer_slows_its_producer_and_nobody_else() {
         sides[1]
             .seen
             .iter()
-            .any(|seen| matches!(seen, Seen::Event(_, Event::Room { .. }, _)))
+            .any(|seen| matches!(seen, Observed::Event(_, Event::Room { .. }, _)))
     });
     sides[1]
         .engine
@@ -157,8 +160,8 @@ fn a_slow_consumer_slows_its_producer_and_nobody_else() {
         .unwrap();
 }
 
-fn is_send(seen: &Seen) -> bool {
-    matches!(seen, Seen::Event(_, Event::Send { .. }, _))
+fn is_send(seen: &Observed) -> bool {
+    matches!(seen, Observed::Event(_, Event::Send { .. }, _))
 }
 
 #[test]
@@ -181,7 +184,7 @@ fn one_way_messages_arrive_in_order() {
             sent += 1;
         }
         for seen in std::mem::take(&mut server.seen) {
-            let Seen::Event(from, Event::Send { subject, .. }, bytes) = seen else {
+            let Observed::Event(from, Event::Send { subject, .. }, bytes) = seen else {
                 continue;
             };
             assert_eq!(bytes, arrived.to_le_bytes());
@@ -193,7 +196,7 @@ fn one_way_messages_arrive_in_order() {
 }
 
 #[test]
-fn streams_run_both_ways_and_acknowledge() {
+fn streams_are_bidirectional_and_acknowledge_messages() {
     let (mut sides, peer) = sides(true, "127.0.0.1:0");
     let (on, id) = sides[1]
         .engine
@@ -210,7 +213,7 @@ fn streams_run_both_ways_and_acknowledge() {
     drive(&mut sides, |sides| {
         for seen in std::mem::take(&mut sides[0].seen) {
             match seen {
-                Seen::Event(from, Event::StreamData { id, .. }, bytes) => {
+                Observed::Event(from, Event::StreamData { id, .. }, bytes) => {
                     taken += 1;
                     sides[0]
                         .engine
@@ -220,7 +223,7 @@ fn streams_run_both_ways_and_acknowledge() {
                         .stream_send(from, id, Body::Borrowed(&bytes))
                         .unwrap();
                 }
-                Seen::Event(from, Event::StreamEnd { id }, _) => {
+                Observed::Event(from, Event::StreamEnd { id }, _) => {
                     sides[0].engine.flush_credit_stream(from, id);
                     sides[0].engine.stream_finish(from, id).unwrap();
                 }
@@ -231,19 +234,19 @@ fn streams_run_both_ways_and_acknowledge() {
         let acknowledged = seen.iter().any(|s| {
             matches!(
                 s,
-                Seen::Event(_, Event::StreamAcknowledged { count: 10, .. }, _)
+                Observed::Event(_, Event::StreamAcknowledged { count: 10, .. }, _)
             )
         });
         let ended = seen
             .iter()
-            .any(|s| matches!(s, Seen::Event(_, Event::StreamEnd { .. }, _)));
+            .any(|s| matches!(s, Observed::Event(_, Event::StreamEnd { .. }, _)));
         acknowledged && ended
     });
     assert_eq!(taken, 10);
 }
 
 #[test]
-fn a_forwarded_call_comes_back_without_a_visit() {
+fn replies_to_forwarded_calls_are_relayed_without_the_application() {
     let mut sides = [
         Side::new("broker", None),
         Side::new("gateway", None),
@@ -288,7 +291,7 @@ fn a_forwarded_call_comes_back_without_a_visit() {
 
 fn forward_all(side: &mut Side, to: PeerKey) {
     for seen in std::mem::take(&mut side.seen) {
-        let Seen::Event(from, Event::Request { id, deadline, .. }, bytes) = seen else {
+        let Observed::Event(from, Event::Request { id, deadline, .. }, bytes) = seen else {
             continue;
         };
         let forward = ztransport_engine::Forward {
@@ -303,7 +306,7 @@ fn forward_all(side: &mut Side, to: PeerKey) {
 }
 
 #[test]
-fn a_drain_finishes_what_runs_and_takes_nothing_new() {
+fn a_drain_finishes_running_calls_and_accepts_no_new_ones() {
     let (mut sides, peer) = sides(true, "127.0.0.1:0");
     sides[1]
         .engine
@@ -317,7 +320,7 @@ fn a_drain_finishes_what_runs_and_takes_nothing_new() {
         sides[1]
             .seen
             .iter()
-            .any(|seen| matches!(seen, Seen::Event(_, Event::GoAway { .. }, _)))
+            .any(|seen| matches!(seen, Observed::Event(_, Event::GoAway { .. }, _)))
     });
     sides[1]
         .engine
@@ -327,19 +330,21 @@ fn a_drain_finishes_what_runs_and_takes_nothing_new() {
         sides[0]
             .echo()
             .iter()
-            .any(|seen| matches!(seen, Seen::PeerEvent(_, PeerEvent::Drained)))
+            .any(|seen| matches!(seen, Observed::PeerEvent(_, PeerEvent::Drained)))
     });
     drive(&mut sides, |sides| {
-        sides[1]
-            .seen
-            .iter()
-            .any(|seen| matches!(seen, Seen::PeerEvent(_, PeerEvent::Down { gone: None, .. })))
+        sides[1].seen.iter().any(|seen| {
+            matches!(
+                seen,
+                Observed::PeerEvent(_, PeerEvent::Down { gone: None, .. })
+            )
+        })
     });
     assert_eq!(replies(&sides[1]), [(1, &b"x"[..])]);
 }
 
 #[test]
-fn a_bulk_sender_leaves_the_others_their_share_of_a_turn() {
+fn a_bulk_sender_does_not_use_up_a_whole_loop_iteration() {
     let (sides, bulk) = sides(false, "127.0.0.1:0");
     let [mut server, client] = sides;
     let address = client.engine.peer_info(bulk).unwrap().address;
@@ -363,14 +368,15 @@ fn a_bulk_sender_leaves_the_others_their_share_of_a_turn() {
         .unwrap();
     all[2].engine.flush();
     [server, _, _] = all;
-    // Both sockets are ready: one turn serves both, however much the first has.
+    // Both sockets are ready, and one loop iteration must serve both, however much input the first
+    // has.
     server.turn();
-    let asked = |seen: &Seen| matches!(seen, Seen::Event(_, Event::Request { .. }, _));
-    assert!(server.seen.iter().any(is_send) && server.seen.iter().any(asked));
+    let request = |seen: &Observed| matches!(seen, Observed::Event(_, Event::Request { .. }, _));
+    assert!(server.seen.iter().any(is_send) && server.seen.iter().any(request));
 }
 
 #[test]
-fn two_draining_nodes_are_each_told() {
+fn two_draining_nodes_each_get_a_drained_event() {
     let mut side = Side::new("first", None);
     let settings = ztransport_engine::NodeSettings {
         cluster: "test".to_owned(),
@@ -389,16 +395,16 @@ fn two_draining_nodes_are_each_told() {
         side.engine.drain_node(node);
     }
     let mut batch = Batch::new();
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     while side.engine.poll(&mut batch).unwrap() == ztransport_engine::Poll::Work {
         assert!(matches!(batch.notices[..], [PeerEvent::Drained]));
-        told.push(batch.node);
+        reported.push(batch.node);
     }
-    assert_eq!(told, nodes);
+    assert_eq!(reported, nodes);
 }
 
 #[test]
-fn much_output_leaves_before_the_end_of_the_turn() {
+fn large_output_is_written_without_waiting_for_a_flush() {
     let (mut sides, peer) = sides(false, "127.0.0.1:0");
     let engine = &mut sides[1].engine;
     assert_eq!(engine.peers(sides[1].node), [peer]);
@@ -416,7 +422,7 @@ fn much_output_leaves_before_the_end_of_the_turn() {
 }
 
 #[test]
-fn the_loop_is_asked_to_flush_what_is_sent_outside_of_a_turn() {
+fn wants_flush_is_set_only_by_output_queued_between_loop_iterations() {
     let (mut sides, peer) = sides(false, "127.0.0.1:0");
     let engine = &mut sides[1].engine;
     assert!(!engine.wants_flush());
@@ -425,7 +431,7 @@ fn the_loop_is_asked_to_flush_what_is_sent_outside_of_a_turn() {
     assert!(!engine.flush_overdue());
     engine.flush();
     let mut batch = Batch::new();
-    // What is sent in a turn leaves at its end.
+    // Output queued during a loop iteration is flushed at its end, so it must not set the flag.
     let is_message = |event: &Event| matches!(event, Event::Send { .. });
     while !batch.events.iter().any(is_message) {
         sides[0].engine.poll(&mut batch).unwrap();
@@ -438,8 +444,8 @@ fn the_loop_is_asked_to_flush_what_is_sent_outside_of_a_turn() {
 }
 
 #[test]
-fn a_deadline_that_comes_before_others_is_kept() {
-    // Nothing else is due for a long time.
+fn a_short_timeout_fires_although_a_longer_one_was_set_first() {
+    // Long keepalive intervals ensure that no other timer fires during the test.
     let limits = Limits {
         ping_interval_ms: 60_000,
         liveness_timeout_ms: 120_000,
@@ -450,30 +456,30 @@ fn a_deadline_that_comes_before_others_is_kept() {
     let soon = Duration::from_millis(20);
     for (token, timeout) in [(1, SECOND), (2, soon)] {
         let engine = &mut sides[1].engine;
-        let asked = engine.request(peer, "a", Body::Borrowed(b""), Some(timeout), &[], token);
-        asked.unwrap();
+        let request = engine.request(peer, "a", Body::Borrowed(b""), Some(timeout), &[], token);
+        request.unwrap();
         engine.flush();
     }
     drive(&mut sides, |sides| {
         let is_expired =
-            |seen: &Seen| matches!(seen, Seen::Event(_, Event::Expired { token: 2 }, _));
+            |seen: &Observed| matches!(seen, Observed::Event(_, Event::Expired { token: 2 }, _));
         sides[1].seen.iter().any(is_expired)
     });
 }
 
 #[test]
-fn output_that_waits_too_long_is_overdue() {
+fn unflushed_output_eventually_sets_flush_overdue() {
     let (mut sides, peer) = sides(false, "127.0.0.1:0");
     let engine = &mut sides[1].engine;
     engine.send(peer, "log", Body::Borrowed(b"x"), &[]).unwrap();
-    // Far more looks than fit into the time that output may wait.
+    // These calls take far longer than the age at which output is overdue.
     assert!((0..100_000_000).any(|_| engine.flush_overdue()));
     engine.flush();
     assert!(!engine.flush_overdue());
 }
 
 #[test]
-fn a_message_that_was_never_confirmed_is_counted() {
+fn a_message_lost_with_its_connection_counts_as_unconfirmed() {
     let (sides, peer) = sides(false, "127.0.0.1:0");
     let [server, mut client] = sides;
     let body = Body::Borrowed(b"x");
@@ -481,21 +487,23 @@ fn a_message_that_was_never_confirmed_is_counted() {
     client.engine.flush();
     drop(server);
     let mut sides = [client];
-    let is_down = |notice: &&PeerEvent| matches!(notice, PeerEvent::Down { .. });
-    drive(&mut sides, |sides| sides[0].notices().iter().any(is_down));
-    let told = sides[0].engine.peer_statistics(peer).unwrap();
-    assert_eq!(told.unconfirmed, 1);
+    let is_down = |event: &&PeerEvent| matches!(event, PeerEvent::Down { .. });
+    drive(&mut sides, |sides| {
+        sides[0].peer_events().iter().any(is_down)
+    });
+    let reported = sides[0].engine.peer_statistics(peer).unwrap();
+    assert_eq!(reported.unconfirmed, 1);
 }
 
 #[test]
-fn an_engine_rests_after_its_alarm() {
+fn the_descriptor_is_not_readable_once_the_timer_is_handled() {
     let mut side = Side::new("lone", None);
-    // Tells it soon, by the alarm: no socket would.
+    // No socket signals the `Drained` event, so the engine wakes itself with its timer.
     side.engine.drain_node(side.node);
     let mut sides = [side];
-    let is_drained = |notice: &&PeerEvent| matches!(notice, PeerEvent::Drained);
+    let is_drained = |event: &&PeerEvent| matches!(event, PeerEvent::Drained);
     drive(&mut sides, |sides| {
-        sides[0].notices().iter().any(is_drained)
+        sides[0].peer_events().iter().any(is_drained)
     });
     while !sides[0].turn() {}
     let counted = sides[0].engine.node_statistics(sides[0].node).unwrap();
@@ -508,7 +516,7 @@ fn an_engine_rests_after_its_alarm() {
 }
 
 #[test]
-fn a_lost_peer_is_dialled_less_and_less_often() {
+fn redials_of_a_lost_peer_back_off() {
     let (sides, _) = sides(false, "127.0.0.1:0");
     let [server, client] = sides;
     drop(server);
@@ -516,28 +524,29 @@ fn a_lost_peer_is_dialled_less_and_less_often() {
     drive(&mut [client], |sides| {
         for seen in sides[0].seen.drain(..) {
             match seen {
-                Seen::PeerEvent(_, PeerEvent::Down { next_ms, .. }) => waits.extend(next_ms),
-                Seen::PeerEvent(_, PeerEvent::Unreached { next_ms, .. }) => waits.push(next_ms),
+                Observed::PeerEvent(_, PeerEvent::Down { next_ms, .. }) => waits.extend(next_ms),
+                Observed::PeerEvent(_, PeerEvent::Unreached { next_ms, .. }) => waits.push(next_ms),
                 _ => {}
             }
         }
         waits.len() >= 4
     });
-    // Each is drawn from a range that doubles: that all are tiny happens once in millions of runs.
+    // Each backoff is random within a doubling bound. All four are this short once in millions of
+    // runs.
     assert!(waits.iter().any(|wait| *wait > 1), "{waits:?}");
 }
 
 #[test]
-fn a_node_that_leaves_calls_a_lost_peer_closed() {
+fn a_draining_node_reports_a_lost_peer_as_closed() {
     let (sides, _) = sides(false, "127.0.0.1:0");
     let [server, mut client] = sides;
     client.engine.drain_node(client.node);
     drop(server);
     drive(&mut [client], |sides| {
         let down = sides[0]
-            .notices()
+            .peer_events()
             .into_iter()
-            .find_map(|notice| match notice {
+            .find_map(|event| match event {
                 PeerEvent::Down { error, .. } => error.as_ref().map(|error| error.kind().clone()),
                 _ => None,
             });

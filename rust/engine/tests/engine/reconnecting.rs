@@ -3,21 +3,21 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::pair::{Seen, Side, answers, ask, drive};
+use crate::pair::{Observed, Side, drive, replied_tokens, send_request};
 use ztransport_engine::{ConnectionLimits, DialOptions, FailureKind, PeerEvent, PeerKey};
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
 
-/// A server that drains and still has one call to answer, a client that asked it, and the
-/// client's key of it.
-struct Leaving {
+/// A draining server with one request still to reply to, the client that sent it, and the client's
+/// key for the server.
+struct DrainingServer {
     sides: [Side; 2],
     peer: PeerKey,
     address: String,
 }
 
-impl Leaving {
-    fn new(address: &str) -> Leaving {
+impl DrainingServer {
+    fn new(address: &str) -> DrainingServer {
         let links = ConnectionLimits {
             redial_base_ms: 1,
             redial_cap_ms: 1,
@@ -26,32 +26,33 @@ impl Leaving {
         let client = Side::with("client", None, Limits::default(), links);
         let (mut sides, peer) = crate::pair::connected(Side::new("server", None), client, address);
         let address = sides[1].engine.peer_info(peer).unwrap().address;
-        ask(&mut sides[1], peer, 0);
-        drive(&mut sides, |sides| is_asked(&sides[0]));
+        send_request(&mut sides[1], peer, 0);
+        drive(&mut sides, |sides| has_request(&sides[0]));
         let node = sides[0].node;
         sides[0].engine.drain_node(node);
-        Leaving {
+        DrainingServer {
             sides,
             peer,
             address,
         }
     }
 
-    /// The server answers and is gone.
-    fn answer(&mut self) {
+    /// Replies to the pending request, and waits until the client sees the server disconnect.
+    fn reply_and_close(&mut self) {
         self.sides[0].echo();
         drive(&mut self.sides, |sides| {
             let down = |n: &&PeerEvent| matches!(n, PeerEvent::Down { gone: None, .. });
-            sides[1].notices().iter().any(down)
+            sides[1].peer_events().iter().any(down)
         });
-        assert_eq!(answers(&self.sides[1]), [0]);
+        assert_eq!(replied_tokens(&self.sides[1]), [0]);
     }
 
-    /// Waits until the call with this token has failed, and tells why.
+    /// Waits until the call with this token has exceeded its deadline, and returns the error's
+    /// text.
     fn failure(&mut self, token: u64) -> String {
         let mut text = None;
         drive(&mut self.sides, |sides| {
-            text = sides[1].notices().iter().find_map(|notice| match notice {
+            text = sides[1].peer_events().iter().find_map(|event| match event {
                 PeerEvent::Failed {
                     token: of, error, ..
                 } if *of == token => Some((error.kind().clone(), error.to_string())),
@@ -65,16 +66,16 @@ impl Leaving {
     }
 }
 
-/// Asks with a deadline that passes while the call waits.
-fn ask_briefly(side: &mut Side, peer: PeerKey, token: u64) {
+/// Sends a request whose deadline passes while it is still queued.
+fn send_short_request(side: &mut Side, peer: PeerKey, token: u64) {
     let (body, brief) = (Body::Borrowed(b"x"), Some(Duration::from_millis(1)));
-    let asked = side.engine.request(peer, "echo", body, brief, &[], token);
-    asked.unwrap();
+    let request = side.engine.request(peer, "echo", body, brief, &[], token);
+    request.unwrap();
 }
 
-fn is_asked(side: &Side) -> bool {
-    let asked = |seen: &Seen| matches!(seen, Seen::Event(_, Event::Request { .. }, _));
-    side.seen.iter().any(asked)
+fn has_request(side: &Side) -> bool {
+    let request = |seen: &Observed| matches!(seen, Observed::Event(_, Event::Request { .. }, _));
+    side.seen.iter().any(request)
 }
 
 fn redials(side: &Side, peer: PeerKey) -> u64 {
@@ -85,55 +86,56 @@ fn dialled(side: &Side) -> u64 {
     side.engine.node_statistics(side.node).unwrap().dialled
 }
 
-/// A node that takes the place of one that is gone, at its address.
+/// Returns a new server that listens at the address of one that has stopped.
 fn restarted(address: &str) -> Side {
     let mut side = Side::new("server", None);
     side.engine.listen(side.node, address).unwrap();
     side
 }
 
-fn is_answered(sides: &mut [Side], token: u64) -> bool {
+fn has_reply(sides: &mut [Side], token: u64) -> bool {
     sides[0].echo();
-    answers(&sides[1]).contains(&token)
+    replied_tokens(&sides[1]).contains(&token)
 }
 
-/// The attempt that was to bring a successor becomes the peer's own.
+/// The dial that GOAWAY starts for a replacement is reused when the old connection ends.
 #[test]
-fn a_peer_whose_node_restarts_keeps_its_key_and_its_calls() {
-    let mut leaving = Leaving::new("127.0.0.1:0");
-    let peer = leaving.peer;
-    let late = restarted(&leaving.address);
-    drive(&mut leaving.sides, |sides| dialled(&sides[1]) == 2);
-    leaving.answer();
-    let [_, mut client] = leaving.sides;
-    ask(&mut client, peer, 1);
+fn a_peer_keeps_its_key_and_its_calls_across_a_server_restart() {
+    let mut draining = DrainingServer::new("127.0.0.1:0");
+    let peer = draining.peer;
+    let late = restarted(&draining.address);
+    drive(&mut draining.sides, |sides| dialled(&sides[1]) == 2);
+    draining.reply_and_close();
+    let [_, mut client] = draining.sides;
+    send_request(&mut client, peer, 1);
     let mut sides = [late, client];
-    drive(&mut sides, |sides| is_answered(sides, 1));
+    drive(&mut sides, |sides| has_reply(sides, 1));
     assert_eq!((redials(&sides[1], peer), dialled(&sides[1])), (1, 2));
     assert!(sides[1].engine.is_up(peer));
 }
 
-/// The same while the successor waits to be dialled again.
+/// The old connection ends while the dial for its replacement is backing off.
 #[test]
-fn a_peer_whose_node_comes_back_late_is_dialled_on() {
+fn redialling_continues_until_a_restarted_server_is_back() {
     let folder = std::env::temp_dir().join(format!("zt-succession-late-{}", std::process::id()));
-    let mut leaving = Leaving::new(&format!("unix:{}", folder.display()));
-    let peer = leaving.peer;
-    leaving.answer();
-    let before = redials(&leaving.sides[1], peer);
-    drive(&mut leaving.sides, |sides| {
+    let mut draining = DrainingServer::new(&format!("unix:{}", folder.display()));
+    let peer = draining.peer;
+    draining.reply_and_close();
+    let before = redials(&draining.sides[1], peer);
+    drive(&mut draining.sides, |sides| {
         redials(&sides[1], peer) >= before + 2
     });
-    let late = restarted(&leaving.address);
-    let [_, mut client] = leaving.sides;
-    ask(&mut client, peer, 1);
+    let late = restarted(&draining.address);
+    let [_, mut client] = draining.sides;
+    send_request(&mut client, peer, 1);
     let mut sides = [late, client];
-    drive(&mut sides, |sides| is_answered(sides, 1));
+    drive(&mut sides, |sides| has_reply(sides, 1));
 }
 
-/// The name is looked up for the next connection while the old one ends: the answer still counts.
+/// The old connection ends during the name lookup for its replacement, and the result must still be
+/// used.
 #[test]
-fn a_look_up_outlives_the_connection_before() {
+fn a_name_lookup_for_the_next_connection_survives_the_end_of_the_old_one() {
     let mut server = Side::new("server", None);
     let address = server.engine.listen(server.node, "127.0.0.1:0").unwrap();
     let port = address.rsplit(':').next().unwrap();
@@ -145,17 +147,17 @@ fn a_look_up_outlives_the_connection_before() {
         .unwrap();
     let mut sides = [server, client];
     let resolve = |sides: &mut [Side]| {
-        let is_asked = |seen: &Seen| matches!(seen, Seen::PeerEvent(of, PeerEvent::Resolve { .. }) if *of == peer);
-        drive(sides, |sides| sides[1].seen.iter().any(is_asked));
-        sides[1].seen.retain(|seen| !is_asked(seen));
+        let is_resolve = |seen: &Observed| matches!(seen, Observed::PeerEvent(of, PeerEvent::Resolve { .. }) if *of == peer);
+        drive(sides, |sides| sides[1].seen.iter().any(is_resolve));
+        sides[1].seen.retain(|seen| !is_resolve(seen));
     };
     let found: SocketAddr = address.parse().unwrap();
     resolve(&mut sides);
     sides[1].engine.resolved(peer, Ok(vec![found]));
     drive(&mut sides, |sides| sides[1].engine.is_up(peer));
     let node = sides[0].node;
-    ask(&mut sides[1], peer, 0);
-    drive(&mut sides, |sides| is_asked(&sides[0]));
+    send_request(&mut sides[1], peer, 0);
+    drive(&mut sides, |sides| has_request(&sides[0]));
     sides[0].engine.drain_node(node);
     resolve(&mut sides);
     sides[0].echo();
@@ -163,14 +165,15 @@ fn a_look_up_outlives_the_connection_before() {
     let [_, mut client] = sides;
     let late = restarted(&address);
     client.engine.resolved(peer, Ok(vec![found]));
-    ask(&mut client, peer, 1);
+    send_request(&mut client, peer, 1);
     let mut sides = [late, client];
-    drive(&mut sides, |sides| is_answered(sides, 1));
+    drive(&mut sides, |sides| has_reply(sides, 1));
 }
 
-/// The first server of a name stands still: the system accepts connections for it, and nobody greets.
+/// The name's first address belongs to a stalled server: the kernel accepts the connection, but no
+/// HELLO follows.
 #[test]
-fn a_frozen_server_does_not_hide_the_next_address() {
+fn the_next_address_is_tried_when_a_server_accepts_but_never_responds() {
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut server = Side::new("server", None);
     let healthy = server.engine.listen(server.node, "127.0.0.1:0").unwrap();
@@ -181,41 +184,42 @@ fn a_frozen_server_does_not_hide_the_next_address() {
     let peer = peer.unwrap();
     let found = vec![frozen.local_addr().unwrap(), healthy.parse().unwrap()];
     client.engine.resolved(peer, Ok(found));
-    ask(&mut client, peer, 1);
+    send_request(&mut client, peer, 1);
     let mut sides = [server, client];
-    drive(&mut sides, |sides| is_answered(sides, 1));
+    drive(&mut sides, |sides| has_reply(sides, 1));
 }
 
-/// Before the old connection is gone, and after.
+/// Checks the error both before and after the old connection has closed.
 #[test]
-fn a_deadline_told_of_the_goaway_and_not_of_the_last_attempt() {
-    let folder = std::env::temp_dir().join(format!("zt-succession-told-{}", std::process::id()));
-    let mut leaving = Leaving::new(&format!("unix:{}", folder.display()));
-    let peer = leaving.peer;
-    drive(&mut leaving.sides, |sides| {
-        let leaves = |seen: &Seen| matches!(seen, Seen::Event(_, Event::GoAway { .. }, _));
-        // The second attempt begins when the first has failed.
+fn a_deadline_error_names_the_last_dial_failure_and_not_the_goaway() {
+    let folder =
+        std::env::temp_dir().join(format!("zt-succession-deadline-{}", std::process::id()));
+    let mut draining = DrainingServer::new(&format!("unix:{}", folder.display()));
+    let peer = draining.peer;
+    drive(&mut draining.sides, |sides| {
+        let leaves = |seen: &Observed| matches!(seen, Observed::Event(_, Event::GoAway { .. }, _));
+        // A second attempt shows that the first has failed.
         sides[1].seen.iter().any(leaves) && redials(&sides[1], peer) >= 2
     });
-    ask_briefly(&mut leaving.sides[1], peer, 1);
-    let text = leaving.failure(1);
+    send_short_request(&mut draining.sides[1], peer, 1);
+    let text = draining.failure(1);
     assert!(text.contains("cannot be reached"), "{text}");
-    leaving.answer();
-    let before = redials(&leaving.sides[1], peer);
-    drive(&mut leaving.sides, |sides| {
+    draining.reply_and_close();
+    let before = redials(&draining.sides[1], peer);
+    drive(&mut draining.sides, |sides| {
         redials(&sides[1], peer) >= before + 2
     });
-    ask_briefly(&mut leaving.sides[1], peer, 2);
-    let text = leaving.failure(2);
+    send_short_request(&mut draining.sides[1], peer, 2);
+    let text = draining.failure(2);
     assert!(
         text.contains("cannot be reached") && !text.contains("shutting down"),
         "{text}"
     );
 }
 
-/// What a draining node has lost it needs no more.
+/// A call to a second server keeps the drain open while the first server disconnects.
 #[test]
-fn a_draining_node_dialled_again() {
+fn a_draining_node_does_not_redial_a_lost_peer() {
     let (mut sides, first) = crate::pair::connected(
         Side::new("server", None),
         Side::new("client", None),
@@ -230,28 +234,32 @@ fn a_draining_node_dialled_again() {
         .unwrap();
     let [server, client] = sides;
     let mut sides = [server, client, other];
-    ask(&mut sides[1], second, 0);
+    send_request(&mut sides[1], second, 0);
     drive(&mut sides, |sides| {
-        is_asked(&sides[2]) && sides[1].engine.is_up(second)
+        has_request(&sides[2]) && sides[1].engine.is_up(second)
     });
     sides[1].engine.drain_node(node);
     let server = sides[0].node;
     sides[0].engine.close_node(server);
-    let is_down = |peer: PeerKey| move |seen: &Seen| matches!(seen, Seen::PeerEvent(of, PeerEvent::Down { gone: Some(_), .. }) if *of == peer);
+    let is_down = |peer: PeerKey| move |seen: &Observed| matches!(seen, Observed::PeerEvent(of, PeerEvent::Down { gone: Some(_), .. }) if *of == peer);
     drive(&mut sides, |sides| sides[1].seen.iter().any(is_down(first)));
     sides[2].echo();
     drive(&mut sides, |sides| {
         sides[1]
-            .notices()
+            .peer_events()
             .iter()
             .any(|n| matches!(n, PeerEvent::Drained))
     });
-    assert_eq!((answers(&sides[1]), dialled(&sides[1])), (vec![0], 2));
+    assert_eq!(
+        (replied_tokens(&sides[1]), dialled(&sides[1])),
+        (vec![0], 2)
+    );
 }
 
-/// The system accepts a connection for a process that stands still, and nobody greets.
+/// The kernel accepts a connection for a stalled process, which never sends HELLO. The call must
+/// survive that connection.
 #[test]
-fn a_call_was_given_to_a_connection_that_nobody_greeted() {
+fn a_call_stays_queued_until_the_peer_has_sent_hello() {
     let links = ConnectionLimits {
         redial_base_ms: 1,
         redial_cap_ms: 1,
@@ -265,11 +273,11 @@ fn a_call_was_given_to_a_connection_that_nobody_greeted() {
     let silent = std::net::TcpListener::bind(&address).unwrap();
     let mut sides = [client];
     drive(&mut sides, |sides| dialled(&sides[0]) == 2);
-    ask(&mut sides[0], peer, 1);
+    send_request(&mut sides[0], peer, 1);
     let (connection, _) = silent.accept().unwrap();
     drop((connection, silent));
     drive(&mut sides, |sides| redials(&sides[0], peer) >= 2);
     let [client] = sides;
     let mut sides = [restarted(&address), client];
-    drive(&mut sides, |sides| is_answered(sides, 1));
+    drive(&mut sides, |sides| has_reply(sides, 1));
 }

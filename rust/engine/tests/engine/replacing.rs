@@ -1,9 +1,12 @@
-//! Connections that are replaced or ended while their nodes run: new lists, age, certificates that end.
+//! Connections that are replaced or closed while their nodes keep running: by revocation, maximum
+//! age or certificate expiry.
 
 use std::sync::Arc;
 
-use crate::pair::{Authority, Seen, Side, answers, ask, authority, certificates, connected};
-use crate::pair::{Standing, drive, leaf, material};
+use crate::pair::{
+    Ca, Observed, Side, certificates, connected, new_ca, replied_tokens, send_request,
+};
+use crate::pair::{FixedClock, drive, leaf, material};
 use ztransport_engine::{ConnectionLimits, DialOptions, FailureKind, PeerEvent};
 use ztransport_proto::Limits;
 use ztransport_proto::event::{Body, Event};
@@ -13,8 +16,8 @@ fn bytes(pem: String) -> tls::Source {
     tls::Source::Bytes(pem.into_bytes())
 }
 
-/// A listener that judges dialers by a list of `revoked` serial numbers.
-fn judge(authority: &Authority, own: &(String, String), revoked: &[u64]) -> Arc<tls::Material> {
+/// Returns a listener's TLS material, with a CRL of the `revoked` serial numbers.
+fn verifier(ca: &Ca, own: &(String, String), revoked: &[u64]) -> Arc<tls::Material> {
     let day = rcgen::date_time_ymd;
     let listed = |serial: &u64| rcgen::RevokedCertParams {
         serial_number: rcgen::SerialNumber::from(*serial),
@@ -30,11 +33,11 @@ fn judge(authority: &Authority, own: &(String, String), revoked: &[u64]) -> Arc<
         revoked_certs: revoked.iter().map(listed).collect(),
         key_identifier_method: rcgen::KeyIdMethod::Sha256,
     };
-    let list = list.signed_by(&authority.0).unwrap().pem().unwrap();
+    let list = list.signed_by(&ca.0).unwrap().pem().unwrap();
     let options = tls::Options {
         certificate_chain: Some(bytes(own.0.clone())),
         private_key: Some(bytes(own.1.clone())),
-        trust: vec![tls::TrustSource::Source(bytes(authority.1.clone()))],
+        trust: vec![tls::TrustSource::Source(bytes(ca.1.clone()))],
         client_auth: tls::ClientAuth::Required,
         revocation_lists: vec![bytes(list)],
         ..tls::Options::default()
@@ -42,28 +45,28 @@ fn judge(authority: &Authority, own: &(String, String), revoked: &[u64]) -> Arc<
     tls::Material::load(&options).unwrap()
 }
 
-fn numbered(authority: &Authority, serial: u64) -> (String, String) {
+fn numbered(ca: &Ca, serial: u64) -> (String, String) {
     let mut params = rcgen::CertificateParams::new(vec!["client".to_owned()]).unwrap();
     params.serial_number = Some(rcgen::SerialNumber::from(serial));
     let key = rcgen::KeyPair::generate().unwrap();
-    let signed = params.signed_by(&key, &authority.0).unwrap();
+    let signed = params.signed_by(&key, &ca.0).unwrap();
     (signed.pem(), key.serialize_pem())
 }
 
-fn revoked(notice: &&PeerEvent) -> bool {
+fn revoked(event: &&PeerEvent) -> bool {
     let kind = FailureKind::Tls(tls::ErrorKind::CertificateRevoked);
-    matches!(notice, PeerEvent::Down { error: Some(error), gone: Some(_), .. } if *error.kind() == kind)
+    matches!(event, PeerEvent::Down { error: Some(error), gone: Some(_), .. } if *error.kind() == kind)
 }
 
 #[test]
-fn a_new_list_ends_the_connections_of_the_revoked_and_no_others() {
-    let authority = authority();
-    let own = leaf(&authority, &["127.0.0.1"]);
+fn a_reloaded_crl_closes_only_connections_with_revoked_certificates() {
+    let ca = new_ca();
+    let own = leaf(&ca, &["127.0.0.1"]);
     let client = |serial| {
-        let shown = numbered(&authority, serial);
-        Some(material(shown, &authority.1, tls::ClientAuth::None))
+        let shown = numbered(&ca, serial);
+        Some(material(shown, &ca.1, tls::ClientAuth::None))
     };
-    let server = Side::new("server", Some(judge(&authority, &own, &[])));
+    let server = Side::new("server", Some(verifier(&ca, &own, &[])));
     let (sides, peer) = connected(server, Side::new("bad", client(7)), "127.0.0.1:0");
     let [server, bad] = sides;
     let address = bad.engine.peer_info(peer).unwrap().address;
@@ -78,31 +81,29 @@ fn a_new_list_ends_the_connections_of_the_revoked_and_no_others() {
         sides[2].engine.is_up(kept) && !sides[0].seen.is_empty()
     });
     let node = sides[0].node;
-    let ended = sides[0]
-        .engine
-        .reload_tls(node, judge(&authority, &own, &[7]));
+    let ended = sides[0].engine.reload_tls(node, verifier(&ca, &own, &[7]));
     assert_eq!(ended.unwrap(), 1);
     drive(&mut sides, |sides| {
         let is_down = |n: &&PeerEvent| matches!(n, PeerEvent::Down { error: Some(_), .. });
-        sides[0].notices().iter().any(revoked) && sides[1].notices().iter().any(is_down)
+        sides[0].peer_events().iter().any(revoked) && sides[1].peer_events().iter().any(is_down)
     });
     let statistics = sides[0].engine.node_statistics(node).unwrap();
     assert_eq!(statistics.closed["certificate_revoked"], 1);
     assert_eq!(statistics.tls_reloads, 1);
-    ask(&mut sides[2], kept, 1);
+    send_request(&mut sides[2], kept, 1);
     drive(&mut sides, |sides| {
         sides[0].echo();
-        answers(&sides[2]) == [1]
+        replied_tokens(&sides[2]) == [1]
     });
 }
 
-/// A handshake that began before the list is in force does not slip through.
+/// A handshake that began before the reload must not escape the new revocation list.
 #[test]
-fn a_list_counts_for_handshakes_that_are_under_way() {
-    let authority = authority();
-    let own = leaf(&authority, &["127.0.0.1"]);
-    let mut server = Side::new("server", Some(judge(&authority, &own, &[])));
-    let shown = material(numbered(&authority, 7), &authority.1, tls::ClientAuth::None);
+fn a_reloaded_crl_applies_to_handshakes_in_progress() {
+    let ca = new_ca();
+    let own = leaf(&ca, &["127.0.0.1"]);
+    let mut server = Side::new("server", Some(verifier(&ca, &own, &[])));
+    let shown = material(numbered(&ca, 7), &ca.1, tls::ClientAuth::None);
     let mut client = Side::new("client", Some(shown));
     let (node, dialing) = (server.node, client.node);
     let address = server.engine.listen(node, "127.0.0.1:0").unwrap();
@@ -115,9 +116,7 @@ fn a_list_counts_for_handshakes_that_are_under_way() {
         let statistics = sides[0].engine.node_statistics(node).unwrap();
         statistics.handshaking == 1
     });
-    let ended = sides[0]
-        .engine
-        .reload_tls(node, judge(&authority, &own, &[7]));
+    let ended = sides[0].engine.reload_tls(node, verifier(&ca, &own, &[7]));
     assert_eq!(ended.unwrap(), 0);
     drive(&mut sides, |sides| {
         let statistics = sides[0].engine.node_statistics(node).unwrap();
@@ -125,14 +124,14 @@ fn a_list_counts_for_handshakes_that_are_under_way() {
     });
     assert!(
         !sides[0]
-            .notices()
+            .peer_events()
             .iter()
             .any(|n| matches!(n, PeerEvent::Accepted))
     );
 }
 
 #[test]
-fn a_node_without_tls_takes_none_and_a_listener_needs_its_chain() {
+fn reload_tls_refuses_a_plaintext_node_and_a_listener_without_a_certificate() {
     let mut plain = Side::new("plain", None);
     let (server, client) = (certificates().server, dialer_only());
     let node = plain.node;
@@ -151,7 +150,7 @@ fn a_node_without_tls_takes_none_and_a_listener_needs_its_chain() {
 
 fn dialer_only() -> Arc<tls::Material> {
     let options = tls::Options {
-        trust: vec![tls::TrustSource::Source(bytes(authority().1))],
+        trust: vec![tls::TrustSource::Source(bytes(new_ca().1))],
         ..tls::Options::default()
     };
     tls::Material::load(&options).unwrap()
@@ -166,42 +165,44 @@ fn aged(age_ms: u64) -> ConnectionLimits {
     }
 }
 
-/// Calls go on while connections come and go, and the one that was begun first ends on the first.
+/// Checks that no call fails across three connection replacements, including a call that stays open
+/// on the first connection throughout.
 fn replaced_without_a_failure(server: Side, client: Side) -> [Side; 2] {
     let (mut sides, peer) = connected(server, client, "127.0.0.1:0");
-    ask(&mut sides[1], peer, 0);
+    send_request(&mut sides[1], peer, 0);
     let mut first = None;
     drive(&mut sides, |sides| {
-        let is_asked = |seen: &Seen| matches!(seen, Seen::Event(_, Event::Request { .. }, _));
-        let asked = sides[0].seen.iter().position(is_asked);
-        first = asked.map(|index| sides[0].seen.remove(index));
+        let is_request =
+            |seen: &Observed| matches!(seen, Observed::Event(_, Event::Request { .. }, _));
+        let request = sides[0].seen.iter().position(is_request);
+        first = request.map(|index| sides[0].seen.remove(index));
         first.is_some()
     });
     let (mut token, mut replaced) = (1, 0);
-    ask(&mut sides[1], peer, token);
+    send_request(&mut sides[1], peer, token);
     drive(&mut sides, |sides| {
         sides[0].echo();
-        if answers(&sides[1]).contains(&token) {
+        if replied_tokens(&sides[1]).contains(&token) {
             token += 1;
-            ask(&mut sides[1], peer, token);
+            send_request(&mut sides[1], peer, token);
         }
         let taken = |n: &&&PeerEvent| matches!(n, PeerEvent::Up);
-        replaced = sides[1].notices().iter().filter(taken).count();
+        replaced = sides[1].peer_events().iter().filter(taken).count();
         replaced >= 3
     });
-    let Some(Seen::Event(asker, Event::Request { id, .. }, _)) = first else {
+    let Some(Observed::Event(caller, Event::Request { id, .. }, _)) = first else {
         panic!("the first to arrive was {first:?}");
     };
     let late = Body::Borrowed(b"late");
-    sides[0].engine.reply(asker, id, late).unwrap();
+    sides[0].engine.reply(caller, id, late).unwrap();
     drive(&mut sides, |sides| {
         sides[0].echo();
-        answers(&sides[1]).contains(&0)
+        replied_tokens(&sides[1]).contains(&0)
     });
     let failed = |n: &&&PeerEvent| matches!(n, PeerEvent::Failed { .. });
     assert_eq!(
         sides[1]
-            .notices()
+            .peer_events()
             .iter()
             .find(failed)
             .map(|n| format!("{n:?}")),
@@ -217,7 +218,7 @@ fn a_dialer_replaces_old_connections_without_failing_a_call() {
 }
 
 #[test]
-fn an_acceptor_has_old_connections_replaced_without_failing_a_call() {
+fn an_acceptors_maximum_age_replaces_connections_without_failing_a_call() {
     let certificates = certificates();
     let server = Some(certificates.server);
     let server = Side::with("server", server, Limits::default(), aged(20));
@@ -235,7 +236,7 @@ fn an_acceptor_has_old_connections_replaced_without_failing_a_call() {
     );
 }
 
-/// Where the next connection cannot be had, the old one serves on.
+/// The server refuses the replacement at `connections_max`, so the old connection must stay in use.
 #[test]
 fn an_old_connection_serves_until_the_next_is_up() {
     let client = Side::with("client", None, Limits::default(), aged(20));
@@ -251,35 +252,35 @@ fn an_old_connection_serves_until_the_next_is_up() {
     let (mut sides, peer) = connected(server, client, "127.0.0.1:0");
     let node = sides[0].node;
     let mut token = 0;
-    ask(&mut sides[1], peer, token);
+    send_request(&mut sides[1], peer, token);
     drive(&mut sides, |sides| {
         sides[0].echo();
-        if answers(&sides[1]).contains(&token) {
+        if replied_tokens(&sides[1]).contains(&token) {
             token += 1;
-            ask(&mut sides[1], peer, token);
+            send_request(&mut sides[1], peer, token);
         }
         let statistics = sides[0].engine.node_statistics(node).unwrap();
         statistics.closed.get("connections_max") >= Some(&3)
     });
     let down = |n: &&PeerEvent| matches!(n, PeerEvent::Down { .. } | PeerEvent::Failed { .. });
-    assert!(!sides[1].notices().iter().any(down));
+    assert!(!sides[1].peer_events().iter().any(down));
 }
 
-fn ending(is_closed: bool) -> (Arc<tls::Material>, Arc<tls::Material>) {
-    let authority = authority();
+fn expiring_materials(is_closed: bool) -> (Arc<tls::Material>, Arc<tls::Material>) {
+    let ca = new_ca();
     let end = rcgen::date_time_ymd(2030, 1, 1);
     let mut params = rcgen::CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
     params.not_after = end;
     let key = rcgen::KeyPair::generate().unwrap();
-    let shown = params.signed_by(&key, &authority.0).unwrap();
+    let shown = params.signed_by(&key, &ca.0).unwrap();
     let server = material(
         (shown.pem(), key.serialize_pem()),
-        &authority.1,
+        &ca.1,
         tls::ClientAuth::None,
     );
     let options = tls::Options {
-        trust: vec![tls::TrustSource::Source(bytes(authority.1))],
-        clock: Arc::new(Standing(end.unix_timestamp() as u64)),
+        trust: vec![tls::TrustSource::Source(bytes(ca.1))],
+        clock: Arc::new(FixedClock(end.unix_timestamp() as u64)),
         close_at_expiry: is_closed,
         ..tls::Options::default()
     };
@@ -287,8 +288,8 @@ fn ending(is_closed: bool) -> (Arc<tls::Material>, Arc<tls::Material>) {
 }
 
 #[test]
-fn a_connection_ends_with_the_peers_certificate_without_failing_a_call() {
-    let (server, client) = ending(true);
+fn certificate_expiry_replaces_a_connection_without_failing_a_call() {
+    let (server, client) = expiring_materials(true);
     let server = Side::new("server", Some(server));
     let client = Side::with("client", Some(client), Limits::default(), aged(0));
     let [_, client] = replaced_without_a_failure(server, client);
@@ -297,30 +298,30 @@ fn a_connection_ends_with_the_peers_certificate_without_failing_a_call() {
 }
 
 #[test]
-fn a_connection_outlives_the_peers_certificate_unless_told_otherwise() {
-    let (server, client) = ending(false);
+fn a_connection_outlives_the_peers_certificate_without_close_at_expiry() {
+    let (server, client) = expiring_materials(false);
     let server = Side::new("server", Some(server));
     let (mut sides, peer) = connected(server, Side::new("client", Some(client)), "127.0.0.1:0");
-    ask(&mut sides[1], peer, 1);
+    send_request(&mut sides[1], peer, 1);
     drive(&mut sides, |sides| {
         sides[0].echo();
-        answers(&sides[1]) == [1]
+        replied_tokens(&sides[1]) == [1]
     });
-    assert!(sides[1].notices().is_empty());
+    assert!(sides[1].peer_events().is_empty());
 }
 
-/// What runs on a replaced connection may take long, but not for ever.
+/// The server never replies, so only `retire_timeout_ms` ends the replaced connection.
 #[test]
-fn what_does_not_end_on_a_replaced_connection_is_cut() {
+fn calls_on_a_replaced_connection_fail_after_the_retire_timeout() {
     let links = ConnectionLimits {
         retire_timeout_ms: 50,
         ..aged(20)
     };
     let client = Side::with("client", None, Limits::default(), links);
     let (mut sides, peer) = connected(Side::new("server", None), client, "127.0.0.1:0");
-    ask(&mut sides[1], peer, 1);
+    send_request(&mut sides[1], peer, 1);
     drive(&mut sides, |sides| {
         let failed = |n: &&PeerEvent| matches!(n, PeerEvent::Failed { token: 1, error, .. } if *error.kind() == FailureKind::ConnectionLost);
-        sides[1].notices().iter().any(failed)
+        sides[1].peer_events().iter().any(failed)
     });
 }

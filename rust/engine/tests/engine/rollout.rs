@@ -1,10 +1,10 @@
-//! Switching a cluster from plaintext to TLS, one node at a time: what a permissive listener takes
-//! on its one port, and what a peer without a certificate may not have.
+//! Migrating a cluster from plaintext to TLS node by node: permissive listeners, and the
+//! restrictions on peers without a certificate.
 
 use std::io::Write;
 use std::sync::Arc;
 
-use crate::pair::{Seen, Side, authority, drive, leaf, raw};
+use crate::pair::{Observed, Side, drive, leaf, new_ca, raw};
 use ztransport_engine::{
     Accept, ConnectionLimits, DialOptions, Dialling, Engine, EngineSettings, Failure, FailureKind,
     NodeSettings, PeerEvent, PeerKey, Protocol, ZeebeSettings,
@@ -41,19 +41,17 @@ fn side(settings: NodeSettings) -> Side {
 }
 
 struct Cluster {
-    authority: (rcgen::Issuer<'static, rcgen::KeyPair>, String),
+    ca: (rcgen::Issuer<'static, rcgen::KeyPair>, String),
 }
 
 impl Cluster {
     fn new() -> Cluster {
-        Cluster {
-            authority: authority(),
-        }
+        Cluster { ca: new_ca() }
     }
 
     fn options(&self, names: &[&str]) -> tls::Options {
-        let (chain, key) = leaf(&self.authority, names);
-        let trust = tls::Source::Bytes(self.authority.1.clone().into_bytes());
+        let (chain, key) = leaf(&self.ca, names);
+        let trust = tls::Source::Bytes(self.ca.1.clone().into_bytes());
         tls::Options {
             certificate_chain: Some(tls::Source::Bytes(chain.into_bytes())),
             private_key: Some(tls::Source::Bytes(key.into_bytes())),
@@ -74,8 +72,8 @@ impl Cluster {
         })
     }
 
-    /// Somebody without a certificate of its own who trusts the cluster's authority.
-    fn stranger(&self, name: &str) -> Side {
+    /// Returns a TLS client that trusts the cluster's CA but has no certificate of its own.
+    fn anonymous(&self, name: &str) -> Side {
         let options = tls::Options {
             certificate_chain: None,
             private_key: None,
@@ -96,7 +94,7 @@ fn listen(side: &mut Side) -> String {
     side.engine.listen(side.node, "127.0.0.1:0").unwrap()
 }
 
-/// Dials as one of the sides and returns the peer, or how it failed.
+/// Dials `address` from side `who`, and returns the peer or the failure.
 fn dial(
     sides: &mut [Side],
     who: usize,
@@ -113,7 +111,7 @@ fn dial(
     let mut failed = None;
     drive(sides, |sides| {
         failed = sides[who].seen.iter().find_map(|seen| match seen {
-            Seen::PeerEvent(of, PeerEvent::ConnectFailed { error, .. }) if *of == peer => {
+            Observed::PeerEvent(of, PeerEvent::ConnectFailed { error, .. }) if *of == peer => {
                 Some(error.clone())
             }
             _ => None,
@@ -123,14 +121,14 @@ fn dial(
     failed.map_or(Ok(peer), Err)
 }
 
-fn ask(sides: &mut [Side], who: usize, peer: PeerKey) {
+fn send_request(sides: &mut [Side], who: usize, peer: PeerKey) {
     let body = Body::Borrowed(b"hello");
-    let asked = sides[who].engine.request(peer, "echo", body, None, &[], 7);
-    asked.unwrap();
+    let request = sides[who].engine.request(peer, "echo", body, None, &[], 7);
+    request.unwrap();
     drive(sides, |sides| {
         let others = sides[0].echo();
         sides[0].seen.extend(others);
-        let reply = |seen: &Seen| matches!(seen, Seen::Event(_, Event::Reply { token: 7, .. }, bytes) if bytes == b"hello");
+        let reply = |seen: &Observed| matches!(seen, Observed::Event(_, Event::Reply { token: 7, .. }, bytes) if bytes == b"hello");
         let is_there = sides[who].seen.iter().any(reply);
         sides[who].seen.retain(|seen| !reply(seen));
         is_there
@@ -143,7 +141,7 @@ fn plaintext(side: &Side) -> Vec<(String, usize)> {
 }
 
 #[test]
-fn a_permissive_port_takes_both_protocols_with_tls_and_without() {
+fn a_permissive_listener_accepts_zt_and_zeebe_with_and_without_tls() {
     let cluster = Cluster::new();
     let mut sides = [
         cluster.permissive(),
@@ -158,7 +156,7 @@ fn a_permissive_port_takes_both_protocols_with_tls_and_without() {
         (2, Protocol::Zeebe),
     ] {
         let peer = dial(&mut sides, who, &address, protocol).unwrap();
-        ask(&mut sides, who, peer);
+        send_request(&mut sides, who, peer);
         let info = sides[who].engine.peer_info(peer).unwrap();
         assert_eq!(info.tls.is_some(), who == 2);
     }
@@ -178,7 +176,7 @@ fn a_permissive_port_takes_both_protocols_with_tls_and_without() {
 }
 
 #[test]
-fn the_first_bytes_may_come_one_by_one() {
+fn a_permissive_listener_detects_tls_from_bytes_that_arrive_singly() {
     let cluster = Cluster::new();
     let mut sides = [cluster.permissive(), cluster.member("x", Dialling::Tls)];
     let address = listen(&mut sides[0]);
@@ -188,8 +186,8 @@ fn the_first_bytes_may_come_one_by_one() {
         sides[0].turn();
     }
     drive(&mut sides[..1], |sides| {
-        let asked = |seen: &Seen| matches!(seen, Seen::Event(_, Event::Request { .. }, bytes) if bytes == b"hi");
-        sides[0].seen.iter().any(asked)
+        let request = |seen: &Observed| matches!(seen, Observed::Event(_, Event::Request { .. }, bytes) if bytes == b"hi");
+        sides[0].seen.iter().any(request)
     });
 
     let material = cluster.material();
@@ -216,9 +214,9 @@ fn the_first_bytes_may_come_one_by_one() {
     }
 }
 
-/// One byte of a TLS record says nothing yet: whoever stops there is a handshake that never ends.
+/// One byte cannot distinguish TLS from plaintext, so the connection remains a pending handshake.
 #[test]
-fn a_first_byte_that_is_the_last_is_no_plaintext_connection() {
+fn a_lone_tls_record_byte_is_not_counted_as_a_plaintext_connection() {
     let cluster = Cluster::new();
     let mut sides = [cluster.permissive()];
     let address = listen(&mut sides[0]);
@@ -235,7 +233,7 @@ fn a_first_byte_that_is_the_last_is_no_plaintext_connection() {
 }
 
 #[test]
-fn a_dialler_with_tls_never_falls_back() {
+fn a_tls_dialer_never_falls_back_to_plaintext() {
     let cluster = Cluster::new();
     let mut sides = [
         side(settings("server", None)),
@@ -257,7 +255,7 @@ fn a_dialler_with_tls_never_falls_back() {
 }
 
 #[test]
-fn each_step_has_its_door() {
+fn each_accept_mode_admits_only_the_matching_dialers() {
     let cluster = Cluster::new();
     let refused = |accept, dial: Option<Dialling>| {
         let server = NodeSettings {
@@ -291,7 +289,7 @@ fn dial_one(sides: &mut [Side], address: &str) -> Option<FailureKind> {
 }
 
 #[test]
-fn what_contradicts_itself_does_not_open() {
+fn tls_modes_without_tls_material_are_configuration_errors() {
     let cluster = Cluster::new();
     let mut engine = Engine::new(EngineSettings::default()).unwrap();
     for (accept, dial, word) in [
@@ -308,13 +306,13 @@ fn what_contradicts_itself_does_not_open() {
         assert_eq!(*error.kind(), FailureKind::Configuration);
         assert!(error.to_string().contains(word), "{error}");
     }
-    let mut stranger = cluster.stranger("a");
-    let error = stranger.engine.listen(stranger.node, "127.0.0.1:0");
+    let mut anonymous = cluster.anonymous("a");
+    let error = anonymous.engine.listen(anonymous.node, "127.0.0.1:0");
     assert_eq!(*error.unwrap_err().kind(), FailureKind::Configuration);
 }
 
 #[test]
-fn without_a_certificate_nobody_is_on_a_list() {
+fn any_identity_restriction_refuses_plaintext_peers() {
     let cluster = Cluster::new();
     let entry = |id: &str, glob: &str| (id.to_owned(), glob.to_owned());
     let restricted = |allowed: &[&str], by_id: Vec<(String, String)>| {
@@ -341,7 +339,7 @@ fn without_a_certificate_nobody_is_on_a_list() {
         let address = listen(&mut sides[0]);
         assert_eq!(dial_one(&mut sides, &address), expected);
 
-        // The same holds for whom such a node dials in plaintext.
+        // The restriction also applies to peers that the node dials in plaintext.
         let client = NodeSettings {
             dial: Some(Dialling::Plaintext),
             ..settings("client", Some(material))
@@ -353,9 +351,9 @@ fn without_a_certificate_nobody_is_on_a_list() {
 }
 
 #[test]
-fn a_false_node_id_is_told_to_both_sides() {
+fn a_node_id_that_mismatches_the_certificate_is_reported_on_both_sides() {
     let cluster = Cluster::new();
-    let believing = |id: &str, wanted: &str| {
+    let with_node_identity = |id: &str, wanted: &str| {
         let options = tls::Options {
             node_identities: vec![("*".to_owned(), wanted.to_owned())],
             ..cluster.options(&[
@@ -366,13 +364,13 @@ fn a_false_node_id_is_told_to_both_sides() {
         tls::Material::load(&options).unwrap()
     };
     let wanted = "{node_id}.example";
-    let judge = || believing("judge", wanted);
+    let verifier = || with_node_identity("verifier", wanted);
     for (by_dialer, name) in [(false, "a"), (true, "a"), (false, "b"), (true, "b")] {
-        let judge = side(settings("judge", Some(judge())));
-        let shown = side(settings(name, Some(believing("a", "**"))));
+        let verifier = side(settings("verifier", Some(verifier())));
+        let shown = side(settings(name, Some(with_node_identity("a", "**"))));
         let mut sides = match by_dialer {
-            true => [shown, judge],
-            false => [judge, shown],
+            true => [shown, verifier],
+            false => [verifier, shown],
         };
         let address = listen(&mut sides[0]);
         let expected = (name == "b").then_some(IDENTITY);
@@ -387,16 +385,16 @@ fn a_false_node_id_is_told_to_both_sides() {
                 !sides[0]
                     .seen
                     .iter()
-                    .any(|seen| matches!(seen, Seen::Event(..)))
+                    .any(|seen| matches!(seen, Observed::Event(..)))
             );
         }
     }
 }
 
 #[test]
-fn a_role_is_proven_by_the_certificate() {
+fn claimed_roles_must_match_the_certificate() {
     let cluster = Cluster::new();
-    let asking = || {
+    let role_checking_server = || {
         let by_role = ("*".to_owned(), "{role}-{node_id}.example".to_owned());
         let options = tls::Options {
             role_identities: vec![by_role],
@@ -418,15 +416,15 @@ fn a_role_is_proven_by_the_certificate() {
             roles: roles.iter().map(ToString::to_string).collect(),
             ..settings("a", Some(tls::Material::load(&options).unwrap()))
         };
-        let mut sides = [asking(), side(client)];
+        let mut sides = [role_checking_server(), side(client)];
         let address = listen(&mut sides[0]);
         assert_eq!(dial_one(&mut sides, &address), expected, "{roles:?}");
-        let told = sides[0].seen.iter().find_map(|seen| match seen {
-            Seen::PeerEvent(peer, PeerEvent::Accepted) => sides[0].engine.peer_info(*peer),
+        let reported = sides[0].seen.iter().find_map(|seen| match seen {
+            Observed::PeerEvent(peer, PeerEvent::Accepted) => sides[0].engine.peer_info(*peer),
             _ => None,
         });
         assert_eq!(
-            told.map(|info| info.roles),
+            reported.map(|info| info.roles),
             expected
                 .is_none()
                 .then_some(roles.iter().map(ToString::to_string).collect())
@@ -441,9 +439,10 @@ fn a_role_is_proven_by_the_certificate() {
     assert_eq!(*error.kind(), FailureKind::Configuration);
 }
 
-/// A listener has no call that could raise: it is told whom it refused, why, and what to do.
+/// The listening side has no call that could return the error, so an event carries the peer, cause
+/// and remedy.
 #[test]
-fn a_listener_is_told_whom_it_refused() {
+fn a_listener_reports_refused_dialers_but_not_port_probes() {
     let cluster = Cluster::new();
     let mut sides = [
         cluster.member("server", Dialling::Tls),
@@ -453,31 +452,31 @@ fn a_listener_is_told_whom_it_refused() {
     let raised = dial(&mut sides, 1, &address, Protocol::Zt).unwrap_err();
     assert_eq!(*raised.kind(), FailureKind::TlsPeer);
     assert_eq!(raised.peer(), Some(address.as_str()));
-    let mut told = None;
+    let mut reported = None;
     drive(&mut sides, |sides| {
-        told = sides[0].notices().iter().find_map(|notice| match notice {
+        reported = sides[0].peer_events().iter().find_map(|event| match event {
             PeerEvent::Refused { error } => Some(error.clone()),
             _ => None,
         });
-        told.is_some()
+        reported.is_some()
     });
-    let told = told.unwrap();
+    let reported = reported.unwrap();
     assert_eq!(
-        *told.kind(),
+        *reported.kind(),
         FailureKind::Tls(tls::ErrorKind::PlaintextPeer)
     );
-    assert!(told.peer().unwrap().starts_with("127.0.0.1:"));
-    assert!(!told.cause().is_empty() && !told.remedy().is_empty());
+    assert!(reported.peer().unwrap().starts_with("127.0.0.1:"));
+    assert!(!reported.cause().is_empty() && !reported.remedy().is_empty());
 
-    // Somebody who only looks whether the port is open is nobody who was refused.
+    // A port probe, which connects and sends nothing, is not reported.
     sides[0].seen.clear();
     drop(raw::connect(&address));
     raw::drive_until_closed(&mut sides, "connection_lost", 1);
-    assert!(sides[0].notices().is_empty());
+    assert!(sides[0].peer_events().is_empty());
 }
 
 #[test]
-fn a_node_id_that_is_proven_is_not_to_be_had_in_plaintext() {
+fn an_authenticated_node_id_cannot_be_claimed_without_a_certificate() {
     let cluster = Cluster::new();
     let mut sides = vec![
         cluster.permissive(),
@@ -486,21 +485,21 @@ fn a_node_id_that_is_proven_is_not_to_be_had_in_plaintext() {
         side(settings("other", None)),
     ];
     let address = listen(&mut sides[0]);
-    let proven = dial(&mut sides, 1, &address, Protocol::Zt).unwrap();
+    let authenticated = dial(&mut sides, 1, &address, Protocol::Zt).unwrap();
     let error = dial(&mut sides, 2, &address, Protocol::Zt).unwrap_err();
     assert_eq!(*error.kind(), IDENTITY);
     dial(&mut sides, 3, &address, Protocol::Zt).unwrap();
-    // TLS without a certificate proves no more than plaintext does.
-    sides.push(cluster.stranger("broker"));
+    // TLS without a client certificate is as unauthenticated as plaintext.
+    sides.push(cluster.anonymous("broker"));
     let error = dial(&mut sides, 4, &address, Protocol::Zt).unwrap_err();
     assert_eq!(*error.kind(), IDENTITY);
-    sides[1].engine.close_peer(proven);
+    sides[1].engine.close_peer(authenticated);
     raw::drive_until_closed(&mut sides, "closed_in_order", 1);
     dial(&mut sides, 2, &address, Protocol::Zt).unwrap();
 }
 
 #[test]
-fn whoever_proves_a_node_id_takes_it_back() {
+fn an_authenticated_peer_displaces_a_plaintext_one_with_the_same_node_id() {
     let cluster = Cluster::new();
     let mut sides = [
         cluster.permissive(),
@@ -510,14 +509,16 @@ fn whoever_proves_a_node_id_takes_it_back() {
     let address = listen(&mut sides[0]);
     let peer = dial(&mut sides, 1, &address, Protocol::Zt).unwrap();
     let body = Body::Borrowed(b"late");
-    let asked = sides[1].engine.request(peer, "echo", body, None, &[], 7);
-    asked.unwrap();
+    let request = sides[1].engine.request(peer, "echo", body, None, &[], 7);
+    request.unwrap();
     dial(&mut sides, 2, &address, Protocol::Zt).unwrap();
-    // What was asked before is answered, and then the connection is closed by who opened it.
+    // The displaced peer still gets the reply to its earlier request, and then its connection
+    // closes.
     drive(&mut sides, |sides| {
         let others = sides[0].echo();
         sides[0].seen.extend(others);
-        let reply = |seen: &Seen| matches!(seen, Seen::Event(_, Event::Reply { token: 7, .. }, _));
+        let reply =
+            |seen: &Observed| matches!(seen, Observed::Event(_, Event::Reply { token: 7, .. }, _));
         sides[1].seen.iter().any(reply) && !sides[1].engine.is_up(peer)
     });
     drive(&mut sides, |sides| plaintext(&sides[0]).is_empty());
@@ -525,8 +526,7 @@ fn whoever_proves_a_node_id_takes_it_back() {
     assert_eq!(*error.kind(), IDENTITY);
 }
 
-/// A node that is dialled with TLS may itself still dial in plaintext: half of a cluster does while
-/// it is switched.
+/// During a migration, a node may already accept TLS while it still dials in plaintext.
 #[test]
 fn a_node_that_was_dialled_with_tls_may_dial_in_plaintext() {
     let cluster = Cluster::new();

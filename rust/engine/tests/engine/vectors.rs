@@ -1,11 +1,12 @@
 //! The golden transcripts of tests/vectors, replayed against an engine over a real socket.
 //!
-//! Steps that move a virtual clock or that only the pure core can be told are left to it.
+//! Steps that advance a virtual clock or need direct access to the codec are covered only by the
+//! tests of `ztransport-proto`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::pair::{Seen, Side, drive};
+use crate::pair::{Observed, Side, drive};
 use ztransport_engine::{ConnectionKey, ConnectionLimits, Engine, EngineSettings, NodeSettings};
 use ztransport_proto::event::{Body, Event};
 use ztransport_proto::{FaultCode, Limits, Retry};
@@ -22,10 +23,10 @@ macro_rules! transcripts {
 }
 
 transcripts! {
-    w_1_a_bad_preface_over_a_socket: "bad_preface",
-    w_2_an_acceptor_over_a_socket: "acceptor",
-    w_3_a_wrong_cluster_over_a_socket: "wrong_cluster",
-    w_20_requests_over_a_socket: "requests",
+    w_1_a_bad_preface_is_refused_as_in_the_transcript: "bad_preface",
+    w_2_an_acceptors_handshake_matches_the_transcript: "acceptor",
+    w_3_a_wrong_cluster_is_refused_as_in_the_transcript: "wrong_cluster",
+    w_20_requests_and_replies_match_the_transcript: "requests",
 }
 
 fn replay(transcript: &str) {
@@ -64,7 +65,7 @@ fn acceptor() -> Side {
     side
 }
 
-/// Exactly these bytes come, however they are cut.
+/// Asserts that exactly these bytes arrive, however they are split across reads.
 fn expect(side: &mut [Side], stream: &mut TcpStream, expected: &[u8]) {
     let mut got = Vec::new();
     while got.len() < expected.len() {
@@ -84,12 +85,12 @@ fn expect(side: &mut [Side], stream: &mut TcpStream, expected: &[u8]) {
 
 fn wait_for_request(side: &mut [Side], line: &str) {
     let id: u64 = line.split(' ').nth(1).unwrap().parse().unwrap();
-    drive(side, |side| asker(&side[0], id).is_some());
+    drive(side, |side| caller(&side[0], id).is_some());
 }
 
-fn asker(side: &Side, wanted: u64) -> Option<ConnectionKey> {
+fn caller(side: &Side, wanted: u64) -> Option<ConnectionKey> {
     side.seen.iter().find_map(|seen| match seen {
-        Seen::Event(from, Event::Request { id, .. }, _) if *id == wanted => Some(*from),
+        Observed::Event(from, Event::Request { id, .. }, _) if *id == wanted => Some(*from),
         _ => None,
     })
 }
@@ -97,9 +98,10 @@ fn asker(side: &Side, wanted: u64) -> Option<ConnectionKey> {
 fn command(side: &mut [Side], line: &str) {
     let words: Vec<_> = line.split(' ').collect();
     let id = words[1].parse().unwrap();
-    // A second answer is refused by the engine as by the core: the transcript says so in `done`.
-    let Some(peer) = asker(&side[0], id) else {
-        panic!("nobody asked {id}")
+    // The result is ignored below, because a transcript may reply twice on purpose and expect the
+    // refusal.
+    let Some(peer) = caller(&side[0], id) else {
+        panic!("no request has the id {id}")
     };
     let engine = &mut side[0].engine;
     let _refused = match words[0] {

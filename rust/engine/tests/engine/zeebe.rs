@@ -1,10 +1,11 @@
-//! Zeebe's protocol over real sockets, beside ZT/1 on one port (docs/protocol/zeebe.md, W-70 to W-86).
+//! Zeebe's protocol over real sockets, sharing a port with ZT/1 (docs/protocol/zeebe.md, W-70 to
+//! W-86).
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 
-use crate::pair::{Seen, Side, certificates_for, drive, raw};
+use crate::pair::{Observed, Side, certificates_for, drive, raw};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use ztransport_engine::{
     ConnectionLimits, DialOptions, Engine, EngineSettings, FailureKind, NodeSettings, PeerEvent,
@@ -65,15 +66,15 @@ fn dial(sides: &mut [Side], address: &str, protocol: Protocol) -> PeerKey {
     peer
 }
 
-/// Asks once and has it echoed.
-fn ask(sides: &mut [Side], peer: PeerKey) {
+/// Sends one request and waits for its echo.
+fn send_request(sides: &mut [Side], peer: PeerKey) {
     sides[1]
         .engine
         .request(peer, "echo", Body::Borrowed(b"hello"), None, &[], 7)
         .unwrap();
     drive(sides, |sides| {
         sides[0].echo();
-        let reply = |seen: &Seen| matches!(seen, Seen::Event(_, Event::Reply { token: 7, .. }, bytes) if bytes == b"hello");
+        let reply = |seen: &Observed| matches!(seen, Observed::Event(_, Event::Reply { token: 7, .. }, bytes) if bytes == b"hello");
         let is_there = sides[1].seen.iter().any(reply);
         sides[1].seen.retain(|seen| !reply(seen));
         is_there
@@ -81,7 +82,7 @@ fn ask(sides: &mut [Side], peer: PeerKey) {
 }
 
 fn handshake() -> Vec<u8> {
-    // Behind it the address `a:1`.
+    // The preamble, then protocol version 2 and the sender's address `a:1`.
     [&preamble(CLUSTER)[..], b"\x00\x02\x00\x01a\x00\x00\x00\x01"].concat()
 }
 
@@ -90,7 +91,7 @@ fn request(id: u8) -> Vec<u8> {
 }
 
 #[test]
-fn w_70_both_protocols_on_one_port() {
+fn w_70_one_port_serves_both_zt_and_zeebe() {
     let mut sides = [
         side(None, Limits::default(), true),
         side(None, Limits::default(), false),
@@ -100,13 +101,13 @@ fn w_70_both_protocols_on_one_port() {
     let zt = dial(&mut sides, &address, Protocol::Zt);
     assert_ne!(zeebe, zt);
     for (peer, protocol) in [(zeebe, "zeebe"), (zt, "zt/1"), (zeebe, "zeebe")] {
-        ask(&mut sides, peer);
+        send_request(&mut sides, peer);
         assert_eq!(sides[1].engine.peer_info(peer).unwrap().protocol, protocol);
     }
 }
 
 #[test]
-fn w_86_without_alpn_only_zeebe_may_follow() {
+fn w_86_tls_without_alpn_carries_only_zeebe() {
     let made = certificates_for(&["127.0.0.1"], tls::ClientAuth::None);
     let mut sides = [
         side(Some(made.server.clone()), Limits::default(), true),
@@ -114,29 +115,28 @@ fn w_86_without_alpn_only_zeebe_may_follow() {
     ];
     let address = listen(&mut sides[0]);
     let peer = dial(&mut sides, &address, Protocol::Zeebe);
-    ask(&mut sides, peer);
+    send_request(&mut sides, peer);
     let session = sides[1].engine.peer_info(peer).unwrap().tls.unwrap();
     assert_eq!(session.alpn, None);
 
     let mut stream = raw::connect(&address);
     let filter = tls::Filter::dial_with(&made.client, "127.0.0.1", tls::Alpn::MayBeAbsent);
-    let mut filter = shake(&mut sides, &mut stream, filter.unwrap());
-    say(&mut filter, &mut stream, &raw::dialer_bytes(&[]));
+    let mut filter = complete_handshake(&mut sides, &mut stream, filter.unwrap());
+    send_sealed(&mut filter, &mut stream, &raw::dialer_bytes(&[]));
     raw::drive_until_closed(&mut sides[..1], "wrong_cluster", 1);
 }
 
 #[test]
-fn w_86_with_alpn_only_zt_may_follow() {
+fn w_86_tls_with_alpn_carries_only_zt() {
     let made = certificates_for(&["127.0.0.1"], tls::ClientAuth::None);
     let mut sides = [side(Some(made.server.clone()), Limits::default(), true)];
     let address = listen(&mut sides[0]);
     let mut stream = raw::connect(&address);
     let mut filter = raw::handshake(&mut sides, &mut stream, &made.client);
-    say(&mut filter, &mut stream, &handshake());
+    send_sealed(&mut filter, &mut stream, &handshake());
     raw::drive_until_closed(&mut sides, "bad_preface", 1);
 }
 
-/// T10.
 #[test]
 fn w_86_a_listener_without_zeebe_refuses_an_absent_alpn() {
     let made = certificates_for(&["127.0.0.1"], tls::ClientAuth::None);
@@ -151,13 +151,17 @@ fn w_86_a_listener_without_zeebe_refuses_an_absent_alpn() {
         .connect(node, &address, &pooled(Protocol::Zeebe))
         .unwrap();
     drive(&mut sides, |sides| {
-        let failed = |notice: &&PeerEvent| matches!(notice, PeerEvent::ConnectFailed { error, .. } if error.reason() == "alpn_refused");
-        sides[1].notices().iter().any(failed)
+        let failed = |event: &&PeerEvent| matches!(event, PeerEvent::ConnectFailed { error, .. } if error.reason() == "alpn_refused");
+        sides[1].peer_events().iter().any(failed)
     });
     raw::drive_until_closed(&mut sides[..1], "alpn_refused", 1);
 }
 
-fn shake(sides: &mut [Side], stream: &mut TcpStream, mut filter: tls::Filter) -> tls::Filter {
+fn complete_handshake(
+    sides: &mut [Side],
+    stream: &mut TcpStream,
+    mut filter: tls::Filter,
+) -> tls::Filter {
     stream.set_nonblocking(true).unwrap();
     let mut plain = Vec::new();
     while filter.is_handshaking() || filter.pending_bytes() > 0 {
@@ -174,16 +178,15 @@ fn shake(sides: &mut [Side], stream: &mut TcpStream, mut filter: tls::Filter) ->
     filter
 }
 
-fn say(filter: &mut tls::Filter, stream: &mut TcpStream, bytes: &[u8]) {
+fn send_sealed(filter: &mut tls::Filter, stream: &mut TcpStream, bytes: &[u8]) {
     filter.seal(bytes).unwrap();
     while filter.pending_bytes() > 0 {
         filter.write_to(stream).unwrap();
     }
 }
 
-/// T24.
 #[test]
-fn w_80_a_peer_that_asks_too_much_is_read_no_more() {
+fn w_80_reading_pauses_while_the_request_window_is_full() {
     let limits = Limits {
         request_window_count: 64,
         ..Limits::default()
@@ -193,29 +196,29 @@ fn w_80_a_peer_that_asks_too_much_is_read_no_more() {
     let mut stream = raw::connect(&address);
     let requests: Vec<u8> = (0..200).flat_map(|id| request(id % 100)).collect();
     stream.write_all(&[handshake(), requests].concat()).unwrap();
-    let asked = |side: &Side| {
-        let is_request = |seen: &&Seen| matches!(seen, Seen::Event(_, Event::Request { .. }, _));
+    let request_count = |side: &Side| {
+        let is_request =
+            |seen: &&Observed| matches!(seen, Observed::Event(_, Event::Request { .. }, _));
         side.seen.iter().filter(is_request).count()
     };
-    drive(&mut sides, |sides| asked(&sides[0]) == 64);
+    drive(&mut sides, |sides| request_count(&sides[0]) == 64);
     for _ in 0..10 {
         sides[0].turn();
     }
-    assert_eq!(asked(&sides[0]), 64);
-    let mut answered = 0;
+    assert_eq!(request_count(&sides[0]), 64);
+    let mut replied = 0;
     drive(&mut sides, |sides| {
-        answered += asked(&sides[0]);
+        replied += request_count(&sides[0]);
         sides[0].echo();
-        answered == 200
+        replied == 200
     });
     stream.shutdown(std::net::Shutdown::Write).unwrap();
-    let said = raw::read_to_end(&mut sides, &mut stream);
-    assert_eq!(said.iter().filter(|byte| **byte == b'x').count(), 200);
+    let received = raw::read_to_end(&mut sides, &mut stream);
+    assert_eq!(received.iter().filter(|byte| **byte == b'x').count(), 200);
 }
 
-/// T15: a part of a frame is never delivered.
 #[test]
-fn w_85_a_connection_cut_inside_a_frame_is_truncated() {
+fn w_85_a_truncated_frame_is_not_delivered() {
     let mut sides = [side(None, Limits::default(), true)];
     let address = listen(&mut sides[0]);
     for cut in 1..request(1).len() as u64 {
@@ -225,36 +228,36 @@ fn w_85_a_connection_cut_inside_a_frame_is_truncated() {
         drop(stream);
         raw::drive_until_closed(&mut sides, "connection_lost", cut);
     }
-    let delivered = |seen: &Seen| matches!(seen, Seen::Event(_, Event::Request { .. }, _));
+    let delivered = |seen: &Observed| matches!(seen, Observed::Event(_, Event::Request { .. }, _));
     assert!(!sides[0].seen.iter().any(delivered));
 }
 
 #[test]
-fn w_85_a_drained_node_answers_what_runs_and_closes() {
+fn w_85_a_draining_node_replies_to_running_requests_and_closes() {
     let mut sides = [side(None, Limits::default(), true)];
     let address = listen(&mut sides[0]);
     let mut stream = raw::connect(&address);
     stream
         .write_all(&[handshake(), request(1)].concat())
         .unwrap();
-    let is_request = |seen: &Seen| matches!(seen, Seen::Event(_, Event::Request { .. }, _));
+    let is_request = |seen: &Observed| matches!(seen, Observed::Event(_, Event::Request { .. }, _));
     drive(&mut sides, |sides| sides[0].seen.iter().any(is_request));
     let node = sides[0].node;
     sides[0].engine.drain_node(node);
     sides[0].turn();
     assert!(
         !sides[0]
-            .notices()
+            .peer_events()
             .iter()
-            .any(|notice| matches!(notice, PeerEvent::Drained))
+            .any(|event| matches!(event, PeerEvent::Drained))
     );
     sides[0].echo();
-    let said = raw::read_to_end(&mut sides, &mut stream);
-    assert!(said.ends_with(b"\x02\x01\x01x\x00"), "{said:02x?}");
+    let received = raw::read_to_end(&mut sides, &mut stream);
+    assert!(received.ends_with(b"\x02\x01\x01x\x00"), "{received:02x?}");
 }
 
 #[test]
-fn w_74_what_zeebe_lacks_is_refused_by_name() {
+fn w_74_metadata_and_streams_to_a_zeebe_peer_are_unsupported() {
     let mut sides = [
         side(None, Limits::default(), true),
         side(None, Limits::default(), false),
@@ -281,7 +284,7 @@ fn w_74_what_zeebe_lacks_is_refused_by_name() {
 }
 
 #[test]
-fn w_81_a_message_that_a_subscription_takes_is_not_answered() {
+fn w_81_a_request_consumed_as_a_one_way_message_gets_no_reply() {
     let mut sides = [
         side(None, Limits::default(), true),
         side(None, Limits::default(), false),
@@ -293,7 +296,7 @@ fn w_81_a_message_that_a_subscription_takes_is_not_answered() {
     let mut came = None;
     drive(&mut sides, |sides| {
         came = sides[0].seen.iter().find_map(|seen| match seen {
-            Seen::Event(from, Event::Request { id, .. }, _) => Some((*from, *id)),
+            Observed::Event(from, Event::Request { id, .. }, _) => Some((*from, *id)),
             _ => None,
         });
         came.is_some()
@@ -305,7 +308,7 @@ fn w_81_a_message_that_a_subscription_takes_is_not_answered() {
 }
 
 #[test]
-fn metadata_that_waits_for_a_zeebe_node_is_refused_by_name() {
+fn a_queued_request_with_metadata_to_a_zeebe_peer_fails_as_unsupported() {
     let mut sides = [
         side(None, Limits::default(), true),
         side(None, Limits::default(), false),
@@ -314,13 +317,13 @@ fn metadata_that_waits_for_a_zeebe_node_is_refused_by_name() {
     let (node, engine) = (sides[1].node, &mut sides[1].engine);
     let dialled = pooled(Protocol::Zeebe);
     let peer = engine.connect(node, &address, &dialled).unwrap();
-    let asked = engine.request(peer, "echo", Body::Borrowed(b"x"), None, b"metadata", 7);
-    asked.unwrap();
+    let request = engine.request(peer, "echo", Body::Borrowed(b"x"), None, b"metadata", 7);
+    request.unwrap();
     drive(&mut sides, |sides| {
         let failed = sides[1]
-            .notices()
+            .peer_events()
             .into_iter()
-            .find_map(|notice| match notice {
+            .find_map(|event| match event {
                 PeerEvent::Failed { error, .. } => Some(error.kind().clone()),
                 _ => None,
             });
@@ -339,7 +342,7 @@ fn a_cluster_whose_preamble_looks_like_tls_is_refused() {
 }
 
 #[test]
-fn an_engine_rests_while_a_window_is_full() {
+fn the_descriptor_is_not_readable_while_a_full_window_pauses_reading() {
     let limits = Limits {
         request_window_count: 64,
         ..Limits::default()
@@ -351,7 +354,7 @@ fn an_engine_rests_while_a_window_is_full() {
     let address = listen(&mut sides[0]);
     let peer = dial(&mut sides, &address, Protocol::Zeebe);
     for token in 0..100 {
-        crate::pair::ask(&mut sides[1], peer, token);
+        crate::pair::send_request(&mut sides[1], peer, token);
         sides[1].turn();
         sides[0].turn();
     }

@@ -10,12 +10,12 @@ use loom::cell::Cell;
 use loom::thread;
 use ztransport_handoff::{Sleeper, Wakeups};
 
-use crate::model::{Epoll, Futex, Monitor};
+use crate::model::{Epoll, ModelFutex, Monitor};
 
-type Lock = ztransport_handoff::Lock<Futex, Monitor<usize>>;
+type Lock = ztransport_handoff::Lock<ModelFutex, Monitor<usize>>;
 
 const LOOP: usize = 1;
-const GUESTS: [usize; 2] = [2, 3];
+const THREADS: [usize; 2] = [2, 3];
 
 fn check(preemptions: usize, test: impl Fn() + Send + Sync + 'static) {
     let mut builder = loom::model::Builder::new();
@@ -27,24 +27,30 @@ fn call(blocking: &(dyn Fn() + Sync)) {
     blocking();
 }
 
-/// Runs a function in a thread for each guest, and another in this thread.
-fn run<T: 'static>(shared: T, guests: &[usize], guest: fn(&T, usize), here: fn(&T)) -> Arc<T> {
+/// Runs `application` in a new thread for each of `numbers`, and `here` in this thread, then joins
+/// them.
+fn run<T: 'static>(
+    shared: T,
+    numbers: &[usize],
+    application: fn(&T, usize),
+    here: fn(&T),
+) -> Arc<T> {
     let shared = Arc::new(shared);
     let spawn = |&number: &usize| {
         let shared = Arc::clone(&shared);
-        thread::spawn(move || guest(&shared, number))
+        thread::spawn(move || application(&shared, number))
     };
-    let threads: Vec<_> = guests.iter().map(spawn).collect();
+    let threads: Vec<_> = numbers.iter().map(spawn).collect();
     here(&shared);
     for thread in threads {
-        thread.join().expect("no guest panics");
+        thread.join().expect("no application thread panics");
     }
     shared
 }
 
 #[test]
-fn the_lock_has_one_holder_and_every_waiter_gets_it() {
-    // loom reports two accesses to the cell that the lock does not order.
+fn the_lock_is_exclusive_and_every_waiter_acquires_it() {
+    // loom fails the test if the lock does not order two accesses to the cell.
     type Shared = (Lock, Cell<u32>);
     fn count((lock, count): &Shared, thread: usize) {
         count.set(count.get() + 1);
@@ -52,7 +58,7 @@ fn the_lock_has_one_holder_and_every_waiter_gets_it() {
         lock.release();
     }
     check(2, || {
-        let guest = |shared: &Shared, thread| {
+        let application = |shared: &Shared, thread| {
             shared.0.acquire_for_guest(thread, call);
             count(shared, thread);
         };
@@ -62,18 +68,23 @@ fn the_lock_has_one_holder_and_every_waiter_gets_it() {
                 count(shared, LOOP);
             }
         };
-        let shared = run((Lock::default(), Cell::new(0)), &GUESTS, guest, event_loop);
+        let shared = run(
+            (Lock::default(), Cell::new(0)),
+            &THREADS,
+            application,
+            event_loop,
+        );
         assert_eq!(shared.1.get(), 4);
     });
 }
 
 #[test]
-fn a_guest_that_waits_goes_before_a_busy_loop() {
+fn a_waiting_thread_gets_the_lock_before_a_busy_event_loop() {
     type Shared = (Lock, Monitor<bool>, Cell<bool>);
     check(3, || {
         let shared: Shared = (Lock::default(), Monitor::default(), Cell::new(false));
         shared.0.acquire_for_loop(LOOP, call);
-        let guest = |(lock, is_waiting, was_served): &Shared, thread| {
+        let application = |(lock, is_waiting, was_served): &Shared, thread| {
             lock.acquire_for_guest(thread, |blocking| {
                 is_waiting.change(|is_waiting| *is_waiting = true);
                 blocking();
@@ -87,16 +98,17 @@ fn a_guest_that_waits_goes_before_a_busy_loop() {
             lock.acquire_for_loop(LOOP, call);
             assert!(was_served.get());
         };
-        run(shared, &GUESTS[..1], guest, event_loop);
+        run(shared, &THREADS[..1], application, event_loop);
     });
 }
 
 #[test]
-fn a_guest_waits_for_a_loop_that_was_overtaken() {
-    /// The lock, the number of the loop's waits, and whether the loop was served.
+fn a_busy_thread_cannot_starve_the_event_loop() {
+    /// The lock, the number of times that the event loop has blocked, and whether it has acquired
+    /// the lock.
     type Shared = (Lock, Monitor<u32>, Monitor<bool>);
     check(2, || {
-        let guest = |(lock, waits, was_served): &Shared, thread| {
+        let application = |(lock, waits, was_served): &Shared, thread| {
             for round in 1..=2 {
                 drop(waits.wait_until(|&waits| waits >= round));
                 lock.release();
@@ -115,17 +127,17 @@ fn a_guest_waits_for_a_loop_that_was_overtaken() {
             lock.release();
         };
         let shared = Shared::default();
-        shared.0.acquire_for_guest(GUESTS[0], call);
-        run(shared, &GUESTS[..1], guest, event_loop);
+        shared.0.acquire_for_guest(THREADS[0], call);
+        run(shared, &THREADS[..1], application, event_loop);
     });
 }
 
 #[test]
-fn a_resumed_guest_wakes_whether_it_sleeps_or_polls() {
-    type Shared = (Wakeups<Futex, Epoll>, [Sleeper<Futex>; 2]);
+fn resume_wakes_a_thread_whether_it_sleeps_or_polls() {
+    type Shared = (Wakeups<ModelFutex, Epoll>, [Sleeper<ModelFutex>; 2]);
     check(3, || {
-        let guest = |(wakeups, sleepers): &Shared, thread: usize| {
-            let (sleeper, polling) = (&sleepers[thread - GUESTS[0]], wakeups.take_polling());
+        let application = |(wakeups, sleepers): &Shared, thread: usize| {
+            let (sleeper, polling) = (&sleepers[thread - THREADS[0]], wakeups.take_polling());
             while !sleeper.is_resumed() {
                 assert!(!sleeper.block(polling.as_ref(), None));
             }
@@ -136,32 +148,34 @@ fn a_resumed_guest_wakes_whether_it_sleeps_or_polls() {
             }
         };
         let shared = (Wakeups::new(Epoll::default()), Default::default());
-        run(shared, &GUESTS, guest, event_loop);
+        run(shared, &THREADS, application, event_loop);
     });
 }
 
-/// An engine whose peer replies at once, used as the binding uses it.
+/// A model of an engine whose peer replies immediately, driven as the Python binding drives the
+/// real one.
 struct Engine {
     lock: Lock,
-    wakeups: Wakeups<Futex, Epoll>,
-    /// The guests whose replies are in the socket. Only the holder of the lock uses this.
-    replies: Cell<Vec<Arc<Sleeper<Futex>>>>,
-    /// Whether a guest's turn can deliver replies, or leaves them to the loop.
-    is_native: bool,
-    guests_left: Monitor<usize>,
+    wakeups: Wakeups<ModelFutex, Epoll>,
+    /// The sleepers whose replies are in the socket. Only the holder of the lock accesses this.
+    replies: Cell<Vec<Arc<Sleeper<ModelFutex>>>>,
+    /// Whether a polling application thread can deliver replies itself, or must leave them to the
+    /// event loop.
+    can_deliver: bool,
+    threads_left: Monitor<usize>,
 }
 
 impl Engine {
-    fn run(guests: &[usize], is_native: bool, guest: fn(&Engine, usize)) {
+    fn run(numbers: &[usize], can_deliver: bool, application: fn(&Engine, usize)) {
         let engine = Engine {
             lock: Lock::default(),
             wakeups: Wakeups::new(Epoll::default()),
             replies: Cell::new(Vec::new()),
-            is_native,
-            guests_left: Monitor::default(),
+            can_deliver,
+            threads_left: Monitor::default(),
         };
-        *engine.guests_left.lock() = guests.len();
-        let engine = run(engine, guests, guest, Engine::serve);
+        *engine.threads_left.lock() = numbers.len();
+        let engine = run(engine, numbers, application, Engine::serve);
         assert!(!engine.wakeups.events().0.lock().is_loop_ignoring);
     }
 
@@ -186,7 +200,8 @@ impl Engine {
         }
     }
 
-    /// Sends a request and waits. A guest that is `interrupted` stops polling, as for a signal.
+    /// Sends a request and waits for its reply. With `is_interrupted`, the thread gives up polling
+    /// once, as it does to handle a signal.
     fn request(&self, thread: usize, is_interrupted: bool) {
         let sleeper = Arc::new(Sleeper::default());
         self.lock.acquire_for_guest(thread, call);
@@ -204,7 +219,7 @@ impl Engine {
             if sleeper.block(polling.as_ref(), None) {
                 self.lock.acquire_for_guest(thread, call);
                 self.read_socket();
-                if self.is_native {
+                if self.can_deliver {
                     self.deliver();
                 } else {
                     polling = None;
@@ -216,7 +231,7 @@ impl Engine {
     }
 
     fn leave(&self) {
-        let mut left = self.guests_left.lock();
+        let mut left = self.threads_left.lock();
         *left -= 1;
         if *left == 0 {
             self.wakeups.events().0.change(|now| now.is_stopped = true);
@@ -230,15 +245,15 @@ fn request_once(engine: &Engine, thread: usize) {
 }
 
 #[test]
-fn every_guest_gets_its_reply_whoever_polls() {
-    check(2, || Engine::run(&GUESTS, true, request_once));
+fn every_thread_gets_its_reply_whichever_thread_polls() {
+    check(2, || Engine::run(&THREADS, true, request_once));
 }
 
 #[test]
-fn the_loop_delivers_what_a_guest_leaves_to_it() {
-    check(2, || Engine::run(&GUESTS, false, request_once));
+fn the_event_loop_delivers_replies_that_a_polling_thread_cannot() {
+    check(2, || Engine::run(&THREADS, false, request_once));
     check(3, || {
-        Engine::run(&GUESTS[..1], false, |engine, thread| {
+        Engine::run(&THREADS[..1], false, |engine, thread| {
             engine.request(thread, false);
             request_once(engine, thread);
         });
@@ -246,9 +261,9 @@ fn the_loop_delivers_what_a_guest_leaves_to_it() {
 }
 
 #[test]
-fn no_reply_is_lost_while_a_guest_handles_a_signal() {
+fn no_reply_is_lost_while_a_thread_handles_a_signal() {
     check(2, || {
-        Engine::run(&GUESTS, true, |engine, thread| {
+        Engine::run(&THREADS, true, |engine, thread| {
             engine.request(thread, true);
             engine.leave();
         });

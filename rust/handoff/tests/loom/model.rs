@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use loom::sync::{Condvar, Mutex, MutexGuard};
-use ztransport_handoff::{Atomic, Events, Word};
+use ztransport_handoff::{Atomic, Events, Futex};
 
 /// A value whose changes threads can wait for.
 #[derive(Default)]
@@ -56,9 +56,9 @@ impl<T: Copy + Default + Eq + Send> Atomic<T> for Monitor<T> {
     }
 }
 
-pub(crate) type Futex = Monitor<u32>;
+pub(crate) type ModelFutex = Monitor<u32>;
 
-impl Word for Futex {
+impl Futex for ModelFutex {
     fn add(&self, change: i32) {
         let mut value = self.lock();
         *value = value.wrapping_add_signed(change);
@@ -76,14 +76,14 @@ impl Word for Futex {
     }
 }
 
-/// What epoll would report.
+/// The state of the modelled descriptors, as epoll would report it.
 #[derive(Default)]
 pub(crate) struct Readiness {
     pub(crate) has_work: bool,
     pub(crate) is_loop_event_set: bool,
     pub(crate) is_loop_ignoring: bool,
     pub(crate) is_poll_interrupted: bool,
-    /// The test is over, and the loop ends.
+    /// Set when the test is over, to stop the event loop.
     pub(crate) is_stopped: bool,
 }
 
@@ -103,7 +103,10 @@ impl Events for Epoll {
 
     fn set_loop_watching(&self, is_watching: bool) {
         self.0.change(|now| {
-            assert_eq!(now.is_loop_ignoring, is_watching, "two guests poll");
+            assert_eq!(
+                now.is_loop_ignoring, is_watching,
+                "two application threads poll"
+            );
             now.is_loop_ignoring = !is_watching;
         });
     }

@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_survive_the_wire() {
+    fn addresses_round_trip_through_the_wire_format() {
         for text in ["127.0.0.1:80", "[::1]:443"] {
             let address: SocketAddr = text.parse().unwrap();
             assert_eq!(to_ip(to_wire(address)), address);

@@ -9,8 +9,9 @@ use ztransport_gossip::limits::DATAGRAM_BYTES_CEILING;
 
 use super::RECEIVE_BUFFER_BYTES;
 
-/// Room for the longest datagram that is taken and one byte: what fills it was cut and is refused.
-pub(crate) const ROOM_BYTES: usize = DATAGRAM_BYTES_CEILING + 1;
+/// The size of the read buffer: one byte more than the largest valid datagram, so that an oversized
+/// one fills it and is rejected.
+pub(crate) const READ_BUFFER_BYTES: usize = DATAGRAM_BYTES_CEILING + 1;
 
 /// A bound, non-blocking UDP socket.
 #[derive(Debug)]
@@ -23,16 +24,19 @@ impl Datagrams {
         if address.is_ipv6() {
             socket.set_only_v6(true)?;
         }
-        // The kernel may allow less room: then a flood costs more datagrams.
+        // The kernel may grant a smaller buffer, which only means more loss during a burst.
         let _ = socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES);
         socket.bind(&address.into())?;
         Ok(Datagrams(socket.into()))
     }
 
-    /// The next datagram that waits; none if the socket is empty.
-    pub(crate) fn receive(&self, room: &mut [u8; ROOM_BYTES]) -> Option<(usize, SocketAddr)> {
+    /// Reads the next datagram and returns its length and sender; `None` if the socket is empty.
+    pub(crate) fn receive(
+        &self,
+        buffer: &mut [u8; READ_BUFFER_BYTES],
+    ) -> Option<(usize, SocketAddr)> {
         loop {
-            match self.0.recv_from(room) {
+            match self.0.recv_from(buffer) {
                 Ok(received) => return Some(received),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => return None,
@@ -40,7 +44,8 @@ impl Datagrams {
         }
     }
 
-    /// Whether a datagram has left. One that has not is lost, as in the network.
+    /// Sends a datagram and returns whether the socket accepted it. A failure is treated as packet
+    /// loss.
     pub(crate) fn send(&self, to: SocketAddr, bytes: &[u8]) -> bool {
         matches!(self.0.send_to(bytes, to), Ok(sent) if sent == bytes.len())
     }

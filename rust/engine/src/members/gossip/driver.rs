@@ -9,12 +9,12 @@ use ztransport_gossip::{EventKind, Node, Time, Transmit, Via};
 
 use super::address::{to_ip, to_wire};
 use super::queues::{Command, End, Seen, StreamDatagram, StreamInput};
-use super::{BACKS_MAX, RESOLVE_AGAIN_MS, RESOLVE_INTERVAL_MS};
+use super::{RESOLVE_AGAIN_MS, RESOLVE_INTERVAL_MS, RETURN_PATHS_MAX};
 use crate::keys::PeerKey;
 
-/// A greeting that has had no answer for so long is sent over a connection too: the seed may take
-/// no datagrams, or none of ours arrive.
-const GREET_BOTH_WAYS_AFTER_MS: u64 = 500;
+/// If joining takes longer than this, HELLOs are also sent over a connection: the seed may have no
+/// UDP socket, or the network may drop UDP.
+const HELLO_FALLBACK_MS: u64 = 500;
 
 /// The sink for outgoing datagrams.
 pub(crate) trait Network {
@@ -22,18 +22,19 @@ pub(crate) trait Network {
     fn stream(&mut self, datagram: StreamDatagram);
 }
 
-/// A member and the state of its connections.
+/// The gossip state machine of one member, and the routing of its datagrams.
 pub(crate) struct Driver {
     pub(crate) node: Node,
-    /// Without UDP everything travels over connections.
+    /// Whether all datagrams travel over connections, without UDP.
     streams_only: bool,
-    /// Over which connection a sender's datagrams came last, once they were found to be its.
-    backs: HashMap<u64, PeerKey>,
-    /// When a seed was first greeted.
-    greeted: Option<Time>,
+    /// For each sender id, the connection on which its last accepted datagram arrived. Datagrams to
+    /// that sender reuse it.
+    return_paths: HashMap<u64, PeerKey>,
+    /// The time at which the seeds were first contacted.
+    first_hello_at: Option<Time>,
     buffer: Vec<u8>,
-    /// What was told last of ourselves: incarnation, version and id.
-    told_own: (u32, u32, u64),
+    /// Our own incarnation, profile version and id as last reported to the event loop.
+    reported_own: (u32, u32, u64),
 }
 
 impl Driver {
@@ -41,20 +42,20 @@ impl Driver {
         Driver {
             node,
             streams_only,
-            backs: HashMap::new(),
-            greeted: None,
+            return_paths: HashMap::new(),
+            first_hello_at: None,
             buffer: Vec::new(),
-            told_own: (0, 0, 0),
+            reported_own: (0, 0, 0),
         }
     }
 
-    /// Does what the host loop asks. What it can refuse was checked before it was handed over, but
-    /// for having ended meanwhile, which is told otherwise.
+    /// Executes a command from the event loop. Its arguments were validated before it was queued,
+    /// so it can fail only if the membership has ended since, which is reported separately.
     pub(crate) fn command(&mut self, now: Time, command: Command) {
         let done = match command {
             Command::Seeds(seeds) => {
-                self.greeted.get_or_insert(now);
-                match self.has_met() {
+                self.first_hello_at.get_or_insert(now);
+                match self.has_joined_others() {
                     true => self.node.reseed(&seeds),
                     false => self.node.join(now, &seeds),
                 }
@@ -69,24 +70,26 @@ impl Driver {
         debug_assert!(done.is_ok() || self.node.is_departed(), "{done:?}");
     }
 
-    fn has_met(&self) -> bool {
+    fn has_joined_others(&self) -> bool {
         self.node.is_joined() && self.node.view().present() > 1
     }
 
-    /// When to look up the names of seeds again.
-    pub(crate) fn looks_up_after_ms(&self) -> u64 {
-        match self.has_met() {
+    /// Returns the interval until the seeds' names are resolved again. It is shorter while this
+    /// member is alone.
+    pub(crate) fn resolve_interval_ms(&self) -> u64 {
+        match self.has_joined_others() {
             true => RESOLVE_AGAIN_MS,
             false => RESOLVE_INTERVAL_MS,
         }
     }
 
-    /// Takes a UDP datagram, which is opened in place. Why one is dropped is counted by the node.
+    /// Handles a UDP datagram, which is decrypted in place. The state machine counts rejected
+    /// datagrams by reason.
     pub(crate) fn datagram(&mut self, now: Time, from: SocketAddr, bytes: &mut [u8]) {
         let _ = self.node.handle_datagram(now, to_wire(from), bytes);
     }
 
-    /// Takes a datagram from a connection; what answers it goes back over the same one.
+    /// Handles a datagram that arrived on a connection. Responses go back over the same connection.
     pub(crate) fn stream_datagram(
         &mut self,
         now: Time,
@@ -95,73 +98,78 @@ impl Driver {
     ) {
         let header = Header::decode(&input.bytes);
         let from = to_wire(input.from);
-        let taken = self.node.handle_streamed(now, from, &mut input.bytes);
-        let Some(header) = header.filter(|_| taken.is_ok()) else {
+        let handled = self.node.handle_streamed(now, from, &mut input.bytes);
+        let Some(header) = header.filter(|_| handled.is_ok()) else {
             return self.transmit(now, network);
         };
         let before = self.remember(header.sid, input.peer);
         self.transmit(now, network);
-        // Anybody can send a copy of a greeting, so only the answer takes its way.
+        // Anyone can replay a HELLO, so its connection is used only for the immediate response and
+        // is not remembered.
         if matches!(header.kind, Kind::Hello | Kind::PlainHello) {
-            self.backs.remove(&header.sid);
-            self.backs.extend(before.map(|peer| (header.sid, peer)));
+            self.return_paths.remove(&header.sid);
+            self.return_paths
+                .extend(before.map(|peer| (header.sid, peer)));
         }
     }
 
-    /// Returns the connection that was remembered before.
+    /// Records `peer` as the return path to `sender`, and returns the previous one.
     fn remember(&mut self, sender: u64, peer: PeerKey) -> Option<PeerKey> {
-        if self.backs.len() >= BACKS_MAX && !self.backs.contains_key(&sender) {
-            self.make_room();
+        if self.return_paths.len() >= RETURN_PATHS_MAX && !self.return_paths.contains_key(&sender) {
+            self.evict_return_paths();
         }
-        self.backs.insert(sender, peer)
+        self.return_paths.insert(sender, peer)
     }
 
-    /// Forgets the connections of all that are not present, or that of one who is and can be
-    /// dialled.
-    fn make_room(&mut self) {
+    /// Frees space in the return paths: removes all senders that are not present members or, if
+    /// that is not enough, one member, which can be dialled instead.
+    fn evict_return_paths(&mut self) {
         let view = self.node.view();
         let present = |sender: &u64| {
             let record = view.find(*sender).and_then(|slot| view.get(slot));
             record.is_some_and(|record| record.state.is_present())
         };
-        self.backs.retain(|sender, _| present(sender));
-        let any = self.backs.keys().next().copied();
-        if let Some(any) = any.filter(|_| self.backs.len() >= BACKS_MAX) {
-            self.backs.remove(&any);
+        self.return_paths.retain(|sender, _| present(sender));
+        let any = self.return_paths.keys().next().copied();
+        if let Some(any) = any.filter(|_| self.return_paths.len() >= RETURN_PATHS_MAX) {
+            self.return_paths.remove(&any);
         }
     }
 
-    /// Sends what the node has to say.
+    /// Sends all datagrams that the state machine has queued.
     pub(crate) fn transmit(&mut self, now: Time, network: &mut impl Network) {
         let mut buffer = std::mem::take(&mut self.buffer);
         while let Some(transmit) = self.node.poll_transmit(&mut buffer) {
-            self.carry(now, transmit, &buffer, network);
+            self.route(now, transmit, &buffer, network);
         }
         self.buffer = buffer;
     }
 
-    fn carry(&self, now: Time, transmit: Transmit, bytes: &[u8], network: &mut impl Network) {
+    fn route(&self, now: Time, transmit: Transmit, bytes: &[u8], network: &mut impl Network) {
         let streamed = self.streams_only || transmit.via == Via::Stream;
         if !streamed {
             network.datagram(to_ip(transmit.to), bytes);
         }
-        if streamed || self.greets_both_ways(now, &transmit) {
+        if streamed || self.needs_hello_fallback(now, &transmit) {
             network.stream(StreamDatagram {
                 to: to_ip(transmit.to),
-                back: self.backs.get(&transmit.sid).copied(),
+                return_path: self.return_paths.get(&transmit.sid).copied(),
                 bytes: bytes.to_vec(),
             });
         }
     }
 
-    /// Only a greeting has no receiver. The same one may come twice: it changes nothing.
-    fn greets_both_ways(&self, now: Time, transmit: &Transmit) -> bool {
-        let late =
-            |greeted: Time| now.saturating_since(greeted) >= GREET_BOTH_WAYS_AFTER_MS * 1_000_000;
-        transmit.sid == 0 && self.greeted.is_some_and(late)
+    /// Whether this UDP datagram is a HELLO that should also go over a connection. Only a HELLO has
+    /// receiver id 0, and a duplicate of it is harmless.
+    fn needs_hello_fallback(&self, now: Time, transmit: &Transmit) -> bool {
+        let late = |first_hello_at: Time| {
+            now.saturating_since(first_hello_at) >= HELLO_FALLBACK_MS * 1_000_000
+        };
+        transmit.sid == 0 && self.first_hello_at.is_some_and(late)
     }
 
-    /// When the member wants to be called, or is converged, whichever comes first.
+    /// Returns the state machine's next timeout or, if that is earlier and the view is not
+    /// `converged` yet, the time at which it converges.
     pub(crate) fn deadline(&self, converged: bool) -> Option<Time> {
         let converges = self.node.converges_at().filter(|_| !converged);
         [self.node.poll_timeout(), converges]
@@ -170,15 +178,16 @@ impl Driver {
             .min()
     }
 
-    /// Whether the member has joined and all it hears from have the same view.
+    /// Whether the member has joined, and all members that it receives datagrams from have the same
+    /// view.
     pub(crate) fn is_converged(&self, now: Time) -> bool {
         self.node.is_joined() && self.node.is_converged(now)
     }
 
-    /// The next member that has changed; ourselves first.
+    /// Returns the next membership change. A change of our own record comes first.
     pub(crate) fn poll_change(&mut self) -> Option<Change> {
         if let Some(own) = self.own_change() {
-            return Some(Change::Seen(own));
+            return Some(Change::Member(own));
         }
         let event = self.node.poll_event()?;
         match event.happened {
@@ -188,13 +197,13 @@ impl Driver {
         }
         let view = self.node.view();
         let record = view.find(event.profile.sid).and_then(|slot| view.get(slot));
-        Some(Change::Seen(match record {
+        Some(Change::Member(match record {
             Some(record) => Seen {
                 profile: event.profile,
                 state: record.state,
                 incarnation: record.incarnation,
             },
-            // That life is forgotten already, as another one took its place.
+            // The view has already replaced this generation of the member with a newer one.
             None => Seen {
                 state: ztransport_gossip::wire::State::Dead,
                 incarnation: event.profile.version,
@@ -207,10 +216,10 @@ impl Driver {
         let view = self.node.view();
         let record = view.find(self.node.sid()).and_then(|slot| view.get(slot))?;
         let now = (record.incarnation, record.profile.version, record.sid);
-        if now == self.told_own {
+        if now == self.reported_own {
             return None;
         }
-        self.told_own = now;
+        self.reported_own = now;
         Some(Seen {
             profile: record.profile.clone(),
             state: record.state,
@@ -221,9 +230,9 @@ impl Driver {
 
 /// An event for the event loop.
 pub(crate) enum Change {
-    /// A member, as it is now.
-    Seen(Seen),
-    /// We are no member any more, by no wish of our own.
+    /// The current record of a member that has changed.
+    Member(Seen),
+    /// Our own membership has ended involuntarily.
     Ended(End),
 }
 
@@ -238,7 +247,7 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    /// What a member has sent: by which way, where to, and over whose connection.
+    /// The datagrams that a member has sent, over UDP and over connections.
     #[derive(Default)]
     struct Sent {
         datagrams: VecDeque<(SocketAddr, Vec<u8>)>,
@@ -255,8 +264,8 @@ mod tests {
         }
     }
 
-    /// A few members, a clock, and a network that may lose all datagrams.
-    struct World {
+    /// A few members with a virtual clock, and a network that can drop all UDP datagrams.
+    struct TestCluster {
         drivers: Vec<Driver>,
         now: Time,
         datagrams_pass: bool,
@@ -267,7 +276,7 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], 1_000 + index as u16))
     }
 
-    /// The connection over which `from` is heard.
+    /// Returns the key of the connection on which member `from`'s datagrams arrive.
     fn connection(from: usize) -> PeerKey {
         PeerKey {
             slot: from as u32,
@@ -295,23 +304,23 @@ mod tests {
         Driver::new(node, streams_only)
     }
 
-    impl World {
-        fn of(streams_only: &[bool]) -> World {
+    impl TestCluster {
+        fn of(streams_only: &[bool]) -> TestCluster {
             let drivers = streams_only.iter().enumerate();
-            let mut world = World {
+            let mut cluster = TestCluster {
                 drivers: drivers.map(|(index, &only)| driver(index, only)).collect(),
                 now: Time::from_nanos(MS),
                 datagrams_pass: true,
                 streamed: 0,
             };
-            for index in 0..world.drivers.len() {
+            for index in 0..cluster.drivers.len() {
                 let seeds = vec![to_wire(address(index.saturating_sub(1)))];
-                world.drivers[index].command(world.now, Command::Seeds(seeds));
+                cluster.drivers[index].command(cluster.now, Command::Seeds(seeds));
             }
-            world
+            cluster
         }
 
-        /// Lets everything happen for some time, in steps of 10 ms.
+        /// Runs the cluster for `millis` of virtual time, in steps of 10 ms.
         fn run(&mut self, millis: u64) {
             let end = self.now.after_millis(millis);
             while self.now < end {
@@ -339,8 +348,8 @@ mod tests {
             }
             while let Some(datagram) = sent.streams.pop_front() {
                 self.streamed += 1;
-                let to = match datagram.back {
-                    Some(back) => back.slot as usize,
+                let to = match datagram.return_path {
+                    Some(return_path) => return_path.slot as usize,
                     None => usize::from(datagram.to.port() - 1_000),
                 };
                 let input = StreamInput {
@@ -348,9 +357,9 @@ mod tests {
                     from: SocketAddr::from(([127, 0, 0, 1], 50_000 + from as u16)),
                     bytes: datagram.bytes,
                 };
-                let mut answers = Sent::default();
-                self.drivers[to].stream_datagram(self.now, input, &mut answers);
-                self.deliver(to, answers);
+                let mut replies = Sent::default();
+                self.drivers[to].stream_datagram(self.now, input, &mut replies);
+                self.deliver(to, replies);
                 self.settle(to);
             }
         }
@@ -362,119 +371,134 @@ mod tests {
     }
 
     #[test]
-    fn members_meet_by_datagrams_alone() {
-        let mut world = World::of(&[false, false, false]);
-        world.run(3_000);
-        assert_eq!((world.present(), world.streamed), (vec![3, 3, 3], 0));
-        let now = world.now;
-        assert!(world.drivers.iter().all(|driver| driver.is_converged(now)));
+    fn members_converge_over_udp_alone() {
+        let mut cluster = TestCluster::of(&[false, false, false]);
+        cluster.run(3_000);
+        assert_eq!((cluster.present(), cluster.streamed), (vec![3, 3, 3], 0));
+        let now = cluster.now;
+        assert!(
+            cluster
+                .drivers
+                .iter()
+                .all(|driver| driver.is_converged(now))
+        );
     }
 
     #[test]
-    fn who_has_met_nobody_looks_its_seeds_up_sooner() {
+    fn a_lone_member_resolves_its_seeds_more_often() {
         for (kinds, millis) in [
             (&[false][..], RESOLVE_INTERVAL_MS),
             (&[false, false][..], RESOLVE_AGAIN_MS),
         ] {
-            let mut world = World::of(kinds);
-            world.run(3_000);
-            assert_eq!(world.drivers[0].looks_up_after_ms(), millis);
+            let mut cluster = TestCluster::of(kinds);
+            cluster.run(3_000);
+            assert_eq!(cluster.drivers[0].resolve_interval_ms(), millis);
         }
     }
 
     #[test]
-    fn members_meet_over_connections_alone() {
-        let mut world = World::of(&[true, true, true]);
-        world.datagrams_pass = false;
-        world.run(5_000);
-        assert_eq!(world.present(), [3, 3, 3]);
+    fn members_find_each_other_over_tcp_alone() {
+        let mut cluster = TestCluster::of(&[true, true, true]);
+        cluster.datagrams_pass = false;
+        cluster.run(5_000);
+        assert_eq!(cluster.present(), [3, 3, 3]);
     }
 
     #[test]
-    fn a_seed_that_takes_no_datagrams_is_greeted_over_a_connection_too() {
+    fn a_tcp_only_member_and_a_udp_member_can_join_each_other() {
         for kinds in [[true, false], [false, true]] {
-            let mut world = World::of(&kinds);
-            world.run(5_000);
-            assert_eq!(world.present(), [2, 2], "{kinds:?}");
+            let mut cluster = TestCluster::of(&kinds);
+            cluster.run(5_000);
+            assert_eq!(cluster.present(), [2, 2], "{kinds:?}");
         }
     }
 
     #[test]
-    fn g_17_a_copied_greeting_took_the_datagrams_of_its_member() {
-        let mut world = World::of(&[true, true]);
-        world.run(3_000);
+    fn g_17_a_replayed_hello_does_not_redirect_a_members_datagrams() {
+        let mut cluster = TestCluster::of(&[true, true]);
+        cluster.run(3_000);
         let mut member = driver(1, true);
-        let mut greeting = Sent::default();
-        member.command(world.now, Command::Seeds(vec![to_wire(address(0))]));
-        member.transmit(world.now, &mut greeting);
+        let mut hello = Sent::default();
+        member.command(cluster.now, Command::Seeds(vec![to_wire(address(0))]));
+        member.transmit(cluster.now, &mut hello);
         let copy = StreamInput {
             peer: connection(9),
             from: address(9),
-            bytes: greeting.streams.remove(0).expect("a greeting").bytes,
+            bytes: hello.streams.remove(0).expect("a HELLO").bytes,
         };
-        let mut answer = Sent::default();
-        world.drivers[0].stream_datagram(world.now, copy, &mut answer);
-        assert_eq!(answer.streams[0].back, Some(connection(9)));
-        let back = world.drivers[0].backs.get(&member.node.sid());
-        assert_eq!(back, Some(&connection(1)));
+        let mut reply = Sent::default();
+        cluster.drivers[0].stream_datagram(cluster.now, copy, &mut reply);
+        assert_eq!(reply.streams[0].return_path, Some(connection(9)));
+        let return_path = cluster.drivers[0].return_paths.get(&member.node.sid());
+        assert_eq!(return_path, Some(&connection(1)));
     }
 
     #[test]
-    fn g_56_probes_fall_back_to_the_connection_and_are_answered_over_it() {
-        let mut world = World::of(&[false, false]);
-        world.run(3_000);
-        world.datagrams_pass = false;
-        world.run(60_000);
-        assert_eq!(world.present(), [2, 2]);
-        assert!(world.streamed > 100);
-        let suspicions = world.drivers.iter().map(|d| d.node.statistics().suspicions);
-        assert_eq!(suspicions.sum::<u64>(), 0, "the answers came in time");
+    fn g_56_probes_fall_back_to_tcp_when_udp_is_lost() {
+        let mut cluster = TestCluster::of(&[false, false]);
+        cluster.run(3_000);
+        cluster.datagrams_pass = false;
+        cluster.run(60_000);
+        assert_eq!(cluster.present(), [2, 2]);
+        assert!(cluster.streamed > 100);
+        let suspicions = cluster
+            .drivers
+            .iter()
+            .map(|d| d.node.statistics().suspicions);
+        assert_eq!(
+            suspicions.sum::<u64>(),
+            0,
+            "the probes were acknowledged in time"
+        );
     }
 
     #[test]
-    fn changes_are_told_once_with_their_state() {
-        let mut world = World::of(&[false, false]);
-        world.run(3_000);
-        let mut told = Vec::new();
-        while let Some(Change::Seen(seen)) = world.drivers[0].poll_change() {
-            told.push((seen.profile.name.to_string(), seen.state));
+    fn each_member_change_is_reported_once_with_its_state() {
+        let mut cluster = TestCluster::of(&[false, false]);
+        cluster.run(3_000);
+        let mut reported = Vec::new();
+        while let Some(Change::Member(seen)) = cluster.drivers[0].poll_change() {
+            reported.push((seen.profile.name.to_string(), seen.state));
         }
         let alive = |name: &str| (name.to_owned(), State::Alive);
-        assert_eq!(told, [alive("member-0"), alive("member-1")]);
-        world.drivers[1].command(world.now, Command::Leave);
-        world.run(2_000);
-        assert!(world.drivers[1].node.is_departed());
-        let Some(Change::Seen(seen)) = world.drivers[0].poll_change() else {
-            panic!("nothing was told");
+        assert_eq!(reported, [alive("member-0"), alive("member-1")]);
+        cluster.drivers[1].command(cluster.now, Command::Leave);
+        cluster.run(2_000);
+        assert!(cluster.drivers[1].node.is_departed());
+        let Some(Change::Member(seen)) = cluster.drivers[0].poll_change() else {
+            panic!("no change was reported");
         };
         assert_eq!(seen.state, State::Left);
     }
 
     #[test]
-    fn g_58_a_seed_that_has_moved_is_looked_up_and_greeted() {
-        let mut world = World::of(&[false, false]);
-        assert_eq!(world.drivers[1].looks_up_after_ms(), RESOLVE_INTERVAL_MS);
-        world.run(3_000);
-        assert_eq!(world.drivers[1].looks_up_after_ms(), RESOLVE_AGAIN_MS);
-        // Nobody here knows of it but by that name.
-        world.drivers.push(driver(2, false));
-        world.drivers[2].command(world.now, Command::Seeds(Vec::new()));
+    fn g_58_a_seed_is_contacted_at_its_newly_resolved_address() {
+        let mut cluster = TestCluster::of(&[false, false]);
+        assert_eq!(
+            cluster.drivers[1].resolve_interval_ms(),
+            RESOLVE_INTERVAL_MS
+        );
+        cluster.run(3_000);
+        assert_eq!(cluster.drivers[1].resolve_interval_ms(), RESOLVE_AGAIN_MS);
+        // No other member knows the new one, so it can be found only through the seed's name.
+        cluster.drivers.push(driver(2, false));
+        cluster.drivers[2].command(cluster.now, Command::Seeds(Vec::new()));
         let moved = Command::Seeds(vec![to_wire(address(2))]);
-        world.drivers[1].command(world.now, moved);
+        cluster.drivers[1].command(cluster.now, moved);
         assert!(
-            world.drivers[1].is_converged(world.now),
+            cluster.drivers[1].is_converged(cluster.now),
             "it has joined already"
         );
-        world.run(20_000);
-        assert_eq!(world.present(), [3, 3, 3]);
+        cluster.run(20_000);
+        assert_eq!(cluster.present(), [3, 3, 3]);
     }
 
     #[test]
-    fn only_so_many_connections_are_remembered() {
+    fn the_table_of_return_connections_is_bounded() {
         let mut driver = driver(0, true);
-        for sender in 1..=BACKS_MAX as u64 + 1 {
+        for sender in 1..=RETURN_PATHS_MAX as u64 + 1 {
             driver.remember(sender, connection(1));
         }
-        assert_eq!(driver.backs.len(), 1, "strangers make room");
+        assert_eq!(driver.return_paths.len(), 1, "non-members are evicted");
     }
 }

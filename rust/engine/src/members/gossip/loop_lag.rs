@@ -2,26 +2,27 @@
 
 use ztransport_gossip::Time;
 
-/// What to do at a tick.
+/// The actions that result from a tick of the lag monitor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tick {
-    /// Wake the host loop, so that it gives a sign of life.
-    pub(crate) ask: bool,
-    /// How late the host loop is, in nanoseconds, if there is news.
+    /// Whether to wake the event loop in order to measure how long it takes to respond.
+    pub(crate) wake_loop: bool,
+    /// The event loop's lag in nanoseconds, if this tick has measured it.
     pub(crate) lag: Option<u64>,
 }
 
-/// Beats between two signs of life that a quiet host loop is asked for. To be asked costs it more
-/// than all else that a quiet membership does, and a loop that stands still for long is found so too.
-const QUIET_BEATS: u64 = 4;
+/// Ticks without event loop activity after which the loop is woken for a check. The wake-up costs
+/// more than everything else in an idle membership, and a long stall is still detected at this
+/// rate.
+const QUIET_TICKS: u64 = 4;
 
 /// Checks an event loop that has been idle for several ticks. A busy one is not checked.
 #[derive(Clone, Debug)]
 pub(crate) struct LagMonitor {
-    /// Between two beats, in nanoseconds.
+    /// The time between two ticks, in nanoseconds.
     interval: u64,
     next: Time,
-    asked: Option<Time>,
+    woken_at: Option<Time>,
     lag: u64,
 }
 
@@ -31,41 +32,42 @@ impl LagMonitor {
         LagMonitor {
             interval,
             next: now.after_nanos(interval),
-            asked: None,
+            woken_at: None,
             lag: 0,
         }
     }
 
-    /// The lag as of the last beat, in nanoseconds.
+    /// Returns the lag as of the last tick, in nanoseconds.
     pub(crate) const fn lag(&self) -> u64 {
         self.lag
     }
 
-    /// A beat needs no wake-up of its own until half an interval later: others come in between.
+    /// Returns the latest time for the next tick. It is half an interval late, because other
+    /// wake-ups of the thread usually run the tick earlier at no extra cost.
     pub(crate) const fn deadline(&self) -> Time {
         self.next.after_nanos(self.interval / 2)
     }
 
-    /// `heard` is when the host loop gave its last sign of life.
-    pub(crate) fn beat(&mut self, now: Time, heard: Time) -> Tick {
+    /// Runs a tick if one is due. `alive_at` is the time at which the event loop last ran.
+    pub(crate) fn tick(&mut self, now: Time, alive_at: Time) -> Tick {
         if now < self.next {
             return Tick::default();
         }
         self.next = now.after_nanos(self.interval);
-        let lag = self.asked.map(|asked| match heard >= asked {
-            true => heard.saturating_since(asked),
-            false => now.saturating_since(asked),
+        let lag = self.woken_at.map(|woken_at| match alive_at >= woken_at {
+            true => alive_at.saturating_since(woken_at),
+            false => now.saturating_since(woken_at),
         });
         self.lag = lag.unwrap_or(0);
-        if self.asked.is_some_and(|asked| heard >= asked) {
-            self.asked = None;
+        if self.woken_at.is_some_and(|woken_at| alive_at >= woken_at) {
+            self.woken_at = None;
         }
-        let quiet = now.saturating_since(heard) >= QUIET_BEATS * self.interval;
-        let ask = quiet && self.asked.is_none();
-        if ask {
-            self.asked = Some(now);
+        let quiet = now.saturating_since(alive_at) >= QUIET_TICKS * self.interval;
+        let wake_loop = quiet && self.woken_at.is_none();
+        if wake_loop {
+            self.woken_at = Some(now);
         }
-        Tick { ask, lag }
+        Tick { wake_loop, lag }
     }
 }
 
@@ -80,40 +82,40 @@ mod tests {
     }
 
     #[test]
-    fn a_loop_that_turns_is_not_asked() {
+    fn a_recently_active_event_loop_is_not_woken() {
         let mut monitor = LagMonitor::new(1_000, at(0));
         for second in 4..20 {
-            let beat = monitor.beat(at(second * 1_000), at(second * 1_000 - 3_999));
-            assert_eq!(beat, Tick::default());
+            let tick = monitor.tick(at(second * 1_000), at(second * 1_000 - 3_999));
+            assert_eq!(tick, Tick::default());
         }
     }
 
     #[test]
-    fn a_quiet_loop_is_asked_and_its_answer_timed() {
+    fn an_idle_event_loop_is_woken_and_its_lag_measured() {
         let mut monitor = LagMonitor::new(1_000, at(0));
-        assert!(monitor.beat(at(4_000), at(0)).ask);
-        let beat = monitor.beat(at(5_000), at(4_003));
-        assert_eq!(beat.lag, Some(3 * MS));
-        assert_eq!((beat.ask, monitor.lag()), (false, 3 * MS));
+        assert!(monitor.tick(at(4_000), at(0)).wake_loop);
+        let tick = monitor.tick(at(5_000), at(4_003));
+        assert_eq!(tick.lag, Some(3 * MS));
+        assert_eq!((tick.wake_loop, monitor.lag()), (false, 3 * MS));
     }
 
     #[test]
-    fn a_loop_that_stands_still_is_told_at_every_beat() {
+    fn a_stalled_event_loop_reports_growing_lag_at_every_tick() {
         let mut monitor = LagMonitor::new(1_000, at(0));
-        assert!(monitor.beat(at(4_000), at(0)).ask);
+        assert!(monitor.tick(at(4_000), at(0)).wake_loop);
         for second in 5..12 {
-            let beat = monitor.beat(at(second * 1_000), at(0));
-            assert_eq!(beat.lag, Some((second - 4) * 1_000 * MS));
-            assert!(!beat.ask, "one question is enough");
+            let tick = monitor.tick(at(second * 1_000), at(0));
+            assert_eq!(tick.lag, Some((second - 4) * 1_000 * MS));
+            assert!(!tick.wake_loop, "only one check is outstanding");
         }
-        assert_eq!(monitor.beat(at(12_000), at(11_500)).lag, Some(7_500 * MS));
-        assert_eq!(monitor.beat(at(13_000), at(12_500)).lag, None);
+        assert_eq!(monitor.tick(at(12_000), at(11_500)).lag, Some(7_500 * MS));
+        assert_eq!(monitor.tick(at(13_000), at(12_500)).lag, None);
     }
 
     #[test]
-    fn nothing_happens_between_two_beats() {
+    fn the_lag_monitor_does_nothing_before_its_interval_ends() {
         let mut monitor = LagMonitor::new(1_000, at(0));
-        assert_eq!(monitor.beat(at(999), at(0)), Tick::default());
+        assert_eq!(monitor.tick(at(999), at(0)), Tick::default());
         assert_eq!(monitor.deadline(), at(1_500));
     }
 }

@@ -9,48 +9,51 @@ use ztransport_gossip::limits::SYNC_DATAGRAMS_MAX;
 mod address;
 mod datagrams;
 mod driver;
-mod host;
 mod loop_lag;
 mod names;
+mod notifier;
 mod queues;
+mod settings;
 mod status;
 mod thread;
-mod wake;
 
 pub(crate) use address::to_wire;
-pub(crate) use datagrams::{Datagrams, ROOM_BYTES};
+pub(crate) use datagrams::{Datagrams, READ_BUFFER_BYTES};
 pub(crate) use driver::Driver;
-pub use host::MembershipSettings;
-pub(crate) use host::{Seed, misuse};
 pub use names::NAME_PROPERTY;
-pub(crate) use names::{announced, told};
+pub(crate) use names::{advertised_name, with_own_name};
 pub(crate) use queues::{Command, Shared, StreamDatagram, StreamInput};
 pub use queues::{End, Seen};
+pub use settings::MembershipSettings;
+pub(crate) use settings::{Seed, misuse};
 pub use status::MemberStatus;
 pub(crate) use thread::Runner;
 
 /// The subject of sealed datagrams that travel over connections.
 pub const GOSSIP_SUBJECT: &str = "zt/gossip";
-/// Commands that wait for the thread at most.
+/// The maximum number of commands queued for the gossip thread.
 pub(crate) const COMMANDS_MAX: usize = 256;
-/// Sealed datagrams from connections that wait for the thread at most; further ones are dropped.
+/// The maximum number of datagrams from connections queued for the gossip thread. Further ones are
+/// dropped.
 pub(crate) const STREAM_INPUT_MAX: usize = 4_096;
-/// Those of one connection: two whole answers in anti-entropy.
+/// One connection's share of `STREAM_INPUT_MAX`: enough for two complete anti-entropy responses.
 pub(crate) const STREAM_INPUT_SHARE_MAX: usize = 2 * SYNC_DATAGRAMS_MAX;
-/// Sealed datagrams that wait for the host loop to send them at most; further ones are dropped.
+/// The maximum number of datagrams queued for the event loop to send over connections. Further ones
+/// are dropped.
 pub(crate) const STREAM_OUTPUT_MAX: usize = 1_024;
-/// Changed members that wait for the host loop at most; later changes wait in the node, one for
-/// each member.
+/// The maximum number of membership changes queued for the event loop. Further changes stay in the
+/// state machine, which keeps one for each member.
 pub(crate) const CHANGES_MAX: usize = 1_024;
-/// Datagrams read from the socket before timers get their turn.
+/// The maximum number of datagrams read from the socket before timeouts are handled.
 pub(crate) const RECEIVE_MAX: usize = 512;
-/// Bytes the kernel is asked to keep for the socket; it may keep fewer.
+/// The requested `SO_RCVBUF` of the UDP socket. The kernel may grant less.
 pub(crate) const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
-/// Senders whose connection is remembered for what is sent to them.
-pub(crate) const BACKS_MAX: usize = 4_096;
-/// Time between two attempts to look up seeds while nobody was met.
+/// The maximum number of senders whose connection is remembered as the return path to them.
+pub(crate) const RETURN_PATHS_MAX: usize = 4_096;
+/// The interval between DNS lookups of the seeds while no other member is known.
 pub(crate) const RESOLVE_INTERVAL_MS: u64 = 5_000;
-/// Time between two look-ups of seeds once others were met: names move with what they stand for.
+/// The interval between DNS lookups of the seeds after joining. Lookups continue because a seed's
+/// name may move to another address.
 pub(crate) const RESOLVE_AGAIN_MS: u64 = 60_000;
-/// Bytes of the thread's stack.
+/// The stack size of the gossip thread.
 pub(crate) const STACK_BYTES: usize = 512 << 10;

@@ -8,11 +8,12 @@ use ztransport_gossip::wire::Properties;
 use super::address::to_ip;
 use super::queues::Seen;
 
-/// The property in which a member tells its name. Programs do not see it.
+/// The reserved property in which a member advertises the name in its certificate. It is hidden
+/// from applications.
 pub const NAME_PROPERTY: &str = "zt/name";
 
-/// Adds one's own name, if there is one, to encoded properties.
-pub(crate) fn announced(own: Option<&str>, encoded: Vec<u8>) -> Result<Vec<u8>, Misuse> {
+/// Adds our certificate's name, if there is one, to the encoded properties.
+pub(crate) fn with_own_name(own: Option<&str>, encoded: Vec<u8>) -> Result<Vec<u8>, Misuse> {
     let Some(own) = own else {
         return Ok(encoded);
     };
@@ -20,8 +21,9 @@ pub(crate) fn announced(own: Option<&str>, encoded: Vec<u8>) -> Result<Vec<u8>, 
     Properties::encode(given.pairs().chain([(NAME_PROPERTY, own.as_bytes())]))
 }
 
-/// Where a member is and the name it tells; none once it has gone.
-pub(crate) fn told(seen: &Seen) -> (SocketAddr, Option<&str>) {
+/// Returns a member's address and the certificate name that it advertises. The name is `None` once
+/// the member is dead or has left.
+pub(crate) fn advertised_name(seen: &Seen) -> (SocketAddr, Option<&str>) {
     let name = seen.profile.properties().get(NAME_PROPERTY);
     let name = name.and_then(|name| std::str::from_utf8(name).ok());
     let name = name.filter(|_| seen.state.is_present());
@@ -36,10 +38,10 @@ mod tests {
     use ztransport_gossip::wire::State;
 
     #[test]
-    fn a_member_is_known_by_what_it_tells_while_it_is_there() {
+    fn a_members_advertised_name_is_used_only_while_it_is_present() {
         let address: SocketAddr = "10.0.0.1:1".parse().unwrap();
         let given = Properties::encode([("k", "v")]).unwrap();
-        let properties = announced(Some("a.example"), given).unwrap();
+        let properties = with_own_name(Some("a.example"), given).unwrap();
         let seen = |state| Seen {
             profile: Arc::new(Profile {
                 sid: 1,
@@ -55,7 +57,10 @@ mod tests {
             state,
             incarnation: 1,
         };
-        assert_eq!(told(&seen(State::Alive)), (address, Some("a.example")));
-        assert_eq!(told(&seen(State::Dead)), (address, None));
+        assert_eq!(
+            advertised_name(&seen(State::Alive)),
+            (address, Some("a.example"))
+        );
+        assert_eq!(advertised_name(&seen(State::Dead)), (address, None));
     }
 }

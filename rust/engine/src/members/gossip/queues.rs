@@ -12,34 +12,34 @@ use ztransport_gossip::limits::KEY_BYTES;
 use ztransport_gossip::member::Profile;
 use ztransport_gossip::wire::{Address, State};
 
+use super::notifier::Notifier;
 use super::status::MemberStatus;
-use super::wake::Wake;
 use super::{COMMANDS_MAX, STREAM_INPUT_MAX, STREAM_INPUT_SHARE_MAX};
 use crate::keys::PeerKey;
 
 /// A command from the event loop to the thread.
 pub(crate) enum Command {
-    /// The seeds as far as they could be looked up.
+    /// Joins through, or updates, the seed addresses resolved so far.
     Seeds(Vec<Address>),
-    /// Other properties, encoded and checked.
+    /// Replaces our properties with these, which are encoded and validated.
     Properties(Vec<u8>),
-    /// The next cluster key.
+    /// Installs the next cluster key, with its epoch.
     InstallKey(u8, [u8; KEY_BYTES]),
-    /// Leave for good.
+    /// Leaves the cluster permanently.
     Leave,
 }
 
-/// A sealed datagram for a connection.
+/// A sealed datagram to be sent over a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct StreamDatagram {
-    /// Where the receiver listens.
+    /// The receiver's listening address.
     pub(crate) to: SocketAddr,
-    /// The connection its datagrams have come over, if any have.
-    pub(crate) back: Option<PeerKey>,
+    /// The connection on which the receiver's own datagrams last arrived, if any.
+    pub(crate) return_path: Option<PeerKey>,
     pub(crate) bytes: Vec<u8>,
 }
 
-/// A sealed datagram from a connection.
+/// A sealed datagram that arrived on a connection.
 pub(crate) struct StreamInput {
     pub(crate) peer: PeerKey,
     pub(crate) from: SocketAddr,
@@ -49,49 +49,49 @@ pub(crate) struct StreamInput {
 /// A member's entry in the local view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// What it says of itself.
+    /// The member's name, address and properties, as it advertises them.
     pub profile: Arc<Profile>,
-    /// Its state.
+    /// The member's state, such as alive, suspect or dead.
     pub state: State,
-    /// Its latest incarnation known.
+    /// The member's latest known incarnation number.
     pub incarnation: u32,
 }
 
-/// How a membership ended.
+/// The reason for which a membership ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// By leaving.
+    /// This member left the cluster on request.
     Left,
-    /// Another member has the name and would not give it up.
+    /// Another member has the same name and won the conflict.
     NameLost,
-    /// The members it asked to join retire the key it has.
+    /// The cluster that this member tried to join is retiring the key that it uses.
     KeyRetired,
-    /// The thread failed.
+    /// The gossip thread panicked.
     Failed,
 }
 
-/// The queue to the thread.
+/// The queues from the event loop to the gossip thread.
 #[derive(Default)]
-pub(crate) struct Inlet {
+pub(crate) struct ToThread {
     pub(crate) commands: VecDeque<Command>,
     datagrams: VecDeque<StreamInput>,
-    /// How many of them each connection has brought.
-    shares: HashMap<PeerKey, usize>,
+    /// The number of queued datagrams from each connection.
+    per_connection: HashMap<PeerKey, usize>,
     pub(crate) dropped: u64,
 }
 
-impl Inlet {
-    /// Everything that waits.
+impl ToThread {
+    /// Removes and returns all queued commands and datagrams.
     pub(crate) fn take(&mut self) -> (VecDeque<Command>, VecDeque<StreamInput>) {
-        self.shares.clear();
+        self.per_connection.clear();
         let commands = std::mem::take(&mut self.commands);
         (commands, std::mem::take(&mut self.datagrams))
     }
 
-    /// Drops a datagram if too many wait, or too many of its connection: strangers must leave room
-    /// for members.
+    /// Queues a datagram, or drops it if the queue or its connection's share is full. The share
+    /// keeps one unauthenticated peer from crowding out the members.
     fn put(&mut self, input: StreamInput) {
-        let share = self.shares.entry(input.peer).or_default();
+        let share = self.per_connection.entry(input.peer).or_default();
         if *share < STREAM_INPUT_SHARE_MAX && self.datagrams.len() < STREAM_INPUT_MAX {
             *share += 1;
             self.datagrams.push_back(input);
@@ -101,56 +101,58 @@ impl Inlet {
     }
 }
 
-/// The queue to the event loop.
+/// The queues and flags from the gossip thread to the event loop.
 #[derive(Default)]
-pub(crate) struct Outlet {
+pub(crate) struct ToLoop {
     pub(crate) changes: VecDeque<Seen>,
     pub(crate) streams: VecDeque<StreamDatagram>,
     pub(crate) streams_dropped: u64,
-    /// The seeds' names should be looked up.
+    /// Whether the event loop should resolve the seeds' names.
     pub(crate) resolve: bool,
-    /// Something in the status is worth a look.
-    pub(crate) news: bool,
-    /// More changes wait in the node for room here.
+    /// Whether the members or the status have changed, so that the application must be notified.
+    pub(crate) has_changed: bool,
+    /// Whether `changes` was full, so that more changes may be waiting in the state machine.
     pub(crate) held: bool,
     pub(crate) end: Option<End>,
 }
 
 /// The state that both threads share.
 pub(crate) struct Shared {
-    inlet: Mutex<Inlet>,
-    outlet: Mutex<Outlet>,
+    to_thread: Mutex<ToThread>,
+    to_loop: Mutex<ToLoop>,
     status: Mutex<MemberStatus>,
-    /// Wakes the thread.
-    pub(crate) wake: Wake,
-    /// Wakes the host loop.
-    pub(crate) bell: Wake,
+    /// Wakes the gossip thread.
+    pub(crate) thread_notifier: Notifier,
+    /// Wakes the event loop.
+    pub(crate) loop_notifier: Notifier,
     epoch: Instant,
-    /// When the host loop gave its last sign of life, in nanoseconds since the epoch.
-    heard: AtomicU64,
+    /// The time at which the event loop last ran, in nanoseconds since `epoch`.
+    loop_alive_at: AtomicU64,
     stopping: AtomicBool,
 }
 
 impl Shared {
     pub(crate) fn new() -> io::Result<Shared> {
         Ok(Shared {
-            inlet: Mutex::default(),
-            outlet: Mutex::default(),
+            to_thread: Mutex::default(),
+            to_loop: Mutex::default(),
             status: Mutex::default(),
-            wake: Wake::new()?,
-            bell: Wake::new()?,
+            thread_notifier: Notifier::new()?,
+            loop_notifier: Notifier::new()?,
             epoch: Instant::now(),
-            heard: AtomicU64::new(0),
+            loop_alive_at: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
         })
     }
 
-    pub(crate) fn inlet(&self) -> MutexGuard<'_, Inlet> {
-        self.inlet.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn to_thread(&self) -> MutexGuard<'_, ToThread> {
+        self.to_thread
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn outlet(&self) -> MutexGuard<'_, Outlet> {
-        self.outlet.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn to_loop(&self) -> MutexGuard<'_, ToLoop> {
+        self.to_loop.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn status(&self) -> MutexGuard<'_, MemberStatus> {
@@ -161,47 +163,49 @@ impl Shared {
         Time::from_nanos(self.epoch.elapsed().as_nanos() as u64)
     }
 
-    /// The host loop turns.
-    pub(crate) fn beat(&self) {
-        self.heard.store(self.now().as_nanos(), Ordering::Relaxed);
+    /// Records that the event loop is running, for the lag monitor.
+    pub(crate) fn note_loop_alive(&self) {
+        self.loop_alive_at
+            .store(self.now().as_nanos(), Ordering::Relaxed);
     }
 
-    pub(crate) fn heard(&self) -> Time {
-        Time::from_nanos(self.heard.load(Ordering::Relaxed))
+    pub(crate) fn loop_alive_at(&self) -> Time {
+        Time::from_nanos(self.loop_alive_at.load(Ordering::Relaxed))
     }
 
-    /// Hands the thread a command; `false` if too many wait.
+    /// Queues a command for the gossip thread. Returns `false` if the queue is full.
     pub(crate) fn command(&self, command: Command) -> bool {
-        let mut inlet = self.inlet();
-        let room = inlet.commands.len() < COMMANDS_MAX;
-        if room {
-            inlet.commands.push_back(command);
+        let mut to_thread = self.to_thread();
+        let has_capacity = to_thread.commands.len() < COMMANDS_MAX;
+        if has_capacity {
+            to_thread.commands.push_back(command);
         }
-        drop(inlet);
-        self.wake.ring();
-        room
+        drop(to_thread);
+        self.thread_notifier.notify();
+        has_capacity
     }
 
-    /// Hands the thread a sealed datagram from a connection, if there is room.
+    /// Queues a datagram from a connection for the gossip thread, or drops it if the queue is full.
     pub(crate) fn datagram(&self, input: StreamInput) {
-        self.inlet().put(input);
-        self.wake.ring();
+        self.to_thread().put(input);
+        self.thread_notifier.notify();
     }
 
-    /// Ends the thread without a word.
+    /// Stops the gossip thread without notifying the other members.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
-        self.wake.ring();
+        self.thread_notifier.notify();
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// The membership has ended, if it has not before.
+    /// Records why the membership ended, unless a reason is already recorded, and wakes the event
+    /// loop.
     pub(crate) fn end(&self, end: End) {
-        self.outlet().end.get_or_insert(end);
-        self.bell.ring();
+        self.to_loop().end.get_or_insert(end);
+        self.loop_notifier.notify();
     }
 }
 
@@ -210,16 +214,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_thread_takes_only_so_many_commands_and_datagrams() {
+    fn the_queues_to_the_gossip_thread_are_bounded() {
         let shared = Shared::new().unwrap();
         assert!((0..COMMANDS_MAX).all(|_| shared.command(Command::Leave)));
         assert!(!shared.command(Command::Leave));
         for number in 0..=STREAM_INPUT_MAX {
             shared.datagram(from_connection(number));
         }
-        let mut inlet = shared.inlet();
-        assert_eq!(inlet.dropped, 1);
-        assert_eq!(inlet.take().1.len(), STREAM_INPUT_MAX);
+        let mut to_thread = shared.to_thread();
+        assert_eq!(to_thread.dropped, 1);
+        assert_eq!(to_thread.take().1.len(), STREAM_INPUT_MAX);
     }
 
     fn connection(number: usize) -> PeerKey {
@@ -238,24 +242,28 @@ mod tests {
     }
 
     #[test]
-    fn one_connection_filled_the_queue_of_all() {
+    fn one_connection_cannot_fill_the_shared_datagram_queue() {
         let shared = Shared::new().unwrap();
         for _ in 0..2 * STREAM_INPUT_MAX {
             shared.datagram(from_connection(1));
         }
         shared.datagram(from_connection(2));
-        let waiting = shared.inlet().take().1;
+        let waiting = shared.to_thread().take().1;
         assert_eq!(waiting.len(), STREAM_INPUT_SHARE_MAX + 1);
         assert_eq!(waiting.back().unwrap().peer, connection(2));
         shared.datagram(from_connection(1));
-        assert_eq!(shared.inlet().take().1.len(), 1, "there is room again");
+        assert_eq!(
+            shared.to_thread().take().1.len(),
+            1,
+            "the share is free again"
+        );
     }
 
     #[test]
-    fn the_first_end_counts() {
+    fn only_the_first_reason_for_ending_a_membership_is_kept() {
         let shared = Shared::new().unwrap();
         shared.end(End::NameLost);
         shared.end(End::Left);
-        assert_eq!(shared.outlet().end, Some(End::NameLost));
+        assert_eq!(shared.to_loop().end, Some(End::NameLost));
     }
 }

@@ -5,26 +5,26 @@ use ztransport_gossip::{Rotation, Statistics};
 /// A snapshot of a membership.
 #[derive(Clone, Debug, Default)]
 pub struct MemberStatus {
-    /// The node's counters.
+    /// The counters of the gossip state machine.
     pub statistics: Statistics,
-    /// The local health score, 0 for sound.
+    /// The local health score: 0 is healthy, and higher is worse.
     pub health: u32,
-    /// How late the host loop was when it was last asked, in nanoseconds.
+    /// The event loop's lag at the last check, in nanoseconds.
     pub lag_nanos: u64,
-    /// Members present, this one among them.
+    /// The number of members present, including this one.
     pub present: u32,
-    /// Whether a seed has told its view, or there are no seeds.
+    /// Whether a seed has sent its view of the cluster, or there are no seeds.
     pub joined: bool,
-    /// Whether all members heard from have had the same view for long enough.
+    /// Whether all members that we receive datagrams from have had the same view for long enough.
     pub converged: bool,
-    /// How far a key rotation is; none where nothing is sealed.
+    /// The progress of key rotation; `None` if datagrams are not encrypted.
     pub rotation: Option<Rotation>,
-    /// Datagrams the socket did not take.
+    /// UDP datagrams that the socket failed to send.
     pub unsent: u64,
-    /// Sealed datagrams for connections, dropped as too many waited.
+    /// Datagrams to be sent over connections that were dropped because a queue was full.
     pub stream_output_dropped: u64,
-    /// Sealed datagrams for connections that never came up.
+    /// Datagrams that were dropped because their connection could not be established.
     pub stream_unconnected: u64,
-    /// Sealed datagrams from connections, dropped as too many waited.
+    /// Datagrams received over connections that were dropped because the queue was full.
     pub stream_input_dropped: u64,
 }

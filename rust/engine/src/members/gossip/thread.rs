@@ -9,20 +9,21 @@ use std::thread::JoinHandle;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use ztransport_gossip::Time;
 
-use super::datagrams::{Datagrams, ROOM_BYTES};
+use super::datagrams::{Datagrams, READ_BUFFER_BYTES};
 use super::driver::{Change, Driver, Network};
 use super::loop_lag::LagMonitor;
-use super::queues::{Command, End, Outlet, Shared, StreamDatagram, StreamInput};
+use super::queues::{Command, End, Shared, StreamDatagram, StreamInput, ToLoop};
 use super::{CHANGES_MAX, RECEIVE_MAX, STACK_BYTES, STREAM_OUTPUT_MAX};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
-/// The longest wait: a member that has left still looks whether it is to end.
+/// The longest sleep of the gossip thread, so that it checks its stop flag even when it has no
+/// deadline.
 const WAIT_NANOS_MAX: u64 = 60 * NANOS_PER_SECOND;
 
-/// The running thread. It ends when this is dropped, in the process that made it.
+/// A handle to the gossip thread. Dropping it stops and joins the thread, except in a forked child.
 pub(crate) struct Runner {
     pub(crate) shared: Arc<Shared>,
-    /// The UDP socket, for as long as the thread has one.
+    /// The UDP socket, for as long as the thread keeps it open.
     pub(crate) socket: Weak<Datagrams>,
     thread: Option<JoinHandle<()>>,
     process: u32,
@@ -36,16 +37,16 @@ impl Runner {
         shared: Shared,
     ) -> std::io::Result<Runner> {
         let shared = Arc::new(shared);
-        let theirs = Arc::clone(&shared);
+        let for_thread = Arc::clone(&shared);
         let socket = socket.map(Arc::new);
         let weak = socket.as_ref().map(Arc::downgrade).unwrap_or_default();
         let builder = std::thread::Builder::new()
             .name("zt-gossip".to_owned())
             .stack_size(STACK_BYTES);
         let thread = builder.spawn(move || {
-            let failing = Failing(Arc::clone(&theirs));
-            Member::new(driver, socket, resolves, theirs).run();
-            std::mem::forget(failing);
+            let guard = PanicGuard(Arc::clone(&for_thread));
+            GossipLoop::new(driver, socket, resolves, for_thread).run();
+            std::mem::forget(guard);
         })?;
         Ok(Runner {
             shared,
@@ -55,8 +56,8 @@ impl Runner {
         })
     }
 
-    /// Whether this is the process that made it. In a child of it there is no thread, and two
-    /// processes must not seal under the same nonces.
+    /// Whether this process started the thread. A forked child has no such thread, and must not
+    /// encrypt with the same nonces as its parent.
     pub(crate) fn is_own(&self) -> bool {
         self.process == std::process::id()
     }
@@ -69,29 +70,29 @@ impl Drop for Runner {
         }
         self.shared.stop();
         if let Some(thread) = self.thread.take() {
-            // Its own panic was told already.
+            // `PanicGuard` has already reported a panic of the thread.
             let _ = thread.join();
         }
     }
 }
 
 /// Notifies the event loop if the thread panics.
-struct Failing(Arc<Shared>);
+struct PanicGuard(Arc<Shared>);
 
-impl Drop for Failing {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         self.0.end(End::Failed);
     }
 }
 
-struct Member {
+struct GossipLoop {
     driver: Driver,
     socket: Option<Arc<Datagrams>>,
-    /// When the names of seeds are looked up next, if any seed has one.
+    /// The time of the next DNS lookup of the seeds; `None` if no seed is a host name.
     resolve_at: Option<Time>,
     monitor: LagMonitor,
     shared: Arc<Shared>,
-    room: Box<[u8; ROOM_BYTES]>,
+    buffer: Box<[u8; READ_BUFFER_BYTES]>,
     ready: Ready,
     converged: bool,
     unsent: u64,
@@ -100,20 +101,20 @@ struct Member {
 /// The reason for a wake-up.
 #[derive(Clone, Copy)]
 struct Ready {
-    /// The host loop has something for us.
-    inlet: bool,
-    /// Datagrams wait in the socket.
+    /// The event loop has queued commands or datagrams.
+    to_thread: bool,
+    /// The UDP socket is readable.
     socket: bool,
 }
 
 /// Sends UDP datagrams immediately, and batches those for connections.
-struct Outbox<'a> {
+struct DatagramSink<'a> {
     socket: Option<&'a Datagrams>,
     unsent: &'a mut u64,
     streams: VecDeque<StreamDatagram>,
 }
 
-impl Network for Outbox<'_> {
+impl Network for DatagramSink<'_> {
     fn datagram(&mut self, to: SocketAddr, bytes: &[u8]) {
         let sent = self.socket.is_some_and(|socket| socket.send(to, bytes));
         *self.unsent += u64::from(!sent);
@@ -124,23 +125,23 @@ impl Network for Outbox<'_> {
     }
 }
 
-impl Member {
+impl GossipLoop {
     fn new(
         driver: Driver,
         socket: Option<Arc<Datagrams>>,
         resolves: bool,
         shared: Arc<Shared>,
-    ) -> Member {
+    ) -> GossipLoop {
         let now = shared.now();
-        Member {
+        GossipLoop {
             monitor: LagMonitor::new(driver.node.settings().probe_interval_ms, now),
             driver,
             socket,
             resolve_at: resolves.then_some(now),
             shared,
-            room: Box::new([0; ROOM_BYTES]),
+            buffer: Box::new([0; READ_BUFFER_BYTES]),
             ready: Ready {
-                inlet: true,
+                to_thread: true,
                 socket: true,
             },
             converged: false,
@@ -152,117 +153,127 @@ impl Member {
         while !self.shared.is_stopping() {
             let now = self.shared.now();
             let resolve = self.resolve(now);
-            let ask = self.feel_pulse(now);
-            let streams = self.turn(now);
-            self.tell(now, streams, resolve, ask);
+            let wake_loop = self.check_loop_lag(now);
+            let streams = self.step(now);
+            self.report(now, streams, resolve, wake_loop);
             self.wait();
         }
     }
 
-    /// What was asked, what has arrived, what is due, and what is to be said to all that.
-    fn turn(&mut self, now: Time) -> VecDeque<StreamDatagram> {
-        let (commands, inputs) = match self.ready.inlet {
-            true => self.take_inlet(),
+    /// Handles queued commands, received datagrams and timeouts, and sends the resulting UDP
+    /// datagrams. Returns the datagrams to be sent over connections.
+    fn step(&mut self, now: Time) -> VecDeque<StreamDatagram> {
+        let (commands, inputs) = match self.ready.to_thread {
+            true => self.take_input(),
             false => Default::default(),
         };
         for command in commands {
             self.driver.command(now, command);
         }
-        let mut outbox = Outbox {
+        let mut sink = DatagramSink {
             socket: self.socket.as_deref(),
             unsent: &mut self.unsent,
             streams: VecDeque::new(),
         };
         for input in inputs {
-            self.driver.stream_datagram(now, input, &mut outbox);
+            self.driver.stream_datagram(now, input, &mut sink);
         }
         if let Some(socket) = self.socket.as_ref().filter(|_| self.ready.socket) {
             for _ in 0..RECEIVE_MAX {
-                let Some((length, from)) = socket.receive(&mut self.room) else {
+                let Some((length, from)) = socket.receive(&mut self.buffer) else {
                     break;
                 };
-                self.driver.datagram(now, from, &mut self.room[..length]);
+                self.driver.datagram(now, from, &mut self.buffer[..length]);
             }
         }
         self.driver.node.handle_timeout(now);
-        self.driver.transmit(now, &mut outbox);
-        outbox.streams
+        self.driver.transmit(now, &mut sink);
+        sink.streams
     }
 
-    fn take_inlet(&self) -> (VecDeque<Command>, VecDeque<StreamInput>) {
-        self.shared.wake.acknowledge();
-        self.shared.inlet().take()
+    fn take_input(&self) -> (VecDeque<Command>, VecDeque<StreamInput>) {
+        self.shared.thread_notifier.acknowledge();
+        self.shared.to_thread().take()
     }
 
-    /// Whether the seeds' names should be looked up now.
+    /// Whether the seeds' names are due to be resolved. If so, schedules the lookup after that.
     fn resolve(&mut self, now: Time) -> bool {
         let due = self.resolve_at.is_some_and(|at| at <= now);
         if due {
-            self.resolve_at = Some(now.after_millis(self.driver.looks_up_after_ms()));
+            self.resolve_at = Some(now.after_millis(self.driver.resolve_interval_ms()));
         }
         due
     }
 
-    /// Reports how late the host loop is; returns whether to ask it for a sign of life.
-    fn feel_pulse(&mut self, now: Time) -> bool {
-        let beat = self.monitor.beat(now, self.shared.heard());
-        if let Some(lag) = beat.lag {
+    /// Reports the event loop's lag to the state machine. Returns whether to wake the loop for a
+    /// new measurement.
+    fn check_loop_lag(&mut self, now: Time) -> bool {
+        let tick = self.monitor.tick(now, self.shared.loop_alive_at());
+        if let Some(lag) = tick.lag {
             self.driver.node.report_lag(lag / 1_000_000);
         }
-        beat.ask
+        tick.wake_loop
     }
 
-    /// Hands the host loop what is new, and wakes it if that is worth it.
-    fn tell(&mut self, now: Time, streams: VecDeque<StreamDatagram>, resolve: bool, ask: bool) {
+    /// Hands datagrams, changes and status to the event loop, and wakes it if it has something to
+    /// do.
+    fn report(
+        &mut self,
+        now: Time,
+        streams: VecDeque<StreamDatagram>,
+        resolve: bool,
+        wake_loop: bool,
+    ) {
         let converged = self.driver.is_converged(now);
         let shared = Arc::clone(&self.shared);
-        let mut outlet = shared.outlet();
-        let mut ring = ask || resolve || !streams.is_empty();
-        push_streams(&mut outlet, streams);
-        let had_ended = outlet.end.is_some();
-        let changed = self.push_changes(&mut outlet);
-        if self.driver.node.is_departed() && outlet.end.is_none() {
-            outlet.end = Some(End::Left);
+        let mut to_loop = shared.to_loop();
+        let mut should_notify = wake_loop || resolve || !streams.is_empty();
+        push_streams(&mut to_loop, streams);
+        let had_ended = to_loop.end.is_some();
+        let changed = self.push_changes(&mut to_loop);
+        if self.driver.node.is_departed() && to_loop.end.is_none() {
+            to_loop.end = Some(End::Left);
         }
-        // Whatever has ended it: nothing more happens that would ring.
-        ring |= outlet.end.is_some() && !had_ended;
-        let news = changed || converged != self.converged;
-        outlet.resolve |= resolve;
-        outlet.news |= news;
-        ring |= news;
-        let dropped = outlet.streams_dropped;
-        drop(outlet);
+        // Notify when the membership has just ended, for any reason: no later event would wake the
+        // loop.
+        should_notify |= to_loop.end.is_some() && !had_ended;
+        let has_changed = changed || converged != self.converged;
+        to_loop.resolve |= resolve;
+        to_loop.has_changed |= has_changed;
+        should_notify |= has_changed;
+        let dropped = to_loop.streams_dropped;
+        drop(to_loop);
         self.converged = converged;
-        let turned = self.publish(dropped, changed);
-        if turned {
-            self.shared.outlet().news = true;
+        let has_rotated = self.publish(dropped, changed);
+        if has_rotated {
+            self.shared.to_loop().has_changed = true;
         }
-        if ring || turned {
-            self.shared.bell.ring();
+        if should_notify || has_rotated {
+            self.shared.loop_notifier.notify();
         }
     }
 
-    fn push_changes(&mut self, outlet: &mut Outlet) -> bool {
-        let before = outlet.changes.len();
-        outlet.held = false;
+    fn push_changes(&mut self, to_loop: &mut ToLoop) -> bool {
+        let before = to_loop.changes.len();
+        to_loop.held = false;
         loop {
-            if outlet.changes.len() >= CHANGES_MAX {
-                outlet.held = true;
+            if to_loop.changes.len() >= CHANGES_MAX {
+                to_loop.held = true;
                 break;
             }
             match self.driver.poll_change() {
-                Some(Change::Seen(seen)) => outlet.changes.push_back(seen),
-                Some(Change::Ended(end)) => outlet.end = outlet.end.or(Some(end)),
+                Some(Change::Member(seen)) => to_loop.changes.push_back(seen),
+                Some(Change::Ended(end)) => to_loop.end = to_loop.end.or(Some(end)),
                 None => break,
             }
         }
-        outlet.changes.len() > before
+        to_loop.changes.len() > before
     }
 
-    /// Puts down what may be looked at; returns whether a key rotation has gone on.
+    /// Updates the shared status snapshot. Returns whether the state of key rotation has changed.
     fn publish(&self, streams_dropped: u64, changed: bool) -> bool {
         let node = &self.driver.node;
-        let input_dropped = self.shared.inlet().dropped;
+        let input_dropped = self.shared.to_thread().dropped;
         let mut status = self.shared.status();
         status.statistics.clone_from(node.statistics());
         status.health = node.health();
@@ -273,7 +284,8 @@ impl Member {
         status.unsent = self.unsent;
         status.stream_output_dropped = streams_dropped;
         status.stream_input_dropped = input_dropped;
-        // Counting who holds which key walks the whole view.
+        // Computing the rotation state walks the whole view, so skip it when it cannot have
+        // changed.
         let runs = status
             .rotation
             .as_ref()
@@ -282,9 +294,9 @@ impl Member {
             return false;
         }
         let rotation = Some(node.rotation());
-        let turned = status.rotation != rotation;
+        let has_rotated = status.rotation != rotation;
         status.rotation = rotation;
-        turned
+        has_rotated
     }
 
     fn wait(&mut self) {
@@ -296,14 +308,14 @@ impl Member {
             tv_nsec: (nanos % NANOS_PER_SECOND) as i64,
         };
         let watched = |fd| PollFd::from_borrowed_fd(fd, PollFlags::IN);
-        let wake = self.shared.wake.as_fd();
+        let thread_notifier = self.shared.thread_notifier.as_fd();
         // Without a socket the wake-up descriptor is watched twice, which does no harm.
-        let socket = self.socket.as_ref().map_or(wake, AsFd::as_fd);
-        let mut fds = [watched(wake), watched(socket)];
-        // An interrupted wait is as good as one that has ended.
+        let socket = self.socket.as_ref().map_or(thread_notifier, AsFd::as_fd);
+        let mut fds = [watched(thread_notifier), watched(socket)];
+        // An interrupted wait is treated as a timeout.
         let _ = poll(&mut fds, Some(&timeout));
-        let [inlet, socket] = fds.map(|fd| !fd.revents().is_empty());
-        self.ready = Ready { inlet, socket };
+        let [to_thread, socket] = fds.map(|fd| !fd.revents().is_empty());
+        self.ready = Ready { to_thread, socket };
     }
 
     fn next(&self) -> Time {
@@ -318,12 +330,12 @@ impl Member {
     }
 }
 
-fn push_streams(outlet: &mut Outlet, streams: VecDeque<StreamDatagram>) {
+fn push_streams(to_loop: &mut ToLoop, streams: VecDeque<StreamDatagram>) {
     for datagram in streams {
-        if outlet.streams.len() < STREAM_OUTPUT_MAX {
-            outlet.streams.push_back(datagram);
+        if to_loop.streams.len() < STREAM_OUTPUT_MAX {
+            to_loop.streams.push_back(datagram);
         } else {
-            outlet.streams_dropped += 1;
+            to_loop.streams_dropped += 1;
         }
     }
 }

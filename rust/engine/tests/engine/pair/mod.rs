@@ -14,14 +14,14 @@ use ztransport_proto::event::{Body, Event};
 use ztransport_proto::{Limits, Payload};
 use ztransport_tls as tls;
 
-/// A test that waits this long for one thing has hung; it is no timing assertion.
+/// A wait of this length means that the test has hung. It is not an assertion about speed.
 const HUNG_SECONDS: i64 = 20;
 
 const LONG: Duration = Duration::from_secs(30);
 
-/// What came out of an engine, with payloads copied.
+/// An event that an engine has delivered, with a copy of its payload.
 #[derive(Debug)]
-pub enum Seen {
+pub enum Observed {
     PeerEvent(PeerKey, PeerEvent),
     Event(ConnectionKey, Event, Vec<u8>),
 }
@@ -29,8 +29,8 @@ pub enum Seen {
 pub struct Side {
     pub engine: Engine,
     pub node: NodeKey,
-    pub seen: Vec<Seen>,
-    /// Who was heard of last.
+    pub seen: Vec<Observed>,
+    /// The peer of the most recent batch.
     pub last: PeerKey,
     batch: Batch,
 }
@@ -74,7 +74,7 @@ impl Side {
         }
     }
 
-    /// One turn; returns whether the descriptor must be waited for.
+    /// Runs one loop iteration, and returns whether the engine is idle.
     pub fn turn(&mut self) -> bool {
         let idle = loop {
             match self.engine.poll(&mut self.batch).unwrap() {
@@ -90,24 +90,24 @@ impl Side {
     fn keep(&mut self) {
         let peer = self.batch.peer;
         self.last = peer;
-        let notices = self.batch.notices.drain(..);
+        let events = self.batch.notices.drain(..);
         self.seen
-            .extend(notices.map(|notice| Seen::PeerEvent(peer, notice)));
+            .extend(events.map(|event| Observed::PeerEvent(peer, event)));
         for event in &self.batch.events {
             let bytes = payload(event)
                 .map(|p| self.batch.bytes(p).to_vec())
                 .unwrap_or_default();
             let from = self.batch.connection;
-            self.seen.push(Seen::Event(from, event.clone(), bytes));
+            self.seen.push(Observed::Event(from, event.clone(), bytes));
         }
     }
 
-    /// Answers every request with its own payload; gives everything else.
-    pub fn echo(&mut self) -> Vec<Seen> {
+    /// Replies to every observed request with its own payload, and returns all other events.
+    pub fn echo(&mut self) -> Vec<Observed> {
         let mut rest = Vec::new();
         for seen in std::mem::take(&mut self.seen) {
             match seen {
-                Seen::Event(from, Event::Request { id, .. }, bytes) => {
+                Observed::Event(from, Event::Request { id, .. }, bytes) => {
                     let body = bytes::Bytes::from(bytes);
                     let _ = self.engine.reply(from, id, Body::Owned(body));
                 }
@@ -117,14 +117,14 @@ impl Side {
         rest
     }
 
-    pub fn notices(&self) -> Vec<&PeerEvent> {
-        let notice = |seen: &'_ Seen| matches!(seen, Seen::PeerEvent(..));
+    pub fn peer_events(&self) -> Vec<&PeerEvent> {
+        let event = |seen: &'_ Observed| matches!(seen, Observed::PeerEvent(..));
         self.seen
             .iter()
-            .filter(|seen| notice(seen))
+            .filter(|seen| event(seen))
             .map(|seen| match seen {
-                Seen::PeerEvent(_, notice) => notice,
-                Seen::Event(..) => unreachable!("only notices are left"),
+                Observed::PeerEvent(_, event) => event,
+                Observed::Event(..) => unreachable!("only peer events are left"),
             })
             .collect()
     }
@@ -142,7 +142,8 @@ fn payload(event: &Event) -> Option<&Payload> {
     }
 }
 
-/// Drives every side until `done`, which also does the sides' work.
+/// Runs all sides until `done` returns `true`. `done` also plays the application, for example by
+/// replying.
 pub fn drive(sides: &mut [Side], mut done: impl FnMut(&mut [Side]) -> bool) {
     let hung_at = Instant::now() + Duration::from_secs(HUNG_SECONDS as u64);
     loop {
@@ -180,7 +181,8 @@ fn wait(sides: &[Side]) {
     );
 }
 
-/// A server and a client, the client connected; the server is the first.
+/// Connects the client to the server. Returns `[server, client]` and the client's key for the
+/// server.
 pub fn connected(server: Side, client: Side, address: &str) -> ([Side; 2], PeerKey) {
     let mut sides = [server, client];
     let node = sides[0].node;
@@ -191,7 +193,7 @@ pub fn connected(server: Side, client: Side, address: &str) -> ([Side; 2], PeerK
         .connect(node, &address, &DialOptions::POOLED)
         .unwrap();
     drive(&mut sides, |sides| {
-        let failed = sides[1].notices().iter().find_map(|notice| match notice {
+        let failed = sides[1].peer_events().iter().find_map(|event| match event {
             PeerEvent::ConnectFailed { error, .. } => Some(error.to_string()),
             _ => None,
         });
@@ -203,36 +205,36 @@ pub fn connected(server: Side, client: Side, address: &str) -> ([Side; 2], PeerK
     (sides, peer)
 }
 
-/// Asks a peer with more time than any test takes.
-pub fn ask(side: &mut Side, peer: PeerKey, token: u64) {
+/// Sends a request with a timeout that is longer than any test.
+pub fn send_request(side: &mut Side, peer: PeerKey, token: u64) {
     let body = Body::Borrowed(b"x");
-    let asked = side
+    let request = side
         .engine
         .request(peer, "echo", body, Some(LONG), &[], token);
-    asked.unwrap();
+    request.unwrap();
 }
 
-/// The tokens that were answered.
-pub fn answers(side: &Side) -> Vec<u64> {
-    let token = |seen: &Seen| match seen {
-        Seen::Event(_, Event::Reply { token, .. }, _) => Some(*token),
+/// Returns the tokens of the requests that have received a reply.
+pub fn replied_tokens(side: &Side) -> Vec<u64> {
+    let token = |seen: &Observed| match seen {
+        Observed::Event(_, Event::Reply { token, .. }, _) => Some(*token),
         _ => None,
     };
     side.seen.iter().filter_map(token).collect()
 }
 
-/// A clock that stands still, in seconds since 1970.
+/// A TLS clock that is fixed at a number of seconds since 1970.
 #[derive(Debug)]
-pub struct Standing(pub u64);
+pub struct FixedClock(pub u64);
 
-impl rustls::time_provider::TimeProvider for Standing {
+impl rustls::time_provider::TimeProvider for FixedClock {
     fn current_time(&self) -> Option<rustls::pki_types::UnixTime> {
         let since = Duration::from_secs(self.0);
         Some(rustls::pki_types::UnixTime::since_unix_epoch(since))
     }
 }
 
-/// A CA, a server certificate for loopback and a client certificate.
+/// Returns mutual TLS material under a new CA, with a server certificate for loopback.
 pub fn certificates() -> Certificates {
     certificates_for(
         &["127.0.0.1", "::1", "localhost"],
@@ -241,18 +243,18 @@ pub fn certificates() -> Certificates {
 }
 
 pub fn certificates_for(names: &[&str], client_auth: tls::ClientAuth) -> Certificates {
-    let authority = authority();
-    let server = leaf(&authority, names);
-    let client = leaf(&authority, &["client"]);
+    let ca = new_ca();
+    let server = leaf(&ca, names);
+    let client = leaf(&ca, &["client"]);
     Certificates {
-        server: material(server, &authority.1, client_auth),
-        client: material(client, &authority.1, tls::ClientAuth::None),
+        server: material(server, &ca.1, client_auth),
+        client: material(client, &ca.1, tls::ClientAuth::None),
     }
 }
 
-pub type Authority = (rcgen::Issuer<'static, rcgen::KeyPair>, String);
+pub type Ca = (rcgen::Issuer<'static, rcgen::KeyPair>, String);
 
-pub fn authority() -> Authority {
+pub fn new_ca() -> Ca {
     let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let key = rcgen::KeyPair::generate().unwrap();
@@ -260,12 +262,12 @@ pub fn authority() -> Authority {
     (rcgen::Issuer::new(params, key), pem)
 }
 
-pub fn leaf(authority: &Authority, names: &[&str]) -> (String, String) {
+pub fn leaf(ca: &Ca, names: &[&str]) -> (String, String) {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     let params = rcgen::CertificateParams::new(names).unwrap();
     let key = rcgen::KeyPair::generate().unwrap();
     (
-        params.signed_by(&key, &authority.0).unwrap().pem(),
+        params.signed_by(&key, &ca.0).unwrap().pem(),
         key.serialize_pem(),
     )
 }

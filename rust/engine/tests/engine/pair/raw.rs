@@ -9,7 +9,7 @@ use ztransport_tls as tls;
 
 use super::{Side, drive};
 
-/// Reads without blocking until `side` has closed the connection, driving it meanwhile.
+/// Reads from `stream` until the engine closes the connection, running the sides meanwhile.
 pub fn read_to_end(sides: &mut [Side], stream: &mut TcpStream) -> Vec<u8> {
     stream.set_nonblocking(true).unwrap();
     let mut bytes = Vec::new();
@@ -31,7 +31,7 @@ pub fn read_to_end(sides: &mut [Side], stream: &mut TcpStream) -> Vec<u8> {
     bytes
 }
 
-/// Drives the side until it has counted `reason` as often as `count`.
+/// Runs the sides until the first has closed `count` connections for `reason`.
 pub fn drive_until_closed(side: &mut [Side], reason: &str, count: u64) {
     let node = side[0].node;
     drive(side, |sides| {
@@ -40,7 +40,7 @@ pub fn drive_until_closed(side: &mut [Side], reason: &str, count: u64) {
     });
 }
 
-/// The bytes a dialer says first, with `requests` behind its greeting.
+/// Returns the first bytes of a ZT/1 dialer: its preface and HELLO, followed by `requests`.
 pub fn dialer_bytes(requests: &[&[u8]]) -> Vec<u8> {
     let mut codec = dialer();
     let subject = codec.subject("echo").unwrap();
@@ -82,7 +82,7 @@ pub fn drain(codec: &mut Connection) -> Vec<u8> {
     }
 }
 
-/// The events a dialer's codec makes of `bytes`.
+/// Parses `bytes` with a dialer's codec, and returns the events.
 pub fn events(codec: &mut Connection, bytes: &[u8]) -> Vec<Event> {
     let mut events = Vec::new();
     codec
@@ -91,7 +91,7 @@ pub fn events(codec: &mut Connection, bytes: &[u8]) -> Vec<Event> {
     events
 }
 
-/// Takes a TLS handshake as a dialer as far as `Finished`, driving the server meanwhile.
+/// Performs a client's TLS handshake up to `Finished`, running the server meanwhile.
 pub fn handshake(
     sides: &mut [Side],
     stream: &mut TcpStream,

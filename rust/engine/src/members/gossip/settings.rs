@@ -1,4 +1,4 @@
-//! Input from the event loop: settings and seeds.
+//! The settings and seeds of a membership.
 
 use std::net::SocketAddr;
 
@@ -13,22 +13,22 @@ use crate::error::{Failure, FailureKind};
 /// The settings of a membership.
 #[derive(Debug)]
 pub struct MembershipSettings {
-    /// Times and bounds of the protocol.
+    /// The timeouts and limits of the gossip protocol.
     pub protocol: Settings,
-    /// Encoded properties.
+    /// The member's initial properties, encoded.
     pub properties: Vec<u8>,
-    /// How datagrams are protected.
+    /// The encryption and authentication of datagrams.
     pub sealing: Sealing,
-    /// Where other members listen: `host:port` or `[v6]:port`, at most 64.
+    /// The addresses of members to join through, as `host:port` or `[v6]:port`; at most 64.
     pub seeds: Vec<String>,
-    /// Whether everything travels over connections and no UDP socket is opened.
+    /// Whether all gossip travels over connections, so that no UDP socket is opened.
     pub streams_only: bool,
 }
 
 /// An address at which another member may listen.
 #[derive(Debug)]
 pub(crate) struct Seed {
-    /// The name to look up, with its port; none for an address.
+    /// The host name to resolve, and the port; `None` if the seed is an IP address.
     pub(crate) name: Option<(String, u16)>,
     addresses: Vec<SocketAddr>,
 }
@@ -51,7 +51,7 @@ impl Seed {
         }
     }
 
-    /// All that is known of some seeds, as far as there may be so many.
+    /// Returns the distinct addresses known for `seeds`, at most `SEEDS_MAX`.
     pub(crate) fn known(seeds: &[Seed]) -> Vec<ztransport_gossip::wire::Address> {
         let mut known: Vec<_> = seeds.iter().flat_map(|seed| &seed.addresses).collect();
         known.sort_unstable();
@@ -60,21 +60,22 @@ impl Seed {
         known.into_iter().map(|address| to_wire(*address)).collect()
     }
 
-    /// Takes the answer to a look-up; returns whether it tells something new.
+    /// Stores the result of a name lookup, unless it is empty. Returns whether the addresses have
+    /// changed.
     pub(crate) fn learn(&mut self, addresses: &[SocketAddr]) -> bool {
-        // A name server gives them in another order each time.
+        // Sort, because DNS servers rotate the order of their records.
         let mut addresses = addresses.to_vec();
         addresses.sort_unstable();
         addresses.dedup();
-        let news = !addresses.is_empty() && self.addresses != addresses;
-        if news {
+        let has_changed = !addresses.is_empty() && self.addresses != addresses;
+        if has_changed {
             self.addresses = addresses;
         }
-        news
+        has_changed
     }
 }
 
-/// What our own program did wrong, as a failure.
+/// Converts an API misuse that the gossip crate reports into a [`Failure`].
 pub(crate) fn misuse(misuse: &Misuse) -> Failure {
     let kind = match misuse {
         Misuse::Departed => FailureKind::Closed,
