@@ -9,14 +9,14 @@ mod forwarding;
 mod grpc;
 mod queue;
 mod subjects;
+mod waiting;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use slab::Slab;
-use ztransport_proto::event::{self, Body, Event, SendError};
+use ztransport_proto::event::{self, Body, Event};
 use ztransport_proto::fault::{FaultCode, Retry};
-use ztransport_proto::flow_control::Limit;
 use ztransport_proto::time::Time;
 
 pub use forwarding::Forward;
@@ -30,7 +30,6 @@ use crate::peers::{Gone, Nodes, Peers};
 use forwarding::{fault, relay_reply};
 use grpc::GrpcCall;
 use queue::Queue;
-use subjects::Offered;
 
 /// A queued call that is cancelled or expires leaves a stale key in its queue. Stale keys are swept
 /// out when they outnumber the live calls by more than this.
@@ -218,239 +217,6 @@ impl Calls {
             Location::Waiting(_) => None,
         }
     }
-
-    // Queueing.
-
-    fn wait<O: Os>(
-        &mut self,
-        connections: &mut Connections<O>,
-        nodes: &Nodes<O>,
-        peers: &Peers,
-        peer: PeerKey,
-        request: Request<'_>,
-        caller: Caller,
-    ) -> Result<CallKey, Refusal> {
-        let entry = peers.get(peer)?;
-        if entry.is_going_away(connections) {
-            return Err(Refusal::Draining);
-        }
-        let slot = entry.node;
-        let node = nodes.get(slot).ok_or(Refusal::NoPeer)?;
-        let bytes = request.body.size();
-        let limit = node.settings.limits.message_bytes_max;
-        if bytes > limit as usize {
-            let limit = limit.into();
-            return Err(Refusal::Oversize { limit });
-        }
-        let key = self.next_key();
-        let (queue, caller_id) = (self.waiting.entry(peer).or_default(), caller.id());
-        if !request.is_batched {
-            queue.check(&node.limits, caller_id, bytes)?;
-        }
-        let deadline = request.deadline;
-        let mut unsent = Unsent::of(request);
-        queue.push(connections, peer, key, caller_id, deadline, &mut unsent);
-        let grpc = (entry.is_grpc_server()).then(|| GrpcCall::new(unsent.clone()));
-        self.calls.insert(Call {
-            serial: key.serial,
-            caller,
-            peer,
-            node: slot,
-            deadline,
-            location: Location::Waiting(Box::new(unsent)),
-            grpc,
-        });
-        Ok(key)
-    }
-
-    /// Whether a call or a forwarded message is queued for any peer.
-    #[inline]
-    pub(crate) fn is_anything_waiting(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
-    pub(crate) fn waiting_count(&self, peer: PeerKey) -> usize {
-        self.waiting.get(&peer).map_or(0, |queue| queue.all.0)
-    }
-
-    /// Whether a call or a forwarded message is queued for this peer.
-    pub(crate) fn has_waiting(&self, peer: PeerKey) -> bool {
-        let is_used = |queue: &Queue| queue.all.0 > 0 || !queue.messages.is_empty();
-        self.waiting.get(&peer).is_some_and(is_used)
-    }
-
-    /// Returns the peers for which forwarded one-way messages are queued.
-    pub(crate) fn peers_with_queued_messages(&self) -> impl Iterator<Item = PeerKey> {
-        let waiting = self.waiting.iter();
-        let has_messages = waiting.filter(|(_, queue)| !queue.messages.is_empty());
-        has_messages.map(|(peer, _)| *peer)
-    }
-
-    /// Sends the calls and messages queued for a peer, which may have gained credit or a
-    /// connection. If the peer is going away, its queued calls fail instead.
-    pub(crate) fn send_queued<O: Os>(
-        &mut self,
-        connections: &mut Connections<O>,
-        nodes: &mut Nodes<O>,
-        peers: &Peers,
-        peer: PeerKey,
-    ) {
-        if (peers.get(peer)).is_ok_and(|entry| entry.is_going_away(connections)) {
-            let failure = Failure::new(FailureKind::ShuttingDown, "the peer is shutting down");
-            return self.fail_waiting(connections, nodes, peer, &failure);
-        }
-        if let Some(queue) = self.waiting.get_mut(&peer) {
-            queue.calls.start_round();
-            queue.messages.start_round();
-            self.continue_round(connections, nodes, peers, peer);
-        }
-    }
-
-    /// Continues the current round over a peer's queues, sending as far as credit allows. If the
-    /// round is cut short to bound the work, a timer resumes it after 1 ms.
-    pub(crate) fn continue_round<O: Os>(
-        &mut self,
-        connections: &mut Connections<O>,
-        nodes: &mut Nodes<O>,
-        peers: &Peers,
-        peer: PeerKey,
-    ) {
-        let Some(mut queue) = self.waiting.remove(&peer) else {
-            return;
-        };
-        if let Ok(connection) = peers.open_connection(connections, peer) {
-            let mut calls = std::mem::take(&mut queue.calls);
-            let has_more = calls.offer(|subject, key| {
-                self.send_waiting(connections, nodes, &mut queue, connection, subject, *key)
-            });
-            queue.calls = calls;
-            if self.forward_queued(connections, nodes, peers, peer, &mut queue.messages) || has_more
-            {
-                let soon = connections.reactor.now().after_millis(1);
-                connections.reactor.schedule(soon, Owner::Peer(peer));
-            }
-        }
-        if !queue.calls.is_empty() || !queue.messages.is_empty() {
-            self.waiting.insert(peer, queue);
-        }
-    }
-
-    fn send_waiting<O: Os>(
-        &mut self,
-        connections: &mut Connections<O>,
-        nodes: &mut Nodes<O>,
-        queue: &mut Queue,
-        connection: ConnectionKey,
-        subject: &str,
-        key: CallKey,
-    ) -> Offered {
-        let call = self.calls.get_mut(key.slot as usize);
-        let Some(call) = call.filter(|call| call.serial == key.serial) else {
-            return Offered::Consumed;
-        };
-        let Location::Waiting(unsent) = &call.location else {
-            return Offered::Consumed;
-        };
-        let origin = call.caller.of(key);
-        let sent = connections.with(connection, |conn, now| {
-            let codec = conn.codec.as_mut().ok_or(SendError::Closed)?;
-            let subject = codec.subject(subject)?;
-            let body = Body::Owned(unsent.body.clone());
-            let metadata = &unsent.metadata;
-            codec.request(now, subject, body, call.deadline, metadata, origin)
-        });
-        let sent = sent.unwrap_or(Err(SendError::Closed));
-        match sent {
-            Err(SendError::NoCredit) => return Offered::SubjectBlocked,
-            Err(SendError::NoShare) => return Offered::CallerBlocked,
-            Err(error) if Refusal::from(error) == Refusal::WouldBlock => {
-                return Offered::ConnectionBlocked;
-            }
-            _ => queue.forget(key, call, unsent),
-        }
-        match sent {
-            Ok(id) => call.location = Location::Sent(connection, id),
-            Err(error) => {
-                let kind = match Refusal::from(error) {
-                    Refusal::Unsupported(_) => FailureKind::Unsupported,
-                    Refusal::Limit(name) => FailureKind::Limit(name),
-                    _ => FailureKind::Limit("message_bytes_max"),
-                };
-                let failure = Failure::new(kind, error.to_string());
-                self.fail(connections, nodes, key, Retry::NotStarted, &failure);
-            }
-        }
-        Offered::Consumed
-    }
-
-    /// Fails the calls queued for a peer whose deadlines have passed, and reports long waits.
-    pub(crate) fn expire<O: Os>(
-        &mut self,
-        connections: &mut Connections<O>,
-        nodes: &mut Nodes<O>,
-        peers: &Peers,
-        peer: PeerKey,
-    ) {
-        let now = connections.reactor.now();
-        let due = |times: &mut BTreeSet<(Time, CallKey)>| {
-            times.first().filter(|(at, _)| *at <= now)?;
-            times.pop_first().map(|(_, key)| key)
-        };
-        while let Some(queue) = self.waiting.get_mut(&peer) {
-            if let Some(key) = due(&mut queue.deadlines) {
-                let limit = self
-                    .limit_of(connections, peers, key)
-                    .map(|(_, limit)| limit);
-                let failure = overdue(limit.unwrap_or_default(), peers.last_failure(peer));
-                self.fail(connections, nodes, key, Retry::NotStarted, &failure);
-            } else if let Some(key) = due(&mut queue.long_waits) {
-                if let Some(((subject, limit), call)) =
-                    self.limit_of(connections, peers, key).zip(self.get(key))
-                {
-                    let subject = subject.to_owned();
-                    nodes.push_event(call.node, peer, PeerEvent::LongWait { subject, limit });
-                }
-            } else {
-                return queue.schedule(connections, peer);
-            }
-        }
-    }
-
-    /// Returns the subject of a queued call and the limit that holds it back.
-    fn limit_of<O: Os>(
-        &self,
-        connections: &Connections<O>,
-        peers: &Peers,
-        key: CallKey,
-    ) -> Option<(&str, Limit)> {
-        let call = self.get(key)?;
-        let Location::Waiting(unsent) = &call.location else {
-            return None;
-        };
-        let connection = peers.open_connection(connections, call.peer).ok();
-        let codec = connection.and_then(|key| connections.get(key)?.codec.as_ref());
-        let limit = codec.map(|codec| codec.request_limit(call.caller.id(), &unsent.subject));
-        Some((&unsent.subject, limit.unwrap_or_default()))
-    }
-
-    /// Fails all calls queued for a peer, as retry-safe.
-    pub(crate) fn fail_waiting<O: Os>(
-        &mut self,
-        connections: &mut Connections<O>,
-        nodes: &mut Nodes<O>,
-        peer: PeerKey,
-        error: &Failure,
-    ) {
-        let Some(queue) = self.waiting.get_mut(&peer) else {
-            return;
-        };
-        let calls = std::mem::take(&mut queue.calls);
-        for key in calls.into_entries() {
-            self.fail(connections, nodes, key, Retry::NotStarted, error);
-        }
-    }
-
-    // Completion.
 
     /// Removes a call from the slab and from every index, and returns it.
     fn take<O: Os>(&mut self, connections: &mut Connections<O>, key: CallKey) -> Option<Call> {
@@ -657,16 +423,4 @@ impl Calls {
 fn find(calls: &Slab<Call>, key: CallKey) -> Option<&Call> {
     let call = calls.get(key.slot as usize);
     call.filter(|call| call.serial == key.serial)
-}
-
-/// Builds the error for a queued call whose deadline has passed. `cause` is the failure of the last
-/// attempt to reach the peer.
-fn overdue(limit: Limit, cause: Option<&Failure>) -> Failure {
-    let text = match cause.filter(|_| limit == Limit::Connection) {
-        Some(cause) => format!(
-            "the deadline passed while reconnecting to the peer; the last attempt failed: {cause}"
-        ),
-        None => format!("the deadline passed while the call waited for {limit}"),
-    };
-    Failure::new(FailureKind::DeadlineExceeded, text)
 }

@@ -4,30 +4,28 @@
 //! used up its budget of bytes, messages, tasks or time. Commands go down from calls to peers to
 //! connections. Events wait in each layer's queue until [`Turn::settle`] drains them.
 
+mod delivery;
+mod replacement;
+mod shutdown;
+
 use std::collections::VecDeque;
 
 use ztransport_proto::Codec;
-use ztransport_proto::event::Event;
-use ztransport_proto::fault::FaultCode;
-use ztransport_proto::table::Role;
 use ztransport_proto::time::Time;
 
 use crate::batch::{Batch, PeerEvent, Poll};
 use crate::calls::Calls;
-use crate::connections::{
-    Close, ConnectionEvent, Connections, Graceful, HandshakeBudget, Used, Verdict,
-};
-use crate::error::{Failure, FailureKind};
-use crate::keys::{CallKey, ConnectionKey, NodeKey, PeerKey};
+use crate::connections::{ConnectionEvent, Connections, HandshakeBudget, Used, Verdict};
+use crate::error::Failure;
+use crate::keys::{CallKey, ConnectionKey};
 use crate::limits::{
     ACCEPTS_PER_TURN, READ_AHEAD_NANOS, READY_MAX, REDIALS_PER_POLL, TURN_BYTES_MAX,
     TURN_MESSAGES_MAX, TURN_NANOS_MAX, TURN_TASKS_MAX,
 };
-use crate::members::{GOSSIP_SUBJECT, Members};
+use crate::members::Members;
 use crate::os::{Idle, IdleStrategy, Os, Owner, Reactor, Ready, Source};
-use crate::peers::{Nodes, Peers, check_claim, displace_unauthenticated, down};
+use crate::peers::{Nodes, Peers};
 use crate::stalls::Stalls;
-use crate::value::Value;
 
 /// The order in which ready sockets are served. Finishing a handshake before starting another keeps
 /// an overloaded node from spending its time on handshakes that will time out.
@@ -485,266 +483,6 @@ impl<O: Os> Turn<O> {
                     self.resume_sends(peer);
                 }
             }
-        }
-    }
-
-    /// Starts replacing a connection that has reached its maximum age or whose peer's certificate
-    /// `is_expired`. A dialer opens the next connection first. An acceptor sends GOAWAY, so that
-    /// the dialer does; without GOAWAY in the protocol, age alone closes nothing.
-    fn replace(&mut self, connection: ConnectionKey, is_expired: bool) {
-        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-        let Some(conn) = connections.get(connection) else {
-            return;
-        };
-        let is_accepted = conn.role == Role::Acceptor;
-        let has_goaway = conn.codec.as_ref().is_some_and(Codec::has_goaway);
-        let peer = conn.peer.filter(|_| !is_accepted);
-        let has_successor = peer.is_some_and(|peer| self.peers.replace(connections, nodes, peer));
-        if is_expired {
-            // An expired certificate must not carry new calls, so they are queued for the next
-            // connection.
-            connections.shut_down(connection, Graceful::Expired { has_successor });
-        } else if is_accepted && has_goaway {
-            connections.shut_down(connection, Graceful::Replaced);
-        }
-    }
-
-    /// Retries the one-way messages that were waiting for a replaced connection to deliver its own,
-    /// and notifies the application.
-    fn resume_sends(&mut self, peer: PeerKey) {
-        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-        self.calls
-            .send_queued(connections, nodes, &self.peers, peer);
-        if let Ok(entry) = self.peers.get(peer) {
-            nodes.push_event(entry.node, peer, PeerEvent::Room);
-        }
-    }
-
-    // Shutdown.
-
-    /// Starts draining a node. [`Turn::check_drained`] completes the drain.
-    pub(crate) fn drain_node(&mut self, node: NodeKey) {
-        let Ok(slot) = self.nodes.slot_of(node) else {
-            return;
-        };
-        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-        match nodes.get_mut(slot) {
-            Some(node) if !node.draining => node.draining = true,
-            _ => return,
-        }
-        nodes.draining += 1;
-        connections.reactor.refresh_clock();
-        nodes.close_listeners(&connections.reactor, slot);
-        // Queued calls have not started, so they fail as retry-safe like new ones.
-        let failure = Failure::new(FailureKind::ShuttingDown, "this node is draining");
-        for peer in self.peers.of_node(slot) {
-            self.calls.fail_waiting(connections, nodes, peer, &failure);
-            self.peers.drain(connections, peer, &failure);
-        }
-        for connection in connections.of_node(slot) {
-            connections.with(connection, |conn, _| {
-                if let Some(codec) = &mut conn.codec {
-                    codec.goaway(FaultCode::ShuttingDown, "the node is shutting down");
-                }
-            });
-            connections.flush_one(connection);
-        }
-        self.settle();
-        self.check_drained();
-    }
-
-    pub(crate) fn hold_drain(&mut self, node: NodeKey, is_held: bool) {
-        let slot = self.nodes.slot_of(node).ok();
-        if let Some(node) = slot.and_then(|slot| self.nodes.get_mut(slot))
-            && std::mem::replace(&mut node.is_drain_held, is_held)
-            && !is_held
-        {
-            self.connections.reactor.wake();
-        }
-    }
-
-    /// Closes the connections of each draining node that has no work left, and reports `Drained`
-    /// once all are closed. Connections that are not established yet are closed immediately.
-    fn check_drained(&mut self) {
-        for slot in self.nodes.draining_slots() {
-            let is_over = !self.has_work(slot);
-            for connection in self.connections.of_node(slot) {
-                let is_established = self
-                    .connections
-                    .get(connection)
-                    .is_some_and(|conn| conn.is_established);
-                if is_over || !is_established {
-                    let failure = Failure::new(FailureKind::ShuttingDown, "this node was drained");
-                    self.connections
-                        .close(connection, Close::Finished(Some(failure)));
-                }
-            }
-            self.settle();
-            if self.connections.of_node(slot).is_empty() {
-                if let Some(node) = self.nodes.get_mut(slot) {
-                    node.drained = true;
-                }
-                self.nodes.draining -= 1;
-                self.nodes
-                    .push_event(slot, PeerKey::default(), PeerEvent::Drained);
-                self.connections.reactor.wake();
-            }
-        }
-    }
-
-    fn has_work(&self, node: u32) -> bool {
-        let mut connections = self.connections.iter().filter(|conn| conn.node == node);
-        let is_of_node = |peer| self.peers.get(peer).is_ok_and(|peer| peer.node == node);
-        self.nodes.get(node).is_some_and(|node| node.is_drain_held)
-            || connections.any(|conn| conn.is_established && !conn.is_settled())
-            || self.calls.peers_with_queued_messages().any(is_of_node)
-    }
-
-    /// Closes a node immediately: pending calls fail, and all its keys become invalid. Returns its
-    /// user data.
-    pub(crate) fn close_node(&mut self, node: NodeKey) -> Value {
-        let Ok(slot) = self.nodes.slot_of(node) else {
-            return Value::default();
-        };
-        self.connections.reactor.refresh_clock();
-        self.members.close(&self.connections.reactor, slot);
-        self.nodes.close_listeners(&self.connections.reactor, slot);
-        for connection in self.connections.of_node(slot) {
-            self.connections.close(connection, Close::Cancelled);
-        }
-        self.settle();
-        for peer in self.peers.of_node(slot) {
-            self.peers.remove(peer, down(Some(Failure::closed())));
-        }
-        self.settle();
-        self.connections.drop_lingering(slot);
-        self.nodes.remove(slot)
-    }
-
-    /// Closes a peer gracefully and stops redialling it. Ends with a `PeerEvent::Down` that has
-    /// `gone` set.
-    pub(crate) fn close_peer(&mut self, peer: PeerKey) {
-        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-        connections.reactor.refresh_clock();
-        let outstanding = self.peers.close(connections, peer);
-        let failure = Failure::closed();
-        self.calls
-            .fail_sent(connections, nodes, &outstanding, &failure);
-        self.settle();
-    }
-
-    // Delivery.
-
-    /// Labels a batch with its peer and node, and handles the events that concern the engine:
-    /// HELLO, GOAWAY, subject names, gossip and replies.
-    fn prepare_batch(&mut self, connection: ConnectionKey, batch: &mut Batch) {
-        let conn = self.connections.get(connection);
-        if conn.is_some_and(|conn| !conn.is_established) {
-            let hello = batch
-                .events
-                .iter()
-                .position(|event| *event == Event::Greeted);
-            if let Some(hello) = hello {
-                batch.events.remove(hello);
-                self.handle_hello(connection, batch);
-            }
-        }
-        let conn = self
-            .connections
-            .get(connection)
-            .filter(|conn| conn.is_established);
-        let Some((peer, node)) = conn.and_then(|conn| Some((conn.peer?, conn.node))) else {
-            return batch.events.clear();
-        };
-        (batch.peer, batch.node, batch.connection) = (peer, self.nodes.key_of(node), connection);
-        self.delivering = Some(connection);
-        self.name_subjects(connection, batch);
-        self.note_goaway(connection, batch);
-        self.members.take_gossip(&mut self.connections, node, batch);
-        self.calls.route_replies(&mut self.connections, batch);
-        if self.calls.is_anything_waiting() {
-            let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-            self.calls
-                .send_queued(connections, nodes, &self.peers, peer);
-        }
-    }
-
-    /// Handles a HELLO: checks the claimed identity, creates or updates the peer, and reports
-    /// `Accepted` or `Up`.
-    fn handle_hello(&mut self, connection: ConnectionKey, batch: &mut Batch) {
-        if let Err(failure) = check_claim(&self.connections, &self.nodes, connection) {
-            let detail = "the node id or a role does not match the certificate";
-            return self
-                .connections
-                .refuse_identity(connection, detail, failure);
-        }
-        // Check revocation again, since the lists may have been reloaded during the handshake.
-        let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-        let node = connections
-            .get(connection)
-            .and_then(|conn| nodes.get(conn.node));
-        let material = node.and_then(|node| node.settings.tls.as_ref());
-        if material.is_some_and(|material| connections.refuse_revoked(connection, material)) {
-            return;
-        }
-        let Some(conn) = connections.get(connection) else {
-            return;
-        };
-        nodes.note_established(conn, connections.reactor.now());
-        let (node, dialled) = (conn.node, conn.peer);
-        let peer = dialled.or_else(|| self.peers.accept(connections, node, connection));
-        let Some(peer) = peer else {
-            let text = "the maximum number of peers is connected";
-            let failure = Failure::new(FailureKind::Limit("peers_max"), text);
-            return connections.close(connection, Close::Lost(failure));
-        };
-        connections.establish(connection, peer);
-        displace_unauthenticated(connections, nodes, connection);
-        if dialled.is_some() {
-            self.peers.up(connections, peer, connection);
-            self.members.peer_up(connections, &self.peers, node, peer);
-        }
-        batch.notices.push(match dialled {
-            Some(_) => PeerEvent::Up,
-            None => PeerEvent::Accepted,
-        });
-        batch.info = self.peers.info(connections, peer).map(Box::new);
-    }
-
-    /// Copies the names of newly announced subjects into the batch, because the connection may have
-    /// closed by the time that the application needs them.
-    fn name_subjects(&mut self, connection: ConnectionKey, batch: &mut Batch) {
-        let named = |event: &Event| match event {
-            Event::SubjectAnnounced { subject } => Some(*subject),
-            _ => None,
-        };
-        if !batch.events.iter().any(|event| named(event).is_some()) {
-            return;
-        }
-        self.connections.with(connection, |conn, _| {
-            let Some(codec) = &conn.codec else { return };
-            for number in batch.events.iter().filter_map(named) {
-                let name = codec.peer_subject(number).to_owned();
-                if name == GOSSIP_SUBJECT {
-                    conn.gossip_subject = Some(number);
-                } else if conn.gossip_subject == Some(number) {
-                    conn.gossip_subject = None;
-                }
-                batch.subjects.push((number, name));
-            }
-        });
-    }
-
-    /// Starts to dial a replacement if the batch contains a GOAWAY with which the peer began a
-    /// shutdown.
-    fn note_goaway(&mut self, connection: ConnectionKey, batch: &Batch) {
-        let is_goaway = |event: &Event| matches!(event, Event::GoAway { .. });
-        if !batch.events.iter().any(is_goaway) {
-            return;
-        }
-        if self.connections.note_goaway(connection) {
-            let (connections, nodes) = (&mut self.connections, &mut self.nodes);
-            self.peers.replace(connections, nodes, batch.peer);
         }
     }
 }
