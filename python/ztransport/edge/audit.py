@@ -186,7 +186,7 @@ class AuditLog:
             first = first or self._sequence + 1
             details = {"jobs": list(map(str, jobs)), **call.details} if jobs else call.details
             self._append(audit_fields(call, event, "", first, details))
-            if self._failure is not None and event != "RETURNED":  # undelivered jobs are always returned
+            if self._failure is not None and event != "RETURNED":  # returns are never refused
                 self._require_writable()
 
         call.recorder = record
