@@ -1,4 +1,4 @@
-# ruff: noqa: PYI021 - the stub is where the docstrings live.
+# ruff: noqa: PYI021 - the site reads these docstrings, and a test compares the extension's.
 """The interface of the Rust extension. `Node`, `Peer`, `Stream` and `Subscription` build on it."""
 
 from asyncio import Future
@@ -52,22 +52,25 @@ __all__ = [
 ]
 
 def limit_defaults() -> dict[str, int]:
-    """Return every limit of a node and its default."""
+    """Return the default of every limit of a node, by name."""
 
 def built_with() -> dict[str, str]:
-    """Return the versions of rustls, its cryptography (`aws-lc-rs`, `aws-lc-sys`) and `rustc`.
+    """Return the versions of rustls, aws-lc-rs, aws-lc-sys and rustc that built the extension.
 
-    And the `profile` of the build, "release" or "debug".
+    The key ``profile`` is ``"release"`` or ``"debug"``.
     """
 
 def grpc_status(error: BaseException) -> int:
-    """Return the status code that a gRPC client gets when a handler raises `error`."""
+    """Return the status code that a gRPC client gets when a handler raises ``error``."""
 
 def gossip_encode(messages: Sequence[tuple[Any, ...]]) -> bytes:
-    """Return the body that holds messages, each a type code and its fields."""
+    """Encode gossip messages, each a tuple of type code and fields, as a datagram body.
+
+    A body that would not decode again is refused.
+    """
 
 def gossip_decode(body: bytes) -> list[tuple[Any, ...]]:
-    """Return the messages of a body, each a type code and its fields."""
+    """Decode a gossip body into tuples of type code and fields, skipping unknown types."""
 
 def gossip_seal(
     body: bytes,
@@ -81,7 +84,7 @@ def gossip_seal(
     kind: str,
     cipher: str,
 ) -> bytes:
-    """Return one datagram: header, sealed body and tag."""
+    """Return a gossip datagram for ``receiver``: header, sealed body and authentication tag."""
 
 def gossip_open(
     datagram: bytes,
@@ -92,16 +95,16 @@ def gossip_open(
     epoch: int,
     cipher: str,
 ) -> tuple[Any, ...]:
-    """Return kind, epoch, sender, counter and body of a datagram."""
+    """Authenticate and decrypt a gossip datagram; return kind, epoch, sender, counter and body."""
 
 def decode_broker_info(value: bytes) -> dict[str, Any]:
-    """Return the fields of Zeebe's ``brokerInfo`` by name.
+    """Decode the ``brokerInfo`` property of a Zeebe member into its fields, by name.
 
-    Raises `ValueError` for anything else.
+    Raises `ValueError` if it is malformed.
     """
 
 class _Log(Protocol):
-    """What is logged, each with a method of its own."""
+    """The log that the extension writes to, with one method for each kind of record."""
 
     def failed(self, subject: str, error: BaseException, /) -> None: ...
     def slow(self, subject: str, milliseconds: int, /) -> None: ...
@@ -116,7 +119,7 @@ class _Log(Protocol):
 
 @final
 class Host:
-    """What the engine needs of the loop it lives in."""
+    """The hooks through which the extension calls into its event loop, Trio or asyncio."""
 
     @staticmethod
     def trio(
@@ -149,91 +152,106 @@ class Host:
 
 @final
 class Engine:
-    """The engine of one loop. It belongs to the thread and the process it was made in."""
+    """The engine of one event loop. It belongs to the thread and process that created it."""
 
     def __new__(cls, host: Host, spin_us: int | None, lock: LoopLock | None = None) -> Self: ...
     def fileno(self) -> int:
         """Return the descriptor that is readable whenever `turn` has work."""
     def sockets(self) -> list[int]:
-        """Return the descriptors of all sockets; it also works in the child of a fork."""
+        """Return the descriptors of all sockets. This also works in the child of a fork."""
     def is_here(self) -> bool:
-        """Return whether the running thread may use the engine."""
+        """Return whether the current thread may use the engine."""
     def call_soon(self, function: Callable[[], object]) -> None:
-        """From any thread: have the loop call a function."""
+        """Schedule a call of ``function`` in the event loop, from any thread."""
     def turn(self) -> bool:
-        """Do everything that is ready; ``True``: call again soon, without waiting."""
+        """Process all ready I/O and timers, deliver their events, and flush the output.
+
+        Returns `True` if work remains: let other tasks run, then call again without waiting.
+        """
     def flush(self) -> None:
-        """Write what calls outside of a turn have queued."""
+        """Write the output that calls have queued outside a turn."""
     def flush_due(self) -> None:
-        """Do the same if anything was queued."""
+        """Like `flush`, but only if output was queued, for a loop that calls it every iteration."""
     def call(self, method: Callable[..., Any], *arguments: Any) -> Any:
-        """From another thread: call a native method. `NotImplemented`: go through the loop."""
+        """Call a non-blocking method of the extension from a thread other than the event loop's.
+
+        Returns `NotImplemented` if this thread must submit the call to the event loop instead.
+        """
     def wait_for(self, method: Callable[..., Any], *arguments: Any) -> Any:
-        """Like `call`; if the method returns a `Waiter`, wait for its outcome."""
+        """Like `call`, but if the method returns a `Waiter`, block until it has its outcome."""
     def read(
         self,
         take: Callable[[], Any],
         readable: Callable[[], Awaitable[object]],
         seconds: float | None,
     ) -> Any:
-        """Like `call`, until ``take`` returns something; `None` after ``seconds``."""
+        """Like `call`, but block on ``readable()`` until ``take()`` returns an item.
+
+        Returns `None` if ``seconds`` pass first.
+        """
     def pause_if_due(self) -> Awaitable[None] | None:
-        """Return what a task must await if its time slice is over."""
+        """Return an awaitable that yields to the event loop if the task's time slice is used up."""
     def renew_slice(self) -> None:
-        """Begin the time slice of a task that has paused."""
+        """Start a new time slice for the current task, after it has yielded."""
     def park_flusher(self) -> Waiter:
-        """Park the task that flushes until there is something to flush."""
+        """Return a waiter that completes when there is output to flush."""
     def may_spin(self) -> bool:
-        """Return whether a spin makes sense now."""
+        """Return whether the idle strategy allows busy polling now."""
     def spin(self, seconds_max: float = ...) -> bool:
-        """Return whether work came during a bounded spin, with the interpreter released."""
+        """Busy-poll for at most ``seconds_max`` with the GIL released; return whether work came.
+
+        Returns `False` immediately unless the idle strategy allows busy polling now.
+        """
     @staticmethod
     def end_threads() -> None:
-        """The interpreter ends: let threads come to rest that still run a loop."""
+        """At interpreter exit, wait for other threads' turns, and park those that call later."""
     @staticmethod
     def forked() -> None:
-        """Make every engine of this process refuse to work: it is the child of a fork."""
+        """Record a fork in the child process, so that inherited engines refuse to work."""
     def let_go(self) -> None:
-        """End what was forgotten while the engine could not be used."""
+        """Clean up after peers and replies that were dropped while the engine was unavailable."""
     def clear(self) -> None:
-        """Drop what the engine holds of Python; it is not used any more."""
+        """Drop the engine's references to Python objects. It must not be used afterwards."""
 
 @final
 class LoopLock:
-    """Held by a loop unless it sleeps; meanwhile other threads may use its engine."""
+    """The lock that an event loop releases while it sleeps, so that threads can use its engine."""
 
     def __new__(cls) -> Self: ...
     def acquire(self) -> None:
-        """Take it for the loop."""
+        """Take the lock for the event loop's thread."""
     def release(self) -> None:
-        """Let other threads have it."""
+        """Release the lock."""
     def is_guest(self) -> bool:
-        """Return whether this thread holds it, and is not the loop's."""
+        """Return whether the current thread holds the lock and is not the event loop's."""
     def admits(self) -> bool:
-        """Return whether this thread may take it: it is neither the loop's nor the holder."""
+        """Return whether the current thread may take the lock to call the engine directly.
+
+        The holder may not, and neither may the event loop's thread, which green threads share.
+        """
 
 @final
 class CallQueue:
-    """The calls that wait for a handler thread."""
+    """The queue of a node's calls that wait for a handler thread."""
 
     def __new__(cls, engine: Engine, shortage: Bell) -> Self: ...
     def next(self) -> tuple[Callable[[Message], Any], Message] | None:
-        """Wait for a call; `None` when the queue is closed."""
+        """Block until there is a call, and return its handler and message; `None` once closed."""
     def finish(self, message: Message, result: Any) -> None:
-        """Reply with what the handler returned."""
+        """Reply with a handler's return value. It is written when the thread next calls `next`."""
     def fail(self, message: Message, error: BaseException) -> None:
-        """Reply with what the handler raised."""
+        """Reply with the fault for a handler's exception."""
     @staticmethod
     def is_one_way(message: Message) -> bool:
-        """Whether a message is a one-way message, which a drain counts."""
+        """Return whether a message is one-way, so that a drain counts its handler."""
     def backlog(self) -> tuple[int, float]:
-        """Return how many calls wait, and for how many seconds the oldest has."""
+        """Return the number of queued calls, and the seconds that the oldest has waited."""
     def close(self) -> None:
-        """Drop the waiting calls, and end the threads once they are idle."""
+        """Drop the queued calls, and end the handler threads once they are idle."""
 
 @final
 class InThread:
-    """A handler that runs in a thread."""
+    """Wraps a handler so that its calls are queued for a handler thread."""
 
     def __new__(cls, queue: CallQueue, function: Callable[[Message], Any]) -> Self: ...
     def __call__(self, message: Message) -> None: ...
@@ -244,13 +262,13 @@ class InThread:
 
 @final
 class Bell:
-    """Resumes everybody who waits for it each time it rings, on any event loop."""
+    """A notifier for any event loop: `ring` wakes all tasks that wait at that moment."""
 
     def __new__(cls, engine: Engine) -> Self: ...
     def wait(self) -> Waiter:
-        """Return what to wait for until it rings next."""
+        """Return a waiter that completes at the next `ring`."""
     def ring(self) -> None:
-        """Resume everybody who waits."""
+        """Wake all waiting tasks."""
 
 @final
 class Wakeup:
@@ -263,18 +281,18 @@ class Wakeup:
 
 @final
 class Listener:
-    """A listening socket. Its clients are queued until a node takes it over."""
+    """A listening socket. The kernel queues its clients until a node takes it over."""
 
     def __new__(cls, address: str, reuse_port: bool) -> Self: ...
     @property
     def address(self) -> str:
-        """The address, with the port that was bound."""
+        """The listening address, with the port that was bound."""
     def close(self) -> None:
-        """Close the socket, unless a node has it."""
+        """Close the socket, unless a node has taken it over."""
 
 @final
 class Membership:
-    """One node's membership of its cluster."""
+    """One node's membership of its cluster, with the native gossip protocol."""
 
     def __new__(
         cls,
@@ -289,102 +307,126 @@ class Membership:
         settings: dict[str, int],
         changed: Callable[[], None],
     ) -> Self:
-        """Make a node a member; `changed` is called whenever `take` has something."""
+        """Join the cluster. ``changed`` is called whenever `take` has something to return."""
     def take(self) -> tuple[list[tuple[Any, ...]], str | None]:
-        """Return the members that have changed, and how the membership has ended, if it has."""
+        """Return the members that changed since the last call, and why the membership ended.
+
+        The reason is `None` while the membership lasts.
+        """
     def update_properties(self, properties: dict[str, bytes]) -> None:
-        """Tell all members other properties."""
+        """Replace this member's properties, and announce them to the cluster."""
     def install_key(self, key: bytes) -> int:
-        """Begin to replace the cluster key; return the new key's epoch."""
+        """Start rotating the cluster key, and return the new key's epoch."""
     def leave(self) -> None:
-        """Begin to leave."""
+        """Start leaving the cluster gracefully."""
     def close(self) -> None:
-        """End without a word; whoever has not left is dead to the others."""
+        """Stop without notifying the other members. Unless it has left, they declare it dead."""
     def is_converged(self) -> bool:
-        """Whether it has joined and all it hears from have had the same view for long enough."""
+        """Return whether this member has joined, and the views it receives have stayed like its
+        own.
+        """
     def rotation(self) -> tuple[int, bool, int, int, int, tuple[str, ...]] | None:
-        """Return epoch, whether it runs, members present, holding and ready, and laggards."""
+        """Return the progress of key rotation, or `None` if gossip is not sealed.
+
+        The fields are those of `RotationProgress`, in order.
+        """
     def statistics(self) -> dict[str, Any]:
-        """Return the counters by the names of the fields of `ClusterStatistics`."""
+        """Return the counters, keyed by the field names of `ClusterStatistics`."""
 
 @final
 class Waiter:
-    """One sleep of one task, and its outcome. A task awaits it once, on any event loop.
+    """One wait of one task, and its outcome. A task awaits it once, on any event loop.
 
-    The ``await`` raises an error and returns nothing; `unwrap` returns a value.
+    The ``await`` raises an error, but returns no value, because that would cost a `StopIteration`
+    each time. Call `unwrap` afterwards for the value.
     """
 
     def __await__(self) -> Generator[Any, Any]: ...
     def check(self) -> None:
         """Raise the outcome if it is an error."""
     def send(self, outcome: Any) -> Any:
-        """Raise what Trio ends a cancelled sleep with."""
+        """Raise the cancellation in ``outcome``, with which Trio resumes a cancelled task."""
     def throw(self, kind: Any, value: Any = None, _traceback: Any = None) -> Any:
-        """Withdraw what is waited for and raise, as asyncio does to cancel."""
+        """Cancel the awaited operation and raise the exception; asyncio cancels a task this way."""
     @property
     def future(self) -> Future[Any] | None:
-        """The future to wait for, under asyncio alone; `unwrap` has the outcome then."""
+        """The asyncio future to await before calling `unwrap`; `None` under Trio."""
     def __call__(self, _raise_cancel: object, /) -> Any:
-        """Trio's abort function."""
+        """Cancel the awaited operation. Trio calls this as the abort function of the wait."""
     def cancel(self) -> None:
-        """Withdraw what is waited for: nobody waits any more."""
+        """Cancel the awaited operation, because the task has stopped waiting for it."""
     def unwrap(self) -> Any:
-        """Return or raise the outcome, once."""
+        """Return the outcome, or raise it if it is an error. It can be taken only once."""
 
 @final
 class Worker:
-    """One task of the pool for async handlers."""
+    """The state of one pooled task that runs async handlers."""
 
     def start(self, cancel: Callable[[], object]) -> tuple[Any, Any, Context | None] | None:
-        """Say that the task has begun and how to cancel it; return what `woken` does."""
+        """Register the function that cancels this new task, and take a job as `woken` does."""
     def woken(self) -> tuple[Any, Any, Context | None] | None:
-        """Take the oldest job for which a task was woken; `None`: end the task.
+        """Take the oldest job for which a task was woken. `None` means that the task must end.
 
-        A job is a handler, its argument, and the context to run in unless the task's own will do.
+        A job is a handler, its argument, and the context to run it in (`None` for the task's own).
         """
     def finish(self, result: Any) -> None:
-        """Answer with what the handler returned."""
+        """Complete the current job with its handler's return value."""
     def fail(self, error: BaseException) -> None:
-        """Answer with what the handler raised."""
+        """Complete the current job with its handler's exception."""
     def next(self) -> tuple[Any, Any, Context | None] | Waiter | None:
-        """Return the next job, or a waiter after which to call `woken`; `None`: end the task."""
+        """Return the next job, or a waiter after which to call `woken`, or `None` to end the task.
+        """
     def has_one_way(self, node: NodeCore) -> bool:
         """Whether the task is handling a one-way message of this node."""
     def end(self) -> None:
-        """Say that the task is over; a job it did not end is answered for it."""
+        """Record that the task has ended.
+
+        A job that it did not complete gets a fault, and one that it never took is queued again.
+        """
 
 def audit_fields(
     call: object, result: str, status: str, first: int, details: dict[str, object]
 ) -> bytes:
-    """Return the fields of a call's audit line as members of a JSON object, each after a comma."""
+    """Return the fields of a call's audit line as JSON object members, each after a comma.
+
+    They are the caller, the operation, its outcome, ``details`` and the peer's address. ``first``
+    is the number of the call's first line, or 0.
+    """
 
 @disjoint_base
 class Tree:
-    """A Merkle tree (RFC 6962) that grows. It keeps one hash for each of its full subtrees."""
+    """An append-only Merkle tree (RFC 6962). It stores only one hash per complete subtree."""
 
     def __new__(cls) -> Self: ...
     @property
     def size(self) -> int:
-        """How many leaves it has."""
+        """The number of leaves."""
     @property
     def root(self) -> bytes:
-        """The hash of all leaves."""
+        """The root hash, which covers all leaves."""
     def append(self, leaf: bytes | bytearray) -> None:
         """Add a leaf."""
 
 def sole_error(error: Exception) -> Exception:
-    """Return our error if it is the only exception in a group, else the argument."""
+    """Unwrap a possibly nested exception group whose only exception is a `ztransport.Error`.
+
+    Anything else is returned unchanged. Task groups and nurseries wrap whatever is raised in them,
+    even a deliberate `Rejected`.
+    """
 
 @final
 class Seed:
-    """What a peer is made from; only the engine makes one."""
+    """An opaque reference to a peer, for creating its handle or completing its name lookup.
+
+    Only the extension creates these, so Python code cannot forge a peer.
+    """
 
     def resolved(self, addresses: list[str], error: str | None = None) -> None:
-        """Answer a look-up with addresses and ports, or with why there are none."""
+        """Complete a name lookup with ``ip:port`` strings, or with the reason why it failed."""
 
 @final
 class Material:
-    """Checked certificates, key, trust and choices of one node."""
+    """A node's loaded and validated TLS certificates, keys, trust anchors and options."""
 
     def __new__(
         cls,
@@ -413,36 +455,36 @@ class Material:
     def read_certificates(
         given: str | PathLike[str] | bytes, password: bytes | None = None
     ) -> list[bytes]:
-        """The certificates of a file or of bytes as DER, read as a node reads its chain."""
+        """Return the certificates in a file or in bytes as DER, parsed as a node's chain is."""
     def verify_chain(self, chain: list[bytes]) -> None:
-        """Raise what a handshake with a peer that presents this chain would."""
+        """Verify a chain of DER certificates, and raise the error that a handshake would."""
     @property
     def warnings(self) -> list[str]:
-        """What works, but should be fixed; a sentence each."""
+        """Problems in the settings that do not prevent their use, one sentence each."""
 
 @final
 class TlsFilter:
-    """One connection's encryption, without a socket. Methods raise `TLSError`."""
+    """The TLS state of one connection, without a socket. Methods raise `TLSError`."""
 
     @staticmethod
     def accept_http1(material: Material) -> TlsFilter:
-        """Answer a handshake that offers ``http/1.1`` or nothing."""
+        """Create the server side of a connection whose client offers ``http/1.1`` or no ALPN."""
     @property
     def is_handshaking(self) -> bool: ...
     @property
     def peer_has_closed(self) -> bool: ...
     def open(self, ciphertext: bytes) -> bytes:
-        """Return the plaintext of bytes from the peer."""
+        """Process bytes from the peer, and return the plaintext that they complete."""
     def seal(self, plaintext: bytes) -> None:
-        """Queue bytes for `output`."""
+        """Encrypt bytes and queue them for `output`."""
     def output(self) -> bytes:
-        """Return what is to be written to the socket."""
+        """Take the bytes that must be written to the socket."""
     def close(self) -> None:
-        """Queue ``close_notify``."""
+        """Queue the TLS alert ``close_notify`` for `output`."""
 
 @disjoint_base
 class Link:
-    """The handle of one peer."""
+    """The handle of one peer, and the native base class of `Peer`."""
 
     @property
     def _engine(self) -> Engine: ...
@@ -479,10 +521,10 @@ class Link:
         """The address at which the peer can be dialled, or `None`."""
     @property
     def protocol(self) -> str | None:
-        """The peer's protocol, such as ``zt/1`` or ``zeebe``; `None` before it connects."""
+        """The peer's protocol: ``zt/1``, ``zeebe`` or ``grpc``; `None` before it connects."""
     @property
     def inbound(self) -> bool | None:
-        """Whether the peer has dialled us."""
+        """Whether the peer dialled this node, rather than the reverse."""
     def statistics(self) -> PeerStatistics:
         """Return the counters of the current connection."""
     def _request(
@@ -533,17 +575,17 @@ class Link:
 
 @final
 class Message:
-    """A request or a one-way message, as a handler or a subscriber gets it."""
+    """A request or a one-way message, as a handler or a subscriber receives it."""
 
     @property
     def payload(self) -> bytes:
         """The message body."""
     @property
     def subject(self) -> str:
-        """The subject that it was sent on."""
+        """The subject that the message was sent on."""
     @property
     def peer(self) -> Peer:
-        """The sender, which you can call in turn."""
+        """The peer that sent the message, which you can call back."""
     @property
     def deadline(self) -> float | None:
         """The caller's deadline on the event loop's clock, or `None`."""
@@ -551,18 +593,18 @@ class Message:
     def metadata(self) -> dict[str, bytes]:
         """The sender's metadata, as a new dictionary."""
     def set_headers(self, headers: _Headers) -> None:
-        """Send headers to a gRPC client before the reply: its initial metadata.
+        """Set the headers (initial metadata) that a gRPC client gets before the reply.
 
         Give a mapping, or pairs to repeat a name. Names are lower-case; values are text, or any
         bytes if the name ends in ``-bin``. Raises `NotSupported` for what HTTP/2 cannot carry, and
         if the caller is not a gRPC client.
         """
     def send_headers(self, headers: _Headers | None = None) -> None:
-        """Send these headers, and those that were set, to a gRPC client now."""
+        """Send these headers, and any that were set before, to a gRPC client now."""
     def set_compression(self, encoding: str | None) -> None:
-        """Compress what a gRPC client gets with ``"gzip"`` or ``"deflate"``, if it accepts that.
+        """Compress replies with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
 
-        Choose it before the headers leave; ``None`` turns it off for the next messages.
+        Call it before the headers are sent. `None` turns compression off for the next messages.
         """
     @property
     def metadata_pairs(self) -> list[tuple[str, bytes]]:
@@ -570,9 +612,9 @@ class Message:
     @property
     def _is_broken_off(self) -> bool: ...
     def set_trailers(self, trailers: _Headers) -> None:
-        """Send headers to a gRPC client after the reply: its trailing metadata.
+        """Set the trailers (trailing metadata) that a gRPC client gets after the reply.
 
-        Raises what `set_headers` does.
+        It takes the same values, and raises the same errors, as `set_headers`.
         """
     def _relay_metadata(self, waiter: Waiter) -> None: ...
     def defer(self) -> Reply:
@@ -602,15 +644,24 @@ class Reply:
 
 @final
 class Ticket:
-    """The place of one task among those that wait to send."""
+    """A task's place in the queue of senders that wait for credit or a connection.
 
-    def wait(self) -> Waiter | Awaitable[None] | None: ...
-    def leave(self) -> None: ...
-    def timed_out(self, seconds: float) -> Error: ...
+    A task takes one after a send was refused, and must call `leave` in the end.
+    """
+
+    def wait(self) -> Waiter | Awaitable[None] | None:
+        """Return a `Waiter` while the task must wait in the queue.
+
+        Once it may send, return `None`, or an awaitable that yields if its time slice is used up.
+        """
+    def leave(self) -> None:
+        """Leave the queue, and wake the tasks that are next."""
+    def timed_out(self, seconds: float) -> Error:
+        """Return the `DeadlineExceeded` for a wait in the queue that has timed out."""
 
 @disjoint_base
 class StreamCore:
-    """One stream."""
+    """The state of one stream, and the native base class of `Stream`."""
 
     def __new__(
         cls,
@@ -621,7 +672,7 @@ class StreamCore:
     ) -> Self: ...
     @property
     def peer(self) -> Peer:
-        """The other side."""
+        """The peer at the other end of the stream."""
     @property
     def subject(self) -> str:
         """The subject that the stream was opened on."""
@@ -635,13 +686,16 @@ class StreamCore:
     def deadline(self) -> float | None:
         """The deadline of a gRPC call on the event loop's clock, or `None`."""
     def set_headers(self, headers: _Headers) -> None:
-        """Send headers to a gRPC client when the handler next waits, as `Message.set_headers`."""
-    def send_headers(self, headers: _Headers | None = None) -> None:
-        """Send these headers, and those that were set, to a gRPC client now."""
-    def set_compression(self, encoding: str | None) -> None:
-        """Compress what a gRPC client gets with ``"gzip"`` or ``"deflate"``, if it accepts that.
+        """Set the headers for a gRPC client, which are sent when the handler next waits.
 
-        Choose it before the headers leave; ``None`` turns it off for the next messages.
+        It takes the same values, and raises the same errors, as `Message.set_headers`.
+        """
+    def send_headers(self, headers: _Headers | None = None) -> None:
+        """Send these headers, and any that were set before, to a gRPC client now."""
+    def set_compression(self, encoding: str | None) -> None:
+        """Compress messages with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
+
+        Call it before the headers are sent. `None` turns compression off for the next messages.
         """
     @property
     def metadata_pairs(self) -> list[tuple[str, bytes]]:
@@ -649,7 +703,10 @@ class StreamCore:
     @property
     def _is_broken_off(self) -> bool: ...
     def set_trailers(self, trailers: _Headers) -> None:
-        """Send headers to a gRPC client after the last message, as `Message.set_trailers`."""
+        """Set the trailers that a gRPC client gets after the last message.
+
+        It takes the same values, and raises the same errors, as `Message.set_trailers`.
+        """
     @property
     def headers(self) -> tuple[tuple[str, bytes], ...] | None:
         """A gRPC server's headers; `None` until they have arrived or the call has ended."""
@@ -662,7 +719,7 @@ class StreamCore:
     def _set_resumable(self) -> None: ...
     @property
     def sent_count(self) -> int:
-        """Messages sent so far."""
+        """The number of messages sent so far."""
     @property
     def acknowledged_count(self) -> int:
         """The number of sent messages that the peer has acknowledged."""
@@ -686,7 +743,7 @@ class StreamCore:
     def _send_many(self, payloads: list[bytes] | list[Buffer], start: int) -> int: ...
     def _finish(self) -> None: ...
     def acknowledge(self, count: int) -> None:
-        """Acknowledge the first ``count`` messages of the stream.
+        """Acknowledge ``count`` messages, counted from the first of the stream.
 
         Use it with ``batches(hold=True)``. The peer is notified immediately, unless the stream has
         ended. Repeating a count has no effect; one beyond the messages received raises
@@ -710,7 +767,7 @@ class StreamCore:
 
 @disjoint_base
 class Inbox:
-    """The buffer of one subscription."""
+    """The buffer of one subscription, and the native base class of `Subscription`."""
 
     @property
     def _engine(self) -> Engine: ...
@@ -730,7 +787,7 @@ class Inbox:
 
 @disjoint_base
 class NodeCore:
-    """One node."""
+    """The handle of one node, and the native base class of `Node`."""
 
     def __new__(
         cls,
@@ -753,13 +810,13 @@ class NodeCore:
     ) -> Self: ...
     @property
     def engine(self) -> Engine:
-        """The engine all nodes of this loop share."""
+        """The engine that all nodes of this event loop share."""
     @property
     def cluster(self) -> str:
-        """The cluster it belongs to; peers of another are refused."""
+        """The name of the node's cluster. Peers with another cluster name are refused."""
     @property
     def node_id(self) -> str:
-        """The name that it sends in the handshake."""
+        """The name that the node sends in the handshake."""
     def statistics(self) -> NodeStatistics:
         """Return the counters since the node was opened."""
     def _advertised(self) -> tuple[str, bool]: ...
@@ -813,7 +870,7 @@ class NodeCore:
 
 @final
 class ZeebeMembers:
-    """The membership protocol of Zeebe, without clock and sockets. Times are in seconds."""
+    """Zeebe's membership protocol, without a clock or sockets. Times are in seconds."""
 
     def __new__(
         cls,
@@ -829,37 +886,40 @@ class ZeebeMembers:
         now: float,
         settings: Mapping[str, int],
     ) -> Self:
-        """Make a member that asks its seeds at once."""
+        """Create a member, which contacts its seeds immediately."""
     @property
     def own(self) -> tuple[Any, ...]:
-        """Name, host, port, state, generation, incarnation and properties of this member."""
+        """This member's name, host, port, state, generation, incarnation and properties."""
     @property
     def is_converged(self) -> bool:
-        """Whether the last list that a member sent is what is known here."""
+        """Whether the last member list received from another member matches the local view."""
     @property
     def is_departed(self) -> bool:
-        """Whether it has left and all leave announcements have ended."""
+        """Whether this member has left, and all announcements of that have ended."""
     def update_properties(self, now: float, properties: Mapping[str, str]) -> None:
-        """Tell all members other properties."""
+        """Replace this member's properties, and announce them to the cluster."""
     def leave(self) -> None:
-        """Begin to leave."""
+        """Start leaving the cluster gracefully."""
     def handle_timeout(self, now: float) -> None:
-        """Do what is due."""
+        """Run the protocol's timers that are due at ``now``."""
     def handle_datagram(self, now: float, data: bytes) -> None:
-        """Take a datagram."""
+        """Process a received datagram."""
     def handle_request(
         self, now: float, subject: str, payload: bytes
     ) -> bytes | tuple[int, str, int, str, bytes, float]:
-        """Take a request: the reply, or the request whose outcome gives the reply."""
+        """Process a request. Return its reply, or another request that must complete first."""
     def handle_reply(self, now: float, token: int, reply: bytes | None) -> bytes | None:
-        """End a request with its reply, or with none; return the reply that waits for it."""
+        """Complete an outgoing request with its reply, or with `None` if it failed.
+
+        Returns the reply to the incoming request that was waiting for it, if there is one.
+        """
     def poll_timeout(self) -> float | None:
-        """Return when `handle_timeout` is due."""
+        """Return the time at which `handle_timeout` must be called next."""
     def poll_request(self) -> tuple[int, str, int, str, bytes, float] | None:
-        """Return the next request: token, host, port, subject, payload and timeout."""
+        """Take the next request to send: token, host, port, subject, payload and timeout."""
     def poll_transmit(self) -> tuple[str, int, bytes] | None:
-        """Return the next datagram and where it goes."""
+        """Take the next datagram to send: host, port and data."""
     def poll_event(self) -> tuple[Any, ...] | None:
-        """Return the next change of a member, as `own` describes it."""
+        """Take the next member that has changed, as a tuple like that of `own`."""
     def statistics(self) -> dict[str, int]:
-        """Return the counters since the start."""
+        """Return the protocol's counters, by name."""

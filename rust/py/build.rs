@@ -1,11 +1,13 @@
-//! Tells the extension what it is built with, as Cargo resolved it: `built.rs` hands it on.
+//! Records the versions of the compiler and the TLS crates in environment variables, from which
+//! `built.rs` reports them to Python.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-/// The crates whose version a measurement depends on, and the variable each one's stands in.
+/// The crates whose versions benchmark records include, each with the environment variable that
+/// carries its version.
 const CRATES: [(&str, &str); 3] = [
     ("rustls", "BUILT_RUSTLS"),
     ("aws-lc-rs", "BUILT_AWS_LC_RS"),
@@ -27,7 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The lock file of the workspace, which Cargo has written before it runs this.
+/// Finds the workspace's `Cargo.lock`, which Cargo writes before it runs a build script.
 fn lock_file(package: &Path) -> Result<PathBuf, String> {
     let found = package.ancestors().map(|folder| folder.join("Cargo.lock"));
     found
@@ -36,8 +38,8 @@ fn lock_file(package: &Path) -> Result<PathBuf, String> {
         .ok_or_else(|| format!("no Cargo.lock above {}", package.display()))
 }
 
-/// The version of a crate; none where it is missing or there are two, which would leave open which
-/// one is used.
+/// Returns a crate's version from the lock file. Returns `None` if the crate is missing or locked
+/// in two versions, since it is then unclear which one is used.
 fn version_of<'a>(lock: &'a str, name: &str) -> Option<&'a str> {
     let heading = format!("name = \"{name}\"\nversion = \"");
     let (_, rest) = lock.split_once(&heading)?;
@@ -46,6 +48,6 @@ fn version_of<'a>(lock: &'a str, name: &str) -> Option<&'a str> {
 }
 
 fn compiler() -> Result<String, Box<dyn Error>> {
-    let said = Command::new(env::var("RUSTC")?).arg("--version").output()?;
-    Ok(String::from_utf8(said.stdout)?.trim().to_owned())
+    let output = Command::new(env::var("RUSTC")?).arg("--version").output()?;
+    Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }

@@ -1,7 +1,7 @@
-//! The two steps of an audit line that every call pays for twice: its JSON and its hash.
+//! Native code for the edge's audit log: the JSON fields of a line, and the Merkle tree over lines.
 //!
-//! In Python they took a third of an edge's CPU time. What is written and when is decided there,
-//! in `ztransport.edge.audit`.
+//! Each audited call writes two lines, and in Python these steps took a third of the edge's CPU
+//! time. `ztransport.edge.audit` decides which lines are written and when.
 
 use std::io::Write;
 
@@ -11,22 +11,23 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyString};
 
-/// Characters at which a text is cut: clients choose many of them.
+/// Strings are truncated to this many characters, because many of them come from clients.
 const TEXT_LENGTH_MAX: usize = 512;
 
-/// Levels of lists and dictionaries. Deeper ones are left to Python, which detects cycles.
+/// The deepest nesting of lists and dictionaries that is encoded here. Deeper values go to Python's
+/// `json.dumps`, which detects cycles.
 const DEPTH_MAX: usize = 8;
 
-/// Calls of this service are logged by their name alone, as in a table of rules.
+/// The prefix of Zeebe's gateway methods. The log omits it, as the access rules do.
 const ZEEBE: &str = "gateway_protocol.Gateway/";
 
 type Hash = [u8; 32];
 
-/// A Merkle tree (RFC 6962) that grows. It keeps one hash for each of its full subtrees.
+/// An append-only Merkle tree (RFC 6962). It stores only one hash per complete subtree.
 #[pyclass(module = "ztransport._ztransport", subclass)]
 #[derive(Default)]
 pub(crate) struct Tree {
-    /// How many leaves it has.
+    /// The number of leaves.
     #[pyo3(get)]
     size: u64,
     subtrees: Vec<Hash>,
@@ -51,7 +52,7 @@ impl Tree {
         self.size += 1;
     }
 
-    /// The hash of all leaves.
+    /// The root hash, which covers all leaves.
     #[getter]
     fn root<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
         let subtrees = self.subtrees.iter().rev().copied();
@@ -73,11 +74,11 @@ fn parent(left: &Hash, right: &Hash) -> Hash {
     hash(&data)
 }
 
-/// Members of a JSON object in ASCII, each after a comma.
+/// A buffer of JSON object members (`,"name":value`), escaped to ASCII. Each starts with a comma.
 struct Members(Vec<u8>);
 
 impl Members {
-    /// Begins a member whose name needs no escapes.
+    /// Writes `,"name":`. The name must not need escaping.
     #[inline]
     fn name(&mut self, name: &str) -> &mut Self {
         for part in [",\"", name, "\":"] {
@@ -133,7 +134,8 @@ impl Members {
         Ok(())
     }
 
-    /// Puts brackets around the items from `start` on, in place of their first comma.
+    /// Wraps the comma-prefixed items written since `start` in brackets. The opening bracket
+    /// replaces the first comma.
     fn enclose(&mut self, start: usize, [open, close]: [u8; 2]) {
         match self.0.get_mut(start) {
             Some(comma) => *comma = open,
@@ -158,7 +160,7 @@ impl Members {
     fn capitals(&mut self, word: &Bound<'_, PyAny>) -> PyResult<()> {
         let start = self.0.len();
         self.value(word, 0)?;
-        // An escape must keep its small `u`.
+        // Text with escapes keeps its case, because `\U` is not valid JSON.
         if !self.0[start..].contains(&b'\\') && word.is_instance_of::<PyString>() {
             self.0[start..].make_ascii_uppercase();
         }
@@ -191,9 +193,10 @@ fn whole_number(value: &Bound<'_, PyAny>) -> Option<i64> {
     value.cast_exact::<PyInt>().ok()?.extract().ok()
 }
 
-/// Returns the fields of a call's line: who did what, its outcome, `details`, and the address.
+/// Return the fields of a call's audit line as JSON object members, each after a comma.
 ///
-/// `first` is the number of the call's first line, or 0.
+/// They are the caller, the operation, its outcome, ``details`` and the peer's address. ``first``
+/// is the number of the call's first line, or 0.
 #[pyfunction]
 pub(crate) fn audit_fields<'py>(
     call: &Bound<'py, PyAny>,

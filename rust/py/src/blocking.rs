@@ -1,7 +1,13 @@
-//! What the threads of `ztransport.sync` call: they use the engine themselves while its loop sleeps.
+//! Direct use of the engine by the calling threads of `ztransport.sync`.
 //!
-//! Signal handlers run only here, between two waits, where the lock is free and the loop polls. They
-//! may raise, or call the engine in turn.
+//! A *calling thread* is any thread other than the event loop's. Handing each call to the loop
+//! would cost two thread switches, so the thread takes the loop lock and calls the engine itself.
+//! If it must wait for an outcome, it releases the lock and blocks. One waiting thread at a time
+//! polls the engine in place of the loop, and so reads its own reply. `runtime::calling_threads`
+//! describes the wake-up protocol.
+//!
+//! Signal handlers run only between two such waits, while the lock is free and the loop polls
+//! again. They may therefore raise an exception or call the engine.
 
 use std::time::{Duration, Instant};
 
@@ -11,52 +17,56 @@ use pyo3::types::PyTuple;
 use crate::dispatch;
 use crate::handlers::drain::release;
 use crate::handlers::message::Message;
-use crate::handlers::outcome::refuse;
+use crate::handlers::outcome::reply_with_error;
 use crate::handlers::threads::{Call, CallQueue};
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
-use crate::runtime::guests::{Guests, Polling, Sleeper};
-use crate::runtime::loop_lock::Held;
-use crate::runtime::notifier::Bell;
-use crate::runtime::shutdown;
+use crate::runtime::calling_threads::{CallingThreads, Polling, Sleeper};
+use crate::runtime::loop_lock::LoopGuard;
+use crate::runtime::notifier::Notifier;
+use crate::runtime::interpreter_exit;
 
-/// How often a waiting main thread looks for signals. A signal interrupts its system call only if it
-/// arrives in this thread, and during that call.
+/// How often a blocked main thread wakes up to run Python's signal handlers. A signal interrupts
+/// the wait only if it is delivered to this very thread, and during the system call.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Whether Python runs signal handlers in this thread.
+/// Whether this is Python's main thread, the only one that runs signal handlers.
 fn is_main_thread(py: Python<'_>) -> PyResult<bool> {
     let threading = py.import("threading")?;
     let main = threading.call_method0("main_thread")?.getattr("ident")?;
     main.eq(threading.call_method0("get_ident")?)
 }
 
-/// A thread's visit to the engine.
-pub(crate) struct Visit<'a, 'py> {
+/// A calling thread's access to the engine for one blocking call. It holds the loop lock, except
+/// while the thread is blocked.
+pub(crate) struct ThreadAccess<'a, 'py> {
     engine: &'a Bound<'py, Engine>,
-    guests: &'a Guests,
+    calling_threads: &'a CallingThreads,
     polling: Option<Polling<'a>>,
-    held: Option<Held<'a>>,
-    /// Cleared once a long wait has shown that this is not the main thread.
+    held: Option<LoopGuard<'a>>,
+    /// False once the thread is known not to be the main thread, so that it stops checking for
+    /// signals.
     may_get_signals: bool,
 }
 
-impl<'a, 'py> Visit<'a, 'py> {
-    /// None if this thread cannot be a guest: it has to go through the loop.
+impl<'a, 'py> ThreadAccess<'a, 'py> {
+    /// Takes the loop lock. Returns `None` if this thread may not use the engine directly, and must
+    /// submit its call to the event loop instead.
     #[inline]
-    pub(crate) fn begin(engine: &'a Bound<'py, Engine>) -> Option<Visit<'a, 'py>> {
-        let guests = engine.get().host().guests()?;
-        let is_admitted = engine.get().is_usable() && guests.lock().admits();
-        is_admitted.then(|| Visit {
+    pub(crate) fn begin(engine: &'a Bound<'py, Engine>) -> Option<ThreadAccess<'a, 'py>> {
+        let calling_threads = engine.get().backend().calling_threads()?;
+        let is_admitted = engine.get().is_usable() && calling_threads.lock().admits();
+        is_admitted.then(|| ThreadAccess {
             engine,
-            guests,
+            calling_threads,
             polling: None,
             may_get_signals: true,
-            held: Some(guests.lock().enter(engine.py())),
+            held: Some(calling_threads.lock().enter(engine.py())),
         })
     }
 
-    /// Calls a method that does not wait. The loop writes its output, so that bursts are batched.
+    /// Calls a non-blocking method of the binding. Writing its output is left to the event loop, so
+    /// that a burst of calls is batched.
     #[inline]
     pub(crate) fn call(
         self,
@@ -68,14 +78,16 @@ impl<'a, 'py> Visit<'a, 'py> {
         result.map(Bound::unbind)
     }
 
-    /// Calls a method that returns its result, or a waiter for it.
+    /// Calls a method that returns either its result or a [`Waiter`], and blocks until the waiter
+    /// has the result.
     pub(crate) fn wait_for(
         mut self,
         method: &Bound<'py, PyAny>,
         arguments: &Bound<'py, PyTuple>,
     ) -> PyResult<Py<PyAny>> {
-        // Before the request is written: its reply would wake the loop.
-        self.polling = self.guests.take_polling();
+        // Take over polling before the request is written, or a fast reply would wake the event
+        // loop.
+        self.polling = self.calling_threads.take_polling();
         let result = method.call1(arguments)?;
         let Ok(waiter) = result.cast::<Waiter>() else {
             return self.leave().map(|()| result.unbind());
@@ -85,8 +97,8 @@ impl<'a, 'py> Visit<'a, 'py> {
         waiter.get().unwrap()
     }
 
-    /// Calls `take` until it returns something, and sleeps on `readable()` in between. Returns `None`
-    /// after `seconds`.
+    /// Calls `take` until it returns an item, and blocks on the waiter from `readable()` in
+    /// between. Returns Python's `None` if `seconds` pass first.
     pub(crate) fn read(
         mut self,
         take: &Bound<'py, PyAny>,
@@ -111,7 +123,7 @@ impl<'a, 'py> Visit<'a, 'py> {
 
     fn hold(&mut self) {
         if self.held.is_none() {
-            self.held = Some(self.guests.lock().enter(self.engine.py()));
+            self.held = Some(self.calling_threads.lock().enter(self.engine.py()));
         }
     }
 
@@ -119,17 +131,18 @@ impl<'a, 'py> Visit<'a, 'py> {
     fn leave(self) -> PyResult<()> {
         let engine = self.engine;
         if engine.get().with(engine.py(), |core| core.is_flush_due)? {
-            self.guests.wake_loop();
+            self.calling_threads.wake_loop();
         }
         Ok(())
     }
 
-    /// Waits until the waiter is resumed. If `deadline` or an exception comes first, it is withdrawn.
+    /// Blocks until the waiter is resumed, and returns whether it was. If `deadline` passes or a
+    /// signal handler raises first, the awaited operation is cancelled.
     fn sleep(&mut self, waiter: &Waiter, deadline: Option<Instant>) -> PyResult<bool> {
         let py = self.engine.py();
-        let sleeper = waiter.guest(py).expect("a guest has made the waiter");
+        let sleeper = waiter.thread_sleeper(py).expect("a calling thread has created the waiter");
         if self.polling.is_none() {
-            self.polling = self.guests.take_polling();
+            self.polling = self.calling_threads.take_polling();
         }
         let resumed = self.run_until(sleeper, deadline);
         if !matches!(resumed, Ok(true)) && self.engine.get().is_usable() {
@@ -154,9 +167,9 @@ impl<'a, 'py> Visit<'a, 'py> {
             let left = end.map(|end| end.saturating_duration_since(now));
             if left != Some(Duration::ZERO) && self.block(sleeper, left)? {
                 self.hold();
-                if !dispatch::guest_turn(self.engine)? {
+                if !dispatch::calling_thread_turn(self.engine)? {
                     self.polling = None;
-                    self.guests.wake_loop();
+                    self.calling_threads.wake_loop();
                 }
             } else if !sleeper.is_resumed() {
                 self.run_signal_handlers()?;
@@ -176,12 +189,13 @@ impl<'a, 'py> Visit<'a, 'py> {
         self.engine.get().check_process(py)?;
         self.may_get_signals = is_main_thread(py)?;
         if was_polling {
-            self.polling = self.guests.take_polling();
+            self.polling = self.calling_threads.take_polling();
         }
         Ok(())
     }
 
-    /// Releases the lock and blocks. Returns whether the engine has work for this thread.
+    /// Releases the loop lock and blocks, after busy polling if the idle strategy allows it.
+    /// Returns whether the engine has work, in which case this thread must run a turn.
     fn block(&mut self, sleeper: &Sleeper, timeout: Option<Duration>) -> PyResult<bool> {
         let (py, engine) = (self.engine.py(), self.engine.get());
         let spin_ns = match (&self.held, &self.polling) {
@@ -199,14 +213,14 @@ impl<'a, 'py> Visit<'a, 'py> {
             self.held = None;
         }
         let polling = self.polling.as_ref();
-        Ok(shutdown::detach(py, || sleeper.block(polling, timeout)))
+        Ok(interpreter_exit::detach(py, || sleeper.block(polling, timeout)))
     }
 }
 
 #[pymethods]
 impl CallQueue {
     #[new]
-    fn new(engine: Py<Engine>, shortage: Py<Bell>) -> CallQueue {
+    fn new(engine: Py<Engine>, shortage: Py<Notifier>) -> CallQueue {
         CallQueue {
             engine,
             shortage,
@@ -214,55 +228,55 @@ impl CallQueue {
         }
     }
 
-    /// Waits for a call, and returns its handler and message; none when the queue is closed.
+    /// Block until there is a call, and return its handler and message; `None` once closed.
     fn next(&self, py: Python<'_>) -> PyResult<Option<(Py<PyAny>, Py<Message>)>> {
         let engine = self.engine.bind(py);
-        let Some(mut visit) = Visit::begin(engine) else {
+        let Some(mut access) = ThreadAccess::begin(engine) else {
             return Ok(None);
         };
-        visit.may_get_signals = false;
+        access.may_get_signals = false;
         loop {
-            visit.hold();
+            access.hold();
             if let Some(call) = self.take(py)? {
-                // The handler may block: the last one's reply must not wait for it.
+                // Flush the previous handler's reply now, because the next handler may block.
                 engine.get().flush_due(py)?;
-                drop(visit);
+                drop(access);
                 return Ok(Some((call.function, call.message)));
             }
             if self.state.lock().is_closed {
-                return visit.leave().map(|()| None);
+                return access.leave().map(|()| None);
             }
             let waiter = Engine::park(engine, |_, _| {})?;
             self.state.lock().idle.push(waiter.clone_ref(py));
-            visit.sleep(waiter.get(), None)?;
+            access.sleep(waiter.get(), None)?;
         }
     }
 
-    /// The handler returned. Its reply is written when the thread asks for the next call.
+    /// Reply with a handler's return value. It is written when the thread next calls `next`.
     fn finish(&self, message: &Message, result: &Bound<'_, PyAny>) -> PyResult<()> {
         let py = result.py();
-        Visit::begin(self.engine.bind(py)).map_or(Ok(()), |_visit| {
-            message.answer(result)?;
+        ThreadAccess::begin(self.engine.bind(py)).map_or(Ok(()), |_access| {
+            message.reply_with(result)?;
             release(py, message)
         })
     }
 
-    /// The handler raised.
+    /// Reply with the fault for a handler's exception.
     fn fail(&self, message: &Message, error: Bound<'_, PyAny>) -> PyResult<()> {
         let py = error.py();
-        Visit::begin(self.engine.bind(py)).map_or(Ok(()), |_visit| {
-            refuse(message, error)?;
+        ThreadAccess::begin(self.engine.bind(py)).map_or(Ok(()), |_access| {
+            reply_with_error(message, error)?;
             release(py, message)
         })
     }
 
-    /// Whether a message is a one-way message, which a drain counts.
+    /// Return whether a message is one-way, so that a drain counts its handler.
     #[staticmethod]
     fn is_one_way(message: &Message) -> bool {
         message.request_key().is_none()
     }
 
-    /// How many calls wait for a thread, and for how many seconds the oldest has.
+    /// Return the number of queued calls, and the seconds that the oldest has waited.
     fn backlog(&self, py: Python<'_>) -> PyResult<(usize, f64)> {
         self.engine.get().with(py, |core| {
             let state = self.state.lock();
@@ -274,7 +288,7 @@ impl CallQueue {
         })
     }
 
-    /// Drops the waiting calls, and ends the threads once they are idle.
+    /// Drop the queued calls, and end the handler threads once they are idle.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.engine.get().with(py, |core| {
             let mut state = self.state.lock();
@@ -291,7 +305,7 @@ impl CallQueue {
 }
 
 impl CallQueue {
-    /// The oldest call whose caller still waits.
+    /// Removes and returns the oldest queued call that has not been cancelled.
     fn take(&self, py: Python<'_>) -> PyResult<Option<Call>> {
         while let Some(call) = self.state.with(|state| state.calls.pop_front()) {
             let is_wanted = self.engine.get().with(py, |core| {

@@ -1,9 +1,9 @@
-//! What the extension was built with: a measurement is of these versions and of no others.
+//! The versions that the extension was built with, for benchmark records.
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
-/// Names and versions, as `build.rs` read them from Cargo.lock and from the compiler.
+/// Component names and their versions, which `build.rs` reads from `Cargo.lock` and the compiler.
 const BUILT_WITH: [(&str, &str); 5] = [
     ("rustls", env!("BUILT_RUSTLS")),
     ("aws-lc-rs", env!("BUILT_AWS_LC_RS")),
@@ -12,7 +12,9 @@ const BUILT_WITH: [(&str, &str); 5] = [
     ("profile", env!("BUILT_PROFILE")),
 ];
 
-/// Returns the versions of the TLS library, of its cryptography and of the compiler.
+/// Return the versions of rustls, aws-lc-rs, aws-lc-sys and rustc that built the extension.
+///
+/// The key ``profile`` is ``"release"`` or ``"debug"``.
 #[pyfunction]
 pub(crate) fn built_with(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     let found = PyDict::new(py);

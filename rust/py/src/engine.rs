@@ -1,4 +1,18 @@
-//! The methods by which an event loop drives its engine.
+//! The Python methods through which an event loop drives its engine.
+//!
+//! # Busy polling
+//!
+//! With one message in flight at a time, sleeping in the kernel and waking up again costs more than
+//! the message. The engine's idle strategy decides whether to poll instead, and for how long
+//! (`spin_nanos`). Only the event loop knows when it has nothing else to run, so each backend calls
+//! `spin` at that point: under Trio just before the wait for I/O, under asyncio from a callback
+//! that runs after the tasks that the last turn resumed. A calling thread of `ztransport.sync` does
+//! the same before it blocks.
+//!
+//! `spin` polls the engine's descriptor with the GIL released and the engine unlocked, and reads
+//! nothing. If it finds work, the descriptor is still readable, and the usual turn follows without
+//! a sleep. Its duration and result go back to the engine (`note_spin`), which backs off after
+//! polls that did not pay.
 
 use std::mem::take;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
@@ -7,23 +21,24 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 use ztransport_engine::{self as engine, EngineSettings, IdleStrategy};
 
-use crate::blocking::Visit;
-use crate::runtime::backend::Host;
+use crate::blocking::ThreadAccess;
+use crate::runtime::backend::Backend;
 use crate::runtime::core::{Engine, Waiter};
-use crate::runtime::guests::Guests;
+use crate::runtime::calling_threads::CallingThreads;
 use crate::runtime::loop_lock::LoopLock;
-use crate::runtime::shutdown;
+use crate::runtime::interpreter_exit;
 use crate::{dispatch, errors};
 
 #[pymethods]
 impl Engine {
-    /// `spin_us` bounds every idle spin; 0 sleeps at once, and none spins only during ping-pong traffic.
-    /// With the loop's `lock`, other threads may use the engine while the loop sleeps.
+    /// `spin_us` limits each busy poll: 0 disables busy polling, and `None` polls only during
+    /// ping-pong traffic. With `lock`, other threads may use the engine while the event loop
+    /// sleeps.
     #[new]
     #[pyo3(signature = (host, spin_us, lock = None))]
     fn new(
         py: Python<'_>,
-        host: Py<Host>,
+        host: Py<Backend>,
         spin_us: Option<u32>,
         lock: Option<Py<LoopLock>>,
     ) -> PyResult<Engine> {
@@ -35,38 +50,40 @@ impl Engine {
         let made = engine::Engine::new(EngineSettings { idle });
         let made = made.map_err(|failure| errors::failure(py, &failure, None))?;
         if let Some(lock) = lock {
-            host.get().admit(Guests::new(lock, made.descriptor())?);
+            host.get().share_with(CallingThreads::new(lock, made.descriptor())?);
         }
-        Ok(Engine::around(made, host))
+        Ok(Engine::wrap(made, host))
     }
 
-    /// The descriptor that is readable whenever `turn` has work.
+    /// Return the descriptor that is readable whenever `turn` has work.
     fn fileno(&self) -> RawFd {
-        let watched = self.host().guests().map(Guests::watched);
+        let watched = self.backend().calling_threads().map(CallingThreads::watched);
         watched.unwrap_or(self.descriptor.as_fd()).as_raw_fd()
     }
 
-    /// The descriptors of all sockets, for the child of a fork.
+    /// Return the descriptors of all sockets. This also works in the child of a fork.
     fn sockets(&self) -> Vec<RawFd> {
         self.socket_descriptors()
     }
 
-    /// Whether the running thread may use the engine.
+    /// Return whether the current thread may use the engine.
     fn is_here(&self) -> bool {
         self.is_own_thread()
     }
 
-    /// From any thread: has the loop call a function.
+    /// Schedule a call of ``function`` in the event loop, from any thread.
     fn call_soon(&self, function: &Bound<'_, PyAny>) -> PyResult<()> {
-        self.host().call_soon(function)
+        self.backend().call_soon(function)
     }
 
-    /// Does everything that is ready. `True`: let others run, then call again without waiting.
+    /// Process all ready I/O and timers, deliver their events, and flush the output.
+    ///
+    /// Returns `True` if work remains: let other tasks run, then call again without waiting.
     fn turn(slf: &Bound<'_, Self>) -> PyResult<bool> {
         dispatch::turn(slf)
     }
 
-    /// Writes what calls outside of a turn have queued.
+    /// Write the output that calls have queued outside a turn.
     fn flush(slf: &Bound<'_, Self>) -> PyResult<()> {
         slf.get().slice.renew();
         let is_in_turn = slf.get().with(slf.py(), |core| {
@@ -81,7 +98,7 @@ impl Engine {
         }
     }
 
-    /// The same if anything was queued, for a loop that asks in each of its passes.
+    /// Like `flush`, but only if output was queued, for a loop that calls it every iteration.
     #[pyo3(name = "flush_due")]
     fn flush_if_due(&self, py: Python<'_>) -> PyResult<()> {
         self.slice.renew();
@@ -91,66 +108,71 @@ impl Engine {
         }
     }
 
-    /// From another thread: calls a method of the binding that does not wait. This and the next two
-    /// return `NotImplemented` if the thread has to go through the loop.
+    /// Call a non-blocking method of the extension from a thread other than the event loop's.
+    ///
+    /// Returns `NotImplemented` if this thread must submit the call to the event loop instead.
     #[pyo3(signature = (method, *arguments))]
     fn call<'py>(
         slf: &Bound<'py, Self>,
         method: &Bound<'py, PyAny>,
         arguments: &Bound<'py, PyTuple>,
     ) -> PyResult<Py<PyAny>> {
-        visit(slf, |visit| visit.call(method, arguments))
+        with_access(slf, |access| access.call(method, arguments))
     }
 
-    /// From another thread: calls a method that may return a waiter, and waits for its outcome.
+    /// Like `call`, but if the method returns a `Waiter`, block until it has its outcome.
     #[pyo3(signature = (method, *arguments))]
     fn wait_for<'py>(
         slf: &Bound<'py, Self>,
         method: &Bound<'py, PyAny>,
         arguments: &Bound<'py, PyTuple>,
     ) -> PyResult<Py<PyAny>> {
-        visit(slf, |visit| visit.wait_for(method, arguments))
+        with_access(slf, |access| access.wait_for(method, arguments))
     }
 
-    /// From another thread: waits until `take` returns something; `None` after `seconds`.
+    /// Like `call`, but block on ``readable()`` until ``take()`` returns an item.
+    ///
+    /// Returns `None` if ``seconds`` pass first.
     fn read<'py>(
         slf: &Bound<'py, Self>,
         take: &Bound<'py, PyAny>,
         readable: &Bound<'py, PyAny>,
         seconds: Option<f64>,
     ) -> PyResult<Py<PyAny>> {
-        visit(slf, |visit| visit.read(take, readable, seconds))
+        with_access(slf, |access| access.read(take, readable, seconds))
     }
 
-    /// What a task must await if its time slice is over, else none.
+    /// Return an awaitable that yields to the event loop if the task's time slice is used up.
     fn pause_if_due(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
-        // The caller reports that it is in the wrong thread or process.
+        // An error here (wrong thread or process) is ignored, because the caller's next call raises
+        // it.
         let is_due = slf.get().may_send(slf.py(), 0, true).is_ok_and(|may| !may);
         is_due.then(|| Engine::pause(slf)).transpose()
     }
 
-    /// Begins the time slice of a task that has paused.
+    /// Start a new time slice for the current task, after it has yielded.
     fn renew_slice(&self, py: Python<'_>) -> PyResult<()> {
         self.slice.renew();
-        self.slice.pass_to(self.host().task_id(py)?);
+        self.slice.pass_to(self.backend().task_id(py)?);
         Ok(())
     }
 
-    /// Parks the task that flushes until there is something to flush.
+    /// Return a waiter that completes when there is output to flush.
     fn park_flusher(slf: &Bound<'_, Self>) -> PyResult<Py<Waiter>> {
         Engine::park(slf, |core, token| core.flusher = Some(token))
     }
 
-    /// Whether a spin makes sense now.
+    /// Return whether the idle strategy allows busy polling now.
     fn may_spin(&self, py: Python<'_>) -> PyResult<bool> {
         self.with(py, |core| core.engine.spin_nanos().is_some())
     }
 
-    /// Whether work came during a bounded spin of at most `seconds_max`; at once `False` unless
-    /// spinning makes sense now.
+    /// Busy-poll for at most ``seconds_max`` with the GIL released; return whether work came.
+    ///
+    /// Returns `False` immediately unless the idle strategy allows busy polling now.
     #[pyo3(signature = (seconds_max = f64::INFINITY))]
     fn spin(&self, py: Python<'_>, seconds_max: f64) -> PyResult<bool> {
-        // After a fork there is nothing to look for, and nobody to tell.
+        // In the child of a fork `with` fails, and there is nothing to poll.
         let Ok(Some(bound_ns)) = self.with(py, |core| core.engine.spin_nanos()) else {
             return Ok(false);
         };
@@ -160,24 +182,24 @@ impl Engine {
         Ok(found)
     }
 
-    /// The child of a fork counts it, so that engines from before it refuse to work there.
+    /// Record a fork in the child process, so that inherited engines refuse to work.
     #[staticmethod]
     fn forked() {
         Engine::count_fork();
     }
 
-    /// The interpreter ends: threads that still run a loop come to rest first.
+    /// At interpreter exit, wait for other threads' turns, and park those that call later.
     #[staticmethod]
     fn end_threads(py: Python<'_>) {
-        shutdown::begin(py);
+        interpreter_exit::begin(py);
     }
 
-    /// Ends what was forgotten while the engine could not be used.
+    /// Clean up after peers and replies that were dropped while the engine was unavailable.
     fn let_go(&self, py: Python<'_>) -> PyResult<()> {
-        self.with(py, |core| self.end_forgotten(core))
+        self.with(py, |core| self.clean_up_dropped(core))
     }
 
-    /// Drops what the engine holds of Python; it is not used any more.
+    /// Drop the engine's references to Python objects. It must not be used afterwards.
     fn clear(&self, py: Python<'_>) -> PyResult<()> {
         self.with(py, |core| {
             (
@@ -192,9 +214,9 @@ impl Engine {
 }
 
 #[inline]
-fn visit<'a, 'py>(
+fn with_access<'a, 'py>(
     engine: &'a Bound<'py, Engine>,
-    act: impl FnOnce(Visit<'a, 'py>) -> PyResult<Py<PyAny>>,
+    act: impl FnOnce(ThreadAccess<'a, 'py>) -> PyResult<Py<PyAny>>,
 ) -> PyResult<Py<PyAny>> {
-    Visit::begin(engine).map_or_else(|| Ok(engine.py().NotImplemented()), act)
+    ThreadAccess::begin(engine).map_or_else(|| Ok(engine.py().NotImplemented()), act)
 }

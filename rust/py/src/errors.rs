@@ -1,6 +1,6 @@
-//! Failures of the engine as Python exceptions, and exceptions of handlers as faults.
+//! Converts the engine's failures and the faults of peers to Python exceptions.
 //!
-//! The classes are written in Python, in `ztransport._errors`; this file alone chooses among them.
+//! The exception classes are defined in `ztransport._errors`. This module chooses among them.
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::intern;
@@ -19,13 +19,14 @@ fn class<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyAny>> {
     module.bind(py).getattr(name)
 }
 
-/// An exception of the named class; `None` takes the class's own retry class.
+/// Creates an exception of the named class. With `retry` as `None`, the class's default applies.
 pub(crate) fn error(py: Python<'_>, name: &str, text: &str, retry: Option<Retry>) -> PyErr {
     let made = class(py, name).and_then(|class| class.call1((text, retry.map(retry_name))));
     of_library(made)
 }
 
-/// Marks a new exception as the library's: its constructor sees only the calling Python frame.
+/// Marks a new exception as raised by the library rather than by the application. Its constructor
+/// cannot detect that, because it sees only the calling Python frame.
 fn of_library(made: PyResult<Bound<'_, PyAny>>) -> PyErr {
     let marked = made.and_then(|made| {
         made.setattr(intern!(made.py(), "_is_deliberate"), false)?;
@@ -42,7 +43,8 @@ pub(crate) fn closed(py: Python<'_>, what: &str) -> PyErr {
     error(py, "Closed", &format!("this side closed the {what}"), None)
 }
 
-/// Nothing can be sent now; `is_up` tells which of the two reasons it has.
+/// Returns a `WouldBlock` error: for lack of credit if the peer `is_up`, else for lack of a
+/// connection.
 pub(crate) fn would_block(py: Python<'_>, is_up: bool) -> PyErr {
     let text = match is_up {
         true => "no flow-control credit now: use `await send()` to wait for it",
@@ -51,15 +53,15 @@ pub(crate) fn would_block(py: Python<'_>, is_up: bool) -> PyErr {
     error(py, "WouldBlock", text, None)
 }
 
-/// The same exception, saying what can be done about it behind its text.
-fn remedied(py: Python<'_>, made: PyErr, remedy: &str) -> PyErr {
+/// Sets an exception's `remedy`, the advice that follows its message.
+fn with_remedy(py: Python<'_>, made: PyErr, remedy: &str) -> PyErr {
     match made.value(py).setattr(intern!(py, "remedy"), remedy) {
         Ok(()) => made,
         Err(error) => error,
     }
 }
 
-/// The exception for what ended a connection, a listener or a call.
+/// Converts the failure of a connection, a listener or a call to an exception.
 pub(crate) fn failure(py: Python<'_>, failure: &Failure, retry: Option<Retry>) -> PyErr {
     let class = match (failure_class(failure.kind()), failure.errno()) {
         ("ConfigurationError", Some(_)) => "ListenFailed",
@@ -72,7 +74,7 @@ pub(crate) fn failure(py: Python<'_>, failure: &Failure, retry: Option<Retry>) -
     }
 }
 
-/// Sets what the sentence is made of.
+/// Copies a failure's peer, cause, errno and remedy to the attributes of its exception.
 fn explain(made: &PyErr, py: Python<'_>, failure: &Failure) -> PyResult<()> {
     let value = made.value(py);
     value.setattr(intern!(py, "peer"), failure.peer())?;
@@ -85,7 +87,7 @@ fn explain(made: &PyErr, py: Python<'_>, failure: &Failure) -> PyResult<()> {
         FailureKind::Limit(HEADER_LIMIT) => SEND_LESS_METADATA.to_owned(),
         FailureKind::Limit(
             name @ ("message_bytes_max" | "metadata_bytes_max" | "subjects_max"),
-        ) => above(name),
+        ) => limit_remedy(name),
         _ => failure.remedy().to_owned(),
     };
     value.setattr(intern!(py, "remedy"), remedy)
@@ -93,12 +95,12 @@ fn explain(made: &PyErr, py: Python<'_>, failure: &Failure) -> PyResult<()> {
 
 const WAIT_LONGER: &str = "give it a longer timeout if the peer only needs more time";
 
-/// The limit that a gRPC server announces for the headers of a call.
+/// The HTTP/2 setting by which a gRPC server limits the headers of a call.
 const HEADER_LIMIT: &str = "SETTINGS_MAX_HEADER_LIST_SIZE";
 const SEND_LESS_METADATA: &str = "send less metadata, or raise the server's limit";
 
-/// What can be done about a limit of the peer.
-fn above(limit: &str) -> String {
+/// Returns the remedy for exceeding one of the peer's `Limits`.
+fn limit_remedy(limit: &str) -> String {
     format!("use less, or raise Limits.{limit} there")
 }
 
@@ -149,7 +151,7 @@ pub(crate) fn tls(py: Python<'_>, failure: &ztransport_tls::Error) -> PyErr {
     error(py, tls_class(failure.kind()), &failure.to_string(), None)
 }
 
-/// The exception for a command that was not taken.
+/// Converts the engine's refusal of a command to an exception.
 pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
     let not_started = Some(Retry::NotStarted);
     match refusal {
@@ -164,14 +166,15 @@ pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
             );
             error(py, "LimitExceeded", &text, None)
         }
-        // What waits for the peer goes away again; the other limits refuse the same call again.
+        // These queues drain over time, so a retry can succeed. Other limits would refuse the call
+        // again.
         Refusal::Limit(name @ ("pending_calls_max" | "pending_bytes_max")) => {
             let text = format!("too much is queued for the peer: the limit {name} is reached");
             error(py, "Overloaded", &text, None)
         }
         Refusal::Limit(HEADER_LIMIT) => {
             let text = format!("the call's metadata exceeds the server's {HEADER_LIMIT}");
-            remedied(
+            with_remedy(
                 py,
                 error(py, "LimitExceeded", &text, None),
                 SEND_LESS_METADATA,
@@ -179,7 +182,7 @@ pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
         }
         Refusal::Limit(name) => {
             let text = format!("the peer's limit {name} is reached");
-            remedied(py, error(py, "LimitExceeded", &text, None), &above(name))
+            with_remedy(py, error(py, "LimitExceeded", &text, None), &limit_remedy(name))
         }
         Refusal::Draining => error(
             py,
@@ -192,7 +195,7 @@ pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
     }
 }
 
-/// The exception for a fault the peer answered with.
+/// Converts a fault (an error reply) from a peer to an exception.
 pub(crate) fn fault(py: Python<'_>, code: FaultCode, retry: Retry, text: &str) -> PyErr {
     let name = match code {
         FaultCode::Rejected(wire) => return rejected(py, wire, retry, text),
@@ -207,7 +210,7 @@ pub(crate) fn fault(py: Python<'_>, code: FaultCode, retry: Retry, text: &str) -
         FaultCode::Unavailable => "ConnectionLost",
         FaultCode::HandlerFailure | FaultCode::Cancelled | FaultCode::Other(_) => "HandlerFailure",
     };
-    remedied(py, error(py, name, text, Some(retry)), fault_remedy(code))
+    with_remedy(py, error(py, name, text, Some(retry)), fault_remedy(code))
 }
 
 fn fault_remedy(code: FaultCode) -> &'static str {
@@ -247,7 +250,7 @@ fn retry_from_name(name: &str) -> Retry {
     }
 }
 
-/// What a caller receives for an exception.
+/// An error reply: the code, retry class and text that the caller receives.
 pub(crate) struct Fault {
     pub(crate) code: FaultCode,
     pub(crate) retry: Retry,
@@ -272,25 +275,26 @@ impl Fault {
     }
 }
 
-/// The fault for a handler that was entered. An exception of ours keeps its code, and its retry class
-/// as far as `Error._retry_after_handler` allows. Of any other, only `expose` tells more.
+/// Converts an exception from a handler to a fault. A `ztransport.Error` keeps its code and text,
+/// and its retry class as far as `Error._retry_after_handler` allows. Any other exception becomes a
+/// generic `HandlerFailure`, with its `repr` only if `expose` is set.
 pub(crate) fn to_fault(error: &Bound<'_, PyAny>, expose: bool) -> Fault {
     if let Ok(Some(fault)) = relayed(error) {
         return fault;
     }
     let mut fault = Fault::handler_failure();
-    if expose && let Ok(words) = error.repr() {
-        fault.text = words.to_string();
+    if expose && let Ok(repr) = error.repr() {
+        fault.text = repr.to_string();
     }
     fault
 }
 
-/// What a handler's caller gets. The error of a call that the handler made keeps only its code: its
-/// text may name inner services.
-pub(crate) fn to_answer(error: &Bound<'_, PyAny>, expose: bool) -> PyResult<Fault> {
+/// Like [`to_fault`], but hides the text of an error that escaped from a nested call of the
+/// handler, unless `expose` is set. That text may name internal services.
+pub(crate) fn to_handler_fault(error: &Bound<'_, PyAny>, expose: bool) -> PyResult<Fault> {
     let mut fault = to_fault(error, expose);
     if is_ours(error)? && error.call_method0("_has_escaped")?.is_truthy()? {
-        // `NotSupported` never comes from a peer: its text is about the handler's own code.
+        // `NotSupported` never comes from a peer, so its text concerns only the handler's own code.
         if !expose && !error.is_instance(&class(error.py(), "NotSupported")?)? {
             "a call that the handler made has failed".clone_into(&mut fault.text);
         }
@@ -298,20 +302,21 @@ pub(crate) fn to_answer(error: &Bound<'_, PyAny>, expose: bool) -> PyResult<Faul
     Ok(fault)
 }
 
-/// Whether an exception is a regular end of a handler, and no failure to be logged.
+/// Whether an exception is a handler's intended error reply, such as `Rejected`, and so is not
+/// logged as a failure.
 pub(crate) fn is_regular(error: &Bound<'_, PyAny>) -> PyResult<bool> {
     let name = intern!(error.py(), "_is_regular");
     Ok(is_ours(error)? && error.call_method0(name)?.is_truthy()?)
 }
 
-/// Returns the status code that a gRPC client gets when a handler raises this exception.
+/// Return the status code that a gRPC client gets when a handler raises ``error``.
 #[pyfunction]
 pub(crate) fn grpc_status(error: &Bound<'_, PyAny>) -> u8 {
     let fault = to_fault(error, false);
     ztransport_grpc::status_code(fault.code, fault.retry)
 }
 
-/// Whether an exception is one of this package's.
+/// Whether an exception is an instance of `ztransport.Error`.
 pub(crate) fn is_ours(error: &Bound<'_, PyAny>) -> PyResult<bool> {
     error.is_instance(&class(error.py(), "Error")?)
 }
@@ -333,7 +338,7 @@ fn relayed(error: &Bound<'_, PyAny>) -> PyResult<Option<Fault>> {
     }))
 }
 
-/// What `reply.fault` was given: an exception, or a code and a text.
+/// Converts the arguments of `Reply.fault`, an `Error` or a rejection's code and text, to a fault.
 pub(crate) fn chosen_fault(reason: &Bound<'_, PyAny>, text: &str) -> PyResult<Fault> {
     if let Ok(code) = reason.extract::<u16>() {
         let made = class(reason.py(), "Rejected")?.call1((code, text))?;

@@ -1,13 +1,16 @@
-//! The Python binding of ztransport. It has layers, and each imports only those before it:
+//! The Python binding of ztransport. Each of its layers imports only from those before it:
 //!
-//! 1. `audit`, `convert`, `errors`, `limits`, `material`, `statistics`: values across the border.
+//! 1. `audit`, `convert`, `errors`, `faults`, `limits`, `material`, `statistics`: conversions.
 //! 2. `routing`: the state of a node, and which handler serves which subject.
-//! 3. `runtime`: the engine of one event loop, the one way to enter it, and waiting tasks.
-//! 4. `peer`: handles of peers, and what is sent to them.
-//! 5. `handlers`: messages, the task pool of async handlers, and subscriptions.
+//! 3. `runtime`: the engine of one event loop, its lock, and waiting tasks and threads.
+//! 4. `peer`: peer handles, and the requests and messages sent through them.
+//! 5. `handlers`: incoming messages, the task pool of async handlers, and subscriptions.
 //! 6. `stream`, `cluster`, `listener` and `node`.
-//! 7. `dispatch`: one turn, which hands what arrived to the layers below.
-//! 8. `blocking` and `engine`: the methods that threads and the event loop call.
+//! 7. `dispatch`: the turn, which polls the engine and delivers its events to the layers above.
+//! 8. `blocking`, `call_queue` and `engine`: the entry points for threads and the event loop.
+//!
+//! A doc comment on an item that Python sees is its docstring. If `_ztransport.pyi` documents the
+//! item, both texts must be identical, so they use reStructuredText rather than rustdoc markup.
 
 mod audit;
 mod blocking;
@@ -29,8 +32,10 @@ mod runtime;
 mod statistics;
 mod stream;
 
-/// The extension module. It does not need the GIL: an engine has one user at a time, and what other
-/// threads can reach is immutable, atomic or [`Guarded`](runtime::guarded::Guarded).
+/// The extension module of ztransport.
+///
+/// It does not need the GIL: an engine has one user at a time, and all state that other threads can
+/// reach is immutable, atomic or behind a mutex.
 #[pyo3::pymodule(gil_used = false)]
 mod _ztransport {
     #[pymodule_export]
@@ -78,13 +83,13 @@ mod _ztransport {
     #[pymodule_export]
     use crate::material::Material;
     #[pymodule_export]
-    use crate::peer::handle::Link;
+    use crate::peer::handle::PeerHandle;
     #[pymodule_export]
-    use crate::peer::handle::Seed;
+    use crate::peer::handle::PeerRef;
     #[pymodule_export]
     use crate::peer::ticket::Ticket;
     #[pymodule_export]
-    use crate::runtime::backend::Host;
+    use crate::runtime::backend::Backend;
     #[pymodule_export]
     use crate::runtime::core::Engine;
     #[pymodule_export]
@@ -94,7 +99,7 @@ mod _ztransport {
     #[pymodule_export]
     use crate::runtime::node::NodeCore;
     #[pymodule_export]
-    use crate::runtime::notifier::Bell;
+    use crate::runtime::notifier::Notifier;
     #[pymodule_export]
     use crate::runtime::wakeup::Wakeup;
     #[pymodule_export]

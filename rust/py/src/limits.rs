@@ -1,4 +1,4 @@
-//! A node's limits, by name.
+//! Converts between the engine's limit structs and the dictionary form of `ztransport.Limits`.
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -7,7 +7,8 @@ use ztransport_proto::limits::{Limits, TIMEOUT_MS_CEILING};
 
 use crate::errors;
 
-/// For each listed field: reads it out, or sets it from a dictionary.
+/// Generates two functions for the listed fields of a limits struct: `$read` copies all of them to
+/// a dictionary, and `$write` sets one by name and returns whether the name is known.
 macro_rules! fields {
     ($read:ident, $write:ident, $limits:ty, $($name:ident),+ $(,)?) => {
         fn $read(limits: &$limits, into: &Bound<'_, PyDict>) -> PyResult<()> {
@@ -58,8 +59,8 @@ fields!(
 );
 
 fields!(
-    read_links,
-    write_links,
+    read_connection,
+    write_connection,
     ConnectionLimits,
     handshake_timeout_ms,
     connect_timeout_ms,
@@ -77,40 +78,40 @@ fields!(
     redial_cap_ms,
 );
 
-/// Every limit and its default.
+/// Return the default of every limit of a node, by name.
 #[pyfunction]
 pub(crate) fn limit_defaults(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     let defaults = PyDict::new(py);
     read_protocol(&Limits::default(), &defaults)?;
-    read_links(&ConnectionLimits::default(), &defaults)?;
+    read_connection(&ConnectionLimits::default(), &defaults)?;
     Ok(defaults)
 }
 
-/// The limits with the given ones set.
+/// Returns the default limits, overridden by the entries of `given`.
 ///
 /// # Errors
-/// `ConfigurationError` for a name that is none, or a value that does not fit its field.
+/// `ConfigurationError` for an unknown name, or a value that is out of range.
 pub(crate) fn from_dict(given: &Bound<'_, PyDict>) -> PyResult<(Limits, ConnectionLimits)> {
-    let (mut protocol, mut links) = (Limits::default(), ConnectionLimits::default());
+    let (mut protocol, mut connection) = (Limits::default(), ConnectionLimits::default());
     for (name, value) in given {
         let name: String = name.extract()?;
         let known = write_protocol(&mut protocol, &name, &value)
-            .and_then(|known| Ok(known || write_links(&mut links, &name, &value)?));
+            .and_then(|known| Ok(known || write_connection(&mut connection, &name, &value)?));
         if !matches!(known, Ok(true)) {
             let text = format!("{name} cannot be {value}: see ztransport.Limits");
             return Err(errors::configuration(given.py(), &text));
         }
     }
     for (name, value) in [
-        ("write_stall_ms", links.write_stall_ms),
-        ("grpc_write_stall_ms", links.grpc_write_stall()),
-        ("redial_base_ms", links.redial_base_ms),
-        ("redial_cap_ms", links.redial_cap_ms),
+        ("write_stall_ms", connection.write_stall_ms),
+        ("grpc_write_stall_ms", connection.grpc_write_stall()),
+        ("redial_base_ms", connection.redial_base_ms),
+        ("redial_cap_ms", connection.redial_cap_ms),
     ] {
         if !(1..=TIMEOUT_MS_CEILING.into()).contains(&value) {
             let text = format!("{name} is {value}: choose 1 to {TIMEOUT_MS_CEILING}");
             return Err(errors::configuration(given.py(), &text));
         }
     }
-    Ok((protocol, links))
+    Ok((protocol, connection))
 }

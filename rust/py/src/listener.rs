@@ -1,4 +1,4 @@
-//! A port that listens before any event loop runs.
+//! A listening socket that is bound before an event loop or a node exists.
 
 use pyo3::prelude::*;
 use ztransport_engine::Listening;
@@ -6,10 +6,10 @@ use ztransport_engine::Listening;
 use crate::errors;
 use crate::runtime::guarded::Guarded;
 
-/// A listening socket. Its clients are queued until a node takes it over.
+/// A listening socket. The kernel queues its clients until a node takes it over.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Listener {
-    /// The address, with the port that was bound.
+    /// The listening address, with the port that was bound.
     #[pyo3(get)]
     address: String,
     pub(crate) socket: Guarded<Option<Listening>>,
@@ -27,7 +27,7 @@ impl Listener {
         })
     }
 
-    /// Closes the socket, unless a node has it.
+    /// Close the socket, unless a node has taken it over.
     fn close(&self) {
         if let Some(socket) = self.socket.with(Option::take) {
             socket.close();

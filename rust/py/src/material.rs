@@ -1,4 +1,4 @@
-//! Certificates, keys and trust, and what a TLS session agreed on.
+//! Loads TLS certificates, keys and trust anchors, and reports the parameters of a TLS session.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use ztransport_tls::{ClientAuth, Options, Password, Profile, Session, Source, Tr
 
 use crate::errors;
 
-/// Checked certificates, key, trust and choices of one node.
+/// A node's loaded and validated TLS certificates, keys, trust anchors and options.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Material {
     pub(crate) inner: Arc<ztransport_tls::Material>,
@@ -17,12 +17,12 @@ pub(crate) struct Material {
 
 #[pymethods]
 impl Material {
-    /// Loads everything; a source is a path as `str` or its content as `bytes`.
+    /// Loads and validates all TLS settings. Each source is a path, or the content as `bytes`.
     #[new]
     #[pyo3(signature = (*, certificate_chain, private_key, other_certificates, private_key_password, client_certificate_chain, client_private_key, trust, profile, allowed_identities, node_identities, role_identities, revocation_lists, client_auth, verify_hostname, require_alpn, accept_absent_alpn, cipher_suites, groups, close_at_expiry))]
     #[expect(
         clippy::too_many_arguments,
-        reason = "named in Python: one for each choice"
+        reason = "they are keyword arguments in Python"
     )]
     #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
     fn new(
@@ -74,14 +74,14 @@ impl Material {
             close_at_expiry,
             ..Options::default()
         };
-        // A password may take a second to become a key: other threads run meanwhile.
+        // Deriving a key from a password may take a second, so the GIL is released.
         let loaded = py.detach(|| ztransport_tls::Material::load(&options));
         loaded
             .map(|inner| Material { inner })
             .map_err(|error| errors::tls(py, &error))
     }
 
-    /// The certificates of a file or of bytes as DER, read as a node reads its chain.
+    /// Return the certificates in a file or in bytes as DER, parsed as a node's chain is.
     #[staticmethod]
     #[pyo3(signature = (given, password=None))]
     fn read_certificates(
@@ -92,14 +92,14 @@ impl Material {
             .map_err(|error| errors::tls(given.py(), &error))
     }
 
-    /// Raises what a handshake with a peer that presents this chain would.
+    /// Verify a chain of DER certificates, and raise the error that a handshake would.
     #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
     fn verify_chain(&self, py: Python<'_>, chain: Vec<Vec<u8>>) -> PyResult<()> {
         let verified = self.inner.verify_chain(&chain);
         verified.map_err(|error| errors::tls(py, &error))
     }
 
-    /// What works, but should be mended; a sentence each.
+    /// Problems in the settings that do not prevent their use, one sentence each.
     #[getter]
     fn warnings(&self) -> Vec<String> {
         self.inner.warnings().to_vec()
@@ -113,8 +113,8 @@ fn source(given: &Bound<'_, PyAny>) -> PyResult<Source> {
     }
 }
 
-/// `"chain"` means one's own chain, `"system"` the machine's authorities; files of these names are
-/// written `"./chain"` and `"./system"`.
+/// Parses one item of `trust`. `"chain"` means the node's own chain and `"system"` the system's
+/// CAs; files with these names are written `"./chain"` and `"./system"`.
 fn trust_source(given: &Bound<'_, PyAny>) -> PyResult<TrustSource> {
     match given.extract::<String>() {
         Ok(word) if word == "chain" => Ok(TrustSource::Chain),
@@ -150,7 +150,7 @@ fn client_auth_named(py: Python<'_>, name: &str) -> PyResult<ClientAuth> {
     }
 }
 
-/// A session's facts by name.
+/// Converts the negotiated parameters and peer certificates of a TLS session to a dictionary.
 pub(crate) fn session_dict<'py>(
     py: Python<'py>,
     session: &Session,

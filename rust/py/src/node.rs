@@ -16,8 +16,8 @@ use crate::limits;
 use crate::listener::Listener;
 use crate::material::Material;
 use crate::peer::departed;
-use crate::peer::entry::{Held, PeerEntry, new_link};
-use crate::peer::handle::Link;
+use crate::peer::entry::{HandleRef, PeerEntry, new_peer_handle};
+use crate::peer::handle::PeerHandle;
 use crate::routing::context::Context;
 use crate::routing::node::NodeEntry;
 use crate::routing::routes::Routes;
@@ -31,7 +31,7 @@ impl NodeCore {
     #[pyo3(signature = (engine, *, cluster, node_id, advertise, roles, limits, material, peer_class, stream_class, handler_budget_ms, expose_errors, accept, dial, protocols, zeebe_compression))]
     #[expect(
         clippy::too_many_arguments,
-        reason = "named in Python: one for each setting"
+        reason = "they are keyword arguments in Python"
     )]
     #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
     fn new(
@@ -76,14 +76,14 @@ impl NodeCore {
             handler_bytes_max,
             expose_errors,
             members_changed: None,
-            draining: Vec::new(),
+            drain_waiters: Vec::new(),
             early: None,
             on_early_message: None,
-            for_handlers: Vec::new(),
-            watching: Vec::new(),
+            handler_waiters: Vec::new(),
+            peer_waiters: Vec::new(),
             peer_changes: 0,
             peer_count: 0,
-            is_leaving: false,
+            is_draining: false,
             drained: false,
         };
         let opened = engine
@@ -108,22 +108,25 @@ impl NodeCore {
         })
     }
 
+    /// The engine that all nodes of this event loop share.
     #[getter]
     fn engine(&self, py: Python<'_>) -> Py<Engine> {
         self.engine.clone_ref(py)
     }
 
+    /// The name of the node's cluster. Peers with another cluster name are refused.
     #[getter]
     fn cluster(&self) -> &str {
         &self.cluster
     }
 
+    /// The name that the node sends in the handshake.
     #[getter]
     fn node_id(&self) -> &str {
         &self.node_id
     }
 
-    /// The advertised address, and whether Zeebe's protocol is accepted there.
+    /// Returns the node's advertised address, and whether it accepts Zeebe's protocol there.
     fn _advertised(&self, py: Python<'_>) -> PyResult<(String, bool)> {
         let advertised = self.engine.get().with(py, |core| {
             let (address, zeebe) = core.engine.advertised(self.key)?;
@@ -132,7 +135,7 @@ impl NodeCore {
         advertised.ok_or_else(|| errors::closed(py, "node"))
     }
 
-    /// Listens and returns the address that was bound.
+    /// Starts listening, and returns the address that was bound.
     fn _listen(&self, py: Python<'_>, address: &str, reuse_port: bool) -> PyResult<String> {
         let bound = self.engine.get().with(py, |core| match reuse_port {
             true => core.engine.listen_shared(self.key, address),
@@ -141,7 +144,7 @@ impl NodeCore {
         bound.map_err(|failure| errors::failure(py, &failure, None))
     }
 
-    /// Takes a listener's socket over, and returns its address.
+    /// Takes over a `Listener`'s socket, and returns its address.
     fn _accept_from(&self, py: Python<'_>, listener: &Listener) -> PyResult<String> {
         let socket = listener.socket.with(Option::take);
         let socket = socket.ok_or_else(|| errors::closed(py, "listener"))?;
@@ -173,7 +176,7 @@ impl NodeCore {
             .with(py, |core| core.engine.stop_listening(self.key))
     }
 
-    /// Begins to dial and returns the peer; a pooled one may be up already.
+    /// Starts dialling and returns the peer's handle. A pooled peer may be connected already.
     #[pyo3(signature = (address, pooled, protocol, server_name=None, pool=""))]
     fn _dial(
         &self,
@@ -183,7 +186,7 @@ impl NodeCore {
         protocol: &str,
         server_name: Option<&str>,
         pool: &str,
-    ) -> PyResult<Py<Link>> {
+    ) -> PyResult<Py<PeerHandle>> {
         let engine = self.engine.bind(py);
         let protocol = dialled_protocol(py, protocol)?;
         let options = DialOptions {
@@ -195,25 +198,25 @@ impl NodeCore {
         let (dialled, known) = engine.get().with(py, |core| {
             let dialled = core.engine.connect(self.key, address, &options);
             let known = dialled.as_ref().ok().and_then(|peer| core.peer(*peer));
-            (dialled, known.and_then(|entry| entry.held.link(py)))
+            (dialled, known.and_then(|entry| entry.handle_ref.upgrade(py)))
         })?;
-        if let Some(link) = known {
-            return Ok(link);
+        if let Some(peer_handle) = known {
+            return Ok(peer_handle);
         }
         let peer = dialled.map_err(|failure| errors::failure(py, &failure, None))?;
-        let link = new_link(engine, peer, self.key)?;
+        let peer_handle = new_peer_handle(engine, peer, self.key)?;
         if protocol == Protocol::Grpc {
-            link.get().set_grpc_server(py)?;
+            peer_handle.get().set_grpc_server(py)?;
         }
-        let held = match pooled {
-            true => Held::Here(link.clone_ref(py)),
-            false => Held::by_user(link.bind(py))?,
+        let handle_ref = match pooled {
+            true => HandleRef::Strong(peer_handle.clone_ref(py)),
+            false => HandleRef::weak(peer_handle.bind(py))?,
         };
         engine.get().with(py, |core| {
-            link.get().learn(core.engine.peer_info(peer));
-            core.keep_peer(peer, PeerEntry::new(held, self.key));
+            peer_handle.get().set_info(core.engine.peer_info(peer));
+            core.keep_peer(peer, PeerEntry::new(handle_ref, self.key));
         })?;
-        Ok(link)
+        Ok(peer_handle)
     }
 
     /// Sets a subject's handler.
@@ -261,7 +264,7 @@ impl NodeCore {
             .map(drop)
     }
 
-    /// For so long, gRPC calls of unknown methods wait for their handlers.
+    /// Makes gRPC calls of unknown methods wait for a handler during the next `seconds`.
     fn _set_grace(&self, py: Python<'_>, seconds: f64) -> PyResult<()> {
         let now = self.engine.get().with(py, |core| core.engine.clock())?;
         self.grpc.set_grace(now.after_nanos((seconds * 1e9) as u64));
@@ -273,7 +276,8 @@ impl NodeCore {
         self.notify_handlers(py)
     }
 
-    /// Sets what takes calls for which there is no handler yet; none when all are set.
+    /// Sets the fallback handler that holds calls while the node is still registering handlers;
+    /// `None` removes it.
     fn _handle_early(&self, py: Python<'_>, function: Option<Py<PyAny>>) -> PyResult<()> {
         self.with(py, |node| {
             let early = function.map(|function| node.routes.handler(function, true));
@@ -282,7 +286,8 @@ impl NodeCore {
         Ok(())
     }
 
-    /// Keeps one-way messages that have no handler yet, and calls `tell` for each; none ends that.
+    /// Buffers one-way messages that have no handler yet, and calls `tell` for each. `None` stops
+    /// the buffering.
     fn _keep_early(&self, py: Python<'_>, mut tell: Option<Py<PyAny>>) -> PyResult<()> {
         self.with(py, |node| {
             std::mem::swap(&mut node.on_early_message, &mut tell);
@@ -290,14 +295,16 @@ impl NodeCore {
         self.notify_handlers(py)
     }
 
-    /// What to wait for until handlers come or go; none if the node takes nothing new.
+    /// Returns a waiter for the next change of the handlers; `None` if the node is draining or
+    /// closed.
     fn _handlers_changed(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
         self.park(py, |node| {
-            (!node.is_leaving).then_some(&mut node.for_handlers)
+            (!node.is_draining).then_some(&mut node.handler_waiters)
         })
     }
 
-    /// The function that answers on a subject, or serves streams there.
+    /// Returns the handler of a subject: its stream handler if `streams` is set, else its message
+    /// handler.
     fn _handler(
         &self,
         py: Python<'_>,
@@ -309,12 +316,12 @@ impl NodeCore {
             .flatten())
     }
 
-    /// Whether any handler is for subjects that begin with `prefix`.
+    /// Whether any handler or subscription serves a subject that begins with `prefix`.
     fn _serves(&self, py: Python<'_>, prefix: &str) -> PyResult<bool> {
         Ok(self.with(py, |node| node.routes.serves(prefix))? == Some(true))
     }
 
-    /// Takes a handler away; `False` if there is none.
+    /// Removes a subject's handler. Returns `False` if there is none.
     fn _remove_handler(&self, py: Python<'_>, subject: &str) -> PyResult<bool> {
         self.grpc.set_handler(Exact(subject), Kind::Unary, false);
         self.change(py, |routes| routes.remove(subject))
@@ -339,21 +346,21 @@ impl NodeCore {
             .map(|old| old.is_some())
     }
 
-    /// The peers that are connected, both ways.
-    fn _peers(&self, py: Python<'_>) -> PyResult<Vec<Py<Link>>> {
-        let mut links: Vec<_> = self.engine.get().with(py, |core| {
+    /// Returns the connected peers, inbound and outbound.
+    fn _peers(&self, py: Python<'_>) -> PyResult<Vec<Py<PeerHandle>>> {
+        let mut peers: Vec<_> = self.engine.get().with(py, |core| {
             let peers = core.engine.peers(self.key).into_iter();
             peers
-                .filter_map(|peer| core.peer(peer)?.held.link(py))
+                .filter_map(|peer| core.peer(peer)?.handle_ref.upgrade(py))
                 .collect()
         })?;
-        links.retain(|link| link.get().is_up());
-        Ok(links)
+        peers.retain(|peer_handle| peer_handle.get().is_up());
+        Ok(peers)
     }
 
-    /// What to wait for until a peer comes or goes.
+    /// Returns a waiter that completes when a peer connects or disconnects.
     fn _peers_changed(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
-        let waiter = self.park(py, |node| Some(&mut node.watching))?;
+        let waiter = self.park(py, |node| Some(&mut node.peer_waiters))?;
         waiter.ok_or_else(|| errors::closed(py, "node"))
     }
 
@@ -362,7 +369,8 @@ impl NodeCore {
         Ok(self.with(py, |node| node.peer_count)?.unwrap_or(0))
     }
 
-    /// A member of this node's cluster has joined, or has left or failed.
+    /// Records that a cluster member has joined (`is_present`), or has left or failed. Unused peers
+    /// of departed members are no longer redialled.
     fn _note_member(
         &self,
         py: Python<'_>,
@@ -375,12 +383,12 @@ impl NodeCore {
         })
     }
 
-    /// How often peers have come and gone.
+    /// Returns how many times peers have connected or disconnected.
     fn _peer_changes(&self, py: Python<'_>) -> PyResult<u64> {
         Ok(self.with(py, |node| node.peer_changes)?.unwrap_or(0))
     }
 
-    /// Gives a subject's one-way messages to an inbox.
+    /// Routes a subject's one-way messages to a subscription's buffer.
     fn _subscribe(&self, py: Python<'_>, subject: &str, inbox: Py<Inbox>) -> PyResult<()> {
         let added = self.with(py, |node| node.routes.subscribe(subject, inbox.into_any()))?;
         self.engine.get().generation.fetch_add(1, Ordering::Relaxed);
@@ -394,23 +402,24 @@ impl NodeCore {
         }
     }
 
-    /// Accepts no new calls and finishes those that run.
+    /// Begins a graceful shutdown: the node accepts no new calls and finishes those that run.
     fn _drain(&self, py: Python<'_>) -> PyResult<()> {
         self.notify_handlers(py)?;
         self.engine.get().with(py, |core| {
-            core.update_drain(self.key, |node| node.is_leaving = true);
+            core.update_drain(self.key, |node| node.is_draining = true);
             core.engine.drain_node(self.key);
         })
     }
 
-    /// Adds to the one-way handlers that a drain waits for. One that drains its node subtracts itself.
+    /// Adjusts the count of one-way handlers that a drain waits for. A handler that drains its own
+    /// node subtracts itself, or it would wait for its own end.
     fn _count_handlers(&self, py: Python<'_>, change: i64) -> PyResult<()> {
         self.engine.get().with(py, |core| {
             core.update_drain(self.key, |node| node.counters.handling += change);
         })
     }
 
-    /// How many messages wait in the node's subscriptions.
+    /// Returns the number of unread messages in the node's subscriptions.
     fn _unread(&self, py: Python<'_>) -> PyResult<usize> {
         let unread = self.with(py, |node| {
             let inboxes = node.routes.inboxes();
@@ -420,18 +429,18 @@ impl NodeCore {
         Ok(unread.unwrap_or(0))
     }
 
-    /// What to wait for until the drain is over; none if it is.
+    /// Returns a waiter for the end of the node's drain; `None` if it has ended.
     fn _drained(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
         self.park(py, |node| {
-            (!node.is_drained()).then_some(&mut node.draining)
+            (!node.is_drained()).then_some(&mut node.drain_waiters)
         })
     }
 
-    /// Aborts everything; what still waits fails in the next turn.
+    /// Closes the node immediately. Calls that still wait fail in the next turn.
     fn _close(&self, py: Python<'_>) -> PyResult<()> {
         let closed = self.engine.get().with(py, |core| {
             let mut entry = core.engine.close_node(self.key).take::<NodeEntry>()?;
-            core.wake(entry.watching.drain(..));
+            core.wake(entry.peer_waiters.drain(..));
             Some((entry, core.workers().take_idle(self.key)))
         })?;
         let Some((entry, idle)) = closed else {
@@ -447,7 +456,8 @@ impl NodeCore {
         Ok(())
     }
 
-    /// Takes other keys and trust; returns how many connections that ended.
+    /// Replaces the node's certificates, keys and trust. Returns how many connections were closed
+    /// because their certificates are now revoked.
     fn _publish_tls(&self, py: Python<'_>, material: &Bound<'_, Material>) -> PyResult<usize> {
         let material = material.get().inner.clone();
         let published = self
@@ -457,13 +467,13 @@ impl NodeCore {
         published.map_err(|failure| errors::failure(py, &failure, None))
     }
 
-    /// Counts keys and trust that could not be taken.
+    /// Counts a failed reload of the TLS settings.
     fn _count_tls_failure(&self, py: Python<'_>) -> PyResult<()> {
         self.with(py, |node| node.counters.tls_reload_failures += 1)
             .map(drop)
     }
 
-    /// Counters since the node was opened.
+    /// Return the counters since the node was opened.
     fn statistics(&self, py: Python<'_>) -> PyResult<NodeStatistics> {
         let both = self.engine.get().with(py, |core| {
             let counted = core.engine.node_statistics(self.key)?;
@@ -478,7 +488,7 @@ impl NodeCore {
 }
 
 impl NodeCore {
-    /// Runs `act` on the node's state; none if the node is closed.
+    /// Runs `act` on the node's state. Returns `None` if the node is closed.
     fn with<T>(
         &self,
         py: Python<'_>,
@@ -487,7 +497,8 @@ impl NodeCore {
         self.engine.get().with_node(py, self.key, act)
     }
 
-    /// Changes the routes. What was replaced is returned, to be dropped when the engine is free.
+    /// Applies `change` to the node's routes and invalidates the cached ones. Returns the replaced
+    /// handler, so that it is dropped after unlocking.
     fn change<T>(&self, py: Python<'_>, change: impl FnOnce(&mut Routes) -> T) -> PyResult<T> {
         let replaced = self.with(py, |node| change(&mut node.routes))?;
         self.engine.get().generation.fetch_add(1, Ordering::Relaxed);
@@ -495,18 +506,20 @@ impl NodeCore {
         replaced.ok_or_else(|| errors::closed(py, "node"))
     }
 
-    /// Handlers have changed, or will not any more: who waits for that goes on.
+    /// Wakes the tasks that wait for the handlers to change, and retries the delivery of buffered
+    /// early messages.
     fn notify_handlers(&self, py: Python<'_>) -> PyResult<()> {
         self.engine.get().with(py, |core| {
             core.offer_early();
             let waiting = core
                 .node(self.key)
-                .map(|node| std::mem::take(&mut node.for_handlers));
+                .map(|node| std::mem::take(&mut node.handler_waiters));
             core.wake(waiting.unwrap_or_default());
         })
     }
 
-    /// Parks a task in one of the node's lists; none if the node is closed or has no such list.
+    /// Parks the current task in the node's list of waiters that `list` selects. Returns `None` if
+    /// the node is closed or `list` selects none.
     fn park(
         &self,
         py: Python<'_>,

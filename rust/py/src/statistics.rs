@@ -1,4 +1,4 @@
-//! Snapshots of counters as Python sees them.
+//! Converts the counters of nodes and peers to the dataclasses of `ztransport.statistics`.
 
 use std::collections::BTreeMap;
 
@@ -8,17 +8,18 @@ use pyo3::types::PyDict;
 use ztransport_grpc::{LATENCY_BOUNDS_MICROS, MethodCounters, STATUS_NAMES, Server};
 use ztransport_proto::statistics as proto;
 
-/// Subjects with slow handlers that are told apart; more are not counted by name.
+/// The maximum number of subjects for which slow handlers are recorded. Further subjects are not
+/// counted.
 const SLOW_SUBJECTS_MAX: usize = 256;
 
-/// Calls of a handler that took longer than the budget.
+/// The number of a subject's handler calls that exceeded the time budget, and the longest of them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Slow {
     pub(crate) count: u64,
     pub(crate) max_ns: u64,
 }
 
-/// What the binding counts for a node.
+/// The counters of a node that the binding keeps, in addition to the engine's.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) unroutable: u64,
@@ -44,7 +45,8 @@ impl Counters {
     }
 }
 
-/// Structs that Python gets as the dataclasses of their names and fields in `ztransport.statistics`.
+/// Defines structs that convert to the dataclasses with the same names and fields in
+/// `ztransport.statistics`.
 macro_rules! dataclasses {
     ($($(#[$doc:meta])* pub(crate) struct $name:ident { $($field:ident: $kind:ty,)* })*) => {$(
         $(#[$doc])*
@@ -84,7 +86,7 @@ dataclasses! {
         wire_bytes: u64,
     }
 
-    /// A peer's counters, of its present connection unless said otherwise.
+    /// A peer's counters. All but `redials` and `unconfirmed` cover only its current connection.
     pub(crate) struct PeerStatistics {
         sent: Traffic,
         received: Traffic,
@@ -106,7 +108,7 @@ dataclasses! {
         rtt_ms: f64,
     }
 
-    /// Calls of one subject's sync handler that took longer than the budget.
+    /// Calls of one subject's synchronous handler that exceeded the time budget.
     pub(crate) struct SlowHandler {
         count: u64,
         max_ms: f64,

@@ -1,6 +1,7 @@
-//! The gossip codec by itself: bodies as lists of tuples.
+//! The gossip message codec, exposed for `ztransport.gossip`.
 //!
-//! A message is its type code and its fields, in the order of docs/protocol/gossip.md, G-12.
+//! Python passes each message as a tuple of its type code and its fields, in the order of clause
+//! G-12 in docs/protocol/gossip.md.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,7 +23,9 @@ pub(crate) fn malformed(py: Python<'_>, text: &str) -> PyErr {
     errors::error(py, "ProtocolError", text, None)
 }
 
-/// The bytes of a body. What cannot be decoded again cannot be encoded.
+/// Encode gossip messages, each a tuple of type code and fields, as a datagram body.
+///
+/// A body that would not decode again is refused.
 #[pyfunction]
 #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
 pub(crate) fn gossip_encode<'py>(
@@ -32,10 +35,10 @@ pub(crate) fn gossip_encode<'py>(
     let mut out = Vec::new();
     for message in &messages {
         let put = put(message, &mut out);
-        put.map_err(|error| unfit(py, error))?;
+        put.map_err(|error| as_configuration_error(py, error))?;
     }
-    let room = DATAGRAM_BYTES_CEILING - ENVELOPE_BYTES;
-    if out.len() > room {
+    let bytes_max = DATAGRAM_BYTES_CEILING - ENVELOPE_BYTES;
+    if out.len() > bytes_max {
         let text = format!("a body has at most {room} bytes, this one {}", out.len());
         return Err(errors::error(py, "LimitExceeded", &text, None));
     }
@@ -43,21 +46,22 @@ pub(crate) fn gossip_encode<'py>(
     Ok(PyBytes::new(py, &out))
 }
 
-/// What was found about a field of ours; Python's own words for the rest, without their class.
-fn unfit(py: Python<'_>, error: PyErr) -> PyErr {
+/// Turns an error from encoding a message into a `ConfigurationError` with the same text, unless it
+/// already is a `ztransport.Error`.
+fn as_configuration_error(py: Python<'_>, error: PyErr) -> PyErr {
     match errors::is_ours(error.value(py)) {
         Ok(true) => error,
         _ => errors::configuration(py, &error.value(py).to_string()),
     }
 }
 
-/// The messages of a body; those of unknown type are left out.
+/// Decode a gossip body into tuples of type code and fields, skipping unknown types.
 #[pyfunction]
 pub(crate) fn gossip_decode<'py>(py: Python<'py>, body: &[u8]) -> PyResult<Bound<'py, PyList>> {
     validate(body).map_err(|error| malformed(py, error.0))?;
     let found = PyList::empty(py);
     for message in Messages::new(body).flatten() {
-        found.append(taken(py, message)?)?;
+        found.append(to_tuple(py, message)?)?;
     }
     Ok(found)
 }
@@ -158,7 +162,7 @@ fn put_rare(code: u8, given: &Bound<'_, PyTuple>, out: &mut Vec<u8>) -> PyResult
     Ok(())
 }
 
-type Told = (
+type AliveFields = (
     u8,
     u64,
     u64,
@@ -174,24 +178,24 @@ type Told = (
 
 fn put_alive(given: &Bound<'_, PyTuple>, out: &mut Vec<u8>) -> PyResult<()> {
     let py = given.py();
-    let told: Told = given.extract()?;
-    let address: SocketAddr = told
+    let fields: AliveFields = given.extract()?;
+    let address: SocketAddr = fields
         .8
         .parse()
         .map_err(|_| errors::configuration(py, "an address is an IP address and a port"))?;
-    let properties = encoded(py, &told.10)?;
+    let properties = encoded(py, &fields.10)?;
     let properties =
         Properties::new(&properties).map_err(|error| errors::configuration(py, error.0))?;
     let description = Description {
-        sid: told.1,
-        generation: told.2,
-        incarnation: told.3,
-        version: told.4,
-        reach: told.5,
-        installed: told.6,
-        ready: told.7,
+        sid: fields.1,
+        generation: fields.2,
+        incarnation: fields.3,
+        version: fields.4,
+        reach: fields.5,
+        installed: fields.6,
+        ready: fields.7,
         address: wire_address(address),
-        name: checked_name(py, &told.9)?,
+        name: checked_name(py, &fields.9)?,
         properties,
     };
     Message::Alive(description).encode(out);
@@ -215,9 +219,9 @@ fn checked_name<'a>(py: Python<'_>, name: &'a str) -> PyResult<&'a str> {
 
 fn put_summaries(given: &Bound<'_, PyTuple>, out: &mut Vec<u8>) -> PyResult<()> {
     let py = given.py();
-    let (_, told): (u8, Vec<(u64, String, u32, u32)>) = given.extract()?;
+    let (_, fields): (u8, Vec<(u64, String, u32, u32)>) = given.extract()?;
     let mut bytes = Vec::new();
-    for (sid, name, incarnation, version) in told {
+    for (sid, name, incarnation, version) in fields {
         let state = STATES.into_iter().find(|state| state_name(*state) == name);
         let state = state
             .ok_or_else(|| errors::configuration(py, "a state is alive, suspect, dead or left"))?;
@@ -234,13 +238,13 @@ fn put_summaries(given: &Bound<'_, PyTuple>, out: &mut Vec<u8>) -> PyResult<()> 
     Ok(())
 }
 
-fn taken<'py>(py: Python<'py>, message: Message<'_>) -> PyResult<Bound<'py, PyTuple>> {
+fn to_tuple<'py>(py: Python<'py>, message: Message<'_>) -> PyResult<Bound<'py, PyTuple>> {
     match message {
         Message::Ping { seq, digest } => (1, seq, digest).into_pyobject(py),
         Message::Ack { seq, digest } => (2, seq, digest).into_pyobject(py),
         Message::PingReq { seq, target } => (3, seq, target).into_pyobject(py),
         Message::Nack { seq } => (4, seq).into_pyobject(py),
-        Message::Alive(description) => taken_alive(py, &description),
+        Message::Alive(description) => alive_to_tuple(py, &description),
         Message::Suspect {
             sid,
             incarnation,
@@ -258,20 +262,20 @@ fn taken<'py>(py: Python<'py>, message: Message<'_>) -> PyResult<Bound<'py, PyTu
             incarnation,
             version,
         } => (9, sid, incarnation, version).into_pyobject(py),
-        rare => taken_rare(py, rare),
+        rare => rare_to_tuple(py, rare),
     }
 }
 
-fn taken_rare<'py>(py: Python<'py>, message: Message<'_>) -> PyResult<Bound<'py, PyTuple>> {
+fn rare_to_tuple<'py>(py: Python<'py>, message: Message<'_>) -> PyResult<Bound<'py, PyTuple>> {
     match message {
         Message::Digest { half, buckets } => {
             (10, half, PyBytes::new(py, buckets)).into_pyobject(py)
         }
         Message::Part { last, more } => (11, last, more).into_pyobject(py),
         Message::Summaries(summaries) => {
-            let told =
+            let fields =
                 summaries.map(|one| (one.sid, state_name(one.state), one.incarnation, one.version));
-            (12, PyTuple::new(py, told.collect::<Vec<_>>())?).into_pyobject(py)
+            (12, PyTuple::new(py, fields.collect::<Vec<_>>())?).into_pyobject(py)
         }
         Message::Want(bytes) => {
             let sids = bytes.chunks_exact(8).map(|chunk| {
@@ -292,7 +296,7 @@ fn taken_rare<'py>(py: Python<'py>, message: Message<'_>) -> PyResult<Bound<'py,
     }
 }
 
-fn taken_alive<'py>(
+fn alive_to_tuple<'py>(
     py: Python<'py>,
     description: &Description<'_>,
 ) -> PyResult<Bound<'py, PyTuple>> {

@@ -1,4 +1,4 @@
-//! The envelope of a gossip datagram by itself.
+//! Sealing and opening of gossip datagrams, exposed for `ztransport.gossip`.
 
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -19,10 +19,10 @@ const KINDS: [(&str, Kind); 3] = [
     ("hello_reply", Kind::HelloReply),
 ];
 
-/// One datagram: header, sealed body and tag.
+/// Return a gossip datagram for ``receiver``: header, sealed body and authentication tag.
 #[pyfunction]
 #[pyo3(signature = (body, *, key, cluster, sender, counter, receiver, epoch, kind, cipher))]
-#[expect(clippy::too_many_arguments, reason = "named in Python")]
+#[expect(clippy::too_many_arguments, reason = "they are keyword arguments in Python")]
 #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
 pub(crate) fn gossip_seal<'py>(
     py: Python<'py>,
@@ -58,7 +58,7 @@ pub(crate) fn gossip_seal<'py>(
     Ok(PyBytes::new(py, &out))
 }
 
-/// Kind, epoch, sender, counter and body of a datagram that was sealed for `receiver`.
+/// Authenticate and decrypt a gossip datagram; return kind, epoch, sender, counter and body.
 #[pyfunction]
 #[pyo3(signature = (datagram, *, key, cluster, receiver, epoch, cipher))]
 #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
@@ -81,7 +81,7 @@ pub(crate) fn gossip_open<'py>(
         let text = format!("the datagram is of key epoch {}, not {epoch}", header.epoch);
         return Err(malformed(py, &text));
     }
-    // The keyring only has to know the key: what it would seal with is not used.
+    // The keyring is used only to open, so the sender id that it would seal with does not matter.
     let keyring = keyring(py, key.as_deref(), cluster, header.sid, epoch, cipher)?;
     let sender = keyring.sender_key(epoch, header.sid);
     let mut bytes = datagram.to_vec();

@@ -1,4 +1,4 @@
-//! A membership as Python sees it.
+//! The Python interface to a node's native cluster membership.
 
 pub(crate) mod codec;
 pub(crate) mod envelope;
@@ -24,7 +24,7 @@ use crate::errors;
 use crate::runtime::core::Engine;
 use crate::runtime::node::NodeCore;
 
-/// One node's membership.
+/// One node's membership of its cluster, with the native gossip protocol.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Membership {
     engine: Py<Engine>,
@@ -33,12 +33,12 @@ pub(crate) struct Membership {
 
 #[pymethods]
 impl Membership {
-    /// Makes a node a member; `changed` is called whenever `take` has something.
+    /// Join the cluster. ``changed`` is called whenever `take` has something to return.
     #[new]
     #[pyo3(signature = (node, *, seeds, properties, key, key_epoch, sealing, streams_only, settings, changed))]
     #[expect(
         clippy::too_many_arguments,
-        reason = "named in Python: one for each setting"
+        reason = "they are keyword arguments in Python"
     )]
     #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
     fn new(
@@ -76,17 +76,19 @@ impl Membership {
         })
     }
 
-    /// Members that have changed since the last call, and how the membership has ended, if it has.
+    /// Return the members that changed since the last call, and why the membership ended.
+    ///
+    /// The reason is `None` while the membership lasts.
     fn take<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyList>, Option<&'static str>)> {
-        let news = self.with(py, |member| Ok(member.take_news()))?;
+        let updates = self.with(py, |member| Ok(member.take_news()))?;
         let members = PyList::empty(py);
-        for seen in &news.changes {
+        for seen in &updates.changes {
             members.append(member(py, seen)?)?;
         }
-        Ok((members, news.end.map(end_name)))
+        Ok((members, updates.end.map(end_name)))
     }
 
-    /// Tells all members other properties.
+    /// Replace this member's properties, and announce them to the cluster.
     #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
     fn update_properties(
         &self,
@@ -97,23 +99,23 @@ impl Membership {
         self.with(py, |member| member.update_properties(encoded))
     }
 
-    /// Begins to replace the cluster key; returns the new key's epoch.
+    /// Start rotating the cluster key, and return the new key's epoch.
     fn install_key(&self, py: Python<'_>, key: &[u8]) -> PyResult<u8> {
         self.with(py, |member| member.install_key(key))
     }
 
-    /// Begins to leave.
+    /// Start leaving the cluster gracefully.
     fn leave(&self, py: Python<'_>) -> PyResult<()> {
         match self.engine.get().with(py, |core| {
             core.engine.member(self.node).and_then(Member::leave)
         })? {
-            // It has left with its node.
+            // The node is closed, which has already ended its membership.
             Err(failure) if *failure.kind() == FailureKind::Closed => Ok(()),
             begun => begun.map_err(|failure| errors::failure(py, &failure, None)),
         }
     }
 
-    /// Ends without a word; whoever has not left is dead to the others.
+    /// Stop without notifying the other members. Unless it has left, they declare it dead.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.engine.get().with(py, |core| {
             core.engine.close_membership(self.node);
@@ -122,20 +124,22 @@ impl Membership {
         Ok(())
     }
 
-    /// Whether this member has joined and all it hears from have had the same view for long enough.
+    /// Return whether this member has joined, and the views it receives have stayed like its
+    /// own.
     fn is_converged(&self, py: Python<'_>) -> PyResult<bool> {
         let (status, _) = self.status(py)?;
         Ok(status.converged)
     }
 
-    /// How far a key rotation is: epoch, whether it runs, members present, those that hold the
-    /// key, those that are ready, and laggards. None where nothing is sealed.
+    /// Return the progress of key rotation, or `None` if gossip is not sealed.
+    ///
+    /// The fields are those of `RotationProgress`, in order.
     fn rotation<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyTuple>>> {
         let (status, _) = self.status(py)?;
         status.rotation.map(|r| rotation(py, &r)).transpose()
     }
 
-    /// The counters, by the names of the fields of `ClusterStatistics`.
+    /// Return the counters, keyed by the field names of `ClusterStatistics`.
     fn statistics<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let (status, streams) = self.status(py)?;
         let counted = counters(py, &status)?;
@@ -163,7 +167,7 @@ impl Membership {
     }
 }
 
-/// Calls the membership of a node that has changes.
+/// Invokes the `changed` callback of a node's membership, if the node has one.
 pub(crate) fn changed(engine: &Bound<'_, Engine>, node: NodeKey) -> PyResult<()> {
     let py = engine.py();
     let changed = engine.get().with_node(py, node, |entry| {
@@ -185,7 +189,7 @@ pub(crate) fn encoded(
     Properties::encode(properties).map_err(|error| misuse(py, &error))
 }
 
-/// The protocol's settings with the given ones set.
+/// Returns the default gossip settings, overridden by the entries of `given`.
 fn protocol(given: &Bound<'_, PyDict>) -> PyResult<Settings> {
     let mut settings = Settings::default();
     for (name, value) in given {
@@ -228,7 +232,7 @@ const fn end_name(end: End) -> &'static str {
     }
 }
 
-/// Name, address, state, generation, incarnation and properties.
+/// Converts a member to the tuple (name, address, state, generation, incarnation, properties).
 fn member<'py>(py: Python<'py>, seen: &Seen) -> PyResult<Bound<'py, PyTuple>> {
     let profile: &Profile = &seen.profile;
     let properties = properties_dict(py, &profile.properties())?;
@@ -294,7 +298,7 @@ fn counters<'py>(py: Python<'py>, status: &MemberStatus) -> PyResult<Bound<'py, 
     Ok(into)
 }
 
-/// What was dropped, by reason, without reasons that did not occur.
+/// Returns the counts of dropped messages by reason, omitting reasons that did not occur.
 fn dropped<'py>(py: Python<'py>, status: &MemberStatus) -> PyResult<Bound<'py, PyDict>> {
     let counted = &status.statistics;
     let refused = Dropped::ALL.map(|reason| (reason.name(), counted.dropped_for(reason)));

@@ -1,4 +1,4 @@
-//! Zeebe's membership as Python drives it, and the description that a broker advertises.
+//! Zeebe's membership protocol as a state machine that Python drives with its sockets and clock.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,11 +13,11 @@ use ztransport_gossip::{Misuse, Time};
 
 use crate::errors;
 
-/// Token, host, port, subject, payload and timeout in seconds.
-type Asked<'py> = (u64, String, u16, &'static str, Bound<'py, PyBytes>, f64);
+/// An outgoing request: token, host, port, subject, payload and timeout in seconds.
+type RequestTuple<'py> = (u64, String, u16, &'static str, Bound<'py, PyBytes>, f64);
 
-/// Name, host, port, state, generation, incarnation and properties.
-type Told<'py> = (
+/// A member: name, host, port, state, generation, incarnation and properties.
+type MemberTuple<'py> = (
     String,
     String,
     u16,
@@ -27,14 +27,14 @@ type Told<'py> = (
     Bound<'py, PyDict>,
 );
 
-/// The reply to a request, or the request to make before.
+/// The result of handling a request: the reply, or another request that must complete first.
 #[derive(IntoPyObject)]
-enum Answered<'py> {
+enum RequestOutcome<'py> {
     Reply(Bound<'py, PyBytes>),
-    After(Asked<'py>),
+    After(RequestTuple<'py>),
 }
 
-/// A member of a Zeebe cluster, without clock and sockets.
+/// Zeebe's membership protocol, without a clock or sockets. Times are in seconds.
 #[pyclass(module = "ztransport._ztransport")]
 pub(crate) struct ZeebeMembers {
     node: Node,
@@ -42,11 +42,12 @@ pub(crate) struct ZeebeMembers {
 
 #[pymethods]
 impl ZeebeMembers {
+    /// Create a member, which contacts its seeds immediately.
     #[new]
     #[pyo3(signature = (*, cluster, name, address, properties, seeds, version, wall_ms, seed, now, settings))]
     #[expect(
         clippy::too_many_arguments,
-        reason = "named in Python: one for each choice"
+        reason = "they are keyword arguments in Python"
     )]
     #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
     fn new(
@@ -77,27 +78,31 @@ impl ZeebeMembers {
             wall_ms,
             seed,
         };
-        let settings = chosen(py, &settings)?;
+        let settings = settings_from(py, &settings)?;
         let node = Node::new(settings, identity, time(now));
         node.map(|node| ZeebeMembers { node })
             .map_err(|error| misuse(py, &error))
     }
 
+    /// This member's name, host, port, state, generation, incarnation and properties.
     #[getter]
-    fn own<'py>(&self, py: Python<'py>) -> PyResult<Told<'py>> {
-        told(py, self.node.own(), state(self.node.own()))
+    fn own<'py>(&self, py: Python<'py>) -> PyResult<MemberTuple<'py>> {
+        member_tuple(py, self.node.own(), state(self.node.own()))
     }
 
+    /// Whether the last member list received from another member matches the local view.
     #[getter]
     fn is_converged(&self) -> bool {
         self.node.is_converged()
     }
 
+    /// Whether this member has left, and all announcements of that have ended.
     #[getter]
     fn is_departed(&self) -> bool {
         self.node.is_departed()
     }
 
+    /// Replace this member's properties, and announce them to the cluster.
     fn update_properties(
         &mut self,
         py: Python<'_>,
@@ -108,32 +113,39 @@ impl ZeebeMembers {
         updated.map_err(|error| misuse(py, &error))
     }
 
+    /// Start leaving the cluster gracefully.
     fn leave(&mut self) {
         self.node.leave();
     }
 
+    /// Run the protocol's timers that are due at ``now``.
     fn handle_timeout(&mut self, now: f64) {
         self.node.handle_timeout(time(now));
     }
 
+    /// Process a received datagram.
     fn handle_datagram(&mut self, now: f64, data: &[u8]) {
         self.node.handle_datagram(time(now), data);
     }
 
+    /// Process a request. Return its reply, or another request that must complete first.
     fn handle_request<'py>(
         &mut self,
         py: Python<'py>,
         now: f64,
         subject: &str,
         payload: &[u8],
-    ) -> PyResult<Answered<'py>> {
+    ) -> PyResult<RequestOutcome<'py>> {
         match self.node.handle_request(time(now), subject, payload) {
-            Ok(Answer::Reply(reply)) => Ok(Answered::Reply(PyBytes::new(py, &reply))),
-            Ok(Answer::After(request)) => Ok(Answered::After(asked(py, request))),
+            Ok(Answer::Reply(reply)) => Ok(RequestOutcome::Reply(PyBytes::new(py, &reply))),
+            Ok(Answer::After(request)) => Ok(RequestOutcome::After(request_tuple(py, request))),
             Err(refused) => Err(PyValueError::new_err(refused.to_string())),
         }
     }
 
+    /// Complete an outgoing request with its reply, or with `None` if it failed.
+    ///
+    /// Returns the reply to the incoming request that was waiting for it, if there is one.
     #[pyo3(signature = (now, token, reply))]
     fn handle_reply<'py>(
         &mut self,
@@ -146,16 +158,19 @@ impl ZeebeMembers {
         answer.map(|bytes| PyBytes::new(py, &bytes))
     }
 
+    /// Return the time at which `handle_timeout` must be called next.
     fn poll_timeout(&self) -> Option<f64> {
         let deadline = self.node.poll_timeout();
         deadline.map(|deadline| deadline.as_nanos() as f64 / 1e9)
     }
 
-    fn poll_request<'py>(&mut self, py: Python<'py>) -> Option<Asked<'py>> {
+    /// Take the next request to send: token, host, port, subject, payload and timeout.
+    fn poll_request<'py>(&mut self, py: Python<'py>) -> Option<RequestTuple<'py>> {
         let request = self.node.poll_request();
-        request.map(|request| asked(py, request))
+        request.map(|request| request_tuple(py, request))
     }
 
+    /// Take the next datagram to send: host, port and data.
     fn poll_transmit<'py>(
         &mut self,
         py: Python<'py>,
@@ -164,7 +179,8 @@ impl ZeebeMembers {
         Some((to.name, to.port, PyBytes::new(py, &bytes)))
     }
 
-    fn poll_event<'py>(&mut self, py: Python<'py>) -> PyResult<Option<Told<'py>>> {
+    /// Take the next member that has changed, as a tuple like that of `own`.
+    fn poll_event<'py>(&mut self, py: Python<'py>) -> PyResult<Option<MemberTuple<'py>>> {
         let Some(event) = self.node.poll_event() else {
             return Ok(None);
         };
@@ -173,9 +189,10 @@ impl ZeebeMembers {
             EventKind::Failed => "dead",
             _ => state(&event.record),
         };
-        told(py, &event.record, state).map(Some)
+        member_tuple(py, &event.record, state).map(Some)
     }
 
+    /// Return the protocol's counters, by name.
     fn statistics(&self) -> BTreeMap<&'static str, u64> {
         self.node.statistics().by_name().into()
     }
@@ -196,7 +213,7 @@ fn misuse(py: Python<'_>, error: &Misuse) -> PyErr {
     }
 }
 
-fn chosen(py: Python<'_>, given: &HashMap<String, u32>) -> PyResult<Settings> {
+fn settings_from(py: Python<'_>, given: &HashMap<String, u32>) -> PyResult<Settings> {
     let mut settings = Settings::default();
     for (name, &value) in given {
         match name.as_str() {
@@ -219,7 +236,7 @@ fn chosen(py: Python<'_>, given: &HashMap<String, u32>) -> PyResult<Settings> {
     Ok(settings)
 }
 
-fn asked(py: Python<'_>, request: Request) -> Asked<'_> {
+fn request_tuple(py: Python<'_>, request: Request) -> RequestTuple<'_> {
     let payload = PyBytes::new(py, &request.payload);
     let timeout = f64::from(request.timeout_ms) / 1e3;
     let Host { name, port } = request.to;
@@ -234,7 +251,7 @@ fn state(record: &Record) -> &'static str {
     }
 }
 
-fn told<'py>(py: Python<'py>, record: &Record, state: &'static str) -> PyResult<Told<'py>> {
+fn member_tuple<'py>(py: Python<'py>, record: &Record, state: &'static str) -> PyResult<MemberTuple<'py>> {
     let properties = PyDict::new(py);
     for (key, value) in &record.properties {
         properties.set_item(key, PyBytes::new(py, value.as_bytes()))?;
@@ -254,7 +271,9 @@ fn told<'py>(py: Python<'py>, record: &Record, state: &'static str) -> PyResult<
     ))
 }
 
-/// The fields of `brokerInfo` by name.
+/// Decode the ``brokerInfo`` property of a Zeebe member into its fields, by name.
+///
+/// Raises `ValueError` if it is malformed.
 #[pyfunction]
 pub(crate) fn decode_broker_info<'py>(
     py: Python<'py>,

@@ -1,4 +1,5 @@
-//! Python buffers other than `bytes` as payloads. Their owner may change them, so they are copied.
+//! Payloads in Python buffers other than `bytes`. They are copied, because their owner may mutate
+//! them.
 
 use std::cell::OnceCell;
 
@@ -8,7 +9,7 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use ztransport_proto::event::DeferredBytes;
 
-/// A buffer that is copied when its bytes are first read.
+/// A Python buffer that is copied lazily, when its bytes are first read.
 ///
 /// Releasing a buffer can run Python code, so this must be dropped outside the engine's lock.
 pub(crate) struct Buffer<'py> {
@@ -18,10 +19,12 @@ pub(crate) struct Buffer<'py> {
 }
 
 impl<'py> Buffer<'py> {
-    /// `key` is the name of the metadata that the buffer belongs to, for the text of errors.
+    /// Acquires the buffer of `object`. If that is a metadata value, `key` names it in error
+    /// messages.
     ///
     /// # Errors
-    /// `TypeError` if the object is no buffer of data, `BufferError` if it is not contiguous.
+    /// `TypeError` if the object is not a buffer of plain data, `BufferError` if it is not
+    /// contiguous.
     #[cold]
     pub(crate) fn of(object: &Bound<'py, PyAny>, key: Option<&str>) -> PyResult<Buffer<'py>> {
         let view = PyBuffer::get(object).or_else(|_| PyBuffer::get(&as_bytes(object, key)?))?;
@@ -33,7 +36,8 @@ impl<'py> Buffer<'py> {
     }
 }
 
-/// A view of unsigned bytes for items of any other type.
+/// Returns a view of unsigned bytes for a buffer with another item type, such as an array of
+/// floats.
 fn as_bytes<'py>(object: &Bound<'py, PyAny>, key: Option<&str>) -> PyResult<Bound<'py, PyAny>> {
     let py = object.py();
     let what = key.map_or_else(

@@ -17,26 +17,28 @@ use ztransport_proto::metadata;
 use self::buffer::Buffer;
 use crate::errors;
 
-/// Payloads up to this size are copied into the output during the call; larger ones are kept.
+/// `bytes` payloads up to this size are copied into the connection's output during the call. Larger
+/// ones are not copied: the engine keeps a reference to the Python object.
 const BORROW_BYTES_MAX: usize = 64 * 1024;
 
-/// The longest wait that the engine is given. Longer ones are capped: a day outlives any request.
+/// A timeout of a day or more is treated as no timeout.
 const TIMEOUT_SECONDS_MAX: f64 = 86_400.0;
 
-/// The shortest: the wire counts milliseconds, and 0 means no deadline there.
+/// Shorter timeouts are rounded up to this: the wire format counts milliseconds, and 0 means no
+/// deadline there.
 const TIMEOUT_SECONDS_MIN: f64 = 0.001;
 
-/// The bytes of a Python object: `bytes` as they are, anything writable copied now.
+/// Converts a bytes-like object to a message body. `bytes` are borrowed, and other buffers copied.
 ///
 /// # Errors
-/// `TypeError` or `BufferError` if it is not bytes-like.
+/// `TypeError` or `BufferError` if the object is not bytes-like.
 #[inline(always)]
 pub(crate) fn body<'a>(object: &'a Bound<'_, PyAny>) -> PyResult<Body<'a>> {
     body_under(object, None)
 }
 
-/// Like [`body`], for a message that may be refused: a buffer is copied only if it is accepted.
-/// `held` keeps it until the caller has unlocked the engine.
+/// Like [`body`], but a buffer is copied only if the engine accepts the message. The buffer is
+/// stored in `held`, which the caller must drop only after it has unlocked the engine.
 #[inline(always)]
 pub(crate) fn deferred_body<'a, 'py>(
     object: &'a Bound<'py, PyAny>,
@@ -48,7 +50,7 @@ pub(crate) fn deferred_body<'a, 'py>(
     }
 }
 
-/// A message, or what the metadata has under a key.
+/// Converts a payload, or the metadata value under `key`, which error messages then name.
 #[inline(always)]
 fn body_under<'a>(object: &'a Bound<'_, PyAny>, key: Option<&str>) -> PyResult<Body<'a>> {
     match object.cast::<PyBytes>() {
@@ -71,10 +73,11 @@ fn copied(object: &Bound<'_, PyAny>, key: Option<&str>) -> PyResult<Body<'static
     Ok(Body::Owned(Buffer::of(object, key)?.bytes().clone()))
 }
 
-/// The wire form of a mapping of `str` to bytes-like values; empty for `None`.
+/// Encodes a mapping of `str` to bytes-like values as a metadata block; `None` gives an empty
+/// block.
 ///
 /// # Errors
-/// `ConfigurationError` if a key is empty or a key or value is too long.
+/// `ConfigurationError` if a key is empty, or a key or value is too long.
 #[inline]
 pub(crate) fn metadata_block(mapping: Option<&Bound<'_, PyAny>>) -> PyResult<Vec<u8>> {
     match mapping {
@@ -92,7 +95,7 @@ fn metadata_of(mapping: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
     block_of(pairs.items()?.as_any())
 }
 
-/// The wire form of a mapping, or of pairs that may repeat a name.
+/// Encodes gRPC headers as a metadata block. They are a mapping, or pairs that may repeat a name.
 pub(crate) fn header_block(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
     match pairs.cast::<PyMapping>() {
         Ok(mapping) => block_of(mapping.items()?.as_any()),
@@ -117,7 +120,7 @@ fn block_of(pairs: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
     Ok(block)
 }
 
-/// The pairs of a block as a fresh dictionary. Bytes of a key that are no UTF-8 are replaced.
+/// Decodes a metadata block into a new dictionary. Invalid UTF-8 in keys is replaced.
 pub(crate) fn metadata_dict<'py>(py: Python<'py>, block: &[u8]) -> PyResult<Bound<'py, PyDict>> {
     let pairs = PyDict::new(py);
     for (key, value) in metadata::pairs(&ztransport_grpc::joined(block)) {
@@ -126,10 +129,10 @@ pub(crate) fn metadata_dict<'py>(py: Python<'py>, block: &[u8]) -> PyResult<Boun
     Ok(pairs)
 }
 
-/// A key and a value of metadata.
+/// One metadata entry: its key and its value.
 pub(crate) type Pair<'py> = (Bound<'py, PyString>, Bound<'py, PyBytes>);
 
-/// The pairs of a block, in order.
+/// Decodes a metadata block into its entries, keeping their order and repeated keys.
 pub(crate) fn metadata_pairs<'py>(py: Python<'py>, block: &[u8]) -> Vec<Pair<'py>> {
     let pair = |(key, value)| {
         (
@@ -140,7 +143,7 @@ pub(crate) fn metadata_pairs<'py>(py: Python<'py>, block: &[u8]) -> Vec<Pair<'py
     metadata::pairs(block).map(pair).collect()
 }
 
-/// The same as a tuple, which is empty without a block.
+/// Decodes a metadata block into a tuple of entries, which is empty if there is no block.
 pub(crate) fn metadata_tuple<'py>(
     py: Python<'py>,
     block: Option<&[u8]>,
@@ -148,7 +151,7 @@ pub(crate) fn metadata_tuple<'py>(
     PyTuple::new(py, metadata_pairs(py, block.unwrap_or_default()))
 }
 
-/// Whether a handler has returned something to wait for and not an answer.
+/// Whether a handler's return value is an awaitable rather than a reply.
 #[inline]
 pub(crate) fn is_awaitable(result: &Bound<'_, PyAny>) -> PyResult<bool> {
     if result.is_none() || result.is_exact_instance_of::<PyBytes>() {
@@ -157,7 +160,7 @@ pub(crate) fn is_awaitable(result: &Bound<'_, PyAny>) -> PyResult<bool> {
     result.hasattr(intern!(result.py(), "__await__"))
 }
 
-/// Refuses a name that cannot be a subject.
+/// Raises `ConfigurationError` if a subject is empty or too long.
 #[inline]
 pub(crate) fn check_subject(py: Python<'_>, name: &str) -> PyResult<()> {
     if (1..=SUBJECT_NAME_BYTES_MAX).contains(&name.len()) {
@@ -168,14 +171,16 @@ pub(crate) fn check_subject(py: Python<'_>, name: &str) -> PyResult<()> {
     Err(errors::configuration(py, &text))
 }
 
-/// Seconds as a bounded duration; infinity is no bound.
+/// Converts a timeout in seconds to a duration of at least 1 ms; `None` from one day up to
+/// infinity.
 #[inline]
 pub(crate) fn timeout(seconds: f64) -> Option<Duration> {
     (seconds < TIMEOUT_SECONDS_MAX)
         .then(|| Duration::from_secs_f64(seconds.max(TIMEOUT_SECONDS_MIN)))
 }
 
-/// Text from a peer: UTF-8 by the protocol, but nothing here depends on it.
+/// Decodes text from a peer. The protocol requires UTF-8, but invalid bytes are replaced, not
+/// rejected.
 pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

@@ -1,4 +1,4 @@
-//! Counts and logs the waits for flow control that last long.
+//! Counts and logs waits for flow control that last `LONG_WAIT_MS` or more.
 
 use pyo3::prelude::*;
 use ztransport_engine::PeerKey;
@@ -6,7 +6,7 @@ use ztransport_proto::flow_control::{LONG_WAIT_MS, Limit};
 
 use crate::runtime::core::{Core, Engine};
 
-/// Reports the waits that have become long.
+/// Reports each wait for flow control that has now lasted `LONG_WAIT_MS`.
 pub(crate) fn report_due(engine: &Bound<'_, Engine>) -> PyResult<()> {
     let next = |core: &mut Core| {
         let wait = core.waits.next_long(&mut core.engine)?;
@@ -19,7 +19,8 @@ pub(crate) fn report_due(engine: &Bound<'_, Engine>) -> PyResult<()> {
     Ok(())
 }
 
-/// Counts a long wait, and logs the first for each peer and limit. A lost connection is logged anyway.
+/// Counts a long wait for flow control, and logs the first one for each peer and limit. A wait for
+/// a connection is not logged, because the lost connection already is.
 pub(crate) fn report(
     engine: &Bound<'_, Engine>,
     peer: PeerKey,
@@ -30,15 +31,15 @@ pub(crate) fn report(
     let found = engine.get().with(py, |core| {
         let entry = core.peer(peer)?;
         let is_first = limit != Limit::Connection && entry.logged_limits.insert(limit);
-        let (link, node) = (entry.held.link(py), entry.node);
+        let (peer_handle, node) = (entry.handle_ref.upgrade(py), entry.node);
         if let Some(node) = core.node(node) {
             *node.counters.long_waits.entry(limit.name()).or_default() += 1;
         }
-        Some((link?, is_first))
+        Some((peer_handle?, is_first))
     })?;
-    let Some((link, true)) = found else {
+    let Some((peer_handle, true)) = found else {
         return Ok(());
     };
-    let words = (subject, link.get().place(), LONG_WAIT_MS, limit.to_string());
-    engine.get().host().log(py, "long_wait", words)
+    let arguments = (subject, peer_handle.get().describe(), LONG_WAIT_MS, limit.to_string());
+    engine.get().backend().log(py, "long_wait", arguments)
 }

@@ -1,8 +1,12 @@
-//! One turn of the event loop: what arrived goes to handlers, subscriptions, streams and waiting tasks.
+//! Delivers the engine's events to handlers, subscriptions, streams and waiting tasks.
+//!
+//! A *turn* is one call from the event loop into the engine. It polls the engine for batches of
+//! events, each from one connection, and delivers them until the engine is idle or has used up its
+//! budget. Then it flushes all output at once.
 
-mod guest;
+mod calling_thread;
 mod long_waits;
-mod notices;
+mod peer_events;
 mod oneway;
 mod streams;
 mod subjects;
@@ -27,23 +31,24 @@ use crate::handlers::pool;
 use crate::peer::reply::ResponseMetadata;
 use crate::routing::routes::Handler;
 use crate::runtime::core::Engine;
-use crate::runtime::shutdown::Busy;
+use crate::runtime::interpreter_exit::Busy;
 use crate::stream::table;
 
-pub(crate) use guest::guest_turn;
+pub(crate) use calling_thread::calling_thread_turn;
 
-/// Runs one turn and writes what it produced. `True` if there is more to do.
+/// Runs one turn: delivers all ready events and flushes the output. Returns `true` if work remains,
+/// so that the event loop must call again without waiting for I/O.
 pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let py = engine.py();
     let _busy = Busy::new();
     engine.get().check_caller(py)?;
-    engine.get().host().resume_deferred(py)?;
+    engine.get().backend().resume_deferred(py)?;
     let begun = engine.get().with(py, |core| {
         let batch = core.batch.take()?;
         core.turn_began = core.waiters.latest();
         engine.get().slice.renew();
         pool::begin_turn(core);
-        engine.get().end_forgotten(core);
+        engine.get().clean_up_dropped(core);
         let senders = core.senders.release_backlog();
         let is_due = std::mem::take(&mut core.is_batch_due);
         Some((batch, is_due, core.take_early(), senders))
@@ -53,9 +58,9 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
             "the engine is dispatching messages: a handler cannot re-enter it",
         ));
     };
-    let host = engine.get().host();
-    host.forget_scopes();
-    host.set_in_turn(true);
+    let backend = engine.get().backend();
+    backend.forget_scopes();
+    backend.set_in_turn(true);
     let mut turn = Turn::new(engine);
     let delivered = early.map_or(Ok(()), |early| turn.deliver_early(early));
     let more = delivered.and_then(|()| {
@@ -68,7 +73,7 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
         table::start_due(engine).map(|()| more)
     });
     let more = pool::end_turn(engine).and_then(|left| Ok(more? || left));
-    host.set_in_turn(false);
+    backend.set_in_turn(false);
     let has_backlog = engine.get().with(py, |core| {
         core.batch = Some(batch);
         core.flush();
@@ -78,8 +83,10 @@ pub(crate) fn turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     turn.fatal.map_or(more, Err)
 }
 
-/// A synchronous handler runs the loop inside its turn. Nothing that it waits for can come before it returns:
-/// the waits it began end with an error, and not in a loop without end.
+/// Fails all waits that began during the current turn with `NotSupported`.
+///
+/// This is for a synchronous handler that runs the event loop re-entrantly. The engine delivers
+/// nothing until that handler returns, so its waits would never end.
 pub(crate) fn refuse_nested(engine: &Bound<'_, Engine>) -> PyResult<()> {
     let py = engine.py();
     let begun = engine
@@ -113,11 +120,11 @@ impl Turn<'_, '_> {
     }
 
     fn work(&mut self, batch: &mut Batch) -> PyResult<()> {
-        for notice in std::mem::take(&mut batch.notices) {
+        for event in std::mem::take(&mut batch.notices) {
             let (peer, node) = (batch.peer, batch.node);
-            notices::handle(self.engine, peer, node, notice, &mut batch.info)?;
+            peer_events::handle(self.engine, peer, node, event, &mut batch.info)?;
         }
-        // Only now: the notices may have made the peer.
+        // This must follow the peer events above, which may have created the peer's handle.
         self.handler_began = Instant::now();
         self.begin(batch)?;
         let mut events = std::mem::take(&mut batch.events);
@@ -126,10 +133,10 @@ impl Turn<'_, '_> {
                 subject,
                 metadata,
                 payload,
-            } if self.run.goes_on_with(*subject) => self.run.push(
+            } if self.run.is_active_for(*subject) => self.run.push(
                 self.py,
                 self.from,
-                self.link.as_ref(),
+                self.peer_handle.as_ref(),
                 metadata.take(),
                 batch.bytes(payload),
             ),
@@ -142,18 +149,19 @@ impl Turn<'_, '_> {
             .and_then(|()| self.release_consumed())
     }
 
-    /// Turns to another peer.
+    /// Prepares for the events of a batch: switches to its connection and peer, and records its new
+    /// subjects.
     fn begin(&mut self, batch: &mut Batch) -> PyResult<()> {
         self.from = batch.connection;
         self.last = None;
         self.response = ResponseMetadata::default();
-        let (_former, link) = self.engine.get().with(self.py, |core| {
+        let (_former, peer_handle) = self.engine.get().with(self.py, |core| {
             let former = core.learn_subjects(self.py, batch);
             core.read_at = (core.engine.now(), self.handler_began);
             let peer = core.peer(batch.peer);
-            (former, peer.and_then(|entry| entry.held.link(self.py)))
+            (former, peer.and_then(|entry| entry.handle_ref.upgrade(self.py)))
         })?;
-        self.link = link;
+        self.peer_handle = peer_handle;
         Ok(())
     }
 
@@ -175,13 +183,13 @@ impl Turn<'_, '_> {
             }
             Event::Reply { token, payload } => {
                 let message = PyBytes::new(self.py, batch.bytes(&payload));
-                let value = match &self.link {
-                    Some(link) if link.get().is_grpc_server() => {
+                let value = match &self.peer_handle {
+                    Some(peer_handle) if peer_handle.get().is_grpc_server() => {
                         std::mem::take(&mut self.response).reply(&message)?
                     }
                     _ => message.into_any(),
                 };
-                notices::complete(self.engine, token, Ok(value.unbind()))
+                peer_events::complete(self.engine, token, Ok(value.unbind()))
             }
             Event::ReplyMetadata {
                 headers, trailers, ..
@@ -219,19 +227,20 @@ impl Turn<'_, '_> {
                 text,
             } => {
                 let error = match code {
-                    // This side still waits: the other's clock was the first to say that time is over.
+                    // The caller here has not cancelled, so the peer did, because the deadline
+                    // passed on its clock first.
                     FaultCode::Cancelled => errors::expired(self.py),
                     _ => errors::fault(self.py, code, retry, &convert::text(batch.bytes(&text))),
                 };
                 std::mem::take(&mut self.response).attach(error.value(self.py))?;
-                notices::complete(self.engine, token, Err(error))
+                peer_events::complete(self.engine, token, Err(error))
             }
             Event::Expired { token } => {
-                notices::complete(self.engine, token, Err(errors::expired(self.py)))
+                peer_events::complete(self.engine, token, Err(errors::expired(self.py)))
             }
             Event::Cancelled { id } => pool::cancel(self.engine, (self.from, id)),
             Event::GoAway { .. } => {
-                (self.link.as_ref()).map_or(Ok(()), |link| link.get().retire(self.py))
+                (self.peer_handle.as_ref()).map_or(Ok(()), |peer_handle| peer_handle.get().retire(self.py))
             }
             Event::Room { subject } => self.engine.get().with(self.py, |core| {
                 let tokens = core.senders.release_subject(batch.peer, subject);
@@ -248,7 +257,7 @@ impl Turn<'_, '_> {
                     return Ok(());
                 };
                 let payload = self.bytes(batch, &payload);
-                let Some(link) = &self.link else {
+                let Some(peer_handle) = &self.peer_handle else {
                     return Ok(());
                 };
                 let opening = Opening {
@@ -256,7 +265,7 @@ impl Turn<'_, '_> {
                     metadata,
                     deadline,
                 };
-                streams::accept(self.py, link, &route, (self.from, id), opening)
+                streams::accept(self.py, peer_handle, &route, (self.from, id), opening)
             }
             other => streams::handle(self.engine, batch, other),
         }
@@ -273,7 +282,7 @@ impl Turn<'_, '_> {
         let Some(route) = self.route(envelope.number)? else {
             return Ok(());
         };
-        let Some(link) = &self.link else {
+        let Some(peer_handle) = &self.peer_handle else {
             return Ok(());
         };
         let Some(handler) = &route.handler else {
@@ -285,20 +294,21 @@ impl Turn<'_, '_> {
                 };
                 return self.send(batch, envelope, payload);
             }
-            if let Some(early) = self.early_handler(link.get().node)? {
+            if let Some(early) = self.early_handler(peer_handle.get().node)? {
                 let payload = self.bytes(batch, payload);
-                let message = self.message(link, &route, envelope, payload)?;
+                let message = self.message(peer_handle, &route, envelope, payload)?;
                 return self.call(&route, &early, &message).map(drop);
             }
             let text = format!("no handler for {}", route.subject.bind(self.py));
             let chosen = Fault::new(FaultCode::NoHandler, Retry::NotStarted, &text);
-            return message::fault(self.py, link.get(), (self.from, id), &chosen);
+            return message::fault(self.py, peer_handle.get(), (self.from, id), &chosen);
         };
-        let message = self.message(link, &route, envelope, self.bytes(batch, payload))?;
+        let message = self.message(peer_handle, &route, envelope, self.bytes(batch, payload))?;
         self.call(&route, handler, &message).map(drop)
     }
 
-    /// What takes calls while their node has no handler yet.
+    /// Returns the fallback handler that holds calls while a new node is still registering its
+    /// handlers.
     fn early_handler(&self, node: NodeKey) -> PyResult<Option<Arc<Handler>>> {
         let early = self
             .engine

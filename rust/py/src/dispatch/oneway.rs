@@ -1,4 +1,4 @@
-//! One-way messages of a turn: to a subscription, to a handler, or counted.
+//! Delivers one-way messages to subscriptions and handlers, and returns their credit.
 
 use std::sync::atomic::Ordering;
 
@@ -10,7 +10,7 @@ use ztransport_proto::event::Payload;
 use crate::dispatch::turn::Turn;
 use crate::handlers::early::Early;
 use crate::handlers::message::Envelope;
-use crate::peer::handle::Link;
+use crate::peer::handle::PeerHandle;
 use crate::routing::routes::Route;
 
 #[inline]
@@ -19,7 +19,8 @@ fn credit_bytes(envelope: &Envelope, payload: &[u8]) -> u64 {
 }
 
 impl<'py> Turn<'_, 'py> {
-    /// A one-way message: to the subscriber, else to the handler, else it is counted.
+    /// Delivers a one-way message to its subject's subscription, or else to its handler. With
+    /// neither, it counts as unroutable.
     pub(crate) fn send(
         &mut self,
         batch: &Batch,
@@ -35,7 +36,7 @@ impl<'py> Turn<'_, 'py> {
     #[inline]
     fn deliver(&mut self, route: &Route, envelope: Envelope, payload: &[u8]) -> PyResult<()> {
         let (number, bytes) = (envelope.number, credit_bytes(&envelope, payload));
-        let Some(link) = &self.link else {
+        let Some(peer_handle) = &self.peer_handle else {
             return Ok(());
         };
         if let Some(inbox) = &route.inbox {
@@ -43,35 +44,36 @@ impl<'py> Turn<'_, 'py> {
                 self.end_run()?;
                 self.run.begin(inbox.bind(self.py), number)?;
             }
-            let link = self.link.as_ref();
+            let peer_handle = self.peer_handle.as_ref();
             return self
                 .run
-                .push(self.py, self.from, link, envelope.metadata, payload);
+                .push(self.py, self.from, peer_handle, envelope.metadata, payload);
         }
-        let link = link.clone_ref(self.py);
+        let peer_handle = peer_handle.clone_ref(self.py);
         self.end_run()?;
         let Some(handler) = &route.handler else {
-            return self.keep_or_count(link, route, envelope, payload);
+            return self.keep_or_count(peer_handle, route, envelope, payload);
         };
         let payload = PyBytes::new(self.py, payload).unbind();
-        let message = self.message(&link, route, envelope, payload)?;
-        if self.call(route, handler, &message)? && !message.get().is_passed_on() {
+        let message = self.message(&peer_handle, route, envelope, payload)?;
+        if self.call(route, handler, &message)? && !message.get().is_forwarded() {
             self.consume(number, bytes)?;
         }
         Ok(())
     }
 
-    /// Nobody takes a message now. It is kept if its node waits for its first handlers.
+    /// Handles a one-way message without a receiver: buffers it if the node is still registering
+    /// its first handlers, and otherwise drops and counts it.
     #[cold]
     fn keep_or_count(
         &mut self,
-        link: Py<Link>,
+        peer_handle: Py<PeerHandle>,
         route: &Route,
         envelope: Envelope,
         payload: &[u8],
     ) -> PyResult<()> {
         let engine = self.engine.get();
-        let notify = engine.with_node(self.py, link.get().node, |node| {
+        let notify = engine.with_node(self.py, peer_handle.get().node, |node| {
             Some(node.on_early_message.as_ref()?.clone_ref(self.py))
         })?;
         let Some(notify) = notify.flatten() else {
@@ -79,7 +81,7 @@ impl<'py> Turn<'_, 'py> {
             return self.consume(envelope.number, credit_bytes(&envelope, payload));
         };
         let early = Early {
-            link,
+            peer_handle,
             subject: route.subject.clone_ref(self.py),
             envelope,
             payload: payload.into(),
@@ -88,18 +90,19 @@ impl<'py> Turn<'_, 'py> {
         notify.call0(self.py).map(drop)
     }
 
-    /// Offers messages that were kept to the handlers of now. Their connections may be gone.
+    /// Delivers buffered one-way messages again after the handlers have changed. Their connections
+    /// may have closed meanwhile.
     pub(crate) fn deliver_early(&mut self, messages: Vec<Early>) -> PyResult<()> {
         for early in messages {
             let name = early.subject.bind(self.py).to_str()?;
             let route = self
                 .engine
                 .get()
-                .with_node(self.py, early.link.get().node, |node| {
+                .with_node(self.py, early.peer_handle.get().node, |node| {
                     node.routes.resolve(name, early.subject.clone_ref(self.py))
                 })?;
             let Some(route) = route else { continue };
-            (self.from, self.link) = (early.envelope.from, Some(early.link));
+            (self.from, self.peer_handle) = (early.envelope.from, Some(early.peer_handle));
             self.deliver(&route, early.envelope, &early.payload)?;
             self.end_run()?;
             self.release_consumed()?;
@@ -107,32 +110,35 @@ impl<'py> Turn<'_, 'py> {
         Ok(())
     }
 
-    /// Zeebe's protocol does not tell a one-way message from a request: where only a subscription
-    /// waits it is one.
+    /// Asks the engine to treat request `id` as a one-way message, and returns whether it does.
+    /// Zeebe's protocol does not distinguish the two, so a subject with only a subscription needs
+    /// this.
     pub(crate) fn take_as_send(&self, id: u64) -> PyResult<bool> {
         self.engine
             .get()
             .with(self.py, |core| core.engine.take_as_send(self.from, id))
     }
 
-    /// Counts a message that nobody takes. The first of a peer's on its subject is logged.
+    /// Counts a one-way message without a receiver, and logs the first for each connection and
+    /// subject.
     fn count_unroutable(&self, route: &Route) -> PyResult<()> {
-        if let Some(link) = &self.link {
+        if let Some(peer_handle) = &self.peer_handle {
             self.engine
                 .get()
-                .with_node(self.py, link.get().node, |node| {
+                .with_node(self.py, peer_handle.get().node, |node| {
                     node.counters.unroutable += 1;
                 })?;
         }
-        if route.is_untaken.swap(true, Ordering::Relaxed) {
+        if route.is_unroutable_logged.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
-        let sender = self.link.as_ref().and_then(|link| link.get().place());
-        let host = self.engine.get().host();
-        host.log(self.py, "untaken", (&route.subject, sender))
+        let sender = self.peer_handle.as_ref().and_then(|peer_handle| peer_handle.get().describe());
+        let backend = self.engine.get().backend();
+        backend.log(self.py, "untaken", (&route.subject, sender))
     }
 
-    /// Notes that a one-way message was consumed.
+    /// Records that a one-way message was consumed. Credit for consecutive messages of one subject
+    /// is returned in one step.
     pub(crate) fn consume(&mut self, subject: u16, bytes: u64) -> PyResult<()> {
         match &mut self.consumed {
             Some((number, count, sum)) if *number == subject => {
@@ -156,7 +162,7 @@ impl<'py> Turn<'_, 'py> {
         Ok(())
     }
 
-    /// Hands a run of messages to its subscription.
+    /// Moves the current run of consecutive messages into their subscription's buffer.
     pub(crate) fn end_run(&mut self) -> PyResult<()> {
         if self.run.is_empty() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Events of streams: opened by a peer, fed with what arrives, lost with their connection.
+//! Delivers the engine's stream events: openings, data, acknowledgements, ends and resets.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use ztransport_proto::time::Time;
 
 use crate::convert;
 use crate::handlers::message::report_failure;
-use crate::peer::handle::Link;
+use crate::peer::handle::PeerHandle;
 use crate::routing::routes::Route;
 use crate::runtime::Key;
 use crate::runtime::core::Engine;
@@ -21,22 +21,23 @@ use crate::stream::outbound;
 use crate::stream::state::{StreamCore, StreamError};
 use crate::stream::table::{ConnectionEntry, QueuedHandler, forget, start_handlers};
 
-/// What a peer said when it opened a stream.
+/// The payload, metadata and deadline with which a peer has opened a stream.
 pub(crate) struct Opening {
     pub(crate) payload: Py<PyBytes>,
     pub(crate) metadata: Option<Metadata>,
     pub(crate) deadline: Option<Time>,
 }
 
-/// A peer opened a stream: its handler gets it, or the stream is reset.
+/// Accepts a stream that a peer has opened and queues its handler, or resets it if there is no
+/// handler.
 pub(crate) fn accept(
     py: Python<'_>,
-    link: &Py<Link>,
+    peer_handle: &Py<PeerHandle>,
     route: &Route,
     key: Key,
     opening: Opening,
 ) -> PyResult<()> {
-    let own = link.get();
+    let own = peer_handle.get();
     let engine = own.engine.get();
     let known = engine.with_node(py, own.node, |node| {
         (node.stream_class.clone_ref(py), node.early.clone())
@@ -51,7 +52,7 @@ pub(crate) fn accept(
     };
     let made = class
         .bind(py)
-        .call1((link, &route.subject, opening.payload))?;
+        .call1((peer_handle, &route.subject, opening.payload))?;
     let stream = made.cast_into::<StreamCore>()?;
     stream.get().begin(key);
     if let Some(block) = opening.metadata {
@@ -76,29 +77,29 @@ pub(crate) fn accept(
     start_handlers(own.engine.bind(py), key.0)
 }
 
-/// Acts on what happened to a stream; what belongs to none that is known is over.
+/// Applies an event to its stream. Events for streams that have already ended are ignored.
 pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) -> PyResult<()> {
-    let (py, on) = (engine.py(), batch.connection);
+    let (py, connection) = (engine.py(), batch.connection);
     match event {
-        Event::StreamData { id, payload } => match find(engine, (on, id))? {
+        Event::StreamData { id, payload } => match find(engine, (connection, id))? {
             Some(stream) => stream
                 .get()
                 .received(py, PyBytes::new(py, batch.bytes(&payload)).unbind()),
             None => Ok(()),
         },
-        Event::StreamEnd { id } => with(engine, (on, id), |stream| stream.end_received(py)),
-        Event::StreamRoom { id } => with(engine, (on, id), |stream| stream.wake_senders(py)),
+        Event::StreamEnd { id } => with(engine, (connection, id), |stream| stream.end_received(py)),
+        Event::StreamRoom { id } => with(engine, (connection, id), |stream| stream.wake_senders(py)),
         Event::StreamAcknowledged { id, count } => {
-            find(engine, (on, id))?.map_or(Ok(()), |stream| acknowledge(stream.bind(py), count))
+            find(engine, (connection, id))?.map_or(Ok(()), |stream| acknowledge(stream.bind(py), count))
         }
         Event::StreamReset { id, code, text } => {
             let why = StreamError::Reset(code, convert::text(batch.bytes(&text)));
-            forget(engine, (on, id))?.map_or(Ok(()), |stream| stream.get().fail(py, why))
+            forget(engine, (connection, id))?.map_or(Ok(()), |stream| stream.get().fail(py, why))
         }
-        Event::StreamHeaders { id, metadata } => with(engine, (on, id), |stream| {
+        Event::StreamHeaders { id, metadata } => with(engine, (connection, id), |stream| {
             stream.headers_received(py, metadata)
         }),
-        Event::StreamTrailers { id, metadata } => with(engine, (on, id), |stream| {
+        Event::StreamTrailers { id, metadata } => with(engine, (connection, id), |stream| {
             stream.with_outbound(|outbound| outbound.response.trailers = Some(metadata));
             Ok(())
         }),
@@ -109,11 +110,11 @@ pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) ->
             text,
         } => {
             let why = StreamError::Failed(code, retry, convert::text(batch.bytes(&text)));
-            let stream = forget(engine, (on, id))?;
+            let stream = forget(engine, (connection, id))?;
             stream.map_or(Ok(()), |stream| outbound::failed(stream.bind(py), why))
         }
-        // Both sides have ended, and all is consumed.
-        Event::StreamClosed { id } => forget(engine, (on, id))?.map_or(Ok(()), |stream| {
+        // Both sides have finished, and the peer has consumed all our messages.
+        Event::StreamClosed { id } => forget(engine, (connection, id))?.map_or(Ok(()), |stream| {
             let sent = stream.get().state.lock().sent;
             acknowledge(stream.bind(py), sent)?;
             stream.get().completed(py)
@@ -122,7 +123,9 @@ pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) ->
     }
 }
 
-/// The callback is an attribute in Python, where the garbage collector sees it.
+/// Records that the peer has acknowledged `count` messages, and calls the stream's
+/// `on_acknowledged` callback. The callback is a Python attribute, so that the garbage collector
+/// can see it.
 fn acknowledge(stream: &Bound<'_, StreamCore>, count: u64) -> PyResult<()> {
     let (py, own) = (stream.py(), stream.get());
     let is_more = count > own.state.lock().acknowledged;
@@ -135,7 +138,7 @@ fn acknowledge(stream: &Bound<'_, StreamCore>, count: u64) -> PyResult<()> {
     };
     match callback.call1((count,)) {
         Err(error) if error.is_instance_of::<PyException>(py) => {
-            report_failure(own.link(), own.name(py), error.into_value(py).bind(py))
+            report_failure(own.peer_handle(), own.name(py), error.into_value(py).bind(py))
         }
         called => called.map(drop),
     }
@@ -156,7 +159,7 @@ fn with(
     find(engine, key)?.map_or(Ok(()), |stream| act(stream.get()))
 }
 
-/// A connection has ended, and with it all of its streams.
+/// Fails all streams of a connection that has ended.
 pub(crate) fn lose_all(
     engine: &Bound<'_, Engine>,
     entry: &mut ConnectionEntry,

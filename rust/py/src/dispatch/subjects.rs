@@ -1,4 +1,4 @@
-//! From a peer's number for a subject to its route.
+//! Maps the subject numbers that a peer uses on a connection to routes.
 
 use std::sync::Arc;
 
@@ -10,8 +10,9 @@ use crate::routing::routes::Route;
 use crate::runtime::core::Core;
 
 impl Core {
-    /// The peer has given numbers to subjects on a connection, perhaps some that others had. Returns the
-    /// routes of those, to be dropped after unlocking.
+    /// Records the subject numbers that the peer has defined in this batch. A number may be reused
+    /// for another subject: the routes that this replaces are returned, to be dropped after
+    /// unlocking.
     pub(crate) fn learn_subjects(&mut self, py: Python<'_>, batch: &mut Batch) -> Vec<Arc<Route>> {
         let mut former = Vec::new();
         if batch.subjects.is_empty() {
@@ -32,7 +33,8 @@ impl Core {
         former
     }
 
-    /// The route of a subject, resolved on first use; and a route that has become stale.
+    /// Returns the route for a subject number, which is resolved on first use and then cached. If
+    /// the handlers have changed, it also returns the stale routes, to be dropped after unlocking.
     pub(crate) fn route(
         &mut self,
         py: Python<'_>,
@@ -57,7 +59,7 @@ impl Core {
         let (Some(name), Some(node)) = (name, self.node(node)) else {
             return (None, stale);
         };
-        // It was made from UTF-8.
+        // This cannot fail, because the Python string was created from UTF-8.
         let text = name.bind(py).to_str().unwrap_or_default();
         let route = Arc::new(node.routes.resolve(text, name.clone_ref(py)));
         let Some(entry) = self.connection(from) else {

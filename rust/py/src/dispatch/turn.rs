@@ -1,4 +1,4 @@
-//! The state of one turn, and how it calls a handler.
+//! The state of one engine turn, and the invocation of handlers from it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,30 +17,32 @@ use crate::handlers::inbox::Run;
 use crate::handlers::message::{Envelope, Message};
 use crate::handlers::threads::InThread;
 use crate::handlers::{outcome, pool};
-use crate::peer::handle::Link;
+use crate::peer::handle::PeerHandle;
 use crate::peer::reply::ResponseMetadata;
 use crate::routing::routes::{Handler, Route};
 use crate::runtime::core::Engine;
 
-/// How often, between handlers, the age of the output is looked at.
+/// The minimum time between two checks, after synchronous handlers, for output that is overdue.
 const OVERDUE_CHECK: Duration = Duration::from_micros(40);
 
-/// What one turn keeps between two messages.
+/// The state that one engine turn carries from one event to the next.
 pub(crate) struct Turn<'a, 'py> {
     pub(crate) engine: &'a Bound<'py, Engine>,
     pub(crate) py: Python<'py>,
     pub(crate) from: ConnectionKey,
-    pub(crate) link: Option<Py<Link>>,
-    /// The route of the last message: the next is often for the same subject.
+    pub(crate) peer_handle: Option<Py<PeerHandle>>,
+    /// A cache of the last route used, with its subject number and routing generation. Consecutive
+    /// messages often share a subject.
     pub(crate) last: Option<(u16, u64, Arc<Route>)>,
     pub(crate) run: Run,
     /// The metadata of the gRPC reply or status that comes next.
     pub(crate) response: ResponseMetadata,
-    /// Consumed one-way messages whose credit was not given back yet.
+    /// Consumed one-way messages whose credit is not returned yet: subject number, count and bytes.
     pub(crate) consumed: Option<(u16, u32, u64)>,
     pub(crate) handler_began: Instant,
     pub(crate) overdue_checked: Instant,
-    /// An exception that must not be swallowed, such as `KeyboardInterrupt`.
+    /// An exception from a handler that the turn must raise at its end, such as
+    /// `KeyboardInterrupt`.
     pub(crate) fatal: Option<PyErr>,
 }
 
@@ -51,7 +53,7 @@ impl<'a, 'py> Turn<'a, 'py> {
             engine,
             py: engine.py(),
             from: ConnectionKey::default(),
-            link: None,
+            peer_handle: None,
             last: None,
             run: Run::default(),
             response: ResponseMetadata::default(),
@@ -82,7 +84,7 @@ impl<'a, 'py> Turn<'a, 'py> {
 
     pub(crate) fn message(
         &self,
-        link: &Py<Link>,
+        peer_handle: &Py<PeerHandle>,
         route: &Route,
         envelope: Envelope,
         payload: Py<PyBytes>,
@@ -90,11 +92,12 @@ impl<'a, 'py> Turn<'a, 'py> {
         let (py, subject) = (self.py, route.subject.clone_ref(self.py));
         Bound::new(
             py,
-            Message::new(link.clone_ref(py), subject, payload, envelope),
+            Message::new(peer_handle.clone_ref(py), subject, payload, envelope),
         )
     }
 
-    /// Gives a message to its handler; a sync handler runs now. Returns whether it has ended.
+    /// Passes a message to its handler. A synchronous handler runs now, and any other is queued.
+    /// Returns whether the handler has finished.
     pub(crate) fn call(
         &mut self,
         route: &Route,
@@ -111,13 +114,13 @@ impl<'a, 'py> Turn<'a, 'py> {
         let context = handler.context.lend(self.py)?;
         match context.call_method1(intern!(self.py, "run"), (&handler.function, message)) {
             Ok(result) if convert::is_awaitable(&result)? => {
-                let rest = handler.going_on(result, context)?;
+                let rest = handler.continuation(result, context)?;
                 pool::begin_message(self.engine, &rest, message)?;
                 return self.after_handler(route).map(|()| false);
             }
-            Ok(result) => outcome::answer_in(&context, message, &result)?,
+            Ok(result) => outcome::reply_in(&context, message, &result)?,
             Err(error) if error.is_instance_of::<PyException>(self.py) => {
-                outcome::refuse_in(&context, message, error)?;
+                outcome::reply_error_in(&context, message, error)?;
             }
             Err(error) => {
                 message.get().fault(self.py, &Fault::handler_failure())?;
@@ -128,11 +131,14 @@ impl<'a, 'py> Turn<'a, 'py> {
         self.after_handler(route).map(|()| true)
     }
 
-    /// Watches the handler's time, and that its peers' output does not wait for the next handlers.
+    /// Runs after each synchronous handler. Counts and logs the handler if it exceeded its time
+    /// budget, and flushes overdue output, so that replies do not wait for all later handlers of
+    /// the turn.
     fn after_handler(&mut self, route: &Route) -> PyResult<()> {
         let now = Instant::now();
         let took_ns = (now - self.handler_began).as_nanos() as u64;
-        // The next handler begins about now: one reading of the clock serves both.
+        // The next handler starts about now, so one clock reading serves as this end and that
+        // start.
         self.handler_began = now;
         if now - self.overdue_checked < OVERDUE_CHECK {
             return Ok(());
@@ -143,13 +149,13 @@ impl<'a, 'py> Turn<'a, 'py> {
             if core.engine.flush_overdue() {
                 core.engine.flush();
             }
-            let node = core.node(self.link.as_ref()?.get().node)?;
+            let node = core.node(self.peer_handle.as_ref()?.get().node)?;
             (took_ns > node.handler_budget_ns).then(|| node.counters.count_slow(subject, took_ns))
         })?;
         if counted.is_none() {
             return Ok(());
         }
         let took = (&route.subject, took_ns / 1_000_000);
-        self.engine.get().host().log(self.py, "slow", took)
+        self.engine.get().backend().log(self.py, "slow", took)
     }
 }

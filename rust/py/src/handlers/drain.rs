@@ -1,7 +1,8 @@
-//! The handlers of one-way messages that a graceful shutdown waits for.
+//! Makes a graceful shutdown (drain) wait for the handlers of one-way messages.
 //!
-//! The engine knows when a request has ended. Of a one-way message it knows only that it was
-//! delivered, so the binding counts those that are queued for a handler or running in one.
+//! The engine sees a request end when its reply is sent. A one-way message has no reply, so the
+//! binding counts those that are queued for a handler or being handled, and holds the drain open
+//! until that count is 0.
 
 use pyo3::prelude::*;
 use ztransport_engine::NodeKey;
@@ -11,40 +12,44 @@ use crate::routing::node::NodeEntry;
 use crate::runtime::core::Core;
 
 impl Core {
-    /// A message is queued for a task or a thread. [`release`] or [`abandon`] must follow.
+    /// Counts a one-way message that is queued for a task or a thread; requests are ignored.
+    /// [`release`] or [`abandon`] must follow.
     #[inline]
     pub(crate) fn count_queued(&mut self, message: &Message) {
         if message.envelope.request.is_none() {
-            self.update_drain(message.link.get().node, |node| node.counters.handling += 1);
+            self.update_drain(message.peer_handle.get().node, |node| node.counters.handling += 1);
         }
     }
 
-    /// Applies a change to a node, and lets its drain wait or end accordingly.
+    /// Applies `change` to a node's state. If the node is draining, this then holds the drain open
+    /// while one-way handlers run, or wakes the tasks that wait for it once it is complete.
     ///
     /// The connections stay open while handlers run, because these may still send to other peers.
     #[inline]
     pub(crate) fn update_drain(&mut self, key: NodeKey, change: impl FnOnce(&mut NodeEntry)) {
         let Some(node) = self.node(key) else { return };
         change(node);
-        if !node.is_leaving {
+        if !node.is_draining {
             return;
         }
         let is_handling = node.counters.handling > 0;
         if node.is_drained() {
-            let draining = std::mem::take(&mut node.draining);
-            self.wake(draining);
+            let drain_waiters = std::mem::take(&mut node.drain_waiters);
+            self.wake(drain_waiters);
         }
         self.engine.hold_drain(key, is_handling);
     }
 }
 
-/// The handler of a message has ended. The sender of a one-way message gets its credit back.
+/// Records that a message's handler has ended. The sender of a one-way message gets its credit
+/// back.
 #[inline]
 pub(crate) fn release(py: Python<'_>, message: &Message) -> PyResult<()> {
     end(py, message, false)
 }
 
-/// The same for a handler that was cancelled or never started.
+/// Like [`release`], for a handler that was cancelled or never started. The message counts as
+/// unfinished.
 pub(crate) fn abandon(py: Python<'_>, message: &Message) -> PyResult<()> {
     end(py, message, true)
 }
@@ -57,10 +62,10 @@ fn end(py: Python<'_>, message: &Message, is_abandoned: bool) -> PyResult<()> {
     let (from, subject) = (message.envelope.from, message.envelope.number);
     let bytes = message.credit_bytes(py);
     message.engine().with(py, |core| {
-        if !message.is_passed_on() {
+        if !message.is_forwarded() {
             core.engine.release(from, subject, 1, bytes);
         }
-        core.update_drain(message.link.get().node, |node| {
+        core.update_drain(message.peer_handle.get().node, |node| {
             node.counters.handling -= 1;
             node.counters.abandoned += u64::from(is_abandoned);
         });

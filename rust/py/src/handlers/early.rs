@@ -1,15 +1,16 @@
-//! One-way messages that arrive before their node has its handlers.
+//! Buffers the one-way messages that arrive before a new node has registered its handlers.
 
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
 use crate::handlers::message::Envelope;
-use crate::peer::handle::Link;
+use crate::peer::handle::PeerHandle;
 use crate::runtime::core::Core;
 
-/// A message that came before its node had a handler. It holds its sender's credit.
+/// A one-way message that arrived before its handler was registered. Its sender's credit is not
+/// returned until it is delivered or dropped.
 pub(crate) struct Early {
-    pub(crate) link: Py<Link>,
+    pub(crate) peer_handle: Py<PeerHandle>,
     pub(crate) subject: Py<PyString>,
     pub(crate) envelope: Envelope,
     pub(crate) payload: Box<[u8]>,
@@ -18,7 +19,7 @@ pub(crate) struct Early {
 #[derive(Default)]
 struct Queue {
     messages: Vec<Early>,
-    /// Whether the next turn offers them again.
+    /// Whether the next turn tries to deliver the buffered messages again.
     is_due: bool,
 }
 
@@ -29,7 +30,8 @@ impl Core {
         }
     }
 
-    /// Handlers have changed: the next turn offers the messages to them.
+    /// Schedules another attempt to deliver the buffered messages, because the handlers have
+    /// changed.
     pub(crate) fn offer_early(&mut self) {
         if let Some(queue) = self.early.get_mut::<Queue>() {
             queue.is_due = true;
@@ -41,7 +43,7 @@ impl Core {
         (self.early.get_mut::<Queue>()).is_some_and(|queue| queue.is_due)
     }
 
-    /// The messages that this turn offers.
+    /// Takes the buffered messages, if another attempt to deliver them is due.
     pub(crate) fn take_early(&mut self) -> Option<Vec<Early>> {
         self.is_early_due()
             .then(|| self.early.take::<Queue>())?

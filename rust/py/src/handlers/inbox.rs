@@ -1,4 +1,4 @@
-//! A subscription's buffer: one-way messages wait here until they are taken.
+//! A subscription's buffer, where one-way messages wait until the application reads them.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -12,25 +12,27 @@ use ztransport_proto::flow_control::{Credit, SubscriptionLedger};
 
 use crate::errors;
 use crate::handlers::message::{Envelope, Message};
-use crate::peer::handle::Link;
+use crate::peer::handle::PeerHandle;
 use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
 use crate::runtime::node::NodeCore;
 
-/// A connection, and its number for the subject.
+/// The source to which credit is returned: a connection, and its number for the subject.
 type Sender = (ConnectionKey, u16);
 
 struct State {
     items: VecDeque<Py<PyAny>>,
     ledger: SubscriptionLedger<Sender>,
-    /// The consumer wants payloads and not messages.
+    /// Whether the reader uses `payloads()`, so that `bytes` are buffered instead of `Message`
+    /// objects.
     payloads_only: bool,
     reader: Option<u64>,
     closed: bool,
 }
 
 impl State {
-    /// What a reader finds when nothing waits: the end, or nothing yet.
+    /// Returns the result of reading from an empty buffer: `StopAsyncIteration` if the subscription
+    /// is closed, else `None`.
     fn nothing<T>(&self) -> PyResult<Option<T>> {
         match self.closed {
             true => Err(PyStopAsyncIteration::new_err(())),
@@ -39,7 +41,7 @@ impl State {
     }
 }
 
-/// The buffer of one subscription; `Subscription` in Python is below it.
+/// The buffer of one subscription, and the native base class of `Subscription`.
 #[pyclass(frozen, subclass, module = "ztransport._ztransport")]
 pub(crate) struct Inbox {
     engine: Py<Engine>,
@@ -68,6 +70,7 @@ impl Inbox {
         }
     }
 
+    /// The subject whose one-way messages arrive here.
     #[getter]
     fn subject(&self, py: Python<'_>) -> Py<PyString> {
         self.subject.clone_ref(py)
@@ -78,13 +81,14 @@ impl Inbox {
         self.engine.clone_ref(py)
     }
 
-    /// Bytes that wait to be taken.
+    /// The number of unread bytes.
     #[getter]
     fn buffered_bytes(&self) -> u64 {
         self.state.lock().ledger.bytes()
     }
 
-    /// The next message; none if there is none yet, or if the task must yield first.
+    /// Takes the next message. Returns `None` if the buffer is empty, or if the task's time slice
+    /// is used up.
     fn _next(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         self.engine.get().check_caller(py)?;
         self.check_messages(py)?;
@@ -108,18 +112,19 @@ impl Inbox {
         Ok(Some(item))
     }
 
-    /// All messages that wait; none if there are none yet.
+    /// Takes all buffered messages; `None` if there are none.
     fn _messages<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyList>>> {
         self.check_messages(py)?;
         self.take_all(py, false)
     }
 
-    /// All payloads that wait; none if there are none yet.
+    /// Takes the payloads of all buffered messages; `None` if there are none.
     fn _payloads<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyList>>> {
         self.take_all(py, true)
     }
 
-    /// What to wait for until there is something to take.
+    /// Returns an awaitable that completes when there is a message to read, or the subscription
+    /// ends.
     fn _readable(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let engine = self.engine.bind(py);
         if self.unread() > 0 {
@@ -133,13 +138,14 @@ impl Inbox {
         Engine::park(engine, |_, token| self.state.lock().reader = Some(token)).map(Py::into_any)
     }
 
-    /// Ends the subscription; unread messages are dropped and counted as `unroutable`.
+    /// End the subscription; unread messages are dropped and counted as ``unroutable``.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         let subject = self.subject.bind(py).to_str()?;
         let (_unread, _route, due) = self.engine.get().with(py, |core| {
             let mut state = self.state.lock();
             let unread = std::mem::take(&mut state.items);
-            // After the first time, the subject may belong to a successor.
+            // On a repeated `close`, the subject may belong to a new subscription, whose route must
+            // stay.
             let node = core.node(self.node).filter(|_| !state.closed);
             let route = node.and_then(|node| {
                 node.counters.unroutable += unread.len() as u64;
@@ -165,7 +171,7 @@ impl Inbox {
         }
     }
 
-    /// Nothing will come any more: wakes the reader.
+    /// Marks the subscription as closed, and wakes its reader.
     pub(crate) fn end(&self, py: Python<'_>) -> PyResult<()> {
         self.engine.get().with(py, |core| {
             let mut state = self.state.lock();
@@ -218,7 +224,8 @@ fn payloads_only(py: Python<'_>) -> PyErr {
     errors::configuration(py, text)
 }
 
-/// The payloads of messages that were buffered before anybody asked for payloads.
+/// Extracts the payloads of the messages that were buffered before the reader switched to
+/// `payloads()`.
 fn payloads(py: Python<'_>, items: VecDeque<Py<PyAny>>) -> PyResult<Bound<'_, PyList>> {
     let payload = |item: Py<PyAny>| match item.bind(py).cast::<Message>() {
         Ok(message) => message.get().payload_ref().clone_ref(py).into_any(),
@@ -227,7 +234,8 @@ fn payloads(py: Python<'_>, items: VecDeque<Py<PyAny>>) -> PyResult<Bound<'_, Py
     PyList::new(py, items.into_iter().map(payload))
 }
 
-/// Messages that arrived one after the other for the same subscription.
+/// Consecutive messages from one connection for one subscription. They are collected so that the
+/// subscription is locked, and its reader woken, only once.
 #[derive(Default)]
 pub(crate) struct Run {
     inbox: Option<Py<Inbox>>,
@@ -242,10 +250,10 @@ impl Run {
         self.items.is_empty()
     }
 
-    /// Whether the next message of a subject goes where the last one did. Nothing of Python runs
-    /// within a run, so nobody can have unsubscribed meanwhile.
+    /// Whether the run has messages of this subject, so that the next can skip routing. No Python
+    /// code runs during a run, so the route cannot have changed.
     #[inline]
-    pub(crate) fn goes_on_with(&self, subject: u16) -> bool {
+    pub(crate) fn is_active_for(&self, subject: u16) -> bool {
         self.subject == subject && !self.items.is_empty()
     }
 
@@ -262,13 +270,13 @@ impl Run {
         Ok(())
     }
 
-    /// Adds a message in the form that the subscriber reads.
+    /// Adds a message to the run, as `bytes` or as a `Message`, whichever the subscription reads.
     #[inline(always)]
     pub(crate) fn push(
         &mut self,
         py: Python<'_>,
         from: ConnectionKey,
-        link: Option<&Py<Link>>,
+        peer_handle: Option<&Py<PeerHandle>>,
         metadata: Option<Metadata>,
         payload: &[u8],
     ) -> PyResult<()> {
@@ -276,7 +284,7 @@ impl Run {
         let payload = PyBytes::new(py, payload).unbind();
         if self.payloads_only {
             self.items.push(payload.into_any());
-        } else if let (Some(link), Some(inbox)) = (link, &self.inbox) {
+        } else if let (Some(peer_handle), Some(inbox)) = (peer_handle, &self.inbox) {
             let envelope = Envelope {
                 from,
                 request: None,
@@ -285,13 +293,13 @@ impl Run {
                 metadata,
             };
             let subject = inbox.get().subject(py);
-            let message = Message::new(link.clone_ref(py), subject, payload, envelope);
+            let message = Message::new(peer_handle.clone_ref(py), subject, payload, envelope);
             self.items.push(Py::new(py, message)?.into_any());
         }
         Ok(())
     }
 
-    /// Moves the run into its buffer and wakes the reader.
+    /// Moves the run's messages into the subscription's buffer, and wakes its reader.
     pub(crate) fn deliver(
         &mut self,
         engine: &Bound<'_, Engine>,
@@ -312,7 +320,8 @@ impl Run {
             (state.closed, state.reader.take())
         });
         if is_closed {
-            // A finalizer has closed it during the run.
+            // A finalizer closed the subscription during the run. Closing again drops these
+            // messages and returns their credit.
             return inbox.get().close(py);
         }
         match reader {

@@ -1,4 +1,4 @@
-//! What a handler gets, and the ways to answer it.
+//! The `Message` that handlers receive, and its ways to reply: by result, deferred or forwarded.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
@@ -11,35 +11,35 @@ use ztransport_proto::time::Time;
 use crate::convert;
 use crate::errors::{self, Fault};
 use crate::handlers::response::Response;
-use crate::peer::handle::Link;
+use crate::peer::handle::PeerHandle;
 use crate::runtime::Key;
-use crate::runtime::core::{Engine, Forgotten, Waiter, collected};
+use crate::runtime::core::{Engine, Dropped, Waiter, in_destructor};
 use crate::runtime::waiters::Entry;
 
-/// Nobody has answered yet; the handler's result will be the answer.
+/// The message has no reply yet, so the handler's result will be sent as the reply.
 const OPEN: u8 = 0;
-/// Answered, deferred or forwarded: the handler's result means nothing.
+/// The message was replied to, deferred or forwarded, so the handler's result is ignored.
 const CLAIMED: u8 = 1;
-/// A one-way message that was forwarded: the engine gives its sender the credit back.
-const PASSED_ON: u8 = 2;
+/// A one-way message that was forwarded. The engine, not the binding, returns its sender's credit.
+const FORWARDED: u8 = 2;
 
-/// What a message is apart from its payload.
+/// The delivery details of a message: everything but its subject's name and its payload.
 #[derive(Clone)]
 pub(crate) struct Envelope {
-    /// The connection it came by.
+    /// The connection that the message arrived on.
     pub(crate) from: ConnectionKey,
-    /// Names the request on that connection; none for a one-way message.
+    /// The request's id on its connection; `None` for a one-way message.
     pub(crate) request: Option<u64>,
-    /// The peer's number of the subject.
+    /// The number that the peer uses for the subject on this connection.
     pub(crate) number: u16,
     pub(crate) deadline: Option<Time>,
     pub(crate) metadata: Option<Metadata>,
 }
 
-/// A request or a one-way message.
+/// A request or a one-way message, as a handler or a subscriber receives it.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Message {
-    pub(crate) link: Py<Link>,
+    pub(crate) peer_handle: Py<PeerHandle>,
     pub(crate) subject: Py<PyString>,
     payload: Py<PyBytes>,
     pub(crate) envelope: Envelope,
@@ -49,28 +49,32 @@ pub(crate) struct Message {
 
 #[pymethods]
 impl Message {
+    /// The message body.
     #[getter]
     fn payload(&self, py: Python<'_>) -> Py<PyBytes> {
         self.payload.clone_ref(py)
     }
 
+    /// The subject that the message was sent on.
     #[getter]
     fn subject(&self, py: Python<'_>) -> Py<PyString> {
         self.subject.clone_ref(py)
     }
 
+    /// The peer that sent the message, which you can call back.
     #[getter]
-    fn peer(&self, py: Python<'_>) -> Py<Link> {
-        self.link.clone_ref(py)
+    fn peer(&self, py: Python<'_>) -> Py<PeerHandle> {
+        self.peer_handle.clone_ref(py)
     }
 
-    /// When the caller stops waiting, on the event loop's clock.
+    /// The caller's deadline on the event loop's clock, or `None`.
     #[getter]
     fn deadline(&self, py: Python<'_>) -> PyResult<Option<f64>> {
-        let host_time = |deadline| self.engine().host_time(py, deadline);
-        self.envelope.deadline.map(host_time).transpose()
+        let loop_time = |deadline| self.engine().loop_time(py, deadline);
+        self.envelope.deadline.map(loop_time).transpose()
     }
 
+    /// The sender's metadata, as a new dictionary.
     #[getter]
     fn metadata<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         convert::metadata_dict(py, self.metadata_block())
@@ -82,34 +86,43 @@ impl Message {
         convert::metadata_pairs(py, self.metadata_block())
     }
 
-    /// Sets headers for a gRPC client, which leave with the reply.
+    /// Set the headers (initial metadata) that a gRPC client gets before the reply.
+    ///
+    /// Give a mapping, or pairs to repeat a name. Names are lower-case; values are text, or any
+    /// bytes if the name ends in ``-bin``. Raises `NotSupported` for what HTTP/2 cannot carry, and
+    /// if the caller is not a gRPC client.
     fn set_headers(&self, py: Python<'_>, headers: &Bound<'_, PyAny>) -> PyResult<()> {
         self.response(py)?.set_headers(Some(headers), false)
     }
 
-    /// Sends the headers to a gRPC client now.
+    /// Send these headers, and any that were set before, to a gRPC client now.
     #[pyo3(signature = (headers = None))]
     fn send_headers(&self, py: Python<'_>, headers: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
         self.response(py)?.set_headers(headers, true)
     }
 
-    /// Sets trailers for a gRPC client.
+    /// Set the trailers (trailing metadata) that a gRPC client gets after the reply.
+    ///
+    /// It takes the same values, and raises the same errors, as `set_headers`.
     fn set_trailers(&self, py: Python<'_>, trailers: &Bound<'_, PyAny>) -> PyResult<()> {
         self.response(py)?.set_trailers(trailers)
     }
 
-    /// Compresses the next messages to a gRPC client.
+    /// Compress replies with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
+    ///
+    /// Call it before the headers are sent. `None` turns compression off for the next messages.
     fn set_compression(&self, py: Python<'_>, encoding: Option<&str>) -> PyResult<()> {
         self.response(py)?.set_compression(encoding)
     }
 
-    /// Whether its async handler was cancelled. Any thread may ask.
+    /// Whether the message's async handler was cancelled. Any thread may read this.
     #[getter]
     fn _is_broken_off(&self) -> bool {
         self.is_cancelled.load(Ordering::Relaxed)
     }
 
-    /// Lets the caller have the metadata with which a gRPC server answers the request of `waiter`.
+    /// Relays the headers and trailers of the gRPC request that `waiter` stands for to this
+    /// message's caller.
     fn _relay_metadata(&self, py: Python<'_>, waiter: &Waiter) -> PyResult<()> {
         self.engine().with(py, |core| {
             if let Some(Entry::Call { call, .. }) = core.waiters.get(waiter.token())
@@ -120,23 +133,29 @@ impl Message {
         })
     }
 
-    /// Takes the answer out of the handler's hands.
+    /// Return a `Reply` to send later. The handler's return value is then ignored.
+    ///
+    /// Raises `AlreadyAnswered` the second time and `NotSupported` for a one-way message.
     fn defer(&self, py: Python<'_>) -> PyResult<Reply> {
         let request = self.request_key().ok_or_else(|| one_way(py))?;
         self.claim(py)?;
         Ok(Reply {
-            link: self.link.clone_ref(py),
+            peer_handle: self.peer_handle.clone_ref(py),
             request,
             answered: AtomicBool::new(false),
         })
     }
 
-    /// Forwards the message; the engine returns the reply without involving Python.
+    /// Forward the message to another peer of the same event loop.
+    ///
+    /// The engine relays its reply, error, cancellation and deadline without running Python.
+    /// One-way messages are forwarded in order. Raises `AlreadyAnswered` the second time, and
+    /// whatever a request or send would raise; the message then still awaits a reply.
     #[pyo3(signature = (peer, subject = None))]
     fn forward(
         &self,
         py: Python<'_>,
-        peer: &Bound<'_, Link>,
+        peer: &Bound<'_, PeerHandle>,
         subject: Option<&str>,
     ) -> PyResult<()> {
         self.check_same_engine(py, peer)?;
@@ -167,13 +186,13 @@ impl Message {
 
 impl Message {
     pub(crate) fn new(
-        link: Py<Link>,
+        peer_handle: Py<PeerHandle>,
         subject: Py<PyString>,
         payload: Py<PyBytes>,
         envelope: Envelope,
     ) -> Message {
         Message {
-            link,
+            peer_handle,
             subject,
             payload,
             envelope,
@@ -182,57 +201,58 @@ impl Message {
         }
     }
 
-    /// The same message for another handler, which replies in place of this one's.
+    /// Claims this message and returns a copy for another handler, which replies in its place.
     pub(crate) fn hand_over(&self, py: Python<'_>) -> PyResult<Message> {
         self.claim(py)?;
-        let (link, subject) = (self.link.clone_ref(py), self.subject.clone_ref(py));
+        let (peer_handle, subject) = (self.peer_handle.clone_ref(py), self.subject.clone_ref(py));
         let (payload, envelope) = (self.payload.clone_ref(py), self.envelope.clone());
-        Ok(Message::new(link, subject, payload, envelope))
+        Ok(Message::new(peer_handle, subject, payload, envelope))
     }
 
     pub(crate) fn engine(&self) -> &Engine {
-        self.link.get().engine.get()
+        self.peer_handle.get().engine.get()
     }
 
     pub(crate) fn payload_ref(&self) -> &Py<PyBytes> {
         &self.payload
     }
 
-    /// Bytes that count against the sender's credit.
+    /// Returns the bytes that the message counts against its sender's credit: payload and metadata.
     pub(crate) fn credit_bytes(&self, py: Python<'_>) -> u64 {
         (self.payload.bind(py).as_bytes().len() + self.metadata_block().len()) as u64
     }
 
-    /// Whether the engine gives the sender its credit back.
-    pub(crate) fn is_passed_on(&self) -> bool {
-        self.state.load(Ordering::Relaxed) == PASSED_ON
+    /// Whether this is a forwarded one-way message, whose credit the engine returns.
+    pub(crate) fn is_forwarded(&self) -> bool {
+        self.state.load(Ordering::Relaxed) == FORWARDED
     }
 
     fn response<'py>(&self, py: Python<'py>) -> PyResult<Response<'_, 'py>> {
-        let (link, key) = (
-            self.link.get(),
+        let (peer_handle, key) = (
+            self.peer_handle.get(),
             self.request_key().ok_or_else(|| one_way(py))?,
         );
-        Ok(Response { py, link, key })
+        Ok(Response { py, peer_handle, key })
     }
 
     fn metadata_block(&self) -> &[u8] {
         self.envelope.metadata.as_deref().unwrap_or_default()
     }
 
-    /// The request this is; none for a one-way message.
+    /// Returns the request's connection and id; `None` for a one-way message.
     pub(crate) fn request_key(&self) -> Option<Key> {
         Some((self.envelope.from, self.envelope.request?))
     }
 
-    /// The right to answer, given once.
+    /// Takes the exclusive right to reply. Raises `AlreadyAnswered` if it was taken before.
     fn claim(&self, py: Python<'_>) -> PyResult<()> {
         let is_open = self.take_claim();
         is_open.then_some(()).ok_or_else(|| already_answered(py))
     }
 
-    /// Whether the handler's result is the answer; asked once.
-    fn is_mine_to_answer(&self) -> Option<Key> {
+    /// Takes the right to reply and returns the request's key; `None` if that right was taken
+    /// before, or this is a one-way message.
+    fn claim_request(&self) -> Option<Key> {
         self.take_claim().then(|| self.request_key()).flatten()
     }
 
@@ -242,8 +262,8 @@ impl Message {
         taken.is_ok()
     }
 
-    fn check_same_engine(&self, py: Python<'_>, peer: &Bound<'_, Link>) -> PyResult<()> {
-        if self.link.get().engine.is(&peer.get().engine) {
+    fn check_same_engine(&self, py: Python<'_>, peer: &Bound<'_, PeerHandle>) -> PyResult<()> {
+        if self.peer_handle.get().engine.is(&peer.get().engine) {
             return Ok(());
         }
         Err(errors::error(
@@ -254,7 +274,7 @@ impl Message {
         ))
     }
 
-    fn relay(&self, py: Python<'_>, to: &Link, subject: &str, body: Body<'_>) -> PyResult<()> {
+    fn relay(&self, py: Python<'_>, to: &PeerHandle, subject: &str, body: Body<'_>) -> PyResult<()> {
         let block = &match to.is_grpc_server() {
             true => self.metadata_block().into(),
             false => ztransport_grpc::joined(self.metadata_block()),
@@ -270,40 +290,42 @@ impl Message {
         let result = self.engine().with(py, |core| match self.envelope.request {
             None => {
                 let sent = core.engine.forward_send(forward, self.envelope.number);
-                sent.inspect(|()| self.state.store(PASSED_ON, Ordering::Relaxed))
+                sent.inspect(|()| self.state.store(FORWARDED, Ordering::Relaxed))
             }
             Some(id) => core.engine.forward(forward, id, self.envelope.deadline),
         })?;
         result.map_err(|refusal| to.refused_call(py, &refusal, "forward", subject))
     }
 
-    /// Answers with what the handler returned.
+    /// Replies with a handler's return value, unless the request was deferred or forwarded. A value
+    /// that is neither bytes-like nor `None` is logged as a handler failure.
     #[inline]
-    pub(crate) fn answer(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
+    pub(crate) fn reply_with(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
         let py = result.py();
-        let Some(key) = self.is_mine_to_answer() else {
+        let Some(key) = self.claim_request() else {
             return Ok(());
         };
         if result.is_none() {
-            return reply(py, self.link.get(), key, Body::Borrowed(&[]));
+            return reply(py, self.peer_handle.get(), key, Body::Borrowed(&[]));
         }
         match convert::body(result) {
-            Ok(body) => reply(py, self.link.get(), key, body),
+            Ok(body) => reply(py, self.peer_handle.get(), key, body),
             Err(error) => {
-                fault(py, self.link.get(), key, &Fault::handler_failure())?;
+                fault(py, self.peer_handle.get(), key, &Fault::handler_failure())?;
                 self.report(py, error)
             }
         }
     }
 
-    /// Answers with what the handler raised.
-    pub(crate) fn refuse(&self, py: Python<'_>, error: PyErr) -> PyResult<()> {
+    /// Replies with the fault for a handler's exception, and logs the exception unless it was
+    /// intended.
+    pub(crate) fn reply_with_error(&self, py: Python<'_>, error: PyErr) -> PyResult<()> {
         let value = error.value(py).as_any();
-        if let Some(key) = self.is_mine_to_answer() {
-            let chosen = errors::to_answer(value, self.link.get().exposes_errors(py)?)?;
-            fault(py, self.link.get(), key, &chosen)?;
+        if let Some(key) = self.claim_request() {
+            let chosen = errors::to_handler_fault(value, self.peer_handle.get().exposes_errors(py)?)?;
+            fault(py, self.peer_handle.get(), key, &chosen)?;
         }
-        // A one-way message has no answer that would carry the error: it would be lost.
+        // A one-way message has no reply to carry the error, so even an intended one is logged.
         if errors::is_regular(value)? && self.envelope.request.is_some() {
             Ok(())
         } else {
@@ -311,57 +333,60 @@ impl Message {
         }
     }
 
-    /// Answers with a fault that is not the handler's choice.
+    /// Replies with a fault from the library, such as `Overloaded`, unless the request has a reply
+    /// already.
     pub(crate) fn fault(&self, py: Python<'_>, chosen: &Fault) -> PyResult<()> {
-        match self.is_mine_to_answer() {
-            Some(key) => fault(py, self.link.get(), key, chosen),
+        match self.claim_request() {
+            Some(key) => fault(py, self.peer_handle.get(), key, chosen),
             None => Ok(()),
         }
     }
 
     fn report(&self, py: Python<'_>, error: PyErr) -> PyResult<()> {
         report_failure(
-            self.link.get(),
+            self.peer_handle.get(),
             self.subject.bind(py),
             error.into_value(py).bind(py).as_any(),
         )
     }
 }
 
-/// Counts and logs a handler's own failure.
+/// Counts and logs an unexpected exception from a handler.
 pub(crate) fn report_failure(
-    link: &Link,
+    peer_handle: &PeerHandle,
     subject: &Bound<'_, PyString>,
     error: &Bound<'_, PyAny>,
 ) -> PyResult<()> {
-    let (py, engine) = (error.py(), link.engine.get());
-    engine.with_node(py, link.node, |node| node.counters.handler_failures += 1)?;
-    engine.host().log(py, "failed", (subject, error))
+    let (py, engine) = (error.py(), peer_handle.engine.get());
+    engine.with_node(py, peer_handle.node, |node| node.counters.handler_failures += 1)?;
+    engine.backend().log(py, "failed", (subject, error))
 }
 
-/// The answer of a request, to be given once, at any time.
+/// A deferred reply, to be sent once.
+///
+/// If it is dropped unsent, the caller gets a `HandlerFailure`, and it counts as ``unanswered``.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Reply {
-    link: Py<Link>,
+    peer_handle: Py<PeerHandle>,
     request: Key,
     answered: AtomicBool,
 }
 
 #[pymethods]
 impl Reply {
-    /// Answers with a payload.
+    /// Reply with a payload. Raises `AlreadyAnswered` the second time.
     fn send(&self, payload: &Bound<'_, PyAny>) -> PyResult<()> {
         let body = convert::body(payload)?;
         self.claim(payload.py())?;
-        reply(payload.py(), self.link.get(), self.request, body)
+        reply(payload.py(), self.peer_handle.get(), self.request, body)
     }
 
-    /// Answers with an error, or with a code and a text.
+    /// Reply with an `Error`, or with the code and text of a rejection.
     #[pyo3(signature = (reason, text = ""))]
     fn fault(&self, reason: &Bound<'_, PyAny>, text: &str) -> PyResult<()> {
         let chosen = errors::chosen_fault(reason, text)?;
         self.claim(reason.py())?;
-        fault(reason.py(), self.link.get(), self.request, &chosen)
+        fault(reason.py(), self.peer_handle.get(), self.request, &chosen)
     }
 }
 
@@ -377,17 +402,17 @@ impl Reply {
 impl Drop for Reply {
     fn drop(&mut self) {
         if !*self.answered.get_mut() {
-            let link = self.link.get();
-            let what = Forgotten::Reply(link.node, self.request);
-            collected(|py| Engine::forget(link.engine.bind(py), what));
+            let peer_handle = self.peer_handle.get();
+            let what = Dropped::Reply(peer_handle.node, self.request);
+            in_destructor(|py| Engine::on_drop(peer_handle.engine.bind(py), what));
         }
     }
 }
 
-/// Answers a request; a caller that has gone meanwhile is no error.
+/// Sends a reply. It is no error if the caller has gone; a reply that is too large becomes a fault.
 #[inline]
-fn reply(py: Python<'_>, link: &Link, key: Key, body: Body<'_>) -> PyResult<()> {
-    let sent = link
+fn reply(py: Python<'_>, peer_handle: &PeerHandle, key: Key, body: Body<'_>) -> PyResult<()> {
+    let sent = peer_handle
         .engine
         .get()
         .with(py, |core| core.engine.reply(key.0, key.1, body))?;
@@ -397,14 +422,14 @@ fn reply(py: Python<'_>, link: &Link, key: Key, body: Body<'_>) -> PyResult<()> 
     let error = errors::refusal(py, &refusal).into_value(py);
     fault(
         py,
-        link,
+        peer_handle,
         key,
         &errors::to_fault(error.bind(py).as_any(), false),
     )
 }
 
-pub(crate) fn fault(py: Python<'_>, link: &Link, key: Key, chosen: &Fault) -> PyResult<()> {
-    link.engine.get().with(py, |core| core.fault(key, chosen))
+pub(crate) fn fault(py: Python<'_>, peer_handle: &PeerHandle, key: Key, chosen: &Fault) -> PyResult<()> {
+    peer_handle.engine.get().with(py, |core| core.fault(key, chosen))
 }
 
 fn already_answered(py: Python<'_>) -> PyErr {

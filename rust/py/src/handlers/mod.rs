@@ -1,4 +1,5 @@
-//! What consumes messages: the `Message` that handlers get, their task pool, and subscriptions.
+//! The consumers of incoming messages: handlers with their task pool and threads, and
+//! subscriptions.
 
 pub(crate) mod drain;
 pub(crate) mod early;

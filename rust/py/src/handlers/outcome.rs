@@ -1,4 +1,4 @@
-//! The end of a handler's call: what it returned or raised goes to its caller and to the log.
+//! Turns a handler's return value or exception into a reply and, for failures, a log record.
 
 use pyo3::exceptions::PyBaseExceptionGroup;
 use pyo3::intern;
@@ -9,12 +9,13 @@ use pyo3::types::{PyBytes, PyCFunction};
 use crate::errors;
 use crate::handlers::message::Message;
 
-static ANSWER: PyOnceLock<Py<PyCFunction>> = PyOnceLock::new();
-static REFUSE: PyOnceLock<Py<PyCFunction>> = PyOnceLock::new();
+static REPLY_WITH: PyOnceLock<Py<PyCFunction>> = PyOnceLock::new();
+static REPLY_WITH_ERROR: PyOnceLock<Py<PyCFunction>> = PyOnceLock::new();
 
-/// Returns our error if it is the only exception in a possibly nested group, else the argument.
+/// Unwrap a possibly nested exception group whose only exception is a `ztransport.Error`.
 ///
-/// A task group or nursery wraps whatever is raised in it, also a deliberate `Rejected`.
+/// Anything else is returned unchanged. Task groups and nurseries wrap whatever is raised in them,
+/// even a deliberate `Rejected`.
 #[pyfunction]
 pub(crate) fn sole_error(error: Bound<'_, PyAny>) -> PyResult<Bound<'_, PyAny>> {
     let mut leaf = error.clone();
@@ -28,41 +29,44 @@ pub(crate) fn sole_error(error: Bound<'_, PyAny>) -> PyResult<Bound<'_, PyAny>> 
     Ok(if errors::is_ours(&leaf)? { leaf } else { error })
 }
 
-/// Replies with what a handler returned.
+/// Replies with a handler's return value. It is a Python function so that `Context.run` can call
+/// it.
 #[pyfunction]
-fn answer(message: &Message, result: &Bound<'_, PyAny>) -> PyResult<()> {
-    message.answer(result)
+fn reply_with(message: &Message, result: &Bound<'_, PyAny>) -> PyResult<()> {
+    message.reply_with(result)
 }
 
-/// Replies with what a handler raised.
+/// Replies with the fault for a handler's exception, unwrapping a group of one `ztransport.Error`.
 #[pyfunction]
-pub(crate) fn refuse(message: &Message, error: Bound<'_, PyAny>) -> PyResult<()> {
-    message.refuse(error.py(), PyErr::from_value(sole_error(error)?))
+pub(crate) fn reply_with_error(message: &Message, error: Bound<'_, PyAny>) -> PyResult<()> {
+    message.reply_with_error(error.py(), PyErr::from_value(sole_error(error)?))
 }
 
-/// Replies for a synchronous handler. A result that is not a payload is logged in its `context`.
+/// Replies with a synchronous handler's return value. An invalid value is logged inside the
+/// handler's `context`, so that the log record has its context variables.
 #[inline]
-pub(crate) fn answer_in(
+pub(crate) fn reply_in(
     context: &Bound<'_, PyAny>,
     message: &Bound<'_, Message>,
     result: &Bound<'_, PyAny>,
 ) -> PyResult<()> {
     if result.is_none() || result.is_exact_instance_of::<PyBytes>() {
-        return message.get().answer(result);
+        return message.get().reply_with(result);
     }
     let py = context.py();
-    let answer = ANSWER.get_or_try_init(py, || wrap_pyfunction!(answer, py).map(Bound::unbind))?;
-    (context.call_method1(intern!(py, "run"), (answer, message, result))).map(drop)
+    let reply_with = REPLY_WITH.get_or_try_init(py, || wrap_pyfunction!(reply_with, py).map(Bound::unbind))?;
+    (context.call_method1(intern!(py, "run"), (reply_with, message, result))).map(drop)
 }
 
-/// Replies for a synchronous handler that raised, and logs that in its `context`.
-pub(crate) fn refuse_in(
+/// Replies with the fault for a synchronous handler's exception. Logging happens inside the
+/// handler's `context`, so that the log record has its context variables.
+pub(crate) fn reply_error_in(
     context: &Bound<'_, PyAny>,
     message: &Bound<'_, Message>,
     error: PyErr,
 ) -> PyResult<()> {
     let py = context.py();
-    let refuse = REFUSE.get_or_try_init(py, || wrap_pyfunction!(refuse, py).map(Bound::unbind))?;
-    let arguments = (refuse, message, error.into_value(py));
+    let reply_with_error = REPLY_WITH_ERROR.get_or_try_init(py, || wrap_pyfunction!(reply_with_error, py).map(Bound::unbind))?;
+    let arguments = (reply_with_error, message, error.into_value(py));
     (context.call_method1(intern!(py, "run"), arguments)).map(drop)
 }

@@ -1,23 +1,24 @@
-//! What only responses to gRPC clients have: headers, trailers and compression.
+//! The parts of a response that only gRPC clients get: headers, trailers and compression.
 
 use pyo3::prelude::*;
 use ztransport_engine::Refusal;
 use ztransport_proto::external::CallOption;
 
-use crate::peer::handle::Link;
+use crate::peer::handle::PeerHandle;
 use crate::runtime::Key;
 use crate::{convert, errors};
 
-/// The response to a request or a stream. That its client has gone is never an error.
+/// Sets gRPC options on the response to a request or a stream. It is no error if the client has
+/// gone.
 pub(crate) struct Response<'a, 'py> {
     pub(crate) py: Python<'py>,
-    pub(crate) link: &'a Link,
+    pub(crate) peer_handle: &'a PeerHandle,
     pub(crate) key: Key,
 }
 
 impl Response<'_, '_> {
     fn set(&self, option: CallOption<'_>) -> PyResult<()> {
-        let set = self.link.engine.get().with(self.py, |core| {
+        let set = self.peer_handle.engine.get().with(self.py, |core| {
             core.engine.set_call_option(self.key.0, self.key.1, option)
         })?;
         match set {

@@ -1,89 +1,91 @@
-//! What a task of the pool calls: it takes a job, reports the outcome, and asks for the next.
+//! The methods that a pooled handler task calls: take a job, report its outcome, get the next.
 
 use pyo3::prelude::*;
 use pyo3::{IntoPyObjectExt, intern};
 
 use crate::handlers::drain::release;
-use crate::handlers::outcome::{refuse, sole_error};
-use crate::handlers::pool::{Start, Taken};
+use crate::handlers::outcome::{reply_with_error, sole_error};
+use crate::handlers::pool::{PendingJob, Taken};
 use crate::handlers::workers::{Job, Worker, cancelled_fault, closed_fault};
 use crate::runtime::core::Core;
 use crate::runtime::node::NodeCore;
 
 #[pymethods]
 impl Worker {
-    /// The task has begun and can be cancelled with `cancel`. Returns what `woken` does.
+    /// Register the function that cancels this new task, and take a job as `woken` does.
     fn start(slf: &Bound<'_, Self>, cancel: Py<PyAny>) -> PyResult<Option<Py<PyAny>>> {
         slf.get().state.lock().cancel = Some(cancel);
         Worker::woken(slf)
     }
 
-    /// Takes the oldest job for which a task was woken; none: the task should end.
+    /// Take the oldest job for which a task was woken. `None` means that the task must end.
     ///
-    /// A job is a handler, its argument, and the context to run it in unless the task's own will do.
+    /// A job is a handler, its argument, and the context to run it in (`None` for the task's own).
     fn woken(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let (py, own) = (slf.py(), slf.get());
         match (own.engine.get()).with(py, |core| core.workers().take_assigned(slf))? {
-            Some(Taken::Wanted(start, _replaced)) => own.accept(py, start, None).map(Some),
-            Some(Taken::Cancelled(start)) => {
-                start.job.refuse(py, &cancelled_fault()).map(|()| None)
+            Some(Taken::Wanted(pending, _replaced)) => own.accept(py, pending, None).map(Some),
+            Some(Taken::Cancelled(pending)) => {
+                pending.job.refuse(py, &cancelled_fault()).map(|()| None)
             }
             None => Ok(None),
         }
     }
 
-    /// The handler returned.
+    /// Complete the current job with its handler's return value.
     fn finish(&self, result: &Bound<'_, PyAny>) -> PyResult<()> {
         match self.take_job(result.py())? {
             Some(Job::Message(message)) => {
-                let answered = message.get().answer(result);
-                release(result.py(), message.get()).and(answered)
+                let replied = message.get().reply_with(result);
+                release(result.py(), message.get()).and(replied)
             }
             Some(Job::Stream(stream)) => stream.finish(result.py()),
             None => Ok(()),
         }
     }
 
-    /// The handler raised.
+    /// Complete the current job with its handler's exception.
     fn fail(&self, py: Python<'_>, error: Bound<'_, PyAny>) -> PyResult<()> {
         match self.take_job(py)? {
             Some(Job::Message(message)) => {
-                let refused = refuse(message.get(), error);
-                release(py, message.get()).and(refused)
+                let replied = reply_with_error(message.get(), error);
+                release(py, message.get()).and(replied)
             }
             Some(Job::Stream(stream)) => stream.fail(&sole_error(error)?),
             None => Ok(()),
         }
     }
 
-    /// The next job, or a waiter after which to call `woken`; none: the task should end.
+    /// Return the next job, or a waiter after which to call `woken`, or `None` to end the task.
+    ///
     fn next(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let (py, own) = (slf.py(), slf.get());
         let engine = own.engine.get();
-        // The next handler must neither be cancelled with the last one nor see what that has set.
+        // A task that was cancelled ends, so that its cancellation cannot hit the next handler. Nor
+        // may that handler see context variables which the last one has set.
         if own.state.lock().cancelled {
             return Ok(None);
         }
         let context = match own.context.is_here(py)? {
             true => None,
             // An asyncio task cannot change its context.
-            false if engine.host().has_futures() => return Ok(None),
+            false if engine.backend().has_futures() => return Ok(None),
             false => Some(own.context.fresh(py)?),
         };
         let chain = |core: &mut Core| {
             let chained = core.workers().chain(slf)?;
-            // The replies so far must not wait for a long chain.
+            // Flush overdue replies, so that they do not wait for the end of a long chain of jobs.
             if core.engine.flush_overdue() {
                 core.flush();
             }
             Some(chained)
         };
-        if let Some((start, _replaced)) = engine.with(py, chain)? {
-            return own.accept(py, start, context).map(Some);
+        if let Some((pending, _replaced)) = engine.with(py, chain)? {
+            return own.accept(py, pending, context).map(Some);
         }
-        let sleeper = engine.host().sleeper(py)?;
+        let sleeper = engine.backend().sleeper(py)?;
         if let Some(context) = context {
-            // Trio lets a task have another context from its next step on.
+            // Trio enters a task's new `context` at its next step, which is when it wakes up.
             sleeper.setattr(py, intern!(py, "context"), context)?;
         }
         let waiter = engine.with(py, |core| core.park_idle(slf, sleeper))??;
@@ -96,20 +98,23 @@ impl Worker {
         self.node == node.key && self.state.lock().job.as_ref().is_some_and(is_one_way)
     }
 
-    /// The task is over. A job that it did not end is refused; one that it did not take waits again.
+    /// Record that the task has ended.
+    ///
+    /// A job that it did not complete gets a fault, and one that it never took is queued again.
     pub(crate) fn end(&self, py: Python<'_>) -> PyResult<()> {
         if std::mem::replace(&mut self.state.lock().has_ended, true) {
             return Ok(());
         }
         let job = self.take_job(py)?;
-        let given_up = self.state.lock().given_up;
+        let cancelled_job = self.state.lock().cancelled_job;
         self.engine.get().with(py, |core| {
             core.end_task(self);
-            if let Some(key) = given_up {
-                core.free_place(key);
+            if let Some(key) = cancelled_job {
+                core.reply_cancelled(key);
             }
         })?;
-        // `cancel` leads to the task, whose last error may lead back here.
+        // Drop `cancel` to break a reference cycle: it refers to the task, whose last exception may
+        // refer to this worker.
         let (cancelled, _) = self
             .state
             .with(|state| (state.cancelled, state.cancel.take()));
@@ -123,18 +128,19 @@ impl Worker {
 }
 
 impl Worker {
-    /// Makes a job this task's own, and returns it as Python gets it.
+    /// Makes `pending` this worker's current job. Returns the tuple (handler, argument, context) for
+    /// Python.
     #[inline]
     fn accept<'py>(
         &self,
         py: Python<'py>,
-        start: Start,
+        pending: PendingJob,
         fresh: Option<Bound<'py, PyAny>>,
     ) -> PyResult<Py<PyAny>> {
-        let begun = start.handler.call_context.as_ref();
+        let begun = pending.handler.call_context.as_ref();
         let context = begun.map(|context| context.bind(py).clone()).or(fresh);
-        let job = (&start.handler.function, start.job.argument(py), context).into_py_any(py);
-        self.state.lock().job = Some(start.job);
+        let job = (&pending.handler.function, pending.job.argument(py), context).into_py_any(py);
+        self.state.lock().job = Some(pending.job);
         job
     }
 

@@ -1,4 +1,4 @@
-//! Calls that wait for a handler thread of `ztransport.sync`, and the threads that wait for a call.
+//! The queue between the engine and the handler threads of `ztransport.sync`.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -9,8 +9,8 @@ use crate::handlers::message::Message;
 use crate::handlers::workers::JobKey;
 use crate::runtime::core::{Core, Engine, Waiter};
 use crate::runtime::guarded::Guarded;
-use crate::runtime::guests::Sleeper;
-use crate::runtime::notifier::Bell;
+use crate::runtime::calling_threads::Sleeper;
+use crate::runtime::notifier::Notifier;
 
 pub(crate) struct Call {
     pub(crate) function: Py<PyAny>,
@@ -23,7 +23,8 @@ impl Call {
         self.message.get().request_key().map(JobKey::Call)
     }
 
-    /// Whether its caller still waits.
+    /// Whether the call should still run: it is a one-way message, or a request that was not
+    /// cancelled.
     pub(crate) fn is_wanted(&self, core: &mut Core) -> bool {
         self.key()
             .is_none_or(|key| core.workers().for_threads.contains(&key))
@@ -32,22 +33,22 @@ impl Call {
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// In order of arrival. Cancelled ones are removed lazily.
+    /// The queued calls in order of arrival. Cancelled ones are removed lazily.
     pub(crate) calls: VecDeque<Call>,
     pub(crate) idle: Vec<Py<Waiter>>,
     pub(crate) is_closed: bool,
 }
 
-/// The queue of a node's handler threads. Its Python methods are in `crate::blocking`.
+/// The queue of a node's calls that wait for a handler thread.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct CallQueue {
     pub(crate) engine: Py<Engine>,
-    /// Rung when a call finds no idle thread.
-    pub(crate) shortage: Py<Bell>,
+    /// Notified when a call finds no idle thread, so that Python can start another.
+    pub(crate) shortage: Py<Notifier>,
     pub(crate) state: Guarded<State>,
 }
 
-/// A handler that runs in a thread.
+/// Wraps a handler so that its calls are queued for a handler thread.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct InThread {
     #[pyo3(get)]
@@ -63,7 +64,8 @@ impl InThread {
         InThread { queue, function }
     }
 
-    /// Takes a request over from another handler.
+    /// Queues a message on behalf of another handler that has received it. The handler thread then
+    /// sends the reply.
     fn __call__(&self, message: &Bound<'_, Message>) -> PyResult<()> {
         let py = message.py();
         self.begin(&Bound::new(py, message.get().hand_over(py)?)?)
@@ -71,7 +73,8 @@ impl InThread {
 }
 
 impl InThread {
-    /// Queues a call, and resumes an idle thread: the running one if it is among them.
+    /// Queues a call and wakes an idle handler thread. It prefers the current thread, which avoids
+    /// a thread switch.
     pub(crate) fn begin(&self, message: &Bound<'_, Message>) -> PyResult<()> {
         let (py, queue) = (message.py(), self.queue.get());
         let call = Call {
@@ -85,7 +88,7 @@ impl InThread {
             core.workers().for_threads.extend(call.key());
             core.count_queued(message.get());
             state.calls.push_back(call);
-            let is_own = |idle: &Py<Waiter>| idle.get().guest(py).is_some_and(Sleeper::is_own);
+            let is_own = |idle: &Py<Waiter>| idle.get().thread_sleeper(py).is_some_and(Sleeper::is_own);
             let thread = match state.idle.iter().rposition(is_own) {
                 Some(own) => Some(state.idle.remove(own)),
                 None => state.idle.pop(),
@@ -101,7 +104,8 @@ impl InThread {
 }
 
 impl State {
-    /// Removes cancelled calls before the queue grows. They are to be dropped after unlocking.
+    /// Removes cancelled calls when the queue is about to grow. Returns them, to be dropped after
+    /// unlocking.
     fn sweep(&mut self, core: &mut Core) -> VecDeque<Call> {
         if self.calls.len() < self.calls.capacity() {
             return VecDeque::new();

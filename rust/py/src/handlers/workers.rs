@@ -1,4 +1,4 @@
-//! A task that runs async handlers, and the job that it has. Its Python methods are in `task`.
+//! The state of a pooled handler task, and the jobs that it runs. Its Python methods are in `task`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,33 +15,34 @@ use crate::runtime::Key;
 use crate::runtime::core::Engine;
 use crate::runtime::guarded::Guarded;
 
-/// What the task of a job is found by. Ids of streams are not those of requests.
+/// Identifies a job, so that it can be cancelled. Requests and streams have separate id spaces.
 #[derive(Clone, Copy, Eq, Hash, PartialEq)]
 pub(crate) enum JobKey {
-    /// A request, or a stream that is the call of a gRPC client.
+    /// A request, or a gRPC client's streaming call, which shares the id space of requests.
     Call(Key),
     Stream(Key),
 }
 
-/// A stream as the pool knows it. Streams are a higher layer, which calls the pool.
+/// The operations that the task pool needs from a stream. It is a trait because streams are a
+/// higher layer, which depends on the pool.
 pub(crate) trait StreamJob: Send + Sync {
     fn key(&self) -> Option<JobKey>;
     fn node(&self) -> NodeKey;
-    /// What the handler is called with.
+    /// Returns the stream object that is passed to the handler.
     fn argument<'py>(&self, py: Python<'py>) -> Bound<'py, PyAny>;
-    /// Whether its peer is gone.
+    /// Whether the stream has failed, for example by a reset or a lost connection.
     fn is_lost(&self) -> bool;
-    /// Whether its handler has something to do without the peer.
+    /// Whether the stream's handler should keep running after its peer is gone.
     fn outlives_peer(&self) -> bool;
-    /// Its handler returned.
+    /// Ends the stream after its handler has returned.
     fn finish(&self, py: Python<'_>) -> PyResult<()>;
-    /// Its handler raised.
+    /// Resets the stream after its handler has raised `error`.
     fn fail(&self, error: &Bound<'_, PyAny>) -> PyResult<()>;
-    /// No handler will serve it.
+    /// Resets the stream with `fault` because no handler will serve it.
     fn refuse(&self, py: Python<'_>, fault: &Fault) -> PyResult<()>;
 }
 
-/// What a worker is busy with.
+/// One call of an async handler: for a message, or for a stream.
 pub(crate) enum Job {
     Message(Py<Message>),
     Stream(Box<dyn StreamJob>),
@@ -55,15 +56,15 @@ impl Job {
         }
     }
 
-    /// Whether it is a stream whose peer is gone.
+    /// Whether the job is a stream that was reset or has lost its connection.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(self, Job::Stream(stream) if stream.is_lost())
     }
 
-    /// The node whose handler it is for.
+    /// Returns the node that the job's handler belongs to.
     pub(crate) fn node(&self) -> NodeKey {
         match self {
-            Job::Message(message) => message.get().link.get().node,
+            Job::Message(message) => message.get().peer_handle.get().node,
             Job::Stream(stream) => stream.node(),
         }
     }
@@ -75,7 +76,7 @@ impl Job {
         }
     }
 
-    /// Answers for a handler that does not.
+    /// Ends a job with a fault, because its handler will not run or did not finish.
     pub(crate) fn refuse(&self, py: Python<'_>, chosen: &Fault) -> PyResult<()> {
         match self {
             Job::Message(message) => {
@@ -87,9 +88,9 @@ impl Job {
     }
 }
 
-/// A task was woken or created, and one assigned job relies on it.
+/// Marks a task that was woken or created for an assigned job, and has not taken one yet.
 pub(crate) struct Expected {
-    /// The context that the task was created with, if that belongs to one particular job.
+    /// The context that the task was created with, if its job requires a specific one.
     pub(crate) context: Option<Py<PyAny>>,
 }
 
@@ -98,19 +99,19 @@ pub(crate) struct State {
     pub(crate) job: Option<Job>,
     pub(crate) expected: Option<Expected>,
     pub(crate) has_ended: bool,
-    /// Cancels the task.
+    /// The Python callable that cancels the task.
     pub(crate) cancel: Option<Py<PyAny>>,
     pub(crate) cancelled: bool,
-    /// The job that it was cancelled for.
-    pub(crate) given_up: Option<JobKey>,
+    /// The job whose cancellation has cancelled this task.
+    pub(crate) cancelled_job: Option<JobKey>,
 }
 
-/// One task of the pool, as it and the engine know it.
+/// The state of one pooled task that runs async handlers.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Worker {
     pub(crate) engine: Py<Engine>,
     pub(crate) node: NodeKey,
-    /// What the context variables of its task were at first.
+    /// The node's context, a copy of which the task starts with.
     pub(crate) context: Arc<Context>,
     pub(crate) state: Guarded<State>,
 }
@@ -125,16 +126,16 @@ impl Worker {
         }
     }
 
-    /// Cancels the task if it still has this job, and returns whether it has.
+    /// Cancels the task if it still runs the job `key`, and returns whether it did.
     pub(crate) fn cancel_job(&self, py: Python<'_>, key: JobKey) -> PyResult<bool> {
         if (self.state).with(|state| state.job.as_ref().and_then(Job::key)) != Some(key) {
             return Ok(false);
         }
-        self.state.lock().given_up = Some(key);
+        self.state.lock().cancelled_job = Some(key);
         self.cancel(py).map(|()| true)
     }
 
-    /// Whether the task has something to do without the peer of its stream.
+    /// Whether the task runs a stream handler that should keep running after its peer is gone.
     pub(crate) fn outlives_peer(&self) -> bool {
         matches!(&self.state.lock().job, Some(Job::Stream(stream)) if stream.outlives_peer())
     }

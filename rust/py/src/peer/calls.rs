@@ -1,17 +1,19 @@
-//! What is sent to a peer: one-way messages, a request, or a batch of requests.
+//! Sends one-way messages, requests and batches of requests to a peer.
 
 use pyo3::prelude::*;
 use ztransport_engine::Refusal;
 use ztransport_proto::event::Body;
 
 use crate::convert;
-use crate::peer::handle::Link;
+use crate::peer::handle::PeerHandle;
 use crate::runtime::core::{Core, Waiter};
 use crate::runtime::senders::Flow;
 use crate::runtime::waiters::{Entry, results_list};
 
-impl Link {
-    /// Sends a message unless it would have to wait, or the task must yield to others first.
+impl PeerHandle {
+    /// Sends a one-way message. Returns `false`, having sent nothing, if it must wait for credit or
+    /// a connection, or if the task's time slice is used up. `is_first` and `is_last` give its
+    /// position among the messages of one Python call.
     #[inline]
     pub(crate) fn try_send(
         &self,
@@ -33,7 +35,8 @@ impl Link {
         sent.map_err(|refusal| self.refused_call(py, &refusal, "send", subject))
     }
 
-    /// Sends a message unless it would have to wait.
+    /// Sends a one-way message with the engine already locked. Returns `false` if it must wait for
+    /// credit, a connection or earlier senders.
     #[inline(always)]
     pub(crate) fn send_now(
         &self,
@@ -71,9 +74,9 @@ impl Link {
     ) -> PyResult<Py<Waiter>> {
         convert::check_subject(py, subject)?;
         let engine = self.engine.bind(py);
-        let host = engine.get().host();
-        let sleeper = host.sleeper(py)?;
-        let timeout = convert::timeout(host.seconds_left(sleeper.bind(py), timeout)?);
+        let backend = engine.get().backend();
+        let sleeper = backend.sleeper(py)?;
+        let timeout = convert::timeout(backend.seconds_left(sleeper.bind(py), timeout)?);
         let (waiter, sent) = engine.get().with(py, |core| {
             let waiter = core.new_waiter(engine, sleeper)?;
             let token = waiter.get().token();
@@ -105,9 +108,9 @@ impl Link {
         }
         convert::check_subject(py, subject)?;
         let engine = self.engine.bind(py);
-        let host = engine.get().host();
-        let sleeper = host.sleeper(py)?;
-        let timeout = convert::timeout(host.seconds_left(sleeper.bind(py), timeout)?);
+        let backend = engine.get().backend();
+        let sleeper = backend.sleeper(py)?;
+        let timeout = convert::timeout(backend.seconds_left(sleeper.bind(py), timeout)?);
         let mut refused = Vec::new();
         let (waiter, group) = engine.get().with(py, |core| {
             let waiter = core.new_waiter(engine, sleeper)?;
@@ -127,7 +130,8 @@ impl Link {
         self.refuse_parts(py, waiter, group, refused)
     }
 
-    /// Enters what was refused at once into the results of a batch.
+    /// Stores an exception as the result of each request in a batch that the engine refused
+    /// immediately. Returns the list of results if that completes the batch, else its waiter.
     fn refuse_parts(
         &self,
         py: Python<'_>,

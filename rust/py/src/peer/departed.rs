@@ -1,58 +1,61 @@
-//! Ends the redialling of members that have left the cluster.
+//! Stops redialling peers that have left the cluster.
 //!
-//! A pooled peer is redialled for as long as its node is open. Where members come and go under new
-//! addresses, such peers would pile up.
+//! A pooled peer is otherwise redialled for as long as its node is open. Where members are replaced
+//! by others with new addresses, such peers would accumulate.
 
 use pyo3::prelude::*;
 use pyo3::types::PyWeakrefReference;
 use ztransport_engine::{NodeKey, PeerKey};
 
-use crate::peer::entry::Held;
+use crate::peer::entry::HandleRef;
 use crate::runtime::core::{Core, Engine};
 
-/// Marks the dialled peers that are a member which has joined or left.
+/// Updates `has_left_cluster` on the pooled peers that match a member's name or address.
 pub(crate) fn note_member(core: &mut Core, node: NodeKey, name: &str, at: &str, is_present: bool) {
     for peer in core.engine.pooled_peers(node) {
         let Some(entry) = core.peer(peer) else {
             continue;
         };
-        let Held::Here(link) = &entry.held else {
+        let HandleRef::Strong(peer_handle) = &entry.handle_ref else {
             continue;
         };
-        // A member that returns under its name may have another address.
-        let link = link.get();
-        let goes_by_name = !is_present || link.is_up();
+        // A member may rejoin under its old name at a new address. So on a join, the name matches
+        // only peers that are connected.
+        let peer_handle = peer_handle.get();
+        let goes_by_name = !is_present || peer_handle.is_up();
         let is_meant =
-            link.info(|info| info.address == at || (goes_by_name && info.node_id == name));
+            peer_handle.info(|info| info.address == at || (goes_by_name && info.node_id == name));
         if is_meant == Some(true) {
             entry.has_left_cluster = !is_present;
         }
     }
 }
 
-/// Closes an unreachable peer whose member has left, unless a reference or a waiting call needs it.
+/// Closes an unreachable peer that has left the cluster, unless the application still holds its
+/// handle or a call waits for it.
 pub(crate) fn close_if_unused(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
     let (py, engine) = (engine.py(), engine.get());
-    let link = engine.with(py, |core| {
+    let peer_handle = engine.with(py, |core| {
         let is_awaited = core.engine.has_waiting(peer);
         let entry = core
             .peer(peer)
             .filter(|entry| entry.has_left_cluster && !is_awaited)?;
-        entry.held.link(py)
+        entry.handle_ref.upgrade(py)
     })?;
-    let Some(link) = link else { return Ok(()) };
-    // Letting go of our own references shows whether anybody else has one.
-    let weak = Held::ByUser(PyWeakrefReference::new(link.bind(py))?.unbind());
-    drop(link);
-    let hold = |held| {
+    let Some(peer_handle) = peer_handle else { return Ok(()) };
+    // Swap our strong reference for a weak one: if the handle survives, the application still holds
+    // it.
+    let weak = HandleRef::Weak(PyWeakrefReference::new(peer_handle.bind(py))?.unbind());
+    drop(peer_handle);
+    let hold = |handle_ref| {
         engine.with(py, |core| {
             core.peer(peer)
-                .map(|entry| std::mem::replace(&mut entry.held, held))
+                .map(|entry| std::mem::replace(&mut entry.handle_ref, handle_ref))
         })
     };
     drop(hold(weak)?);
-    match engine.with(py, |core| core.peer(peer)?.held.link(py))? {
-        Some(link) => hold(Held::Here(link)).map(drop),
+    match engine.with(py, |core| core.peer(peer)?.handle_ref.upgrade(py))? {
+        Some(peer_handle) => hold(HandleRef::Strong(peer_handle)).map(drop),
         None => engine.with(py, |core| core.engine.close_peer(peer)),
     }
 }

@@ -8,50 +8,53 @@ use ztransport_engine::{NodeKey, PeerKey};
 use ztransport_proto::flow_control::Limit;
 
 use crate::errors;
-use crate::peer::handle::{Link, Seed};
+use crate::peer::handle::{PeerHandle, PeerRef};
 use crate::runtime::core::{Core, Engine};
 
-/// Who keeps the link object of a peer.
-pub(crate) enum Held {
-    /// The binding, for as long as the peer is there.
-    Here(Py<Link>),
-    /// Its user alone, who dialled it without a pool: the peer is closed with the last reference.
-    ByUser(Py<PyWeakrefReference>),
+/// The binding's reference to a peer's handle, which decides how long the peer lives.
+pub(crate) enum HandleRef {
+    /// An accepted or pooled peer: the binding keeps its handle alive until the peer is gone.
+    Strong(Py<PeerHandle>),
+    /// An unpooled peer that was dialled: it is closed when the application drops its last
+    /// reference.
+    Weak(Py<PyWeakrefReference>),
 }
 
-impl Held {
-    pub(crate) fn by_user(link: &Bound<'_, Link>) -> PyResult<Held> {
-        link.get().give_to_user();
-        Ok(Held::ByUser(PyWeakrefReference::new(link)?.unbind()))
+impl HandleRef {
+    pub(crate) fn weak(peer_handle: &Bound<'_, PeerHandle>) -> PyResult<HandleRef> {
+        peer_handle.get().set_close_on_drop();
+        Ok(HandleRef::Weak(PyWeakrefReference::new(peer_handle)?.unbind()))
     }
 
-    /// The link, unless its user has let go of it. To be dropped after unlocking.
-    pub(crate) fn link(&self, py: Python<'_>) -> Option<Py<Link>> {
+    /// Returns the peer's handle, unless the application has dropped it. The result must be dropped
+    /// after unlocking the engine.
+    pub(crate) fn upgrade(&self, py: Python<'_>) -> Option<Py<PeerHandle>> {
         match self {
-            Held::Here(link) => Some(link.clone_ref(py)),
-            Held::ByUser(link) => link.bind(py).upgrade_as().ok()?.map(Bound::unbind),
+            HandleRef::Strong(peer_handle) => Some(peer_handle.clone_ref(py)),
+            HandleRef::Weak(peer_handle) => peer_handle.bind(py).upgrade_as().ok()?.map(Bound::unbind),
         }
     }
 }
 
-/// A peer as the binding knows it.
+/// The binding's state for one peer, which the engine stores with it.
 pub(crate) struct PeerEntry {
-    pub(crate) held: Held,
+    pub(crate) handle_ref: HandleRef,
     pub(crate) node: NodeKey,
-    /// Whether it is counted among its node's connected peers.
+    /// Whether the peer is included in its node's count of connected peers.
     pub(crate) is_counted: bool,
-    /// Whether it is a member that has left the cluster, or failed.
+    /// Whether the peer is a cluster member that has left or failed.
     pub(crate) has_left_cluster: bool,
-    /// Wait until the peer has completed the handshake.
+    /// Tokens of the tasks that wait for the peer's handshake to complete.
     pub(crate) opening: Vec<u64>,
-    /// Limits for which a long wait was logged.
+    /// The flow-control limits for which a long wait on this peer has been logged.
     pub(crate) logged_limits: BTreeSet<Limit>,
-    /// Wait until the peer is gone.
+    /// Tokens of the tasks that wait until the peer is gone, or its connection stops accepting
+    /// calls.
     pub(crate) closing: Vec<u64>,
 }
 
 impl PeerEntry {
-    /// The entry of a peer, beside which the rest of the core can be used.
+    /// Returns a peer's entry. Borrowing only the engine leaves the other fields of `Core` usable.
     #[inline]
     pub(crate) fn of(
         engine: &mut ztransport_engine::Engine,
@@ -60,9 +63,9 @@ impl PeerEntry {
         engine.peer_value(key)?.get_mut()
     }
 
-    pub(crate) fn new(held: Held, node: NodeKey) -> PeerEntry {
+    pub(crate) fn new(handle_ref: HandleRef, node: NodeKey) -> PeerEntry {
         PeerEntry {
-            held,
+            handle_ref,
             node,
             is_counted: false,
             has_left_cluster: false,
@@ -73,24 +76,24 @@ impl PeerEntry {
     }
 }
 
-/// The link object of a new peer, of the class its node has for them.
-pub(crate) fn new_link(
+/// Creates the handle of a new peer, as an instance of its node's Python `Peer` class.
+pub(crate) fn new_peer_handle(
     engine: &Bound<'_, Engine>,
     peer: PeerKey,
     node: NodeKey,
-) -> PyResult<Py<Link>> {
+) -> PyResult<Py<PeerHandle>> {
     let py = engine.py();
     let class = engine
         .get()
         .with_node(py, node, |entry| entry.peer_class.clone_ref(py))?;
     let class = class.ok_or_else(|| errors::closed(py, "node"))?;
-    let seed = Seed {
+    let peer_ref = PeerRef {
         engine: engine.clone().unbind(),
         peer,
         node,
         name: None,
     };
-    Ok(class.bind(py).call1((seed,))?.cast_into::<Link>()?.unbind())
+    Ok(class.bind(py).call1((peer_ref,))?.cast_into::<PeerHandle>()?.unbind())
 }
 
 impl Core {
@@ -99,7 +102,7 @@ impl Core {
         PeerEntry::of(&mut self.engine, key)
     }
 
-    /// Keeps the number of a node's connected peers up to date.
+    /// Updates the node's count of connected peers when a peer connects or disconnects.
     pub(crate) fn count_peer(&mut self, peer: PeerKey, is_up: bool) {
         let Some(entry) = self.peer(peer).filter(|entry| entry.is_counted != is_up) else {
             return;

@@ -1,4 +1,4 @@
-//! The handle of a peer: what is known of it, and how errors name it.
+//! The handle of a peer: its connection state, its identity, and its name in errors and logs.
 
 use std::mem::take;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -10,30 +10,34 @@ use ztransport_engine::{Failure, NodeKey, PeerInfo, PeerKey, Refusal};
 use ztransport_proto::fault::Retry;
 
 use crate::peer::reply;
-use crate::runtime::core::{Engine, Forgotten, collected};
+use crate::runtime::core::{Engine, Dropped, in_destructor};
 use crate::runtime::guarded::Guarded;
 use crate::{convert, errors};
 
 /// The peer has no connection.
-const AWAY: u8 = 0;
-/// Its connection ended while the next one was being dialled, which has not failed yet.
-const CHANGING: u8 = 1;
-/// It is connected and has completed the handshake.
+const DISCONNECTED: u8 = 0;
+/// The peer's connection has ended while its replacement was being dialled, and that dial has not
+/// failed yet.
+const REPLACING: u8 = 1;
+/// The peer is connected and has completed the handshake.
 const UP: u8 = 2;
 
-/// What a link is made from. Only the engine makes one, so peers cannot be made up.
-#[pyclass(frozen, module = "ztransport._ztransport")]
-pub(crate) struct Seed {
+/// An opaque reference to a peer, for creating its handle or completing its name lookup.
+///
+/// Only the extension creates these, so Python code cannot forge a peer.
+#[pyclass(frozen, module = "ztransport._ztransport", name = "Seed")]
+pub(crate) struct PeerRef {
     pub(crate) engine: Py<Engine>,
     pub(crate) peer: PeerKey,
     pub(crate) node: NodeKey,
-    /// The name that was looked up for a membership; none for a peer.
+    /// The host name being resolved, if the lookup is for a membership's seed rather than for a
+    /// peer.
     pub(crate) name: Option<String>,
 }
 
 #[pymethods]
-impl Seed {
-    /// Answers a look-up with `(address, port)` pairs, or with why there are none.
+impl PeerRef {
+    /// Complete a name lookup with ``ip:port`` strings, or with the reason why it failed.
     #[pyo3(signature = (addresses, error = None))]
     #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
     fn resolved(
@@ -55,46 +59,50 @@ impl Seed {
     }
 }
 
-/// What errors call a peer: as `repr` does, and its address with its node id where that is known.
-pub(crate) type Words = (Py<PyString>, Option<Py<PyString>>);
+/// A peer's two names in errors: its `repr`, and the value of `Error.peer` (its address and node
+/// id), if known.
+pub(crate) type Names = (Py<PyString>, Option<Py<PyString>>);
 
 #[derive(Default)]
-struct Known {
+struct Details {
     info: Option<PeerInfo>,
-    words: Option<Words>,
+    names: Option<Names>,
     gone: bool,
     failure: Option<Failure>,
 }
 
-/// The handle of one peer; `Peer` in Python is below it.
-#[pyclass(frozen, subclass, weakref, module = "ztransport._ztransport")]
-pub(crate) struct Link {
+/// The handle of one peer, and the native base class of `Peer`.
+#[pyclass(frozen, subclass, weakref, module = "ztransport._ztransport", name = "Link")]
+pub(crate) struct PeerHandle {
     pub(crate) engine: Py<Engine>,
     peer: PeerKey,
     pub(crate) node: NodeKey,
-    known: Guarded<Known>,
-    /// `AWAY`, `CHANGING` or `UP`. It is one value because other threads read it at any time.
+    known: Guarded<Details>,
+    /// `DISCONNECTED`, `REPLACING` or `UP`. It is a single atomic because other threads read it at
+    /// any time.
     state: AtomicU8,
-    /// Whether its connection only finishes what has begun, as after a GOAWAY.
+    /// Whether the connection accepts no new calls and only finishes running ones, as after a
+    /// GOAWAY.
     is_retiring: AtomicBool,
-    /// Whether it ever was up.
+    /// Whether the peer has ever been connected.
     was_up: AtomicBool,
-    /// Whether the connection is to end with this object.
-    is_users: AtomicBool,
-    /// Whether it was dialled with gRPC.
+    /// Whether dropping this handle closes the peer, as for an unpooled one.
+    closes_on_drop: AtomicBool,
+    /// Whether the peer was dialled with `protocol="grpc"`.
     is_grpc_server: AtomicBool,
 }
 
-impl Drop for Link {
+impl Drop for PeerHandle {
     fn drop(&mut self) {
-        if *self.is_users.get_mut() {
-            collected(|py| Engine::forget(self.engine.bind(py), Forgotten::Peer(self.peer())));
+        if *self.closes_on_drop.get_mut() {
+            in_destructor(|py| Engine::on_drop(self.engine.bind(py), Dropped::Peer(self.peer())));
         }
     }
 }
 
-/// Lets an error of ours say with whom it happened and which call it ended.
-pub(crate) fn name<'py>(
+/// Sets the `peer` and `_call` attributes of a `ztransport.Error`, so that its message names the
+/// failed call. An existing `peer` is kept, and other exceptions are left unchanged.
+pub(crate) fn annotate_error<'py>(
     error: &Bound<'py, PyAny>,
     peer: Option<Py<PyString>>,
     call: impl IntoPyObject<'py, Error = PyErr>,
@@ -109,21 +117,21 @@ pub(crate) fn name<'py>(
     error.setattr(intern!(py, "_call"), call)
 }
 
-impl Link {
-    pub(crate) fn of(seed: &Bound<'_, Seed>) -> Link {
-        let py = seed.py();
-        let Seed {
+impl PeerHandle {
+    pub(crate) fn of(peer_ref: &Bound<'_, PeerRef>) -> PeerHandle {
+        let py = peer_ref.py();
+        let PeerRef {
             engine, peer, node, ..
-        } = seed.get();
-        Link {
+        } = peer_ref.get();
+        PeerHandle {
             engine: engine.clone_ref(py),
             peer: *peer,
             node: *node,
             known: Guarded::default(),
-            state: AtomicU8::new(AWAY),
+            state: AtomicU8::new(DISCONNECTED),
             is_retiring: AtomicBool::new(false),
             was_up: AtomicBool::new(false),
-            is_users: AtomicBool::new(false),
+            closes_on_drop: AtomicBool::new(false),
             is_grpc_server: AtomicBool::new(false),
         }
     }
@@ -144,7 +152,7 @@ impl Link {
         reply::class(py).map(drop)
     }
 
-    /// The wire form of a call's metadata. A gRPC server also takes pairs, which may repeat a name.
+    /// Encodes a call's metadata. A gRPC server also accepts pairs, which may repeat a name.
     #[inline]
     pub(crate) fn metadata_block(&self, metadata: Option<&Bound<'_, PyAny>>) -> PyResult<Vec<u8>> {
         match metadata {
@@ -153,23 +161,22 @@ impl Link {
         }
     }
 
-    /// Whether it ever was up.
     pub(crate) fn was_up(&self) -> bool {
         self.was_up.load(Ordering::Relaxed)
     }
 
-    /// Whether it has no connection, and not only because one is being replaced by the next.
+    /// Whether the peer is disconnected, other than briefly while its connection is being replaced.
     pub(crate) fn is_away(&self) -> bool {
-        self.state.load(Ordering::Acquire) == AWAY
+        self.state.load(Ordering::Acquire) == DISCONNECTED
     }
 
-    /// Whether it is up and its connection takes new calls.
+    /// Whether the peer is connected and its connection accepts new calls.
     #[inline]
-    pub(crate) fn takes_calls(&self) -> bool {
+    pub(crate) fn accepts_calls(&self) -> bool {
         self.is_up() && !self.is_retiring.load(Ordering::Relaxed)
     }
 
-    /// Notes that the connection takes no new calls, and wakes the tasks that wait for its end.
+    /// Marks the connection as accepting no new calls, and wakes the tasks that wait for that.
     pub(crate) fn retire(&self, py: Python<'_>) -> PyResult<()> {
         self.is_retiring.store(true, Ordering::Relaxed);
         self.engine.get().with(py, |core| {
@@ -188,8 +195,8 @@ impl Link {
     }
 
     fn repr_with(&self, info: Option<&PeerInfo>) -> String {
-        let place = info.map(|info| self.place_with(info));
-        format!("<Peer {}>", place.as_deref().unwrap_or("being dialled"))
+        let description = info.map(|info| self.describe_with(info));
+        format!("<Peer {}>", description.as_deref().unwrap_or("being dialled"))
     }
 
     pub(crate) fn info<T>(&self, read: impl FnOnce(&PeerInfo) -> T) -> Option<T> {
@@ -197,55 +204,60 @@ impl Link {
         known.info.as_ref().map(read)
     }
 
-    /// Who the peer is and where; none before that is known.
-    pub(crate) fn place(&self) -> Option<String> {
-        self.info(|info| self.place_with(info))
+    /// Describes the peer for the log, as in `"b1 at 10.0.0.1:9000"`; `None` until its address is
+    /// known.
+    pub(crate) fn describe(&self) -> Option<String> {
+        self.info(|info| self.describe_with(info))
     }
 
-    fn place_with(&self, info: &PeerInfo) -> String {
+    fn describe_with(&self, info: &PeerInfo) -> String {
         match info.node_id.is_empty() {
-            // gRPC's clients and servers do not say who they are.
+            // gRPC clients and servers have no node id.
             true if self.is_grpc_server() => format!("a gRPC server at {}", info.address),
             true => format!("a client at {}", info.address),
             false => format!("{} at {}", info.node_id, info.address),
         }
     }
 
-    /// The key by which the engine knows the peer.
+    /// Returns the engine's key for this peer.
     #[inline]
     pub(crate) fn peer(&self) -> PeerKey {
         self.peer
     }
 
-    /// Nobody but the user holds this object.
-    pub(crate) fn give_to_user(&self) {
-        self.is_users.store(true, Ordering::Relaxed);
+    /// Makes dropping this handle close the peer. The binding must then keep only a weak reference
+    /// to it.
+    pub(crate) fn set_close_on_drop(&self) {
+        self.closes_on_drop.store(true, Ordering::Relaxed);
     }
 
-    /// Notes who the peer is on its present connection.
-    pub(crate) fn learn(&self, info: Option<PeerInfo>) {
+    /// Stores the peer's identity and addresses from its current connection; `None` keeps the
+    /// previous ones.
+    pub(crate) fn set_info(&self, info: Option<PeerInfo>) {
         let mut known = self.known.lock();
         if info.is_some() {
             known.info = info;
-            known.words = None;
+            known.names = None;
         }
     }
 
-    /// Notes that the peer has completed the handshake, or that it has no connection; returns what held before.
+    /// Marks the peer as connected or disconnected. Returns whether it was connected before.
     pub(crate) fn set_up(&self, up: bool) -> bool {
         self.was_up.fetch_or(up, Ordering::Relaxed);
-        self.set_state(if up { UP } else { AWAY }) == UP
+        self.set_state(if up { UP } else { DISCONNECTED }) == UP
     }
 
-    /// Notes that its connection has ended, and whether the next one is being dialled already.
-    pub(crate) fn set_down(&self, is_changing: bool) {
-        self.set_state(if is_changing { CHANGING } else { AWAY });
+    /// Marks the peer's connection as ended. With `is_replacing`, the next one is already being
+    /// dialled.
+    pub(crate) fn set_down(&self, is_replacing: bool) {
+        self.set_state(if is_replacing { REPLACING } else { DISCONNECTED });
     }
 
-    /// Notes that a dial has failed. A connection that was to be replaced may still be up.
-    pub(crate) fn end_change(&self) {
+    /// Records a failed dial: a peer in the state `REPLACING` becomes `DISCONNECTED`. One whose old
+    /// connection is still open stays `UP`.
+    pub(crate) fn note_failed_dial(&self) {
         let (success, failure) = (Ordering::Release, Ordering::Relaxed);
-        let _ = (self.state).compare_exchange(CHANGING, AWAY, success, failure);
+        let _ = (self.state).compare_exchange(REPLACING, DISCONNECTED, success, failure);
     }
 
     fn set_state(&self, state: u8) -> u8 {
@@ -253,14 +265,14 @@ impl Link {
         self.state.swap(state, Ordering::Release)
     }
 
-    /// Notes that the peer is gone for good.
-    pub(crate) fn lose(&self, failure: Option<&Failure>) {
+    /// Marks the peer as permanently closed, and stores the failure that later calls raise.
+    pub(crate) fn set_gone(&self, failure: Option<&Failure>) {
         let mut known = self.known.lock();
         known.gone = true;
         known.failure = failure.cloned();
     }
 
-    /// Why the peer cannot be used any more.
+    /// Returns the exception for using a peer that is permanently closed.
     pub(crate) fn gone_error(&self, py: Python<'_>) -> PyErr {
         match self.known.with(|known| known.failure.clone()) {
             Some(failure) => errors::failure(py, &failure, Some(Retry::NotStarted)),
@@ -268,13 +280,14 @@ impl Link {
         }
     }
 
-    /// The peer in the words of `repr` and of an error's `peer`. They are kept: an error is raised for
-    /// each message that finds no credit.
-    pub(crate) fn words(&self, py: Python<'_>) -> Words {
-        // Under one lock, or another thread could keep the words for a former connection.
+    /// Returns the peer's names for errors. They are cached, because `send_nowait` raises an error
+    /// for every message that finds no credit.
+    pub(crate) fn names(&self, py: Python<'_>) -> Names {
+        // Read and cache under one lock, or another thread could cache the names of an earlier
+        // connection.
         let mut known = self.known.lock();
-        let Known { info, words, .. } = &mut *known;
-        let (shown, named) = words.get_or_insert_with(|| {
+        let Details { info, names, .. } = &mut *known;
+        let (repr, named) = names.get_or_insert_with(|| {
             let text = |text: String| PyString::new(py, &text).unbind();
             let named = info.as_ref().map(|info| match info.node_id.as_str() {
                 "" => info.address.clone(),
@@ -283,27 +296,28 @@ impl Link {
             (text(self.repr_with(info.as_ref())), named.map(text))
         });
         let named = named.as_ref().map(|named| named.clone_ref(py));
-        (shown.clone_ref(py), named)
+        (repr.clone_ref(py), named)
     }
 
-    /// The same exception, saying with whom it happened and which call it ended.
-    pub(crate) fn named(&self, py: Python<'_>, error: PyErr, kind: &str, subject: &str) -> PyErr {
-        let (shown, told) = self.words(py);
-        match name(error.value(py), told, (kind, subject, shown)) {
+    /// Adds this peer and the failed call's kind and subject to an exception.
+    pub(crate) fn annotate(&self, py: Python<'_>, error: PyErr, kind: &str, subject: &str) -> PyErr {
+        let (repr, peer_name) = self.names(py);
+        match annotate_error(error.value(py), peer_name, (kind, subject, repr)) {
             Ok(()) => error,
             Err(other) => other,
         }
     }
 
-    /// Whether [`named`](Link::named) has given an exception this name.
-    pub(crate) fn has_named(
+    /// Whether [`annotate`](PeerHandle::annotate) has marked an exception with this peer, kind and
+    /// subject.
+    pub(crate) fn is_annotated(
         &self,
         error: &Bound<'_, PyAny>,
         kind: &str,
         subject: &str,
     ) -> PyResult<bool> {
-        let (shown, _) = self.words(error.py());
-        Ok(errors::is_ours(error)? && error.getattr("_call")?.eq((kind, subject, shown))?)
+        let (repr, _) = self.names(error.py());
+        Ok(errors::is_ours(error)? && error.getattr("_call")?.eq((kind, subject, repr))?)
     }
 
     pub(crate) fn exposes_errors(&self, py: Python<'_>) -> PyResult<bool> {
@@ -314,7 +328,7 @@ impl Link {
         Ok(exposes == Some(true))
     }
 
-    /// The exception for a refused call, with the name of the call.
+    /// Converts the engine's refusal of a call to an exception that names the call and this peer.
     pub(crate) fn refused_call(
         &self,
         py: Python<'_>,
@@ -323,10 +337,10 @@ impl Link {
         subject: &str,
     ) -> PyErr {
         let refused = self.refused(py, refusal);
-        self.named(py, refused, kind, subject)
+        self.annotate(py, refused, kind, subject)
     }
 
-    /// The exception for a refused command.
+    /// Converts the engine's refusal of a command for this peer to an exception.
     pub(crate) fn refused(&self, py: Python<'_>, refusal: &Refusal) -> PyErr {
         match refusal {
             Refusal::NoPeer => self.gone_error(py),

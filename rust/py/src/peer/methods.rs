@@ -6,7 +6,7 @@ use pyo3::types::{PyDict, PyList, PyTuple};
 use ztransport_proto::event::Body;
 
 use crate::peer::entry::PeerEntry;
-use crate::peer::handle::{Link, Seed, name};
+use crate::peer::handle::{PeerHandle, PeerRef, annotate_error};
 use crate::peer::ticket::Ticket;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::senders::Flow;
@@ -14,13 +14,13 @@ use crate::statistics::PeerStatistics;
 use crate::{convert, errors};
 
 #[pymethods]
-impl Link {
+impl PeerHandle {
     #[new]
-    fn new(seed: &Bound<'_, Seed>) -> Link {
-        Link::of(seed)
+    fn new(seed: &Bound<'_, PeerRef>) -> PeerHandle {
+        PeerHandle::of(seed)
     }
 
-    /// Sends a request and returns what to wait for.
+    /// Sends a request, and returns the waiter for its reply.
     fn _request(
         &self,
         py: Python<'_>,
@@ -35,7 +35,8 @@ impl Link {
         self.request(py, subject, body, timeout, &block)
     }
 
-    /// Sends a batch of requests; a list if all of it is refused, else what to wait for.
+    /// Sends a batch of requests. Returns a waiter for the list of results, or that list itself if
+    /// the batch is empty or every request was refused.
     fn _request_many(
         &self,
         py: Python<'_>,
@@ -53,10 +54,9 @@ impl Link {
         self.request_many(py, subject, bodies, timeout, &block)
     }
 
-    /// Sends a one-way message now.
+    /// Send a one-way message without waiting.
     ///
-    /// # Errors
-    /// `WouldBlock` when there is no flow-control credit or no connection.
+    /// Without credit or a connection, it sends nothing and raises `WouldBlock`.
     #[pyo3(signature = (subject, payload, metadata = None))]
     fn send_nowait(
         &self,
@@ -75,11 +75,12 @@ impl Link {
             .with(py, |core| self.send_now(core, subject, body, &block, true))?;
         match sent.map_err(|refusal| self.refused_call(py, &refusal, "send", subject))? {
             true => Ok(()),
-            false => Err(self.named(py, errors::would_block(py, self.is_up()), "send", subject)),
+            false => Err(self.annotate(py, errors::would_block(py, self.is_up()), "send", subject)),
         }
     }
 
-    /// Sends a message unless it has no credit or must yield to other tasks.
+    /// Sends a one-way message. Returns `False`, having sent nothing, if it must wait for credit or
+    /// a connection, or the task must yield first.
     fn _send(
         &self,
         py: Python<'_>,
@@ -92,7 +93,8 @@ impl Link {
         self.try_send(subject, payload, &block, true, true)
     }
 
-    /// Sends messages until it has no credit or must yield to other tasks; returns how many were sent.
+    /// Sends `payloads` from index `start` until it must wait or yield. Returns the index of the
+    /// first unsent payload.
     fn _send_many(
         &self,
         py: Python<'_>,
@@ -118,25 +120,26 @@ impl Link {
         Ok(sent)
     }
 
-    /// A place among the tasks that wait to send on a subject.
+    /// Returns a ticket for the queue of tasks that wait to send on a subject.
     fn _ticket(slf: &Bound<'_, Self>, subject: &str) -> PyResult<Ticket> {
         let (py, own) = (slf.py(), slf.get());
         let is_gone = own
             .engine
             .get()
             .with(py, |core| core.peer(own.peer()).is_none())?;
-        // A task whose time slice is over yields first, and learns that from its next attempt.
+        // A task whose time slice is used up yields first. Its next attempt to send raises this
+        // error.
         if is_gone && !own.engine.get().slice.is_over() {
-            return Err(own.named(py, own.gone_error(py), "send", subject));
+            return Err(own.annotate(py, own.gone_error(py), "send", subject));
         }
         let flow = Flow::Subject(own.peer(), subject.into());
         Ok(Ticket::new(slf.clone().unbind(), subject, flow))
     }
 
-    /// What to wait for until the peer has connected for the first time; none if it has.
+    /// Returns a waiter for the peer's first connection; `None` if it has connected before.
     ///
-    /// A peer that was lost is dialled again for as long as it takes: its calls wait, each until its
-    /// timeout.
+    /// A peer that has lost its connection is redialled indefinitely, and each of its calls waits
+    /// until its own timeout.
     fn _opening(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
         if self.was_up() {
             return Ok(None);
@@ -147,19 +150,18 @@ impl Link {
         waiter.map(Some).ok_or_else(|| self.gone_error(py))
     }
 
-    /// What to wait for until the peer is gone, or its connection retires; none if it is gone.
+    /// Returns a waiter that completes when the peer is gone or its connection stops accepting
+    /// calls; `None` if the peer is gone already.
     fn _closing(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
         Engine::park_in(self.engine.bind(py), |engine| {
             Some(&mut PeerEntry::of(engine, self.peer())?.closing)
         })
     }
 
-    /// What to wait for until an unpooled peer takes no new calls; none if it retires.
-    ///
-    /// # Errors
-    /// What has ended its connection.
+    /// Returns a waiter that completes when an unpooled peer stops accepting calls; `None` if its
+    /// connection is already retiring. If the connection has ended, it raises the reason.
     fn _retiring(&self, py: Python<'_>) -> PyResult<Option<Py<Waiter>>> {
-        if self.is_up() && !self.takes_calls() {
+        if self.is_up() && !self.accepts_calls() {
             return Ok(None);
         }
         let waiter = self._closing(py)?;
@@ -173,7 +175,7 @@ impl Link {
 
     #[getter]
     fn _takes_calls(&self) -> bool {
-        self.takes_calls()
+        self.accepts_calls()
     }
 
     #[getter]
@@ -181,7 +183,7 @@ impl Link {
         self.is_grpc_server()
     }
 
-    /// Whether a call would start now, without waiting for another to end.
+    /// Whether a new call would start immediately, without waiting for another to end.
     #[getter]
     fn _has_capacity(&self, py: Python<'_>) -> PyResult<bool> {
         (self.engine.get()).with(py, |core| core.engine.has_capacity(self.peer()))
@@ -198,7 +200,7 @@ impl Link {
         Ok(is_waiting)
     }
 
-    /// Begins a graceful close.
+    /// Begins to close the peer gracefully.
     fn _close(&self, py: Python<'_>) -> PyResult<()> {
         self.engine
             .get()
@@ -210,16 +212,19 @@ impl Link {
         self.engine.clone_ref(py)
     }
 
+    /// Whether the peer is connected and the handshake is complete.
     #[getter(is_up)]
     fn get_is_up(&self) -> bool {
         self.is_up()
     }
 
+    /// Whether the peer is disconnected, other than for a connection being replaced.
     #[getter(is_away)]
     fn get_is_away(&self) -> bool {
         self.is_away()
     }
 
+    /// The dialled address, or the source address of an inbound peer.
     #[getter]
     fn address(&self) -> Option<String> {
         self.info(|info| info.address.clone())
@@ -230,17 +235,20 @@ impl Link {
         self.info(|info| info.local_address.clone()).flatten()
     }
 
+    /// The name that the peer sent in the handshake.
     #[getter]
     fn node_id(&self) -> Option<String> {
         self.info(|info| info.node_id.clone())
     }
 
+    /// The roles that the peer advertised; may be empty.
     #[getter]
     fn roles<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyTuple>>> {
         let roles = self.info(|info| info.roles.clone());
         roles.map(|roles| PyTuple::new(py, roles)).transpose()
     }
 
+    /// The address at which the peer can be dialled, or `None`.
     #[getter]
     fn advertised_address(&self, py: Python<'_>) -> PyResult<Option<String>> {
         let known = || {
@@ -253,22 +261,24 @@ impl Link {
                 .engine
                 .get()
                 .with(py, |core| core.engine.peer_info(self.peer()))?;
-            self.learn(info);
+            self.set_info(info);
         }
         Ok(known())
     }
 
+    /// The peer's protocol: ``zt/1``, ``zeebe`` or ``grpc``; `None` before it connects.
     #[getter(protocol)]
     fn get_protocol(&self) -> Option<&'static str> {
         self.protocol()
     }
 
+    /// Whether the peer dialled this node, rather than the reverse.
     #[getter]
     fn inbound(&self) -> Option<bool> {
         self.info(|info| info.inbound)
     }
 
-    /// The session's facts as a dictionary; none in plaintext.
+    /// Returns the parameters of the TLS session as a dictionary; `None` in plaintext.
     fn _tls<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyDict>>> {
         let session = self.info(|info| info.tls.clone()).flatten();
         session
@@ -276,7 +286,7 @@ impl Link {
             .transpose()
     }
 
-    /// Counters of the present connection; the last known ones stay when it is gone.
+    /// Return the counters of the current connection.
     fn statistics(&self, py: Python<'_>) -> PyResult<PeerStatistics> {
         let counted = self
             .engine
@@ -287,18 +297,18 @@ impl Link {
             .ok_or_else(|| self.gone_error(py))
     }
 
-    /// Lets an error say which request it ended.
+    /// Adds this peer and a failed request's subject and timeout to an exception.
     fn _name(
         &self,
         error: &Bound<'_, PyAny>,
         subject: &str,
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        let (shown, told) = self.words(error.py());
-        name(error, told, ("request", subject, shown, timeout))
+        let (repr, peer_name) = self.names(error.py());
+        annotate_error(error, peer_name, ("request", subject, repr, timeout))
     }
 
-    /// Does the same for the errors among the answers of a batch, and returns whether it has any.
+    /// Applies `_name` to each exception in a batch's results. Returns whether there were any.
     fn _name_all(
         &self,
         answers: &Bound<'_, PyList>,

@@ -1,4 +1,4 @@
-//! Peers as Python sees them: their handles, requests and one-way messages.
+//! Peer handles, and the requests and one-way messages that Python sends through them.
 
 mod calls;
 pub(crate) mod departed;

@@ -18,7 +18,8 @@ pub(crate) struct ResponseMetadata {
 }
 
 impl ResponseMetadata {
-    /// Sets them on a reply or an exception, whose classes have empty defaults.
+    /// Sets `headers` and `trailers` on a `GrpcReply` or an exception. Both classes default to
+    /// empty tuples, so absent ones are skipped.
     pub(crate) fn attach(self, to: &Bound<'_, PyAny>) -> PyResult<()> {
         let py = to.py();
         let named = [
@@ -33,14 +34,15 @@ impl ResponseMetadata {
         Ok(())
     }
 
-    /// A `GrpcReply`. Its class has no Python constructor, so that any thread's turn can make one.
+    /// Creates a `GrpcReply` with this metadata. The class has no Python constructor, so this runs
+    /// no Python code and is safe in a calling thread's turn.
     pub(crate) fn reply<'py>(self, message: &Bound<'py, PyBytes>) -> PyResult<Bound<'py, PyAny>> {
         let reply = class(message.py())?.call1((message,))?;
         self.attach(&reply).map(|()| reply)
     }
 }
 
-/// The class of replies. The first call imports it.
+/// Returns the class `GrpcReply`, which the first call imports.
 pub(crate) fn class(py: Python<'_>) -> PyResult<&Bound<'_, PyType>> {
     CLASS.import(py, "ztransport._core.grpc_reply", "GrpcReply")
 }

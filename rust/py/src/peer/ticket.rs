@@ -1,4 +1,4 @@
-//! The place of one task among those that wait to send.
+//! A task's place in the queue of senders that wait for flow-control credit.
 
 use std::sync::{Arc, OnceLock};
 
@@ -6,26 +6,30 @@ use pyo3::prelude::*;
 use ztransport_proto::fault::Retry;
 
 use crate::errors;
-use crate::peer::handle::Link;
+use crate::peer::handle::PeerHandle;
 use crate::runtime::core::Engine;
 use crate::runtime::senders::Flow;
 
-/// A task takes one after a refusal, and must `leave` in the end.
+/// A task's place in the queue of senders that wait for credit or a connection.
+///
+/// A task takes one after a send was refused, and must call `leave` in the end.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Ticket {
-    link: Py<Link>,
+    peer_handle: Py<PeerHandle>,
     subject: Arc<str>,
     flow: Flow,
-    /// Set when the task first sleeps.
+    /// The task's position in the queue, assigned when it first sleeps.
     number: OnceLock<u64>,
 }
 
 #[pymethods]
 impl Ticket {
-    /// A `Waiter` until it is the task's turn. Then none, or a checkpoint if it has sent for long.
+    /// Return a `Waiter` while the task must wait in the queue.
+    ///
+    /// Once it may send, return `None`, or an awaitable that yields if its time slice is used up.
     fn wait(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        let (link, number) = (self.link.get(), self.number.get().copied());
-        let engine = link.engine.bind(py);
+        let (peer_handle, number) = (self.peer_handle.get(), self.number.get().copied());
+        let engine = peer_handle.engine.bind(py);
         let is_over = engine.get().slice.is_over();
         let is_next = engine.get().with(py, |core| {
             let only_yields = number.is_none() && is_over;
@@ -36,17 +40,18 @@ impl Ticket {
         }
         let waiter = Engine::park(engine, |core, token| {
             let (subject, flow) = (Arc::clone(&self.subject), self.flow.clone());
-            let begin = || core.begin_wait(link.peer(), subject, Some(flow));
+            let begin = || core.begin_wait(peer_handle.peer(), subject, Some(flow));
             let number = *self.number.get_or_init(begin);
             core.senders.sleep(&self.flow, number, token);
         })?;
         Ok(Some(waiter.into_any()))
     }
 
-    /// Lets the next tasks go on.
+    /// Leave the queue, and wake the tasks that are next.
     fn leave(&self, py: Python<'_>) -> PyResult<()> {
-        let engine = self.link.get().engine.get();
-        // The task of an ended loop may be collected in any thread.
+        let engine = self.peer_handle.get().engine.get();
+        // A task of a closed event loop may be garbage-collected in any thread, where the engine is
+        // unusable.
         let (Some(number), Ok(())) = (self.number.get(), engine.check_caller(py)) else {
             return Ok(());
         };
@@ -57,10 +62,10 @@ impl Ticket {
         })
     }
 
-    /// The error for a wait that has timed out.
+    /// Return the `DeadlineExceeded` for a wait in the queue that has timed out.
     fn timed_out(&self, py: Python<'_>, seconds: f64) -> PyResult<PyErr> {
-        let link = self.link.get();
-        let limit = link
+        let peer_handle = self.peer_handle.get();
+        let limit = peer_handle
             .engine
             .get()
             .with(py, |core| core.senders.limit(&self.flow))?;
@@ -70,14 +75,14 @@ impl Ticket {
             Flow::Subject(..) => "send",
             Flow::Opening(..) | Flow::Stream(_) => "stream",
         };
-        Ok(link.named(py, error, kind, &self.subject))
+        Ok(peer_handle.annotate(py, error, kind, &self.subject))
     }
 }
 
 impl Ticket {
-    pub(crate) fn new(link: Py<Link>, subject: &str, flow: Flow) -> Ticket {
+    pub(crate) fn new(peer_handle: Py<PeerHandle>, subject: &str, flow: Flow) -> Ticket {
         Ticket {
-            link,
+            peer_handle,
             subject: subject.into(),
             flow,
             number: OnceLock::new(),

@@ -1,4 +1,4 @@
-//! Context variables: each handler runs in its own copy.
+//! Runs each handler in its own copy of its node's `contextvars` context.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -9,7 +9,7 @@ use pyo3::sync::PyOnceLock;
 
 static COPY_CONTEXT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 static GETREFCOUNT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-/// What [`references`] returns for an object with one owner.
+/// The value that [`references`] returns for an object that only its caller refers to.
 static UNSHARED_REFERENCES: PyOnceLock<usize> = PyOnceLock::new();
 
 fn references(object: &Bound<'_, PyAny>) -> PyResult<usize> {
@@ -26,12 +26,13 @@ fn copy_context(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
 /// The context in which a node was opened. Each of its handlers runs in a copy.
 pub(crate) struct Context {
     context: Py<PyAny>,
-    /// A copy that no synchronous handler has changed: the next one runs in it.
+    /// A spare copy that no synchronous handler has changed. The next one reuses it instead of
+    /// copying.
     copy: Mutex<Option<Py<PyAny>>>,
 }
 
 impl Context {
-    /// The context variables as they are here and now.
+    /// Captures the current context variables.
     pub(crate) fn here(py: Python<'_>) -> PyResult<Context> {
         Ok(Context {
             context: copy_context(py)?.unbind(),
@@ -39,19 +40,20 @@ impl Context {
         })
     }
 
-    /// A new copy.
+    /// Returns a new copy of the node's context.
     pub(crate) fn fresh<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         self.context.bind(py).call_method0(intern!(py, "copy"))
     }
 
-    /// A copy for one call of a synchronous handler.
+    /// Returns a copy of the node's context for one call of a synchronous handler, reusing the
+    /// spare if there is one.
     #[inline]
     pub(crate) fn lend<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         let copy = self.copy().take();
         copy.map_or_else(|| self.fresh(py), |copy| Ok(copy.into_bound(py)))
     }
 
-    /// Keeps a copy for the next call, unless it was changed.
+    /// Keeps a lent copy as the spare for the next call, unless the handler has changed it.
     #[inline]
     pub(crate) fn give_back(&self, copy: Bound<'_, PyAny>) {
         let replaced = self
@@ -60,9 +62,11 @@ impl Context {
         drop(replaced);
     }
 
-    /// Returns a lent copy in which a call must continue; none if any other copy will do.
+    /// Returns `copy` if a call that began in it must continue in it. If any other copy would do,
+    /// it becomes the spare again and the result is `None`.
     ///
-    /// Equal values are not enough: a token refers to its context, and resets only that one.
+    /// Equal values are not enough: a `contextvars.Token` refers to its context and can reset only
+    /// that one, so the reference count must be unchanged too.
     pub(crate) fn unless_interchangeable(
         &self,
         copy: Bound<'_, PyAny>,
@@ -76,7 +80,8 @@ impl Context {
         Ok(None)
     }
 
-    /// Calls a function that starts a task, which gets a copy. The arguments begin with the function.
+    /// Calls a function that creates a task inside the node's context, so that the task inherits a
+    /// copy. `arguments` is the function followed by its arguments.
     pub(crate) fn start<'py>(
         &self,
         py: Python<'py>,
@@ -88,13 +93,13 @@ impl Context {
             .map(drop)
     }
 
-    /// Whether the running task has changed none of its context variables.
+    /// Whether the running task's context variables still equal the node's.
     pub(crate) fn is_here(&self, py: Python<'_>) -> PyResult<bool> {
         Ok(self.is_like(&copy_context(py)?))
     }
 
-    /// Two contexts of the same origin are compared at once. Values that cannot be compared have
-    /// been changed.
+    /// Whether `other` has the same values as the node's context. An unchanged copy compares in
+    /// constant time. A comparison that raises counts as a difference.
     fn is_like(&self, other: &Bound<'_, PyAny>) -> bool {
         other.eq(&self.context).unwrap_or(false)
     }

@@ -1,4 +1,4 @@
-//! Plain data: the state of a node, and which handler serves which subject.
+//! The state of a node, and its table of handlers and subscriptions by subject.
 
 pub(crate) mod context;
 pub(crate) mod node;

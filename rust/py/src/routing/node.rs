@@ -8,50 +8,52 @@ use ztransport_engine::{Engine, NodeKey};
 use crate::routing::routes::{Handler, Routes};
 use crate::statistics::Counters;
 
-/// A node as the binding knows it.
+/// The binding's state for one node, which the engine stores with it.
 pub(crate) struct NodeEntry {
     pub(crate) routes: Routes,
     pub(crate) counters: Counters,
-    /// The class of its peers.
+    /// The Python class to instantiate for the node's peers.
     pub(crate) peer_class: Py<PyAny>,
-    /// The class of its streams.
+    /// The Python class to instantiate for streams that peers open.
     pub(crate) stream_class: Py<PyAny>,
-    /// Calls of a sync handler longer than this are counted and logged.
+    /// Calls of a synchronous handler that take longer than this are counted and logged.
     pub(crate) handler_budget_ns: u64,
     pub(crate) handler_bytes_max: u64,
-    /// Its name in the log.
+    /// The node's name, for the log.
     pub(crate) node_id: String,
-    /// Whether callers learn what a handler raised.
+    /// Whether callers receive the text of a handler's exception.
     pub(crate) expose_errors: bool,
-    /// Called when the node's membership has changes.
+    /// The callback to invoke when the node's cluster membership has changes.
     pub(crate) members_changed: Option<Py<PyAny>>,
-    /// Wait for the end of a drain.
-    pub(crate) draining: Vec<u64>,
-    /// Takes what is called before the node has its handlers.
+    /// Tokens of the tasks that wait for the node's drain to end.
+    pub(crate) drain_waiters: Vec<u64>,
+    /// The fallback handler that holds calls while the node is still registering its handlers.
     pub(crate) early: Option<Arc<Handler>>,
-    /// While it is set, one-way messages without a handler are kept, and it is called for each.
+    /// While this callback is set, one-way messages without a handler are buffered, and it is
+    /// called for each.
     pub(crate) on_early_message: Option<Py<PyAny>>,
-    /// Wait until handlers come or go, or a drain begins.
-    pub(crate) for_handlers: Vec<u64>,
-    /// Wait until a peer comes or goes.
-    pub(crate) watching: Vec<u64>,
-    /// How often that has happened.
+    /// Tokens of the tasks that wait for the handlers to change, or for a drain to begin.
+    pub(crate) handler_waiters: Vec<u64>,
+    /// Tokens of the tasks that wait for a peer to connect or disconnect.
+    pub(crate) peer_waiters: Vec<u64>,
+    /// How many times peers have connected or disconnected.
     pub(crate) peer_changes: u64,
     /// How many peers are connected.
     pub(crate) peer_count: usize,
-    /// It takes nothing new.
-    pub(crate) is_leaving: bool,
-    /// Its connections have ended after a drain.
+    /// Whether the node has begun its graceful shutdown, and so accepts no new calls.
+    pub(crate) is_draining: bool,
+    /// Whether the engine has finished draining the node's connections.
     pub(crate) drained: bool,
 }
 
 impl NodeEntry {
-    /// Whether a drain has nothing left to wait for.
+    /// Whether the drain is complete: all connections have ended, and no one-way handler is
+    /// pending.
     pub(crate) fn is_drained(&self) -> bool {
         self.drained && self.counters.handling <= 0
     }
 
-    /// The entry of a node, beside which the rest of the core can be used.
+    /// Returns a node's entry. Borrowing only the engine leaves the other fields of `Core` usable.
     pub(crate) fn of(engine: &mut Engine, key: NodeKey) -> Option<&mut NodeEntry> {
         engine.node_value(key)?.get_mut()
     }

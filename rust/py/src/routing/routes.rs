@@ -1,4 +1,4 @@
-//! Which handler or subscription a subject belongs to.
+//! Finds the handler or subscription for a subject.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound::{Included, Unbounded};
@@ -10,25 +10,27 @@ use pyo3::types::PyString;
 
 use crate::routing::context::Context;
 
-/// How the package's own subjects begin.
+/// The prefix of the subjects that ztransport reserves for itself.
 const RESERVED_PREFIX: &str = "zt/";
 const HEALTH_PREFIX: &str = "grpc.health.v1.Health/";
 
 type Prefixes = BTreeMap<Vec<u8>, Arc<Handler>>;
 
-/// A function that answers messages or serves streams.
+/// A registered Python function that handles messages or streams.
 pub(crate) struct Handler {
     pub(crate) function: Py<PyAny>,
-    /// Whether it needs a task of its own.
+    /// Whether the function is called in a pooled task rather than inline during the turn.
     pub(crate) is_async: bool,
     pub(crate) context: Arc<Context>,
-    /// The context in which this one call has begun and must continue.
+    /// For the continuation of one call: the context in which it began, if it must stay in that
+    /// one.
     pub(crate) call_context: Option<Py<PyAny>>,
 }
 
 impl Handler {
-    /// Handles one message further with what a synchronous handler has returned to wait for.
-    pub(crate) fn going_on(
+    /// Wraps the awaitable that a synchronous handler has returned as a one-off async handler, so
+    /// that the task pool can await it.
+    pub(crate) fn continuation(
         &self,
         awaitable: Bound<'_, PyAny>,
         begun_in: Bound<'_, PyAny>,
@@ -44,7 +46,7 @@ impl Handler {
     }
 }
 
-/// Stands for an async handler that was called already, and notes whether a task has taken it.
+/// A callable that returns an existing awaitable, and records whether a task has taken it.
 #[pyclass(frozen)]
 struct Awaited(Py<PyAny>, AtomicBool);
 
@@ -57,7 +59,8 @@ impl Awaited {
 }
 
 impl Drop for Awaited {
-    /// A call that is cancelled before it has a task is not a coroutine that the program forgot.
+    /// Closes a coroutine whose call was cancelled before a task took it. Otherwise Python would
+    /// warn that it was never awaited.
     fn drop(&mut self) {
         if *self.1.get_mut() {
             return;
@@ -74,18 +77,18 @@ impl Drop for Awaited {
     }
 }
 
-/// Where the messages of one subject of one peer go.
+/// The receivers of one subject, as cached for one connection.
 pub(crate) struct Route {
     pub(crate) subject: Py<PyString>,
     pub(crate) handler: Option<Arc<Handler>>,
-    /// An `Inbox`, which is a type of a higher layer.
+    /// The subscription's `Inbox`. It is stored untyped because `Inbox` belongs to a higher layer.
     pub(crate) inbox: Option<Arc<Py<PyAny>>>,
     pub(crate) stream: Option<Arc<Handler>>,
-    /// A one-way message was logged because nobody takes it.
-    pub(crate) is_untaken: AtomicBool,
+    /// Whether a one-way message without a receiver has been logged for this route.
+    pub(crate) is_unroutable_logged: AtomicBool,
 }
 
-/// What a node does with what arrives, by subject.
+/// A node's handlers and subscriptions, by subject and by prefix.
 pub(crate) struct Routes {
     context: Arc<Context>,
     exact: HashMap<String, Arc<Handler>>,
@@ -96,7 +99,7 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
-    /// No routes yet; handlers will begin with these context variables.
+    /// Creates an empty table whose handlers will run in copies of `context`.
     pub(crate) fn new(context: Context) -> Routes {
         Routes {
             context: Arc::new(context),
@@ -128,7 +131,7 @@ impl Routes {
                 .cloned(),
             inbox: self.inboxes.get(name).cloned(),
             stream: self.stream_of(name).cloned(),
-            is_untaken: AtomicBool::new(false),
+            is_unroutable_logged: AtomicBool::new(false),
         }
     }
 
@@ -176,7 +179,8 @@ impl Routes {
         self.stream_prefixes.insert(prefix.into_bytes(), handler)
     }
 
-    /// The function that answers on a subject, or serves streams there.
+    /// Returns the handler of a subject: its stream handler if `streams` is set, else its message
+    /// handler.
     pub(crate) fn function(&self, py: Python<'_>, name: &str, streams: bool) -> Option<Py<PyAny>> {
         let found = match streams {
             true => self.stream_of(name),
@@ -188,8 +192,8 @@ impl Routes {
         found.map(|handler| handler.function.clone_ref(py))
     }
 
-    /// Whether any handler is for subjects that begin with `prefix`. For the empty prefix the package's
-    /// own do not count.
+    /// Whether any handler or subscription serves a subject that begins with `prefix`. For the
+    /// empty prefix, the reserved subjects and the built-in health service do not count.
     pub(crate) fn serves(&self, prefix: &str) -> bool {
         let mut names = (self.exact.keys().chain(self.streams.keys())).chain(self.inboxes.keys());
         let is_own =
@@ -199,7 +203,7 @@ impl Routes {
             || prefixes.any(|known| known.iter().zip(prefix.as_bytes()).all(|(a, b)| a == b))
     }
 
-    /// Takes a subject's handler away; none if it has none.
+    /// Removes and returns a subject's handler.
     pub(crate) fn remove(&mut self, subject: &str) -> Option<Arc<Handler>> {
         self.exact.remove(subject)
     }
@@ -216,7 +220,7 @@ impl Routes {
         self.stream_prefixes.remove(prefix.as_bytes())
     }
 
-    /// Adds a subscription unless the subject has one.
+    /// Adds a subscription. Returns `false` if the subject already has one.
     pub(crate) fn subscribe(&mut self, subject: &str, inbox: Py<PyAny>) -> bool {
         if self.inboxes.contains_key(subject) {
             return false;
@@ -234,12 +238,13 @@ impl Routes {
     }
 }
 
-/// The handler of the longest prefix. The package's own subjects belong to no prefix.
+/// Returns the handler of the longest prefix of `name`. Reserved subjects match no prefix.
 fn by_prefix<'a>(prefixes: &'a Prefixes, name: &str) -> Option<&'a Arc<Handler>> {
     if name.starts_with(RESERVED_PREFIX) {
         return None;
     }
-    // The nearest key at or before the name is its longest prefix, or begins with that prefix.
+    // The greatest key up to `name` is either its longest registered prefix, or begins with that
+    // prefix. In the second case, search again for the part that both have in common.
     let mut name = name.as_bytes();
     loop {
         let mut before = prefixes.range::<[u8], _>((Unbounded, Included(name)));

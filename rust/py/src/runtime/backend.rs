@@ -1,4 +1,4 @@
-//! The calls into an event loop, in their Trio and asyncio forms.
+//! The binding's calls into the event loop, for Trio and for asyncio.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,25 +11,27 @@ use pyo3::prelude::*;
 
 use crate::errors;
 use crate::runtime::guarded::Guarded;
-use crate::runtime::guests::{Guests, Sleeper};
+use crate::runtime::calling_threads::{CallingThreads, Sleeper};
 
-/// How much later than its cancel scope a call times out, here and at the peer. Whatever the rounding
-/// of the clocks, the scope has expired by then, and the caller's checkpoint raises `Cancelled`.
+/// Extra time that a call's timeout gets beyond the deadline of its Trio cancel scope, here and at
+/// the peer. Despite clock rounding, the scope then expires first, and the caller sees `Cancelled`
+/// rather than a timeout.
 const SCOPE_SLACK_SECONDS: f64 = 0.01;
 
-/// The calls that make one loop different from the other.
+/// The hooks that differ between Trio and asyncio.
 enum Kind {
     Trio {
         current_task: Py<PyAny>,
         effective_deadline: Py<PyAny>,
-        /// The cancel status last seen to be without a deadline.
+        /// The last Trio cancel status found to have no deadline; a cache for `seconds_left`.
         unbounded: Guarded<Option<Py<PyAny>>>,
-        /// Makes of an abort function what a task yields to sleep. In safe mode, it makes of a
-        /// waiter the iterator of an `await` that uses only public functions.
+        /// Turns an abort function into the object that a task yields to Trio in order to sleep. In
+        /// safe mode, it instead turns a waiter into an `__await__` iterator that uses only Trio's
+        /// public API.
         trap: Py<PyAny>,
         is_safe_mode: bool,
         reschedule: Py<PyAny>,
-        /// `Abort.SUCCEEDED`.
+        /// The value `trio.lowlevel.Abort.SUCCEEDED`.
         aborted: Py<PyAny>,
     },
     Asyncio {
@@ -38,34 +40,35 @@ enum Kind {
     },
 }
 
-/// What the engine needs of the loop it lives in.
-#[pyclass(frozen, module = "ztransport._ztransport")]
-pub(crate) struct Host {
+/// The hooks through which the extension calls into its event loop, Trio or asyncio.
+#[pyclass(frozen, module = "ztransport._ztransport", name = "Host")]
+pub(crate) struct Backend {
     kind: Kind,
     clock: Py<PyAny>,
-    /// Lets other tasks run, and is where a cancellation is noticed: `await pause(engine)`.
+    /// `await pause(engine)` lets other tasks run, and raises a pending cancellation.
     pub(crate) pause: Py<PyAny>,
-    /// Starts a worker task: `spawn(worker, context)`.
+    /// `spawn(worker, context)` starts a task of the handler pool.
     pub(crate) spawn: Py<PyAny>,
-    /// Looks a name up: `resolve(engine, seed, host, port)`.
+    /// `resolve(peer_ref, host, port)` starts resolving a host name.
     pub(crate) resolve: Py<PyAny>,
-    /// Has a method for each thing that is logged.
+    /// The `ztransport._log.Log`, which has a method for each kind of log record.
     log: Py<PyAny>,
-    /// Calls a function in the loop soon, from any thread.
+    /// `soon(function)` schedules a call in the event loop, from any thread.
     soon: Py<PyAny>,
-    /// Whether a turn of the engine is running.
+    /// Whether the event loop is inside an engine turn.
     in_turn: AtomicBool,
-    /// Set if other threads use the engine while the loop sleeps.
-    guests: OnceLock<Guests>,
+    /// Set if other threads may use the engine while the event loop sleeps, as in
+    /// `ztransport.sync`.
+    calling_threads: OnceLock<CallingThreads>,
 }
 
 #[pymethods]
-impl Host {
+impl Backend {
     #[staticmethod]
     #[pyo3(signature = (*, current_task, effective_deadline, pause, trap, is_safe_mode, reschedule, aborted, clock, spawn, resolve, log, soon))]
     #[expect(
         clippy::too_many_arguments,
-        reason = "named in Python: one for each hook"
+        reason = "they are keyword arguments in Python"
     )]
     fn trio(
         current_task: Py<PyAny>,
@@ -80,7 +83,7 @@ impl Host {
         resolve: Py<PyAny>,
         log: Py<PyAny>,
         soon: Py<PyAny>,
-    ) -> Host {
+    ) -> Backend {
         let unbounded = Guarded::default();
         let kind = Kind::Trio {
             current_task,
@@ -91,7 +94,7 @@ impl Host {
             reschedule,
             aborted,
         };
-        Host {
+        Backend {
             kind,
             clock,
             pause,
@@ -100,7 +103,7 @@ impl Host {
             log,
             soon,
             in_turn: AtomicBool::new(false),
-            guests: OnceLock::new(),
+            calling_threads: OnceLock::new(),
         }
     }
 
@@ -108,7 +111,7 @@ impl Host {
     #[pyo3(signature = (*, create_future, wake_flusher, pause, clock, spawn, resolve, log, soon))]
     #[expect(
         clippy::too_many_arguments,
-        reason = "named in Python: one for each hook"
+        reason = "they are keyword arguments in Python"
     )]
     fn asyncio(
         create_future: Py<PyAny>,
@@ -119,8 +122,8 @@ impl Host {
         resolve: Py<PyAny>,
         log: Py<PyAny>,
         soon: Py<PyAny>,
-    ) -> Host {
-        Host {
+    ) -> Backend {
+        Backend {
             kind: Kind::Asyncio {
                 create_future,
                 wake_flusher,
@@ -132,43 +135,48 @@ impl Host {
             log,
             soon,
             in_turn: AtomicBool::new(false),
-            guests: OnceLock::new(),
+            calling_threads: OnceLock::new(),
         }
     }
 }
 
-impl Host {
-    pub(crate) fn admit(&self, guests: Guests) {
-        self.guests.get_or_init(|| guests);
+impl Backend {
+    pub(crate) fn share_with(&self, calling_threads: CallingThreads) {
+        self.calling_threads.get_or_init(|| calling_threads);
     }
 
     #[inline]
-    pub(crate) fn guests(&self) -> Option<&Guests> {
-        self.guests.get()
+    pub(crate) fn calling_threads(&self) -> Option<&CallingThreads> {
+        self.calling_threads.get()
     }
 
-    /// The same if the running thread is one of them. It must not call into the event loop.
+    /// Returns the state shared with calling threads if the current thread is one and holds the
+    /// loop lock. Such a thread must not call into the event loop.
     #[inline]
-    pub(crate) fn as_guest(&self) -> Option<&Guests> {
-        self.guests().filter(|guests| guests.lock().is_guest())
+    pub(crate) fn as_calling_thread(&self) -> Option<&CallingThreads> {
+        self.calling_threads().filter(|calling_threads| calling_threads.lock().is_calling_thread())
     }
 
-    /// Completes the futures that guests have resumed.
+    /// Completes the futures whose waiters were resumed by calling threads. Only the event loop's
+    /// thread may do so.
     pub(crate) fn resume_deferred(&self, py: Python<'_>) -> PyResult<()> {
-        let mut futures = self.guests().into_iter().flat_map(Guests::take_deferred);
+        let mut futures = self.calling_threads().into_iter().flat_map(CallingThreads::take_deferred);
         futures.try_for_each(|future| wake(future.bind(py)))
     }
 
-    /// What is resumed later: the running task or thread, or a new future.
+    /// Returns the object through which the current caller is resumed after a wait: its Trio task,
+    /// a new asyncio future, or a [`Sleeper`] for a calling thread.
     pub(crate) fn sleeper(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         match &self.kind {
             Kind::Trio { current_task, .. } => current_task.call0(py),
-            Kind::Asyncio { .. } if self.as_guest().is_some() => {
+            Kind::Asyncio { .. } if self.as_calling_thread().is_some() => {
                 Ok(Py::new(py, Sleeper::new())?.into_any())
             }
             Kind::Asyncio { create_future, .. } => {
                 if self.in_turn.load(Ordering::Relaxed) {
-                    // A task that begins at once, or a handler that runs the loop: the flusher sees.
+                    // A wait that begins inside a turn comes from an eager task, or from a handler
+                    // that runs the event loop re-entrantly. Schedule a flush, which detects the
+                    // second case and fails the wait.
                     self.wake_flusher(py)?;
                 }
                 create_future.call0(py)
@@ -176,18 +184,17 @@ impl Host {
         }
     }
 
-    /// Notes that a turn begins or ends.
     pub(crate) fn set_in_turn(&self, in_turn: bool) {
         self.in_turn.store(in_turn, Ordering::Relaxed);
     }
 
-    /// Whether sleepers are futures.
+    /// Whether the event loop is asyncio, where tasks wait on futures.
     #[inline]
     pub(crate) fn has_futures(&self) -> bool {
         matches!(self.kind, Kind::Asyncio { .. })
     }
 
-    /// A number that no other living task has.
+    /// Returns an id of the current task that is unique among live tasks.
     pub(crate) fn task_id(&self, py: Python<'_>) -> PyResult<usize> {
         let task = match &self.kind {
             Kind::Trio { current_task, .. } => current_task.bind(py).call0()?,
@@ -196,7 +203,7 @@ impl Host {
         Ok(task.as_ptr() as usize)
     }
 
-    /// What awaits a waiter through Trio's public functions; none unless that is required.
+    /// In Trio's safe mode, returns the function that awaits a waiter through Trio's public API.
     #[inline]
     pub(crate) fn public_sleep(&self) -> Option<&Py<PyAny>> {
         match &self.kind {
@@ -209,12 +216,13 @@ impl Host {
         }
     }
 
-    /// The loop's clock, in seconds.
+    /// Returns the event loop's time in seconds.
     pub(crate) fn now(&self, py: Python<'_>) -> PyResult<f64> {
         self.clock.call0(py)?.extract(py)
     }
 
-    /// Seconds until `timeout` or until the deadline around the running task, whichever is less.
+    /// Returns `timeout`, or the seconds until the deadline of the task's Trio cancel scopes if
+    /// that is sooner. Infinity means that there is neither.
     #[inline]
     pub(crate) fn seconds_left(
         &self,
@@ -254,30 +262,32 @@ impl Host {
         status: Option<Bound<'_, PyAny>>,
         own: f64,
     ) -> PyResult<f64> {
-        let ambient: f64 = effective_deadline.call0()?.extract()?;
-        if ambient < f64::INFINITY {
-            let left = ambient - self.now(effective_deadline.py())?;
+        let scope_deadline: f64 = effective_deadline.call0()?.extract()?;
+        if scope_deadline < f64::INFINITY {
+            let left = scope_deadline - self.now(effective_deadline.py())?;
             return Ok(own.min(left + SCOPE_SLACK_SECONDS));
         }
         self.set_unbounded(status.map(Bound::unbind));
         Ok(own)
     }
 
-    /// Asking Trio for the deadline around a task costs more than the rest of a call. So a cancel
-    /// status without one is remembered, by identity and until the next turn. If a deadline is set
-    /// on it meanwhile, the wire carries the call's own; the scope still ends the call in time.
+    /// Caches a Trio cancel status that has no deadline, by identity and until the next turn,
+    /// because querying the deadline costs more than the rest of a call. If the scope gets a
+    /// deadline meanwhile, the peer receives only the call's own timeout, but the scope still
+    /// cancels the call on time.
     fn set_unbounded(&self, status: Option<Py<PyAny>>) {
         if let Kind::Trio { unbounded, .. } = &self.kind {
             unbounded.with(|known| std::mem::replace(known, status));
         }
     }
 
-    /// A turn begins: scopes may have changed since the last.
+    /// Clears the cached Trio cancel status at the start of a turn, since deadlines may have
+    /// changed.
     pub(crate) fn forget_scopes(&self) {
         self.set_unbounded(None);
     }
 
-    /// What the task that awaits a waiter yields to its loop.
+    /// Returns the object that a task yields to its event loop in order to sleep on `waiter`.
     #[inline]
     pub(crate) fn suspend(
         &self,
@@ -288,14 +298,15 @@ impl Host {
         match &self.kind {
             Kind::Trio { trap, .. } => trap.call1(py, (waiter,)),
             Kind::Asyncio { .. } => {
-                // How asyncio tells an awaited future from one that was yielded by mistake.
+                // asyncio checks this flag to distinguish an awaited future from one that was
+                // yielded by mistake.
                 sleeper.setattr(py, intern!(py, "_asyncio_future_blocking"), true)?;
                 Ok(sleeper.clone_ref(py))
             }
         }
     }
 
-    /// Schedules a sleeping task.
+    /// Wakes the task or thread that `sleeper` stands for.
     #[inline]
     pub(crate) fn resume(&self, sleeper: &Bound<'_, PyAny>) -> PyResult<()> {
         let py = sleeper.py();
@@ -305,17 +316,18 @@ impl Host {
                 is_safe_mode: true,
                 ..
             } => reschedule.bind(py).call1((sleeper,)).map(drop),
-            // The waiter has the outcome: nothing is sent, which is what costs least.
+            // The waiter holds the outcome, so the task is resumed with a bare `None`, which is
+            // cheapest.
             Kind::Trio { reschedule, .. } => {
                 (reschedule.bind(py).call1((sleeper, py.None()))).map(drop)
             }
             Kind::Asyncio { .. } => {
-                let Some(guests) = self.guests() else {
+                let Some(calling_threads) = self.calling_threads() else {
                     return wake(sleeper);
                 };
                 match sleeper.cast_exact::<Sleeper>() {
-                    Ok(thread) => thread.get().resume(guests),
-                    Err(_) if guests.lock().is_guest() => guests.defer(sleeper.clone().unbind()),
+                    Ok(thread) => thread.get().resume(calling_threads),
+                    Err(_) if calling_threads.lock().is_calling_thread() => calling_threads.defer(sleeper.clone().unbind()),
                     Err(_) => wake(sleeper)?,
                 }
                 Ok(())
@@ -326,23 +338,24 @@ impl Host {
     /// Schedules a flush under asyncio. Under Trio the flusher is a parked task, which the engine wakes.
     pub(crate) fn wake_flusher(&self, py: Python<'_>) -> PyResult<()> {
         match &self.kind {
-            Kind::Asyncio { wake_flusher, .. } if self.as_guest().is_none() => {
+            Kind::Asyncio { wake_flusher, .. } if self.as_calling_thread().is_none() => {
                 wake_flusher.call0(py).map(drop)
             }
             _ => Ok(()),
         }
     }
 
-    /// Calls a function in the loop soon.
+    /// Schedules a call in the event loop, from any thread.
     ///
     /// # Errors
-    /// The loop has ended.
+    /// The event loop's own error if it has ended.
     pub(crate) fn call_soon(&self, function: &Bound<'_, PyAny>) -> PyResult<()> {
         self.soon.call1(function.py(), (function,)).map(drop)
     }
 
-    /// Calls a method of the log. Filters and handlers of logs are the program's own: what they raise
-    /// is told as the interpreter tells it, and ends nothing.
+    /// Calls a method of the Python `Log`; a calling thread schedules that call in the event loop.
+    /// Logging filters and handlers are application code, so their exceptions go to
+    /// `sys.unraisablehook` instead of propagating.
     pub(crate) fn log<'py>(
         &self,
         py: Python<'py>,
@@ -351,7 +364,7 @@ impl Host {
     ) -> PyResult<()> {
         let log = self.log.bind(py);
         let mut method = log.getattr(method)?;
-        if self.as_guest().is_some() {
+        if self.as_calling_thread().is_some() {
             let partial = py.import("functools")?.getattr("partial")?;
             method = partial.call1((&self.soon, method))?;
         }
@@ -364,7 +377,7 @@ impl Host {
         }
     }
 
-    /// What an abort function returns when nothing will be resumed any more.
+    /// Returns the value by which a Trio abort function reports that the wait was cancelled.
     pub(crate) fn aborted(&self, py: Python<'_>) -> Py<PyAny> {
         match &self.kind {
             Kind::Trio { aborted, .. } => aborted.clone_ref(py),
@@ -373,8 +386,9 @@ impl Host {
     }
 }
 
-/// Completes a future unless a cancellation was faster. The outcome stays with the waiter: an error in
-/// the future would hold the frames it goes through, and they hold the waiter and so the future.
+/// Completes an asyncio future unless it was cancelled first. The outcome stays in the waiter,
+/// because an exception in the future would form a reference cycle: future, traceback, frame,
+/// waiter, future.
 fn wake(future: &Bound<'_, PyAny>) -> PyResult<()> {
     let py = future.py();
     match future.call_method1(intern!(py, "set_result"), (py.None(),)) {

@@ -1,4 +1,4 @@
-//! The engine of one event loop, the one way to enter it, and the tasks that sleep on it.
+//! The engine of one event loop, the lock around it, and the waiters of its sleeping tasks.
 //!
 //! Python code can call back into the engine at any point, so none may run while the engine is
 //! locked. [`Engine::with`] locks, runs a closure, unlocks, and only then wakes tasks.
@@ -21,76 +21,81 @@ use ztransport_proto::time::Time;
 use crate::errors::{self, Fault};
 use crate::routing::node::NodeEntry;
 use crate::runtime::Key;
-use crate::runtime::backend::Host;
+use crate::runtime::backend::Backend;
 use crate::runtime::guarded::Guarded;
-use crate::runtime::guests::Sleeper;
+use crate::runtime::calling_threads::Sleeper;
 use crate::runtime::long_waits::Waits;
 use crate::runtime::pacer::Pacer;
 use crate::runtime::senders::{Flow, Senders};
-use crate::runtime::shutdown::{self, Busy};
+use crate::runtime::interpreter_exit::{self, Busy};
 use crate::runtime::time_slice::{SLICE_NANOS, TRIO_SEND_SLICE_NANOS, TimeSlice};
 use crate::runtime::waiters::{Entry, Waiters};
 
-/// Forks of this process so far, as counted in the children.
+/// Incremented in the child after each fork. An engine that was created under another value belongs
+/// to an ancestor process.
 static FORKS: AtomicU32 = AtomicU32::new(0);
 
-/// Everything that only one thread touches, one call at a time.
+/// The engine and the binding's mutable state. All access goes through [`Engine::with`].
 pub(crate) struct Core {
     pub(crate) engine: engine::Engine,
     pub(crate) waiters: Waiters<Waiter>,
     /// Tasks to resume once the engine is unlocked.
     woken: Vec<Py<Waiter>>,
-    /// The state of the handlers, whose types belong to a higher layer: the task pool, and the
-    /// messages that wait for a handler.
+    /// The handlers' task pool and, in `early`, the messages that wait for a handler. Both are
+    /// type-erased because their types belong to a higher layer.
     pub(crate) workers: Value,
     pub(crate) early: Value,
-    /// Here between turns; a turn takes it.
+    /// The reusable buffer for the engine's events. A turn takes it, so `None` means that one is
+    /// running.
     pub(crate) batch: Option<Batch>,
-    /// Whether a guest has left the batch for the loop to deliver.
+    /// Whether `batch` holds events that a calling thread has left for the event loop to deliver.
     pub(crate) is_batch_due: bool,
     /// Whether output was queued since the last turn or flush.
     pub(crate) is_flush_due: bool,
-    /// The latest waiter when the turn began.
+    /// The serial number of the newest waiter when the current turn began.
     pub(crate) turn_began: u32,
-    /// The engine's clock as of the last batch, and when that was.
+    /// The engine's time at the last batch of events, and the `Instant` at which that was.
     pub(crate) read_at: (Time, Instant),
-    /// The flusher's token while it is parked.
+    /// The token that wakes the Trio task which flushes output, while that task is parked.
     pub(crate) flusher: Option<u64>,
     pub(crate) senders: Senders,
     pub(crate) waits: Waits,
-    /// Separate, so that an acknowledgement does not delay the message that follows it.
+    /// Messages and acknowledgements have separate pacers, so that writing an acknowledgement does
+    /// not delay the message that follows it.
     send_pacer: Pacer,
     pub(crate) acknowledgement_pacer: Pacer,
     /// Connections on which queued stream handlers may be able to start.
     pub(crate) handlers_due: BTreeSet<ConnectionKey>,
 }
 
-/// Something that ends with its last user. Objects are collected at any time and in any thread.
-pub(crate) enum Forgotten {
-    /// A peer that was dialled for one user.
+/// A Python object whose destructor needs the engine. Objects are collected at any time and in any
+/// thread, so the cleanup may have to be deferred.
+pub(crate) enum Dropped {
+    /// The handle of an unpooled peer, whose connection must be closed.
     Peer(PeerKey),
-    /// The answer to a request of one of the node's peers.
+    /// A deferred `Reply` that was never sent, whose caller must get an error.
     Reply(NodeKey, Key),
 }
 
-/// The engine of one loop. It belongs to the thread and the process it was made in.
+/// The engine of one event loop. It belongs to the thread and process that created it.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Engine {
     core: TryLock<Core>,
-    host: Py<Host>,
-    /// 0 if the engine belongs to whoever holds the loop's lock.
+    backend: Py<Backend>,
+    /// The owning thread, or 0 if the engine belongs to whichever thread holds the loop lock.
     thread: usize,
     forks: u32,
     pub(crate) descriptor: Arc<OwnedFd>,
-    /// What nobody can use any more and the engine does not know of yet.
-    forgotten: Guarded<Vec<Forgotten>>,
-    /// Grows whenever a handler or a subscription comes or goes.
+    /// Dropped objects whose cleanup in the engine is still pending.
+    dropped: Guarded<Vec<Dropped>>,
+    /// Incremented whenever a handler or subscription is added or removed, which invalidates cached
+    /// routes.
     pub(crate) generation: AtomicU64,
     pub(crate) slice: TimeSlice,
 }
 
 impl Engine {
-    pub(crate) fn around(made: engine::Engine, host: Py<Host>) -> Engine {
+    pub(crate) fn wrap(made: engine::Engine, backend: Py<Backend>) -> Engine {
         let descriptor = made.descriptor();
         let read_at = (made.now(), Instant::now());
         let core = Core {
@@ -113,38 +118,41 @@ impl Engine {
         };
         Engine {
             core: TryLock::new(core),
-            thread: host.get().guests().map_or_else(this_thread, |_| 0),
-            host,
+            thread: backend.get().calling_threads().map_or_else(this_thread, |_| 0),
+            backend,
             forks: FORKS.load(Ordering::Relaxed),
             descriptor,
-            forgotten: Guarded::default(),
+            dropped: Guarded::default(),
             generation: AtomicU64::new(0),
             slice: TimeSlice::default(),
         }
     }
 
     #[inline]
-    pub(crate) fn host(&self) -> &Host {
-        self.host.get()
+    pub(crate) fn backend(&self) -> &Backend {
+        self.backend.get()
     }
 
-    /// A time of the engine's on the event loop's clock, in seconds.
-    pub(crate) fn host_time(&self, py: Python<'_>, time: Time) -> PyResult<f64> {
+    /// Converts a time on the engine's clock to seconds on the event loop's clock.
+    pub(crate) fn loop_time(&self, py: Python<'_>, time: Time) -> PyResult<f64> {
         let now = self.with(py, |core| core.clock())?;
         let late = now.saturating_since(time) as f64;
         let left = time.saturating_since(now) as f64 - late;
-        Ok(self.host().now(py)? + left / 1e9)
+        Ok(self.backend().now(py)? + left / 1e9)
     }
 
-    /// The one way to the engine. `act` must neither run Python code nor drop a Python object that
-    /// could; it returns such objects instead. After unlocking, output that `act` queued outside of a
-    /// turn is scheduled for a flush, and the tasks that it passed to [`Core::wake`] are resumed.
+    /// Runs `act` with the engine locked. `act` must not run Python code, nor drop a Python object
+    /// whose destructor could; it returns such objects instead.
+    ///
+    /// After unlocking, this schedules a flush for output that `act` queued outside a turn, and
+    /// resumes the tasks that it passed to [`Core::wake`].
     ///
     /// # Errors
     /// `UsedAfterFork` in a child process, `WrongThread` in another thread.
     #[inline(always)]
     pub(crate) fn with<T>(&self, py: Python<'_>, act: impl FnOnce(&mut Core) -> T) -> PyResult<T> {
-        // Before the lock: a foreign thread that held it, even briefly, would lock the loop's own out.
+        // Check the thread before locking: a wrong thread that held the lock even briefly would
+        // make the owner's `try_lock` fail.
         self.check_caller(py)?;
         let mut core = self.core.try_lock().ok_or_else(|| wrong_thread(py))?;
         let value = act(&mut core);
@@ -168,13 +176,13 @@ impl Engine {
         let woken = std::mem::take(&mut core.woken);
         drop(core);
         if wants_flush {
-            self.host().wake_flusher(py)?;
+            self.backend().wake_flusher(py)?;
         }
         let mut waiters = flusher.into_iter().chain(woken);
         waiters.try_for_each(|waiter| waiter.get().resume(py, Ok(py.None())))
     }
 
-    /// Writes what was queued since the last turn or flush.
+    /// Writes the output that was queued since the last turn or flush, if there is any.
     #[inline]
     pub(crate) fn flush_due(&self, py: Python<'_>) -> PyResult<()> {
         self.with(py, |core| {
@@ -184,7 +192,8 @@ impl Engine {
         })
     }
 
-    /// Busy-polls for at most `bound_ns`. Returns how long it did, and whether there is work.
+    /// Busy-polls the engine's descriptor for at most `bound_ns`, with the GIL released. Returns
+    /// the nanoseconds spent, and whether there is work.
     pub(crate) fn spin_for(&self, py: Python<'_>, bound_ns: u64) -> (u64, bool) {
         let _busy = Busy::new();
         let (began, descriptor) = (Instant::now(), self.descriptor.as_fd());
@@ -192,7 +201,8 @@ impl Engine {
         (began.elapsed().as_nanos() as u64, found)
     }
 
-    /// Like [`with`](Engine::with), for the state of one node; none if the node is closed.
+    /// Like [`with`](Engine::with), for the state of one node. Returns `None` if the node is
+    /// closed.
     #[inline]
     pub(crate) fn with_node<T>(
         &self,
@@ -203,12 +213,12 @@ impl Engine {
         self.with(py, |core| core.node(node).map(act))
     }
 
-    /// Parks the running task. `note` keeps the token that wakes it.
+    /// Creates a waiter for the current task. `note` must store the token that will wake it.
     pub(crate) fn park(
         slf: &Bound<'_, Engine>,
         note: impl FnOnce(&mut Core, u64),
     ) -> PyResult<Py<Waiter>> {
-        let sleeper = slf.get().host().sleeper(slf.py())?;
+        let sleeper = slf.get().backend().sleeper(slf.py())?;
         slf.get().with(slf.py(), |core| {
             let waiter = core.park(slf, sleeper)?;
             note(core, waiter.get().token);
@@ -216,12 +226,13 @@ impl Engine {
         })?
     }
 
-    /// Parks the running task in a list of tokens; none if there is no such list.
+    /// Creates a waiter for the current task, and adds its token to the list that `list` selects.
+    /// Returns `None` if it selects none.
     pub(crate) fn park_in(
         slf: &Bound<'_, Engine>,
         list: impl FnOnce(&mut engine::Engine) -> Option<&mut Vec<u64>>,
     ) -> PyResult<Option<Py<Waiter>>> {
-        let sleeper = slf.get().host().sleeper(slf.py())?;
+        let sleeper = slf.get().backend().sleeper(slf.py())?;
         slf.get().with(slf.py(), |core| {
             let Some(list) = list(&mut core.engine) else {
                 return Ok(None);
@@ -231,41 +242,46 @@ impl Engine {
         })?
     }
 
-    /// The descriptors of all sockets, also in the child of a fork. A fork waits until other threads
-    /// run Python code or block, with or without the GIL, and none runs Python code with the engine
-    /// locked. Only one that had to block for a contended mutex leaves nothing to list.
+    /// Returns the descriptors of all sockets, so that the child of a fork can close them.
+    ///
+    /// The engine is normally unlocked in the child: with or without the GIL, a fork waits until
+    /// all other threads run Python code or block, and none runs Python code with the engine
+    /// locked. Only if a thread was blocked on a contended mutex while it had the engine locked is
+    /// the result empty.
     pub(crate) fn socket_descriptors(&self) -> Vec<RawFd> {
         let core = self.core.try_lock();
         core.map(|core| core.engine.sockets()).unwrap_or_default()
     }
 
-    /// The child of a fork counts it, so that engines from before it refuse to work there.
+    /// Records a fork in the child process, so that engines inherited from the parent refuse to
+    /// work.
     pub(crate) fn count_fork() {
         FORKS.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Refuses other threads, and the child of a fork.
+    /// Raises `WrongThread` in a thread that may not use the engine, and `UsedAfterFork` in a
+    /// forked child.
     #[inline]
     pub(crate) fn check_caller(&self, py: Python<'_>) -> PyResult<()> {
         match self.is_own_thread() && self.is_usable() {
             true => Ok(()),
-            false => self.check_odd_caller(py),
+            false => self.check_caller_slow(py),
         }
     }
 
     #[inline]
     pub(crate) fn is_own_thread(&self) -> bool {
-        let holds_lock = || self.host().guests().is_some_and(|of| of.lock().is_held());
+        let holds_lock = || self.backend().calling_threads().is_some_and(|of| of.lock().is_held());
         self.thread == this_thread() || holds_lock()
     }
 
-    /// Whether this is neither the child of a fork nor the end of the interpreter.
+    /// Returns `false` in the child of a fork, and once the interpreter is exiting.
     #[inline]
     pub(crate) fn is_usable(&self) -> bool {
-        self.forks == FORKS.load(Ordering::Relaxed) && !shutdown::has_begun()
+        self.forks == FORKS.load(Ordering::Relaxed) && !interpreter_exit::has_begun()
     }
 
-    /// Refuses the child of a fork.
+    /// Raises `UsedAfterFork` in the child of a fork.
     pub(crate) fn check_process(&self, py: Python<'_>) -> PyResult<()> {
         if self.forks != FORKS.load(Ordering::Relaxed) {
             let text = "a node cannot be used after fork: open one in the child";
@@ -275,8 +291,8 @@ impl Engine {
     }
 
     #[cold]
-    fn check_odd_caller(&self, py: Python<'_>) -> PyResult<()> {
-        shutdown::stay(py);
+    fn check_caller_slow(&self, py: Python<'_>) -> PyResult<()> {
+        interpreter_exit::park_if_exiting(py);
         self.check_process(py)?;
         if self.is_own_thread() {
             return Ok(());
@@ -284,62 +300,67 @@ impl Engine {
         Err(wrong_thread(py))
     }
 
-    /// Ends what nobody can use any more. Where the engine cannot be used its loop does it soon.
-    pub(crate) fn forget(slf: &Bound<'_, Engine>, what: Forgotten) {
+    /// Cleans up after a dropped object: now if the event loop's thread can lock the engine, and
+    /// otherwise soon, in the event loop.
+    pub(crate) fn on_drop(slf: &Bound<'_, Engine>, what: Dropped) {
         let (py, own) = (slf.py(), slf.get());
-        own.forgotten.lock().push(what);
+        own.dropped.lock().push(what);
         if own.forks != FORKS.load(Ordering::Relaxed) {
             return;
         }
-        // The loop may have ended already, and then nothing is left to do.
-        let is_loop = own.is_own_thread() && own.host().as_guest().is_none();
+        // Errors are ignored: if the event loop has ended, there is nothing left to clean up.
+        let is_loop = own.is_own_thread() && own.backend().as_calling_thread().is_none();
         if is_loop && own.core.try_lock().is_some() {
-            own.with(py, |core| own.end_forgotten(core)).ok();
+            own.with(py, |core| own.clean_up_dropped(core)).ok();
         } else if let Ok(let_go) = slf.getattr(intern!(py, "let_go")) {
-            own.host().call_soon(&let_go).ok();
+            own.backend().call_soon(&let_go).ok();
         }
     }
 
-    pub(crate) fn end_forgotten(&self, core: &mut Core) {
-        let forgotten = std::mem::take(&mut *self.forgotten.lock());
-        for what in forgotten {
+    pub(crate) fn clean_up_dropped(&self, core: &mut Core) {
+        let dropped = std::mem::take(&mut *self.dropped.lock());
+        for what in dropped {
             match what {
-                Forgotten::Peer(peer) => core.engine.close_peer(peer),
-                Forgotten::Reply(node, request) => core.end_reply(node, request),
+                Dropped::Peer(peer) => core.engine.close_peer(peer),
+                Dropped::Reply(node, request) => core.end_reply(node, request),
             }
         }
     }
 
-    /// Counts a message to send, or a call that need not wait; `false`: the task must
-    /// [`pause`](Engine::pause) first. Guests have no time slices: the loop runs between their calls.
+    /// Charges a message to send, or a call that need not wait, to the task's time slice. Returns
+    /// `false` if the task must [`pause`](Engine::pause) first. Calling threads have no time slice,
+    /// because the event loop can run between their calls.
     #[inline]
     pub(crate) fn may_send(&self, py: Python<'_>, bytes: usize, is_first: bool) -> PyResult<bool> {
         self.check_caller(py)?;
-        if !self.host().has_futures() {
+        if !self.backend().has_futures() {
             return Ok(self.slice.admits(bytes, TRIO_SEND_SLICE_NANOS));
         }
         // Programs rely on the order in which asyncio runs its tasks, as in `gather(*sends)`. So a
-        // task pauses only before the first message of a call, and after a whole slice of its own.
-        if !is_first || self.host().as_guest().is_some() || self.slice.admits(bytes, SLICE_NANOS) {
+        // task pauses only before the first message of a call, and only if it has used a whole
+        // slice itself.
+        if !is_first || self.backend().as_calling_thread().is_some() || self.slice.admits(bytes, SLICE_NANOS) {
             return Ok(true);
         }
-        Ok(self.slice.pass_to(self.host().task_id(py)?))
+        Ok(self.slice.pass_to(self.backend().task_id(py)?))
     }
 
-    /// The same for a message to receive.
+    /// Charges a received message to the task's time slice. Returns `false` if the task must pause
+    /// first.
     #[inline]
     pub(crate) fn may_receive(&self) -> bool {
-        self.host().as_guest().is_some() || self.slice.admits(0, SLICE_NANOS)
+        self.backend().as_calling_thread().is_some() || self.slice.admits(0, SLICE_NANOS)
     }
 
-    /// What a task awaits so that others run. It has a new time slice afterwards.
+    /// Returns an awaitable that lets other tasks run, after which the task has a new time slice.
     pub(crate) fn pause(slf: &Bound<'_, Engine>) -> PyResult<Py<PyAny>> {
-        // The tasks that run next must not find the slice used up.
+        // Renew now, so that the tasks that run next do not find the slice used up.
         slf.get().slice.renew();
-        slf.get().host().pause.call1(slf.py(), (slf,))
+        slf.get().backend().pause.call1(slf.py(), (slf,))
     }
 
-    /// Withdraws whatever a token stands for; its task is gone.
+    /// Removes the waiter with this token and cancels its requests, because its task has stopped
+    /// waiting.
     pub(crate) fn abort(&self, py: Python<'_>, token: u64) -> PyResult<()> {
         self.with(py, |core| {
             let taken = core.waiters.take(token);
@@ -361,7 +382,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Refuses a second reader of a stream or subscription while the first sleeps with this token.
+    /// Raises `ConfigurationError` with `text` if another reader of a stream or subscription still
+    /// sleeps with `token`.
     pub(crate) fn check_one_reader(
         &self,
         py: Python<'_>,
@@ -372,9 +394,9 @@ impl Engine {
         let Some(first) = self.with(py, |core| core.waiters.waiter(py, token))? else {
             return Ok(());
         };
-        // asyncio tells a cancelled task only when that runs next.
+        // A cancelled asyncio task removes its waiter only when it next runs, so check its future.
         let sleeper = first.get().sleeper.bind(py);
-        if self.host().has_futures() && sleeper.call_method0("cancelled")?.is_truthy()? {
+        if self.backend().has_futures() && sleeper.call_method0("cancelled")?.is_truthy()? {
             return Ok(());
         }
         Err(errors::configuration(py, text))
@@ -390,7 +412,8 @@ impl Core {
         }
     }
 
-    /// A waiter for the next entry of the table.
+    /// Creates a waiter with the token that the next entry of the waiter table will get. The caller
+    /// must insert that entry.
     #[inline]
     pub(crate) fn new_waiter(
         &self,
@@ -407,7 +430,7 @@ impl Core {
         Py::new(engine.py(), waiter)
     }
 
-    /// Parks a sleeper until its token is passed to [`wake`](Core::wake).
+    /// Creates a waiter that is resumed when its token is passed to [`wake`](Core::wake).
     pub(crate) fn park(
         &mut self,
         engine: &Bound<'_, Engine>,
@@ -420,13 +443,14 @@ impl Core {
         Ok(waiter)
     }
 
-    /// Writes everything that was queued.
+    /// Writes all queued output to the sockets.
     pub(crate) fn flush(&mut self) {
         self.is_flush_due = false;
         self.engine.flush();
     }
 
-    /// A message was queued. The last one of a call is written at once if it follows a pause.
+    /// Called for each queued message. The last message of a Python call is written immediately if
+    /// nothing was written recently, so that it does not wait while the task computes.
     #[inline(always)]
     pub(crate) fn pace(&mut self, is_last: bool) {
         if is_last && self.send_pacer.is_due() {
@@ -434,7 +458,8 @@ impl Core {
         }
     }
 
-    /// A wait for flow control begins. Returns its ticket.
+    /// Starts timing a wait for flow control, so that a long one is reported. Returns its ticket
+    /// number.
     pub(crate) fn begin_wait(
         &mut self,
         peer: PeerKey,
@@ -445,7 +470,7 @@ impl Core {
         self.waits.begin(&mut self.engine, now, peer, subject, flow)
     }
 
-    /// Answers a request with a fault. The caller may be gone: then nobody needs it.
+    /// Replies to a request with a fault. It is no error if the caller has gone.
     pub(crate) fn fault(&mut self, (from, id): Key, fault: &Fault) {
         self.engine
             .fault(from, id, fault.code, fault.retry, &fault.text)
@@ -456,13 +481,15 @@ impl Core {
         NodeEntry::of(&mut self.engine, key)
     }
 
-    /// The engine's clock now: its own reading may be as old as the last turn.
+    /// Returns the current time on the engine's clock. The engine's own reading may be as old as
+    /// the last turn.
     pub(crate) fn clock(&self) -> Time {
         let (time, instant) = self.read_at;
         time.after_nanos(instant.elapsed().as_nanos() as u64)
     }
 
-    /// Nobody can answer any more: the caller gets an error instead of waiting for its deadline.
+    /// Fails a request whose deferred `Reply` was dropped unsent, so that the caller need not wait
+    /// for its deadline.
     fn end_reply(&mut self, node: NodeKey, request: Key) {
         if let Some(node) = self.node(node) {
             node.counters.unanswered += 1;
@@ -480,36 +507,37 @@ impl Core {
     }
 }
 
-/// One sleep of one task, and its outcome. A task awaits it once, on either event loop, and takes a
-/// value with `unwrap`: to return one from an `await` would cost an exception.
+/// One wait of one task, and its outcome. A task awaits it once, on any event loop.
 ///
-/// Under Trio it is the abort function of the sleep.
+/// The ``await`` raises an error, but returns no value, because that would cost a `StopIteration`
+/// each time. Call `unwrap` afterwards for the value.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Waiter {
     engine: Py<Engine>,
     token: u64,
     sleeper: Py<PyAny>,
     outcome: Guarded<Option<PyResult<Py<PyAny>>>>,
-    /// Whether the task has gone to sleep.
+    /// Whether the task has already yielded to its event loop in this `await`.
     began: AtomicBool,
 }
 
 #[pymethods]
 impl Waiter {
     fn __await__(slf: Bound<'_, Self>) -> PyResult<Bound<'_, PyAny>> {
-        match slf.get().engine.get().host().public_sleep() {
+        match slf.get().engine.get().backend().public_sleep() {
             Some(sleep) => sleep.bind(slf.py()).call1((&slf,)),
             None => Ok(slf.into_any()),
         }
     }
 
-    /// Raises the outcome if it is an error.
+    /// Raise the outcome if it is an error.
     fn check(&self) -> PyResult<Option<Py<PyAny>>> {
         let failed = self.outcome.lock().take_if(|outcome| outcome.is_err());
         failed.transpose()
     }
 
-    /// A step of the task: the first gives the loop what it sleeps on, the next ends the `await`.
+    /// Drives the `await`: the first call yields the object that suspends the task, and the second
+    /// ends the `await` or raises the outcome.
     fn __next__(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let own = slf.get();
         if own.began.swap(true, Ordering::Relaxed) {
@@ -517,18 +545,18 @@ impl Waiter {
         }
         own.engine
             .get()
-            .host()
+            .backend()
             .suspend(slf.as_any(), &own.sleeper)
             .map(Some)
     }
 
-    /// Trio resumes a task that was cancelled with an outcome of its own, which raises.
+    /// Raise the cancellation in ``outcome``, with which Trio resumes a cancelled task.
     fn send(&self, outcome: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
         let value = outcome.call_method0(intern!(outcome.py(), "unwrap"))?;
         Err(PyStopIteration::new_err((value.unbind(),)))
     }
 
-    /// asyncio cancels a task with an exception.
+    /// Cancel the awaited operation and raise the exception; asyncio cancels a task this way.
     #[pyo3(signature = (kind, value = None, _traceback = None))]
     fn throw(
         &self,
@@ -540,25 +568,25 @@ impl Waiter {
         Err(PyErr::from_value(value.unwrap_or(kind)))
     }
 
-    /// The future to wait for, under asyncio alone; `unwrap` has the outcome then.
+    /// The asyncio future to await before calling `unwrap`; `None` under Trio.
     #[getter]
     fn future(&self, py: Python<'_>) -> Option<Py<PyAny>> {
-        let has_futures = self.engine.get().host().has_futures();
+        let has_futures = self.engine.get().backend().has_futures();
         has_futures.then(|| self.sleeper.clone_ref(py))
     }
 
-    /// Trio's abort function.
+    /// Cancel the awaited operation. Trio calls this as the abort function of the wait.
     fn __call__(&self, py: Python<'_>, _raise_cancel: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
         self.cancel(py)?;
-        Ok(self.engine.get().host().aborted(py))
+        Ok(self.engine.get().backend().aborted(py))
     }
 
-    /// Nobody waits any more: withdraws what the waiter waits for.
+    /// Cancel the awaited operation, because the task has stopped waiting for it.
     fn cancel(&self, py: Python<'_>) -> PyResult<()> {
         self.engine.get().abort(py, self.token)
     }
 
-    /// The outcome, once.
+    /// Return the outcome, or raise it if it is an error. It can be taken only once.
     pub(crate) fn unwrap(&self) -> PyResult<Py<PyAny>> {
         let taken = self.outcome.lock().take();
         taken.unwrap_or_else(|| Err(PyRuntimeError::new_err("this outcome was used before")))
@@ -571,21 +599,23 @@ impl Waiter {
         self.token
     }
 
-    /// The thread that waits, if it is a guest.
-    pub(crate) fn guest<'a>(&'a self, py: Python<'a>) -> Option<&'a Sleeper> {
+    /// Returns the blocked thread's [`Sleeper`], if a calling thread rather than a task waits here.
+    pub(crate) fn thread_sleeper<'a>(&'a self, py: Python<'a>) -> Option<&'a Sleeper> {
         self.sleeper.bind(py).cast_exact().ok().map(Bound::get)
     }
 
-    /// Resumes the task with a value or an error. The waiter must have left the table.
+    /// Resumes the task with a value or an error. The waiter must have been removed from the waiter
+    /// table.
     #[inline]
     pub(crate) fn resume(&self, py: Python<'_>, outcome: PyResult<Py<PyAny>>) -> PyResult<()> {
         *self.outcome.lock() = Some(outcome);
-        self.engine.get().host().resume(self.sleeper.bind(py))
+        self.engine.get().backend().resume(self.sleeper.bind(py))
     }
 }
 
-/// Runs what the end of an object needs of Python. An exception may be on its way then, and stays.
-pub(crate) fn collected(act: impl FnOnce(Python<'_>)) {
+/// Runs `act` from a destructor. A Python exception that is propagating at that moment is
+/// preserved.
+pub(crate) fn in_destructor(act: impl FnOnce(Python<'_>)) {
     Python::attach(|py| {
         let raised = PyErr::take(py);
         act(py);

@@ -1,13 +1,14 @@
-//! The mutable state of a frozen Python object.
+//! A mutex for the mutable state of frozen Python objects.
 
 use std::sync::{Mutex, MutexGuard, TryLockError};
 
 use pyo3::Python;
 
-/// How often a thread yields to the holder of a mutex before it blocks.
+/// How many times a thread yields the CPU to the holder of a mutex before it blocks.
 const YIELDS_MAX: u32 = 100;
 
-/// A mutex that ignores poisoning. No Python code may run while it is locked: that could re-enter.
+/// A mutex that ignores poisoning. No Python code may run while it is locked, because that code
+/// could lock it again.
 #[derive(Default)]
 pub(crate) struct Guarded<T>(Mutex<T>);
 
@@ -16,13 +17,13 @@ impl<T: Send> Guarded<T> {
         Guarded(Mutex::new(value))
     }
 
-    /// For a single expression; longer uses go through [`with`](Guarded::with).
+    /// Locks the mutex for a single expression. Longer uses go through [`with`](Guarded::with).
     #[inline]
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
         self.try_lock().unwrap_or_else(|| self.wait())
     }
 
-    /// Runs `act` under the lock. What it returns is dropped after unlocking.
+    /// Runs `act` under the lock. Its result is dropped only after unlocking.
     #[inline]
     pub(crate) fn with<R>(&self, act: impl FnOnce(&mut T) -> R) -> R {
         act(&mut self.lock())
@@ -37,12 +38,12 @@ impl<T: Send> Guarded<T> {
         }
     }
 
-    /// Waits for another thread, which happens only without the GIL.
+    /// Waits for a contended mutex, which happens only in free-threaded Python.
     ///
     /// The holder may have been paused for a garbage collection while it dropped a reference. That
     /// collection waits for every thread that is attached to the interpreter, so this one must
-    /// detach before it blocks. It yields first, because its caller may have the engine locked, and
-    /// the child of a fork at that moment could not close the engine's sockets.
+    /// detach before it blocks. Detaching also lets a fork proceed, whose child could not close the
+    /// engine's sockets if our caller has the engine locked. So this first tries yielding the CPU.
     #[cold]
     fn wait(&self) -> MutexGuard<'_, T> {
         loop {

@@ -1,4 +1,4 @@
-//! Waits that last long are counted and logged with the name of their limit.
+//! Times the waits for flow control, so that long ones can be counted and logged with their limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,11 +13,12 @@ pub(crate) struct Wait {
     long_at: Time,
     pub(crate) peer: PeerKey,
     pub(crate) subject: Arc<str>,
-    /// None for a handler that waits to start.
+    /// The queue that a sender waits in; `None` for a stream handler that waits to start.
     pub(crate) flow: Option<Flow>,
 }
 
-/// Waits that are not long yet, by ticket. The engine itself watches queued requests.
+/// The waits for flow control that have not been reported as long yet, by ticket number. Queued
+/// requests are not included, because the engine times them itself.
 #[derive(Default)]
 pub(crate) struct Waits {
     waits: BTreeMap<u64, Wait>,
@@ -26,7 +27,7 @@ pub(crate) struct Waits {
 }
 
 impl Waits {
-    /// A wait begins. Returns its ticket; tickets ascend.
+    /// Starts timing a wait. Returns its ticket number, which is greater than all earlier ones.
     pub(crate) fn begin(
         &mut self,
         engine: &mut Engine,
@@ -57,12 +58,13 @@ impl Waits {
         self.waits.remove(&ticket);
     }
 
-    /// Whether a wait may have become long.
+    /// Whether the timer has expired, so that a wait may have lasted `LONG_WAIT_MS`.
     pub(crate) fn is_due(&self, now: Time) -> bool {
         self.alarm.is_some_and(|alarm| alarm <= now)
     }
 
-    /// Takes the next wait that has become long.
+    /// Removes and returns the oldest wait if it has lasted `LONG_WAIT_MS`, and otherwise sets the
+    /// timer for it.
     pub(crate) fn next_long(&mut self, engine: &mut Engine) -> Option<Wait> {
         let now = engine.now();
         self.alarm.take_if(|alarm| *alarm <= now)?;

@@ -1,22 +1,31 @@
 //! The lock that lets other threads use an engine while its event loop sleeps.
+//!
+//! The event loop of `ztransport.sync` holds this lock all the time, except while its selector
+//! waits for I/O. A calling thread, which is any other thread, takes it for one call and releases
+//! it before it blocks. The holder counts as the engine's owner, so the thread can call the same
+//! methods as a task, without a round trip through the loop.
+//!
+//! Neither side can starve the other. The loop lets the threads that were already waiting go first,
+//! and has priority once further ones have overtaken it (`ztransport_handoff::Lock`). A thread that
+//! must wait for the lock releases the GIL, which the holder may need. With the GIL such waits are
+//! rare, because a call usually does not release it.
 
 use std::sync::atomic::{AtomicU32, AtomicUsize};
 
 use pyo3::prelude::*;
 use ztransport_handoff::{Lock, this_thread};
 
-use crate::runtime::shutdown;
+use crate::runtime::interpreter_exit;
 
-/// The loop holds it except while it waits for I/O. Another thread holds it for one call. With
-/// the GIL, threads rarely wait for each other here, because a call usually does not release it.
+/// The lock that an event loop releases while it sleeps, so that threads can use its engine.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 #[derive(Default)]
 pub(crate) struct LoopLock(Lock<AtomicU32, AtomicUsize>);
 
-/// The lock, held by a guest: a thread other than the loop's.
-pub(crate) struct Held<'a>(&'a LoopLock);
+/// A calling thread's hold on the loop lock, which is released on drop.
+pub(crate) struct LoopGuard<'a>(&'a LoopLock);
 
-impl Drop for Held<'_> {
+impl Drop for LoopGuard<'_> {
     fn drop(&mut self) {
         self.0.release();
     }
@@ -29,24 +38,27 @@ impl LoopLock {
         LoopLock::default()
     }
 
-    /// Takes the lock for the loop.
+    /// Take the lock for the event loop's thread.
     fn acquire(&self, py: Python<'_>) {
-        (self.0).acquire_for_loop(this_thread(), |block| shutdown::detach(py, block));
+        (self.0).acquire_for_loop(this_thread(), |block| interpreter_exit::detach(py, block));
     }
 
+    /// Release the lock.
     #[inline]
     fn release(&self) {
         self.0.release();
     }
 
-    /// Whether this thread holds the lock as a guest.
+    /// Return whether the current thread holds the lock and is not the event loop's.
     #[inline]
-    pub(crate) fn is_guest(&self) -> bool {
+    #[pyo3(name = "is_guest")]
+    pub(crate) fn is_calling_thread(&self) -> bool {
         self.is_held() && !self.0.is_loop(this_thread())
     }
 
-    /// Whether this thread may take the lock as a guest. Green threads may not: they all run in the
-    /// loop's thread.
+    /// Return whether the current thread may take the lock to call the engine directly.
+    ///
+    /// The holder may not, and neither may the event loop's thread, which green threads share.
     #[inline]
     pub(crate) fn admits(&self) -> bool {
         !self.is_held() && !self.0.is_loop(this_thread())
@@ -59,10 +71,11 @@ impl LoopLock {
         self.0.is_held_by(this_thread())
     }
 
-    /// Takes the lock as a guest. It is not interruptible: the loop holds it only for one pass.
+    /// Takes the lock for a calling thread. The wait is not interruptible, because the event loop
+    /// holds the lock for only one iteration.
     #[inline]
-    pub(crate) fn enter(&self, py: Python<'_>) -> Held<'_> {
-        (self.0).acquire_for_guest(this_thread(), |block| shutdown::detach(py, block));
-        Held(self)
+    pub(crate) fn enter(&self, py: Python<'_>) -> LoopGuard<'_> {
+        (self.0).acquire_for_guest(this_thread(), |block| interpreter_exit::detach(py, block));
+        LoopGuard(self)
     }
 }

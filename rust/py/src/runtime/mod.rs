@@ -1,21 +1,21 @@
-//! The engine of one event loop, and how waiting tasks are woken.
+//! The engine of one event loop, and the tasks and threads that wait on it.
 
 pub(crate) mod backend;
 pub(crate) mod core;
 pub(crate) mod guarded;
-pub(crate) mod guests;
+pub(crate) mod calling_threads;
 pub(crate) mod long_waits;
 pub(crate) mod loop_lock;
 pub(crate) mod node;
 pub(crate) mod notifier;
 pub(crate) mod pacer;
 pub(crate) mod senders;
-pub(crate) mod shutdown;
+pub(crate) mod interpreter_exit;
 pub(crate) mod time_slice;
 pub(crate) mod waiters;
 pub(crate) mod wakeup;
 
 use ztransport_engine::ConnectionKey;
 
-/// A request or a stream: its id means something on its connection alone.
+/// Identifies a request or a stream. Ids are unique only within a connection, so both are needed.
 pub(crate) type Key = (ConnectionKey, u64);

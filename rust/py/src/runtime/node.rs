@@ -7,13 +7,14 @@ use ztransport_engine::NodeKey;
 
 use crate::runtime::core::Engine;
 
-/// One node; `Node` in Python is below it.
+/// The handle of one node, and the native base class of `Node`.
 #[pyclass(frozen, subclass, weakref, module = "ztransport._ztransport")]
 pub(crate) struct NodeCore {
     pub(crate) engine: Py<Engine>,
     pub(crate) key: NodeKey,
     pub(crate) cluster: String,
     pub(crate) node_id: String,
-    /// Which methods gRPC clients call as streams.
+    /// The node's gRPC server state: its policy, its statistics, and which methods are served as
+    /// streams.
     pub(crate) grpc: Arc<ztransport_grpc::Server>,
 }

@@ -5,31 +5,31 @@ use pyo3::prelude::*;
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
 
-/// Resumes everybody who waits for it each time it rings, on either event loop.
-#[pyclass(frozen, module = "ztransport._ztransport")]
-pub(crate) struct Bell {
+/// A notifier for any event loop: `ring` wakes all tasks that wait at that moment.
+#[pyclass(frozen, module = "ztransport._ztransport", name = "Bell")]
+pub(crate) struct Notifier {
     engine: Py<Engine>,
     waiting: Guarded<Vec<u64>>,
 }
 
 #[pymethods]
-impl Bell {
+impl Notifier {
     #[new]
-    pub(crate) fn new(engine: Py<Engine>) -> Bell {
-        Bell {
+    pub(crate) fn new(engine: Py<Engine>) -> Notifier {
+        Notifier {
             engine,
             waiting: Guarded::default(),
         }
     }
 
-    /// What to wait for until it rings next.
+    /// Return a waiter that completes at the next `ring`.
     fn wait(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
         Engine::park(self.engine.bind(py), |core, token| {
             core.waiters.enlist(&mut self.waiting.lock(), token);
         })
     }
 
-    /// Resumes everybody who waits.
+    /// Wake all waiting tasks.
     pub(crate) fn ring(&self, py: Python<'_>) -> PyResult<()> {
         self.engine
             .get()

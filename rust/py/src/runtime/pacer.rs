@@ -1,4 +1,5 @@
-//! Writing without the event loop, which does not run while a task computes.
+//! Writes output immediately after a pause, since the event loop cannot flush while a task
+//! computes.
 
 use std::time::{Duration, Instant};
 
@@ -6,11 +7,12 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 use ztransport_engine::Engine;
 use ztransport_engine::limits::WRITE_PAUSE_NANOS;
 
-/// After so many messages without a write, the precise clock is read only when the coarse one has
-/// ticked: it costs a tenth of sending a message.
+/// After this many messages without a write, the precise clock is read only when the coarse clock
+/// has ticked. Reading it costs a tenth of sending a message.
 const PRECISE_READS_MAX: u64 = 8;
 
-/// Allows one immediate write after each pause, so that bursts stay batched.
+/// A rate limiter that allows one immediate write per `WRITE_PAUSE_NANOS`, so that bursts stay
+/// batched.
 #[derive(Default)]
 pub(crate) struct Pacer {
     written_at: Option<Instant>,

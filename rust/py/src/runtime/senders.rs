@@ -1,7 +1,9 @@
-//! Tasks that wait to send: one FIFO queue for each blocked subject or stream.
+//! Tasks that wait for flow-control credit, in one FIFO queue per blocked subject or stream.
 //!
-//! A task sends its own message, so a cancelled one has sent nothing. Credit wakes the first task of a
-//! queue. The number of woken tasks doubles while they succeed, so the work stays linear.
+//! The queues hold tasks, not messages. Each task sends its own message when it is woken, so one
+//! that is cancelled has sent nothing. New credit wakes only the first task of a queue, since
+//! waking all of them for every grant would take quadratic time. While the woken tasks succeed,
+//! their number doubles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,30 +13,32 @@ use ztransport_proto::flow_control::{Blocked, Limit};
 
 use crate::runtime::Key;
 
-/// Queues that one turn wakes for one subject number: all names without a number share 0.
+/// The maximum number of queues that one turn wakes for one subject number. There can be many,
+/// because all subjects that have no number yet share 0.
 const QUEUES_PER_TURN: usize = 32;
 
-/// What a task sends on.
+/// Identifies a queue of waiting senders by what they send on.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Flow {
     Subject(PeerKey, Arc<str>),
-    /// The opening of streams on a subject.
+    /// Tasks that wait to open a stream on a subject.
     Opening(PeerKey, Arc<str>),
     Stream(Key),
 }
 
-/// The peer and the subject number of the `Event::Room` that a queue waits for; `None` is any number.
+/// The credit event that a queue waits for: a peer and a subject number. `None` matches any number.
 type Signal = (PeerKey, Option<u16>);
 
 #[derive(Default)]
 struct Queue {
-    /// By ticket: the token of each task while it sleeps.
+    /// The queued tasks by ticket number, each with its wake-up token while it sleeps.
     tasks: BTreeMap<u64, Option<u64>>,
     is_blocked: bool,
     limit: Limit,
-    /// Tasks that have had their turn since the last refusal, or since one was woken in vain.
+    /// How many tasks have been allowed to send since the engine last refused a message, or since a
+    /// task was woken in vain. The next wake-up resumes this many.
     served: usize,
-    /// Its key in `Senders::signals`.
+    /// This queue's key in `Senders::signals`, while it waits for a credit event.
     signal: Option<(Signal, u64)>,
 }
 
@@ -43,22 +47,25 @@ struct Queue {
 pub(crate) struct Senders {
     queues: BTreeMap<Flow, Queue>,
     signals: BTreeMap<(Signal, u64), Flow>,
-    /// Signals that have come, and have more queues than one turn wakes.
+    /// Credit events that have arrived for more queues than one turn wakes. The next turn continues
+    /// with them.
     backlog: BTreeSet<Signal>,
     refusals: u64,
     tasks: usize,
 }
 
 impl Senders {
-    /// Whether a new message must queue: credit goes to a waiting task first. After that, tasks send
-    /// without queueing until the next refusal; otherwise busy ones would sleep for every message.
+    /// Whether a new message must queue because the next credit is reserved for a waiting task.
+    /// Once one of those has been served, tasks send without queueing until the next refusal;
+    /// otherwise busy ones would sleep for every message.
     #[inline]
     pub(crate) fn must_queue(&self, flow: impl FnOnce() -> Flow) -> bool {
         let is_reserved = |queue: &Queue| queue.served == 0 && !queue.tasks.is_empty();
         self.tasks > 0 && self.queues.get(&flow()).is_some_and(is_reserved)
     }
 
-    /// The engine has refused a message.
+    /// Marks a flow as blocked after the engine has refused a message, and records which credit
+    /// event it waits for.
     pub(crate) fn block(&mut self, flow: Flow, blocked: Blocked) {
         let queue = self.queues.entry(flow.clone()).or_default();
         (queue.is_blocked, queue.limit, queue.served) = (true, blocked.limit, 0);
@@ -73,7 +80,7 @@ impl Senders {
         }
     }
 
-    /// What the flow waits for.
+    /// Returns the limit that last blocked a flow.
     pub(crate) fn limit(&self, flow: &Flow) -> Limit {
         self.queues
             .get(flow)
@@ -81,7 +88,8 @@ impl Senders {
             .unwrap_or_default()
     }
 
-    /// Whether a task may try to send now. One without a ticket has not queued yet.
+    /// Whether a task may try to send now: the flow is not blocked, and no task is ahead of it.
+    /// `ticket` is `None` for a task that has not queued yet.
     pub(crate) fn take_turn(&mut self, flow: &Flow, ticket: Option<u64>) -> bool {
         let Some(queue) = self.queues.get_mut(flow) else {
             return true;
@@ -91,24 +99,27 @@ impl Senders {
         is_next
     }
 
-    /// A task sleeps until its turn.
+    /// Records that the task with this ticket sleeps until `token` is woken.
     pub(crate) fn sleep(&mut self, flow: &Flow, ticket: u64, token: u64) {
         if let Some(queue) = self.queues.get_mut(flow) {
             match queue.tasks.insert(ticket, Some(token)) {
                 None => self.tasks += 1,
-                // Trio runs woken tasks in any order, and the first may have had to yield.
+                // The task was woken in vain, so wake fewer next time. Trio runs woken tasks in any
+                // order, and the first in the queue may have had to yield.
                 Some(_) => queue.served = queue.served.min(1),
             }
         }
     }
 
-    /// A task has sent its message or given up.
+    /// Removes a task that has sent its message or given up. Returns the tokens of the tasks to
+    /// wake next.
     pub(crate) fn leave(&mut self, flow: &Flow, ticket: u64) -> Vec<u64> {
         let Some(queue) = self.queues.get_mut(flow) else {
             return Vec::new();
         };
         self.tasks -= usize::from(queue.tasks.remove(&ticket).is_some());
-        // The next message may fit even if this one did not.
+        // If this task was first in the queue, wake the next: its message may fit even if this one
+        // did not.
         let next = queue.tasks.keys().next();
         match next.map_or(!queue.is_blocked, |next| *next > ticket) {
             true => self.release(flow),
@@ -116,7 +127,7 @@ impl Senders {
         }
     }
 
-    /// The flow may try again.
+    /// Unblocks a flow, and returns the tokens of the tasks to wake.
     pub(crate) fn release(&mut self, flow: &Flow) -> Vec<u64> {
         let Some(queue) = self.queues.get_mut(flow) else {
             return Vec::new();
@@ -133,19 +144,22 @@ impl Senders {
         tokens
     }
 
-    /// The connection of a peer has changed.
+    /// Unblocks all subjects of a peer whose connection has changed, and returns the tokens of the
+    /// tasks to wake.
     pub(crate) fn release_peer(&mut self, peer: PeerKey) -> Vec<u64> {
         self.release_between((peer, None), (peer, Some(u16::MAX)), usize::MAX)
     }
 
-    /// `Event::Room` has come.
+    /// Unblocks the flows that wait for credit on a peer's subject, and returns the tokens of the
+    /// tasks to wake.
     pub(crate) fn release_subject(&mut self, peer: PeerKey, number: u16) -> Vec<u64> {
         let mut tokens = self.release_between((peer, None), (peer, None), usize::MAX);
         tokens.extend(self.release_some((peer, Some(number))));
         tokens
     }
 
-    /// A turn begins.
+    /// Unblocks the flows that the previous turn left over, and returns the tokens of the tasks to
+    /// wake.
     pub(crate) fn release_backlog(&mut self) -> Vec<u64> {
         let signals = std::mem::take(&mut self.backlog).into_iter();
         signals

@@ -1,39 +1,41 @@
-//! Time slices: a task that sends or receives without having to wait still yields to its loop.
+//! Time slices, which make a task yield to its event loop even if its sends and receives never
+//! wait.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// How long a task may go on. A pass of the loop costs a few percent of this.
+/// How long a task may run before it must yield. One loop iteration costs a few percent of this.
 pub(crate) const SLICE_NANOS: u64 = 1_000_000;
-/// The same for sending under Trio, where programs expect `send` to be a checkpoint.
+/// The shorter time slice for sending under Trio, where programs expect `send` to be a checkpoint.
 pub(crate) const TRIO_SEND_SLICE_NANOS: u64 = 100_000;
 
-/// The precise clock costs a tenth of a message, so it is read once for so many. The coarse one,
-/// which is cheap, covers tasks that compute between their messages.
+/// The precise clock is read once per this many messages, because it costs a tenth of a message.
+/// The cheap coarse clock is read every time, to catch tasks that compute between messages.
 const MESSAGES_PER_READ: u64 = 16;
 
-/// Bytes that take about as long as one more message.
+/// Each multiple of this payload size counts as one more message, since it takes about as long.
 const BYTES_PER_MESSAGE: u64 = 8 * 1024;
 
-/// The time since the loop last ran something else.
+/// Measures how long the current task has run since the event loop last had control.
 ///
-/// Only the thread that has the engine uses it. The atomics save readers from locking the engine
-/// for each message.
+/// Only the thread that owns the engine uses it. The fields are atomic so that a reader need not
+/// lock the engine for each message.
 #[derive(Default)]
 pub(crate) struct TimeSlice {
-    /// Messages until the precise clock is read; 0 before the first of a slice.
+    /// The number of messages until the precise clock is read again; 0 before a slice's first
+    /// message.
     messages_left: AtomicU64,
     began_ns: AtomicU64,
     coarse_ns: AtomicU64,
     is_over: AtomicBool,
-    /// The task that began the slice, or 0 if that is not known.
+    /// The id of the task that began the slice, or 0 if that is not known.
     owner: AtomicUsize,
 }
 
 impl TimeSlice {
-    /// The loop has run something else.
+    /// Starts a new slice, because the event loop has had control.
     #[inline]
     pub(crate) fn renew(&self) {
         self.messages_left.store(0, Relaxed);
@@ -41,7 +43,8 @@ impl TimeSlice {
         self.owner.store(0, Relaxed);
     }
 
-    /// Begins a slice for a task, unless it has the present one. Returns whether it did.
+    /// Starts a new slice for `task`, unless the current one is already its own. Returns whether it
+    /// did.
     pub(crate) fn pass_to(&self, task: usize) -> bool {
         if self.owner.load(Relaxed) == task {
             return false;
@@ -51,12 +54,13 @@ impl TimeSlice {
         self.admits(0, SLICE_NANOS)
     }
 
-    /// Whether `admits` has refused a message.
+    /// Whether the slice is used up, which is so once `admits` has refused a message.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over.load(Relaxed)
     }
 
-    /// Counts a message; `false`: the task must yield first. The first of a slice is always admitted.
+    /// Counts a message against the slice. Returns `false` if the task must yield first. The first
+    /// message of a slice is always admitted.
     #[inline]
     pub(crate) fn admits(&self, bytes: usize, slice_ns: u64) -> bool {
         let (left, coarse_ns) = (

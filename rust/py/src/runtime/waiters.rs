@@ -1,17 +1,22 @@
-//! The waiter table: from a token to what is resumed.
+//! The waiter table, which maps tokens to the tasks that wait for a reply or another event.
+//!
+//! A token is a number that the engine and the binding's queues store in place of a Python object.
+//! Its serial number makes it stale once its entry is removed, so a cancelled task need not be
+//! removed from those queues.
 
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 use slab::Slab;
 use ztransport_engine::CallKey;
 
-/// Tokens carry the slot below and a serial number above; the engine owns the top bit.
+/// A token has its slot index in the low 32 bits and a serial number above. The engine reserves the
+/// top bit.
 const SERIAL_SHIFT: u32 = 32;
 const SERIAL_MASK: u32 = (1 << 31) - 1;
 
-/// What a token stands for.
+/// The operation that a token waits for.
 pub(crate) enum Entry<W> {
-    /// One request.
+    /// A single request.
     Call {
         waiter: Py<W>,
         call: Option<CallKey>,
@@ -22,13 +27,13 @@ pub(crate) enum Entry<W> {
         position: usize,
         call: Option<CallKey>,
     },
-    /// The whole batch.
+    /// A whole batch of requests, which completes with the last of its parts.
     Group { waiter: Py<W>, group: usize },
-    /// Anything else: credit, data, an end.
+    /// Any event other than a reply, such as credit, data or the end of a connection.
     Signal { waiter: Py<W> },
 }
 
-/// The results of a batch, in order; none where one is missing.
+/// The results of a batch of requests, in order; `None` for those still outstanding.
 type Results = Vec<Option<Py<PyAny>>>;
 
 /// A batch of requests that one task waits for.
@@ -44,7 +49,7 @@ struct Slot<W> {
     entry: Entry<W>,
 }
 
-/// Every sleep of one engine. `W` is the Python object that a task awaits.
+/// The table of all pending waits of one engine. `W` is the Python object that a task awaits.
 pub(crate) struct Waiters<W> {
     slots: Slab<Slot<W>>,
     groups: Slab<Group>,
@@ -62,7 +67,7 @@ impl<W> Default for Waiters<W> {
 }
 
 impl<W> Waiters<W> {
-    /// The token of the next entry.
+    /// Returns the token that the next inserted entry will get.
     #[inline]
     pub(crate) fn next_token(&self) -> u64 {
         let serial = self.serial.wrapping_add(1) & SERIAL_MASK;
@@ -81,7 +86,8 @@ impl<W> Waiters<W> {
         token
     }
 
-    /// Adds a token to a list, and now and then removes those of tasks that have given up.
+    /// Appends a token to a list. Before the list grows, the stale tokens of cancelled tasks are
+    /// removed.
     pub(crate) fn enlist(&self, tokens: &mut Vec<u64>, token: u64) {
         if tokens.len() == tokens.capacity() {
             tokens.retain(|token| self.get(*token).is_some());
@@ -104,7 +110,7 @@ impl<W> Waiters<W> {
         (slot.serial == serial_of(token)).then_some(&slot.entry)
     }
 
-    /// Notes which call a token stands for, so that it can be cancelled.
+    /// Stores the engine's key for a token's request, so that the request can be cancelled.
     pub(crate) fn set_call(&mut self, token: u64, id: CallKey) {
         if let Some(slot) = self.slots.get_mut(slot_of(token))
             && let Entry::Call { call, .. } | Entry::Part { call, .. } = &mut slot.entry
@@ -113,12 +119,13 @@ impl<W> Waiters<W> {
         }
     }
 
-    /// The serial number of the latest entry.
+    /// Returns the serial number of the newest entry.
     pub(crate) fn latest(&self) -> u32 {
         self.serial
     }
 
-    /// The tokens and waiters of tasks that went to sleep after an entry was the latest.
+    /// Returns the tokens and waiters of all entries that are newer than the serial number
+    /// `latest`.
     pub(crate) fn begun_since(&self, py: Python<'_>, latest: u32) -> Vec<(u64, Py<W>)> {
         let age = |serial: u32| self.serial.wrapping_sub(serial) & SERIAL_MASK;
         let young = self
@@ -131,7 +138,7 @@ impl<W> Waiters<W> {
             .collect()
     }
 
-    /// Takes an entry out; its token means nothing any more.
+    /// Removes and returns a token's entry; `None` if the token is stale.
     #[inline]
     pub(crate) fn take(&mut self, token: u64) -> Option<Entry<W>> {
         let slot = self.slots.get(slot_of(token))?;
@@ -141,7 +148,7 @@ impl<W> Waiters<W> {
         Some(self.slots.remove(slot_of(token)).entry)
     }
 
-    /// Takes a signal's waiter out; none if its task has given up.
+    /// Removes a `Signal` entry and returns its waiter; `None` if its task has stopped waiting.
     pub(crate) fn take_signal(&mut self, token: u64) -> Option<Py<W>> {
         match self.take(token)? {
             Entry::Signal { waiter } => Some(waiter),
@@ -149,7 +156,7 @@ impl<W> Waiters<W> {
         }
     }
 
-    /// Begins a batch of `count` requests.
+    /// Registers a batch of `count` requests, and returns the index of its group.
     pub(crate) fn open_group(&mut self, waiter: Py<W>, count: usize) -> usize {
         let group = self.groups.vacant_key();
         let token = self.insert(Entry::Group { waiter, group });
@@ -161,7 +168,7 @@ impl<W> Waiters<W> {
         })
     }
 
-    /// Adds one request to a batch.
+    /// Adds one request to a batch, and returns its token.
     pub(crate) fn add_part(&mut self, group: usize, position: usize) -> u64 {
         let entry = Entry::Part {
             group,
@@ -175,7 +182,8 @@ impl<W> Waiters<W> {
         token
     }
 
-    /// Notes one result of a batch; the waiter once it was the last one.
+    /// Stores one result of a batch. After the last one, it returns the batch's waiter and all
+    /// results.
     pub(crate) fn complete_part(
         &mut self,
         group: usize,
@@ -195,7 +203,8 @@ impl<W> Waiters<W> {
         }
     }
 
-    /// Gives a batch up: the tokens that may still be in the table.
+    /// Removes a cancelled batch, and returns the tokens of its requests. Those that have completed
+    /// are stale.
     pub(crate) fn drop_group(&mut self, group: usize) -> Vec<u64> {
         self.groups
             .try_remove(group)
@@ -204,7 +213,7 @@ impl<W> Waiters<W> {
     }
 }
 
-/// The results of a batch, in order.
+/// Converts the results of a batch of requests to a Python list.
 pub(crate) fn results_list(py: Python<'_>, results: Results) -> PyResult<Py<PyAny>> {
     let results = results
         .into_iter()

@@ -1,4 +1,5 @@
-//! What moves on a stream: messages, credit, ends, and whom each of them wakes.
+//! Sending, reading, acknowledging and closing on a stream, and waking the tasks that wait for
+//! each.
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -16,28 +17,30 @@ use crate::stream::state::{State, StreamCore, StreamError};
 use crate::stream::table;
 
 impl StreamCore {
-    /// Whether the sender need not let others run before it sends this.
-    pub(crate) fn goes_on(&self, payload: &Bound<'_, PyAny>, is_first: bool) -> PyResult<bool> {
+    /// Charges a message to the task's time slice. Returns `false` if the task must yield before
+    /// sending it.
+    pub(crate) fn may_send(&self, payload: &Bound<'_, PyAny>, is_first: bool) -> PyResult<bool> {
         (self.engine()).may_send(payload.py(), payload.len().unwrap_or_default(), is_first)
     }
 
-    /// Sends a message unless it would have to wait. It `is_last` of those in one call.
+    /// Sends a message, or returns `false` if it must wait for credit. `is_last` marks the last
+    /// message of a Python call, which may be written immediately.
     pub(crate) fn send(&self, payload: &Bound<'_, PyAny>, is_last: bool) -> PyResult<bool> {
         let py = payload.py();
         let mut held = None;
         let body = convert::deferred_body(payload, &mut held)?;
-        let (on, id) = self.key(py)?;
+        let (connection, id) = self.key(py)?;
         let sent = self.engine().with(py, |core| {
             if core.senders.must_queue(|| self.flow()) {
                 return Err(Refusal::WouldBlock);
             }
-            let kept = self.link().is_grpc_server().then(|| body.clone());
-            let sent = core.engine.stream_send(on, id, body);
+            let kept = self.peer_handle().is_grpc_server().then(|| body.clone());
+            let sent = core.engine.stream_send(connection, id, body);
             let sent = self.state.with(|state| state.note_sent(sent, kept));
             if sent.is_ok() {
                 core.pace(is_last);
             } else if let Err(Refusal::WouldBlock) = sent {
-                let blocked = core.engine.take_stream_blocked(on);
+                let blocked = core.engine.take_stream_blocked(connection);
                 core.senders.block(self.flow(), blocked);
             }
             sent
@@ -47,7 +50,7 @@ impl StreamCore {
             Err(Refusal::WouldBlock) => Ok(false),
             Err(refusal) => {
                 self.check_open(py)?;
-                Err(self.named(py, errors::refusal(py, &refusal)))
+                Err(self.annotate(py, errors::refusal(py, &refusal)))
             }
         }
     }
@@ -62,12 +65,13 @@ impl StreamCore {
         py: Python<'_>,
         note: impl FnOnce(&mut State, u64),
     ) -> PyResult<Py<Waiter>> {
-        Engine::park(self.link().engine.bind(py), |_, token| {
+        Engine::park(self.peer_handle().engine.bind(py), |_, token| {
             note(&mut self.state.lock(), token);
         })
     }
 
-    /// Reports to the engine what the reader has taken and finished.
+    /// Reports to the engine how many messages the reader has taken and how many it has finished,
+    /// which the engine turns into credit and acknowledgements.
     pub(crate) fn advance(&self, py: Python<'_>) -> PyResult<()> {
         let progress = self
             .state
@@ -85,7 +89,8 @@ impl StreamCore {
         })
     }
 
-    /// The reader asks for more, which finishes what it took before. `take` finds none if none is there.
+    /// Performs one read with `take`, which returns `None` if nothing has arrived. Reading again
+    /// marks the messages taken earlier as finished, so that they are acknowledged.
     #[inline]
     pub(crate) fn read<T>(
         &self,
@@ -103,44 +108,48 @@ impl StreamCore {
         error.map_or(Ok(taken), |error| Err(self.raised(py, &error)))
     }
 
-    /// Before the reader sleeps the peer learns of all that was consumed, and that more is wanted.
+    /// Called before the reader sleeps: has the engine acknowledge all consumed messages, and
+    /// signal to the peer that more are wanted.
     pub(crate) fn report_demand(&self, py: Python<'_>) -> PyResult<()> {
-        let Some((on, id)) = self.state.lock().key else {
+        let Some((connection, id)) = self.state.lock().key else {
             return Ok(());
         };
         self.engine()
-            .with(py, |core| core.engine.await_stream(on, id))
+            .with(py, |core| core.engine.await_stream(connection, id))
     }
 
-    /// Gives the stream up. The peer gets the true count, and all of our side if that was finished.
+    /// Resets the stream with a fault. The peer still receives the exact acknowledged count and, if
+    /// our side was finished, all of our messages.
     pub(crate) fn reset(&self, py: Python<'_>, why: &Fault) -> PyResult<()> {
         let key = self.engine().with(py, |core| {
             let mut state = self.state.lock();
             state.failure.get_or_insert(StreamError::Closed);
-            state.key.inspect(|&(on, id)| {
+            state.key.inspect(|&(connection, id)| {
                 core.engine
-                    .stream_reset(on, id, why.code, why.retry, &why.text);
+                    .stream_reset(connection, id, why.code, why.retry, &why.text);
             })
         })?;
         let Some(key) = key else { return Ok(()) };
-        table::forget(self.link().engine.bind(py), key)?;
+        table::forget(self.peer_handle().engine.bind(py), key)?;
         self.wake_everyone(py)
     }
 
-    /// This side sends no more.
+    /// Finishes this side of the stream: the peer receives its end, and no more can be sent.
     pub(crate) fn finish_sending(&self, py: Python<'_>) -> PyResult<()> {
         self.engine().with(py, |core| {
             let mut state = self.state.lock();
-            if let (Some((on, id)), false) = (state.key, state.finished) {
+            if let (Some((connection, id)), false) = (state.key, state.finished) {
                 state.finished = true;
-                // A stream that was reset meanwhile needs no end.
-                core.engine.stream_finish(on, id).ok();
+                // An error means that the stream was reset meanwhile, and needs no end.
+                core.engine.stream_finish(connection, id).ok();
             }
         })?;
         self.wake_senders(py)
     }
 
-    /// The user is done with the stream. Only a graceful end finishes the last message that it took.
+    /// Closes the stream when the application is done with it. A graceful close acknowledges the
+    /// last message taken. After an exception, or with work left unfinished, the stream is reset
+    /// instead.
     pub(crate) fn leave(&self, py: Python<'_>, has_failed: bool) -> PyResult<()> {
         self.engine().check_caller(py)?;
         if std::mem::replace(&mut self.state.lock().left, true) {
@@ -151,7 +160,8 @@ impl StreamCore {
         }
         let has_failed = !self.avoid_reset(py, has_failed)? && has_failed;
         let unfinished = self.state.with(|state| {
-            // A gRPC server may stay silent for ever, so its call ends with its reader.
+            // A gRPC server may stay silent forever, so its call is cancelled when the reader
+            // leaves.
             let is_running_call = state.outbound.is_some() && !state.ended;
             if has_failed || !state.finished || is_running_call {
                 Some("the peer has left the stream")
@@ -166,22 +176,24 @@ impl StreamCore {
             return self.reset(py, &Fault::new(FaultCode::Cancelled, Retry::Unknown, text));
         }
         self.advance(py)?;
-        // A blocked sender learns that nobody reads only when its next message arrives.
+        // Grant credit, so that a blocked sender can send its next message. Its arrival causes the
+        // reset that shows the sender that there is no reader.
         self.report_demand(py)
     }
 
-    /// Consumes what is unread instead of resetting the stream, if a peer of release 0.1.0 would
-    /// disconnect for one more reset. That acknowledges discarded messages, as its own readers do.
+    /// Consumes the unread messages instead of resetting the stream, if one more reset would make a
+    /// peer of release 0.1.0 disconnect. This acknowledges discarded messages, as that release's
+    /// readers do. Returns whether it did so.
     fn avoid_reset(&self, py: Python<'_>, has_failed: bool) -> PyResult<bool> {
         let optional = self.state.with(|state| {
             let can_end = (state.finished || state.ended) && !state.ledger.is_holding();
             let would_reset = has_failed || !state.chunks.is_empty();
             state.key.filter(|_| can_end && would_reset)
         });
-        let Some((on, id)) = optional else {
+        let Some((connection, id)) = optional else {
             return Ok(false);
         };
-        if (self.engine()).with(py, |core| core.engine.spend_optional_reset(on, id))? {
+        if (self.engine()).with(py, |core| core.engine.spend_optional_reset(connection, id))? {
             return Ok(false);
         }
         self.finish_sending(py)?;
@@ -189,7 +201,7 @@ impl StreamCore {
         Ok(true)
     }
 
-    /// Wakes whoever waits for anything of this stream.
+    /// Wakes all tasks that wait on this stream: for acknowledgements, for credit and for messages.
     fn wake_everyone(&self, py: Python<'_>) -> PyResult<()> {
         self.wake_acknowledged(py, u64::MAX)?;
         self.wake_senders(py)?;
@@ -211,19 +223,20 @@ impl StreamCore {
         self.engine().with(py, |core| core.wake([token]))
     }
 
-    /// The engine knows the stream by this id from now on.
+    /// Records the connection and id under which the engine has opened the stream.
     pub(crate) fn begin(&self, key: Key) {
         self.opened_as.get_or_init(|| key);
         self.state.lock().key = Some(key);
     }
 
-    /// The peer sends no more.
+    /// Records that the peer has finished its side, and wakes the reader.
     pub(crate) fn end_received(&self, py: Python<'_>) -> PyResult<()> {
         self.state.lock().ended = true;
         self.wake_reader(py)
     }
 
-    /// The peer is gone: whoever uses the stream learns that, and a handler that does not is cancelled.
+    /// Records that the stream was reset or lost, and wakes its tasks so that they raise the error.
+    /// A handler that waits for something else is cancelled by the task pool.
     pub(crate) fn fail(&self, py: Python<'_>, why: StreamError) -> PyResult<()> {
         let key = self.job_key();
         self.engine().with(py, |core| {
@@ -255,7 +268,7 @@ impl StreamCore {
         self.wake_acknowledged(py, count)
     }
 
-    /// Wakes the tasks that wait for a count up to this one.
+    /// Wakes the tasks that wait for the acknowledgement of at most `count` messages.
     fn wake_acknowledged(&self, py: Python<'_>, count: u64) -> PyResult<()> {
         self.engine().with(py, |core| {
             let waiting = &mut self.state.lock().acknowledgements;
@@ -272,7 +285,7 @@ impl StreamJob for Py<StreamCore> {
     }
 
     fn node(&self) -> NodeKey {
-        self.get().link().node
+        self.get().peer_handle().node
     }
 
     fn argument<'py>(&self, py: Python<'py>) -> Bound<'py, PyAny> {
@@ -292,18 +305,19 @@ impl StreamJob for Py<StreamCore> {
         self.get().leave(py, false)
     }
 
-    /// The peer gets the error as the caller of a request would.
+    /// Resets the stream with the fault that the caller of a request would get for this exception.
     fn fail(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
         let (py, own) = (error.py(), self.get());
-        let link = own.link();
-        // An error of this very stream is no failure of the handler, and no secret from its peer.
-        if link.has_named(error, "stream", own.name(py).to_str()?)? {
+        let peer_handle = own.peer_handle();
+        // An error that this stream itself raised is not logged as a handler failure, and its text
+        // need not be hidden from the peer.
+        if peer_handle.is_annotated(error, "stream", own.name(py).to_str()?)? {
             return own.reset(py, &errors::to_fault(error, false));
         }
-        own.reset(py, &errors::to_answer(error, link.exposes_errors(py)?)?)?;
+        own.reset(py, &errors::to_handler_fault(error, peer_handle.exposes_errors(py)?)?)?;
         match errors::is_regular(error)? {
             true => Ok(()),
-            false => report_failure(link, own.name(py), error),
+            false => report_failure(peer_handle, own.name(py), error),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Streams: messages both ways on one subject, each way with its own credit and end.
+//! Bidirectional streams. Each direction has its own flow control and ends separately.
 
 mod flow;
 pub(crate) mod outbound;
@@ -17,7 +17,7 @@ use ztransport_proto::time::Time;
 use crate::convert;
 use crate::errors;
 use crate::handlers::response::Response;
-use crate::peer::handle::Link;
+use crate::peer::handle::PeerHandle;
 use crate::peer::ticket::Ticket;
 use crate::routing::node::NodeEntry;
 use crate::runtime::core::{Engine, Waiter};
@@ -30,7 +30,7 @@ impl StreamCore {
     #[new]
     #[pyo3(signature = (peer, subject, payload, metadata = None))]
     fn new(
-        peer: Py<Link>,
+        peer: Py<PeerHandle>,
         subject: Py<PyString>,
         payload: &Bound<'_, PyAny>,
         metadata: Option<&Bound<'_, PyAny>>,
@@ -41,7 +41,7 @@ impl StreamCore {
         };
         let metadata = peer.get().metadata_block(metadata)?.into_boxed_slice();
         Ok(StreamCore {
-            link: peer,
+            peer_handle: peer,
             opened_as: OnceLock::new(),
             deadline: OnceLock::new(),
             subject,
@@ -52,29 +52,32 @@ impl StreamCore {
         })
     }
 
+    /// The peer at the other end of the stream.
     #[getter]
-    fn peer(&self, py: Python<'_>) -> Py<Link> {
-        self.present_link(py)
+    fn peer(&self, py: Python<'_>) -> Py<PeerHandle> {
+        self.current_peer(py)
     }
 
+    /// The subject that the stream was opened on.
     #[getter]
     fn subject(&self, py: Python<'_>) -> Py<PyString> {
         self.subject.clone_ref(py)
     }
 
-    /// What the stream was opened with.
+    /// The payload that the stream was opened with.
     #[getter]
     fn payload(&self, py: Python<'_>) -> Py<PyBytes> {
         self.payload.clone_ref(py)
     }
 
-    /// The deadline of a gRPC call, on the event loop's clock.
+    /// The deadline of a gRPC call on the event loop's clock, or `None`.
     #[getter]
     fn deadline(&self, py: Python<'_>) -> PyResult<Option<f64>> {
-        let host_time = |deadline: &Time| self.engine().host_time(py, *deadline);
-        self.deadline.get().map(host_time).transpose()
+        let loop_time = |deadline: &Time| self.engine().loop_time(py, *deadline);
+        self.deadline.get().map(loop_time).transpose()
     }
 
+    /// The metadata that the stream was opened with, as a new dictionary.
     #[getter]
     fn metadata<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         convert::metadata_dict(py, self.metadata_block())
@@ -86,34 +89,40 @@ impl StreamCore {
         convert::metadata_pairs(py, self.metadata_block())
     }
 
-    /// Sets headers for a gRPC client, which leave when the handler next waits.
+    /// Set the headers for a gRPC client, which are sent when the handler next waits.
+    ///
+    /// It takes the same values, and raises the same errors, as `Message.set_headers`.
     fn set_headers(&self, py: Python<'_>, headers: &Bound<'_, PyAny>) -> PyResult<()> {
         self.response(py)?.set_headers(Some(headers), true)
     }
 
-    /// Sends the headers to a gRPC client now.
+    /// Send these headers, and any that were set before, to a gRPC client now.
     #[pyo3(signature = (headers = None))]
     fn send_headers(&self, py: Python<'_>, headers: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
         self.response(py)?.set_headers(headers, true)
     }
 
-    /// Sets trailers for a gRPC client.
+    /// Set the trailers that a gRPC client gets after the last message.
+    ///
+    /// It takes the same values, and raises the same errors, as `Message.set_trailers`.
     fn set_trailers(&self, py: Python<'_>, trailers: &Bound<'_, PyAny>) -> PyResult<()> {
         self.response(py)?.set_trailers(trailers)
     }
 
-    /// Compresses the next messages to a gRPC client.
+    /// Compress messages with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
+    ///
+    /// Call it before the headers are sent. `None` turns compression off for the next messages.
     fn set_compression(&self, py: Python<'_>, encoding: Option<&str>) -> PyResult<()> {
         self.response(py)?.set_compression(encoding)
     }
 
-    /// Whether it was reset or lost. Any thread may ask.
+    /// Whether the stream was reset or lost. Any thread may read this.
     #[getter]
     fn _is_broken_off(&self) -> bool {
         self.state.lock().failure.is_some()
     }
 
-    /// A gRPC server's headers; none until they have arrived or the call has ended.
+    /// A gRPC server's headers; `None` until they have arrived or the call has ended.
     #[getter]
     fn headers<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyTuple>>> {
         let block = self.state.with(|state| {
@@ -131,7 +140,8 @@ impl StreamCore {
         convert::metadata_tuple(py, block.flatten().as_deref())
     }
 
-    /// Makes it a call to a gRPC server, whose first message is the payload if it `has_payload`.
+    /// Prepares the stream as a call to a gRPC server. With `has_payload`, the opening payload is
+    /// the call's first message.
     fn _begin_call(&self, py: Python<'_>, has_payload: bool, timeout: Option<f64>) -> PyResult<()> {
         if let Some(timeout) = timeout.and_then(convert::timeout) {
             let now = self.engine().with(py, |core| core.engine.clock())?;
@@ -143,40 +153,40 @@ impl StreamCore {
         Ok(())
     }
 
-    /// Chooses the peer at which `_open` opens a refused call again.
-    fn _move_to(&self, peer: Py<Link>) {
+    /// Sets the peer at which `_open` retries a gRPC call that its server has refused.
+    fn _move_to(&self, peer: Py<PeerHandle>) {
         let _former = self.with_outbound(|outbound| outbound.moved_to.replace(peer));
     }
 
-    /// Ends a refused call that cannot be opened again.
+    /// Fails a refused gRPC call with `error`, because it cannot be retried.
     fn _give_up(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
         let fault = errors::to_fault(error, true);
         let why = StreamError::Failed(fault.code, Retry::NotStarted, fault.text);
         self.fail(error.py(), why)
     }
 
-    /// Lets a gRPC client's call end with UNAVAILABLE, not ABORTED, if this node closes.
+    /// Makes a gRPC client's call end with UNAVAILABLE rather than ABORTED if this node closes.
     fn _set_resumable(&self, py: Python<'_>) -> PyResult<()> {
-        let (on, id) = self.key(py)?;
+        let (connection, id) = self.key(py)?;
         self.engine().with(py, |core| {
-            // Only gRPC clients that still wait have a use for it.
-            let _ = core.engine.set_call_option(on, id, CallOption::Resumable);
+            // A refusal is harmless: the option matters only for a gRPC client that still waits.
+            let _ = core.engine.set_call_option(connection, id, CallOption::Resumable);
         })
     }
 
-    /// Messages sent so far.
+    /// The number of messages sent so far.
     #[getter]
     fn sent_count(&self) -> u64 {
         self.state.lock().sent
     }
 
-    /// Messages the peer has consumed, of those sent.
+    /// The number of sent messages that the peer has acknowledged.
     #[getter]
     fn acknowledged_count(&self) -> u64 {
         self.state.lock().acknowledged
     }
 
-    /// Whether the peer has finished its side.
+    /// Whether the peer has finished its side. Some of its messages may still be unread.
     #[getter]
     fn is_peer_finished(&self) -> bool {
         self.state.lock().ended
@@ -189,43 +199,43 @@ impl StreamCore {
         state.left || state.failure.is_some() || (state.finished && state.ended)
     }
 
-    /// Whether this node is shutting down.
+    /// Whether this node has begun its graceful shutdown.
     #[getter]
     fn is_draining(&self, py: Python<'_>) -> PyResult<bool> {
-        let is_leaving = self
+        let is_draining = self
             .engine()
-            .with_node(py, self.link().node, |node| node.is_leaving)?;
-        Ok(is_leaving.unwrap_or(true))
+            .with_node(py, self.peer_handle().node, |node| node.is_draining)?;
+        Ok(is_draining.unwrap_or(true))
     }
 
-    /// What to wait for until that may have changed.
+    /// Returns a waiter that completes when the node begins to drain, or its handlers change.
     fn _node_changed(&self, py: Python<'_>) -> PyResult<Py<Waiter>> {
-        Engine::park(self.link().engine.bind(py), |core, token| {
-            if let Some(node) = NodeEntry::of(&mut core.engine, self.link().node) {
-                core.waiters.enlist(&mut node.for_handlers, token);
+        Engine::park(self.peer_handle().engine.bind(py), |core, token| {
+            if let Some(node) = NodeEntry::of(&mut core.engine, self.peer_handle().node) {
+                core.waiters.enlist(&mut node.handler_waiters, token);
             }
         })
     }
 
-    /// Opens the stream at the peer, unless that would have to wait.
+    /// Opens the stream at the peer. Returns `False` if that must wait for credit or a connection.
     fn _open(slf: &Bound<'_, Self>) -> PyResult<bool> {
         let (py, own) = (slf.py(), slf.get());
         if !own.state.lock().needs_opening() {
             return Ok(true);
         }
-        let link = own.present_link(py);
-        let link = link.get();
+        let peer_handle = own.current_peer(py);
+        let peer_handle = peer_handle.get();
         let payload = own.payload.bind(py);
         let subject = own.subject.bind(py).to_str()?;
         convert::check_subject(py, subject)?;
         let body = convert::body_of_bytes(payload);
-        let peer = link.peer();
+        let peer = peer_handle.peer();
         let flow = || Flow::Opening(peer, subject.into());
         let opened = own.engine().with(py, |core| {
             if core.senders.must_queue(flow) {
                 return Err(Refusal::WouldBlock);
             }
-            let opened = match link.is_grpc_server() {
+            let opened = match peer_handle.is_grpc_server() {
                 true => own.open_call(core, peer, subject),
                 false => core.engine.open_stream(peer, subject, body, &own.metadata),
             };
@@ -239,43 +249,42 @@ impl StreamCore {
             opened
         })?;
         match opened {
-            Ok(_) if link.is_grpc_server() => own.wake_senders(py).map(|()| true),
+            Ok(_) if peer_handle.is_grpc_server() => own.wake_senders(py).map(|()| true),
             Ok(_) => Ok(true),
             Err(Refusal::WouldBlock) => Ok(false),
-            Err(Refusal::Oversize { limit }) if !link.is_grpc_server() => {
+            Err(Refusal::Oversize { limit }) if !peer_handle.is_grpc_server() => {
                 let text = format!(
                     "a stream opens with a payload of at most {limit} bytes: send the rest on it"
                 );
-                Err(own.named(py, errors::error(py, "LimitExceeded", &text, None)))
+                Err(own.annotate(py, errors::error(py, "LimitExceeded", &text, None)))
             }
-            Err(refusal) => Err(link.refused_call(py, &refusal, "stream", subject)),
+            Err(refusal) => Err(peer_handle.refused_call(py, &refusal, "stream", subject)),
         }
     }
 
-    /// Sends a message now.
-    ///
-    /// # Errors
-    /// `WouldBlock` when there is no flow-control credit.
+    /// Send a message without waiting. Without credit, it raises `WouldBlock` instead.
     fn send_nowait(&self, payload: &Bound<'_, PyAny>) -> PyResult<()> {
         match self.send(payload, true)? {
             true => Ok(()),
             false => {
                 let py = payload.py();
-                Err(self.named(py, errors::would_block(py, true)))
+                Err(self.annotate(py, errors::would_block(py, true)))
             }
         }
     }
 
-    /// Sends a message unless it has no credit or must yield to other tasks.
+    /// Sends a message. Returns `False`, having sent nothing, if there is no credit or the task
+    /// must yield first.
     fn _send(&self, payload: &Bound<'_, PyAny>) -> PyResult<bool> {
-        Ok(self.goes_on(payload, true)? && self.send(payload, true)?)
+        Ok(self.may_send(payload, true)? && self.send(payload, true)?)
     }
 
-    /// Sends messages until it has no credit or must yield to other tasks; returns how many were sent.
+    /// Sends `payloads` from index `start` until it must wait or yield. Returns the index of the
+    /// first unsent payload.
     fn _send_many(&self, payloads: &Bound<'_, PyList>, start: usize) -> PyResult<usize> {
         let mut sent = start;
         while let Ok(payload) = payloads.get_item(sent)
-            && self.goes_on(&payload, sent == 0)?
+            && self.may_send(&payload, sent == 0)?
             && self.send(&payload, sent + 1 == payloads.len())?
         {
             sent += 1;
@@ -283,7 +292,9 @@ impl StreamCore {
         Ok(sent)
     }
 
-    /// Sends messages while there is credit; returns how many were sent.
+    /// Send messages in order while there is credit, and return how many were sent.
+    ///
+    /// If some are left, `wait_room` waits for more credit.
     fn send_many_nowait(&self, payloads: &Bound<'_, PyList>) -> PyResult<usize> {
         let mut sent = 0;
         while let Ok(payload) = payloads.get_item(sent)
@@ -294,12 +305,12 @@ impl StreamCore {
         Ok(sent)
     }
 
-    /// Says that this side sends no more.
+    /// Finishes this side of the stream. The peer can keep sending.
     fn _finish(&self, py: Python<'_>) -> PyResult<()> {
         self.finish_sending(py)
     }
 
-    /// The next message; none if there is none yet, or if the task must yield first.
+    /// Takes the next message. Returns `None` if none has arrived, or if the task must yield first.
     fn _next(&self, py: Python<'_>) -> PyResult<Option<Py<PyBytes>>> {
         let taken = self.read(py, |state| {
             match state.chunks.is_empty() || self.engine().may_receive() {
@@ -310,8 +321,8 @@ impl StreamCore {
         taken.map(Option::flatten)
     }
 
-    /// All messages that wait; none if there are none yet. Those to `hold` are not acknowledged
-    /// by taking more.
+    /// Takes all messages that have arrived; `None` if there are none. With `hold`, later reads do
+    /// not acknowledge them.
     #[pyo3(signature = (hold = false))]
     fn _batch<'py>(&self, py: Python<'py>, hold: bool) -> PyResult<Option<Bound<'py, PyList>>> {
         let chunks = self.read(py, |state| {
@@ -324,8 +335,8 @@ impl StreamCore {
         chunks.map(|chunks| PyList::new(py, chunks)).transpose()
     }
 
-    /// Sends the messages that have arrived on `sink`, and takes those that it accepts, to hold.
-    /// Returns whether it accepted all; none if none had arrived.
+    /// Sends the messages that have arrived to `sink`, and takes those that it accepts without
+    /// acknowledging them. Returns whether it accepted all, or `None` if none had arrived.
     fn _forward(&self, py: Python<'_>, sink: &StreamCore) -> PyResult<Option<bool>> {
         let first = |state: &mut State| state.chunks.front().map(|chunk| chunk.clone_ref(py));
         let mut next = self.read(py, first)?;
@@ -343,15 +354,15 @@ impl StreamCore {
         Ok(Some(next.is_none()))
     }
 
-    /// Acknowledges all messages up to and including number `count`, counted from the first of the
-    /// stream.
+    /// Acknowledge ``count`` messages, counted from the first of the stream.
     ///
-    /// It is for messages taken with `batches(hold=True)`. A count that was given before has no
-    /// effect; one beyond what was taken raises `ConfigurationError`.
+    /// Use it with ``batches(hold=True)``. The peer is notified immediately, unless the stream has
+    /// ended. Repeating a count has no effect; one beyond the messages received raises
+    /// `ConfigurationError`.
     #[pyo3(name = "acknowledge")]
     fn release(&self, py: Python<'_>, count: u64) -> PyResult<()> {
         self.engine().check_caller(py)?;
-        let ((on, id), taken) = (self.key(py)?, self.state.lock().ledger.taken());
+        let ((connection, id), taken) = (self.key(py)?, self.state.lock().ledger.taken());
         if count > taken {
             let text = format!("cannot acknowledge {count} messages: {taken} were taken");
             return Err(errors::configuration(py, &text));
@@ -359,13 +370,13 @@ impl StreamCore {
         self.state.lock().ledger.acknowledge(count);
         self.advance(py)?;
         self.engine()
-            .with(py, |core| core.engine.flush_credit_stream(on, id))
+            .with(py, |core| core.engine.flush_credit_stream(connection, id))
     }
 
-    /// What to wait for until there is something to take.
+    /// Returns an awaitable that completes when there is a message to read, or the stream ends.
     fn _readable(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         if !self.state.lock().chunks.is_empty() {
-            return Engine::pause(self.link().engine.bind(py));
+            return Engine::pause(self.peer_handle().engine.bind(py));
         }
         let text = "a stream has one reader at a time, because asking for a message acknowledges \
             the one before: read in one task and hand the messages out";
@@ -376,9 +387,10 @@ impl StreamCore {
             .map(Py::into_any)
     }
 
-    /// A place among the tasks that wait to send on this stream.
+    /// Returns a ticket for the queue of tasks that wait to send on this stream.
     fn _ticket(&self, py: Python<'_>) -> PyResult<Ticket> {
-        // A task whose time slice is over yields first, and learns of an end from its next attempt.
+        // A task whose time slice is used up yields first. If the stream has ended, its next
+        // attempt raises.
         if !self.engine().slice.is_over() {
             self.check_open(py)?;
         }
@@ -386,15 +398,16 @@ impl StreamCore {
         Ok(Ticket::new(self.peer(py), self.name(py).to_str()?, flow))
     }
 
-    /// A place among the tasks that wait to open a stream on this subject.
+    /// Returns a ticket for the queue of tasks that wait to open a stream on this subject.
     fn _opening_ticket(&self, py: Python<'_>) -> PyResult<Ticket> {
         let subject = self.name(py).to_str()?;
-        let link = self.present_link(py);
-        let flow = Flow::Opening(link.get().peer(), subject.into());
-        Ok(Ticket::new(link, subject, flow))
+        let peer_handle = self.current_peer(py);
+        let flow = Flow::Opening(peer_handle.get().peer(), subject.into());
+        Ok(Ticket::new(peer_handle, subject, flow))
     }
 
-    /// What to wait for until the peer has consumed `count` messages; none if it has.
+    /// Returns a waiter that completes when the peer has acknowledged `count` messages; `None` if
+    /// it already has.
     fn _acknowledged(&self, py: Python<'_>, count: u64) -> PyResult<Option<Py<Waiter>>> {
         if self.state.lock().acknowledged >= count {
             return Ok(None);
@@ -410,23 +423,24 @@ impl StreamCore {
         }
     }
 
-    /// The user leaves. A stream that it has finished goes on until the peer ends it or sends more.
+    /// Closes the stream normally. If this side is finished, the stream stays open until the peer
+    /// ends it or sends more.
     fn _leave(&self, py: Python<'_>) -> PyResult<()> {
         self.leave(py, false)
     }
 
-    /// The user leaves through an exception.
+    /// Closes the stream after an exception, without acknowledging the last message taken.
     fn _abort(&self, py: Python<'_>) -> PyResult<()> {
         self.leave(py, true)
     }
 
-    /// Resets the stream with an error, which the peer's next use raises.
+    /// Abort the stream. The peer gets ``error``, as if a handler had raised it.
     #[pyo3(name = "reset")]
     fn reset_with(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
         self.reset(error.py(), &errors::to_fault(error, false))
     }
 
-    /// Whether the peer has finished or closed the stream, as opposed to having been lost.
+    /// Whether the peer has finished its side or closed the stream, as opposed to being lost.
     #[getter]
     fn is_closed_by_peer(&self) -> bool {
         let state = self.state.lock();
@@ -450,7 +464,7 @@ impl StreamCore {
     }
 
     fn response<'py>(&self, py: Python<'py>) -> PyResult<Response<'_, 'py>> {
-        let (link, key) = (self.link(), self.key(py)?);
-        Ok(Response { py, link, key })
+        let (peer_handle, key) = (self.peer_handle(), self.key(py)?);
+        Ok(Response { py, peer_handle, key })
     }
 }

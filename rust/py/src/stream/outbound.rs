@@ -1,8 +1,8 @@
 //! Streams to gRPC servers: response metadata, and transparent retries (gRFC A6).
 //!
-//! A stream keeps what it has sent until the server's headers show that the call was accepted. If the
-//! server refuses the call instead, Python chooses a peer and opens the same object again. Its reader
-//! and its senders only wait meanwhile.
+//! A stream keeps the messages that it has sent until the server's headers show that the call was
+//! accepted. If the server refuses the call instead, Python chooses a peer and opens the same
+//! stream object again, which replays them. Its reader and senders just keep waiting.
 
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -15,7 +15,8 @@ use crate::runtime::Key;
 use crate::runtime::core::Core;
 use crate::stream::state::{Outbound, State, StreamCore, StreamError};
 
-/// What a kept message counts beyond its bytes.
+/// The bytes that each message kept for replay counts against `REPLAY_BYTES_MAX`, in addition to
+/// its size.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
 impl Outbound {
@@ -30,7 +31,8 @@ impl Outbound {
         outbound
     }
 
-    /// Notes a message that was sent. The last one that is kept may have any size.
+    /// Keeps a sent message for replay. The limit is checked beforehand, so the last message kept
+    /// may have any size; the one after it disables the replay.
     fn keep(&mut self, message: Body<'_>) {
         if self.replay_bytes > REPLAY_BYTES_MAX {
             self.replay = None;
@@ -43,8 +45,9 @@ impl Outbound {
 }
 
 impl State {
-    /// Accounts for an attempt to send. A gRPC call that the engine no longer knows may have been
-    /// refused: its sender waits until it is open again, or has ended.
+    /// Records the result of an attempt to send. If the engine no longer knows a gRPC call, the
+    /// server may have refused it: the result is then `WouldBlock`, so that the sender waits until
+    /// the call is retried or has failed.
     #[inline]
     pub(crate) fn note_sent(
         &mut self,
@@ -63,7 +66,7 @@ impl State {
 }
 
 impl StreamCore {
-    /// Opens the call, and sends what was kept for it.
+    /// Opens the gRPC call at `peer`, and replays the messages sent so far.
     pub(crate) fn open_call(
         &self,
         core: &mut Core,
@@ -74,21 +77,22 @@ impl StreamCore {
         let outbound = state.outbound.as_mut().ok_or(Refusal::Unknown)?;
         let (engine, deadline) = (&mut core.engine, self.deadline.get().copied());
         let none = Body::Borrowed(&[]);
-        let (on, id) = engine.open_stream_until(peer, subject, none, deadline, &self.metadata)?;
+        let (connection, id) = engine.open_stream_until(peer, subject, none, deadline, &self.metadata)?;
         let kept = outbound.replay.as_deref().unwrap_or_default();
         for message in kept {
-            // Any other refusal means that the connection has ended, which an event reports.
-            let sent = engine.stream_send(on, id, Body::Owned(message.clone()));
+            // Refusals other than `Oversize` mean that the connection has ended, which an event
+            // reports.
+            let sent = engine.stream_send(connection, id, Body::Owned(message.clone()));
             if let Err(refusal @ Refusal::Oversize { .. }) = sent {
-                engine.stream_reset(on, id, FaultCode::Cancelled, Retry::Unknown, "");
+                engine.stream_reset(connection, id, FaultCode::Cancelled, Retry::Unknown, "");
                 return Err(refusal);
             }
         }
         if state.finished {
-            engine.stream_finish(on, id).ok();
+            engine.stream_finish(connection, id).ok();
         }
         (state.sent, outbound.is_refused) = (kept.len() as u64, false);
-        Ok((on, id))
+        Ok((connection, id))
     }
 
     pub(crate) fn headers_received(
@@ -103,7 +107,8 @@ impl StreamCore {
         self.wake_reader(py)
     }
 
-    /// The server has ended the call with OK. What was still to be sent has no receiver.
+    /// Handles a gRPC server ending the call with OK. If this side has not finished, further sends
+    /// fail.
     pub(crate) fn completed(&self, py: Python<'_>) -> PyResult<()> {
         let is_cut = (self.state).with(|state| state.outbound.is_some() && !state.finished);
         match is_cut {
@@ -117,7 +122,8 @@ impl StreamCore {
     }
 }
 
-/// The call has failed. If the server has not processed it, Python may open it again.
+/// Handles the failure of a gRPC call. If the server has not processed it and its messages can be
+/// replayed, Python's `_on_refused` may retry it.
 pub(crate) fn failed(stream: &Bound<'_, StreamCore>, why: StreamError) -> PyResult<()> {
     let (py, own) = (stream.py(), stream.get());
     let is_unprocessed = matches!(why, StreamError::Failed(_, Retry::NotStarted, _));

@@ -15,7 +15,7 @@ use ztransport_proto::time::Time;
 
 use crate::errors;
 use crate::handlers::workers::JobKey;
-use crate::peer::handle::Link;
+use crate::peer::handle::PeerHandle;
 use crate::peer::reply::ResponseMetadata;
 use crate::runtime::Key;
 use crate::runtime::core::Engine;
@@ -24,82 +24,85 @@ use crate::runtime::senders::Flow;
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// Its connection and its id there; none until it is open.
+    /// The stream's connection and its id there; `None` until it is open.
     pub(crate) key: Option<Key>,
     pub(crate) chunks: VecDeque<Py<PyBytes>>,
     pub(crate) ledger: StreamLedger,
-    /// The peer sends no more.
+    /// Whether the peer has finished its side.
     pub(crate) ended: bool,
-    /// We send no more.
+    /// Whether this side has finished sending.
     pub(crate) finished: bool,
-    /// Our user has left: what still arrives is for nobody.
+    /// Whether the application has closed the stream. A message that arrives afterwards resets it.
     pub(crate) left: bool,
     pub(crate) failure: Option<StreamError>,
-    /// The failure was raised to our user.
-    pub(crate) is_known: bool,
+    /// Whether `failure` has been raised to the application.
+    pub(crate) is_failure_raised: bool,
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
     pub(crate) reader: Option<u64>,
-    /// The count that each task waits for, and its token.
+    /// The tasks that wait for acknowledgements, each as the count that it waits for and its token.
     pub(crate) acknowledgements: BTreeSet<(u64, u64)>,
     pub(crate) outbound: Option<Box<Outbound>>,
 }
 
-/// What a stream that this side opens at a gRPC server has besides.
+/// The additional state of a stream that this side opens at a gRPC server.
 #[derive(Default)]
 pub(crate) struct Outbound {
-    /// All messages so far; none once the call cannot be repeated.
+    /// All messages sent so far, for a retry; `None` once the call can no longer be retried.
     pub(crate) replay: Option<Vec<Bytes>>,
     pub(crate) replay_bytes: usize,
-    /// Whether the server has refused the call, and it is not open again yet.
+    /// Whether the server has refused the call, and it has not been opened again yet.
     pub(crate) is_refused: bool,
-    /// The peer, if it is not the first one.
-    pub(crate) moved_to: Option<Py<Link>>,
+    /// The peer that the call has moved to for a retry, if any.
+    pub(crate) moved_to: Option<Py<PeerHandle>>,
     pub(crate) has_headers: bool,
     pub(crate) response: ResponseMetadata,
 }
 
-/// One stream; `Stream` in Python is below it.
+/// The state of one stream, and the native base class of `Stream`.
 #[pyclass(frozen, subclass, module = "ztransport._ztransport")]
 pub(crate) struct StreamCore {
-    pub(crate) link: Py<Link>,
-    /// Its first key, which names the queue of its senders even if it is opened again.
+    pub(crate) peer_handle: Py<PeerHandle>,
+    /// The stream's first key. It identifies the queue of its senders, even after a retry has
+    /// changed `State::key`.
     pub(crate) opened_as: OnceLock<Key>,
     /// The deadline of a gRPC call.
     pub(crate) deadline: OnceLock<Time>,
     pub(crate) subject: Py<PyString>,
     pub(crate) payload: Py<PyBytes>,
-    /// The metadata of a stream that this side opens, and of one that the peer has opened.
+    /// The encoded metadata of a stream that this side opens. `received_metadata` holds that of a
+    /// stream which the peer has opened.
     pub(crate) metadata: Box<[u8]>,
     pub(crate) received_metadata: OnceLock<Metadata>,
     pub(crate) state: Guarded<State>,
 }
 
-/// Why a stream cannot be used, or not for this.
+/// The reason why an operation on a stream fails.
 ///
-/// It is kept in place of an exception: that would hold the frames it has gone through, and they hold
-/// the stream.
+/// This is stored instead of an exception, whose traceback would form a reference cycle with the
+/// stream.
 #[derive(Clone)]
 pub(crate) enum StreamError {
     NotOpen,
-    /// The peer sends no more, and all was taken.
+    /// The peer has finished, and all its messages were read.
     Ended,
-    /// Our user sends no more.
+    /// This side has finished, and cannot send any more.
     Finished,
-    /// This side has given the stream up.
+    /// This side has closed or reset the stream.
     Closed,
-    /// The peer has.
+    /// The peer has reset the stream, with this code and text.
     Reset(FaultCode, String),
-    /// A gRPC server has ended the call with OK before our user finished.
+    /// A gRPC server has ended the call with OK before this side finished sending.
     Completed,
     /// A call to a gRPC server has failed.
     Failed(FaultCode, Retry, String),
-    /// The connection is gone, by this failure or gracefully.
+    /// The connection has ended: with this failure, or gracefully if `None`.
     Lost(Option<Failure>),
 }
 
 impl StreamError {
-    /// A new exception. The stream's state must not be locked: this runs Python.
+    /// Creates the exception for this error. It runs Python code, so the stream's state must not be
+    /// locked.
     #[cold]
     fn raised(&self, py: Python<'_>) -> PyErr {
         match self {
@@ -132,13 +135,13 @@ impl State {
         Some(chunk)
     }
 
-    /// Whether it was never opened, or was refused and is still wanted.
+    /// Whether the stream was never opened, or is a refused gRPC call that waits for its retry.
     pub(crate) fn needs_opening(&self) -> bool {
         let is_refused = self.outbound.as_ref().is_some_and(|it| it.is_refused);
         self.key.is_none() || (is_refused && self.failure.is_none())
     }
 
-    /// Why there is nothing more to take; none if there may be more later.
+    /// Returns the error for reading from an empty stream; `None` if more messages may arrive.
     pub(crate) fn read_error(&mut self) -> Option<StreamError> {
         match &self.failure {
             _ if self.ended => Some(StreamError::Ended),
@@ -147,7 +150,7 @@ impl State {
         }
     }
 
-    /// Why nothing more can be sent.
+    /// Returns the error for sending on the stream; `None` if it is still open for sending.
     pub(crate) fn send_error(&mut self) -> Option<StreamError> {
         match &self.failure {
             None if self.key.is_none() => Some(StreamError::NotOpen),
@@ -156,41 +159,41 @@ impl State {
         }
     }
 
-    /// The failure, for our user.
+    /// Returns the stream's failure, if any, and records that the application has seen it.
     pub(crate) fn report_failure(&mut self) -> Option<StreamError> {
-        self.is_known = self.failure.is_some();
+        self.is_failure_raised = self.failure.is_some();
         self.failure.clone()
     }
 
-    /// Whether a handler has something to do without the peer: it knows of the failure and cleans up,
-    /// or it has all messages that the peer wanted to send.
+    /// Whether the handler should keep running after the peer is gone. It should if it has seen the
+    /// failure and is cleaning up, or if the peer sent messages and finished its side.
     pub(crate) fn outlives_peer(&self) -> bool {
         let has_messages = self.ledger.taken() > 0 || !self.chunks.is_empty();
-        self.is_known || (self.ended && has_messages)
+        self.is_failure_raised || (self.ended && has_messages)
     }
 }
 
 impl StreamCore {
     pub(crate) fn engine(&self) -> &Engine {
-        self.link.get().engine.get()
+        self.peer_handle.get().engine.get()
     }
 
-    pub(crate) fn link(&self) -> &Link {
-        self.link.get()
+    pub(crate) fn peer_handle(&self) -> &PeerHandle {
+        self.peer_handle.get()
     }
 
     pub(crate) fn name<'a, 'py>(&'a self, py: Python<'py>) -> &'a Bound<'py, PyString> {
         self.subject.bind(py)
     }
 
-    /// Its peer, which changes if a group opens a refused call elsewhere.
-    pub(crate) fn present_link(&self, py: Python<'_>) -> Py<Link> {
+    /// Returns the stream's peer, which changes if a group retries a refused gRPC call elsewhere.
+    pub(crate) fn current_peer(&self, py: Python<'_>) -> Py<PeerHandle> {
         let state = self.state.lock();
         let moved = state.outbound.as_ref().and_then(|it| it.moved_to.as_ref());
-        moved.unwrap_or(&self.link).clone_ref(py)
+        moved.unwrap_or(&self.peer_handle).clone_ref(py)
     }
 
-    /// The queue of its senders.
+    /// Returns the key of the queue in which this stream's senders wait for credit.
     pub(crate) fn flow(&self) -> Flow {
         Flow::Stream(self.opened_as.get().copied().unwrap_or_default())
     }
@@ -200,16 +203,17 @@ impl StreamCore {
         key.ok_or_else(|| self.raised(py, &StreamError::NotOpen))
     }
 
-    /// What its handler's task is found by.
+    /// Returns the key of this stream's handler in the task pool; `None` until the stream is open.
     pub(crate) fn job_key(&self) -> Option<JobKey> {
         let key = self.state.lock().key?;
-        match self.link().protocol() {
+        match self.peer_handle().protocol() {
             Some("grpc") => Some(JobKey::Call(key)),
             _ => Some(JobKey::Stream(key)),
         }
     }
 
-    /// A new exception that names the stream. The state must not be locked.
+    /// Creates the exception for `error`, with the stream's subject, peer and gRPC response
+    /// metadata. The stream's state must not be locked.
     pub(crate) fn raised(&self, py: Python<'_>, error: &StreamError) -> PyErr {
         let raised = error.raised(py);
         let response = self
@@ -219,16 +223,16 @@ impl StreamCore {
             .as_ref()
             .map(|it| it.response.clone());
         match response.unwrap_or_default().attach(raised.value(py)) {
-            Ok(()) => self.named(py, raised),
+            Ok(()) => self.annotate(py, raised),
             Err(other) => other,
         }
     }
 
-    /// The same exception with the name of the stream.
-    pub(crate) fn named(&self, py: Python<'_>, error: PyErr) -> PyErr {
+    /// Adds the stream's subject and peer to an exception.
+    pub(crate) fn annotate(&self, py: Python<'_>, error: PyErr) -> PyErr {
         let subject = self.subject.bind(py).to_string();
-        self.present_link(py)
+        self.current_peer(py)
             .get()
-            .named(py, error, "stream", &subject)
+            .annotate(py, error, "stream", &subject)
     }
 }

@@ -15,13 +15,13 @@ use crate::runtime::Key;
 use crate::runtime::core::{Core, Engine};
 use crate::stream::state::StreamCore;
 
-/// A connection as the binding knows it: the peer's subjects, and the streams on it.
+/// The binding's state for one connection: the peer's subject numbers, and the open streams.
 #[derive(Default)]
 pub(crate) struct ConnectionEntry {
     pub(crate) node: NodeKey,
-    /// Names of subjects by the peer's numbers.
+    /// The subjects' names, indexed by the numbers that the peer has given them.
     pub(crate) names: Vec<Option<Py<PyString>>>,
-    /// Their routes by the peer's numbers.
+    /// The cached routes, indexed by subject number. They are valid for `generation`.
     pub(crate) routes: Vec<Option<Arc<Route>>>,
     pub(crate) generation: u64,
     /// Streams by their ids.
@@ -29,7 +29,7 @@ pub(crate) struct ConnectionEntry {
     pub(crate) handlers: HandlerQueue<QueuedHandler>,
 }
 
-/// A stream whose handler has not started.
+/// A stream whose handler waits to start until running handlers hold less than `handler_bytes_max`.
 pub(crate) struct QueuedHandler {
     pub(crate) handler: Arc<Handler>,
     pub(crate) stream: Box<dyn StreamJob>,
@@ -46,37 +46,38 @@ impl QueuedHandler {
 }
 
 /// Starts the queued handlers of a connection, as far as `handler_bytes_max` allows.
-pub(crate) fn start_handlers(engine: &Bound<'_, Engine>, on: ConnectionKey) -> PyResult<()> {
+pub(crate) fn start_handlers(engine: &Bound<'_, Engine>, connection: ConnectionKey) -> PyResult<()> {
     loop {
         let next = engine
             .get()
-            .with(engine.py(), |core| core.next_handler(on))?;
+            .with(engine.py(), |core| core.next_handler(connection))?;
         let Some(handler) = next else { return Ok(()) };
         handler.start(engine)?;
     }
 }
 
-/// Does so for each connection on which running handlers hold less than before.
+/// Starts queued stream handlers on each connection whose running handlers have made progress.
 pub(crate) fn start_due(engine: &Bound<'_, Engine>) -> PyResult<()> {
     let due = engine
         .get()
         .with(engine.py(), |core| std::mem::take(&mut core.handlers_due))?;
     due.into_iter()
-        .try_for_each(|on| start_handlers(engine, on))
+        .try_for_each(|connection| start_handlers(engine, connection))
 }
 
-/// A stream has ended. A queued handler starts now: it may have all that the peer wanted to send.
+/// Removes a stream that has ended, and returns it. If its handler is still queued, it starts now,
+/// because the peer may have sent all its messages.
 pub(crate) fn forget(
     engine: &Bound<'_, Engine>,
-    (on, id): Key,
+    (connection, id): Key,
 ) -> PyResult<Option<Py<StreamCore>>> {
     let (stream, queued) = engine.get().with(engine.py(), |core| {
-        let Some(entry) = core.connection(on) else {
+        let Some(entry) = core.connection(connection) else {
             return (None, None);
         };
         let removed = (entry.streams.remove(&id), entry.handlers.remove(id));
         if entry.handlers.has_waiting() {
-            core.recheck_handlers(on);
+            core.recheck_handlers(connection);
         }
         removed
     })?;
@@ -90,37 +91,38 @@ impl Core {
         self.engine.connection_value(key)?.get_or_default()
     }
 
-    fn next_handler(&mut self, on: ConnectionKey) -> Option<QueuedHandler> {
-        let node = self.connection(on)?.node;
+    fn next_handler(&mut self, connection: ConnectionKey) -> Option<QueuedHandler> {
+        let node = self.connection(connection)?.node;
         let bytes_max = self.node(node)?.handler_bytes_max;
-        self.connection(on)?.handlers.pop(bytes_max)
+        self.connection(connection)?.handlers.pop(bytes_max)
     }
 
-    fn recheck_handlers(&mut self, on: ConnectionKey) {
-        if self.handlers_due.insert(on) {
+    fn recheck_handlers(&mut self, connection: ConnectionKey) {
+        if self.handlers_due.insert(connection) {
             self.engine.wake();
         }
     }
 
-    /// The reader of a stream has taken or finished messages.
-    pub(crate) fn advance_stream(&mut self, (on, id): Key, progress: Progress) {
-        self.engine.advance_stream(on, id, progress);
-        if let Some(entry) = self.connection(on) {
+    /// Reports to the engine that a stream's reader has taken or finished messages. This may let
+    /// queued handlers start, and may write an acknowledgement immediately.
+    pub(crate) fn advance_stream(&mut self, (connection, id): Key, progress: Progress) {
+        self.engine.advance_stream(connection, id, progress);
+        if let Some(entry) = self.connection(connection) {
             entry.handlers.record(id, progress);
             if entry.handlers.has_waiting() {
-                self.recheck_handlers(on);
+                self.recheck_handlers(connection);
             }
         }
         if progress.finished > 0 && self.acknowledgement_pacer.is_due() {
-            self.engine.flush_acknowledgements(on);
+            self.engine.flush_acknowledgements(connection);
             self.acknowledgement_pacer.write(&mut self.engine);
         }
     }
 
-    /// A stream is open: what happens to it is told until it ends.
-    pub(crate) fn keep_stream(&mut self, (on, id): Key, stream: &Bound<'_, StreamCore>) {
-        if let Some(connection) = self.connection(on) {
-            connection.streams.insert(id, stream.clone().unbind());
+    /// Registers an open stream with its connection, so that it receives its events.
+    pub(crate) fn keep_stream(&mut self, (connection, id): Key, stream: &Bound<'_, StreamCore>) {
+        if let Some(entry) = self.connection(connection) {
+            entry.streams.insert(id, stream.clone().unbind());
         }
     }
 }

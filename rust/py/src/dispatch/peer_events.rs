@@ -1,4 +1,4 @@
-//! What happens to a peer besides messages: it comes up, goes down, or cannot be reached.
+//! Handles the engine's peer events: connects, disconnects, failed dials and name lookups.
 
 use std::mem::take;
 
@@ -11,28 +11,28 @@ use crate::dispatch::{long_waits, streams};
 use crate::errors;
 use crate::handlers::pool;
 use crate::peer::departed;
-use crate::peer::entry::{Held, PeerEntry, new_link};
-use crate::peer::handle::{Link, Seed};
+use crate::peer::entry::{HandleRef, PeerEntry, new_peer_handle};
+use crate::peer::handle::{PeerHandle, PeerRef};
 use crate::runtime::core::Engine;
 use crate::runtime::waiters::{Entry, results_list};
 use crate::stream::table::ConnectionEntry;
 
-/// Acts on one notice.
+/// Handles one event about a peer or its node.
 pub(crate) fn handle(
     engine: &Bound<'_, Engine>,
     peer: PeerKey,
     node: NodeKey,
-    notice: PeerEvent,
+    event: PeerEvent,
     info: &mut Option<Box<PeerInfo>>,
 ) -> PyResult<()> {
     let py = engine.py();
-    let seed = |name| Seed {
+    let peer_ref = |name| PeerRef {
         engine: engine.clone().unbind(),
         peer,
         node,
         name,
     };
-    match notice {
+    match event {
         PeerEvent::Accepted => accepted(engine, peer, node, info.take()),
         PeerEvent::Up => up(engine, peer, info.take()),
         PeerEvent::Ended {
@@ -62,12 +62,12 @@ pub(crate) fn handle(
             next_ms,
         } => lost(engine, peer, error.as_ref(), next_ms),
         PeerEvent::Unreached { error, next_ms } => {
-            unreached(engine, peer, &error, next_ms)?;
+            redial_failed(engine, peer, &error, next_ms)?;
             departed::close_if_unused(engine, peer)
         }
-        PeerEvent::Resolve { host, port } => look_up(engine, seed(None), host, port),
+        PeerEvent::Resolve { host, port } => look_up(engine, peer_ref(None), host, port),
         PeerEvent::ResolveSeed { host, port } => {
-            look_up(engine, seed(Some(host.clone())), host, port)
+            look_up(engine, peer_ref(Some(host.clone())), host, port)
         }
         PeerEvent::Undelivered {
             subject,
@@ -76,66 +76,68 @@ pub(crate) fn handle(
         } => {
             let text = format!("{count} forwarded one-way messages were lost: {error}");
             let lost = errors::error(py, "ConnectionLost", &text, None).into_value(py);
-            engine.get().host().log(py, "failed", (subject, lost))
+            engine.get().backend().log(py, "failed", (subject, lost))
         }
         PeerEvent::Members => cluster::changed(engine, node),
         PeerEvent::Refused { error } => {
             let raised = errors::failure(py, &error, Some(Retry::NotStarted));
-            let words = (name_of(engine, node)?, raised.into_value(py));
-            engine.get().host().log(py, "refused", words)
+            let arguments = (name_of(engine, node)?, raised.into_value(py));
+            engine.get().backend().log(py, "refused", arguments)
         }
         PeerEvent::LoopBlocked { milliseconds } => {
-            let words = (name_of(engine, node)?, milliseconds);
-            engine.get().host().log(py, "loop_blocked", words)
+            let arguments = (name_of(engine, node)?, milliseconds);
+            engine.get().backend().log(py, "loop_blocked", arguments)
         }
         PeerEvent::Drained => drained(engine, node),
         _ => Ok(()),
     }
 }
 
-/// Reports a change of a peer's connection to the log and to waiting tasks.
+/// Logs that a peer has connected or disconnected, and wakes the tasks in `Node.peers_changed`.
+/// `event` names the method of the Python `Log` to call.
 fn report(
     engine: &Bound<'_, Engine>,
     node: NodeKey,
-    link: Option<&Py<Link>>,
+    peer_handle: Option<&Py<PeerHandle>>,
     event: &str,
     error: Option<&Failure>,
 ) -> PyResult<()> {
-    let Some((node_id, place)) = wake_watching(engine, node, link)? else {
+    let Some((node_id, description)) = wake_peer_waiters(engine, node, peer_handle)? else {
         return Ok(());
     };
-    let words = (node_id, place, error.map(Failure::cause));
-    engine.get().host().log(engine.py(), event, words)
+    let arguments = (node_id, description, error.map(Failure::cause));
+    engine.get().backend().log(engine.py(), event, arguments)
 }
 
-/// The name of a node in the log.
+/// Returns a node's id for the log; `None` if the node is closed.
 fn name_of(engine: &Bound<'_, Engine>, node: NodeKey) -> PyResult<Option<String>> {
     engine
         .get()
         .with_node(engine.py(), node, |entry| entry.node_id.clone())
 }
 
-/// Wakes who waits until a peer comes or goes. Returns the names of node and peer, while both are known.
-fn wake_watching(
+/// Wakes the tasks that wait for a peer to connect or disconnect. Returns the node's id and the
+/// peer's description for the log, if both still exist.
+fn wake_peer_waiters(
     engine: &Bound<'_, Engine>,
     node: NodeKey,
-    link: Option<&Py<Link>>,
+    peer_handle: Option<&Py<PeerHandle>>,
 ) -> PyResult<Option<(String, Option<String>)>> {
     let node_id = engine.get().with(engine.py(), |core| {
         let node = core.node(node)?;
         node.peer_changes += 1;
-        let (node_id, watching) = (node.node_id.clone(), take(&mut node.watching));
-        core.wake(watching);
+        let (node_id, peer_waiters) = (node.node_id.clone(), take(&mut node.peer_waiters));
+        core.wake(peer_waiters);
         Some(node_id)
     })?;
-    Ok(node_id.zip(link.map(|link| link.get().place())))
+    Ok(node_id.zip(peer_handle.map(|peer_handle| peer_handle.get().describe())))
 }
 
-/// Has the event loop look a name up and tell the seed.
-fn look_up(engine: &Bound<'_, Engine>, seed: Seed, host: String, port: u16) -> PyResult<()> {
+/// Asks the event loop to resolve a host name. It reports the result to `PeerRef::resolved`.
+fn look_up(engine: &Bound<'_, Engine>, peer_ref: PeerRef, host: String, port: u16) -> PyResult<()> {
     let py = engine.py();
-    let resolve = engine.get().host().resolve.bind(py);
-    resolve.call1((seed, host, port)).map(drop)
+    let resolve = engine.get().backend().resolve.bind(py);
+    resolve.call1((peer_ref, host, port)).map(drop)
 }
 
 fn accepted(
@@ -144,41 +146,42 @@ fn accepted(
     node: NodeKey,
     info: Option<Box<PeerInfo>>,
 ) -> PyResult<()> {
-    let link = new_link(engine, peer, node)?;
-    link.get().learn(info.map(|info| *info));
-    link.get().set_up(true);
-    let held = Held::Here(link.clone_ref(engine.py()));
+    let peer_handle = new_peer_handle(engine, peer, node)?;
+    peer_handle.get().set_info(info.map(|info| *info));
+    peer_handle.get().set_up(true);
+    let handle_ref = HandleRef::Strong(peer_handle.clone_ref(engine.py()));
     engine.get().with(engine.py(), |core| {
-        core.keep_peer(peer, PeerEntry::new(held, node));
+        core.keep_peer(peer, PeerEntry::new(handle_ref, node));
         core.count_peer(peer, true);
     })?;
-    report(engine, node, Some(&link), "came", None)
+    report(engine, node, Some(&peer_handle), "came", None)
 }
 
 fn up(engine: &Bound<'_, Engine>, peer: PeerKey, info: Option<Box<PeerInfo>>) -> PyResult<()> {
-    let Some((link, node)) = known(engine, peer)? else {
+    let Some((peer_handle, node)) = find_peer(engine, peer)? else {
         return Ok(());
     };
-    let was_up = link.as_ref().is_some_and(|link| {
-        link.get().learn(info.map(|info| *info));
-        link.get().set_up(true)
+    let was_up = peer_handle.as_ref().is_some_and(|peer_handle| {
+        peer_handle.get().set_info(info.map(|info| *info));
+        peer_handle.get().set_up(true)
     });
     engine.get().with(engine.py(), |core| {
         core.count_peer(peer, true);
         let opening = core.peer(peer).map(|entry| {
-            // Whoever is at its address now may be another node, or a member again.
+            // After a reconnect, the address may belong to another node, or to a member that has
+            // rejoined.
             entry.has_left_cluster &= was_up;
             take(&mut entry.opening)
         });
         core.wake(opening.unwrap_or_default());
     })?;
     if !was_up {
-        report(engine, node, link.as_ref(), "came", None)?;
+        report(engine, node, peer_handle.as_ref(), "came", None)?;
     }
     wake_senders(engine, peer)
 }
 
-/// A connection has ended, and with it its streams and the work for who asked over it.
+/// Handles the end of a connection: fails its streams, and cancels the handlers of its requests.
 fn ended(
     engine: &Bound<'_, Engine>,
     connection: ConnectionKey,
@@ -191,19 +194,20 @@ fn ended(
     pool::cancel_all(engine, connection)
 }
 
-/// The object of a peer, unless its user has let go of it, and its node; none if the peer is gone.
-fn known(
+/// Returns a peer's handle and node; `None` if the peer is gone. The handle is `None` if the
+/// application has dropped it.
+fn find_peer(
     engine: &Bound<'_, Engine>,
     peer: PeerKey,
-) -> PyResult<Option<(Option<Py<Link>>, NodeKey)>> {
+) -> PyResult<Option<(Option<Py<PeerHandle>>, NodeKey)>> {
     let py = engine.py();
     engine.get().with(py, |core| {
         core.peer(peer)
-            .map(|entry| (entry.held.link(py), entry.node))
+            .map(|entry| (entry.handle_ref.upgrade(py), entry.node))
     })
 }
 
-/// The peer has no connection, and is being dialled again.
+/// Handles the loss of a peer's connection when the peer will be redialled.
 fn lost(
     engine: &Bound<'_, Engine>,
     peer: PeerKey,
@@ -211,46 +215,47 @@ fn lost(
     next_ms: Option<u64>,
 ) -> PyResult<()> {
     let py = engine.py();
-    let Some((link, node)) = known(engine, peer)? else {
+    let Some((peer_handle, node)) = find_peer(engine, peer)? else {
         return Ok(());
     };
-    if let Some(link) = &link {
-        link.get().set_down(next_ms.is_none());
+    if let Some(peer_handle) = &peer_handle {
+        peer_handle.get().set_down(next_ms.is_none());
     }
     engine.get().with(py, |core| core.count_peer(peer, false))?;
-    if let Some((node_id, place)) = wake_watching(engine, node, link.as_ref())? {
-        let words = (node_id, place, error.map(Failure::cause), next_ms);
-        engine.get().host().log(py, "lost", words)?;
+    if let Some((node_id, description)) = wake_peer_waiters(engine, node, peer_handle.as_ref())? {
+        let arguments = (node_id, description, error.map(Failure::cause), next_ms);
+        engine.get().backend().log(py, "lost", arguments)?;
     }
     wake_senders(engine, peer)
 }
 
-/// The peer was dialled again, in vain.
-fn unreached(
+/// Handles a failed attempt to redial a peer.
+fn redial_failed(
     engine: &Bound<'_, Engine>,
     peer: PeerKey,
     error: &Failure,
     next_ms: u64,
 ) -> PyResult<()> {
     let py = engine.py();
-    let Some((Some(link), node)) = known(engine, peer)? else {
+    let Some((Some(peer_handle), node)) = find_peer(engine, peer)? else {
         return Ok(());
     };
-    link.get().end_change();
-    let words = (
+    peer_handle.get().note_failed_dial();
+    let arguments = (
         name_of(engine, node)?,
-        link.get().place(),
+        peer_handle.get().describe(),
         error.cause(),
         next_ms,
     );
-    engine.get().host().log(py, "unreached", words)
+    engine.get().backend().log(py, "unreached", arguments)
 }
 
-/// The peer is gone for good; it was up if it `left`.
+/// Handles the permanent end of a peer, and wakes all tasks that wait on it. `was_connected` is
+/// false if its first dial has failed.
 fn gone(
     engine: &Bound<'_, Engine>,
     peer: PeerKey,
-    left: bool,
+    was_connected: bool,
     error: Option<&Failure>,
     mut value: Value,
 ) -> PyResult<()> {
@@ -267,17 +272,17 @@ fn gone(
             .filter_map(|token| core.waiters.take_signal(*token))
             .collect()
     })?;
-    let link = entry.held.link(py);
-    if let Some(link) = &link {
-        link.get().set_up(false);
-        link.get().lose(error);
+    let peer_handle = entry.handle_ref.upgrade(py);
+    if let Some(peer_handle) = &peer_handle {
+        peer_handle.get().set_up(false);
+        peer_handle.get().set_gone(error);
         for waiter in opening {
-            let raised = link.get().gone_error(py);
+            let raised = peer_handle.get().gone_error(py);
             waiter.get().resume(py, Err(raised))?;
         }
     }
-    if left {
-        report(engine, entry.node, link.as_ref(), "left", error)?;
+    if was_connected {
+        report(engine, entry.node, peer_handle.as_ref(), "left", error)?;
     }
     wake_senders(engine, peer)?;
     engine
@@ -285,7 +290,7 @@ fn gone(
         .with(py, |core| core.wake(take(&mut entry.closing)))
 }
 
-/// The connection of a peer has changed: its waiting senders try again.
+/// Wakes the tasks that wait to send to a peer, so that they try again.
 fn wake_senders(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyResult<()> {
     engine.get().with(engine.py(), |core| {
         let tokens = core.senders.release_peer(peer);
@@ -299,7 +304,7 @@ fn drained(engine: &Bound<'_, Engine>, node: NodeKey) -> PyResult<()> {
     })
 }
 
-/// Ends a call with its outcome. An answer that nobody waits for any more is dropped.
+/// Completes the request with this token. The outcome is dropped if its caller has given up.
 #[inline]
 pub(crate) fn complete(
     engine: &Bound<'_, Engine>,

@@ -1,7 +1,8 @@
-//! A turn in a thread other than the loop's.
+//! An engine turn in a calling thread of `ztransport.sync`, instead of the event loop's thread.
 //!
-//! It may be the main thread, where a signal handler can raise in any Python code and would cut a
-//! batch short. So it delivers only batches that need no Python code, and leaves the rest to the loop.
+//! The calling thread may be the main thread, where a signal handler can raise in the middle of any
+//! Python code and would leave a batch half delivered. So such a turn delivers only batches that
+//! need no Python code, and leaves all others to the event loop.
 
 use pyo3::prelude::*;
 use ztransport_engine::{Batch, Poll};
@@ -10,10 +11,11 @@ use ztransport_proto::event::Event;
 use crate::dispatch::turn::Turn;
 use crate::handlers::threads::InThread;
 use crate::runtime::core::{Core, Engine};
-use crate::runtime::shutdown::Busy;
+use crate::runtime::interpreter_exit::Busy;
 
-/// Runs one turn and writes what it produced. `false` if the loop has to go on with it.
-pub(crate) fn guest_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
+/// Runs one turn in a calling thread and flushes its output. Returns `false` if work remains that
+/// only the event loop may do.
+pub(crate) fn calling_thread_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let py = engine.py();
     let _busy = Busy::new();
     let batch = engine.get().with(py, |core| {
@@ -23,7 +25,7 @@ pub(crate) fn guest_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let Some(mut batch) = batch else {
         return Ok(false);
     };
-    let polled = Turn::new(engine).run_as_guest(&mut batch);
+    let polled = Turn::new(engine).run_native_batches(&mut batch);
     let is_done = engine.get().with(py, |core| {
         core.batch = Some(batch);
         core.is_batch_due = matches!(polled, Ok(Poll::Work));
@@ -43,8 +45,9 @@ fn needs_loop(core: &mut Core) -> bool {
 }
 
 impl Turn<'_, '_> {
-    /// `Work` if the batch is left for the loop.
-    fn run_as_guest(&mut self, batch: &mut Batch) -> PyResult<Poll> {
+    /// Polls and delivers batches. Returns `Poll::Work` if it stopped at a batch that needs the
+    /// event loop.
+    fn run_native_batches(&mut self, batch: &mut Batch) -> PyResult<Poll> {
         loop {
             match self.poll(batch)? {
                 Poll::Work if self.is_native(batch)? => self.work(batch)?,
@@ -81,7 +84,8 @@ impl Turn<'_, '_> {
         Ok(true)
     }
 
-    /// Whether a message goes to a subscription or to a handler thread.
+    /// Whether a message on `subject` is only queued, for a subscription or a handler thread, so
+    /// that delivering it runs no Python code.
     fn is_queued(&mut self, subject: u16, is_request: bool) -> PyResult<bool> {
         let py = self.py;
         Ok(self.route(subject)?.is_some_and(|route| {

@@ -1,0 +1,133 @@
+//! Wake-ups between an event loop and the calling threads that share its engine.
+//!
+//! A *calling thread* is a thread other than the event loop's, which uses the engine under the loop
+//! lock (see `loop_lock`). Either side may produce something that the other waits for:
+//!
+//! - **Waking a thread.** A thread that waits for a reply or a message blocks on its own
+//!   [`Sleeper`]. Whichever thread delivers the outcome resumes that sleeper. A resume that comes
+//!   before the thread blocks is not lost, because the sleeper's state records it.
+//! - **Polling.** The first thread to wait takes over the engine's descriptor ([`Polling`]), and
+//!   the event loop stops watching it. That thread runs the turns itself, so its reply arrives
+//!   without a thread switch. Other threads sleep on a futex. When the poller is done, the event
+//!   loop watches the descriptor again.
+//! - **Waking the loop.** A thread leaves some work to the event loop: flushing output, events that
+//!   need Python code, and completing asyncio futures, which are not thread-safe. It sets a
+//!   level-triggered event, which the loop clears at the start of its next turn. Both happen under
+//!   the lock, so no wake-up is lost.
+//!
+//! The atomic steps are in `ztransport_handoff`, whose tests check their interleavings with loom.
+
+use std::io;
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use ztransport_handoff::{self as handoff, Descriptors, Wakeups, this_thread};
+
+use crate::runtime::guarded::Guarded;
+use crate::runtime::loop_lock::LoopLock;
+
+/// The exclusive right of a calling thread to poll the engine's descriptor in place of the event
+/// loop.
+pub(crate) type Polling<'a> = handoff::Polling<'a, AtomicU32, Descriptors>;
+
+/// The state that an event loop shares with the calling threads that use its engine.
+pub(crate) struct CallingThreads {
+    lock: Py<LoopLock>,
+    wakeups: Wakeups<AtomicU32, Descriptors>,
+    /// Futures whose waiters were resumed by calling threads. Only the event loop's thread may
+    /// complete them.
+    futures: Guarded<Vec<Py<PyAny>>>,
+}
+
+impl CallingThreads {
+    pub(crate) fn new(lock: Py<LoopLock>, engine: Arc<OwnedFd>) -> io::Result<CallingThreads> {
+        Ok(CallingThreads {
+            lock,
+            wakeups: Wakeups::new(Descriptors::new(engine)?),
+            futures: Guarded::default(),
+        })
+    }
+
+    #[inline]
+    pub(crate) fn lock(&self) -> &LoopLock {
+        self.lock.get()
+    }
+
+    pub(crate) fn watched(&self) -> BorrowedFd<'_> {
+        self.wakeups.events().watched()
+    }
+
+    /// Makes the event loop run a turn. The caller must hold the loop lock.
+    #[inline]
+    pub(crate) fn wake_loop(&self) {
+        debug_assert!(self.lock().is_held());
+        self.wakeups.wake_loop();
+    }
+
+    /// Queues a future for the event loop to complete, and wakes the loop.
+    pub(crate) fn defer(&self, future: Py<PyAny>) {
+        self.futures.lock().push(future);
+        self.wake_loop();
+    }
+
+    /// Clears the event loop's wake-up at the start of its turn, and returns the futures that it
+    /// must complete.
+    pub(crate) fn take_deferred(&self) -> Vec<Py<PyAny>> {
+        self.wakeups.begin_turn();
+        std::mem::take(&mut self.futures.lock())
+    }
+
+    /// Takes over polling from the event loop. Returns `None` if another thread already polls.
+    pub(crate) fn take_polling(&self) -> Option<Polling<'_>> {
+        self.wakeups.take_polling()
+    }
+}
+
+/// One blocking wait of a calling thread. It takes the place of the future that an asyncio task
+/// would await.
+#[pyclass(frozen, module = "ztransport._ztransport")]
+pub(crate) struct Sleeper {
+    wait: handoff::Sleeper<AtomicU32>,
+    thread: usize,
+}
+
+#[pymethods]
+impl Sleeper {
+    /// Mirrors `Future.cancelled`. It is always false, because a thread that gives up removes its
+    /// waiter at once.
+    #[staticmethod]
+    fn cancelled() -> bool {
+        false
+    }
+}
+
+impl Sleeper {
+    pub(crate) fn new() -> Sleeper {
+        Sleeper {
+            wait: handoff::Sleeper::default(),
+            thread: this_thread(),
+        }
+    }
+
+    /// Whether this sleeper belongs to the current thread.
+    pub(crate) fn is_own(&self) -> bool {
+        self.thread == this_thread()
+    }
+
+    pub(crate) fn is_resumed(&self) -> bool {
+        self.wait.is_resumed()
+    }
+
+    pub(crate) fn resume(&self, calling_threads: &CallingThreads) {
+        self.wait.resume(&calling_threads.wakeups);
+    }
+
+    /// Blocks until the sleeper is resumed, a signal arrives, `timeout` passes or, with `polling`,
+    /// the engine has work. Returns whether the engine has work.
+    pub(crate) fn block(&self, polling: Option<&Polling<'_>>, timeout: Option<Duration>) -> bool {
+        self.wait.block(polling, timeout)
+    }
+}
