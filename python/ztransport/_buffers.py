@@ -9,7 +9,7 @@ _FIELD_NAMES: Final = re.compile(r":[^:]*:")
 
 
 def checked_view(buffer: Any, what: str = "messages are") -> memoryview:
-    """Return a view of a buffer that holds data. ``what`` begins the text of an error."""
+    """Return a view of a buffer of plain data. ``what`` is the start of any error message."""
     if isinstance(buffer, str):
         raise TypeError(f"{what} bytes, not text: encode it, as in text.encode()")
     try:
@@ -28,7 +28,7 @@ def checked_view(buffer: Any, what: str = "messages are") -> memoryview:
 
 
 def contiguous_view(buffer: Any, what: str = "messages are") -> memoryview:
-    """Return a flat view of bytes, unless the buffer is in Fortran order. It copies nothing."""
+    """Return a flat view of bytes without copying. A buffer in Fortran order keeps its shape."""
     view = checked_view(buffer, what)
     if view.nbytes == 0:
         return memoryview(b"")
@@ -39,17 +39,17 @@ def contiguous_view(buffer: Any, what: str = "messages are") -> memoryview:
 
 
 def byte_buffer(buffer: Any, what: str = "messages are") -> memoryview:
-    """Return a buffer of unsigned bytes. The extension calls this for what it cannot read."""
+    """Return any buffer as unsigned bytes. The extension calls this for other item types."""
     view = contiguous_view(buffer, what)
     return view if view.c_contiguous else memoryview(view.tobytes())
 
 
 def snapshot(payload: Any) -> bytes:
-    """Return a payload as `bytes`, which later changes of the buffer do not reach."""
+    """Return a payload as `bytes`, so that later changes to its buffer have no effect."""
     if type(payload) is bytes:
         return payload
     view = checked_view(payload)
-    # As in the extension, bytes may have any layout.
+    # As in the extension, a buffer of unsigned bytes need not be contiguous.
     return (view if view.format == "B" else contiguous_view(payload)).tobytes()
 
 

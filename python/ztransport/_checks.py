@@ -12,7 +12,7 @@ _logger = logging.getLogger("ztransport")
 
 
 def check_flag(name: str, value: object) -> bool:
-    """Return a switch as `True` or `False`. `None` or ``""`` must not switch a check off."""
+    """Return a flag as a `bool`. Refuse `None` and ``""``, which must not turn a check off."""
     if type(value) is int and value in (0, 1):
         _logger.warning("%s=%d is read as %s: write True or False", name, value, bool(value))
     elif not isinstance(value, bool):
@@ -21,13 +21,13 @@ def check_flag(name: str, value: object) -> bool:
 
 
 def check_given(name: str, value: object) -> None:
-    """Refuse anything but a string with content, such as an unset environment variable."""
+    """Refuse anything but a non-blank string. An unset environment variable is a typical cause."""
     if not isinstance(value, str) or not value.strip():
         raise ConfigurationError(f"{name} is missing: give a string that is not empty")
 
 
 def as_text(value: Any) -> Any:
-    """Spell a boolean or a number as JSON does, with 1.0 as 1. Anything else stays as it is."""
+    """Format a boolean or number as JSON does, with 1.0 as 1. Return other values unchanged."""
     if isinstance(value, bool):
         return "true" if value else "false"
     return str(value).removesuffix(".0") if isinstance(value, int | float) else value
@@ -41,6 +41,6 @@ def as_names(name: str, value: object) -> tuple[str, ...]:
     names = tuple(item for item in items if isinstance(item, str))
     if len(names) != len(items):
         raise ConfigurationError(f"{name} is a name or a list of names")
-    if any(redacted(item) != item for item in names):  # warnings and reprs quote names
+    if any(redacted(item) != item for item in names):  # Warnings and reprs quote names.
         raise ConfigurationError(f"{name} holds a key or a certificate (not shown): give names")
     return names

@@ -25,7 +25,10 @@ _KEY_MATERIAL: Final = re.compile(
 
 
 _LIBRARY: Final = re.compile(r"ztransport(?!\.(broker|gateway|edge)\b)(\.|$)")
-"""The modules that handlers call. The servers in this package are handlers themselves."""
+"""Matches the modules whose errors count as the library's, not as a handler's own.
+
+Broker, gateway and edge are excluded, because they are handlers themselves.
+"""
 
 
 def _is_created_by_application() -> bool:
@@ -37,7 +40,7 @@ def _is_created_by_application() -> bool:
 
 
 def redacted(text: str) -> str:
-    """Return a message without the keys that it quotes."""
+    """Return a message with any private keys or PEM blocks in it replaced by a placeholder."""
     return _KEY_MATERIAL.sub("(key material, not shown)", text)
 
 
@@ -52,6 +55,7 @@ class Error(Exception):
     """The code that is sent to the peer when a handler raises this."""
 
     retry_default: ClassVar[RetryClass] = "failed"
+    """The value of `retry` for errors of this class that are created without one."""
 
     peer: str | None = None
     """The peer involved: its address, and its node id if known."""
@@ -60,11 +64,13 @@ class Error(Exception):
     """A suggested fix; may be empty."""
 
     headers: tuple[tuple[str, bytes], ...] = ()
+    """The headers of a gRPC server's response, as in `GrpcReply`."""
+
     trailers: tuple[tuple[str, bytes], ...] = ()
-    """The metadata of a gRPC server's response, as in `GrpcReply`."""
+    """The trailers of a gRPC server's response, as in `GrpcReply`."""
 
     _call: tuple[str, str, str] | tuple[str, str, str, float | None] | None = None
-    """The call that it ended: its kind, its subject, its peer and the timeout of a request."""
+    """The failed call: its kind, its subject, its peer and, for a request, its timeout."""
 
     _is_passed_on = False
 
@@ -75,9 +81,11 @@ class Error(Exception):
         super().__init__(text)
         self._is_deliberate = _is_created_by_application()
         self.text = text
+        """The message, without the `remedy` and the `request` that ``str()`` appends."""
         self.cause = text
-        """What happened, in one line."""
+        """The cause of the failure, in one line."""
         self.retry: RetryClass = self.retry_default if retry is None else retry
+        """The state of the work: ``"not_started"``, ``"unknown"`` or ``"failed"``."""
 
     @property
     def request(self) -> str:
@@ -89,7 +97,7 @@ class Error(Exception):
         return f"{kind} {subject!r} to {peer}{bound}"
 
     def __str__(self) -> str:
-        # Some texts end with the remedy.
+        # Do not repeat a remedy that the text already ends with.
         advice = "" if self.text.endswith(self.remedy) else f"; {self.remedy}"
         call = f" ({self.request})" if self._call else ""
         return f"{self.text}{advice}{call}"
@@ -120,15 +128,16 @@ class Error(Exception):
         return "unknown" if self.retry_safe and not is_vouched_for else self.retry
 
     def _has_escaped(self) -> bool:
-        """Whether it ended a call that a handler made, and is not the handler's own choice."""
+        """Whether this error came from a handler's nested call, and was not propagated on purpose.
+        """
         is_of_a_call = self._call[0] != "forward" if self._call else self.peer is not None
         return is_of_a_call and not self._is_passed_on
 
     def _is_regular(self) -> bool:
-        """Whether a handler that raises it ends without a line in the log."""
+        """Whether this error is a handler's intended reply, and so is not logged as a failure."""
         if self._is_passed_on:
             return True
-        # The caller who gets `HandlerFailure` is told to look into the log.
+        # `HandlerFailure` is always logged, because its remedy refers the caller to that log.
         return not self._has_escaped() and self.fault_code != HandlerFailure.fault_code
 
 
@@ -215,13 +224,14 @@ class Rejected(Error):
     """
 
     def __init__(self, code: int, text: str = "", retry: RetryClass | None = None) -> None:
-        if type(code).__name__ == "StatusCode":  # grpcio's, whose values are pairs
+        if type(code).__name__ == "StatusCode":  # grpcio's enum, whose values are (code, name)
             code = code.value[0]  # type: ignore[attr-defined]
         if not _is_code(code):
             wrong = f"a rejection's code is from 0 to {REJECTED_CODE_MAX}, not {code!r}"
             raise ConfigurationError(f'{wrong}: write Rejected(404, "no such order")')
         super().__init__(text, retry)
         self.code = code
+        """The application's code, or the status code of a gRPC server."""
         self.fault_code = REJECTED_WIRE_MIN + code
 
     def __str__(self) -> str:
@@ -279,11 +289,13 @@ class ConfigurationError(Error, ValueError):
     retry_default: ClassVar[RetryClass] = "not_started"
 
     def __init__(self, text: str = "", retry: RetryClass | None = None) -> None:
-        # It quotes values, and any of them may be a key in the wrong place.
+        # The text may quote a value, which could be a key that was passed in the wrong place.
         super().__init__(redacted(str(text)), retry)
 
     def _has_escaped(self) -> bool:
-        """Its text is about this program's addresses and files, whichever call raised it."""
+        """Hide it from callers unless propagated on purpose: its text names local addresses and
+        files.
+        """
         return not self._is_passed_on
 
 

@@ -15,18 +15,20 @@ if TYPE_CHECKING:
 
 loops: WeakSet[Loop] = WeakSet()
 sockets: WeakSet[socket.socket] = WeakSet()
-"""Those that no engine owns."""
+"""The Python sockets that a forked child must close, in addition to those of the engines."""
 
 
 def _in_child() -> None:
     # Two processes must not share sequence numbers and nonces.
     Engine.forked()
-    # Not `pop`: another thread may have been in the middle of removing a dead member.
+    # Iterate over a copy instead of using `pop`: at the fork, another thread may have been in the
+    # middle of removing a dead entry.
     for loop in list(loops):
         if (engine := getattr(loop, "engine", None)) is None:
-            continue  # it has stopped, and waits for the garbage collector
+            continue  # The loop has stopped, and awaits garbage collection.
         for descriptor in engine.sockets():
-            # Replaced, not closed: the engine closes the number when it is collected.
+            # Overwrite the descriptor instead of closing it: the engine closes that number when it
+            # is collected.
             os.dup2(engine.fileno(), descriptor, inheritable=False)
     for each in list(sockets):
         each.close()

@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 INTERVAL_SECONDS: Final = 1.0
 
 KINDS_MAX: Final = 256
-"""Kinds of lines that a meter tells apart in an interval; all others share one."""
+"""The maximum number of line kinds that are rate-limited separately; all others share one limit."""
 
 OUTAGES_MAX: Final = 16_384
 REASONS_MAX: Final = 4
-"""Unreachable peers that are remembered, and warnings about each."""
+"""The maximum number of unreachable peers that are remembered, and of warnings about each."""
 
 CLOSED: Final = "the peer closed the connection"
-"""Without TLS, a peer that was killed ends like one that closes and says nothing."""
+"""The default reason for a disconnect. Without TLS, a killed peer looks like one that closed."""
 
 BLOCKED: Final = (
     "%s: the event loop was blocked for at least %.1f s and sent no keepalives, so peers may have"
@@ -43,68 +43,69 @@ class Log:
     """The log of one loop; `call_later` calls a function with its arguments after an interval."""
 
     def __init__(self, call_later: Callable[..., object]) -> None:
-        # Apart, so that names which peers choose do not use up the room for bugs.
+        # Separate limits, so that subjects chosen by peers cannot crowd out handler failures.
         self._handlers = _RateLimited(_logger, call_later)
         self._peers = _RateLimited(_logger, call_later)
         self._connections = _RateLimited(_connections, call_later)
         self._outages: dict[tuple[str, str | None], set[str]] = {}
 
     def failed(self, subject: str, error: BaseException) -> None:
-        """A handler raised something of its own."""
-        # Error trackers recognise an exception that they have reported, but not its wrapper.
+        """Log an unexpected exception from a handler."""
+        # Unwrap a gRPC servicer's exception: error trackers deduplicate the original, not a
+        # wrapper.
         error = getattr(error, "_servicer_error", error)
         kind = type(error)
-        words = "the handler of %r failed: %s", subject, kind.__name__
+        parts = "the handler of %r failed: %s", subject, kind.__name__
         place = subject, kind, _lines(error)
-        self._handlers.write(logging.ERROR, words, place, exc_info=error)
+        self._handlers.write(logging.ERROR, parts, place, exc_info=error)
 
     def slow(self, subject: str, milliseconds: int) -> None:
-        """A sync handler kept everything else waiting."""
-        words = "the synchronous handler of %r took %d ms", subject, milliseconds
-        self._handlers.write(logging.WARNING, words, subject)
+        """Log a synchronous handler that has blocked the event loop for longer than its budget."""
+        parts = "the synchronous handler of %r took %d ms", subject, milliseconds
+        self._handlers.write(logging.WARNING, parts, subject)
 
     def loop_blocked(self, node: str, milliseconds: int) -> None:
-        """The event loop has not run for so long that peers may have disconnected."""
+        """Log that the event loop was blocked for so long that peers may have disconnected."""
         self._handlers.write(
             logging.WARNING, (BLOCKED, node, milliseconds / 1_000), (node, BLOCKED)
         )
 
     def threads_busy(self, node: str, setting: str, count: int) -> None:
-        """A call has waited long for a thread of `ztransport.sync`."""
-        words = "%s: calls wait because all %d threads are busy: raise %s", node, count, setting
-        self._handlers.write(logging.WARNING, words, (node, setting))
+        """Log that a call has waited long for a thread of `ztransport.sync`."""
+        parts = "%s: calls wait because all %d threads are busy: raise %s", node, count, setting
+        self._handlers.write(logging.WARNING, parts, (node, setting))
 
     def refused(self, node: str, error: Error) -> None:
-        """A listener turned a dialer away, or was turned away; the record has the ``error``."""
+        """Log an incoming connection that either side refused. The record has ``error``."""
         kind = type(error)
-        words = "%s: refused: %s: %s", node, kind.__name__, str(error)
-        self._connections.write(logging.WARNING, words, (node, kind), extra={"error": error})
+        parts = "%s: refused: %s: %s", node, kind.__name__, str(error)
+        self._connections.write(logging.WARNING, parts, (node, kind), extra={"error": error})
 
     def untaken(self, subject: str, sender: str | None) -> None:
-        """A peer sends one-way messages that neither a handler nor a subscription takes."""
-        words = "one-way messages on %r from %s are dropped: nothing handles them", subject, sender
-        self._peers.write(logging.WARNING, words, subject)
+        """Log that a peer's one-way messages are dropped, for lack of a handler or subscription."""
+        parts = "one-way messages on %r from %s are dropped: nothing handles them", subject, sender
+        self._peers.write(logging.WARNING, parts, subject)
 
     def long_wait(self, subject: str, peer: str | None, milliseconds: int, limit: str) -> None:
-        """A message, a request or a stream is held back by a limit."""
-        words = "%r with %s has waited %d ms for %s", subject, peer, milliseconds, limit
-        self._peers.write(logging.WARNING, words, limit)
+        """Log that a message, a request or a stream has waited long for flow control."""
+        parts = "%r with %s has waited %d ms for %s", subject, peer, milliseconds, limit
+        self._peers.write(logging.WARNING, parts, limit)
 
     def left_over(self, node: str, count: int, state: str) -> None:
-        """A drain or a close has left one-way messages in this state."""
-        words = f"%s: %d one-way messages {state}", node, count
-        self._peers.write(logging.WARNING, words, object())
+        """Log the one-way messages that a drain or a close has left in ``state``."""
+        parts = f"%s: %d one-way messages {state}", node, count
+        self._peers.write(logging.WARNING, parts, object())
 
     def came(self, node: str, peer: str | None, _: str | None) -> None:
-        """A peer has connected, or is connected again."""
+        """Log that a peer has connected or reconnected."""
         self._outages.pop((node, peer), None)
         self._connections.write(logging.INFO, ("%s: connected with %s", node, peer), object())
 
     def lost(self, node: str, peer: str | None, reason: str | None, next_ms: int | None) -> None:
-        """A connection ended, and its peer is dialled again: now, or after so many milliseconds."""
+        """Log a lost connection that is redialled: now, or after ``next_ms``."""
         when = "now" if next_ms is None else f"in {next_ms} ms"
-        words = "%s: lost %s and redials %s: %s", node, peer, when, reason or CLOSED
-        self._connections.write(logging.WARNING, words, object())
+        parts = "%s: lost %s and redials %s: %s", node, peer, when, reason or CLOSED
+        self._connections.write(logging.WARNING, parts, object())
 
     def unreached(
         self,
@@ -114,14 +115,14 @@ class Log:
         next_ms: int,
         level: int = logging.WARNING,
     ) -> None:
-        """A peer could not be reached, and is dialled again after so many milliseconds.
+        """Log a failed dial that is retried after ``next_ms``.
 
-        It may be gone for good, so each reason is a warning only once until the peer is back.
+        The peer may never return, so each reason is a warning only once until it reconnects.
         """
         if level == logging.WARNING and not self._is_new_reason((node, peer), reason):
             level = logging.DEBUG
-        words = "%s: cannot reach %s, and redials in %d ms: %s", node, peer, next_ms, reason
-        self._connections.write(level, words, (node, peer, reason, level))
+        parts = "%s: cannot reach %s, and redials in %d ms: %s", node, peer, next_ms, reason
+        self._connections.write(level, parts, (node, peer, reason, level))
 
     def _is_new_reason(self, outage: tuple[str, str | None], reason: str) -> bool:
         reasons = self._outages.setdefault(outage, set())
@@ -133,17 +134,17 @@ class Log:
         return True
 
     def ejected(self, group: str, peer: str, reason: str) -> None:
-        """A group has begun to avoid a peer."""
-        words = "the group %s avoids %s until it passes a probe: %s", group, peer, reason
-        self._connections.write(logging.WARNING, words, (group, peer))
+        """Log that a group has ejected a peer."""
+        parts = "the group %s avoids %s until it passes a probe: %s", group, peer, reason
+        self._connections.write(logging.WARNING, parts, (group, peer))
 
     def left(self, node: str, peer: str | None, reason: str | None) -> None:
-        """A connection ended for good."""
-        words = "%s: connection with %s ended: %s", node, peer, reason or CLOSED
-        self._connections.write(logging.INFO, words, object())
+        """Log the end of a connection that is not redialled."""
+        parts = "%s: connection with %s ended: %s", node, peer, reason or CLOSED
+        self._connections.write(logging.INFO, parts, object())
 
     def tell_rest(self) -> None:
-        """Write now how many lines were left out: nothing will be called later."""
+        """Log the counts of suppressed lines now, because the loop ends before their timers."""
         for one in (self._handlers, self._peers, self._connections):
             one.write_rest()
 
@@ -154,54 +155,54 @@ class _RateLimited:
     def __init__(self, logger: logging.Logger, call_later: Callable[..., object]) -> None:
         self._logger = logger
         self._call_later = call_later
-        self._left_out: dict[object, _Suppressed] = {}
+        self._suppressed: dict[object, _Suppressed] = {}
 
-    def write(self, level: int, words: tuple[Any, ...], kind: object, **more: Any) -> None:
+    def write(self, level: int, parts: tuple[Any, ...], kind: object, **more: Any) -> None:
         if not self._logger.isEnabledFor(level):
             return
-        if kind not in self._left_out and len(self._left_out) >= KINDS_MAX:
+        if kind not in self._suppressed and len(self._suppressed) >= KINDS_MAX:
             kind = "others"
-        if (known := self._left_out.get(kind)) is not None:
+        if (known := self._suppressed.get(kind)) is not None:
             known.count += 1
             return
-        self._logger.log(level, *words, **more)
-        self._begin_interval(kind, _Suppressed(level, words))
+        self._logger.log(level, *parts, **more)
+        self._begin_interval(kind, _Suppressed(level, parts))
 
     def write_rest(self) -> None:
-        for left_out in self._left_out.values():
-            left_out.write(self._logger)
-        self._left_out.clear()
+        for suppressed in self._suppressed.values():
+            suppressed.write(self._logger)
+        self._suppressed.clear()
 
-    def _begin_interval(self, kind: object, left_out: _Suppressed) -> None:
-        self._left_out[kind] = left_out
+    def _begin_interval(self, kind: object, suppressed: _Suppressed) -> None:
+        self._suppressed[kind] = suppressed
         self._call_later(self._end_interval, kind)
 
     def _end_interval(self, kind: object) -> None:
-        left_out = self._left_out.pop(kind, None)
-        if left_out is not None and left_out.write(self._logger):
-            self._begin_interval(kind, left_out)
+        suppressed = self._suppressed.pop(kind, None)
+        if suppressed is not None and suppressed.write(self._logger):
+            self._begin_interval(kind, suppressed)
 
 
 class _Suppressed:
     """The count of suppressed lines, and the last line that was written."""
 
-    def __init__(self, level: int, words: tuple[Any, ...]) -> None:
+    def __init__(self, level: int, parts: tuple[Any, ...]) -> None:
         self._level = level
-        self._words = words
+        self._words = parts
         self.count = 0
 
     def write(self, logger: logging.Logger) -> bool:
-        """Write how many there were; return whether there were any."""
+        """Log and reset the count of suppressed lines; return whether there were any."""
         count, self.count = self.count, 0
         if count:
             text, *arguments = self._words
-            # Filters and handlers are the program's own: what they raise must not end a task here.
+            # Filters and handlers are application code, whose errors must not end this task.
             with suppress(Exception):
                 logger.log(self._level, f"{text} (%d more like this)", *arguments, count)
         return count > 0
 
 
 def _lines(error: BaseException) -> tuple[tuple[str, int], ...]:
-    """Find the lines that an exception went through: two bugs may end in one line of a library."""
+    """Return all lines of a traceback. Its last alone could be the same for different bugs."""
     frames = traceback.walk_tb(error.__traceback__)
     return tuple((frame.f_code.co_filename, line) for frame, line in frames)

@@ -1,4 +1,4 @@
-"""Released import paths of modules that live elsewhere."""
+"""Keeps the released import paths of moved modules working."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Aliases(Loader):
     """An import finder that gives the same module object under its released name."""
 
     def find_spec(self, name: str, *_: object) -> ModuleSpec | None:
-        """Claim the released names."""
+        """Return a spec for the old name of a moved module, and `None` for any other name."""
         if (target := _target(name)) is None:
             return None
         if name in MOVED or importlib.util.find_spec(target):
@@ -51,11 +51,12 @@ class Aliases(Loader):
 
 def install() -> None:
     """Make the released paths importable. Each loads on first use."""
-    # First, or the path finder would load second copies of the benchmark's modules.
+    # Insert it first, or the path finder would load second copies of the benchmark's modules.
     sys.meta_path.insert(0, Aliases())
     package = vars(sys.modules["ztransport"])
-    # What is loaded already is an attribute of the package too. `setdefault` keeps the function
-    # `broker_info`, which a later import of the module with that name would replace.
+    # Modules that are already loaded also become attributes of the package under their old names.
+    # `setdefault` keeps the function `broker_info`, which a later import of the module with that
+    # name would replace.
     for old, new in MOVED.items():
         if new in sys.modules:
             sys.modules[old] = sys.modules[new]

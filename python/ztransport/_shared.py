@@ -1,4 +1,4 @@
-"""The names that `ztransport` and `ztransport.sync` share: nothing here waits."""
+"""The names that `ztransport` and `ztransport.sync` share: those that never wait."""
 
 from ztransport import gossip
 from ztransport._core.grpc_reply import GrpcReply
@@ -48,7 +48,7 @@ from ztransport.security import Identity, TLSConfig, TLSSession
 from ztransport.statistics import NodeStatistics, PeerStatistics
 from ztransport.zeebe_settings import zeebe_membership, zeebe_security
 
-# A tuple, for each of the two modules adds its own names.
+# A tuple, so that `+=` in each of the two modules creates a copy instead of changing this one.
 __all__: tuple[str, ...] = (
     "ALPNRefused",
     "AlreadyAnswered",

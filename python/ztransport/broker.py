@@ -80,7 +80,7 @@ class _Feed:
         self._lead = trio.Lock()
 
     async def follow(self, stream: zt.Stream) -> None:
-        """Serve a subscriber that has all messages so far, until it cannot take the next."""
+        """Serve an up-to-date subscriber, until it fails to accept a message and falls behind."""
         self._push()
         with trio.CancelScope() as scope:
             self._followers[stream] = scope
@@ -179,7 +179,8 @@ class Broker:
 
     @contextmanager
     def _subscribed(self, stream: zt.Stream, partition: Partition) -> Iterator[Subscription]:
-        """Subscribe, and keep the place afterwards unless the subscriber itself has left."""
+        """Subscribe, and keep the subscriber's place afterwards unless it closed the stream itself.
+        """
         relayed = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace")
         name = relayed or stream.peer.node_id
         with partition.subscribe(name, self._subscriber_grace) as subscription:
@@ -201,7 +202,9 @@ class Broker:
                     await stream.wait_room()
 
     async def _watch(self, stream: zt.Stream, partition: Partition, place: Subscription) -> None:
-        """Expect progress of a subscriber that has credit, too, once it keeps the queue full."""
+        """Cut off a subscriber that keeps the queue full by not acknowledging, despite having
+        credit.
+        """
         while True:
             await partition.wait_full()
             if place.offset == partition.begin < partition.end:
@@ -238,7 +241,7 @@ class Broker:
 
 
 async def _queue(stream: zt.Stream, partition: Partition) -> None:
-    """Queue what is published: acknowledged is what the queue has taken, and nothing else."""
+    """Queue a stream's messages, and acknowledge exactly those that the queue has accepted."""
     queued = 0
     async for batch in stream.batches(hold=True):
         taken = partition.append(batch)
@@ -249,7 +252,7 @@ async def _queue(stream: zt.Stream, partition: Partition) -> None:
 
 
 async def _until_finished(stream: zt.Stream, scope: trio.CancelScope) -> None:
-    """End the subscription when the subscriber finishes its side; what it sends means nothing."""
+    """End the subscription when the subscriber finishes its side. Its messages are ignored."""
     async for _ in stream.batches():
         pass
     scope.cancel()
@@ -257,7 +260,7 @@ async def _until_finished(stream: zt.Stream, scope: trio.CancelScope) -> None:
 
 @contextmanager
 def _one_of(scopes: set[trio.CancelScope]) -> Iterator[trio.CancelScope]:
-    """Let whoever holds ``scopes`` cancel this block."""
+    """Add a cancel scope for this block to ``scopes``, so that a drain can cancel it."""
     with trio.CancelScope() as scope:
         scopes.add(scope)
         try:

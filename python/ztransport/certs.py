@@ -138,7 +138,7 @@ def create_authority(common_name: str, *, days: float = VALIDITY_DAYS) -> Author
 
 
 def load_authority(directory: Path) -> Authority:
-    """Read what `Authority.write` wrote. Raises OSError or ValueError when it is not there."""
+    """Load the CA that `Authority.write` saved. Raises `OSError` or `ValueError` if it cannot."""
     certificate, key = (directory / name for name in AUTHORITY_NAMES)
     key.stat()  # a missing key is an OSError
     try:
@@ -172,7 +172,8 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def _write_private(path: Path, content: bytes) -> None:
-    """Write a new file for its owner alone; a file that others may have open never gets a key."""
+    """Write a key to a new file with mode 0600. An existing file could be open in another process.
+    """
     with tempfile.TemporaryDirectory(dir=path.parent, prefix=".key-") as folder:
         new = Path(folder, path.name)
         new.touch(mode=0o600)

@@ -22,19 +22,19 @@ IdleStrategy = Literal["adaptive", "sleep", "spin"]
 """
 
 Protocol = Literal["zt/1", "zeebe", "grpc"]
-"""What a connection speaks: the native protocol, Zeebe's cluster messaging, or gRPC."""
+"""The protocol of a connection: the native one, Zeebe's cluster messaging, or gRPC."""
 
 GroupProtocol = Literal["zt/1", "grpc"]
-"""What a group speaks with its peers."""
+"""The protocol that a group uses with its peers."""
 
 ServedProtocol = Literal["zt/1", "zeebe", "grpc"]
-"""What listeners accept: the same protocols. A gRPC client cannot be called."""
+"""A protocol that listeners can accept. A node cannot call a gRPC client."""
 
 Accept = Literal["plaintext", "permissive", "tls"]
-"""What listeners accept: plaintext, TLS, or both, detected from the first bytes."""
+"""Whether listeners accept plaintext, TLS, or both, detected from the first bytes."""
 
 Dial = Literal["plaintext", "tls"]
-"""How a node dials. One that dials with TLS never falls back to plaintext."""
+"""Whether a node dials in plaintext or with TLS. With TLS, it never falls back to plaintext."""
 
 ZeebeCompression = Literal["none", "gzip", "snappy"]
 """The compression of Zeebe's protocol. It must match Zeebe's ``messageCompression``."""
@@ -56,14 +56,14 @@ class NodeSettings(TypedDict, total=False):
 
 
 SPIN_MICROSECONDS: Final = 150
-"""How long an engine with the idle strategy ``"spin"`` looks for work before it blocks."""
+"""How long an engine with the idle strategy ``"spin"`` busy-polls before it sleeps."""
 
 SPINS: Final[Mapping[IdleStrategy, int | None]] = {
     "adaptive": None,
     "sleep": 0,
     "spin": SPIN_MICROSECONDS,
 }
-"""Microseconds by idle strategy, as the engine takes them."""
+"""The engine's ``spin_us`` for each idle strategy; `None` selects adaptive polling."""
 
 REQUEST_TIMEOUT_SECONDS: Final = 5.0
 """The default timeout of a request."""
@@ -191,11 +191,11 @@ class Limits:
     output_bytes_high: int = 1 << 20
     """Unsent bytes of one connection at which senders wait; four times as many for requests."""
     output_bytes_low: int = 256 << 10
-    """Unsent bytes at which they go on; less than ``output_bytes_high``."""
+    """Unsent bytes at which waiting senders continue; less than ``output_bytes_high``."""
     assembly_grace_ms: int = 10_000
     """Time after which a partly received message must keep the minimum rate."""
     assembly_bytes_per_second_min: int = 4_096
-    """Minimum rate of such a message. A slower peer is disconnected."""
+    """Minimum rate of a partly received message. A slower peer is disconnected."""
     overhead_burst: int = 1_000
     """Frames without content that a peer may send at once; at least the default."""
     overhead_per_second: int = 100
@@ -203,7 +203,7 @@ class Limits:
     unknown_ids_max: int = 1_000
     """Frames for unknown requests or streams after which a peer is disconnected."""
 
-    # Accepted with a warning: ``connection_bytes_max`` bounds what these did.
+    # Deprecated, and accepted with a warning: ``connection_bytes_max`` has replaced these limits.
     request_window_bytes: InitVar[int | None] = None
     subject_window_bytes: InitVar[int | None] = None
     stream_window_bytes: InitVar[int | None] = None
@@ -269,7 +269,7 @@ class ClusterSettings:
     probe_timeout_ms: int = 100
     """Maximum wait before an indirect probe: 1 to 60,000; natively at most the probe interval."""
     suspect_probes: int = 3
-    """Members that are asked for an indirect probe: 0 to 16."""
+    """Members that are requested to probe indirectly: 0 to 16."""
     failure_timeout_ms: int = 10_000
     """Time for a suspected member to refute: 0 to 86,400,000.
 
@@ -297,7 +297,7 @@ def check_range(name: str, value: object, least: int, greatest: int) -> None:
 
 
 def check_text(name: str, value: object, example: str) -> None:
-    """Raise `ConfigurationError` unless a value is a text. The error shows one that works."""
+    """Raise `ConfigurationError` unless a value is a `str`. The message suggests ``example``."""
     if not isinstance(value, str):
         raise ConfigurationError(f'{name} is a str, not {value!r}: write {name}="{example}"')
 
@@ -309,19 +309,19 @@ def check_type(name: str, value: object, kind: type) -> None:
 
 
 def check_choice(name: str, value: object, choices: Sequence[str]) -> None:
-    """Raise `ConfigurationError` unless a value is one of a few."""
+    """Raise `ConfigurationError` unless a value is one of ``choices``."""
     if value not in choices:
         raise ConfigurationError(f"{name} is one of {', '.join(choices)}, not {value!r}")
 
 
 def check_several(name: str, value: object) -> None:
-    """Raise `ConfigurationError` for one item, such as a text, that should stand in a tuple."""
+    """Raise `ConfigurationError` for a single item, such as a string, where a tuple is expected."""
     if isinstance(value, str | bytes) or not isinstance(value, Iterable):
         raise ConfigurationError(f"{name} is a tuple; put the one item into (…,)")
 
 
 def check_seconds(name: str, value: float) -> float:
-    """Return a number of seconds. Raises `ConfigurationError` for what is none, such as `nan`."""
+    """Return a number of seconds. Raises `ConfigurationError` for `nan` or a non-number."""
     try:
         if not math.isnan(value):
             return value

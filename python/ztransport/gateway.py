@@ -136,7 +136,10 @@ async def _join(client: zt.Stream, broker: zt.Stream) -> None:
 
 
 async def _forward_rest(source: zt.Stream, sink: zt.Stream) -> None:
-    """Deliver what a side has finished before its reset, for as long as the other one reads."""
+    """Forward the remaining messages of a stream that finished before its reset.
+
+    It gives up when ``sink`` makes no progress for `LINGER_SECONDS`.
+    """
     before = None
     while before != (progress := (sink.sent_count, sink.acknowledged_count)):
         before = progress
@@ -147,7 +150,7 @@ async def _forward_rest(source: zt.Stream, sink: zt.Stream) -> None:
 
 
 async def _forward(source: zt.Stream, sink: zt.Stream) -> None:
-    """Forward messages and the end; what the sink acknowledges is acknowledged to the source."""
+    """Forward one direction's messages and end, and relay the sink's acknowledgements back."""
     try:
         async with serving.tasks() as tasks:
             tasks.start_soon(_acknowledge, source, sink)
@@ -182,7 +185,8 @@ class _Upstream:
                 try:
                     yield onward
                 except BaseException:
-                    # The broker keeps the place of a subscriber that has not left by itself.
+                    # Reset instead of closing, so that the broker keeps the lost subscriber's
+                    # place.
                     if stream.subject == "subscribe" and not stream.is_closed_by_peer:
                         onward.reset(zt.ConnectionLost("the gateway has lost its client"))
                     raise

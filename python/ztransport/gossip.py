@@ -39,7 +39,7 @@ DATAGRAM_BYTES_MAX: Final = 8_952
 """The largest datagram that is accepted. By default, members send at most 1,200 bytes."""
 
 ENVELOPE_BYTES: Final = 34
-"""What the envelope adds to a body."""
+"""The bytes that header and authentication tag add to a body."""
 
 REACH_DATAGRAM: Final = 1
 """In ``Alive.reach``: the member accepts UDP datagrams."""
@@ -72,7 +72,7 @@ class Ack:
 
 @dataclass(frozen=True, slots=True)
 class PingRequest:
-    """Asks the receiver to ping a third member."""
+    """Requests that the receiver ping a third member."""
 
     code: ClassVar[int] = 3
     seq: int
@@ -96,7 +96,7 @@ class Alive:
 
     code: ClassVar[int] = 5
     sid: int
-    """Its id for this generation: 64 bits, not 0."""
+    """The member's id for this generation: 64 bits, not 0."""
     generation: int
     """The generation, which increases when the member restarts."""
     incarnation: int
@@ -104,17 +104,17 @@ class Alive:
     version: int
     """The incarnation in which the fields below changed last."""
     reach: int
-    """How it is reached: `REACH_DATAGRAM`, `REACH_STREAM` or both."""
+    """The member's transports: `REACH_DATAGRAM`, `REACH_STREAM` or both."""
     installed: int
-    """The newest key epoch it holds, modulo 256."""
+    """The newest key epoch that the member holds, modulo 256."""
     ready: int
     """The newest key epoch that it has seen all members hold."""
     address: str
-    """Where it is reached: an IP address and a port."""
+    """The member's IP address and port."""
     name: str
-    """Its name: 1 to 255 bytes of UTF-8."""
+    """The member's name: 1 to 255 bytes of UTF-8."""
     properties: Mapping[str, bytes] = field(default_factory=dict, hash=False)
-    """Its properties: at most 768 bytes encoded, with 3 bytes of overhead per pair."""
+    """The member's properties: at most 768 bytes encoded, with 3 bytes of overhead per pair."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,9 +122,9 @@ class _Rumour:
     """The fields that all rumours share."""
 
     sid: int
-    """The member."""
+    """The id of the member that the rumour is about."""
     incarnation: int
-    """Its incarnation then, in a refutation its new one."""
+    """The member's incarnation at that time; in a refutation, its new one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,9 +180,9 @@ class Part:
 
     code: ClassVar[int] = 11
     last: bool
-    """It is the last one."""
+    """Whether this is the last datagram of the response."""
     more: bool
-    """The response was truncated."""
+    """Whether the response was truncated."""
 
 
 class Summary(NamedTuple):
@@ -196,20 +196,20 @@ class Summary(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Summaries:
-    """States of members of buckets that differ."""
+    """The states of the members in the buckets whose digests differ."""
 
     code: ClassVar[int] = 12
     members: tuple[Summary, ...]
-    """The states."""
+    """One summary per member."""
 
 
 @dataclass(frozen=True, slots=True)
 class Want:
-    """Asks for the descriptions of members."""
+    """Requests the descriptions of members."""
 
     code: ClassVar[int] = 13
     sids: tuple[int, ...]
-    """Their ids."""
+    """The ids of those members."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,7 +265,7 @@ class Opened(NamedTuple):
     counter: int
     """The sender's counter. Accept each value only once."""
     body: bytes
-    """Its body, not checked yet."""
+    """The decrypted body, which `decode` has yet to validate."""
 
 
 def encode(messages: Iterable[Message]) -> bytes:
@@ -282,7 +282,7 @@ def decode(body: bytes) -> list[Message]:
 
     The whole body is validated first. Raises `ProtocolError` for the first violation.
     """
-    return [_message(*told) for told in _ztransport.gossip_decode(body)]
+    return [_message(*fields) for fields in _ztransport.gossip_decode(body)]
 
 
 def seal(
@@ -338,10 +338,10 @@ def open(  # noqa: A001 the word of the field
     Raises `ProtocolError` if it is forged, sealed for another member, cluster or epoch, or
     plaintext where a sealed one is expected or the reverse. Do not respond to such a datagram.
     """
-    told = _ztransport.gossip_open(
+    fields = _ztransport.gossip_open(
         datagram, key=key, cluster=cluster, receiver=receiver, epoch=epoch, cipher=cipher
     )
-    return Opened(*told)
+    return Opened(*fields)
 
 
 def _fields(message: Message) -> tuple[Any, ...]:

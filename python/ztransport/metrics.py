@@ -38,13 +38,13 @@ if TYPE_CHECKING:
     from ztransport.statistics import GrpcMethod, NodeStatistics
 
     Sample: TypeAlias = tuple[str, tuple[str, ...], float | GrpcMethod]
-    """Name of the metric, its labels behind the node's, and its value."""
+    """A metric's name, its label values after that of the node, and its value."""
 
 SCRAPE_TIMEOUT_SECONDS: Final = 1.0
 """How long a scrape waits for busy loops before it serves their last values."""
 
 PEERS_MAX: Final = 100
-"""Peers of a node with metrics of their own: each adds time series to Prometheus."""
+"""The maximum number of peers per node with their own metrics, since each adds time series."""
 
 _IN_GROUP: Final = ("group", "peer")
 
@@ -171,7 +171,7 @@ def _samples(counted: NodeStatistics) -> Iterator[Sample]:
 
 
 def _peer_samples(peers: Iterable[Peer]) -> Iterator[Sample]:
-    """Add up what a peer has on several connections, for example one that each side has dialled."""
+    """Yield samples per peer name, combining its connections, such as one in each direction."""
     by_name = defaultdict(list)
     for peer in peers:
         by_name[peer.node_id or peer.address or ""].append(peer)
@@ -229,7 +229,7 @@ class _Reader:
                 self._is_fresh.set()
 
     def samples(self, deadline: float) -> list[Sample]:
-        """Return fresh samples, or at the deadline the last ones; none of a closed node."""
+        """Return fresh samples, or the previous ones at the deadline. A closed node has none."""
         self._is_fresh.wait(deadline - time.monotonic())
         if (latest := self._latest) is None:
             return []

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from os import PathLike
 
 ClientAuth = Literal["none", "optional", "required"]
-"""Whether a listener asks dialers for a certificate."""
+"""Whether a listener requests or requires a certificate from dialers."""
 
 Profile = Literal["standard", "strict", "zeebe", "spiffe", "grpcio"]
 """The certificate policy; see `TLSConfig.profile`."""
@@ -33,7 +33,7 @@ Password: TypeAlias = "str | bytes | PathLike[str] | Callable[[], str | bytes]" 
 """A password, or where it is: see `TLSConfig.private_key_password`."""
 
 PASSWORD_BYTES_MAX: Final = 4096
-"""The longest password."""
+"""The maximum length of a password in a file, in bytes."""
 
 _logger = logging.getLogger("ztransport")
 
@@ -88,7 +88,7 @@ class TLSConfig:
     are pins: they match exactly the peer's certificate, and replace the host name check.
     """
     client_auth: ClientAuth = "none"
-    """Whether a listener asks dialers for a certificate."""
+    """Whether a listener requests or requires a certificate from dialers."""
     verify_hostname: bool = True
     """Whether a dialer compares the name it dials with the listener's certificate (RFC 9525)."""
     allowed_identities: tuple[str, ...] = ()
@@ -130,9 +130,9 @@ class TLSConfig:
     crl_paths: tuple[str | PathLike[str], ...] = ()
     """Files of revocation lists. If there are any, a certificate that none covers is refused."""
     accept: Accept = "tls"
-    """What a node's listeners accept, unless ``open_node`` overrides it."""
+    """Whether listeners accept TLS, plaintext or both, unless ``open_node`` overrides it."""
     dial: Dial = "tls"
-    """How a node dials, unless ``open_node`` overrides it."""
+    """Whether the node dials with TLS or in plaintext, unless ``open_node`` overrides it."""
     close_at_expiry: bool = False
     """Whether a connection is retired when the peer's certificate expires.
 
@@ -154,7 +154,7 @@ class TLSConfig:
     """Key exchange groups by IANA name, preferred first; empty for the default."""
 
     def __post_init__(self) -> None:
-        """Refuse what cannot be meant."""
+        """Validate the types and combinations of the settings."""
         for name in ("certificate_chain", "private_key"):
             for option in (name, f"client_{name}"):
                 _check_source(option, getattr(self, f"{option}_path"), getattr(self, option))
@@ -168,7 +168,7 @@ class TLSConfig:
     def _check_collections(self) -> None:
         for name in ("trust", "allowed_identities", "crl_paths", "cipher_suites", "groups"):
             check_several(name, getattr(self, name))
-            # An iterator would be empty at the first reload.
+            # Store a tuple, because an iterator would be exhausted at the first reload.
             object.__setattr__(self, name, tuple(getattr(self, name)))
         for name in ("allowed_identities", "cipher_suites", "groups"):
             as_names(name, getattr(self, name))
@@ -263,7 +263,7 @@ def _source(name: str, given: PEM | PathLike[str]) -> bytes | str | PathLike[str
 
 
 def read_password(given: Password | None, name: str = "private_key_password") -> bytes | None:
-    """Find the password where ``given`` says it is."""
+    """Return the password that ``given`` is or refers to: a variable, a file or a function."""
     if callable(given):
         given = given()
     if given is None or isinstance(given, bytes):
@@ -331,7 +331,7 @@ class TLSSession:
 
 
 def session(facts: dict[str, Any]) -> TLSSession:
-    """Make a session from the engine's facts."""
+    """Create a `TLSSession` from the dictionary that the extension returns."""
     not_after, names = facts["certificate_not_after"], facts["identity"]
     return TLSSession(
         version=facts["version"],

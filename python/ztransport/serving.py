@@ -1,4 +1,4 @@
-"""What servers share: their tasks, how they shut down, and basic options for a custom server.
+"""Helpers for servers: nurseries, graceful shutdown, and basic options for a custom server.
 
 A program prints its address as one line of JSON on standard output. It serves until SIGTERM, SIGINT
 or (optionally) the end of its standard input, then drains and exits with 0.
@@ -35,10 +35,10 @@ STDIN_BYTES = 4_096
 
 @asynccontextmanager
 async def tasks() -> AsyncIterator[trio.Nursery]:
-    """Open a nursery whose failure is the first exception itself and not a group.
+    """Open a nursery that raises its first exception itself, instead of an exception group.
 
-    Tasks that serve one connection fail of one cause, so the first exception is enough;
-    the group is its cause. An exception of the block leaves it unchanged.
+    Tasks that serve one connection fail for the same reason, so the first exception is enough; the
+    group is its ``__cause__``. An exception from the block itself propagates unchanged.
 
     Raises `NotSupported` under asyncio.
     """
@@ -92,7 +92,10 @@ def options(program: str, description: str) -> argparse.ArgumentParser:
 
 
 def tls_of(arguments: argparse.Namespace) -> zt.TLSConfig | None:
-    """Make the TLS configuration; none for plaintext. Raises `ConfigurationError`."""
+    """Return the TLS settings that the options give; `None` for plaintext.
+
+    Raises `ConfigurationError` if they are incomplete or contradictory.
+    """
     if arguments.plaintext:
         chosen = (
             arguments.certificate_chain,
@@ -139,7 +142,7 @@ async def _ended(line: object, on_printed: Callable[[], None], *, with_stdin: bo
 
 
 async def _until_stdin_ends(scope: trio.CancelScope) -> None:
-    # Not `sys.stdin`: its lock, held by a thread that is left behind, would keep us from exiting.
+    # Avoid `sys.stdin`: an abandoned thread that holds its lock would block the interpreter's exit.
     while await trio.to_thread.run_sync(os.read, STDIN, STDIN_BYTES, abandon_on_cancel=True):
         pass
     scope.cancel()
@@ -150,7 +153,7 @@ def run(
     parser: argparse.ArgumentParser,
     arguments: Sequence[str] | None,
 ) -> None:
-    """Serve with these arguments; a mistake is one line on standard error and exit code 2."""
+    """Parse the arguments and run ``serve``. An error prints one line and exits with code 2."""
     chosen = parser.parse_args(arguments)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     try:

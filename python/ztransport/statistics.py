@@ -21,7 +21,7 @@ class Count(_Counters):
     """Messages and their payload bytes."""
 
     messages: int = 0
-    """Messages."""
+    """The number of messages."""
 
     bytes: int = 0
     """Their bytes, metadata included."""
@@ -94,7 +94,7 @@ class PeerStatistics(_Counters):
     """Further requests that one subject may send, if all in flight are its own."""
 
     request_credit_bytes: int = 0
-    """The same credit in bytes."""
+    """Further bytes of requests that one subject may send."""
 
     streams_open: int = 0
     """Streams of both sides."""
@@ -120,10 +120,10 @@ class SlowHandler(_Counters):
     """Calls of one subject's synchronous handler that exceeded ``handler_budget_ms``."""
 
     count: int = 0
-    """Calls."""
+    """The number of slow calls."""
 
     max_ms: float = 0.0
-    """The longest, in milliseconds."""
+    """The duration of the longest call, in milliseconds."""
 
 
 @dataclass(frozen=True, repr=False)

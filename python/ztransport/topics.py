@@ -69,7 +69,7 @@ class Subscription:
     """One subscriber's position in a partition."""
 
     offset: int
-    """The first message it has not acknowledged."""
+    """The offset of the first message that the subscriber has not acknowledged."""
 
     name: str | None = None
     """The name under which it keeps its place when it ends; `None` to keep none."""
@@ -104,7 +104,7 @@ class Partition:
         self._absent: dict[Subscription, trio.CancelScope] = {}
         """The places of absent subscribers, longest absent first, and their timers."""
         self._needed = begin
-        """The oldest message that would be kept if nobody were absent."""
+        """The offset of the oldest message that would be kept if no subscriber were absent."""
         self._consumed = begin
         """The highest value of `_needed` so far, where new subscribers start."""
         self._holding_oldest = 0
@@ -180,7 +180,7 @@ class Partition:
             await self._appended.park()
 
     async def wait_full(self) -> None:
-        """Wait until the next message that does not fit."""
+        """Wait until a published message does not fit into the queue."""
         await self._refused.park()
 
     async def wait_delivered(self) -> None:
@@ -226,10 +226,11 @@ class Partition:
         return [place for place in self._absent if place.name == name]
 
     def _take_place(self, name: str | None) -> int:
-        """Return the offset at which a subscriber starts.
+        """Return the offset at which a subscriber starts, and remove one place kept under its name.
 
-        Streams may share a name, and a lost one may not have been noticed yet. So it starts at the
-        earliest offset of its name, and leaves the earlier places to those that return after it.
+        Several streams may share a name, and a lost one may not have been noticed yet. So the
+        subscriber starts at the earliest offset of its name. It removes the latest place, which
+        leaves the earlier ones for subscribers that return after it.
         """
         places = self._places_of(name)
         namesakes = [one for one in self._subscriptions if name is not None and one.name == name]
@@ -268,14 +269,17 @@ class Partition:
             self._release_place(place, reason)
 
     def acknowledge(self, subscription: Subscription, offset: int) -> None:
-        """A subscriber has consumed all messages before ``offset``."""
+        """Record that a subscriber has consumed all messages before ``offset``."""
         self._holding_oldest += (offset == self._needed) - (subscription.offset == self._needed)
         subscription.offset = offset
         if not self._holding_oldest:
             self._release()
 
     def _release(self) -> None:
-        """Drop what every subscriber has consumed; the last to leave leaves all it has not."""
+        """Drop the messages that all subscribers, including absent ones, have consumed.
+
+        After the last subscriber has left, the unconsumed messages stay.
+        """
         offsets = [one.offset for one in self._subscriptions]
         self._needed = begin = min(offsets, default=self._consumed)
         self._consumed = max(self._consumed, self._needed)
@@ -290,14 +294,14 @@ class Partition:
 
 
 class _Topic:
-    """The partitions of a topic, and how many blocks use it."""
+    """The partitions of a topic, and the number of its current users."""
 
     def __init__(self, partitions: list[Partition]) -> None:
         self.partitions = partitions
         self.users = 0
 
     def is_needed(self) -> bool:
-        """Whether it would be kept if nobody were absent."""
+        """Whether the topic would be kept even if no subscriber were absent."""
         return self.users > 0 or not all(one.is_consumed for one in self.partitions)
 
 
@@ -333,7 +337,9 @@ class Topics:
         self._bounds = (queue_messages_max, queue_bytes_max, subscriptions_max)
         self._topics: dict[str, _Topic] = {}
         self._forgotten_end = 0
-        """No forgotten topic had an offset from here on."""
+        """The highest end offset of any removed topic. New topics start here, so no offset is
+        reused.
+        """
 
     @contextmanager
     def using(self, topic: bytes, metadata: Mapping[str, bytes]) -> Iterator[Partition]:
@@ -393,7 +399,7 @@ class Topics:
             partition.release_places("the broker has too many topics")
 
     def __iter__(self) -> Iterator[Partition]:
-        # A list: topics may come and go while the caller looks at one.
+        # Iterate over a copy, because topics may be added or removed while the caller awaits.
         return iter([one for topic in self._topics.values() for one in topic.partitions])
 
 

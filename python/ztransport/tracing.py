@@ -54,13 +54,13 @@ _GROUP_CALLS: Final = {
     "send": SpanKind.PRODUCER,
     "send_all": SpanKind.PRODUCER,
 }
-"""The same for a group. One span covers all attempts of a call."""
+"""The traced methods of a group, and their span kinds. One span covers all attempts of a call."""
 
 SYSTEM: Final = {"rpc.system": "ztransport"}
 
 _replaced: list[tuple[type, str, Any]] = []
 _replacing = threading.Lock()
-"""The loops of several threads may each ask for tracing when they start."""
+"""Guards `_replaced`, because the event loops of several threads may each call `instrument`."""
 
 
 def instrument(tracer_provider: TracerProvider | None = None) -> None:
@@ -115,7 +115,7 @@ def _begin(tracer: Tracer, peer: Peer | Group, subject: str, kind: SpanKind) -> 
 
 
 def _carried(peer: Peer | Group, metadata: Metadata | None) -> Metadata | None:
-    """The metadata with the trace context, but for Zeebe's protocol, which has none."""
+    """Return the metadata with the trace context added, except for Zeebe, which has no metadata."""
     if isinstance(peer, Peer) and peer.protocol == "zeebe":
         return metadata
     carrier: dict[str, str] = {}
@@ -182,7 +182,7 @@ def _handling(register: Callable[..., None], tracer: Tracer) -> Callable[..., No
             in_thread = functools.partial(_handle, tracer, handler.function)
             register(node, subject, InThread(handler.queue, in_thread), *is_async)
             return
-        # It returns an awaitable where the handler does, and is a plain function itself.
+        # The wrapper is registered as synchronous, and returns an awaitable if the handler does.
         function = functools.partial(_handle, tracer, handler)
         register(node, subject, function, *(False for _ in is_async))
 

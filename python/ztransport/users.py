@@ -44,7 +44,7 @@ File = Annotated[Path, typer.Argument(help="The file; `set` makes it.")]
 
 
 def read(path: Path) -> dict[str, str]:
-    """Read each name's newest hash. Raises `ConfigurationError` that says what to fix."""
+    """Read each name's newest hash. Raises `ConfigurationError` with a remedy."""
     return {name: hashes[-1] for name, hashes in _read_all(path).items()}
 
 
@@ -93,7 +93,7 @@ def _check_line(place: str, name: str, hashed: str) -> None:
 
 
 def hasher() -> PasswordHasher:
-    """Return what makes and verifies hashes, with the costs of RFC 9106's second choice."""
+    """Return an argon2id hasher with the costs of RFC 9106's second recommendation."""
     try:
         import argon2
     except ModuleNotFoundError:
@@ -152,7 +152,7 @@ def _hashes_of(file: Path, known: dict[str, tuple[str, ...]], name: str) -> tupl
 
 
 def _hash(password: str, hashes: tuple[str, ...]) -> str:
-    """Hash a password. One that is there already keeps its hash, to which its tokens are tied."""
+    """Hash a password. An unchanged one keeps its hash, because its tokens are tied to that."""
     from argon2.exceptions import VerificationError
 
     for hashed in hashes:

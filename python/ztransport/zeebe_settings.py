@@ -67,7 +67,7 @@ OPTIONS: Final = (
 """The keys of a section: Zeebe's five, then ours, named as the fields of `TLSConfig`."""
 
 MAY_BE_EMPTY: Final = OPTIONS[1:6]
-"""Paths and passwords, which Zeebe's templates leave empty. Nothing is weaker without them."""
+"""The paths and passwords that Zeebe's templates leave empty. Omitting them weakens no check."""
 
 MEMBERSHIP_FLAGS: Final = {
     "broadcastUpdates": "broadcast_updates",
@@ -90,7 +90,7 @@ MILLISECONDS: Final = {"": 1, "ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, 
 TRUTHS: Final = {"true": True, "on": True, "yes": True, "1": True}
 FALSEHOODS: Final = {"false": False, "off": False, "no": False, "0": False}
 
-# As many digits as any of these numbers may have, and more than enough to be out of its range.
+# 18 digits fit into 64 bits, and are more than any valid setting needs.
 _COUNT = re.compile(r"[0-9]{1,18}")
 _DURATION = re.compile(r"\+?([0-9]{1,18})\s*([a-z]*)", re.IGNORECASE)
 _ISO_DURATION = re.compile(
@@ -111,7 +111,7 @@ def zeebe_security(
     """Make the TLS settings of a Zeebe broker, or of a standalone gateway, for this package.
 
     Reads ``zeebe.broker.network.security`` or ``zeebe.gateway.cluster.security`` from the YAML
-    file at ``path`` (none: the environment alone), and the variables named after the keys, such as
+    file at ``path`` (`None`: the environment alone), and the variables named after the keys, such as
     ``ZEEBE_BROKER_NETWORK_SECURITY_CERTIFICATECHAINPATH``, which win. Relative paths are below
     ``base_dir``, by default the working directory. The section may also hold fields of
     `TLSConfig` in camel case: ``privateKeyPassword``, ``trust``, ``clientAuth``,
@@ -121,7 +121,7 @@ def zeebe_security(
 
     ``camunda.security.transport-layer-security.cluster`` of 8.8 and later is read as well.
 
-    Returns none, and logs why, unless ``enabled`` is true. Raises `ConfigurationError` that names
+    Returns `None`, and logs why, unless ``enabled`` is true. Raises `ConfigurationError` that names
     the key at fault; certificates and key themselves are verified when the node opens.
     """
     return ZeebeConfig(path, role, environ, base_dir).security()
@@ -135,7 +135,7 @@ def zeebe_membership(
     """Make the settings of a membership that a Zeebe broker, or a standalone gateway, would use.
 
     Reads ``zeebe.broker.cluster.membership`` or ``zeebe.gateway.cluster.membership`` from the YAML
-    file at ``path`` (none: the environment alone), and the variables named after the keys, such as
+    file at ``path`` (`None`: the environment alone), and the variables named after the keys, such as
     ``ZEEBE_BROKER_CLUSTER_MEMBERSHIP_PROBETIMEOUT``, which win. Durations are Spring's: ``250ms``,
     ``10s``, ``PT10S``, or a number of milliseconds. What is not set has Zeebe's default.
 
@@ -164,7 +164,7 @@ class ZeebeConfig:
         self._security = self._section(SECTIONS[role], UNIFIED_SECURITY)
 
     def is_tls_enabled(self) -> bool | None:
-        """Return ``enabled`` of the security section; none if the section says nothing of it."""
+        """Return ``enabled`` of the security section; `None` if it is not set."""
         section = self._security
         section.check_keys(OPTIONS)
         if not any(map(section.text, OPTIONS)):
@@ -181,7 +181,7 @@ class ZeebeConfig:
         return None
 
     def tls_policy_key(self) -> str | None:
-        """Return a key of the security section that says whom to accept, if one is set."""
+        """Return the name of a setting that controls which peers are accepted, if one is set."""
         policy = (key for key in OPTIONS[1:] if key not in MAY_BE_EMPTY)
         return next(map(self._security.name_of, filter(self._security.text, policy)), None)
 
@@ -225,7 +225,7 @@ class _Section:
         self._base = base
 
     def check_keys(self, keys: tuple[str, ...]) -> None:
-        """Refuse any other key."""
+        """Raise `ConfigurationError` if the section has a key that is not in ``keys``."""
         self._properties.check_keys(self._legacy, keys)
         self._properties.check_keys(self._unified, (UNIFIED_KEYS.get(key, key) for key in keys))
 
@@ -236,7 +236,7 @@ class _Section:
                 raise self._error(key, "is empty: give it a value or remove it")
 
     def config(self) -> TLSConfig:
-        """Make the settings, which are enabled."""
+        """Return the section's TLS settings. The caller has checked that TLS is enabled."""
         self.check_not_empty(key for key in OPTIONS if key not in MAY_BE_EMPTY)
         return TLSConfig(
             **self._own_certificate(),
@@ -253,7 +253,7 @@ class _Section:
         )
 
     def membership(self) -> ClusterSettings:
-        """Make the settings of a membership."""
+        """Return the section's membership settings."""
         found: dict[str, Any] = {}
         for key, name in MEMBERSHIP_FLAGS.items():
             found[name] = self.flag(key, default=getattr(ClusterSettings, name))
@@ -266,7 +266,7 @@ class _Section:
     def _in_range(
         self, key: str, name: str, parse: Callable[[str, str], int], unit: str
     ) -> dict[str, int]:
-        """Return the field of that name, or nothing where the key is not set."""
+        """Return ``{name: value}`` for a key whose value is in range; empty if it is not set."""
         if not (text := self.text(key).strip()):
             return {}
         least, greatest = CLUSTER_RANGES[name]
@@ -289,7 +289,7 @@ class _Section:
         raise self._error(key, f"is a duration such as 250ms, 10s or PT10S, not {text!r}")
 
     def flag(self, key: str, *, default: bool) -> bool:
-        """Return whether ``key`` is set to what Spring takes for true."""
+        """Return a boolean setting, in any of the spellings that Spring accepts."""
         if not (word := self.text(key).strip().lower()):
             return default
         if word not in TRUTHS | FALSEHOODS:
@@ -351,7 +351,7 @@ class _Section:
         return {name.strip(): pattern.strip() for name, _, pattern in items}
 
     def text(self, key: str) -> str:
-        """Return a value, or the items of a list between commas; empty if it is not set."""
+        """Return a value, or a list's items joined by commas; empty if it is not set."""
         return ",".join(self._values(key))
 
     def _values(self, key: str) -> list[str]:

@@ -1,1 +1,1 @@
-"""Event-loop backends: what a node needs from Trio or asyncio."""
+"""Event-loop backends: the operations that a node needs from Trio or asyncio."""

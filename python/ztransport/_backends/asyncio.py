@@ -1,4 +1,4 @@
-"""The backend for asyncio and uvloop: one reader, one callback and a pool of handler tasks."""
+"""The backend for asyncio and uvloop: drives the engine, and runs the pool of handler tasks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakKeyDictionary
 
 from ztransport._backends import resolver as _names
-from ztransport._backends.reuse import NO_REUSE, AsyncioWatch, tried
+from ztransport._backends.reuse import NO_REUSE, AsyncioWatch, validated
 from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
@@ -41,7 +41,7 @@ def is_real_time() -> bool:
 
 
 async def run_copies(task: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:
-    """Run ``count`` copies of a task side by side until all have ended."""
+    """Run ``count`` copies of a task concurrently until all have ended."""
     async with asyncio.TaskGroup() as group:
         for _ in range(count):
             group.create_task(task())
@@ -76,7 +76,7 @@ async def _pause(engine: Engine) -> None:
 
 
 async def raise_if_cancelled() -> None:
-    """Do nothing: asyncio cancels a task also when its wait has just ended."""
+    """Do nothing: asyncio delivers a pending cancellation even if the wait has just ended."""
 
 
 def deferring_cancellation() -> contextlib.AbstractContextManager[None]:
@@ -85,7 +85,7 @@ def deferring_cancellation() -> contextlib.AbstractContextManager[None]:
 
 
 async def look_up(host: str, port: int) -> list[Any]:
-    """Return the addresses of a name."""
+    """Resolve a host name to its TCP addresses."""
     return await _getaddrinfo(host, port, type=socket.SOCK_STREAM)
 
 
@@ -93,7 +93,7 @@ async def _getaddrinfo(host: str, port: int, **hints: int) -> list[Any]:
     try:
         return await asyncio.get_running_loop().getaddrinfo(host, port, **hints)
     except RuntimeError:
-        # Executors refuse work once the main thread has ended, although other threads go on.
+        # Executors refuse work once the main thread has ended, although other threads keep running.
         look_up = functools.partial(socket.getaddrinfo, host, port, **hints)
         return await Loader("ztransport-resolver").run(look_up)
 
@@ -101,9 +101,9 @@ async def _getaddrinfo(host: str, port: int, **hints: int) -> list[Any]:
 async def outlast(
     futures: Collection[asyncio.Future[Any]], seconds: float = math.inf
 ) -> asyncio.CancelledError | None:
-    """Wait until all have ended, for at most ``seconds``, however often this task is cancelled.
+    """Wait up to ``seconds`` for all futures, even if this task is cancelled meanwhile.
 
-    Returns the last cancellation, for the caller to raise when it has done its part.
+    Returns the last cancellation, which the caller must raise after its cleanup.
     """
     loop, cancelled = asyncio.get_running_loop(), None
     end = loop.time() + seconds
@@ -124,10 +124,10 @@ class Loader:
         self._free = asyncio.Semaphore()
 
     async def run(self, load: Callable[[], Loaded]) -> Loaded:
-        """Return what ``load`` returns. Cancelled, it goes on, and the next call waits for it."""
+        """Call ``load`` in a thread. If cancelled, it still runs, and the next call waits."""
         await self._free.acquire()
         ended: asyncio.Future[Future[Loaded]] = self._loop.create_future()
-        # A daemon, which a pool's threads are not: the interpreter waits for those.
+        # A daemon thread, because the interpreter waits at exit for the threads of an executor.
         threading.Thread(
             target=self._load, args=(load, ended), name=self._name, daemon=True
         ).start()
@@ -139,7 +139,7 @@ class Loader:
             outcome.set_result(load())
         except BaseException as error:
             outcome.set_exception(error)
-        # The loop may have been closed meanwhile: then nobody waits.
+        # If the loop was closed meanwhile, no task waits for the outcome.
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._settle, ended, outcome)
 
@@ -150,9 +150,9 @@ class Loader:
 
 
 class Background:
-    """Tasks, one timer and one socket, until it is closed.
+    """Runs background tasks, one timer and one socket reader, until it is closed.
 
-    What a task or a callback raises is handed to ``failed``.
+    Exceptions from a task or a callback are passed to ``failed``.
     """
 
     def __init__(self, failed: Callable[[Exception], None]) -> None:
@@ -166,12 +166,12 @@ class Background:
     async def open(
         self, due: Callable[[], None], source: socket.socket, readable: Callable[[], None]
     ) -> None:
-        """Call ``due`` when the timer ends, and ``readable`` when the socket can be read."""
+        """Call ``due`` when the timer expires, and ``readable`` when the socket has data."""
         self._due, self._source = due, source
         self._loop.add_reader(source.fileno(), self._call, readable)
 
     async def close(self) -> None:
-        """Cancel the tasks and wait for their end, whatever is cancelled around."""
+        """Cancel the tasks and wait for them to end, even if this task is cancelled."""
         if self._source is None:
             return
         self._loop.remove_reader(self._source.fileno())
@@ -188,7 +188,7 @@ class Background:
         task.add_done_callback(self._tasks.discard)
 
     def arm(self, seconds: float | None) -> None:
-        """Let the timer end in so many seconds; none stops it."""
+        """Set the timer to expire in ``seconds``; `None` stops it."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None
@@ -197,7 +197,7 @@ class Background:
 
     @staticmethod
     async def resolve(host: str, port: int, family: int) -> list[Any]:
-        """Look up a name's addresses of one family. Raises what the resolver raises."""
+        """Resolve a host name to its UDP addresses of one family. Resolver errors propagate."""
         found = await _getaddrinfo(host, port, family=family, type=socket.SOCK_DGRAM)
         return [entry[4] for entry in found]
 
@@ -241,22 +241,24 @@ class Loop:
         self._tasks: dict[asyncio.Task[None], Worker | None] = {}
         self._loop.add_reader(self.engine.fileno(), self._turn)
 
-    # No generator: asyncio ends all that were left open at once, and a node's needs this one.
+    # This is not an `asynccontextmanager`: at shutdown, asyncio closes all open async generators at
+    # once, but a node's own generator needs this block to outlive it.
     async def __aenter__(self) -> Self:
-        """Begin to serve one more node."""
+        """Register one more node as a user of this loop."""
         self.users += 1
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """End with the last node."""
+        """Unregister a node, and stop the engine if it was the last."""
         self.users -= 1
         if self.users == 0:
             del _loops[self._loop]
-            # Not waited for by a task that it cancels: a handler may have opened the last node.
+            # Shielded, because `stop` cancels the handler tasks, and a handler may be the one that
+            # closes the last node.
             await asyncio.shield(self.stop())
 
     async def stop(self) -> None:
-        """End the tasks and drop what the engine holds of Python."""
+        """Cancel the tasks, and drop the engine's references to Python objects."""
         self._loop.remove_reader(self.engine.fileno())
         for task in self._tasks:
             task.cancel()
@@ -264,25 +266,25 @@ class Loop:
         self.log.tell_rest()
         self.engine.flush()
         self.engine.clear()
-        # Its hooks are methods of this loop: the circle would keep its descriptors open.
+        # The engine's hooks refer to this object, and the cycle would keep its descriptors open.
         del self.engine
 
     @contextlib.contextmanager
     def block(self, task: Callable[[], Coroutine[Any, Any, None]] | None) -> Iterator[None]:
-        """Guard the block of a node, and run a task for as long as it lasts."""
-        beside = None if task is None else self._start(task())
+        """Wrap a node's ``async with`` block, and run ``task`` in the background during it."""
+        background = None if task is None else self._start(task())
         try:
             yield
         finally:
-            if beside is not None:
-                beside.cancel()
+            if background is not None:
+                background.cancel()
 
     def begin(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Start a task that ends with the last node."""
+        """Start a background task, which is cancelled when the last node closes."""
         self._start(task())
 
     def _turn(self) -> None:
-        # One turn in each pass of the loop, so that the tasks of one run before the next.
+        # At most one turn per loop iteration, so that the tasks it resumed run before the next.
         if self.users == 0 or self._is_turn_scheduled:
             return
         if self.engine.turn():
@@ -296,8 +298,9 @@ class Loop:
         self._turn()
 
     def _spin(self) -> None:
-        """Callers that the turn has resumed have run now: look for what comes back."""
-        # Where the loop tells what else is ready, it is not kept waiting.
+        """Busy-poll for the next message, now that the tasks which the last turn resumed have run.
+        """
+        # Do not delay other ready callbacks. Only the standard library's loop exposes `_ready`.
         if self.users == 0 or getattr(self._loop, "_ready", None):
             return
         self.engine.flush()
@@ -312,11 +315,11 @@ class Loop:
             self.engine.flush()
 
     def current_worker(self) -> Worker | None:
-        """Return the worker of the running task, if that belongs to the pool."""
+        """Return the current task's worker, or `None` if it is not a pooled handler task."""
         return self._tasks.get(_current_task())
 
     def _resolve_soon(self, seed: Seed, host: str, port: int) -> None:
-        self._start(_names.answer(seed, functools.partial(look_up, host, port)))
+        self._start(_names.resolve_for_engine(seed, functools.partial(look_up, host, port)))
 
     def _start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         return self._keep(self._loop.create_task(coroutine), None)
@@ -329,7 +332,8 @@ class Loop:
             try:
                 task = self._loop.create_task(coroutine, context=context)
             except TypeError:
-                # A task factory from before Python 3.11 takes no context, and copies the current.
+                # A task factory from before Python 3.11 takes no context, and copies the current
+                # one.
                 task = context.run(self._loop.create_task, coroutine)
         self._keep(task, worker)
 
@@ -339,18 +343,21 @@ class Loop:
         return task
 
     def _forget(self, task: asyncio.Task[None]) -> None:
-        # A task that is cancelled before its first step never runs its `finally`.
+        # A task that is cancelled before its first step never runs the `finally` of `_work`.
         if (worker := self._tasks.pop(task, None)) is not None:
             worker.end()
 
     async def _work(self, worker: Worker) -> None:
-        """One task of the pool. A cancelled request cancels it, and another takes its place."""
+        """Run handlers in one pooled task, for as long as the task may be reused.
+
+        Cancelling a request cancels this task, and the pool creates another when it needs one.
+        """
         task = _current_task()
-        # From here on `finally` does its work, without a callback in the loop's next pass.
+        # From here on, `finally` cleans up, which saves a callback in the next loop iteration.
         task.remove_done_callback(self._forget)
         try:
             job = worker.start(task.cancel)
-            watch = NO_REUSE if self._is_safe_mode else tried(AsyncioWatch(task))
+            watch = NO_REUSE if self._is_safe_mode else validated(AsyncioWatch(task))
             watch.begin()
             while job is not None:
                 try:
@@ -358,7 +365,7 @@ class Loop:
                 except asyncio.CancelledError as error:
                     if task.cancelling():
                         raise
-                    # Not of this task, but of something that the handler has waited for.
+                    # The task itself was not cancelled, but something that the handler awaited was.
                     worker.fail(error)
                 except Exception as error:
                     worker.fail(error)
@@ -373,7 +380,8 @@ class Loop:
         finally:
             self._tasks.pop(task, None)
             worker.end()
-            # A cancelled task holds its exception, which holds this frame and so the message.
+            # Break a cycle: a cancelled task holds its exception, which holds this frame and so the
+            # message.
             del task
             watch = NO_REUSE
 
@@ -388,7 +396,7 @@ _loops: WeakKeyDictionary[asyncio.AbstractEventLoop, Loop] = WeakKeyDictionary()
 
 
 def serving(idle: IdleStrategy | None, default: IdleStrategy = "adaptive") -> Loop:
-    """The engine's side of the running loop, kept as long as one node needs it."""
+    """Return the running loop's `Loop`, which lives as long as any node is inside its block."""
     running = asyncio.get_running_loop()
     loop = _loops.get(running)
     if loop is None:

@@ -27,86 +27,86 @@ class Loop(Protocol):
     log: Log
 
     is_broken: bool
-    """Whether nothing drives the engine any more, so that nothing can be waited for."""
+    """Whether the engine is no longer driven, so that a wait for it would never end."""
 
     def current_worker(self) -> Worker | None:
-        """Return the worker of the running task, if that belongs to the pool."""
+        """Return the current task's worker, or `None` if it is not a pooled handler task."""
 
     def block(
         self, task: Callable[[], Coroutine[Any, Any, None]] | None
     ) -> AbstractContextManager[None]:
-        """Guard the block of a node, and run a task for as long as it lasts."""
+        """Wrap a node's ``async with`` block, and run ``task`` in the background during it."""
 
     def begin(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Start a task that ends with the last node."""
+        """Start a background task, which is cancelled when the last node closes."""
 
 
 class Loader(Protocol):
     """Runs blocking calls in a thread, one at a time. A hung call does not block exit."""
 
     async def run(self, load: Callable[[], Loaded]) -> Loaded:
-        """Return what ``load`` returns. Cancelled, it goes on, and its result is dropped."""
+        """Call ``load`` in a thread. If cancelled, it still runs, and its result is dropped."""
 
 
 class Background(Protocol):
-    """Tasks, one timer and one socket, until it is closed.
+    """Runs background tasks, one timer and one socket reader, until it is closed.
 
-    What a task or a callback raises is handed to the function it was made with.
+    Exceptions from a task or a callback are passed to the function that it was created with.
     """
 
     async def open(
         self, due: Callable[[], None], source: socket.socket, readable: Callable[[], None]
     ) -> None:
-        """Call ``due`` when the timer ends, and ``readable`` when the socket can be read."""
+        """Call ``due`` when the timer expires, and ``readable`` when the socket has data."""
 
     async def close(self) -> None:
-        """Cancel the tasks and wait for their end, whatever is cancelled around."""
+        """Cancel the tasks and wait for them to end, even if this task is cancelled."""
 
     def start(self, function: Callable[..., Any], *arguments: Any) -> None:
         """Start a task."""
 
     def arm(self, seconds: float | None) -> None:
-        """Let the timer end in so many seconds; none stops it."""
+        """Set the timer to expire in ``seconds``; `None` stops it."""
 
     async def resolve(self, host: str, port: int, family: int) -> list[Any]:
-        """Look up a name's addresses of one family. Raises what the resolver raises."""
+        """Resolve a host name to its UDP addresses of one family. Resolver errors propagate."""
 
 
 class Driver(Protocol):
     """The operations that differ between event loops. Awaiting a `Waiter` works on all."""
 
     def Loader(self) -> Loader:  # noqa: N802
-        """Make what loads files."""
+        """Create a runner for blocking calls, such as loading TLS files."""
 
     def Background(self, failed: Callable[[Exception], None], /) -> Background:  # noqa: N802
-        """Make work beside the block that begins it."""
+        """Create a group of background tasks, whose exceptions are passed to ``failed``."""
 
     def serving(self, idle: IdleStrategy | None, /) -> AbstractAsyncContextManager[Loop]:
-        """Serve the engine of the running loop at least for the time of the block."""
+        """Keep the running loop's engine alive and driven, at least during the block."""
 
     def is_real_time(self) -> bool:
-        """Whether the loop's time is that of the world, and not a test's."""
+        """Whether the loop runs on a real clock rather than a test's mock clock."""
 
     def now(self) -> float:
         """Return the loop's time in seconds."""
 
     async def sleep(self, seconds: float, /) -> None:
-        """Let other tasks run for so long."""
+        """Suspend the current task for ``seconds``."""
 
     async def run_copies(self, task: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:
-        """Run ``count`` copies of a task side by side until all have ended."""
+        """Run ``count`` copies of a task concurrently until all have ended."""
 
     async def wait_bounded(self, waiter: Waiter, seconds: float, /, *, shield: bool) -> bool:
         """Wait for at most ``seconds``; return whether the waiter was resumed.
 
-        With ``shield`` it waits on when this task is cancelled.
+        With ``shield``, it keeps waiting even if this task is cancelled.
         """
 
     async def raise_if_cancelled(self) -> None:
-        """Raise a cancellation that is due, so that it takes precedence over an error of ours."""
+        """Raise a pending cancellation, so that it takes precedence over a call's own error."""
 
     def deferring_cancellation(self) -> AbstractContextManager[None]:
-        """Let a cancellation end only the block, if the loop will raise it again later."""
+        """Suppress a cancellation inside the block, if the loop will raise it again later."""
 
     async def look_up(self, host: str, port: int, /) -> list[Any]:
         """Return the addresses of a name as `socket.getaddrinfo` does, without blocking."""

@@ -15,22 +15,23 @@ if TYPE_CHECKING:
     from ztransport._ztransport import Seed
 
 
-async def answer(seed: Seed, look_up: Callable[[], Awaitable[list[Any]]]) -> None:
-    """Tell the engine what a look-up has found, or why it found nothing.
+async def resolve_for_engine(seed: Seed, look_up: Callable[[], Awaitable[list[Any]]]) -> None:
+    """Run a name lookup, and report its addresses or its error to the engine.
 
-    A resolver raises more than `OSError`: `UnicodeError` for a name such as ``a..b``, and the
-    program may have a resolver of its own. That ends this one look-up and nothing else.
+    A resolver raises more than `OSError`: `UnicodeError` for a name such as ``a..b``, or anything
+    if the program has installed its own. Any such error fails only this lookup.
     """
     try:
-        seed.resolved([_written(*entry[4]) for entry in await look_up()])
+        seed.resolved([_formatted(*entry[4]) for entry in await look_up()])
     except Exception as error:
         seed.resolved([], str(error) or type(error).__name__)
 
 
 async def places(address: str, look_up: Callable[[str, int], Awaitable[list[Any]]]) -> list[str]:
-    """Return the addresses without a name that stand for one a program gave, never none.
+    """Resolve ``host:port`` to one or more numeric addresses. Other forms need no lookup.
 
-    Raises `ListenFailed` if its name is not known: a node has one error for all it cannot bind.
+    Raises `ListenFailed` for an unknown name, the same error as for any address that a node cannot
+    bind.
     """
     host, _, port = address.rpartition(":")
     if not host or address.startswith("unix:") or not port.isdecimal() or _is_ip(host):
@@ -42,7 +43,7 @@ async def places(address: str, look_up: Callable[[str, int], Awaitable[list[Any]
         failure = ListenFailed(text)
         failure.errno = getattr(error, "errno", None)
         raise failure from None
-    return [_written(*place) for place in found]
+    return [_formatted(*place) for place in found]
 
 
 def with_zone_index(address: str) -> str:
@@ -62,8 +63,8 @@ def with_zone_index(address: str) -> str:
         raise ConfigurationError(text) from None
 
 
-def _written(ip: str, port: int, _flow: int = 0, zone: int = 0) -> str:
-    """Write a socket address as text."""
+def _formatted(ip: str, port: int, _flow: int = 0, zone: int = 0) -> str:
+    """Format a socket address as ``ip:port`` or ``[v6%zone]:port``."""
     if zone:
         ip = f"{ip.partition('%')[0]}%{zone}"
     return with_zone_index(f"[{ip}]:{port}") if ":" in ip else f"{ip}:{port}"

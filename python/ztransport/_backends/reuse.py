@@ -1,15 +1,18 @@
-"""Decides whether a task may run another handler: only if no code could tell.
+"""Decides whether a pooled task may run another handler, which no code must be able to notice.
 
-A new task costs up to 14 times as much as a short handler. But libraries key state by the current
-task, and programs keep it in order to cancel it. So a task is reused only while nothing about it
-has changed: no new strong or weak reference, callback, name or attribute. A program that observes
-all tasks, through a task factory or a Trio instrument, gets one for each call.
+A new task costs up to 14 times as much as a short handler, so the pool reuses tasks. But libraries
+key state by the current task, and programs keep a task in order to cancel it later. Either would
+then affect an unrelated call. So a `Watch` records the task's state before its first handler, and
+the task is reused only while that is unchanged: no new strong or weak reference, callback, name or
+attribute. A program that observes all tasks, through a task factory or a Trio instrument, gets a
+new task for each call.
 
-The checks rest on CPython's reference counts and on private details of the tasks. They are tried on
-the first task of each class, and if one fails, no task of that class is reused.
+The checks rely on CPython's reference counts and on private details of the task classes. So the
+first task of each class runs a self-test, which makes each kind of change on purpose. If one goes
+unnoticed, no task of that class is reused.
 
-The counts hold without the GIL too: a task's own thread reads them, and a reference that another
-thread has dropped may be counted for longer, but none goes uncounted.
+The reference counts are safe without the GIL too: a task's own thread reads them, and a reference
+that another thread has dropped may be counted for longer, but none goes uncounted.
 """
 
 from __future__ import annotations
@@ -29,11 +32,11 @@ if TYPE_CHECKING:
 _IS_CPYTHON: Final = sys.implementation.name == "cpython"
 
 _is_watchable: dict[type, bool] = {}
-"""For each class of tasks, whether its watch has passed the trial."""
+"""For each task class, whether its watch has passed the self-test."""
 
 
 class Watch:
-    """Watches the running task. This base class never allows reuse."""
+    """Detects changes to the running task. This base class never allows reuse."""
 
     __slots__ = ()
 
@@ -41,11 +44,11 @@ class Watch:
         """Record the task's state. No caller may hold a temporary reference to the task."""
 
     def is_untouched(self) -> bool:
-        """Whether the task is as it was at `begin`."""
+        """Whether the task is unchanged since `begin`."""
         return False
 
     def touch(self) -> Iterator[None]:
-        """Change the task in one more way before each ``yield``, and then restore it."""
+        """For the self-test: make one kind of change before each ``yield``, then undo it."""
         yield from ()
 
 
@@ -53,7 +56,7 @@ NO_REUSE: Final = Watch()
 
 
 class AsyncioWatch(Watch):
-    """A native task refers directly to its callbacks, its name and its attributes."""
+    """Watches an asyncio task, whose referents include its callbacks, name and attributes."""
 
     __slots__ = ("_factory", "_referents", "_strong", "_task", "_weak")
 
@@ -69,7 +72,7 @@ class AsyncioWatch(Watch):
         self._referents = get_referents(self._task)
 
     def is_untouched(self) -> bool:
-        """Whether the task is as it was. A handler may also have swallowed a cancellation."""
+        """Whether the task is unchanged, has swallowed no cancellation, and has no task factory."""
         return (
             sys.getrefcount(self._task) == self._strong
             and getweakrefcount(self._task) == self._weak
@@ -96,14 +99,14 @@ class AsyncioWatch(Watch):
 
 
 class TrioWatch(Watch):
-    """A Trio task has neither callbacks nor room for attributes."""
+    """Watches a Trio task, which has no callbacks and accepts no new attributes."""
 
     __slots__ = ("_instruments", "_name", "_strong", "_task", "_weak")
 
     is_supported = _IS_CPYTHON
 
     harmless: ClassVar[set[type]] = set()
-    """Classes of instruments that observe no tasks."""
+    """Instrument classes that do not observe tasks, and so do not prevent reuse."""
 
     def __init__(self, task: trio.lowlevel.Task) -> None:
         self._task = task
@@ -114,7 +117,7 @@ class TrioWatch(Watch):
         self._name, self._instruments = self._task.name, self._task._runner.instruments["_all"]
 
     def is_untouched(self) -> bool:
-        """Whether the task is as it was, and no instrument observes it."""
+        """Whether the task is unchanged, and no instrument observes it."""
         return (
             sys.getrefcount(self._task) == self._strong
             and getweakrefcount(self._task) == self._weak
@@ -145,19 +148,22 @@ def _refer_to(watch: AsyncioWatch | TrioWatch) -> Iterator[None]:
         del kept
 
 
-def tried(watch: AsyncioWatch | TrioWatch) -> Watch:
-    """Return the watch if it is known to work on its task, else `NO_REUSE`."""
+def validated(watch: AsyncioWatch | TrioWatch) -> Watch:
+    """Return the watch if it has passed the self-test for its task's class, else `NO_REUSE`.
+
+    The first task of a class runs that self-test, and is not reused itself.
+    """
     if not watch.is_supported:
         return NO_REUSE
     if (is_watchable := _is_watchable.get(kind := type(watch._task))) is not None:
         return watch if is_watchable else NO_REUSE
     try:
         watch.begin()
-        # Otherwise the program observes all tasks at present, and a later task has the trial.
+        # If the program currently observes all tasks, the self-test is left to a later task.
         if watch.is_untouched():
             noticed = [not watch.is_untouched() for _ in watch.touch()]
             _is_watchable[kind] = all(noticed)
     except (AttributeError, LookupError, TypeError):
         _is_watchable[kind] = False
-    # After the trial, the task may be in a state that hides what a handler does.
+    # The self-test may have left the task in a state that hides a handler's changes.
     return NO_REUSE

@@ -12,7 +12,7 @@ _VALUES: Final = {"": False, "0": False, "false": False, "1": True, "true": True
 
 
 def is_safe_mode() -> bool:
-    """Read the setting. Raises `ConfigurationError` for a value that is not a switch."""
+    """Read ``ZTRANSPORT_SAFE_MODE``. Raises `ConfigurationError` unless it is a boolean."""
     value = os.environ.get(VARIABLE, "")
     if value.lower() not in _VALUES:
         raise ConfigurationError(f"{VARIABLE} is {value!r}: set it to 1 or 0, or unset it")

@@ -1,4 +1,4 @@
-"""The outcome of a handler that ran in a thread, back in the task of its call."""
+"""Brings the outcome and context variables of a handler's thread back to the calling task."""
 
 from __future__ import annotations
 
@@ -25,12 +25,13 @@ def result_in(context: Context, outcome: Future[Result]) -> Result:
         adopt(context)
         raise
     finally:
-        # An error holds this frame, and the future holds the error.
+        # Break a cycle: the exception's traceback holds this frame, and the future holds the
+        # exception.
         del outcome
 
 
 def adopt(context: Context) -> None:
-    """Set the variables of a thread's context in the running task."""
+    """Copy the variables of a thread's context into the running task's."""
     for variable, value in context.items():
         if variable is not sniffio.current_async_library_cvar:
             variable.set(value)

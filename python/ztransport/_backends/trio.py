@@ -1,4 +1,4 @@
-"""The backend for Trio: what drives the engine, and a pool of handler tasks."""
+"""The backend for Trio: drives the engine, and runs the pool of handler tasks."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from trio.lowlevel import (
 
 from ztransport._backends import resolver as _names
 from ztransport._backends import trio_poller
-from ztransport._backends.reuse import NO_REUSE, TrioWatch, Watch, tried
+from ztransport._backends.reuse import NO_REUSE, TrioWatch, Watch, validated
 from ztransport._backends.safe_mode import is_safe_mode
 from ztransport._errors import ConfigurationError
 from ztransport._log import INTERVAL_SECONDS, Log
@@ -54,13 +54,14 @@ sleep = trio.sleep
 
 
 def is_real_time() -> bool:
-    """Whether Trio runs on its default clock: the one of its own that a test cannot move."""
+    """Whether Trio runs on its system clock: a class of Trio's that, unlike MockClock, can't jump.
+    """
     kind = type(current_clock())
     return kind.__module__.partition(".")[0] == "trio" and not hasattr(kind, "jump")
 
 
 async def run_copies(task: Callable[[], Awaitable[None]], count: int) -> None:
-    """Run ``count`` copies of a task side by side until all have ended."""
+    """Run ``count`` copies of a task concurrently until all have ended."""
     async with trio.open_nursery() as nursery:
         for _ in range(count):
             nursery.start_soon(task)
@@ -90,7 +91,7 @@ def deferring_cancellation() -> AbstractContextManager[None]:
 
 
 async def look_up(host: str, port: int) -> list[Any]:
-    """Return the addresses of a name."""
+    """Resolve a host name to its TCP addresses."""
     return await trio.socket.getaddrinfo(host, port, type=trio.socket.SOCK_STREAM)
 
 
@@ -98,19 +99,19 @@ class Loader:
     """Runs blocking calls in a thread, one at a time. A hung call does not block exit."""
 
     def __init__(self) -> None:
-        # Of its own: threads of the program's may all be busy.
+        # A separate limiter, because the program may have exhausted Trio's default one.
         self._limiter = trio.CapacityLimiter(1)
 
     async def run(self, load: Callable[[], Loaded]) -> Loaded:
-        """Return what ``load`` returns. Cancelled, it goes on, and its result is dropped."""
+        """Call ``load`` in a thread. If cancelled, it still runs, and its result is dropped."""
         return await trio.to_thread.run_sync(load, abandon_on_cancel=True, limiter=self._limiter)
 
 
 class Background:
-    """Tasks, one timer and one socket, until it is closed.
+    """Runs background tasks, one timer and one socket reader, until it is closed.
 
-    They run in a system task, so that what a block raises leaves it as it is. What a task raises
-    is handed to ``failed``.
+    Their nursery is in a system task, so that an exception from the owner's block is not wrapped in
+    an exception group. Exceptions from the tasks are passed to ``failed``.
     """
 
     def __init__(self, failed: Callable[[Exception], None]) -> None:
@@ -125,7 +126,7 @@ class Background:
     async def open(
         self, due: Callable[[], None], source: socket.socket, readable: Callable[[], None]
     ) -> None:
-        """Call ``due`` when the timer ends, and ``readable`` when the socket can be read."""
+        """Call ``due`` when the timer expires, and ``readable`` when the socket has data."""
         spawn_system_task(self._serve)
         self._opened = True
         await self._started.wait()
@@ -133,11 +134,11 @@ class Background:
         self.start(self._read, source, readable)
 
     async def close(self) -> None:
-        """Cancel the tasks and wait for their end, whatever is cancelled around."""
+        """Cancel the tasks and wait for them to end, even if this task is cancelled."""
         if not self._opened:
             return
         with trio.CancelScope(shield=True):
-            # Whoever opened this may have been cancelled before the task began.
+            # The caller of `open` may have been cancelled before the system task started.
             await self._started.wait()
             assert self._nursery is not None
             self._nursery.cancel_scope.cancel()
@@ -149,14 +150,14 @@ class Background:
         self._nursery.start_soon(self._guard, function, *arguments)
 
     def arm(self, seconds: float | None) -> None:
-        """Let the timer end in so many seconds; none stops it."""
+        """Set the timer to expire in ``seconds``; `None` stops it."""
         self._deadline = math.inf if seconds is None else trio.current_time() + seconds
         if self._sleep is not None:
             self._sleep.deadline = self._deadline
 
     @staticmethod
     async def resolve(host: str, port: int, family: int) -> list[Any]:
-        """Look up a name's addresses of one family. Raises what the resolver raises."""
+        """Resolve a host name to its UDP addresses of one family. Resolver errors propagate."""
         found = await trio.socket.getaddrinfo(
             host, port, family=family, type=trio.socket.SOCK_DGRAM
         )
@@ -197,7 +198,7 @@ class _Spin(trio.abc.Instrument):
         self._spin = engine.spin
 
     def before_io_wait(self, timeout: float) -> None:
-        """Spin for at most `timeout` seconds, where the engine says that it pays."""
+        """Busy-poll for at most ``timeout`` seconds, if the engine's idle strategy allows it."""
         if timeout > 0:
             self._spin(timeout)
 
@@ -207,7 +208,7 @@ TrioWatch.harmless.add(_Spin)
 
 @contextmanager
 def _spinning(engine: Engine, idle: IdleStrategy) -> Iterator[None]:
-    """Let this Trio run spin for the time of the block, unless its engine always sleeps."""
+    """Enable busy polling in this Trio run during the block, unless ``idle`` is ``"sleep"``."""
     if idle == "sleep":
         yield
         return
@@ -252,7 +253,7 @@ class Loop:
         self._stopped = trio.Event()
 
     async def start(self) -> None:
-        """Start the tasks, or wait until whoever came first has."""
+        """Start the engine's tasks for the first node, and wait until they are running."""
         if self.users == 1:
             spawn_system_task(self._serve)
         await self._started.wait()
@@ -260,7 +261,7 @@ class Loop:
     async def stop(self) -> None:
         """Stop the tasks, and wait for their end unless this task is cancelled."""
         with trio.CancelScope(shield=True):
-            # Whoever started them may have been cancelled before they began.
+            # The caller of `start` may have been cancelled before the system task started.
             await self._started.wait()
             assert self._nursery is not None
             self._nursery.cancel_scope.cancel()
@@ -270,31 +271,34 @@ class Loop:
 
     @contextmanager
     def block(self, task: Callable[[], Awaitable[None]] | None) -> Iterator[None]:
-        """Guard the block of a node, and run a task for as long as it lasts.
+        """Wrap a node's ``async with`` block, and run ``task`` in the background during it.
 
-        What has ended a task of this loop ends the block, and is raised there.
+        An exception that escapes any task of this loop cancels the block, and is raised from it.
         """
-        beside = trio.CancelScope()
+        background = trio.CancelScope()
         if task is not None:
             assert self._nursery is not None
-            self._nursery.start_soon(self._guard, _within, beside, task)
+            self._nursery.start_soon(self._guard, _within, background, task)
         with trio.CancelScope() as scope:
             self._blocks.add(scope)
             try:
                 yield
             finally:
                 self._blocks.remove(scope)
-                beside.cancel()
+                background.cancel()
         self.raise_failure()
 
     def raise_failure(self, *, again: bool = True) -> None:
-        """Raise what has escaped a task of this loop, if anything has."""
+        """Raise the exception that escaped a task of this loop, if any.
+
+        Without ``again``, do so only if it has not been raised before.
+        """
         if self._failure is not None and (again or not self._is_failure_raised):
             self._is_failure_raised = True
             raise self._failure
 
     def begin(self, task: Callable[[], Awaitable[None]]) -> None:
-        """Start a task that ends with the last node."""
+        """Start a background task, which is cancelled when the last node closes."""
         assert self._nursery is not None
         self._nursery.start_soon(self._guard, task)
 
@@ -306,7 +310,8 @@ class Loop:
         finally:
             self.log.tell_rest()
             self.engine.clear()
-            # Its hooks are methods of this loop: the circle would keep its descriptors open.
+            # The engine's hooks refer to this object, and the cycle would keep its descriptors
+            # open.
             del self.engine
             self._stopped.set()
 
@@ -316,7 +321,7 @@ class Loop:
             if not self._is_safe_mode:
                 spins = self.idle != "sleep"
                 await trio_poller.drive(self.engine, self._turn, spins=spins, failed=self._break)
-            # This Trio cannot be hooked into.
+            # Safe mode is on, or this version of Trio cannot be hooked: use ordinary tasks.
             self.begin(self._flush)
             with _spinning(self.engine, self.idle):
                 await self._pump()
@@ -327,7 +332,7 @@ class Loop:
 
     @enable_ki_protection
     async def _guard(self, serve: Callable[..., Awaitable[None]], *arguments: Any) -> None:
-        """What escapes a task of ours ends the blocks of all nodes and is raised there."""
+        """Run a background task. If it raises, all nodes' blocks end with that exception."""
         try:
             await serve(*arguments)
         except trio.Cancelled:
@@ -337,18 +342,18 @@ class Loop:
 
     @enable_ki_protection
     def _fail(self, error: BaseException) -> None:
-        """End the blocks of all nodes, which still drain, and raise the error there."""
+        """Cancel the blocks of all nodes, which still drain, and have them raise ``error``."""
         self._failure = self._failure or error
         for block in self._blocks:
             block.cancel()
 
     def _break(self, error: BaseException) -> None:
-        """Like `_fail`, when the engine is no longer driven."""
+        """Like `_fail`, but the engine is no longer driven, so the nodes cannot drain."""
         self.is_broken = True
         self._fail(error)
 
     def _turn(self) -> bool:
-        """Run a turn. It survives Ctrl-C or `sys.exit` in a synchronous handler."""
+        """Run an engine turn. Ctrl-C or `sys.exit` in a handler ends the nodes, not the engine."""
         try:
             return _interruptible(self.engine)
         except (KeyboardInterrupt, SystemExit) as error:
@@ -359,8 +364,9 @@ class Loop:
         turn, descriptor = self._turn, self.engine.fileno()
         while True:
             if turn():
-                # Trio shuffles each pass. After only one, the next turn could come before the
-                # handlers of this one, and read more from a peer that their replies should pause.
+                # Trio shuffles the tasks of each loop iteration. After one checkpoint, the next
+                # turn could run before this turn's handlers, and read more from a peer that their
+                # replies should pause.
                 await checkpoint()
                 await checkpoint()
             else:
@@ -374,7 +380,7 @@ class Loop:
             await engine.park_flusher()
 
     def current_worker(self) -> Worker | None:
-        """Return the worker of the running task, if that belongs to the pool."""
+        """Return the current task's worker, or `None` if it is not a pooled handler task."""
         return self._workers.get(current_task())
 
     @enable_ki_protection
@@ -383,11 +389,12 @@ class Loop:
         self._nursery.start_soon(self._guard, self._work, worker, name="ztransport.handler")
 
     async def _work(self, worker: Worker) -> None:
-        """One task of the pool. A cancelled request cancels its scope, which ends the task."""
+        """Run handlers in one pooled task, until it cannot be reused or its request is cancelled.
+        """
         try:
             self._workers[current_task()] = worker
             with trio.CancelScope() as scope:
-                watch = NO_REUSE if self._is_safe_mode else tried(TrioWatch(current_task()))
+                watch = NO_REUSE if self._is_safe_mode else validated(TrioWatch(current_task()))
                 watch.begin()
                 job = worker.start(scope.cancel)
                 while job is not None:
@@ -397,7 +404,7 @@ class Loop:
         except Exception as error:
             if not scope.cancel_called:
                 raise
-            # A handler failed while it was cancelled: the scope has removed its own exception.
+            # A handler raised while being cancelled; the scope has already removed `Cancelled`.
             worker.fail(error)
         finally:
             worker.end()
@@ -410,13 +417,13 @@ class Loop:
     def _resolve_soon(self, seed: Seed, host: str, port: int) -> None:
         assert self._nursery is not None
         self._nursery.start_soon(
-            self._guard, _names.answer, seed, functools.partial(look_up, host, port)
+            self._guard, _names.resolve_for_engine, seed, functools.partial(look_up, host, port)
         )
 
 
 @disable_ki_protection
 def _interruptible(engine: Engine) -> bool:
-    """Run a turn, in whose handlers Ctrl-C is raised at once."""
+    """Run an engine turn with Ctrl-C enabled, so that it interrupts a synchronous handler."""
     return engine.turn()
 
 
@@ -444,7 +451,7 @@ async def _handle(worker: Worker, job: Job | None, watch: Watch) -> Job | None:
         if isinstance(following, Waiter):
             job = result = None
             await following
-            del following  # It refers to this task.
+            del following  # The waiter refers to this task, which would prevent reuse.
             following = worker.woken() if watch.is_untouched() else None
         job = following
         if job is not None and job[2] is not None:
@@ -454,10 +461,15 @@ async def _handle(worker: Worker, job: Job | None, watch: Watch) -> Job | None:
 
 @types.coroutine
 def _run_in(context: Context, steps: Coroutine[Any, Any, Result]) -> Generator[Any, Any, Result]:
-    """Give this task another context at once: Trio would enter it only after a pass of its loop."""
+    """Run ``steps`` in ``context``, which becomes the current task's context immediately.
+
+    Trio would enter a newly assigned context only at the task's next step, so the first step is run
+    here.
+    """
     current_task().context = context
     try:
-        # Not a variable: a trap refers to this task, and one that is kept would prevent its reuse.
+        # A list that is popped, not a variable: the yielded object refers to this task, and keeping
+        # that reference would prevent the task's reuse.
         traps = [context.run(steps.send, None)]
         while True:
             try:
@@ -472,7 +484,7 @@ def _run_in(context: Context, steps: Coroutine[Any, Any, Result]) -> Generator[A
 
 
 def _sleep_publicly(waiter: Waiter) -> Generator[Any, Any, None]:
-    """Await a waiter through Trio's public functions alone."""
+    """Await a waiter using only Trio's public API, for safe mode."""
 
     async def sleep() -> None:
         await wait_task_rescheduled(waiter)
@@ -482,7 +494,7 @@ def _sleep_publicly(waiter: Waiter) -> Generator[Any, Any, None]:
 
 
 def _trap() -> Callable[[Callable[[Any], Abort]], object]:
-    """Find what a task yields to Trio in order to sleep: its type has no public name."""
+    """Return the class of the object that a Trio task yields to sleep; it has no public name."""
     sleeping = wait_task_rescheduled(lambda _: Abort.SUCCEEDED)  # noqa: ASYNC105
     trap = type(sleeping.send(None))
     sleeping.close()
@@ -494,7 +506,7 @@ _loop: RunVar[Loop | None] = RunVar("ztransport", None)
 
 @asynccontextmanager
 async def serving(idle: IdleStrategy | None) -> AsyncIterator[Loop]:
-    """The loop of this Trio run, kept as long as one node needs it."""
+    """Yield this Trio run's `Loop`, which lives as long as any node is inside this block."""
     loop = _loop.get()
     if loop is None:
         loop = Loop(idle or "adaptive")

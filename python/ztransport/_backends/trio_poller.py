@@ -1,7 +1,7 @@
-"""Drives an engine from Trio's own I/O step, which saves a pass of Trio's loop for each message.
+"""Drives an engine from inside Trio's I/O step, which saves a loop iteration for each message.
 
-It relies on Trio's private I/O manager. `drive` checks what it relies on, and returns at once if
-this Trio is different: the backend then uses tasks and public functions only.
+It relies on Trio's private I/O manager. `drive` first checks these assumptions, and returns
+immediately if they do not hold. The backend then uses only tasks and public functions.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Events = list[tuple[int, int]]
 
 
 def _run_context() -> Any:
-    """Return Trio's thread-local state if it is as expected, else `None`."""
+    """Return Trio's thread-local run state if its internals are as expected, else `None`."""
     try:
         from trio._core._io_epoll import EpollIOManager
         from trio._core._run import GLOBAL_RUN_CONTEXT
@@ -31,7 +31,7 @@ def _run_context() -> Any:
         manager: Any = runner.io_manager
         is_known = (
             GLOBAL_RUN_CONTEXT.task is current_task()
-            # In guest mode, another thread waits for I/O.
+            # In Trio's guest mode, another thread waits for I/O.
             and not runner.is_guest
             and type(manager) is EpollIOManager
             and hasattr(manager._epoll, "register")
@@ -50,19 +50,19 @@ async def drive(
     spins: bool,
     failed: Callable[[BaseException], None],
 ) -> None:
-    """Drive the engine until cancelled. Synchronous handlers see the calling task as theirs."""
+    """Drive the engine until cancelled. In synchronous handlers, this is the current task."""
     if (context := _run_context()) is None:
         return
     runner, descriptor = context.runner, engine.fileno()
     manager = runner.io_manager
-    # A stand-in for this run alone, with all the manager's methods.
+    # Replace the I/O manager, for this run only, by a proxy whose methods can be overridden.
     runner.io_manager = stand_in = SimpleNamespace(
         **{name: getattr(manager, name) for name in dir(manager) if not name.startswith("__")}
     )
     try:
         if await _is_called(stand_in):
             manager._epoll.register(descriptor, select.EPOLLIN)
-            # Trio asks for as many events as this table has entries.
+            # Add an entry to this defaultdict: Trio polls for as many events as it has entries.
             manager._registered[descriptor]
             try:
                 _hook(stand_in, manager, context, engine, turn, spins=spins, failed=failed)
@@ -72,12 +72,13 @@ async def drive(
                 manager._epoll.unregister(descriptor)
     finally:
         runner.io_manager = manager
-        # The hooks refer to it: the cycle would keep the engine's descriptors open.
+        # The hooks refer to the proxy, and the cycle would keep the engine's descriptors open.
         vars(stand_in).clear()
 
 
 async def _is_called(stand_in: SimpleNamespace) -> bool:
-    """Whether one pass of Trio's loop calls both hooks, in order and with what they expect."""
+    """Whether one Trio loop iteration calls both hooks, in order and with the expected arguments.
+    """
     calls: list[tuple[str, object]] = []
 
     def watched(name: str, method: Any) -> Callable[..., Any]:
@@ -126,7 +127,7 @@ def _hook(
             return
         if len(events) > 1:
             process([event for event in events if event != readable])
-        # An expired cancel scope comes first, or the calls in it would raise their own timeouts.
+        # Expire cancel scopes first, or the calls in them would raise their own timeouts instead.
         expire(now())
         context.task = task
         try:

@@ -15,20 +15,20 @@ if TYPE_CHECKING:
 
 DATAGRAM_BYTES_MAX: Final = 65_535
 DATAGRAMS_PER_TURN_MAX: Final = 64
-"""Datagrams taken before other tasks have their turn."""
+"""The maximum number of datagrams to read before other tasks may run."""
 
 NAMES_MAX: Final = 1_024
 NAME_SECONDS_MAX: Final = 30.0
-"""Addresses of looked-up names that are remembered, and for how long."""
+"""The size of the cache of resolved host names, and the lifetime of its entries."""
 
 LOOKUPS_MAX: Final = 64
-"""Datagrams that wait for a name at once; further ones are dropped, as a network may."""
+"""The maximum number of datagrams that wait for a name lookup. Further ones are dropped."""
 
 
 class Datagrams:
-    """Sends datagrams to ``host:port`` and reads what came.
+    """A non-blocking UDP socket that sends to ``host:port`` and counts its traffic.
 
-    Raises `ConfigurationError` if the port is taken.
+    Raises `ConfigurationError` if the port is in use.
     """
 
     def __init__(self, background: Any, host: str, port: int) -> None:
@@ -39,19 +39,20 @@ class Datagrams:
         self._lookups = 0
 
     def read(self) -> Iterator[bytes]:
-        """Yield what waits, up to the share of one turn."""
+        """Yield the datagrams that have arrived, at most `DATAGRAMS_PER_TURN_MAX`."""
         for _ in range(DATAGRAMS_PER_TURN_MAX):
             try:
                 data = self.socket.recv(DATAGRAM_BYTES_MAX)
             except OSError:
-                # Nothing is left, or an earlier datagram of ours came back as unreachable.
+                # No datagram is left, or the socket reports that an earlier one was undeliverable.
                 return
             self.received += 1
             self.bytes_received += len(data)
             yield data
 
     def send(self, host: str, port: int, data: bytes) -> None:
-        """Send a datagram, or look its host's name up first."""
+        """Send a datagram. If the host name is not cached, it is resolved in the background first.
+        """
         if (to := self._destination(host, port)) is not None:
             self._send_to(to, data)
         elif self._lookups < LOOKUPS_MAX:
@@ -78,7 +79,7 @@ class Datagrams:
         try:
             found = await self._background.resolve(host, port, self.socket.family)
         except Exception:
-            # Not every name can be looked up, and a resolver says so with more than `OSError`.
+            # Resolvers raise more than `OSError`, for example `UnicodeError` for a malformed name.
             self.lost += 1
         else:
             self._remember(host, port, found[0])
@@ -110,7 +111,7 @@ def _bound(host: str, port: int) -> socket.socket:
 
 
 def host_port(address: str) -> tuple[str, int]:
-    """Take ``host:port`` or ``[v6]:port`` apart. Raises `ConfigurationError` for anything else."""
+    """Split ``host:port`` or ``[v6]:port``. Raises `ConfigurationError` for anything else."""
     host, _, port = address.rpartition(":")
     if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 1 << 16:
         raise ConfigurationError(f"a member's address is host:port, not {address!r}")

@@ -2,9 +2,10 @@
 
 
 class GrpcReply(bytes):
-    """What `Peer.request` returns from a gRPC server: the message, with the response's metadata.
+    """The reply that `Peer.request` returns from a gRPC server: bytes with response metadata.
 
-    Both are pairs, because a name may repeat. Values of names that end in ``-bin`` are decoded.
+    Headers and trailers are pairs, because a name may repeat. Values of names that end in ``-bin``
+    are decoded.
     """
 
     headers: tuple[tuple[str, bytes], ...] = ()

@@ -28,7 +28,7 @@ FIXED_BYTES: Final = {1: 8, 5: 4}
 """Wire types of Protocol Buffers."""
 
 REQUEST_BYTES_MAX: Final = 4_096
-"""Anyone may send a health check, and it is parsed in Python."""
+"""The size limit of a health check, because any client may send one and Python parses it."""
 
 
 def serve(node: NodeCore, statuses: dict[str, bool]) -> None:
@@ -84,7 +84,7 @@ def _service(request: bytes) -> str:
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """Return a number and the position after it. Raises `IndexError`."""
+    """Decode the varint at ``at``; return it and the position after it. Raises `IndexError`."""
     value = 0
     for index, byte in enumerate(data[at : at + 10]):
         value |= (byte & 0x7F) << 7 * index

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from ztransport._core.stream import Payload
 
 
-class PeerInTestTime(Peer):
+class MockClockPeer(Peer):
     __doc__ = Peer.__doc__
 
     __slots__ = ()
@@ -33,7 +33,7 @@ class PeerInTestTime(Peer):
         timeout: float | None = REQUEST_TIMEOUT_SECONDS,
         metadata: Metadata | None = None,
     ) -> bytes:
-        """Send a request and return the reply. The timeout is not propagated."""
+        """Send a request that times out by the mock clock. The peer gets no deadline."""
         if timeout is None:
             return await super().request(subject, payload, timeout=None, metadata=metadata)
         try:
@@ -57,12 +57,12 @@ class PeerInTestTime(Peer):
         timeout: float | None = REQUEST_TIMEOUT_SECONDS,
         metadata: Metadata | None = None,
     ) -> list[bytes | Error]:
-        """Ask many things at once and return the answers in order, each `bytes` or an `Error`."""
+        """Send concurrent requests and return the replies in order, each `bytes` or an `Error`."""
         replies: dict[int, bytes | Error] = {}
         unsent = deque(enumerate(payloads))
 
-        async def ask() -> None:
-            number, payload = unsent.popleft()  # Tasks begin in any order.
+        async def request_next() -> None:
+            number, payload = unsent.popleft()  # Tasks start in any order, so each takes the oldest.
             try:
                 replies[number] = await self.request(
                     subject, payload, timeout=timeout, metadata=metadata
@@ -70,5 +70,5 @@ class PeerInTestTime(Peer):
             except Error as error:
                 replies[number] = error
 
-        await _loop.running().run_copies(ask, len(unsent))
+        await _loop.running().run_copies(request_next, len(unsent))
         return [replies[number] for number in range(len(replies))]

@@ -65,14 +65,14 @@ if TYPE_CHECKING:
 SUBJECT_BYTES_MAX: Final = 255
 RESERVED_PREFIX: Final = "zt/"
 
-NOT_THERE: Final = (ConnectFailed, ConnectionLost, HandshakeTimeout, ShuttingDown)
+UNREACHABLE: Final = (ConnectFailed, ConnectionLost, HandshakeTimeout, ShuttingDown)
 """The errors of dialling a peer that is down, starting or stopping, and may come back."""
 
 FIRST_HANDLER_SECONDS: Final = 1.0
-"""How long a new node holds calls for which it has no handler yet."""
+"""How long a new node holds calls for which it has no handler yet, in seconds."""
 
 NEXT_HANDLER_SECONDS: Final = 0.1
-"""How long it keeps holding them after a handler is registered, since more may follow."""
+"""How long a new node keeps holding calls after a handler is registered, since more may follow."""
 
 REDIAL_SECONDS_MIN: Final = 0.05
 REDIAL_SECONDS_MAX: Final = 1.0
@@ -80,14 +80,14 @@ REDIAL_SECONDS_MAX: Final = 1.0
 
 MANY_PEERS: Final = 256
 GATHER_SECONDS_PER_PEER: Final = 2e-6
-"""From that many peers on, `Node.peers_changed` waits this much longer for further changes."""
+"""From `MANY_PEERS` peers on, `Node.peers_changed` waits this long per peer for further changes."""
 
 _Handler = TypeVar("_Handler", bound="Handler")
 _StreamHandler = TypeVar("_StreamHandler", bound="StreamHandler")
 _Function = TypeVar("_Function")
 
 _LATER: Final[Any] = ...
-"""Stands for the function that a decorator will get."""
+"""The default for ``handler``, which marks the use of a registration method as a decorator."""
 
 atexit.register(Engine.end_threads)
 
@@ -100,7 +100,7 @@ class Node(Rotating):
 
     _opened_at: float
     _handlers_due: float
-    """Until when calls wait for their handlers."""
+    """The loop time until which calls without a handler wait for one to be registered."""
 
     _has_early_messages = False
 
@@ -111,13 +111,13 @@ class Node(Rotating):
     _drain_timeout: float
     _is_closed = False
     _owner: Owner[Node] | None = None
-    """What holds the block of a node that was awaited."""
+    """The task that keeps the node open, if it was opened with ``await`` instead of a block."""
 
     _log: Log
     _leftovers: shutdown.Leftovers
     _current_worker: Callable[[], Worker | None]
     _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
-    """Starts a task that ends with the last node of the loop."""
+    """Starts a background task, which is cancelled when the loop's last node closes."""
 
     def __repr__(self) -> str:
         place = f" at {self.address}" if self.address else ""
@@ -125,7 +125,7 @@ class Node(Rotating):
 
     @functools.cached_property
     def _memberships(self) -> WeakSet[Any]:
-        """What ends with this node, if it has not ended before."""
+        """The node's open clusters and groups, which are closed together with it."""
         return WeakSet()
 
     @functools.cached_property
@@ -152,7 +152,7 @@ class Node(Rotating):
                 return self.address
 
     def stop_listening(self) -> None:
-        """Close the listening sockets. Open connections go on, and the node can still dial."""
+        """Close the listening sockets. Open connections continue, and the node can still dial."""
         self._stop_listening()
 
     @overload
@@ -183,7 +183,7 @@ class Node(Rotating):
         name = _subject(subject)
 
         def register(function: _Handler) -> None:
-            self._handle(name, *_prepared(function))
+            self._handle(name, *prepare_handler(function))
 
         return self._register(register, handler)
 
@@ -203,7 +203,7 @@ class Node(Rotating):
         _check_reserved(prefix)
 
         def register(function: _Handler) -> None:
-            self._handle_prefix(prefix, *_prepared(function))
+            self._handle_prefix(prefix, *prepare_handler(function))
 
         return self._register(register, handler)
 
@@ -226,7 +226,7 @@ class Node(Rotating):
         name = _subject(subject)
 
         def register(function: _StreamHandler) -> None:
-            self._handle_stream(name, _serving(function))
+            self._handle_stream(name, wrap_stream_handler(function))
 
         return self._register(register, handler)
 
@@ -246,7 +246,7 @@ class Node(Rotating):
         _check_reserved(prefix)
 
         def register(function: _StreamHandler) -> None:
-            self._handle_stream_prefix(prefix, _serving(function))
+            self._handle_stream_prefix(prefix, wrap_stream_handler(function))
 
         return self._register(register, handler)
 
@@ -292,7 +292,7 @@ class Node(Rotating):
         _check_removed(self._remove_stream_handler(subject), f"streams on {subject!r}")
 
     def remove_stream_prefix_handler(self, prefix: str) -> None:
-        """Remove the stream handler of a prefix; streams that are open go on."""
+        """Remove the stream handler of a prefix. Open streams continue."""
         _check_removed(self._remove_stream_prefix_handler(prefix), f"streams below {prefix!r}")
 
     @property
@@ -332,7 +332,8 @@ class Node(Rotating):
         return registered if handler is _LATER else registered(handler)
 
     def _expect_handlers(self, seconds: float) -> None:
-        """Let calls wait for their handlers for so long, in the first second of the node."""
+        """Let calls wait ``seconds`` more for their handlers, but only in the node's first second.
+        """
         now = self._driver.now()
         self._handlers_due = min(now + seconds, self._opened_at + FIRST_HANDLER_SECONDS)
         self._set_grace(max(0.0, self._handlers_due - now))
@@ -360,8 +361,9 @@ class Node(Rotating):
             self._has_early_messages = True
             self._begin(keep_while_handlers_come)
 
-    async def _answer_later(self, call: Message | Stream) -> Any:
-        """Let a call wait for its handler: a program that starts may have to read its state."""
+    async def _handle_when_registered(self, call: Message | Stream) -> Any:
+        """Hold a call until its handler is registered: a starting program may need time for that.
+        """
         is_stream = isinstance(call, Stream)
         while (handler := self._handler(call.subject, is_stream)) is None:
             if not await self._wait_for_handlers():
@@ -369,8 +371,8 @@ class Node(Rotating):
         if handler is None:
             self._handle_early(None)
             raise NoHandler(f"no handler for {call.subject}").passed_on()
-        answer = handler(call)
-        return await answer if inspect.isawaitable(answer) else answer
+        result = handler(call)
+        return await result if inspect.isawaitable(result) else result
 
     def subscribe(
         self, subject: str, *, buffer_bytes_max: int = SUBSCRIPTION_BUFFER_BYTES
@@ -435,12 +437,12 @@ class Node(Rotating):
         while True:
             try:
                 return await self._connect(address, pooled, protocol, server_name, pool)
-            except NOT_THERE as error:
+            except UNREACHABLE as error:
                 left = end - self._driver.now()
                 if left <= 0 or isinstance(error, Closed):
                     raise
                 reason = error.cause or error.text
-            # Not all at once: a peer that restarts has many that wait for it.
+            # Jitter, so that the many clients of a restarting peer do not all redial at once.
             next_try = min(left, random.uniform(pause / 2, pause))  # noqa: S311
             next_ms = round(1_000 * next_try)
             self._log.unreached(self.node_id, address, reason, next_ms, logging.INFO)
@@ -484,7 +486,7 @@ class Node(Rotating):
         If the call is cancelled, the node keeps draining.
         """
         check_seconds("timeout", timeout)
-        with shutdown.excusing(self, is_handler=self._is_in_one_way_handler()):
+        with shutdown.excluding_caller(self, is_handler=self._is_in_one_way_handler()):
             ended = await shutdown.drain(self, timeout, shield=False)
             counted = self.statistics()
         is_complete = ended and counted.unconfirmed == counted.undelivered == 0
@@ -511,12 +513,12 @@ class Node(Rotating):
         self._owner = owner
 
     async def _shut(self, timeout: float) -> None:
-        """End the node: drain it, whatever is cancelled around, then cut what is left."""
+        """Drain the node even if this task is cancelled, then abort whatever remains."""
         if self._is_closed:
             return
         self._keep_early(None)
         try:
-            with shutdown.excusing(self, is_handler=self._is_in_one_way_handler()):
+            with shutdown.excluding_caller(self, is_handler=self._is_in_one_way_handler()):
                 try:
                     await shutdown.drain(self, timeout, shield=True)
                 finally:
@@ -527,7 +529,7 @@ class Node(Rotating):
             self._close()
             for membership in tuple(self._memberships):
                 membership._node_closed()
-            # Whoever still waits for this node's peers learns of its end here.
+            # This turn fails the calls that still wait for the node's peers.
             self.engine.turn()
 
 
@@ -549,15 +551,15 @@ def _check_removed(was_there: bool, what: str) -> None:
         raise ConfigurationError(f"nothing handles {what}: there is no handler to remove")
 
 
-def _callable(handler: _Function) -> _Function:
+def _check_callable(handler: _Function) -> _Function:
     if not callable(handler):
         raise ConfigurationError(f"a handler is a function that takes the message, not {handler!r}")
     return handler
 
 
-def _serving(handler: StreamHandler) -> Callable[[Stream], Awaitable[None]]:
-    """Wrap a stream handler. Bytes that it returns are a gRPC client's last message."""
-    _callable(handler)
+def wrap_stream_handler(handler: StreamHandler) -> Callable[[Stream], Awaitable[None]]:
+    """Wrap a stream handler, so that bytes which it returns are a gRPC client's last message."""
+    _check_callable(handler)
 
     async def serve(stream: Stream) -> None:
         result: Any = handler(stream)
@@ -569,12 +571,12 @@ def _serving(handler: StreamHandler) -> Callable[[Stream], Awaitable[None]]:
     return serve
 
 
-def _prepared(handler: Handler) -> tuple[Handler, bool]:
+def prepare_handler(handler: Handler) -> tuple[Handler, bool]:
     """Return the function to call for a handler, and whether to call it in a task."""
-    if _is_async(_callable(handler)) or not _decorates_async(handler):
+    if _is_async(_check_callable(handler)) or not _decorates_async(handler):
         return handler, _is_async(handler)
 
-    # The decorator is part of the call, and must see the task that the rest runs in.
+    # A synchronous decorator is part of the call, and must run in the same task as the handler.
     async def decorated(message: Message) -> Any:
         result = handler(message)
         return await result if inspect.isawaitable(result) else result
@@ -583,7 +585,8 @@ def _prepared(handler: Handler) -> tuple[Handler, bool]:
 
 
 def _decorates_async(handler: object) -> bool:
-    """Whether `functools.wraps` shows an async function behind a plain one."""
+    """Whether ``handler`` is a synchronous decorator around an async function (`functools.wraps`).
+    """
     return inspect.isroutine(handler) and _is_async(inspect.unwrap(handler, stop=_is_async))
 
 
@@ -597,9 +600,9 @@ def _is_async(handler: object) -> bool:
 def _peer_class(driver: _loop.Driver) -> type[Peer]:
     if driver.is_real_time():
         return Peer
-    from ztransport._core.mock_clock import PeerInTestTime
+    from ztransport._core.mock_clock import MockClockPeer
 
-    return PeerInTestTime
+    return MockClockPeer
 
 
 @asynccontextmanager
@@ -633,7 +636,7 @@ async def _opened(
         if node._has_grpc:
             health.serve(node, node._health)
         node._expect_handlers(FIRST_HANDLER_SECONDS)
-        node._handle_early(node._answer_later)
+        node._handle_early(node._handle_when_registered)
         node._keep_early(node._note_early_message)
         try:
             with loop.block(node._rotate if rotation and rotation.files else None):

@@ -1,4 +1,4 @@
-"""``await open_node(…)`` under asyncio: a task holds the node's block open."""
+"""Supports ``await open_node(…)`` under asyncio, where a task keeps the node's block open."""
 
 from __future__ import annotations
 
@@ -17,11 +17,14 @@ if TYPE_CHECKING:
 Held = TypeVar("Held")
 
 _tasks: set[asyncio.Task[None]] = set()
-"""asyncio holds tasks only weakly, and a node must serve even if nothing refers to it."""
+"""Strong references to the owner tasks, which asyncio holds only weakly.
+
+A node must keep serving even if the program no longer refers to it.
+"""
 
 
 class Owner(Generic[Held]):
-    """Stays inside a block until it is released, or the loop ends and cancels its task."""
+    """A task that stays inside an ``async with`` block until it is released or cancelled."""
 
     def __init__(self, block: AbstractAsyncContextManager[Held]) -> None:
         self._entered: asyncio.Future[Held] = asyncio.get_running_loop().create_future()
@@ -36,7 +39,8 @@ class Owner(Generic[Held]):
             await self._released.wait()
 
     async def entered(self) -> Held:
-        """Return what the block yields, or raise what keeps it from being entered."""
+        """Wait until the block is entered and return its value, or raise the error from entering.
+        """
         either: list[asyncio.Future[Any]] = [self._entered, self._task]
         try:
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
@@ -49,7 +53,7 @@ class Owner(Generic[Held]):
         return self._entered.result()
 
     async def release(self) -> None:
-        """Leave the block, and wait for that. Cancelling does not stop it."""
+        """Exit the block and wait until that is complete. Cancelling does not stop the exit."""
         self._released.set()
         await asyncio.wait([self._task])
         if not self._task.cancelled():

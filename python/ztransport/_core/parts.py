@@ -1,4 +1,4 @@
-"""Units of several buffers on a stream. docs/guide/arrays.md has the format."""
+"""Sends several buffers on a stream as one unit. docs/guide/arrays.md describes the format."""
 
 from __future__ import annotations
 
@@ -28,18 +28,21 @@ PARTS_BYTES_MAX: Final = 64 << 20
 
 PARTS_MAX: Final = 1 << 20
 FREE_PARTS_MAX: Final = 1 << 16
-"""Empty parts cost memory too: beyond this many, a unit has at most ``bytes_max`` parts."""
+"""Beyond this many parts, a unit may have at most ``bytes_max``: empty parts cost memory too."""
 
 MAGIC: Final = b"ZTP\x01"
 HEAD: Final = struct.Struct("<4sIQ")
-"""The magic, the number of parts, and the sum of their sizes."""
+"""A unit's header: the magic, the number of parts, and the sum of their sizes."""
 
 END: Final = b"ZTP\x00"
-"""Follows a unit of several messages. If another task sent or took one in between, it is missed."""
+"""The last message of a unit that spans several.
+
+The receiver misses it if another task has sent or taken a message in between, and so detects that.
+"""
 
 
 async def send(stream: Stream, parts: Iterable[Payload]) -> None:
-    """Send one unit."""
+    """Send buffers as one unit: a header, their sizes, and their concatenation in chunks."""
     if is_buffer(parts):
         raise TypeError("parts is a list of buffers: write send_parts([buffer])")
     views = [contiguous_view(part, "parts are") for part in parts]
@@ -177,7 +180,7 @@ class _Reader:
         return sizes
 
     async def fill(self, target: memoryview) -> None:
-        """Copy the next bytes."""
+        """Fill ``target`` with the unit's next bytes, receiving messages as needed."""
         start = 0
         while start < len(target):
             if not self._rest:

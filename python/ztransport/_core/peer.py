@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from ztransport import security
 from ztransport._backends import base as _loop
-from ztransport._core.sending import before_failing, in_turn, pause_if_due
+from ztransport._core.sending import before_failing, wait_in_queue, pause_if_due
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error
 from ztransport._ztransport import Link
@@ -36,10 +36,10 @@ class Peer(Link):
     __slots__ = ("_begin", "_users")
 
     _begin: Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
-    """Starts a task in the loop. Only gRPC servers have it."""
+    """Starts a background task. It is set only on gRPC servers, to retry refused streams."""
 
     _users: int
-    """How many have connected and not left: a pooled peer is one for all."""
+    """The number of `Node.connect` calls that returned this peer, less the blocks that exited."""
 
     async def __aenter__(self) -> Self:
         """Return the peer, which is already connected."""
@@ -86,7 +86,7 @@ class Peer(Link):
             if (future := waiter.future) is None:
                 await waiter
             else:
-                # Under asyncio nothing is awaited as fast as its own futures.
+                # Under asyncio, awaiting its native future is faster than awaiting the waiter.
                 try:
                     await future
                 except BaseException:
@@ -113,17 +113,17 @@ class Peer(Link):
         A batch may have any size: it counts as one request against `Limits.pending_calls_max`.
         """
         try:
-            answers = self._request_many(subject, payloads, timeout, metadata)
-            if not isinstance(answers, list):
-                await answers
-                answers = answers.unwrap()
+            results = self._request_many(subject, payloads, timeout, metadata)
+            if not isinstance(results, list):
+                await results
+                results = results.unwrap()
         except Error as error:
             self._name(error, subject, timeout)
             await before_failing(self._engine)
             raise
-        if self._name_all(answers, subject, timeout) or not answers:
+        if self._name_all(results, subject, timeout) or not results:
             await before_failing(self._engine)
-        return answers
+        return results
 
     async def send(
         self,
@@ -145,7 +145,7 @@ class Peer(Link):
             check_seconds("timeout", timeout)
         if not self._send(subject, payload, metadata):
             attempt = partial(self._send, subject, payload, metadata)
-            await in_turn(self._ticket(subject), attempt, timeout)
+            await wait_in_queue(self._ticket(subject), attempt, timeout)
 
     async def send_many(
         self,
@@ -161,7 +161,7 @@ class Peer(Link):
         items, sent = list(payloads), 0
         while (sent := self._send_many(subject, items, sent, metadata)) < len(items):
             attempt = partial(self._send, subject, items[sent], metadata)
-            await in_turn(self._ticket(subject), attempt)
+            await wait_in_queue(self._ticket(subject), attempt)
             sent += 1
 
     async def wait_room(self, subject: str) -> None:
@@ -170,7 +170,7 @@ class Peer(Link):
         Returns immediately if no send is blocked. Cancelling has no side effects.
         """
         await pause_if_due(self._engine)
-        await in_turn(self._ticket(subject))
+        await wait_in_queue(self._ticket(subject))
 
     def open_stream(
         self,

@@ -1,4 +1,4 @@
-"""Sending under back-pressure: tasks take turns in the order in which they began to wait."""
+"""Sending under flow control: blocked tasks proceed in the order in which they began to wait."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ if TYPE_CHECKING:
 
 
 async def pause_if_due(engine: Engine) -> None:
-    """Yield if this task has run for long, so that a loop whose calls never wait cannot hog."""
+    """Yield if the task's time slice is used up, so that calls that never wait starve no task."""
     if (pause := engine.pause_if_due()) is not None:
         await pause
 
 
 async def before_failing(engine: Engine) -> None:
-    """Prepare to report a failed call: the caller's own cancellation goes first.
+    """Raise a pending cancellation before a failed call raises its own error.
 
-    A cancel scope's deadline travels with a request. If the process is paused, the timeout that
-    results can arrive before Trio has looked at the scope.
+    A cancel scope's deadline is sent with a request. If the process is paused, the resulting
+    timeout can arrive before Trio has checked the scope.
     """
     await _loop.running().raise_if_cancelled()
     await pause_if_due(engine)
 
 
-async def in_turn(
+async def wait_in_queue(
     ticket: Ticket, attempt: Callable[[], bool] | None = None, timeout: float | None = None
 ) -> None:
-    """Wait for this task's turn, and keep its place until ``attempt`` returns `True`."""
+    """Wait in a queue of senders, and keep the place there until ``attempt`` returns `True`."""
     deadline = 0.0 if timeout is None else _loop.running().now() + timeout
     try:
         while True:

@@ -1,4 +1,4 @@
-"""The drain of a node, and the log of the one-way messages that it leaves."""
+"""Drains a node, and logs the one-way messages that remain unconfirmed, unhandled or unread."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def drain(node: Node, timeout: float, *, shield: bool) -> bool:
 
 
 @contextmanager
-def excusing(node: Node, *, is_handler: bool) -> Iterator[None]:
+def excluding_caller(node: Node, *, is_handler: bool) -> Iterator[None]:
     """Keep a one-way handler that drains its own node from waiting for itself."""
     if not is_handler:
         yield
@@ -42,7 +42,7 @@ def excusing(node: Node, *, is_handler: bool) -> Iterator[None]:
 
 
 class Leftovers:
-    """Logs what a node's drain and close leave, without repeating an unchanged count."""
+    """Logs the one-way messages that remain after a drain or close, without repeating a count."""
 
     def __init__(self, log: Log, node_id: str) -> None:
         self._log = log

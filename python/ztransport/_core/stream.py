@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 
 from ztransport._backends import base as _loop
 from ztransport._core import parts as _parts
-from ztransport._core.sending import in_turn, pause_if_due
+from ztransport._core.sending import wait_in_queue, pause_if_due
 from ztransport._errors import ConfigurationError, Error, NotSupported, Overloaded
 from ztransport._ztransport import Inbox, StreamCore
 from ztransport.config import check_seconds
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 Part = TypeVar("Part")
 
 REOPENINGS_MAX: Final = 8
-"""How often a call that a gRPC server has not processed is opened again."""
+"""The maximum number of retries of a streaming call that a gRPC server has not processed."""
 
 
 class _NoPayload(bytes):
@@ -38,7 +38,7 @@ class _NoPayload(bytes):
 
 
 NO_PAYLOAD: Final[bytes] = _NoPayload()
-"""The default payload. To a gRPC server, an empty one that is given is a message."""
+"""The default payload, distinct from ``b""``, which a gRPC server would get as a message."""
 
 
 class Done:
@@ -74,7 +74,7 @@ class Stream(StreamCore):
 
     _part_senders: deque[Bell]
     _next_peer: Callable[[Error], Awaitable[Peer]]
-    """Set by a group: it chooses where a refused gRPC call is opened again, or raises."""
+    """Set by a group: returns the peer at which a refused gRPC call is retried, or raises."""
 
     def _opened_within(self, timeout: float | None) -> Self:
         seconds = None if timeout is None else check_seconds("timeout", timeout)
@@ -88,11 +88,12 @@ class Stream(StreamCore):
         if peer._is_grpc_server:
             self._begin_call(self.payload is not NO_PAYLOAD, getattr(self, "_call_timeout", None))
         if not self._open():
-            await in_turn(self._opening_ticket(), self._open, getattr(self, "_open_timeout", None))
+            await wait_in_queue(self._opening_ticket(), self._open, getattr(self, "_open_timeout", None))
         return self
 
     def _on_refused(self, error: Error) -> None:
-        """The extension calls this when a gRPC server has not processed the call."""
+        """Schedule a retry. The extension calls this when a gRPC server has not processed the call.
+        """
         self.peer._begin(functools.partial(self._reopen, error))
 
     async def _reopen(self, error: Error) -> None:
@@ -104,12 +105,12 @@ class Stream(StreamCore):
             if not self._open():
                 deadline = self.deadline
                 left = None if deadline is None else max(0.0, deadline - _loop.running().now())
-                await in_turn(self._opening_ticket(), self._open, left)
+                await wait_in_queue(self._opening_ticket(), self._open, left)
         except Error as final:
             self._give_up(final)
 
     def _count_refusal(self, error: Error) -> None:
-        """Raise the error unless the call is repeated. An overloaded server gets it twice."""
+        """Count a refusal, and raise it if no retry is left. `Overloaded` is retried only once."""
         earlier: tuple[type[Error], ...] = getattr(self, "_refusals", ())
         if len(earlier) >= REOPENINGS_MAX or (type(error) is Overloaded and Overloaded in earlier):
             raise error
@@ -165,12 +166,13 @@ class Stream(StreamCore):
         """Send a message, waiting for credit if necessary.
 
         After ``timeout`` seconds it raises `DeadlineExceeded`, and the stream stays usable. If it
-        times out or is cancelled, it has sent nothing. It lets others run as `Peer.send` does.
+        times out or is cancelled, it has sent nothing. It yields to other tasks as `Peer.send`
+        does.
         """
         if timeout is not None:
             check_seconds("timeout", timeout)
         if not self._send(payload):
-            await in_turn(self._ticket(), functools.partial(self._send, payload), timeout)
+            await wait_in_queue(self._ticket(), functools.partial(self._send, payload), timeout)
 
     async def send_many(self, payloads: Iterable[Payload]) -> None:
         """Send messages in order, waiting for credit as needed.
@@ -179,7 +181,7 @@ class Stream(StreamCore):
         """
         items, sent = list(payloads), 0
         while (sent := self._send_many(items, sent)) < len(items):
-            await in_turn(self._ticket(), functools.partial(self._send, items[sent]))
+            await wait_in_queue(self._ticket(), functools.partial(self._send, items[sent]))
             sent += 1
 
     async def send_parts(self, parts: Iterable[Payload]) -> None:
@@ -236,7 +238,7 @@ class Stream(StreamCore):
     async def wait_room(self) -> None:
         """Wait until there is credit again after a send that would have blocked."""
         await pause_if_due(self.peer._engine)
-        await in_turn(self._ticket())
+        await wait_in_queue(self._ticket())
 
     def finish(self) -> Done:
         """End this side's direction. The peer can keep sending.

@@ -23,20 +23,22 @@ if TYPE_CHECKING:
     from ztransport._ztransport import Material
     from ztransport.security import TLSConfig
 
-LOOK_INTERVAL_SECONDS: Final = 0.25
-"""Time between two looks at the files of a node."""
+CHECK_INTERVAL_SECONDS: Final = 0.25
+"""The interval at which a node checks its TLS files for changes."""
 
 RETRY_INTERVAL_SECONDS: Final = 10.0
-"""Files that could not be used are tried again after this even if they did not change: a chain that
-is not valid yet may be by then."""
+"""The interval at which invalid TLS files are loaded again even if they have not changed.
+
+A certificate that was not valid yet may have become valid.
+"""
 
 _logger = logging.getLogger("ztransport")
 
 
 async def begin(tls: TLSConfig | None, loader: Loader) -> tuple[Rotation | None, Material | None]:
-    """Load what a node opens with, in a thread: a key may take seconds, in which others go on.
+    """Load a new node's TLS settings in a thread, since decrypting a key may take seconds.
 
-    Raises what `TLSConfig.load` does.
+    Raises the errors of `TLSConfig.load`.
     """
     if tls is None:
         return None, None
@@ -50,23 +52,20 @@ class Rotation:
     def __init__(self, tls: TLSConfig) -> None:
         self._tls = tls
         self.files = tls.files()
-        # Before the first load: what changes while it runs is seen at the first look.
+        # Taken before the first load, so that the first check sees changes made during it.
         self._seen = self._stamps()
         self._retry_at = math.inf
         self._refused: str | None = None
 
     def load(self) -> Material:
-        """Fetch and check everything again. For a worker thread.
+        """Load and validate all TLS settings. This blocks, so call it in a worker thread.
 
-        Raises what `TLSConfig.load` does.
+        Raises the errors of `TLSConfig.load`.
         """
         return self._tls.load()
 
     def look(self) -> Material | None:
-        """Load everything if a file has changed since the last look. For a worker thread.
-
-        Raises what `load` does; files that could not be used are tried again when they change.
-        """
+        """Like `load`, but return `None` unless a file has changed or a retry is due."""
         stamps = self._stamps()
         if stamps == self._seen and time.monotonic() < self._retry_at:
             return None
@@ -74,9 +73,9 @@ class Rotation:
         return self.load()
 
     def publish(self, node: NodeCore, material: Material) -> None:
-        """Put what was loaded in force. For the loop's thread.
+        """Make a node use newly loaded TLS settings. Call it in the event loop's thread.
 
-        Raises `ConfigurationError` if the node cannot use it.
+        Raises `ConfigurationError` if the node cannot use them.
         """
         ended = node._publish_tls(material)
         self._refused = None
@@ -88,7 +87,7 @@ class Rotation:
         )
 
     def refuse(self, node: NodeCore, error: Exception) -> None:
-        """Say, once for each reason, that what was found is not used. For the loop's thread."""
+        """Count a failed reload, schedule a retry, and log the reason unless it is a repeat."""
         node._count_tls_failure()
         self._retry_at = time.monotonic() + RETRY_INTERVAL_SECONDS
         if (reason := f"{type(error).__name__}: {error}") != self._refused:
@@ -112,7 +111,7 @@ class Stamp(NamedTuple):
 
 
 def stamp(file: Path) -> Stamp | None:
-    """Return the stamp of a file, through whatever links lead to it; none if it is away."""
+    """Return a file's stamp, following symbolic links; `None` if the file is inaccessible."""
     try:
         found = file.stat()
     except OSError:
@@ -129,21 +128,21 @@ class Rotating(NodeCore):
     _loader: Loader
 
     async def reload_tls(self) -> None:
-        """Fetch certificates, key, trust and revocation lists again, and put them in force.
+        """Reload the certificates, key, trust and revocation lists.
 
-        Both for listening and for dialling, from the next handshake on. Connections go on, but for
-        those of certificates that are revoked by now: they end with `CertificateRevoked`. Functions
-        that give bytes are called again, in a worker thread. Files need no call: they are looked at
-        all the time. Cancelled, it has no effect.
+        They apply to incoming and outgoing connections from the next handshake on. Open connections
+        continue, unless their certificate is now revoked: those end with `CertificateRevoked`.
+        Functions in the `TLSConfig` are called again, in a worker thread. Changed files are
+        reloaded automatically, without this call. If it is cancelled, it has no effect.
 
-        Raises `ConfigurationError` as opening the node would, or what a function raised; the old
-        ones stay in force then, which is logged and counted.
+        Raises `ConfigurationError` as opening the node would, or the exception from such a
+        function. The old settings then stay in use, and the failure is logged and counted.
         """
         if self._rotation is None:
             raise ConfigurationError("the node was opened without TLS: there is nothing to reload")
-        await self._renew(self._rotation.load)
+        await self._reload(self._rotation.load)
 
-    async def _renew(self, load: Callable[[], Material | None]) -> None:
+    async def _reload(self, load: Callable[[], Material | None]) -> None:
         rotation = self._rotation
         assert rotation is not None
         try:
@@ -154,10 +153,10 @@ class Rotating(NodeCore):
             raise
 
     async def _rotate(self) -> None:
-        """Look at the files for as long as the node is open."""
+        """Check the TLS files periodically and reload them, for as long as the node is open."""
         assert self._rotation is not None
         while True:
-            await self._driver.sleep(LOOK_INTERVAL_SECONDS)
-            # It is said and counted by then, and the node goes on with what it has.
+            await self._driver.sleep(CHECK_INTERVAL_SECONDS)
+            # `_reload` has logged and counted any failure, and the node keeps its old settings.
             with contextlib.suppress(Exception):
-                await self._renew(self._rotation.look)
+                await self._reload(self._rotation.look)

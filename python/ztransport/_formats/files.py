@@ -1,4 +1,4 @@
-"""The one reader of text files: bounded in size and depth, and indifferent to editors.
+"""Reads text files with limits on size and depth, tolerating byte order marks and CRLF.
 
 Every function raises `ConfigurationError` that names the file and never quotes a value in it.
 """
@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 AnyPath: TypeAlias = "str | os.PathLike[str]"
 
 SETTINGS_BYTES_MAX: Final = 1 << 20
-"""Size limit of a file unless its reader names another."""
+"""The default size limit of a file."""
 
 TABLE_BYTES_MAX: Final = 16 << 20
 """Size limit of files that grow with an installation: users and access rules."""
 
 DEPTH_MAX: Final = 64
-"""Levels of nesting in TOML and YAML."""
+"""The maximum nesting depth in TOML and YAML."""
 
 _HEX_KEY: Final = re.compile(r"[0-9a-fA-F]{64}")
 _DEEP_KEY: Final = re.compile(
@@ -41,7 +41,7 @@ def check_path(name: str, path: object) -> None:
     if not text.strip():
         raise ConfigurationError(f"{name} is empty: give a path")
     is_content = "\n" in text or "\0" in text or redacted(text) != text or _HEX_KEY.fullmatch(text)
-    # Unlike Path.exists, this takes names that are too long.
+    # Unlike `Path.exists`, `lexists` does not raise for a name that is too long.
     if is_content and not os.path.lexists(text):
         raise ConfigurationError(
             f"{name} holds a key or a line break (not shown): give the path of a file"
@@ -49,7 +49,7 @@ def check_path(name: str, path: object) -> None:
 
 
 def read_bytes(path: AnyPath, remedy: str, bytes_max: int = SETTINGS_BYTES_MAX) -> bytes:
-    """Read a file or a pipe as it is. ``remedy`` ends the text of an error."""
+    """Read the raw bytes of a file or a pipe. ``remedy`` is appended to any error message."""
     check_path("the file name", path)
     try:
         # Opening a named pipe without a writer would block for ever.
@@ -78,7 +78,7 @@ def decode(path: AnyPath, content: bytes) -> str:
     lines = []
     for number, line in enumerate(without_mark(content).splitlines(), 1):
         try:
-            # Files that were joined have marks in the middle, too.
+            # Concatenated files can have byte order marks in the middle, too.
             lines.append(line.decode().removeprefix("\ufeff").rstrip() + "\n")
         except UnicodeError:
             raise ConfigurationError(f"{path}:{number}: is not UTF-8; save it as UTF-8") from None
@@ -96,7 +96,7 @@ def is_comment(line: str) -> bool:
 
 
 def value_of(text: str) -> str:
-    """Return the one value that a text holds, such as a key, without comments around it."""
+    """Return the single value in a text, such as a key, without comments or extra whitespace."""
     return " ".join(re.sub(r"(?<!\S)#.*", "", text).split())
 
 

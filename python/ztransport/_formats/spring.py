@@ -1,7 +1,7 @@
 """The part of Spring Boot's configuration that Zeebe's settings need.
 
-Properties come from one YAML file and from environment variables. Spring has many more sources.
-Those are only searched: asking for a property that one of them sets is an error that names it.
+Properties come from one YAML file and from environment variables. Spring has many more sources,
+which are only searched: reading a property that one of them sets is an error that names the source.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
 PLACEHOLDERS_MAX: Final = 64
-"""Placeholders that are resolved for one value."""
+"""The maximum number of placeholders that are resolved for one value."""
 
 NAME_LENGTH_MAX: Final = 1_024
 
@@ -38,12 +38,13 @@ class _Source:
 
     name: str
     values: dict[str, str] = field(repr=False)
-    """By canonical name. Items of a list are ``name.0``, ``name.1`` and so on."""
+    """The properties by canonical name. Items of a list are ``name.0``, ``name.1`` and so on."""
     is_environment: bool = False
     is_supported: bool = True
 
     def spellings(self, name: str) -> set[str]:
-        """A variable for ``clientAuth`` ends in ``CLIENTAUTH`` or ``CLIENT_AUTH``."""
+        """Return the keys for a name: a variable may spell ``clientAuth`` as ``CLIENT_AUTH`` too.
+        """
         if not self.is_environment:
             return {canonical(name)}
         return {canonical(name), re.sub(r"(?<=[a-z])(?=[A-Z])|[-_]", ".", name).lower()}
@@ -92,7 +93,7 @@ class Properties:
         return any(one.get(name) for one in self._sources if one.name == str(self._path))
 
     def check_keys(self, section: str, keys: Iterable[str]) -> None:
-        """Refuse any other key in a section."""
+        """Raise `ConfigurationError` if a section has a key that is not in ``keys``."""
         keys, prefix = list(keys), canonical(section).replace(".", "")
         for source in self._sources:
             known = {name for key in keys for name in source.spellings(f"{section}.{key}")}
@@ -145,7 +146,7 @@ class Properties:
         return {*active, *self._in_all_sources("spring.profiles.include")}
 
     def _uncertain_profiles(self) -> set[str]:
-        """Whether these are active depends on the program that starts Zeebe."""
+        """Return the profiles that may or may not be active, depending on how Zeebe is started."""
         defaults = _split(self.get("spring.profiles.default")) or ["default"]
         return {"broker", "gateway", *([] if self._profiles else defaults)} - self._profiles
 
@@ -250,7 +251,7 @@ def _environment(environ: Mapping[str, str]) -> _Source:
 
 
 def _inline(environ: Mapping[str, str]) -> Iterator[_Source]:
-    """Yield the properties inside single variables."""
+    """Yield the properties in Java's ``-D`` options and in ``SPRING_APPLICATION_JSON``."""
     for name in _JAVA_OPTIONS:
         pairs = re.findall(r"-D([^\s=]+)=(\S*)", environ.get(name, ""))
         yield _Source(name, dict(_flatten(dict(pairs))), is_supported=False)

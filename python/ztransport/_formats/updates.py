@@ -22,7 +22,7 @@ _logger = logging.getLogger("ztransport")
 
 
 def check_owner_writes(path: Path) -> None:
-    """Refuse a file that anybody but its owner can change."""
+    """Refuse a file that is writable by its group or by others."""
     if path.stat().st_mode & OTHERS_MAY_WRITE:
         raise ConfigurationError(f"{path}: others can change it; run `chmod go-w {path}`")
 
@@ -42,7 +42,7 @@ def warn_if_readable(path: Path, harm: str) -> None:
 
 @contextmanager
 def locked(path: Path) -> Iterator[Path]:
-    """Exclude other writers, and yield the file itself, not a link to it."""
+    """Lock a file's folder against other writers, and yield its path with symlinks resolved."""
     path = Path(os.path.realpath(path))
     if not path.parent.is_dir():
         raise ConfigurationError(f"{path}: there is no folder {path.parent}: make it first")
@@ -55,7 +55,7 @@ def locked(path: Path) -> Iterator[Path]:
 
 
 def replace(path: Path, text: str) -> None:
-    """Replace a file atomically. Its owner and mode stay; a new one is its owner's alone."""
+    """Replace a file atomically, keeping its owner and mode. A new file gets mode 0600."""
     with tempfile.TemporaryDirectory(dir=path.parent, prefix=f".{path.name}-") as folder:
         new = Path(folder, path.name)
         new.touch(mode=0o600)

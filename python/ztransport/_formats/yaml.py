@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 NODES_MAX: Final = 50_000
-"""Keys and values in a file, with its aliases expanded."""
+"""The maximum number of keys and values in a file, with its aliases expanded."""
 
 
 class _Loader(yaml.SafeLoader):  # type: ignore[misc]

@@ -26,13 +26,13 @@ EJECTION_SECONDS_MAX: Final = 10.0
 """The ejection period, which doubles with each failed trial."""
 
 HEALTHY_SHARE_MIN: Final = 1 / 3
-"""The share of the connected endpoints that ejection leaves in service."""
+"""The minimum share of the connected endpoints that ejection leaves in service."""
 
 _LOAD: Final = attrgetter("running")
 
 
 class Endpoint:
-    """What the balancer knows of one peer."""
+    """The balancer's state for one peer: its load, failures and ejection."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -43,7 +43,7 @@ class Endpoint:
         self.is_connected = False
         self.is_ejected = False
         self.is_responsive = True
-        """Whether it has answered a probe since it was ejected."""
+        """Whether the endpoint has replied to a probe since it was ejected."""
         self.is_unhealthy = False
         """Whether it has failed its latest health check."""
         self.is_on_trial = False
@@ -106,14 +106,17 @@ class Balancer(Generic[Item]):
         return chosen
 
     def succeeded(self, endpoint: Item) -> None:
-        """Note a reply. A late one, to a call from before the ejection, restores nothing."""
+        """Record a reply. A late one, to a call from before an ejection, does not end the ejection.
+        """
         if not endpoint.is_ejected:
             endpoint.failures = 0
         elif endpoint.is_on_trial:
             self._restore(endpoint)
 
     def failed(self, endpoint: Item, now: float, *, is_timeout: bool = False) -> bool:
-        """Note a failure. Returns whether it has ejected the endpoint, which needs a probe then."""
+        """Record a failure. Returns whether that has ejected the endpoint, which then needs a
+        probe.
+        """
         endpoint.failures += 1
         if endpoint.is_on_trial:
             _begin_ejection(endpoint, now, 2 * endpoint.ejection_seconds)
@@ -137,7 +140,8 @@ class Balancer(Generic[Item]):
     def _eject(self, endpoint: Item, now: float) -> bool:
         connected = len(self.healthy) + len(self._ejected)
         if len(self.healthy) - 1 < connected * HEALTHY_SHARE_MIN:
-            # When the last ones fail too, the others were no outliers: the load must be shared.
+            # Too few would remain. So the ejected ones were no outliers, and must share the load
+            # again.
             for other in [each for each in self._ejected if each.is_responsive]:
                 self._restore(other)
             return False

@@ -23,7 +23,8 @@ async def at_replica(
 ) -> Result | Error:
     """Make a call at one replica, and return its result or its error.
 
-    A connection that is being replaced is waited for, so that a running replica misses nothing.
+    If the replica's connection is being replaced, it waits for the new one, so that a running
+    replica misses no broadcast.
     """
     pool = call.pool
     while True:
@@ -40,7 +41,7 @@ async def at_replica(
                 return error.with_traceback(None)
 
 
-class Gathering:
+class Broadcast:
     """A request to every replica, each in a task that outlives the caller's wait."""
 
     def __init__(self, call: Call, payload: bytes, metadata: Metadata | None) -> None:
@@ -49,22 +50,22 @@ class Gathering:
         self._metadata = metadata
         self._results: dict[str, bytes | Error] = {}
         self._replies = 0
-        self._mistake: Exception | None = None
+        self._caller_error: Exception | None = None
         self._progress = Bell(call.pool.node.engine)
 
     async def run(self, tasks: Tasks, quorum: int | None) -> dict[str, bytes | Error]:
-        """Return the results once ``quorum`` of them are replies, or all are there."""
+        """Return the results once ``quorum`` replicas have replied, or all requests have ended."""
         replicas = list(self._call.pool.replicas.values())
         for replica in replicas:
-            tasks.start(self._ask, replica)
+            tasks.start(self._request, replica)
         needed = quorum or len(replicas)
-        while self._mistake is None:
+        while self._caller_error is None:
             if self._replies >= needed or len(self._results) == len(replicas):
                 return dict(self._results)
             await self._progress.wait()
-        raise self._mistake
+        raise self._caller_error
 
-    async def _ask(self, replica: Replica) -> None:
+    async def _request(self, replica: Replica) -> None:
         call = self._call
 
         def attempt() -> Awaitable[bytes]:
@@ -73,6 +74,6 @@ class Gathering:
         try:
             result = self._results[replica.name] = await at_replica(call, replica, attempt)
             self._replies += isinstance(result, bytes)
-        except Exception as mistake:  # A wrong subject or metadata.
-            self._mistake = mistake
+        except Exception as mistake:  # The caller passed an invalid subject or metadata.
+            self._caller_error = error
         self._progress.ring()

@@ -29,12 +29,13 @@ if TYPE_CHECKING:
     from ztransport._ztransport import Waiter
 
 ATTEMPTS_MIN: Final = 3
-"""A call tries each peer once. In a smaller group, it tries again after a pause."""
+"""A call tries each peer once. If that makes fewer attempts than this, it pauses and tries again.
+"""
 
 PAUSE_SECONDS: Final = 0.05
 
 TRANSIENT: Final = (ConnectionLost, DeadlineExceeded, Overloaded, ShuttingDown)
-"""Errors after which the same peer may do better."""
+"""Errors after which a retry at the same peer may succeed."""
 
 
 class Call:
@@ -98,7 +99,7 @@ class Call:
                 raise self.final(pool.no_peer())
 
     def report(self, replica: Replica, peer: Peer | None, error: Error) -> None:
-        """Account for a failed attempt at a request, and name it in its error."""
+        """Record a failed attempt at a request, and add its peer and subject to the error."""
         if peer is not None:
             peer._name(error, self.subject, self.timeout)
         self.pool.report(replica, error)
@@ -108,7 +109,7 @@ class Call:
         cost = self._cost(replica, error)
         self.has_run |= not error.retry_safe
         is_in_time = self.left() > 0
-        if cost == "never" or not is_in_time or (cost == "budget" and not self.pays(replica)):
+        if cost == "never" or not is_in_time or (cost == "budget" and not self.withdraw_retry(replica)):
             self.final(error)
             return False
         replica.retries += 1
@@ -123,7 +124,7 @@ class Call:
         if self.pool.is_grpc:
             if isinstance(error, LimitExceeded | NotSupported):
                 return "never"  # The call itself is at fault, and must not use up the budget.
-            # That includes `Closed`: a connection may end while a stream is about to open on it.
+            # That includes `Closed`: a connection may end just before a stream opens on it.
             if isinstance(error, ConnectionLost | ShuttingDown) and error.retry_safe:
                 return "free"
         return retry_cost(
@@ -133,14 +134,15 @@ class Call:
             has_run=self.has_run,
         )
 
-    def pays(self, replica: Replica) -> bool:
-        """Take a retry of an attempt at ``replica`` from the budget."""
+    def withdraw_retry(self, replica: Replica) -> bool:
+        """Withdraw one retry from the group's budget, or count it as denied at ``replica``."""
         is_paid = self.pool.budget.withdraw(self.pool.now())
         replica.retries_denied += not is_paid
         return is_paid
 
     def final(self, error: Error) -> Error:
-        """Make an error speak for the whole call: it is retry-safe only if all attempts were."""
+        """Make an error the result of the whole call: it is retry-safe only if all attempts were.
+        """
         if self.has_run and error.retry_safe:
             error.retry = "unknown"
         error._call = error._call or ("call", self.subject, f"<Group {self.pool.name}>")
@@ -148,7 +150,7 @@ class Call:
 
 
 class StreamCall(Call):
-    """Streams are counted apart from requests: an idle one must not repel all of those."""
+    """Balances streams by their own count, so that an idle stream does not repel requests."""
 
     async def next_replica(self) -> Replica:
         """Choose the replica with the fewest streams."""
@@ -172,7 +174,7 @@ def begin(
     timeout: float | None,
     metadata: Metadata | None,
 ) -> Waiter:
-    """Begin one attempt at a request, and count it as running until the caller uncounts it."""
+    """Start one attempt at a request. The caller must decrement ``replica.running`` afterwards."""
     replica.running += 1
     peer = replica.peer
     if peer is None or not peer._takes_calls or replica.spares:
@@ -186,7 +188,7 @@ def begin(
 
 
 async def _expire(pool: Pool, peer: Peer, waiter: Waiter, deadline: float) -> None:
-    """Under a mock clock, timeouts follow that clock and not the engine's."""
+    """Time a request out by the event loop's mock clock, which the engine's timers ignore."""
     await pool.sleep(deadline - pool.now())
     peer._interrupt(waiter, DeadlineExceeded("no answer before the deadline"))
 
@@ -195,7 +197,7 @@ def abandon(pool: Pool, replica: Replica, waiter: Waiter | None) -> None:
     """End an attempt whose task was cancelled."""
     if waiter is not None:
         waiter.cancel()
-        # Callers that bound their calls by cancelling them would never time out a frozen peer.
+        # Probe the peer: if callers only ever cancel, no timeout would reveal that it is frozen.
         pool.probe(replica)
 
 

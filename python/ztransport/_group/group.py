@@ -14,7 +14,7 @@ from ztransport._core.node import Node
 from ztransport._core.opening import Opening
 from ztransport._core.stream import NO_PAYLOAD
 from ztransport._errors import ConfigurationError, DeadlineExceeded, Error
-from ztransport._group.broadcast import Gathering, at_replica
+from ztransport._group.broadcast import Broadcast, at_replica
 from ztransport._group.calls import Call, StreamCall, abandon, begin, open_stream
 from ztransport._group.hedging import Hedger, Superseded
 from ztransport._group.pool import STOP_SECONDS, Pool, Replica, Tasks
@@ -51,7 +51,7 @@ class _ForOpening(float):
 
 
 FOR_OPENING: Final[float] = _ForOpening(REQUEST_TIMEOUT_SECONDS)
-"""The default timeout of a stream. Unlike one that is given, it is no deadline of a gRPC call."""
+"""The default timeout of a stream. Unlike an explicit one, it sets no deadline on a gRPC call."""
 
 
 class Group:
@@ -128,7 +128,8 @@ class Group:
                 call = call or Call(pool, subject, key, now, timeout, idempotent)
                 replica = await call.next_replica()
                 now, timeout = pool.now(), call.left()
-            # This is `ask`, inlined: another coroutine would add a fifth to the cost of a request.
+            # This inlines `calls.ask`: another coroutine would add a fifth to the cost of a
+            # request.
             peer, waiter = replica.peer, None
             try:
                 waiter = begin(pool, replica, subject, payload, timeout, metadata)
@@ -141,7 +142,8 @@ class Group:
                 call = call or Call(pool, subject, key, now, timeout, idempotent)
                 call.has_run |= self._hedger.has_backup(waiter)
                 call.report(replica, peer, error)
-                # A cancel scope's deadline travels with the attempt, and must not cause a retry.
+                # A cancel scope's deadline is sent with the attempt, and its expiry must not cause
+                # a retry.
                 await _loop.running().raise_if_cancelled()
                 if not call.retries(replica, error):
                     raise
@@ -171,19 +173,20 @@ class Group:
     ) -> dict[str, bytes | Error]:
         """Send a request to every peer, and return each one's reply or `Error` by name.
 
-        With ``quorum``, it returns as soon as so many have replied. The other requests are missing
-        from the result and run on until ``timeout``, as they do if this call is cancelled. If the
-        quorum is not reached, it returns all results and does not raise: count the replies.
+        With ``quorum``, it returns as soon as that many have replied. The other requests are
+        missing from the result and continue until ``timeout``, as they do if this call is
+        cancelled. If the quorum is not reached, it returns all results and does not raise: count
+        the replies.
 
-        Ejected peers are asked too. An unreachable one has its last error in the result.
+        Ejected peers get the request too. An unreachable one has its last error in the result.
         """
         if quorum is not None:
             check_range("quorum", quorum, 1, COUNT_MAX)
         call = self._call(subject, None, timeout)
         kept = list(metadata) if isinstance(metadata, Sequence) else metadata and {**metadata}
-        gathering = Gathering(call, snapshot(payload), kept)
+        broadcast = Broadcast(call, snapshot(payload), kept)
         await call.wait_for_connection()
-        return await gathering.run(self._broadcasts, quorum)
+        return await broadcast.run(self._broadcasts, quorum)
 
     async def send(
         self,
@@ -217,7 +220,8 @@ class Group:
     def _send_to_any(
         self, first: Replica, subject: str, payload: Payload, metadata: Metadata | None
     ) -> bool:
-        """Send without waiting. Errors are left to the waiting attempt that follows."""
+        """Send to the first peer that has credit. Errors are left to the blocking attempt after it.
+        """
         for replica in (first, *self._pool.balancer.healthy):
             with suppress(Error):
                 if self._pool.usable(replica)._send(subject, payload, metadata):
@@ -348,7 +352,7 @@ def _key_bytes(key: object) -> bytes:
 
 
 def check_node(node: object, kind: type) -> None:
-    """Refuse what is no node, or one of the other API."""
+    """Refuse anything but a node of the same API, async or blocking, as ``open_group``."""
     if not isinstance(node, kind):
         remedy = "take open_node and open_group from the same module"
         raise ConfigurationError(f"a group needs an open node, not {node!r}: {remedy}")
@@ -374,8 +378,9 @@ def open_group(
     Opening waits up to a second for the first connections, and succeeds without any. ``name``
     labels the group in errors, logs and metrics; by default it is taken from the source.
 
-    With ``protocol="grpc"`` the replicas are gRPC servers, as for `Node.connect`. Each is asked for
-    its health every second. One that is ``NOT_SERVING`` or silent gets calls only if no other can.
+    With ``protocol="grpc"`` the replicas are gRPC servers, as for `Node.connect`. Each gets a
+    health check every second. One that is ``NOT_SERVING`` or silent gets calls only if no other
+    can.
 
     Raises `ConfigurationError` for invalid arguments.
     """

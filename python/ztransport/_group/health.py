@@ -16,14 +16,14 @@ CHECK_SECONDS: Final = 1.0
 """The time between two checks."""
 
 REPLY_SECONDS: Final = 3.0
-"""How long a check waits. The engine probes the connection meanwhile."""
+"""The timeout of a health check. The engine probes the connection meanwhile."""
 
 FIRST_REPLY_SECONDS: Final = 0.5
-"""How long a new connection stays unused for want of its first result."""
+"""The longest time that a new connection stays unused while its first health check runs."""
 
 
 async def check(peer: Peer, seconds: float, metadata: Metadata | None) -> Health | None:
-    """Ask a server for its health. `None` means that the check says nothing about it.
+    """Check a server's health. `None` means that the result is inconclusive.
 
     Only ``NOT_SERVING`` and silence count against a server. One without the service, one that
     refuses the check, and one whose handlers are merely busy are serving.

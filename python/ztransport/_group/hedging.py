@@ -25,14 +25,17 @@ if TYPE_CHECKING:
     Attempt: TypeAlias = tuple[
         float, float, Replica, Peer | None, str, bytes | None, bytes, Metadata | None
     ]
-    """Start, timeout, replica, peer, subject, key, payload and metadata. An object would cost each
-    idempotent request several times as much, and few ever need a backup."""
+    """An attempt's start time, timeout, replica, peer, subject, key, payload and metadata.
+
+    It is a tuple because an object would cost each idempotent request several times as much, and
+    few ever need a backup.
+    """
 
 BACKUPS_MAX: Final = 2
-"""Chances for a backup: each comes when half of the remaining time has passed."""
+"""The maximum number of backups of an attempt. Each is due after half of the remaining time."""
 
 SCAN_SECONDS_MIN: Final = 0.01
-"""Each scan visits all idempotent requests in flight."""
+"""The minimum time between scans for due backups, since each visits all idempotent requests."""
 
 
 class Superseded(Exception):
@@ -55,7 +58,7 @@ class Hedger:
         self._pool = pool
         self._attempts: dict[Waiter | None, Attempt] = {}
         self._races: dict[Waiter | None, _Race] = {}
-        """The attempts that have been due for a backup, which have moved here."""
+        """The attempts that became due for a backup, moved here from ``_attempts``."""
         self._scan_at = math.inf
         self._rescheduled = Bell(pool.node.engine)
         pool.bells.append(self._rescheduled)
@@ -69,11 +72,11 @@ class Hedger:
             self._rescheduled.ring()
 
     def has_backup(self, waiter: Waiter | None) -> bool:
-        """Whether another peer has got the request of an attempt."""
+        """Whether a backup of this attempt was sent to another peer."""
         return waiter in self._races and bool(self._races[waiter].backups)
 
     def forget(self, waiter: Waiter | None) -> None:
-        """An attempt has ended: withdraw its backups."""
+        """Stop watching an attempt that has ended, and cancel its backups."""
         if self._attempts.pop(waiter, None) is None and waiter in self._races:
             self._races.pop(waiter).end()
 
@@ -114,7 +117,7 @@ class _Race:
         if now >= self._due:
             call, silent = self._call, self._silent
             replica = call.pool.balancer.pick(now, call.key, [silent, *self.backups])
-            if replica is not None and call.pays(silent):
+            if replica is not None and call.withdraw_retry(silent):
                 silent.retries += 1
                 self.backups.append(replica)
                 call.pool.tasks.start(self._back_up, replica)
@@ -132,7 +135,7 @@ class _Race:
             if not rejection.retry_safe:
                 self._supersede(copy.copy(rejection))
         except (Error, Superseded, TypeError):
-            return  # The caller's own attempt decides. It may have changed its metadata, too.
+            return  # The original attempt decides the outcome. `TypeError` means that its metadata was mutated.
 
     def _supersede(self, outcome: bytes | Rejected) -> None:
         """Wake the caller's task with a backup's outcome, and count its attempt as timed out."""

@@ -37,10 +37,10 @@ if TYPE_CHECKING:
 
 REDIAL_SECONDS_MIN: Final = 0.05
 REDIAL_SECONDS_MAX: Final = 1.0
-"""The backoff between dials. It starts again after a connection that has outlived the maximum."""
+"""The range of the backoff between dials. A connection that outlives the maximum resets it."""
 
 PROBE_SUBJECT: Final = "zt/probe"
-"""No node handles this reserved subject, so each whose loop is running replies with `NoHandler`."""
+"""No node handles this reserved subject, so any node whose loop runs replies with `NoHandler`."""
 
 PROBE_SECONDS: Final = 1.0
 
@@ -52,7 +52,7 @@ PEER_FAILURES: Final = (ConnectionLost, DeadlineExceeded, HandlerFailure, Overlo
 
 
 class Target(NamedTuple):
-    """Where a peer is dialled. If any of this changes, it is a new peer."""
+    """The address and identity of a replica. If any field changes, it counts as a new replica."""
 
     address: str
     server_name: str | None = None
@@ -72,7 +72,8 @@ class Replica(Endpoint):
         self.is_widening = False
         self.health: health.Health = "serving"
         self.is_pending = True
-        """Whether no dial has ended since the replica was added or lost its connection."""
+        """Whether the replica's first dial, or its first since a lost connection, is still running.
+        """
         self.is_removed = False
         self.is_probed = False
         self.last_error: Error | None = None
@@ -157,7 +158,7 @@ class Pool:
         self.check_metadata: Callable[[], Metadata | None] = lambda: None
         """Returns the metadata for a health check."""
         self.log: Log | None = node._log
-        """Where outages and ejections are logged; `None` if the pool's owner does that."""
+        """The log for outages and ejections; `None` if the pool's owner logs them itself."""
         self.failures: tuple[type[Error], ...] = PEER_FAILURES
         """The errors that count towards an ejection."""
         self.name: str = _unused(name, {pool.name for pool in pools_of(node)})
@@ -173,12 +174,12 @@ class Pool:
         self.is_closed = False
         self._closed = Bell(node.engine)
         self.bells = [self.changed, self._closed]
-        """What the tasks wait for. All ring when the pool closes."""
+        """The notifiers that the pool's tasks wait on. Closing the pool rings all of them."""
         self._peers: WeakSet[Peer] = WeakSet()
         node._memberships.add(self)
 
     def update(self, targets: Mapping[str, Target]) -> None:
-        """Dial new replicas, and let go of those that are missing."""
+        """Dial the targets that are new, and remove the replicas that are no longer among them."""
         for replica in list(self.replicas.values()):
             if targets.get(replica.name) != replica.target:
                 self._remove(replica)
@@ -219,7 +220,7 @@ class Pool:
         return await self.node._driver.wait_bounded(bell.wait(), seconds, shield=False)
 
     async def sleep(self, seconds: float) -> None:
-        """Sleep, but not beyond the end of the pool."""
+        """Sleep for ``seconds``, or until the pool closes."""
         if not self.is_closed:
             await self.wait(self._closed, max(seconds, 0.0))
 
@@ -244,7 +245,7 @@ class Pool:
     def report(self, replica: Replica, error: Error) -> None:
         """Account for a call that has ended with an error."""
         if isinstance(error, Rejected) and not error.retry_safe:
-            self.balancer.succeeded(replica)  # The application's answer, from a working peer.
+            self.balancer.succeeded(replica)  # A rejection comes from the application, so the peer works.
             return
         replica.errors += 1
         replica.timeouts += isinstance(error, DeadlineExceeded)
@@ -257,7 +258,10 @@ class Pool:
             self._count_failure(replica, error)
 
     def queued(self, replica: Replica) -> None:
-        """Count a message or a stream. It has no reply, so it ends a trial but no run of errors."""
+        """Count a one-way message or a stream as a call.
+
+        It ends an ejected peer's trial. Having no reply, it does not reset a count of failures.
+        """
         replica.calls += 1
         if replica.is_on_trial:
             self.balancer.succeeded(replica)
@@ -271,7 +275,7 @@ class Pool:
 
     def _log_ejection(self, replica: Replica, reason: str) -> None:
         if self.log is not None:
-            with suppress(Exception):  # Log handlers are the program's own.
+            with suppress(Exception):  # Log handlers are application code, and may raise.
                 self.log.ejected(self.name, replica.name, reason)
 
     def probe(self, replica: Replica) -> None:
@@ -282,13 +286,13 @@ class Pool:
 
     async def _probe(self, replica: Replica) -> None:
         try:
-            while replica.is_connected and not await self._answers_probe(replica):
+            while replica.is_connected and not await self._replies_to_probe(replica):
                 self._count_failure(replica, DeadlineExceeded("no reply to a probe"))
             replica.is_responsive = True
         finally:
             replica.is_probed = False
 
-    async def _answers_probe(self, replica: Replica) -> bool:
+    async def _replies_to_probe(self, replica: Replica) -> bool:
         try:
             await self.usable(replica)._request(PROBE_SUBJECT, b"", PROBE_SECONDS, None)
         except Error as error:
@@ -361,7 +365,7 @@ class Pool:
                 is_graceful = await self._serve(replica)
                 if self.now() - began > REDIAL_SECONDS_MAX:
                     backoff = 0.0 if is_graceful else REDIAL_SECONDS_MIN
-                elif is_graceful and self.is_grpc:  # It may retire connections of any age.
+                elif is_graceful and self.is_grpc:  # A gRPC server may retire connections of any age.
                     backoff = REDIAL_SECONDS_MIN
             pause = random.uniform(backoff / 2, backoff)  # noqa: S311
             self._log_failed_dial(replica, place, pause)
@@ -369,11 +373,11 @@ class Pool:
             backoff = min(max(2 * backoff, REDIAL_SECONDS_MIN), REDIAL_SECONDS_MAX)
 
     def _log_failed_dial(self, replica: Replica, place: str, pause: float) -> None:
-        """``place`` names the peer as the log does when it connects, which ends the outage."""
+        """Log a failed dial. ``place`` must match the peer's name in the log when it reconnects."""
         is_down = not replica.is_pending and not replica.is_removed
         if is_down and self.log is not None and replica.last_error is not None:
             cause, pause_ms = replica.last_error.cause, round(1_000 * pause)
-            with suppress(Exception):  # Log handlers are the program's own.
+            with suppress(Exception):  # Log handlers are application code, and may raise.
                 self.log.unreached(self.node.node_id, place, cause, pause_ms)
 
     async def _dial(self, replica: Replica) -> bool:
@@ -396,7 +400,7 @@ class Pool:
         return replica.is_connected
 
     async def _serve(self, replica: Replica) -> bool:
-        """Wait until the connection takes no new calls. Returns whether that was announced."""
+        """Wait until the connection accepts no new calls. Returns whether it ended gracefully."""
         assert replica.peer is not None
         try:
             while (waiter := replica.peer._retiring()) is not None:
@@ -417,7 +421,7 @@ def pools_of(node: Node) -> list[Pool]:
 
 
 def _unused(name: str, taken: set[str]) -> str:
-    """Number a name that is taken: it is a label of metrics."""
+    """Make a group's name unique by appending a number, since it is a label of metrics."""
     numbered = (f"{name}#{number}" for number in itertools.count(2))
     return next(each for each in itertools.chain([name], numbered) if each not in taken)
 

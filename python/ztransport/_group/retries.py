@@ -1,4 +1,4 @@
-"""When a call is retried. These rules do no I/O, and take the time as an argument."""
+"""The rules for retrying a call. They do no I/O, and take the time as an argument."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ztransport._errors import (
 )
 
 RETRIES_PER_CALL: Final = 0.2
-"""What each call adds to the budget."""
+"""The share of a retry that each call adds to the budget."""
 
 RETRIES_SAVED_MAX: Final = 100
 """The size of the budget, and so of a burst of retries."""
@@ -30,7 +30,7 @@ LOCAL_ERRORS: Final = (Closed, ConfigurationError, UsedAfterFork, WrongThread)
 """Errors of this process, which no other peer would avoid."""
 
 UNANSWERED: Final = (ConnectionError, DeadlineExceeded, ProtocolError, ShuttingDown)
-"""Timeouts, and the errors of a lost connection: they are named after what has ended it."""
+"""Errors that leave a call without a reply: timeouts, and the causes of a lost connection."""
 
 Cost = Literal["never", "free", "budget"]
 

@@ -1,4 +1,4 @@
-"""Where a group finds its peers: in a list, in DNS, or among the members of a cluster."""
+"""The sources of a group's peers: a list of addresses, DNS, or the members of a cluster."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 
 RESOLVE_SECONDS: Final = 5.0
 RESOLVE_SECONDS_MIN: Final = 1.0
-"""How often a name is resolved, and how often while one of its addresses is unreachable."""
+"""The interval between DNS lookups, and the shorter one while an address is unreachable."""
 
 _logger = logging.getLogger("ztransport")
 
 
 def source_of(source: object, where: Where | None) -> Source:
-    """Check the arguments of ``open_group``."""
+    """Validate the ``source`` and ``where`` of ``open_group``, and return the matching source."""
     if isinstance(source, Cluster):
         if where is not None and not callable(where):
             raise ConfigurationError(f"where is a function that takes a member, not {where!r}")
@@ -96,7 +96,7 @@ class Names:
         self.targets: dict[str, dict[str, Target]] = {name: {} for name in names}
         """The latest addresses of each name."""
         self.errors: dict[str, str] = {}
-        """Why the latest lookup of a name has failed."""
+        """The error of each name whose latest lookup has failed."""
         self._server_name = server_name
         self._unknown = set(names)
 
@@ -108,7 +108,7 @@ class Names:
     def start(self, pool: Pool) -> None:
         """Resolve the names until the pool closes."""
         for name in self.targets:
-            # Not among the pool's tasks: closing must not wait for a name server.
+            # This is not one of the pool's tasks, because closing must not wait for a name server.
             pool.node._begin(functools.partial(self._follow, pool, name))
 
     async def _follow(self, pool: Pool, name: str) -> None:
@@ -127,14 +127,14 @@ class Names:
             found = await resolver.places(name, pool.node._driver.look_up)
         except ConfigurationError as error:
             if name not in self.errors:
-                with suppress(Exception):  # Log handlers are the program's own.
+                with suppress(Exception):  # Log handlers are application code, and may raise.
                     _logger.warning("the group %s keeps its last addresses: %s", pool.name, error)
             self.errors[name] = error.text
             return
         self.errors.pop(name, None)
         host = name.rpartition(":")[0]
         is_name = found != [name] and not host.startswith("[")
-        # gRPC names the host in each call, also in plaintext.
+        # TLS verifies the host name, and gRPC sends it with each call even in plaintext.
         is_needed = is_name and (pool.node._dials_tls or pool.is_grpc)
         server_name = self._server_name or (host if is_needed else None)
         if found:
@@ -155,7 +155,7 @@ class Members:
 
     def start(self, pool: Pool) -> None:
         """Follow the membership until it ends or the pool closes. The last peers are kept."""
-        self._update(pool, self._where)  # A mistake in ``where`` is raised to its author.
+        self._update(pool, self._where)  # Here, an error in `where` reaches the caller.
         pool.bells.append(self._cluster._bell)
         pool.tasks.start(self._follow, pool)
 
@@ -171,13 +171,14 @@ class Members:
         pool.update({each.name: Target(each.address, None, each.generation) for each in selected})
 
     def _selects(self, member: Member) -> bool:
-        """A member with unexpected properties must not end the group."""
+        """Apply ``where``. If it raises, log that once and exclude the member instead of failing.
+        """
         try:
             return bool(self._where(member))
         except Exception:
             if member.name not in self._failed:
                 self._failed.add(member.name)
-                with suppress(Exception):  # Log handlers are the program's own.
+                with suppress(Exception):  # Log handlers are application code, and may raise.
                     _logger.exception(
                         "where failed for %r, which the group leaves out", member.name
                     )

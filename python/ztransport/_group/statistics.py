@@ -21,10 +21,10 @@ class GroupPeerStatistics:
     timeouts: int
     """Attempts that have timed out, or that a second attempt has overtaken."""
     retries: int
-    """Its attempts after which another one was begun."""
+    """Attempts at this peer that were followed by a retry or a backup."""
     retries_denied: int
-    """Its attempts that were not retried because the group's retry budget was empty."""
+    """Attempts at this peer that were not retried because the group's retry budget was empty."""
     ejections: int
-    """Times it was ejected, each failed trial included."""
+    """The number of times that the peer was ejected, including each failed trial."""
     last_error: str
     """The latest error of a call or of its connection, even if it has recovered since."""

@@ -18,10 +18,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 LOGGERS: Final = ("ztransport", "ztransport.connections", "asyncio")
-"""All that log in the loop's thread."""
+"""The loggers that are used in the background loop's thread."""
 
 RECORDS_MAX: Final = 10_000
-"""Records that wait for a handler that blocks; later ones are dropped."""
+"""The maximum number of records that are queued behind a blocked handler; later ones are dropped.
+"""
 
 FLUSH_TIMEOUT_SECONDS: Final = 1.0
 
@@ -34,11 +35,13 @@ class LogThread:
         self._calls: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
         threading.Thread(target=self._work, name="ztransport-log", daemon=True).start()
         for name in LOGGERS:
-            # First, so that the program's filters see each record once.
+            # Insert it first, so that the program's own filters see each record only once.
             logging.getLogger(name).filters.insert(0, self._divert)
 
     def flush(self) -> None:
-        """Wait for the records so far, but not for long: the caller may hold a handler's lock."""
+        """Wait until the queued records are handled, with a timeout: the caller may hold their
+        lock.
+        """
         if threading.current_thread() is not self._source:
             handled = threading.Event()
             self._calls.put(handled.set)

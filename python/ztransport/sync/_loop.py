@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from typing import TypeAlias
 
     Ended: TypeAlias = queue.SimpleQueue[asyncio.Task[Any]]
-    """Where a thread waits for the end of its call."""
+    """The queue through which a waiting thread receives the finished task of its call."""
 
 STOP_TIMEOUT_SECONDS: Final = 1.0
 """How long the end of the interpreter waits for a loop that a callback blocks."""
@@ -88,9 +88,9 @@ def expired() -> DeadlineExceeded:
 
 @contextmanager
 def own_timeout(seconds: float | None) -> Iterator[float | None]:
-    """Give ``seconds``, or less if the block around ends earlier, to a call that ends by itself.
+    """Yield the timeout for a call that has its own: ``seconds``, limited by a `timeout` block.
 
-    The block does not cancel that call, so its error names the subject and the peer.
+    The enclosing block does not cancel that call, so its error names the subject and the peer.
     """
     seconds = time_left(seconds)
     ends_at, _limit.ends_at = _limit.ends_at, None
@@ -127,7 +127,7 @@ class _SharedLoop(asyncio.SelectorEventLoop):
 class BackgroundLoop:
     """An asyncio loop in a daemon thread, which any other thread may call.
 
-    It runs until the interpreter ends. What was entered in ``open_things`` is closed first.
+    It runs until the interpreter exits. The exit stacks in ``open_things`` are closed first.
     """
 
     def __init__(self) -> None:
@@ -164,7 +164,8 @@ class BackgroundLoop:
         except asyncio.CancelledError:
             raise expired() from None
         finally:
-            # An error holds this frame, and the task holds the error.
+            # Break a cycle: the exception's traceback holds this frame, and the task holds the
+            # exception.
             del task
 
     def call(
@@ -173,7 +174,7 @@ class BackgroundLoop:
         *arguments: Parameters.args,
         **named: Parameters.kwargs,
     ) -> Result:
-        """Call a plain function in the loop's thread and return or raise its outcome."""
+        """Call a synchronous function in the loop's thread and return or raise its outcome."""
 
         async def called() -> Result:
             return function(*arguments, **named)
@@ -204,11 +205,11 @@ class BackgroundLoop:
         self._loop.call_soon_threadsafe(function)
 
     def forked(self) -> None:
-        """Refuse every later call: this is the child of a fork, and the thread is not here."""
+        """Make all later calls fail: in the child of a fork, the loop's thread does not exist."""
         self._is_forked = True
 
     def stop(self) -> None:
-        """Close what is open and end the thread."""
+        """Close all open nodes, and end the loop's thread."""
         try:
             self.run(self._close_all)
         finally:
@@ -217,7 +218,8 @@ class BackgroundLoop:
             self.log.flush()
 
     def _is_inside(self) -> bool:
-        """Whether the caller is the loop, or keeps it from running."""
+        """Whether the current thread is the loop's or holds its lock, and so must not wait for it.
+        """
         return threading.current_thread() is self._thread or self.lock.is_guest()
 
     def _serve(self) -> None:
@@ -307,7 +309,8 @@ async def _do_or_log(called: Callable[[], Any]) -> None:
 
 
 def _copy(argument: Any) -> Any:
-    """Copy what the caller may change once its call has returned."""
+    """Copy the mutable parts of an argument, which the caller may change before a queued call runs.
+    """
     if isinstance(argument, list):
         return [_copy(item) for item in argument]
     if isinstance(argument, dict):
@@ -315,23 +318,23 @@ def _copy(argument: Any) -> Any:
     return snapshot(argument) if is_buffer(argument) else argument
 
 
-_begins = threading.Lock()
+_start_lock = threading.Lock()
 _loops: list[BackgroundLoop] = []
 
 
 def shared_loop() -> BackgroundLoop:
     """Return the one loop of this process; the first caller starts it."""
-    with _begins:
+    with _start_lock:
         if not _loops:
             _loops.append(BackgroundLoop())
             call_at_child_exit(_stop)
         return _loops[0]
 
 
-def _begin_anew() -> None:
+def _reset_in_child() -> None:
     while _loops:
         _loops.pop().forked()
-    _begins.release()
+    _start_lock.release()
 
 
 def _stop() -> None:
@@ -340,6 +343,6 @@ def _stop() -> None:
 
 
 os.register_at_fork(
-    before=_begins.acquire, after_in_parent=_begins.release, after_in_child=_begin_anew
+    before=_start_lock.acquire, after_in_parent=_start_lock.release, after_in_child=_reset_in_child
 )
 atexit.register(_stop)

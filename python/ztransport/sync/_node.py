@@ -45,14 +45,16 @@ if TYPE_CHECKING:
 
 
 class _Default(int):
-    """A default value that can be told from the same number given by the caller."""
+    """Marks a default value, so that it can be distinguished from the same number passed
+    explicitly.
+    """
 
 
 HANDLER_THREADS: Final[int] = _Default(16)
 """How many handlers of requests and one-way messages a node runs at once by default."""
 
 STREAM_THREADS: Final = 1_024
-"""The same for stream handlers, which keep their threads while their streams are idle."""
+"""The default limit of stream handlers, which keep their threads while their streams are idle."""
 
 STREAMS_NOT_LIMITED: Final = (
     "%s: handler_threads does not limit stream handlers, as it did in 0.1.0: set stream_threads too"
@@ -269,25 +271,25 @@ class Node(Opened[awaited.Node]):
         Returns `True` if all calls and the handlers of one-way messages finished, and every one-way
         message that it sent was confirmed.
         """
-        return self._loop.run(self._excusing_caller(self._inner.drain), timeout)
+        return self._loop.run(self._excluding_caller(self._inner.drain), timeout)
 
     def close(self) -> None:
-        """Close it gracefully, and wait until it is closed."""
-        self._loop.do(self._excusing_caller(self._stack.aclose))
+        """Drain the node for up to its ``drain_timeout``, and close it."""
+        self._loop.do(self._excluding_caller(self._stack.aclose))
         self._loop.log.flush()
 
-    def _excusing_caller(
+    def _excluding_caller(
         self, drain: Callable[..., Awaitable[Result]]
     ) -> Callable[..., Awaitable[Result]]:
         """Wrap a drain so that it does not wait for the handler that calls it."""
         threads = self._threads[Message]
         is_handler = isinstance(threads, CallThreads) and threads.is_in_one_way_handler()
 
-        async def excused(*arguments: object) -> Result:
-            with shutdown.excusing(self._inner, is_handler=is_handler):
+        async def excluded(*arguments: object) -> Result:
+            with shutdown.excluding_caller(self._inner, is_handler=is_handler):
                 return await drain(*arguments)
 
-        return excused
+        return excluded
 
     def reload_tls(self) -> None:
         """Reload certificates, key, trust and CRLs."""
@@ -305,7 +307,7 @@ class Node(Opened[awaited.Node]):
         kind: type[Message | Stream],
     ) -> Any:
         if handler is LATER:
-            register(subject)  # It refuses what is no subject.
+            register(subject)  # This only validates the subject.
             return functools.partial(self._register, register, subject, kind=kind)
         if not callable(handler) or inspect.iscoroutinefunction(handler):
             text = f"a handler of ztransport.sync is a plain function, not {handler!r}"

@@ -37,7 +37,7 @@ Inner = TypeVar("Inner")
 Item = TypeVar("Item")
 
 _UNTRACED: Final = inspect.unwrap(awaited.Peer.request)
-"""While `ztransport.tracing` has replaced it, the calls of peers go through the loop."""
+"""The original `Peer.request`. While tracing has replaced it, peers' calls go through the loop."""
 
 
 class Handle(Generic[Inner]):
@@ -73,7 +73,8 @@ class Block(Handle[Inner]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        # The child of a fork leaves the blocks of its parent, where all stays open.
+        # A forked child exits the blocks that its parent entered, and must leave those objects
+        # open.
         with suppress(UsedAfterFork):
             self._leave(error)
 
@@ -81,7 +82,7 @@ class Block(Handle[Inner]):
         self.close()
 
     def close(self) -> None:
-        """Close it gracefully, and wait until it is closed."""
+        """Close the object gracefully, and wait until it is closed."""
         raise NotImplementedError
 
 
@@ -95,7 +96,7 @@ class Opened(Block[Inner]):
         self._stack = stack
 
     def close(self) -> None:
-        """Close it gracefully, and wait until it is closed."""
+        """Close the object gracefully, and wait until it is closed."""
         self._loop.do(self._stack.aclose)
         self._loop.log.flush()
 
@@ -103,7 +104,7 @@ class Opened(Block[Inner]):
 class Iterating(Generic[Item]):
     """A blocking iterator over an asynchronous one. Several threads may share it.
 
-    Iterators that read from one source share a ``turn``.
+    Iterators that read from the same source share the lock ``turn``.
     """
 
     def __init__(
@@ -132,8 +133,8 @@ class Iterating(Generic[Item]):
 class Reading(Generic[Item]):
     """A blocking iterator that takes items from the engine in the calling thread.
 
-    A thread that cannot use the engine itself reads ``through_loop``. Iterators that several
-    threads may share have a ``turn``: only one of them waits in the engine.
+    A thread that cannot use the engine itself reads ``through_loop``. If several threads may share
+    the iterator, the lock ``turn`` lets only one of them wait in the engine.
     """
 
     __slots__ = ("_engine", "_readable", "_take", "_through_loop", "_turn")
@@ -583,10 +584,10 @@ class Peer(Block[awaited.Peer]):
         metadata: Metadata | None = None,
     ) -> list[bytes | Error]:
         """Send concurrent requests and return the replies in order, each `bytes` or an `Error`."""
-        asked = list(payloads)
+        listed = list(payloads)
         with own_timeout(timeout) as left:
             return self._loop.run(
-                self._inner.request_many, subject, asked, timeout=left, metadata=metadata
+                self._inner.request_many, subject, listed, timeout=left, metadata=metadata
             )
 
     def send(

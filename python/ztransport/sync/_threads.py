@@ -31,7 +31,7 @@ Result = TypeVar("Result")
 class CallThreads:
     """At most ``count_max`` daemon threads that take calls straight from the engine.
 
-    An idle one reads the sockets itself, so a call usually runs in the thread that received it.
+    An idle thread reads the sockets itself, so a call usually runs in the thread that received it.
     """
 
     def __init__(self, engine: Engine, count_max: int, on_long_wait: Callable[[], None]) -> None:
@@ -54,7 +54,8 @@ class CallThreads:
         return message is not None and self.queue.is_one_way(message)
 
     async def _supervise(self) -> None:
-        """Start threads when calls find none, and log when that is no longer possible."""
+        """Start a thread for each call that finds none idle, and log long waits once at the limit.
+        """
         while True:
             count, waited = self.queue.backlog()
             if self._start(count):
@@ -102,7 +103,7 @@ class CallThreads:
 
 
 def _contained(error: BaseException) -> Exception:
-    """Replace `SystemExit` and its kind: they would end the loop that serves all other calls."""
+    """Convert `SystemExit` and the like to an ordinary error, or they would end the shared loop."""
     if isinstance(error, Exception):
         return error
     return RuntimeError(
@@ -124,9 +125,10 @@ class Threads:
         self._count = self._idle = 0
 
     async def run(self, function: Callable[[Any], Result], argument: object) -> Result:
-        """Call a function in a thread, in the caller's context.
+        """Call a function in a thread, in a copy of the caller's context.
 
-        Cancelled before a thread was free it is not called; cancelled later it goes on.
+        If cancelled before a thread is free, the function is not called; after that, it keeps
+        running.
         """
         await self._acquire()
         ended: asyncio.Future[Future[Result]] = self._loop.create_future()
@@ -139,7 +141,8 @@ class Threads:
         try:
             return result_in(context, await ended)
         finally:
-            # An error holds this frame, and the future holds the error.
+            # Break a cycle: the exception's traceback holds this frame, and the future holds the
+            # exception.
             del ended
 
     def close(self) -> None:
@@ -169,7 +172,7 @@ class Threads:
     def _work(self) -> None:
         while (call := self._calls.get()) is not None:
             call()
-            # Not until the next call comes: what it holds would stay as long.
+            # Release the call's arguments now, instead of keeping them until the next call.
             del call
 
     def _call(self, called: Callable[[], Result], ended: asyncio.Future[Future[Result]]) -> None:
@@ -178,10 +181,10 @@ class Threads:
             outcome.set_result(called())
         except BaseException as error:
             outcome.set_exception(_contained(error))
-        # The loop may have been closed meanwhile: then nobody waits.
+        # If the loop was closed meanwhile, no task waits for the outcome.
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._settle, ended, outcome)
-        # An error holds this frame.
+        # Break a cycle: an exception's traceback holds this frame.
         del ended, outcome
 
     def _settle(self, ended: asyncio.Future[Future[Result]], outcome: Future[Result]) -> None:
