@@ -1,10 +1,10 @@
-//! Direct use of the engine by the calling threads of `ztransport.sync`.
+//! Direct use of the engine by the application threads of `ztransport.sync`.
 //!
-//! A *calling thread* is any thread other than the event loop's. Handing each call to the loop
+//! An *application thread* is any thread other than the event loop's. Handing each call to the loop
 //! would cost two thread switches, so the thread takes the loop lock and calls the engine itself.
 //! If it must wait for an outcome, it releases the lock and blocks. One waiting thread at a time
-//! polls the engine in place of the loop, and so reads its own reply. `runtime::calling_threads`
-//! describes the wake-up protocol.
+//! polls the engine in place of the loop, and so reads its own reply.
+//! `runtime::application_threads` describes the wake-up protocol.
 //!
 //! Signal handlers run only between two such waits, while the lock is free and the loop polls
 //! again. They may therefore raise an exception or call the engine.
@@ -21,7 +21,7 @@ use crate::handlers::outcome::reply_with_error;
 use crate::handlers::threads::{Call, CallQueue};
 use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::guarded::Guarded;
-use crate::runtime::calling_threads::{CallingThreads, Polling, Sleeper};
+use crate::runtime::application_threads::{ApplicationThreads, Polling, Sleeper};
 use crate::runtime::loop_lock::LoopGuard;
 use crate::runtime::notifier::Notifier;
 use crate::runtime::interpreter_exit;
@@ -37,11 +37,11 @@ fn is_main_thread(py: Python<'_>) -> PyResult<bool> {
     main.eq(threading.call_method0("get_ident")?)
 }
 
-/// A calling thread's access to the engine for one blocking call. It holds the loop lock, except
-/// while the thread is blocked.
+/// An application thread's access to the engine for one blocking call. It holds the loop lock,
+/// except while the thread is blocked.
 pub(crate) struct ThreadAccess<'a, 'py> {
     engine: &'a Bound<'py, Engine>,
-    calling_threads: &'a CallingThreads,
+    application_threads: &'a ApplicationThreads,
     polling: Option<Polling<'a>>,
     held: Option<LoopGuard<'a>>,
     /// False once the thread is known not to be the main thread, so that it stops checking for
@@ -54,14 +54,14 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
     /// submit its call to the event loop instead.
     #[inline]
     pub(crate) fn begin(engine: &'a Bound<'py, Engine>) -> Option<ThreadAccess<'a, 'py>> {
-        let calling_threads = engine.get().backend().calling_threads()?;
-        let is_admitted = engine.get().is_usable() && calling_threads.lock().admits();
+        let application_threads = engine.get().backend().application_threads()?;
+        let is_admitted = engine.get().is_usable() && application_threads.lock().admits();
         is_admitted.then(|| ThreadAccess {
             engine,
-            calling_threads,
+            application_threads,
             polling: None,
             may_get_signals: true,
-            held: Some(calling_threads.lock().enter(engine.py())),
+            held: Some(application_threads.lock().enter(engine.py())),
         })
     }
 
@@ -87,7 +87,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
     ) -> PyResult<Py<PyAny>> {
         // Take over polling before the request is written, or a fast reply would wake the event
         // loop.
-        self.polling = self.calling_threads.take_polling();
+        self.polling = self.application_threads.take_polling();
         let result = method.call1(arguments)?;
         let Ok(waiter) = result.cast::<Waiter>() else {
             return self.leave().map(|()| result.unbind());
@@ -123,7 +123,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
 
     fn hold(&mut self) {
         if self.held.is_none() {
-            self.held = Some(self.calling_threads.lock().enter(self.engine.py()));
+            self.held = Some(self.application_threads.lock().enter(self.engine.py()));
         }
     }
 
@@ -131,7 +131,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
     fn leave(self) -> PyResult<()> {
         let engine = self.engine;
         if engine.get().with(engine.py(), |core| core.is_flush_due)? {
-            self.calling_threads.wake_loop();
+            self.application_threads.wake_loop();
         }
         Ok(())
     }
@@ -140,9 +140,9 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
     /// signal handler raises first, the awaited operation is cancelled.
     fn sleep(&mut self, waiter: &Waiter, deadline: Option<Instant>) -> PyResult<bool> {
         let py = self.engine.py();
-        let sleeper = waiter.thread_sleeper(py).expect("a calling thread has created the waiter");
+        let sleeper = waiter.thread_sleeper(py).expect("an application thread has created the waiter");
         if self.polling.is_none() {
-            self.polling = self.calling_threads.take_polling();
+            self.polling = self.application_threads.take_polling();
         }
         let resumed = self.run_until(sleeper, deadline);
         if !matches!(resumed, Ok(true)) && self.engine.get().is_usable() {
@@ -167,9 +167,9 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
             let left = end.map(|end| end.saturating_duration_since(now));
             if left != Some(Duration::ZERO) && self.block(sleeper, left)? {
                 self.hold();
-                if !dispatch::calling_thread_turn(self.engine)? {
+                if !dispatch::application_thread_turn(self.engine)? {
                     self.polling = None;
-                    self.calling_threads.wake_loop();
+                    self.application_threads.wake_loop();
                 }
             } else if !sleeper.is_resumed() {
                 self.run_signal_handlers()?;
@@ -189,7 +189,7 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
         self.engine.get().check_process(py)?;
         self.may_get_signals = is_main_thread(py)?;
         if was_polling {
-            self.polling = self.calling_threads.take_polling();
+            self.polling = self.application_threads.take_polling();
         }
         Ok(())
     }

@@ -6,8 +6,8 @@
 //! the message. The engine's idle strategy decides whether to poll instead, and for how long
 //! (`spin_nanos`). Only the event loop knows when it has nothing else to run, so each backend calls
 //! `spin` at that point: under Trio just before the wait for I/O, under asyncio from a callback
-//! that runs after the tasks that the last turn resumed. A calling thread of `ztransport.sync` does
-//! the same before it blocks.
+//! that runs after the tasks that the last turn resumed. An application thread of `ztransport.sync`
+//! does the same before it blocks.
 //!
 //! `spin` polls the engine's descriptor with the GIL released and the engine unlocked, and reads
 //! nothing. If it finds work, the descriptor is still readable, and the usual turn follows without
@@ -24,7 +24,7 @@ use ztransport_engine::{self as engine, EngineSettings, IdleStrategy};
 use crate::blocking::ThreadAccess;
 use crate::runtime::backend::Backend;
 use crate::runtime::core::{Engine, Waiter};
-use crate::runtime::calling_threads::CallingThreads;
+use crate::runtime::application_threads::ApplicationThreads;
 use crate::runtime::loop_lock::LoopLock;
 use crate::runtime::interpreter_exit;
 use crate::{dispatch, errors};
@@ -50,14 +50,14 @@ impl Engine {
         let made = engine::Engine::new(EngineSettings { idle });
         let made = made.map_err(|failure| errors::failure(py, &failure, None))?;
         if let Some(lock) = lock {
-            host.get().share_with(CallingThreads::new(lock, made.descriptor())?);
+            host.get().share_with(ApplicationThreads::new(lock, made.descriptor())?);
         }
         Ok(Engine::wrap(made, host))
     }
 
     /// Return the descriptor that is readable whenever `turn` has work.
     fn fileno(&self) -> RawFd {
-        let watched = self.backend().calling_threads().map(CallingThreads::watched);
+        let watched = self.backend().application_threads().map(ApplicationThreads::watched);
         watched.unwrap_or(self.descriptor.as_fd()).as_raw_fd()
     }
 

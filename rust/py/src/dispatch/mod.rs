@@ -4,7 +4,7 @@
 //! events, each from one connection, and delivers them until the engine is idle or has used up its
 //! budget. Then it flushes all output at once.
 
-mod calling_thread;
+mod application_thread;
 mod long_waits;
 mod peer_events;
 mod oneway;
@@ -34,7 +34,7 @@ use crate::runtime::core::Engine;
 use crate::runtime::interpreter_exit::Busy;
 use crate::stream::table;
 
-pub(crate) use calling_thread::calling_thread_turn;
+pub(crate) use application_thread::application_thread_turn;
 
 /// Runs one turn: delivers all ready events and flushes the output. Returns `true` if work remains,
 /// so that the event loop must call again without waiting for I/O.

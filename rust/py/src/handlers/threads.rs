@@ -9,7 +9,7 @@ use crate::handlers::message::Message;
 use crate::handlers::workers::JobKey;
 use crate::runtime::core::{Core, Engine, Waiter};
 use crate::runtime::guarded::Guarded;
-use crate::runtime::calling_threads::Sleeper;
+use crate::runtime::application_threads::Sleeper;
 use crate::runtime::notifier::Notifier;
 
 pub(crate) struct Call {

@@ -35,7 +35,7 @@ impl ResponseMetadata {
     }
 
     /// Creates a `GrpcReply` with this metadata. The class has no Python constructor, so this runs
-    /// no Python code and is safe in a calling thread's turn.
+    /// no Python code and is safe in an application thread's turn.
     pub(crate) fn reply<'py>(self, message: &Bound<'py, PyBytes>) -> PyResult<Bound<'py, PyAny>> {
         let reply = class(message.py())?.call1((message,))?;
         self.attach(&reply).map(|()| reply)

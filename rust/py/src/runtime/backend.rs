@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 
 use crate::errors;
 use crate::runtime::guarded::Guarded;
-use crate::runtime::calling_threads::{CallingThreads, Sleeper};
+use crate::runtime::application_threads::{ApplicationThreads, Sleeper};
 
 /// Extra time that a call's timeout gets beyond the deadline of its Trio cancel scope, here and at
 /// the peer. Despite clock rounding, the scope then expires first, and the caller sees `Cancelled`
@@ -59,7 +59,7 @@ pub(crate) struct Backend {
     in_turn: AtomicBool,
     /// Set if other threads may use the engine while the event loop sleeps, as in
     /// `ztransport.sync`.
-    calling_threads: OnceLock<CallingThreads>,
+    application_threads: OnceLock<ApplicationThreads>,
 }
 
 #[pymethods]
@@ -103,7 +103,7 @@ impl Backend {
             log,
             soon,
             in_turn: AtomicBool::new(false),
-            calling_threads: OnceLock::new(),
+            application_threads: OnceLock::new(),
         }
     }
 
@@ -135,41 +135,41 @@ impl Backend {
             log,
             soon,
             in_turn: AtomicBool::new(false),
-            calling_threads: OnceLock::new(),
+            application_threads: OnceLock::new(),
         }
     }
 }
 
 impl Backend {
-    pub(crate) fn share_with(&self, calling_threads: CallingThreads) {
-        self.calling_threads.get_or_init(|| calling_threads);
+    pub(crate) fn share_with(&self, application_threads: ApplicationThreads) {
+        self.application_threads.get_or_init(|| application_threads);
     }
 
     #[inline]
-    pub(crate) fn calling_threads(&self) -> Option<&CallingThreads> {
-        self.calling_threads.get()
+    pub(crate) fn application_threads(&self) -> Option<&ApplicationThreads> {
+        self.application_threads.get()
     }
 
-    /// Returns the state shared with calling threads if the current thread is one and holds the
+    /// Returns the state shared with application threads if the current thread is one and holds the
     /// loop lock. Such a thread must not call into the event loop.
     #[inline]
-    pub(crate) fn as_calling_thread(&self) -> Option<&CallingThreads> {
-        self.calling_threads().filter(|calling_threads| calling_threads.lock().is_calling_thread())
+    pub(crate) fn as_application_thread(&self) -> Option<&ApplicationThreads> {
+        self.application_threads().filter(|application_threads| application_threads.lock().is_application_thread())
     }
 
-    /// Completes the futures whose waiters were resumed by calling threads. Only the event loop's
-    /// thread may do so.
+    /// Completes the futures whose waiters were resumed by application threads. Only the event
+    /// loop's thread may do so.
     pub(crate) fn resume_deferred(&self, py: Python<'_>) -> PyResult<()> {
-        let mut futures = self.calling_threads().into_iter().flat_map(CallingThreads::take_deferred);
+        let mut futures = self.application_threads().into_iter().flat_map(ApplicationThreads::take_deferred);
         futures.try_for_each(|future| wake(future.bind(py)))
     }
 
     /// Returns the object through which the current caller is resumed after a wait: its Trio task,
-    /// a new asyncio future, or a [`Sleeper`] for a calling thread.
+    /// a new asyncio future, or a [`Sleeper`] for an application thread.
     pub(crate) fn sleeper(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         match &self.kind {
             Kind::Trio { current_task, .. } => current_task.call0(py),
-            Kind::Asyncio { .. } if self.as_calling_thread().is_some() => {
+            Kind::Asyncio { .. } if self.as_application_thread().is_some() => {
                 Ok(Py::new(py, Sleeper::new())?.into_any())
             }
             Kind::Asyncio { create_future, .. } => {
@@ -322,12 +322,12 @@ impl Backend {
                 (reschedule.bind(py).call1((sleeper, py.None()))).map(drop)
             }
             Kind::Asyncio { .. } => {
-                let Some(calling_threads) = self.calling_threads() else {
+                let Some(application_threads) = self.application_threads() else {
                     return wake(sleeper);
                 };
                 match sleeper.cast_exact::<Sleeper>() {
-                    Ok(thread) => thread.get().resume(calling_threads),
-                    Err(_) if calling_threads.lock().is_calling_thread() => calling_threads.defer(sleeper.clone().unbind()),
+                    Ok(thread) => thread.get().resume(application_threads),
+                    Err(_) if application_threads.lock().is_application_thread() => application_threads.defer(sleeper.clone().unbind()),
                     Err(_) => wake(sleeper)?,
                 }
                 Ok(())
@@ -338,7 +338,7 @@ impl Backend {
     /// Schedules a flush under asyncio. Under Trio the flusher is a parked task, which the engine wakes.
     pub(crate) fn wake_flusher(&self, py: Python<'_>) -> PyResult<()> {
         match &self.kind {
-            Kind::Asyncio { wake_flusher, .. } if self.as_calling_thread().is_none() => {
+            Kind::Asyncio { wake_flusher, .. } if self.as_application_thread().is_none() => {
                 wake_flusher.call0(py).map(drop)
             }
             _ => Ok(()),
@@ -353,8 +353,8 @@ impl Backend {
         self.soon.call1(function.py(), (function,)).map(drop)
     }
 
-    /// Calls a method of the Python `Log`; a calling thread schedules that call in the event loop.
-    /// Logging filters and handlers are application code, so their exceptions go to
+    /// Calls a method of the Python `Log`; an application thread schedules that call in the event
+    /// loop. Logging filters and handlers are application code, so their exceptions go to
     /// `sys.unraisablehook` instead of propagating.
     pub(crate) fn log<'py>(
         &self,
@@ -364,7 +364,7 @@ impl Backend {
     ) -> PyResult<()> {
         let log = self.log.bind(py);
         let mut method = log.getattr(method)?;
-        if self.as_calling_thread().is_some() {
+        if self.as_application_thread().is_some() {
             let partial = py.import("functools")?.getattr("partial")?;
             method = partial.call1((&self.soon, method))?;
         }

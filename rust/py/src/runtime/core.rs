@@ -23,7 +23,7 @@ use crate::routing::node::NodeEntry;
 use crate::runtime::Key;
 use crate::runtime::backend::Backend;
 use crate::runtime::guarded::Guarded;
-use crate::runtime::calling_threads::Sleeper;
+use crate::runtime::application_threads::Sleeper;
 use crate::runtime::long_waits::Waits;
 use crate::runtime::pacer::Pacer;
 use crate::runtime::senders::{Flow, Senders};
@@ -48,7 +48,8 @@ pub(crate) struct Core {
     /// The reusable buffer for the engine's events. A turn takes it, so `None` means that one is
     /// running.
     pub(crate) batch: Option<Batch>,
-    /// Whether `batch` holds events that a calling thread has left for the event loop to deliver.
+    /// Whether `batch` holds events that an application thread has left for the event loop to
+    /// deliver.
     pub(crate) is_batch_due: bool,
     /// Whether output was queued since the last turn or flush.
     pub(crate) is_flush_due: bool,
@@ -118,7 +119,7 @@ impl Engine {
         };
         Engine {
             core: TryLock::new(core),
-            thread: backend.get().calling_threads().map_or_else(this_thread, |_| 0),
+            thread: backend.get().application_threads().map_or_else(this_thread, |_| 0),
             backend,
             forks: FORKS.load(Ordering::Relaxed),
             descriptor,
@@ -271,7 +272,7 @@ impl Engine {
 
     #[inline]
     pub(crate) fn is_own_thread(&self) -> bool {
-        let holds_lock = || self.backend().calling_threads().is_some_and(|of| of.lock().is_held());
+        let holds_lock = || self.backend().application_threads().is_some_and(|of| of.lock().is_held());
         self.thread == this_thread() || holds_lock()
     }
 
@@ -309,7 +310,7 @@ impl Engine {
             return;
         }
         // Errors are ignored: if the event loop has ended, there is nothing left to clean up.
-        let is_loop = own.is_own_thread() && own.backend().as_calling_thread().is_none();
+        let is_loop = own.is_own_thread() && own.backend().as_application_thread().is_none();
         if is_loop && own.core.try_lock().is_some() {
             own.with(py, |core| own.clean_up_dropped(core)).ok();
         } else if let Ok(let_go) = slf.getattr(intern!(py, "let_go")) {
@@ -328,8 +329,8 @@ impl Engine {
     }
 
     /// Charges a message to send, or a call that need not wait, to the task's time slice. Returns
-    /// `false` if the task must [`pause`](Engine::pause) first. Calling threads have no time slice,
-    /// because the event loop can run between their calls.
+    /// `false` if the task must [`pause`](Engine::pause) first. Application threads have no time
+    /// slice, because the event loop can run between their calls.
     #[inline]
     pub(crate) fn may_send(&self, py: Python<'_>, bytes: usize, is_first: bool) -> PyResult<bool> {
         self.check_caller(py)?;
@@ -339,7 +340,7 @@ impl Engine {
         // Programs rely on the order in which asyncio runs its tasks, as in `gather(*sends)`. So a
         // task pauses only before the first message of a call, and only if it has used a whole
         // slice itself.
-        if !is_first || self.backend().as_calling_thread().is_some() || self.slice.admits(bytes, SLICE_NANOS) {
+        if !is_first || self.backend().as_application_thread().is_some() || self.slice.admits(bytes, SLICE_NANOS) {
             return Ok(true);
         }
         Ok(self.slice.pass_to(self.backend().task_id(py)?))
@@ -349,7 +350,7 @@ impl Engine {
     /// first.
     #[inline]
     pub(crate) fn may_receive(&self) -> bool {
-        self.backend().as_calling_thread().is_some() || self.slice.admits(0, SLICE_NANOS)
+        self.backend().as_application_thread().is_some() || self.slice.admits(0, SLICE_NANOS)
     }
 
     /// Returns an awaitable that lets other tasks run, after which the task has a new time slice.
@@ -599,7 +600,8 @@ impl Waiter {
         self.token
     }
 
-    /// Returns the blocked thread's [`Sleeper`], if a calling thread rather than a task waits here.
+    /// Returns the blocked thread's [`Sleeper`], if an application thread rather than a task waits
+    /// here.
     pub(crate) fn thread_sleeper<'a>(&'a self, py: Python<'a>) -> Option<&'a Sleeper> {
         self.sleeper.bind(py).cast_exact().ok().map(Bound::get)
     }

@@ -1,9 +1,9 @@
 //! The lock that lets other threads use an engine while its event loop sleeps.
 //!
 //! The event loop of `ztransport.sync` holds this lock all the time, except while its selector
-//! waits for I/O. A calling thread, which is any other thread, takes it for one call and releases
-//! it before it blocks. The holder counts as the engine's owner, so the thread can call the same
-//! methods as a task, without a round trip through the loop.
+//! waits for I/O. An application thread, which is any other thread, takes it for one call and
+//! releases it before it blocks. The holder counts as the engine's owner, so the thread can call
+//! the same methods as a task, without a round trip through the loop.
 //!
 //! Neither side can starve the other. The loop lets the threads that were already waiting go first,
 //! and has priority once further ones have overtaken it (`ztransport_handoff::Lock`). A thread that
@@ -22,7 +22,7 @@ use crate::runtime::interpreter_exit;
 #[derive(Default)]
 pub(crate) struct LoopLock(Lock<AtomicU32, AtomicUsize>);
 
-/// A calling thread's hold on the loop lock, which is released on drop.
+/// An application thread's hold on the loop lock, which is released on drop.
 pub(crate) struct LoopGuard<'a>(&'a LoopLock);
 
 impl Drop for LoopGuard<'_> {
@@ -52,7 +52,7 @@ impl LoopLock {
     /// Return whether the current thread holds the lock and is not the event loop's.
     #[inline]
     #[pyo3(name = "is_guest")]
-    pub(crate) fn is_calling_thread(&self) -> bool {
+    pub(crate) fn is_application_thread(&self) -> bool {
         self.is_held() && !self.0.is_loop(this_thread())
     }
 
@@ -71,8 +71,8 @@ impl LoopLock {
         self.0.is_held_by(this_thread())
     }
 
-    /// Takes the lock for a calling thread. The wait is not interruptible, because the event loop
-    /// holds the lock for only one iteration.
+    /// Takes the lock for an application thread. The wait is not interruptible, because the event
+    /// loop holds the lock for only one iteration.
     #[inline]
     pub(crate) fn enter(&self, py: Python<'_>) -> LoopGuard<'_> {
         (self.0).acquire_for_guest(this_thread(), |block| interpreter_exit::detach(py, block));

@@ -3,7 +3,7 @@
 pub(crate) mod backend;
 pub(crate) mod core;
 pub(crate) mod guarded;
-pub(crate) mod calling_threads;
+pub(crate) mod application_threads;
 pub(crate) mod long_waits;
 pub(crate) mod loop_lock;
 pub(crate) mod node;

@@ -1,8 +1,9 @@
-//! An engine turn in a calling thread of `ztransport.sync`, instead of the event loop's thread.
+//! An engine turn in an application thread of `ztransport.sync`, instead of the event loop's
+//! thread.
 //!
-//! The calling thread may be the main thread, where a signal handler can raise in the middle of any
-//! Python code and would leave a batch half delivered. So such a turn delivers only batches that
-//! need no Python code, and leaves all others to the event loop.
+//! The application thread may be the main thread, where a signal handler can raise in the middle of
+//! any Python code and would leave a batch half delivered. So such a turn delivers only batches
+//! that need no Python code, and leaves all others to the event loop.
 
 use pyo3::prelude::*;
 use ztransport_engine::{Batch, Poll};
@@ -13,9 +14,9 @@ use crate::handlers::threads::InThread;
 use crate::runtime::core::{Core, Engine};
 use crate::runtime::interpreter_exit::Busy;
 
-/// Runs one turn in a calling thread and flushes its output. Returns `false` if work remains that
-/// only the event loop may do.
-pub(crate) fn calling_thread_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
+/// Runs one turn in an application thread and flushes its output. Returns `false` if work remains
+/// that only the event loop may do.
+pub(crate) fn application_thread_turn(engine: &Bound<'_, Engine>) -> PyResult<bool> {
     let py = engine.py();
     let _busy = Busy::new();
     let batch = engine.get().with(py, |core| {

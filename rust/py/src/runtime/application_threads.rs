@@ -1,7 +1,7 @@
-//! Wake-ups between an event loop and the calling threads that share its engine.
+//! Wake-ups between an event loop and the application threads that share its engine.
 //!
-//! A *calling thread* is a thread other than the event loop's, which uses the engine under the loop
-//! lock (see `loop_lock`). Either side may produce something that the other waits for:
+//! An *application thread* is a thread other than the event loop's, which uses the engine under the
+//! loop lock (see `loop_lock`). Either side may produce something that the other waits for:
 //!
 //! - **Waking a thread.** A thread that waits for a reply or a message blocks on its own
 //!   [`Sleeper`]. Whichever thread delivers the outcome resumes that sleeper. A resume that comes
@@ -29,22 +29,22 @@ use ztransport_handoff::{self as handoff, Descriptors, Wakeups, this_thread};
 use crate::runtime::guarded::Guarded;
 use crate::runtime::loop_lock::LoopLock;
 
-/// The exclusive right of a calling thread to poll the engine's descriptor in place of the event
-/// loop.
+/// The exclusive right of an application thread to poll the engine's descriptor in place of the
+/// event loop.
 pub(crate) type Polling<'a> = handoff::Polling<'a, AtomicU32, Descriptors>;
 
-/// The state that an event loop shares with the calling threads that use its engine.
-pub(crate) struct CallingThreads {
+/// The state that an event loop shares with the application threads that use its engine.
+pub(crate) struct ApplicationThreads {
     lock: Py<LoopLock>,
     wakeups: Wakeups<AtomicU32, Descriptors>,
-    /// Futures whose waiters were resumed by calling threads. Only the event loop's thread may
+    /// Futures whose waiters were resumed by application threads. Only the event loop's thread may
     /// complete them.
     futures: Guarded<Vec<Py<PyAny>>>,
 }
 
-impl CallingThreads {
-    pub(crate) fn new(lock: Py<LoopLock>, engine: Arc<OwnedFd>) -> io::Result<CallingThreads> {
-        Ok(CallingThreads {
+impl ApplicationThreads {
+    pub(crate) fn new(lock: Py<LoopLock>, engine: Arc<OwnedFd>) -> io::Result<ApplicationThreads> {
+        Ok(ApplicationThreads {
             lock,
             wakeups: Wakeups::new(Descriptors::new(engine)?),
             futures: Guarded::default(),
@@ -86,8 +86,8 @@ impl CallingThreads {
     }
 }
 
-/// One blocking wait of a calling thread. It takes the place of the future that an asyncio task
-/// would await.
+/// One blocking wait of an application thread. It takes the place of the future that an asyncio
+/// task would await.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Sleeper {
     wait: handoff::Sleeper<AtomicU32>,
@@ -121,8 +121,8 @@ impl Sleeper {
         self.wait.is_resumed()
     }
 
-    pub(crate) fn resume(&self, calling_threads: &CallingThreads) {
-        self.wait.resume(&calling_threads.wakeups);
+    pub(crate) fn resume(&self, application_threads: &ApplicationThreads) {
+        self.wait.resume(&application_threads.wakeups);
     }
 
     /// Blocks until the sleeper is resumed, a signal arrives, `timeout` passes or, with `polling`,
