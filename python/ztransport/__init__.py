@@ -14,7 +14,8 @@ from ztransport import _moved
 from ztransport import grpc as grpc
 from ztransport._core.node import Node, open_node
 from ztransport._core.peer import Peer
-from ztransport._core.stream import Stream, Subscription
+from ztransport._core.stream import Stream
+from ztransport._core.subscription import Subscription
 from ztransport._group.group import Group, open_group
 from ztransport._shared import *  # noqa: F403
 from ztransport._shared import __all__ as __all__

@@ -14,13 +14,14 @@ from weakref import WeakSet
 from ztransport import _fork
 from ztransport._backends import base as _loop
 from ztransport._backends import resolver as _names
-from ztransport._buffers import is_buffer
 from ztransport._checks import check_flag
 from ztransport._core import health, shutdown
+from ztransport._core.handlers import prepare_handler, wrap_stream_handler
 from ztransport._core.owner import Openable
 from ztransport._core.peer import Peer
 from ztransport._core.sending import pause_if_due
-from ztransport._core.stream import Stream, Subscription
+from ztransport._core.stream import Stream
+from ztransport._core.subscription import Subscription
 from ztransport._core.tls_reload import Rotating, begin
 from ztransport._errors import (
     Closed,
@@ -50,17 +51,14 @@ from ztransport.config import (
 from ztransport.security import TLSConfig
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-    from typing import TypeAlias
+    from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 
+    from ztransport._core.handlers import Handler, StreamHandler
     from ztransport._core.owner import Owner
-    from ztransport._core.stream import Payload
     from ztransport._log import Log
     from ztransport._ztransport import Message, Worker
     from ztransport.config import Accept, Dial, Protocol, ServedProtocol, ZeebeCompression
 
-    Handler: TypeAlias = Callable[[Message], Payload | Awaitable[Payload | None] | None]
-    StreamHandler: TypeAlias = Callable[[Stream], Payload | Awaitable[Payload | None] | None]
 
 SUBJECT_BYTES_MAX: Final = 255
 RESERVED_PREFIX: Final = "zt/"
@@ -549,52 +547,6 @@ def _check_reserved(name: str) -> None:
 def _check_removed(was_there: bool, what: str) -> None:
     if not was_there:
         raise ConfigurationError(f"nothing handles {what}: there is no handler to remove")
-
-
-def _check_callable(handler: _Function) -> _Function:
-    if not callable(handler):
-        raise ConfigurationError(f"a handler is a function that takes the message, not {handler!r}")
-    return handler
-
-
-def wrap_stream_handler(handler: StreamHandler) -> Callable[[Stream], Awaitable[None]]:
-    """Wrap a stream handler, so that bytes which it returns are a gRPC client's last message."""
-    _check_callable(handler)
-
-    async def serve(stream: Stream) -> None:
-        result: Any = handler(stream)
-        if result is not None and (inspect.isawaitable(result) or not is_buffer(result)):
-            result = await result
-        if result is not None and stream.peer.protocol == "grpc" and is_buffer(result):
-            await stream.send(result)
-
-    return serve
-
-
-def prepare_handler(handler: Handler) -> tuple[Handler, bool]:
-    """Return the function to call for a handler, and whether to call it in a task."""
-    if _is_async(_check_callable(handler)) or not _decorates_async(handler):
-        return handler, _is_async(handler)
-
-    # A synchronous decorator is part of the call, and must run in the same task as the handler.
-    async def decorated(message: Message) -> Any:
-        result = handler(message)
-        return await result if inspect.isawaitable(result) else result
-
-    return decorated, True
-
-
-def _decorates_async(handler: object) -> bool:
-    """Whether ``handler`` is a synchronous decorator around an async function (`functools.wraps`).
-    """
-    return inspect.isroutine(handler) and _is_async(inspect.unwrap(handler, stop=_is_async))
-
-
-def _is_async(handler: object) -> bool:
-    if isinstance(handler, functools.partial):
-        return _is_async(handler.func)
-    call = getattr(handler, "__call__", None)  # noqa: B004
-    return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(call)
 
 
 def _peer_class(driver: _loop.Driver) -> type[Peer]:

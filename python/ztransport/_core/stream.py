@@ -1,4 +1,4 @@
-"""Streams and subscriptions."""
+"""Bidirectional streams, and the iterators over their batches and acknowledgements."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ztransport._backends import base as _loop
 from ztransport._core import parts as _parts
 from ztransport._core.sending import wait_in_queue, pause_if_due
 from ztransport._errors import ConfigurationError, Error, NotSupported, Overloaded
-from ztransport._ztransport import Inbox, StreamCore
+from ztransport._ztransport import StreamCore
 from ztransport.config import check_seconds
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from typing_extensions import Buffer
 
     from ztransport._core.peer import Peer
-    from ztransport._ztransport import Bell, Message
+    from ztransport._ztransport import Bell
 
     Payload: TypeAlias = Buffer
 
@@ -339,54 +339,3 @@ class Batches(Generic[Item]):
         return batch
 
 
-class Subscription(Inbox):
-    """The one-way messages of one subject, from all peers.
-
-    Iterating yields the messages one by one. Consuming a message returns credit to its sender, so a
-    slow reader slows only the senders of this subject. Use it as ``async with node.subscribe(…) as
-    subscription``, or close it explicitly.
-    """
-
-    __slots__ = ()
-
-    async def __aenter__(self) -> Self:
-        """Return the subscription, which is already active."""
-        return self
-
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        """End the subscription."""
-        self.close()
-
-    def __aiter__(self) -> Self:
-        """Iterate over the messages."""
-        return self
-
-    async def __anext__(self) -> Message:
-        """Return the next message. A cancelled call consumes none."""
-        while (message := self._next()) is None:
-            await self._readable()
-        return message
-
-    def batches(self) -> Batches[Message]:
-        """Iterate over lists of all messages that have arrived, which is cheaper."""
-        return Batches(self._messages, self._readable)
-
-    def payloads(self) -> Batches[bytes]:
-        """Iterate over lists of payloads, which is the fastest way to receive.
-
-        From the first list on, the subscription keeps only payloads.
-        """
-        return Batches(self._payloads, self._readable)
-
-    def messages(self) -> Self:
-        """Iterate over the messages one by one, as the subscription itself does."""
-        return self
-
-    async def aclose(self) -> None:
-        """End the subscription; iterating over it ends."""
-        self.close()

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from ztransport import cluster as on_loop
 from ztransport.cluster import _base as membership
 from ztransport.cluster._base import LEAVE_TIMEOUT_SECONDS, MemberEvent
-from ztransport.sync._peer import Handle, Iterating, Opened
+from ztransport.sync._proxy import Handle, Iterating, Opened
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence

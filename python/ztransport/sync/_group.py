@@ -12,7 +12,8 @@ from ztransport.config import REQUEST_TIMEOUT_SECONDS
 from ztransport.sync._cluster import Cluster
 from ztransport.sync._loop import own_timeout
 from ztransport.sync._node import Node
-from ztransport.sync._peer import Opened, Peer, Stream
+from ztransport.sync._peer import Peer, Stream
+from ztransport.sync._proxy import Opened
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence

@@ -22,7 +22,8 @@ from ztransport.config import (
     check_range,
 )
 from ztransport.sync._loop import shared_loop
-from ztransport.sync._peer import Message, Opened, Peer, Stream, Subscription
+from ztransport.sync._peer import Message, Peer, Stream, Subscription
+from ztransport.sync._proxy import Opened
 from ztransport.sync._threads import CallThreads, Threads
 
 if TYPE_CHECKING:

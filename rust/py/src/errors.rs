@@ -2,7 +2,6 @@
 //!
 //! The exception classes are defined in `ztransport._errors`. This module chooses among them.
 
-use pyo3::exceptions::PyTypeError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -13,7 +12,8 @@ use ztransport_tls::ErrorKind;
 
 static CLASSES: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
 
-fn class<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyAny>> {
+/// Returns an exception class of `ztransport._errors` by name.
+pub(crate) fn class<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyAny>> {
     let module =
         CLASSES.get_or_try_init(py, || py.import("ztransport._errors").map(Bound::unbind))?;
     module.bind(py).getattr(name)
@@ -242,112 +242,7 @@ fn retry_name(retry: Retry) -> &'static str {
     }
 }
 
-fn retry_from_name(name: &str) -> Retry {
-    match name {
-        "not_started" => Retry::NotStarted,
-        "unknown" => Retry::Unknown,
-        _ => Retry::Failed,
-    }
-}
-
-/// An error reply: the code, retry class and text that the caller receives.
-pub(crate) struct Fault {
-    pub(crate) code: FaultCode,
-    pub(crate) retry: Retry,
-    pub(crate) text: String,
-}
-
-impl Fault {
-    pub(crate) fn new(code: FaultCode, retry: Retry, text: &str) -> Fault {
-        Fault {
-            code,
-            retry,
-            text: text.to_owned(),
-        }
-    }
-
-    pub(crate) fn handler_failure() -> Fault {
-        Fault::new(
-            FaultCode::HandlerFailure,
-            Retry::Failed,
-            "the handler failed",
-        )
-    }
-}
-
-/// Converts an exception from a handler to a fault. A `ztransport.Error` keeps its code and text,
-/// and its retry class as far as `Error._retry_after_handler` allows. Any other exception becomes a
-/// generic `HandlerFailure`, with its `repr` only if `expose` is set.
-pub(crate) fn to_fault(error: &Bound<'_, PyAny>, expose: bool) -> Fault {
-    if let Ok(Some(fault)) = relayed(error) {
-        return fault;
-    }
-    let mut fault = Fault::handler_failure();
-    if expose && let Ok(repr) = error.repr() {
-        fault.text = repr.to_string();
-    }
-    fault
-}
-
-/// Like [`to_fault`], but hides the text of an error that escaped from a nested call of the
-/// handler, unless `expose` is set. That text may name internal services.
-pub(crate) fn to_handler_fault(error: &Bound<'_, PyAny>, expose: bool) -> PyResult<Fault> {
-    let mut fault = to_fault(error, expose);
-    if is_ours(error)? && error.call_method0("_has_escaped")?.is_truthy()? {
-        // `NotSupported` never comes from a peer, so its text concerns only the handler's own code.
-        if !expose && !error.is_instance(&class(error.py(), "NotSupported")?)? {
-            "a call that the handler made has failed".clone_into(&mut fault.text);
-        }
-    }
-    Ok(fault)
-}
-
-/// Whether an exception is a handler's intended error reply, such as `Rejected`, and so is not
-/// logged as a failure.
-pub(crate) fn is_regular(error: &Bound<'_, PyAny>) -> PyResult<bool> {
-    let name = intern!(error.py(), "_is_regular");
-    Ok(is_ours(error)? && error.call_method0(name)?.is_truthy()?)
-}
-
-/// Return the status code that a gRPC client gets when a handler raises ``error``.
-#[pyfunction]
-pub(crate) fn grpc_status(error: &Bound<'_, PyAny>) -> u8 {
-    let fault = to_fault(error, false);
-    ztransport_grpc::status_code(fault.code, fault.retry)
-}
-
 /// Whether an exception is an instance of `ztransport.Error`.
 pub(crate) fn is_ours(error: &Bound<'_, PyAny>) -> PyResult<bool> {
     error.is_instance(&class(error.py(), "Error")?)
-}
-
-fn relayed(error: &Bound<'_, PyAny>) -> PyResult<Option<Fault>> {
-    let py = error.py();
-    if !is_ours(error)? {
-        return Ok(None);
-    }
-    let code = FaultCode::from_wire(error.getattr(intern!(py, "fault_code"))?.extract()?);
-    let retry: String = error
-        .call_method0(intern!(py, "_retry_after_handler"))?
-        .extract()?;
-    let text = error.getattr(intern!(py, "text"))?.extract()?;
-    Ok(Some(Fault {
-        code,
-        retry: retry_from_name(&retry),
-        text,
-    }))
-}
-
-/// Converts the arguments of `Reply.fault`, an `Error` or a rejection's code and text, to a fault.
-pub(crate) fn chosen_fault(reason: &Bound<'_, PyAny>, text: &str) -> PyResult<Fault> {
-    if let Ok(code) = reason.extract::<u16>() {
-        let made = class(reason.py(), "Rejected")?.call1((code, text))?;
-        return Ok(to_fault(&made, false));
-    }
-    match relayed(reason)? {
-        Some(fault) => Ok(fault),
-        None => Err(PyTypeError::new_err(
-            "expected a ztransport.Error or a code",
-        )),
-    }
 }

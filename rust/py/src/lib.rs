@@ -15,12 +15,14 @@
 mod audit;
 mod blocking;
 mod built;
+mod call_queue;
 mod cluster;
 mod convert;
 mod dispatch;
 mod edge;
 mod engine;
 mod errors;
+mod faults;
 mod handlers;
 mod limits;
 mod listener;
@@ -39,9 +41,9 @@ mod stream;
 #[pyo3::pymodule(gil_used = false)]
 mod _ztransport {
     #[pymodule_export]
-    use crate::audit::Tree;
+    use crate::audit::tree::Tree;
     #[pymodule_export]
-    use crate::audit::audit_fields;
+    use crate::audit::fields::audit_fields;
     #[pymodule_export]
     use crate::built::built_with;
     #[pymodule_export]
@@ -57,17 +59,17 @@ mod _ztransport {
     #[pymodule_export]
     use crate::cluster::zeebe_members::ZeebeMembers;
     #[pymodule_export]
-    use crate::cluster::zeebe_members::decode_broker_info;
+    use crate::cluster::broker_info::decode_broker_info;
     #[pymodule_export]
     use crate::edge::TlsFilter;
     #[pymodule_export]
-    use crate::errors::grpc_status;
+    use crate::faults::grpc_status;
     #[pymodule_export]
     use crate::handlers::inbox::Inbox;
     #[pymodule_export]
     use crate::handlers::message::Message;
     #[pymodule_export]
-    use crate::handlers::message::Reply;
+    use crate::handlers::reply::Reply;
     #[pymodule_export]
     use crate::handlers::outcome::sole_error;
     #[pymodule_export]

@@ -1,5 +1,6 @@
 //! The Python interface to a node's native cluster membership.
 
+pub(crate) mod broker_info;
 pub(crate) mod codec;
 pub(crate) mod envelope;
 pub(crate) mod zeebe_members;

@@ -25,9 +25,10 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use crate::convert;
 use crate::dispatch::streams::Opening;
 use crate::dispatch::turn::Turn;
-use crate::errors::{self, Fault};
-use crate::handlers::message::{self, Envelope};
-use crate::handlers::pool;
+use crate::errors;
+use crate::faults::Fault;
+use crate::handlers::message::Envelope;
+use crate::handlers::{pool, reply};
 use crate::peer::reply::ResponseMetadata;
 use crate::routing::routes::Handler;
 use crate::runtime::core::Engine;
@@ -301,7 +302,7 @@ impl Turn<'_, '_> {
             }
             let text = format!("no handler for {}", route.subject.bind(self.py));
             let chosen = Fault::new(FaultCode::NoHandler, Retry::NotStarted, &text);
-            return message::fault(self.py, peer_handle.get(), (self.from, id), &chosen);
+            return reply::fault(self.py, peer_handle.get(), (self.from, id), &chosen);
         };
         let message = self.message(peer_handle, &route, envelope, self.bytes(batch, payload))?;
         self.call(&route, handler, &message).map(drop)

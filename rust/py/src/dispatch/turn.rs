@@ -12,7 +12,7 @@ use ztransport_engine::{Batch, ConnectionKey};
 use ztransport_proto::event::Payload;
 
 use crate::convert;
-use crate::errors::Fault;
+use crate::faults::Fault;
 use crate::handlers::inbox::Run;
 use crate::handlers::message::{Envelope, Message};
 use crate::handlers::threads::InThread;

@@ -4,16 +4,18 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString};
-use ztransport_engine::{ConnectionKey, Forward, Refusal};
+use ztransport_engine::{ConnectionKey, Forward};
 use ztransport_proto::event::{Body, Metadata};
 use ztransport_proto::time::Time;
 
 use crate::convert;
-use crate::errors::{self, Fault};
+use crate::errors;
+use crate::faults::{self, Fault};
+use crate::handlers::reply::{Reply, already_answered, fault, reply};
 use crate::handlers::response::Response;
 use crate::peer::handle::PeerHandle;
 use crate::runtime::Key;
-use crate::runtime::core::{Engine, Dropped, Waiter, in_destructor};
+use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::waiters::Entry;
 
 /// The message has no reply yet, so the handler's result will be sent as the reply.
@@ -139,11 +141,7 @@ impl Message {
     fn defer(&self, py: Python<'_>) -> PyResult<Reply> {
         let request = self.request_key().ok_or_else(|| one_way(py))?;
         self.claim(py)?;
-        Ok(Reply {
-            peer_handle: self.peer_handle.clone_ref(py),
-            request,
-            answered: AtomicBool::new(false),
-        })
+        Ok(Reply::new(self.peer_handle.clone_ref(py), request))
     }
 
     /// Forward the message to another peer of the same event loop.
@@ -322,11 +320,11 @@ impl Message {
     pub(crate) fn reply_with_error(&self, py: Python<'_>, error: PyErr) -> PyResult<()> {
         let value = error.value(py).as_any();
         if let Some(key) = self.claim_request() {
-            let chosen = errors::to_handler_fault(value, self.peer_handle.get().exposes_errors(py)?)?;
+            let chosen = faults::to_handler_fault(value, self.peer_handle.get().exposes_errors(py)?)?;
             fault(py, self.peer_handle.get(), key, &chosen)?;
         }
         // A one-way message has no reply to carry the error, so even an intended one is logged.
-        if errors::is_regular(value)? && self.envelope.request.is_some() {
+        if faults::is_regular(value)? && self.envelope.request.is_some() {
             Ok(())
         } else {
             self.report(py, error)
@@ -360,81 +358,6 @@ pub(crate) fn report_failure(
     let (py, engine) = (error.py(), peer_handle.engine.get());
     engine.with_node(py, peer_handle.node, |node| node.counters.handler_failures += 1)?;
     engine.backend().log(py, "failed", (subject, error))
-}
-
-/// A deferred reply, to be sent once.
-///
-/// If it is dropped unsent, the caller gets a `HandlerFailure`, and it counts as ``unanswered``.
-#[pyclass(frozen, module = "ztransport._ztransport")]
-pub(crate) struct Reply {
-    peer_handle: Py<PeerHandle>,
-    request: Key,
-    answered: AtomicBool,
-}
-
-#[pymethods]
-impl Reply {
-    /// Reply with a payload. Raises `AlreadyAnswered` the second time.
-    fn send(&self, payload: &Bound<'_, PyAny>) -> PyResult<()> {
-        let body = convert::body(payload)?;
-        self.claim(payload.py())?;
-        reply(payload.py(), self.peer_handle.get(), self.request, body)
-    }
-
-    /// Reply with an `Error`, or with the code and text of a rejection.
-    #[pyo3(signature = (reason, text = ""))]
-    fn fault(&self, reason: &Bound<'_, PyAny>, text: &str) -> PyResult<()> {
-        let chosen = errors::chosen_fault(reason, text)?;
-        self.claim(reason.py())?;
-        fault(reason.py(), self.peer_handle.get(), self.request, &chosen)
-    }
-}
-
-impl Reply {
-    fn claim(&self, py: Python<'_>) -> PyResult<()> {
-        match self.answered.swap(true, Ordering::Relaxed) {
-            false => Ok(()),
-            true => Err(already_answered(py)),
-        }
-    }
-}
-
-impl Drop for Reply {
-    fn drop(&mut self) {
-        if !*self.answered.get_mut() {
-            let peer_handle = self.peer_handle.get();
-            let what = Dropped::Reply(peer_handle.node, self.request);
-            in_destructor(|py| Engine::on_drop(peer_handle.engine.bind(py), what));
-        }
-    }
-}
-
-/// Sends a reply. It is no error if the caller has gone; a reply that is too large becomes a fault.
-#[inline]
-fn reply(py: Python<'_>, peer_handle: &PeerHandle, key: Key, body: Body<'_>) -> PyResult<()> {
-    let sent = peer_handle
-        .engine
-        .get()
-        .with(py, |core| core.engine.reply(key.0, key.1, body))?;
-    let Err(refusal @ Refusal::Oversize { .. }) = sent else {
-        return Ok(());
-    };
-    let error = errors::refusal(py, &refusal).into_value(py);
-    fault(
-        py,
-        peer_handle,
-        key,
-        &errors::to_fault(error.bind(py).as_any(), false),
-    )
-}
-
-pub(crate) fn fault(py: Python<'_>, peer_handle: &PeerHandle, key: Key, chosen: &Fault) -> PyResult<()> {
-    peer_handle.engine.get().with(py, |core| core.fault(key, chosen))
-}
-
-fn already_answered(py: Python<'_>) -> PyErr {
-    let text = "a request is answered, deferred or forwarded exactly once";
-    errors::error(py, "AlreadyAnswered", text, None)
 }
 
 fn one_way(py: Python<'_>) -> PyErr {

@@ -7,6 +7,7 @@ pub(crate) mod inbox;
 pub(crate) mod message;
 pub(crate) mod outcome;
 pub(crate) mod pool;
+pub(crate) mod reply;
 pub(crate) mod response;
 mod task;
 pub(crate) mod threads;

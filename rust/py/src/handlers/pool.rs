@@ -27,7 +27,7 @@ use ztransport_engine::limits::TURN_TASKS_MAX;
 use ztransport_engine::{ConnectionKey, NodeKey, Value};
 use ztransport_proto::fault::{FaultCode, Retry};
 
-use crate::errors::Fault;
+use crate::faults::Fault;
 use crate::handlers::message::Message;
 use crate::handlers::workers::{Expected, Job, JobKey, Worker, cancelled_fault};
 use crate::routing::routes::Handler;

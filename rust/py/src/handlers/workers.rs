@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 use ztransport_engine::NodeKey;
 use ztransport_proto::fault::{FaultCode, Retry};
 
-use crate::errors::Fault;
+use crate::faults::Fault;
 use crate::handlers::drain::abandon;
 use crate::handlers::message::Message;
 use crate::routing::context::Context;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Instant;
 
-use pyo3::exceptions::{PyRuntimeError, PyStopIteration};
 use pyo3::intern;
 use pyo3::prelude::*;
 use try_lock::{Locked, TryLock};
@@ -18,7 +17,8 @@ use ztransport_engine::{Batch, ConnectionKey, NodeKey, PeerKey, Value};
 use ztransport_handoff::this_thread;
 use ztransport_proto::time::Time;
 
-use crate::errors::{self, Fault};
+use crate::errors;
+use crate::faults::Fault;
 use crate::routing::node::NodeEntry;
 use crate::runtime::Key;
 use crate::runtime::backend::Backend;
@@ -514,84 +514,12 @@ impl Core {
 /// each time. Call `unwrap` afterwards for the value.
 #[pyclass(frozen, module = "ztransport._ztransport")]
 pub(crate) struct Waiter {
-    engine: Py<Engine>,
-    token: u64,
-    sleeper: Py<PyAny>,
-    outcome: Guarded<Option<PyResult<Py<PyAny>>>>,
+    pub(super) engine: Py<Engine>,
+    pub(super) token: u64,
+    pub(super) sleeper: Py<PyAny>,
+    pub(super) outcome: Guarded<Option<PyResult<Py<PyAny>>>>,
     /// Whether the task has already yielded to its event loop in this `await`.
-    began: AtomicBool,
-}
-
-#[pymethods]
-impl Waiter {
-    fn __await__(slf: Bound<'_, Self>) -> PyResult<Bound<'_, PyAny>> {
-        match slf.get().engine.get().backend().public_sleep() {
-            Some(sleep) => sleep.bind(slf.py()).call1((&slf,)),
-            None => Ok(slf.into_any()),
-        }
-    }
-
-    /// Raise the outcome if it is an error.
-    fn check(&self) -> PyResult<Option<Py<PyAny>>> {
-        let failed = self.outcome.lock().take_if(|outcome| outcome.is_err());
-        failed.transpose()
-    }
-
-    /// Drives the `await`: the first call yields the object that suspends the task, and the second
-    /// ends the `await` or raises the outcome.
-    fn __next__(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
-        let own = slf.get();
-        if own.began.swap(true, Ordering::Relaxed) {
-            return own.check();
-        }
-        own.engine
-            .get()
-            .backend()
-            .suspend(slf.as_any(), &own.sleeper)
-            .map(Some)
-    }
-
-    /// Raise the cancellation in ``outcome``, with which Trio resumes a cancelled task.
-    fn send(&self, outcome: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
-        let value = outcome.call_method0(intern!(outcome.py(), "unwrap"))?;
-        Err(PyStopIteration::new_err((value.unbind(),)))
-    }
-
-    /// Cancel the awaited operation and raise the exception; asyncio cancels a task this way.
-    #[pyo3(signature = (kind, value = None, _traceback = None))]
-    fn throw(
-        &self,
-        kind: Bound<'_, PyAny>,
-        value: Option<Bound<'_, PyAny>>,
-        _traceback: Option<&Bound<'_, PyAny>>,
-    ) -> PyResult<Py<PyAny>> {
-        self.cancel(kind.py())?;
-        Err(PyErr::from_value(value.unwrap_or(kind)))
-    }
-
-    /// The asyncio future to await before calling `unwrap`; `None` under Trio.
-    #[getter]
-    fn future(&self, py: Python<'_>) -> Option<Py<PyAny>> {
-        let has_futures = self.engine.get().backend().has_futures();
-        has_futures.then(|| self.sleeper.clone_ref(py))
-    }
-
-    /// Cancel the awaited operation. Trio calls this as the abort function of the wait.
-    fn __call__(&self, py: Python<'_>, _raise_cancel: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
-        self.cancel(py)?;
-        Ok(self.engine.get().backend().aborted(py))
-    }
-
-    /// Cancel the awaited operation, because the task has stopped waiting for it.
-    fn cancel(&self, py: Python<'_>) -> PyResult<()> {
-        self.engine.get().abort(py, self.token)
-    }
-
-    /// Return the outcome, or raise it if it is an error. It can be taken only once.
-    pub(crate) fn unwrap(&self) -> PyResult<Py<PyAny>> {
-        let taken = self.outcome.lock().take();
-        taken.unwrap_or_else(|| Err(PyRuntimeError::new_err("this outcome was used before")))
-    }
+    pub(super) began: AtomicBool,
 }
 
 impl Waiter {

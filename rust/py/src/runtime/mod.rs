@@ -1,5 +1,6 @@
 //! The engine of one event loop, and the tasks and threads that wait on it.
 
+mod awaitable;
 pub(crate) mod backend;
 pub(crate) mod core;
 pub(crate) mod guarded;

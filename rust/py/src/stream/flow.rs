@@ -8,7 +8,8 @@ use ztransport_proto::fault::{FaultCode, Retry};
 use ztransport_proto::flow_control::Progress;
 
 use crate::convert;
-use crate::errors::{self, Fault};
+use crate::errors;
+use crate::faults::{self, Fault};
 use crate::handlers::message::report_failure;
 use crate::handlers::workers::{JobKey, StreamJob};
 use crate::runtime::Key;
@@ -312,10 +313,10 @@ impl StreamJob for Py<StreamCore> {
         // An error that this stream itself raised is not logged as a handler failure, and its text
         // need not be hidden from the peer.
         if peer_handle.is_annotated(error, "stream", own.name(py).to_str()?)? {
-            return own.reset(py, &errors::to_fault(error, false));
+            return own.reset(py, &faults::to_fault(error, false));
         }
-        own.reset(py, &errors::to_handler_fault(error, peer_handle.exposes_errors(py)?)?)?;
-        match errors::is_regular(error)? {
+        own.reset(py, &faults::to_handler_fault(error, peer_handle.exposes_errors(py)?)?)?;
+        match faults::is_regular(error)? {
             true => Ok(()),
             false => report_failure(peer_handle, own.name(py), error),
         }

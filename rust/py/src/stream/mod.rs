@@ -16,6 +16,7 @@ use ztransport_proto::time::Time;
 
 use crate::convert;
 use crate::errors;
+use crate::faults;
 use crate::handlers::response::Response;
 use crate::peer::handle::PeerHandle;
 use crate::peer::ticket::Ticket;
@@ -160,7 +161,7 @@ impl StreamCore {
 
     /// Fails a refused gRPC call with `error`, because it cannot be retried.
     fn _give_up(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
-        let fault = errors::to_fault(error, true);
+        let fault = faults::to_fault(error, true);
         let why = StreamError::Failed(fault.code, Retry::NotStarted, fault.text);
         self.fail(error.py(), why)
     }
@@ -437,7 +438,7 @@ impl StreamCore {
     /// Abort the stream. The peer gets ``error``, as if a handler had raised it.
     #[pyo3(name = "reset")]
     fn reset_with(&self, error: &Bound<'_, PyAny>) -> PyResult<()> {
-        self.reset(error.py(), &errors::to_fault(error, false))
+        self.reset(error.py(), &faults::to_fault(error, false))
     }
 
     /// Whether the peer has finished its side or closed the stream, as opposed to being lost.

@@ -1,14 +1,9 @@
-//! Native code for the edge's audit log: the JSON fields of a line, and the Merkle tree over lines.
-//!
-//! Each audited call writes two lines, and in Python these steps took a third of the edge's CPU
-//! time. `ztransport.edge.audit` decides which lines are written and when.
+//! Encodes the fields of a call's audit line as JSON.
 
 use std::io::Write;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyString};
 
 /// Strings are truncated to this many characters, because many of them come from clients.
@@ -20,59 +15,6 @@ const DEPTH_MAX: usize = 8;
 
 /// The prefix of Zeebe's gateway methods. The log omits it, as the access rules do.
 const ZEEBE: &str = "gateway_protocol.Gateway/";
-
-type Hash = [u8; 32];
-
-/// An append-only Merkle tree (RFC 6962). It stores only one hash per complete subtree.
-#[pyclass(module = "ztransport._ztransport", subclass)]
-#[derive(Default)]
-pub(crate) struct Tree {
-    /// The number of leaves.
-    #[pyo3(get)]
-    size: u64,
-    subtrees: Vec<Hash>,
-}
-
-#[pymethods]
-impl Tree {
-    #[new]
-    fn new() -> Self {
-        Self::default()
-    }
-
-    /// Add a leaf.
-    #[expect(clippy::needless_pass_by_value, reason = "PyO3 converts arguments")]
-    fn append(&mut self, leaf: PyBackedBytes) {
-        let mut node = hash(&[&[0], &leaf[..]].concat());
-        let kept = self.subtrees.len() - self.size.trailing_ones() as usize;
-        for left in self.subtrees.drain(kept..).rev() {
-            node = parent(&left, &node);
-        }
-        self.subtrees.push(node);
-        self.size += 1;
-    }
-
-    /// The root hash, which covers all leaves.
-    #[getter]
-    fn root<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-        let subtrees = self.subtrees.iter().rev().copied();
-        let root = subtrees.reduce(|right, left| parent(&left, &right));
-        PyBytes::new(py, &root.unwrap_or_else(|| hash(b"")))
-    }
-}
-
-fn hash(data: &[u8]) -> Hash {
-    let mut found = Hash::default();
-    found.copy_from_slice(digest(&SHA256, data).as_ref());
-    found
-}
-
-fn parent(left: &Hash, right: &Hash) -> Hash {
-    let mut data = [1; 65];
-    data[1..33].copy_from_slice(left);
-    data[33..].copy_from_slice(right);
-    hash(&data)
-}
 
 /// A buffer of JSON object members (`,"name":value`), escaped to ASCII. Each starts with a comma.
 struct Members(Vec<u8>);

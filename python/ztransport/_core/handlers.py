@@ -1,0 +1,68 @@
+"""Adapts the functions that a program registers as handlers to what the extension calls."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from ztransport._buffers import is_buffer
+from ztransport._errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from typing import TypeAlias
+
+    from ztransport._core.stream import Payload, Stream
+    from ztransport._ztransport import Message
+
+    Handler: TypeAlias = Callable[[Message], Payload | Awaitable[Payload | None] | None]
+    StreamHandler: TypeAlias = Callable[[Stream], Payload | Awaitable[Payload | None] | None]
+
+_Function = TypeVar("_Function")
+
+
+def _check_callable(handler: _Function) -> _Function:
+    if not callable(handler):
+        raise ConfigurationError(f"a handler is a function that takes the message, not {handler!r}")
+    return handler
+
+
+def wrap_stream_handler(handler: StreamHandler) -> Callable[[Stream], Awaitable[None]]:
+    """Wrap a stream handler, so that bytes which it returns are a gRPC client's last message."""
+    _check_callable(handler)
+
+    async def serve(stream: Stream) -> None:
+        result: Any = handler(stream)
+        if result is not None and (inspect.isawaitable(result) or not is_buffer(result)):
+            result = await result
+        if result is not None and stream.peer.protocol == "grpc" and is_buffer(result):
+            await stream.send(result)
+
+    return serve
+
+
+def prepare_handler(handler: Handler) -> tuple[Handler, bool]:
+    """Return the function to call for a handler, and whether to call it in a task."""
+    if _is_async(_check_callable(handler)) or not _decorates_async(handler):
+        return handler, _is_async(handler)
+
+    # A synchronous decorator is part of the call, and must run in the same task as the handler.
+    async def decorated(message: Message) -> Any:
+        result = handler(message)
+        return await result if inspect.isawaitable(result) else result
+
+    return decorated, True
+
+
+def _decorates_async(handler: object) -> bool:
+    """Whether ``handler`` is a synchronous decorator around an async function (`functools.wraps`).
+    """
+    return inspect.isroutine(handler) and _is_async(inspect.unwrap(handler, stop=_is_async))
+
+
+def _is_async(handler: object) -> bool:
+    if isinstance(handler, functools.partial):
+        return _is_async(handler.func)
+    call = getattr(handler, "__call__", None)  # noqa: B004
+    return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(call)
