@@ -10,8 +10,10 @@ It works under asyncio, uvloop and Trio. Begin with `open_node`::
 All exceptions of this package are subclasses of `Error`.
 """
 
+import importlib as _importlib
+import typing as _typing
+
 from ztransport import _moved
-from ztransport import grpc as grpc
 from ztransport._core.node import Node, open_node
 from ztransport._core.peer import Peer
 from ztransport._core.stream import Stream
@@ -34,11 +36,30 @@ __all__ += (
     "Reply",
     "Stream",
     "Subscription",
+    "gossip",
     "open_cluster",
     "open_group",
     "open_node",
 )
 
 __version__ = "0.2.0"
+
+_LAZY_MODULES = ("gossip", "grpc")
+"""Submodules that are attributes after a bare ``import ztransport``, but load on first use."""
+
+if _typing.TYPE_CHECKING:
+    from ztransport import gossip as gossip
+    from ztransport import grpc as grpc
+else:
+    # Hidden from type checkers, which would otherwise accept any attribute of this package.
+    def __getattr__(name):
+        if name in _LAZY_MODULES:
+            return _importlib.import_module(f"{__name__}.{name}")
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *_LAZY_MODULES})
+
 
 _moved.install()

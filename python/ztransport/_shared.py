@@ -1,6 +1,5 @@
 """The names that `ztransport` and `ztransport.sync` share: those that never wait."""
 
-from ztransport import gossip
 from ztransport._core.grpc_reply import GrpcReply
 from ztransport._errors import (
     ALPNRefused,
@@ -101,7 +100,6 @@ __all__: tuple[str, ...] = (
     "WrongKeyUsage",
     "WrongThread",
     "broker_info",
-    "gossip",
     "zeebe_membership",
     "zeebe_security",
 )

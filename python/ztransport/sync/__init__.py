@@ -13,6 +13,7 @@ survive ``os.fork()``: open a new one in the child.
 """
 
 from ztransport import __version__ as __version__
+from ztransport import gossip
 from ztransport._shared import *  # noqa: F403
 from ztransport._shared import __all__ as __all__
 from ztransport.sync._cluster import Cluster, KeyRotation, MemberEvents, open_cluster
@@ -32,6 +33,7 @@ __all__ += (
     "Reply",
     "Stream",
     "Subscription",
+    "gossip",
     "open_cluster",
     "open_group",
     "open_node",

@@ -1,0 +1,41 @@
+"""``import ztransport`` loads only the core, as docs/reference/modules.rst states."""
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+import ztransport
+from tests.support import tree
+
+
+def output_of(program):
+    """Run a program in a new interpreter, in which nothing is imported yet."""
+    command = [sys.executable, "-c", program]
+    return subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
+
+
+def test_import_loads_none_of_the_modules_that_the_docs_list_as_separate():
+    page = tree.text_of("docs/reference/modules.rst")
+    listed = set(re.findall(r"^\.\. auto\w+:: (ztransport\.\w+)", page, re.MULTILINE))
+    assert {"ztransport.gossip", "ztransport.grpc", "ztransport.sync"} <= listed
+    loaded = set(output_of("import sys, ztransport; print(*sys.modules)").split())
+    assert "ztransport" in loaded
+    assert loaded & listed == set()
+
+
+@pytest.mark.parametrize("name", ["gossip", "grpc"])
+def test_lazy_submodule_is_an_attribute_after_a_bare_import(name):
+    program = f"import ztransport as zt; print({name!r} in dir(zt), zt.{name}.__name__)"
+    assert output_of(program).split() == ["True", f"ztransport.{name}"]
+
+
+@pytest.mark.parametrize("package", ["ztransport", "ztransport.aio", "ztransport.sync"])
+def test_star_import_provides_the_gossip_module(package):
+    assert output_of(f"from {package} import *; print(gossip.__name__)") == "ztransport.gossip\n"
+
+
+def test_unknown_attribute_of_the_package_raises_attribute_error():
+    with pytest.raises(AttributeError, match="open_nodes"):
+        _ = ztransport.open_nodes
