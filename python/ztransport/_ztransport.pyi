@@ -1,4 +1,4 @@
-# ruff: noqa: PYI021 - the site reads these docstrings, and a test compares the extension's.
+# ruff: noqa: PYI021 - the site reads these docstrings; a test compares them with the extension's.
 """The interface of the Rust extension. `Node`, `Peer`, `Stream` and `Subscription` build on it."""
 
 from asyncio import Future
@@ -374,8 +374,7 @@ class Worker:
     def fail(self, error: BaseException) -> None:
         """Complete the current job with its handler's exception."""
     def next(self) -> tuple[Any, Any, Context | None] | Waiter | None:
-        """Return the next job, or a waiter after which to call `woken`, or `None` to end the task.
-        """
+        """Return the next job, or a waiter after which to call `woken`, or `None` to end the task."""
     def has_one_way(self, node: NodeCore) -> bool:
         """Whether the task is handling a one-way message of this node."""
     def end(self) -> None:
@@ -779,7 +778,10 @@ class Inbox:
     def buffered_bytes(self) -> int:
         """The number of unread bytes."""
     def close(self) -> None:
-        """End the subscription; unread messages are dropped and counted as ``unroutable``."""
+        """End the subscription, and all iteration over it.
+
+        Unread messages are dropped and counted as ``unroutable``.
+        """
     def _next(self) -> Message | None: ...
     def _messages(self) -> list[Message] | None: ...
     def _payloads(self) -> list[bytes] | None: ...

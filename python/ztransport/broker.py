@@ -123,6 +123,7 @@ class Broker:
         self.node = node
         """The broker's node, to which you can add handlers."""
         self.topics = topics
+        """The queues that the broker serves."""
         self._credit_timeout = credit_timeout
         self._subscriber_grace = subscriber_grace
         self._is_draining = False
@@ -179,8 +180,7 @@ class Broker:
 
     @contextmanager
     def _subscribed(self, stream: zt.Stream, partition: Partition) -> Iterator[Subscription]:
-        """Subscribe, and keep the subscriber's place afterwards unless it closed the stream itself.
-        """
+        """Subscribe, and keep the subscriber's place afterwards unless it closed the stream itself."""
         relayed = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace")
         name = relayed or stream.peer.node_id
         with partition.subscribe(name, self._subscriber_grace) as subscription:

@@ -47,7 +47,9 @@ class Leaf:
     """
 
     chain_pem: bytes = field(repr=False)
+    """The certificate, followed by that of its CA."""
     key_pem: bytes = field(repr=False)
+    """The unencrypted private key, in PKCS#8."""
 
     def write(self, directory: Path, name: str) -> tuple[Path, Path]:
         """Write `name`.chain.pem and `name`.key.pem into `directory`; the key with mode 0600.
@@ -172,8 +174,7 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def _write_private(path: Path, content: bytes) -> None:
-    """Write a key to a new file with mode 0600. An existing file could be open in another process.
-    """
+    """Write a key to a new file with mode 0600. An existing file could be open in another process."""
     with tempfile.TemporaryDirectory(dir=path.parent, prefix=".key-") as folder:
         new = Path(folder, path.name)
         new.touch(mode=0o600)

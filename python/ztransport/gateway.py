@@ -87,6 +87,7 @@ class Gateway:
         self.node = node
         """The node that clients dial."""
         self.brokers = brokers
+        """The brokers to which calls are forwarded."""
         self._relays_max = relays_max
         self._relays: set[trio.CancelScope] = set()
         node.handle_prefix("", brokers.forward)
@@ -242,7 +243,9 @@ class Brokers:
         self._tasks = tasks
         self._upstreams: dict[tuple[zt.Peer, str], _Upstream] = {}
         self.count = len(addresses)
+        """The number of brokers."""
         self.partitions = partitions
+        """The number of partitions of each topic."""
         self.peers: dict[int, zt.Peer] = {}
         """The brokers that were reached, by their number."""
         self.away: dict[int, zt.Error] = {}

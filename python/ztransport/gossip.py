@@ -53,6 +53,7 @@ class Ping:
     """Requests an `Ack` with the same sequence number."""
 
     code: ClassVar[int] = 1
+    """The type code of this message on the wire."""
     seq: int
     """A 32-bit sequence number, chosen by the sender."""
     digest: int
@@ -64,6 +65,7 @@ class Ack:
     """Replies to a ping, or reports that an indirect ping succeeded."""
 
     code: ClassVar[int] = 2
+    """The type code of this message on the wire."""
     seq: int
     """The number of the ping or of the request."""
     digest: int
@@ -75,6 +77,7 @@ class PingRequest:
     """Requests that the receiver ping a third member."""
 
     code: ClassVar[int] = 3
+    """The type code of this message on the wire."""
     seq: int
     """A sequence number, chosen by the sender."""
     target: int
@@ -86,6 +89,7 @@ class Nack:
     """Reports that an indirect ping has had no reply so far."""
 
     code: ClassVar[int] = 4
+    """The type code of this message on the wire."""
     seq: int
     """The number of the request."""
 
@@ -95,6 +99,7 @@ class Alive:
     """A member's description."""
 
     code: ClassVar[int] = 5
+    """The type code of this message on the wire."""
     sid: int
     """The member's id for this generation: 64 bits, not 0."""
     generation: int
@@ -132,6 +137,7 @@ class Suspect(_Rumour):
     """A member did not reply to a probe."""
 
     code: ClassVar[int] = 6
+    """The type code of this message on the wire."""
     accuser: int
     """The id of the member whose probe failed."""
     health: int
@@ -143,6 +149,7 @@ class Dead(_Rumour):
     """A member did not refute in time."""
 
     code: ClassVar[int] = 7
+    """The type code of this message on the wire."""
     reporter: int
     """The id of the member whose suspicion timed out."""
 
@@ -152,6 +159,7 @@ class Left(_Rumour):
     """A member left gracefully."""
 
     code: ClassVar[int] = 8
+    """The type code of this message on the wire."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +167,7 @@ class Refute(_Rumour):
     """A member is alive, and its description has not changed."""
 
     code: ClassVar[int] = 9
+    """The type code of this message on the wire."""
     version: int
     """The incarnation in which its description changed last."""
 
@@ -168,6 +177,7 @@ class Digest:
     """One half of each bucket's digest. It requests the entries that differ."""
 
     code: ClassVar[int] = 10
+    """The type code of this message on the wire."""
     half: int
     """0 for the lower 32 bits of each bucket, 1 for the upper."""
     buckets: bytes
@@ -179,6 +189,7 @@ class Part:
     """Marks a response to a digest. The messages that follow it are not retransmitted."""
 
     code: ClassVar[int] = 11
+    """The type code of this message on the wire."""
     last: bool
     """Whether this is the last datagram of the response."""
     more: bool
@@ -189,9 +200,13 @@ class Summary(NamedTuple):
     """One member's state in a response to a digest."""
 
     sid: int
+    """The member's id."""
     state: MemberState
+    """The member's state in the sender's view."""
     incarnation: int
+    """The member's incarnation in the sender's view."""
     version: int
+    """The incarnation in which the member's description changed last."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,6 +214,7 @@ class Summaries:
     """The states of the members in the buckets whose digests differ."""
 
     code: ClassVar[int] = 12
+    """The type code of this message on the wire."""
     members: tuple[Summary, ...]
     """One summary per member."""
 
@@ -208,6 +224,7 @@ class Want:
     """Requests the descriptions of members."""
 
     code: ClassVar[int] = 13
+    """The type code of this message on the wire."""
     sids: tuple[int, ...]
     """The ids of those members."""
 
@@ -217,6 +234,7 @@ class Hello:
     """The first message to an address whose member is unknown."""
 
     code: ClassVar[int] = 14
+    """The type code of this message on the wire."""
     generation: int
     """The sender's generation."""
     name: str
@@ -228,6 +246,7 @@ class HelloReply:
     """Replies to a `Hello`."""
 
     code: ClassVar[int] = 15
+    """The type code of this message on the wire."""
     echo: int
     """The counter of the hello."""
     status: int

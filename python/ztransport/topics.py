@@ -331,6 +331,7 @@ class Topics:
                 f"a topic has 1 to {PARTITIONS_MAX} partitions, and its bounds are at least 1"
             )
         self.partitions = partitions
+        """The number of partitions of each topic."""
         self.epoch = os.urandom(8)
         """Eight random bytes. Offsets are comparable only within one epoch."""
         self._topics_max = topics_max

@@ -62,7 +62,9 @@ class MockClockPeer(Peer):
         unsent = deque(enumerate(payloads))
 
         async def request_next() -> None:
-            number, payload = unsent.popleft()  # Tasks start in any order, so each takes the oldest.
+            number, payload = (
+                unsent.popleft()
+            )  # Tasks start in any order, so each takes the oldest.
             try:
                 replies[number] = await self.request(
                     subject, payload, timeout=timeout, metadata=metadata

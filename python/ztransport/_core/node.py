@@ -93,9 +93,7 @@ atexit.register(Engine.end_threads)
 class Node(Rotating):
     """An endpoint that listens, dials and handles calls. Create one with `open_node`."""
 
-    address: str = ""
-    """The address it listens on, with the port that was bound; empty if it only dials."""
-
+    _address = ""
     _opened_at: float
     _handlers_due: float
     """The loop time until which calls without a handler wait for one to be registered."""
@@ -120,6 +118,15 @@ class Node(Rotating):
     def __repr__(self) -> str:
         place = f" at {self.address}" if self.address else ""
         return f"<Node {self.node_id}{place}>"
+
+    @property
+    def address(self) -> str:
+        """The listening address, with the port that was bound; empty if the node only dials."""
+        return self._address
+
+    @address.setter
+    def address(self, address: str) -> None:
+        self._address = address
 
     @functools.cached_property
     def _memberships(self) -> WeakSet[Any]:
@@ -330,8 +337,7 @@ class Node(Rotating):
         return registered if handler is _LATER else registered(handler)
 
     def _expect_handlers(self, seconds: float) -> None:
-        """Let calls wait ``seconds`` more for their handlers, but only in the node's first second.
-        """
+        """Let calls wait ``seconds`` more for their handlers, but only in the node's first second."""
         now = self._driver.now()
         self._handlers_due = min(now + seconds, self._opened_at + FIRST_HANDLER_SECONDS)
         self._set_grace(max(0.0, self._handlers_due - now))
@@ -360,8 +366,7 @@ class Node(Rotating):
             self._begin(keep_while_handlers_come)
 
     async def _handle_when_registered(self, call: Message | Stream) -> Any:
-        """Hold a call until its handler is registered: a starting program may need time for that.
-        """
+        """Hold a call until its handler is registered: a starting program may need time for that."""
         is_stream = isinstance(call, Stream)
         while (handler := self._handler(call.subject, is_stream)) is None:
             if not await self._wait_for_handlers():

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from ztransport import security
 from ztransport._backends import base as _loop
-from ztransport._core.sending import before_failing, wait_in_queue, pause_if_due
+from ztransport._core.sending import before_failing, pause_if_due, wait_in_queue
 from ztransport._core.stream import NO_PAYLOAD, Stream
 from ztransport._errors import Error
 from ztransport._ztransport import Link

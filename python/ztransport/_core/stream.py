@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 
 from ztransport._backends import base as _loop
 from ztransport._core import parts as _parts
-from ztransport._core.sending import wait_in_queue, pause_if_due
+from ztransport._core.sending import pause_if_due, wait_in_queue
 from ztransport._errors import ConfigurationError, Error, NotSupported, Overloaded
 from ztransport._ztransport import StreamCore
 from ztransport.config import check_seconds
@@ -88,12 +88,13 @@ class Stream(StreamCore):
         if peer._is_grpc_server:
             self._begin_call(self.payload is not NO_PAYLOAD, getattr(self, "_call_timeout", None))
         if not self._open():
-            await wait_in_queue(self._opening_ticket(), self._open, getattr(self, "_open_timeout", None))
+            await wait_in_queue(
+                self._opening_ticket(), self._open, getattr(self, "_open_timeout", None)
+            )
         return self
 
     def _on_refused(self, error: Error) -> None:
-        """Schedule a retry. The extension calls this when a gRPC server has not processed the call.
-        """
+        """Schedule a retry. The extension calls this when a gRPC server has not processed the call."""
         self.peer._begin(functools.partial(self._reopen, error))
 
     async def _reopen(self, error: Error) -> None:
@@ -337,5 +338,3 @@ class Batches(Generic[Item]):
         while (batch := self._take()) is None:
             await self._readable()
         return batch
-
-

@@ -106,8 +106,7 @@ class Balancer(Generic[Item]):
         return chosen
 
     def succeeded(self, endpoint: Item) -> None:
-        """Record a reply. A late one, to a call from before an ejection, does not end the ejection.
-        """
+        """Record a reply. A late one, to a call from before an ejection, does not end the ejection."""
         if not endpoint.is_ejected:
             endpoint.failures = 0
         elif endpoint.is_on_trial:

@@ -109,7 +109,11 @@ class Call:
         cost = self._cost(replica, error)
         self.has_run |= not error.retry_safe
         is_in_time = self.left() > 0
-        if cost == "never" or not is_in_time or (cost == "budget" and not self.withdraw_retry(replica)):
+        if (
+            cost == "never"
+            or not is_in_time
+            or (cost == "budget" and not self.withdraw_retry(replica))
+        ):
             self.final(error)
             return False
         replica.retries += 1
@@ -141,8 +145,7 @@ class Call:
         return is_paid
 
     def final(self, error: Error) -> Error:
-        """Make an error the result of the whole call: it is retry-safe only if all attempts were.
-        """
+        """Make an error the result of the whole call: it is retry-safe only if all attempts were."""
         if self.has_run and error.retry_safe:
             error.retry = "unknown"
         error._call = error._call or ("call", self.subject, f"<Group {self.pool.name}>")

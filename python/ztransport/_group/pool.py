@@ -245,7 +245,9 @@ class Pool:
     def report(self, replica: Replica, error: Error) -> None:
         """Account for a call that has ended with an error."""
         if isinstance(error, Rejected) and not error.retry_safe:
-            self.balancer.succeeded(replica)  # A rejection comes from the application, so the peer works.
+            self.balancer.succeeded(
+                replica
+            )  # A rejection comes from the application, so the peer works.
             return
         replica.errors += 1
         replica.timeouts += isinstance(error, DeadlineExceeded)
@@ -365,7 +367,9 @@ class Pool:
                 is_graceful = await self._serve(replica)
                 if self.now() - began > REDIAL_SECONDS_MAX:
                     backoff = 0.0 if is_graceful else REDIAL_SECONDS_MIN
-                elif is_graceful and self.is_grpc:  # A gRPC server may retire connections of any age.
+                elif (
+                    is_graceful and self.is_grpc
+                ):  # A gRPC server may retire connections of any age.
                     backoff = REDIAL_SECONDS_MIN
             pause = random.uniform(backoff / 2, backoff)  # noqa: S311
             self._log_failed_dial(replica, place, pause)

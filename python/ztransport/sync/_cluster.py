@@ -76,7 +76,7 @@ class Cluster(Opened[membership.Cluster]):
         self._loop.run(self._inner.converged)
 
     def update_properties(self, properties: Mapping[str, bytes | str]) -> None:
-        """Replace this member's properties."""
+        """Replace this member's properties, effective immediately."""
         self._loop.do(self._inner.update_properties, properties)
 
     def leave(self) -> None:
@@ -84,7 +84,7 @@ class Cluster(Opened[membership.Cluster]):
         self._loop.do(self._inner.leave)
 
     def rotate_key(self, key: bytes) -> KeyRotation:
-        """Start replacing the cluster key on this member."""
+        """Start replacing the cluster key on this member with ``key``, 32 random bytes."""
         return KeyRotation(self._loop.call(self._inner.rotate_key, key), self._loop)
 
     def statistics(self) -> ClusterStatistics:

@@ -37,7 +37,10 @@ class Group(Opened[awaited.Group]):
 
     @property
     def peers(self) -> dict[str, Peer]:
-        """The connected peers, ejected ones included, by address or by member name."""
+        """The connected peers, ejected ones included, by address or by member name.
+
+        A peer ends with its connection: look it up for each call.
+        """
         peers = self._loop.call(lambda: self._inner.peers)
         return {name: Peer(peer, self._loop) for name, peer in peers.items()}
 
@@ -55,7 +58,17 @@ class Group(Opened[awaited.Group]):
         timeout: float | None = REQUEST_TIMEOUT_SECONDS,
         metadata: Metadata | None = None,
     ) -> bytes:
-        """Send a request to the least busy healthy peer, or to that of ``key``, with retries."""
+        """Send a request to the least busy healthy peer, and return the reply.
+
+        With ``key``, all clients choose the same peer for as long as it is healthy.
+
+        A `retry_safe` error is retried at another peer. An ``idempotent`` request is also retried
+        after a lost connection, and gets a second attempt if half of ``timeout`` passes without a
+        reply. ``timeout`` covers all attempts. Retries that add load are limited to a fifth of the
+        calls; beyond that, the error is raised.
+
+        Raises what `Peer.request` does. The error is `retry_safe` only if no attempt has run.
+        """
         with own_timeout(timeout) as left:
             return self._loop.run(
                 self._inner.request,
@@ -76,7 +89,11 @@ class Group(Opened[awaited.Group]):
         timeout: float | None = REQUEST_TIMEOUT_SECONDS,
         metadata: Metadata | None = None,
     ) -> dict[str, bytes | Error]:
-        """Ask every peer. Return the results by name once ``quorum`` have replied, or all ended."""
+        """Send a request to every peer, and return each one's reply or `Error` by name.
+
+        With ``quorum``, it returns as soon as that many have replied. If the quorum is not reached,
+        it returns all results and does not raise: count the replies.
+        """
         request_all = self._inner.request_all
         with own_timeout(timeout) as left:
             return self._loop.run(
@@ -92,7 +109,11 @@ class Group(Opened[awaited.Group]):
         timeout: float | None = REQUEST_TIMEOUT_SECONDS,
         metadata: Metadata | None = None,
     ) -> None:
-        """Send a one-way message to a healthy peer that has credit, or to the peer of ``key``."""
+        """Send a one-way message to a healthy peer that has credit, or to the peer of ``key``.
+
+        Returns when the message is queued. It is never sent again, so it is lost if that peer
+        fails. After ``timeout`` seconds it raises `DeadlineExceeded` and has sent nothing.
+        """
         with own_timeout(timeout) as left:
             send = self._inner.send
             self._loop.do(send, subject, payload, key=key, timeout=left, metadata=metadata)
@@ -105,7 +126,11 @@ class Group(Opened[awaited.Group]):
         timeout: float | None = REQUEST_TIMEOUT_SECONDS,
         metadata: Metadata | None = None,
     ) -> dict[str, Error | None]:
-        """Send a one-way message to every peer. Return `None` or the `Error` of each, by name."""
+        """Send a one-way message to every peer, waiting for credit for up to ``timeout`` seconds.
+
+        Returns by name `None` where the message was queued, and otherwise the `Error`. A peer
+        without credit does not delay the message to those that have some.
+        """
         with own_timeout(timeout) as left:
             send_all = self._inner.send_all
             return self._loop.run(send_all, subject, payload, timeout=left, metadata=metadata)

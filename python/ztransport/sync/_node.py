@@ -94,17 +94,17 @@ class Node(Opened[awaited.Node]):
 
     @property
     def address(self) -> str:
-        """The address it listens on, with the port that was bound; empty if it only dials."""
+        """The listening address, with the port that was bound; empty if the node only dials."""
         return self._inner.address
 
     @property
     def cluster(self) -> str:
-        """The cluster it belongs to; peers of another are refused."""
+        """The name of the node's cluster. Peers with another cluster name are refused."""
         return self._inner.cluster
 
     @property
     def node_id(self) -> str:
-        """The name that it sends in the handshake."""
+        """The name that the node sends in the handshake."""
         return self._inner.node_id
 
     @property
@@ -140,11 +140,13 @@ class Node(Opened[awaited.Node]):
         """Start listening, and return the bound address.
 
         Use it on a node that was opened with ``None``, to register handlers before calls arrive.
+
+        If that fails, the `ConfigurationError` is also an `OSError` with ``errno``.
         """
         return self._loop.run(self._inner.listen, address)
 
     def stop_listening(self) -> None:
-        """Close the listening sockets. Open connections go on, and the node can still dial."""
+        """Close the listening sockets. Open connections continue, and the node can still dial."""
         self._loop.do(self._inner.stop_listening)
 
     @overload
@@ -172,7 +174,11 @@ class Node(Opened[awaited.Node]):
     def handle_prefix(
         self, prefix: str, handler: Handling = LATER
     ) -> Handling | Callable[[Handling], Handling]:
-        """Register a handler for all subjects that start with ``prefix``; the longest wins."""
+        """Register ``handler``, like `handle`, for all subjects that start with ``prefix``.
+
+        A subject's own handler wins over any prefix, and a longer prefix over a shorter one. No
+        prefix matches the reserved subjects below ``zt/``.
+        """
         registered: Handling = self._register(self._inner.handle_prefix, prefix, handler, Message)
         return registered
 
@@ -199,30 +205,41 @@ class Node(Opened[awaited.Node]):
     def handle_stream_prefix(
         self, prefix: str, handler: HandlingStreams = LATER
     ) -> HandlingStreams | Callable[[HandlingStreams], HandlingStreams]:
-        """Serve streams on all subjects that begin with ``prefix``; the longest prefix wins."""
+        """Serve streams on all subjects that begin with ``prefix``; the longest prefix wins.
+
+        A gRPC call of any kind arrives here as a stream, unless its method has a handler of its own
+        or a longer prefix of `handle_prefix`. So a proxy needs no schema.
+        """
         registered: HandlingStreams = self._register(
             self._inner.handle_stream_prefix, prefix, handler, Stream
         )
         return registered
 
     def set_health(self, serving: bool | None, service: str = "") -> None:
-        """Set what gRPC health checks report for a service, or for the whole node."""
+        """Set what gRPC health checks report for a service, or for the whole node.
+
+        ``None`` restores the default: a service is serving if it has a handler and the node was not
+        set to `False`, and the node is serving if it has any handler.
+        """
         self._loop.call(self._inner.set_health, serving, service)
 
     def remove_handler(self, subject: str) -> None:
-        """Remove the handler of ``subject``. Callers then get `NoHandler`."""
+        """Remove the handler of ``subject``. Callers get `NoHandler` unless a prefix matches.
+
+        Running calls continue. Raises `ConfigurationError` if there is no such handler.
+        """
         self._loop.do(self._inner.remove_handler, subject)
 
     def remove_prefix_handler(self, prefix: str) -> None:
-        """Remove the handler that was registered for ``prefix``."""
+        """Remove the handler that `handle_prefix` registered for ``prefix``."""
         self._loop.do(self._inner.remove_prefix_handler, prefix)
 
     def remove_stream_handler(self, subject: str) -> None:
-        """Remove the stream handler of ``subject``."""
+        """Remove the stream handler of ``subject``. Open streams continue."""
         self._loop.do(self._inner.remove_stream_handler, subject)
 
     def remove_stream_prefix_handler(self, prefix: str) -> None:
-        """Remove the stream handler of a prefix."""
+        """Remove the stream handler of a prefix. Open streams continue."""
         self._loop.do(self._inner.remove_stream_prefix_handler, prefix)
 
     def subscribe(
@@ -230,7 +247,10 @@ class Node(Opened[awaited.Node]):
     ) -> Subscription:
         """Receive the one-way messages of a subject, which can have one subscription at a time.
 
-        While ``buffer_bytes_max`` or more are unread, senders get no further credit.
+        While ``buffer_bytes_max`` or more are unread, senders get no further credit. What they
+        send with earlier credit is kept as well: nothing is dropped.
+
+        Raises `ConfigurationError` if the subject has a subscriber.
         """
         inner = self._loop.call(self._inner.subscribe, subject, buffer_bytes_max=buffer_bytes_max)
         return Subscription(inner, self._loop)
@@ -293,7 +313,10 @@ class Node(Opened[awaited.Node]):
         return excluded
 
     def reload_tls(self) -> None:
-        """Reload certificates, key, trust and CRLs."""
+        """Reload the certificates, key, trust and revocation lists.
+
+        Changed files are reloaded automatically, without this call.
+        """
         self._loop.run(self._inner.reload_tls)
 
     def statistics(self) -> NodeStatistics:

@@ -63,12 +63,12 @@ class Message(Handle[awaited.Message]):
 
     @property
     def subject(self) -> str:
-        """The subject that it was sent on."""
+        """The subject that the message was sent on."""
         return self._inner.subject
 
     @property
     def peer(self) -> Peer:
-        """The sender, which you can call in turn."""
+        """The peer that sent the message, which you can call back."""
         return Peer(self._inner.peer, self._loop)
 
     @property
@@ -82,19 +82,30 @@ class Message(Handle[awaited.Message]):
         return self._inner.metadata
 
     def set_headers(self, headers: Metadata | Pairs) -> None:
-        """Set the initial metadata for a gRPC client."""
+        """Set the headers (initial metadata) that a gRPC client gets before the reply.
+
+        Give a mapping, or pairs to repeat a name. Names are lower-case; values are text, or any
+        bytes if the name ends in ``-bin``. Raises `NotSupported` for what HTTP/2 cannot carry, and
+        if the caller is not a gRPC client.
+        """
         self._loop.call(self._inner.set_headers, headers)
 
     def set_trailers(self, trailers: Metadata | Pairs) -> None:
-        """Set the trailing metadata for a gRPC client."""
+        """Set the trailers (trailing metadata) that a gRPC client gets after the reply.
+
+        It takes the same values, and raises the same errors, as `set_headers`.
+        """
         self._loop.call(self._inner.set_trailers, trailers)
 
     def send_headers(self, headers: Metadata | Pairs = ()) -> None:
-        """Send these headers, and those that were set, to a gRPC client now."""
+        """Send these headers, and any that were set before, to a gRPC client now."""
         self._loop.call(self._inner.send_headers, headers)
 
     def set_compression(self, encoding: str | None) -> None:
-        """Compress what a gRPC client gets with ``"gzip"`` or ``"deflate"``, if it accepts that."""
+        """Compress replies with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
+
+        Call it before the headers are sent. `None` turns compression off for the next messages.
+        """
         self._loop.call(self._inner.set_compression, encoding)
 
     @property
@@ -141,9 +152,10 @@ class Stream(Block[awaited.Stream]):
         return next(self._reading(self._inner._next, self._inner))
 
     def batches(self, *, hold: bool = False) -> Iterator[list[bytes]]:
-        """Iterate over lists of the messages that have arrived, which is much faster.
+        """Iterate over lists of the messages that have arrived, which is faster.
 
-        With ``hold``, only `acknowledge` acknowledges messages.
+        With ``hold``, only `acknowledge` acknowledges messages, for example once they are stored.
+        The sender continues meanwhile. Closing a stream with held messages resets it.
         """
         take = functools.partial(self._inner._batch, hold)
         return self._reading(take, self._inner.batches(hold=hold))
@@ -156,7 +168,7 @@ class Stream(Block[awaited.Stream]):
 
     @property
     def peer(self) -> Peer:
-        """The other side."""
+        """The peer at the other end of the stream."""
         return Peer(self._inner.peer, self._loop)
 
     @property
@@ -180,19 +192,28 @@ class Stream(Block[awaited.Stream]):
         return self._loop.call(lambda: self._inner.deadline)
 
     def set_headers(self, headers: Metadata | Pairs) -> None:
-        """Send headers to a gRPC client before the first message."""
+        """Set the headers for a gRPC client, which are sent when the handler next waits.
+
+        It takes the same values, and raises the same errors, as `Message.set_headers`.
+        """
         self._loop.call(self._inner.set_headers, headers)
 
     def set_trailers(self, trailers: Metadata | Pairs) -> None:
-        """Send headers to a gRPC client after the last message."""
+        """Set the trailers that a gRPC client gets after the last message.
+
+        It takes the same values, and raises the same errors, as `Message.set_trailers`.
+        """
         self._loop.call(self._inner.set_trailers, trailers)
 
     def send_headers(self, headers: Metadata | Pairs = ()) -> None:
-        """Send these headers, and those that were set, to a gRPC client now."""
+        """Send these headers, and any that were set before, to a gRPC client now."""
         self._loop.call(self._inner.send_headers, headers)
 
     def set_compression(self, encoding: str | None) -> None:
-        """Compress what a gRPC client gets with ``"gzip"`` or ``"deflate"``, if it accepts that."""
+        """Compress messages with ``"gzip"`` or ``"deflate"``, if the gRPC client accepts that.
+
+        Call it before the headers are sent. `None` turns compression off for the next messages.
+        """
         self._loop.call(self._inner.set_compression, encoding)
 
     @property
@@ -216,7 +237,7 @@ class Stream(Block[awaited.Stream]):
 
     @property
     def sent_count(self) -> int:
-        """Messages sent so far."""
+        """The number of messages sent so far."""
         return self._inner.sent_count
 
     @property
@@ -226,12 +247,15 @@ class Stream(Block[awaited.Stream]):
 
     @property
     def is_peer_finished(self) -> bool:
-        """Whether the peer has finished its side; its last messages may still be unread."""
+        """Whether the peer has finished its side. Some of its messages may still be unread."""
         return self._inner.is_peer_finished
 
     @property
     def is_closed(self) -> bool:
-        """Whether the stream has ended: closed here, reset, lost, or finished by both sides."""
+        """Whether the stream has ended: closed here, reset, lost, or finished by both sides.
+
+        Messages that arrived before that may still be unread.
+        """
         return self._inner.is_closed
 
     @property
@@ -249,13 +273,18 @@ class Stream(Block[awaited.Stream]):
         return self._loop.call(lambda: self._inner.is_draining)
 
     def wait_draining(self) -> None:
-        """Wait until this node begins its graceful shutdown."""
+        """Wait until this node begins its graceful shutdown.
+
+        A handler that would run forever can then return, instead of being cut off after
+        ``drain_timeout``.
+        """
         self._loop.run(self._inner.wait_draining)
 
     def forward(self, sink: Stream) -> None:
         """Send the peer's messages on another stream, until the peer finishes.
 
-        The messages are held, as with ``batches(hold=True)``. ``sink`` is not finished.
+        A message is taken only when ``sink`` accepts it, so a slow sink costs no extra memory. The
+        messages are held, as with ``batches(hold=True)``. ``sink`` is not finished.
         """
         self._loop.run(self._inner.forward, sink._inner)
 
@@ -306,7 +335,10 @@ class Stream(Block[awaited.Stream]):
         self._loop.do(self._inner.send_nowait, payload)
 
     def send_many_nowait(self, payloads: list[Payload]) -> int:
-        """Send messages in order while there is credit, and return how many were sent."""
+        """Send messages in order while there is credit, and return how many were sent.
+
+        If some are left, `wait_room` waits for more credit.
+        """
         return self._loop.call(self._inner.send_many_nowait, payloads)
 
     def wait_room(self) -> None:
@@ -314,7 +346,12 @@ class Stream(Block[awaited.Stream]):
         self._loop.run(self._inner.wait_room)
 
     def acknowledge(self, count: int) -> None:
-        """Acknowledge the first ``count`` messages of the stream."""
+        """Acknowledge ``count`` messages, counted from the first of the stream.
+
+        Use it with ``batches(hold=True)``. The peer is notified immediately, unless the stream has
+        ended. Repeating a count has no effect; one beyond the messages received raises
+        `ConfigurationError`.
+        """
         self._loop.do(self._inner.acknowledge, count)
 
     def acknowledged(self, count: int) -> None:
@@ -330,7 +367,10 @@ class Stream(Block[awaited.Stream]):
         self._loop.do(self._inner.finish)
 
     def close(self) -> None:
-        """Close the stream as the end of its block does, also during exception handling."""
+        """Close the stream as the end of its block does, also during exception handling.
+
+        It never waits. Call `finish` first, or messages that are still under way may be lost.
+        """
         self._leave(sys.exception())
 
 
@@ -363,7 +403,7 @@ class Subscription(Block[awaited.Subscription]):
         return Message(self._messages.__next__(), self._loop)
 
     def batches(self) -> Iterator[list[Message]]:
-        """Iterate over lists of all messages that have arrived, which is much cheaper."""
+        """Iterate over lists of all messages that have arrived, which is cheaper."""
         return map(self._wrapped, self._reading(self._inner._messages, self._inner.batches()))
 
     def _wrapped(self, batch: list[awaited.Message]) -> list[Message]:
@@ -387,7 +427,10 @@ class Subscription(Block[awaited.Subscription]):
         return self._inner.buffered_bytes
 
     def close(self) -> None:
-        """End the subscription; iterating over it ends, in every thread."""
+        """End the subscription, and all iteration over it.
+
+        Unread messages are dropped and counted as ``unroutable``.
+        """
         self._loop.do(self._inner.aclose)
 
 
@@ -455,7 +498,7 @@ class Peer(Block[awaited.Peer]):
         metadata: Metadata | None = None,
         timeout: float | None = None,
     ) -> None:
-        """Send a one-way message, waiting for a connection and for credit if necessary.
+        """Send a one-way message, waiting for credit or a connection if necessary.
 
         Returns when the message is queued, not when it has arrived. After ``timeout`` seconds it
         raises `DeadlineExceeded` and has sent nothing.
@@ -471,7 +514,10 @@ class Peer(Block[awaited.Peer]):
                 self._loop.do(inner.send, subject, payload, metadata=metadata, timeout=left)
 
     def send_nowait(self, subject: str, payload: Payload, metadata: Metadata | None = None) -> None:
-        """Send a one-way message without waiting. Without credit, it raises `WouldBlock`."""
+        """Send a one-way message without waiting.
+
+        Without credit or a connection, it sends nothing and raises `WouldBlock`.
+        """
         inner = self._inner
         if inner._engine.call(inner.send_nowait, subject, payload, metadata) is NotImplemented:
             self._loop.do(inner.send_nowait, subject, payload, metadata)
@@ -479,7 +525,10 @@ class Peer(Block[awaited.Peer]):
     def send_many(
         self, subject: str, payloads: Iterable[Payload], *, metadata: Metadata | None = None
     ) -> None:
-        """Send one-way messages in order, which is much cheaper than one by one."""
+        """Send one-way messages in order, waiting for credit as needed.
+
+        This is much cheaper than sending them one by one.
+        """
         self._loop.do(self._inner.send_many, subject, list(payloads), metadata=metadata)
 
     def wait_room(self, subject: str) -> None:
@@ -542,7 +591,7 @@ class Peer(Block[awaited.Peer]):
 
     @property
     def roles(self) -> tuple[str, ...] | None:
-        """The roles that the peer advertised."""
+        """The roles that the peer advertised; may be empty."""
         return self._inner.roles
 
     @property
@@ -552,12 +601,12 @@ class Peer(Block[awaited.Peer]):
 
     @property
     def protocol(self) -> str | None:
-        """The peer's protocol, such as ``zt/1`` or ``zeebe``; `None` before it connects."""
+        """The peer's protocol: ``zt/1``, ``zeebe`` or ``grpc``; `None` before it connects."""
         return self._inner.protocol
 
     @property
     def inbound(self) -> bool | None:
-        """Whether the peer has dialled us."""
+        """Whether the peer dialled this node, rather than the reverse."""
         return self._inner.inbound
 
     @property

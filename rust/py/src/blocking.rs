@@ -15,10 +15,10 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
 use crate::dispatch;
-use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::application_threads::{ApplicationThreads, Polling, Sleeper};
-use crate::runtime::loop_lock::LoopGuard;
+use crate::runtime::core::{Engine, Waiter};
 use crate::runtime::interpreter_exit;
+use crate::runtime::loop_lock::LoopGuard;
 
 /// How often a blocked main thread wakes up to run Python's signal handlers. A signal interrupts
 /// the wait only if it is delivered to this very thread, and during the system call.
@@ -134,7 +134,9 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
     /// signal handler raises first, the awaited operation is cancelled.
     pub(crate) fn sleep(&mut self, waiter: &Waiter, deadline: Option<Instant>) -> PyResult<bool> {
         let py = self.engine.py();
-        let sleeper = waiter.thread_sleeper(py).expect("an application thread has created the waiter");
+        let sleeper = waiter
+            .thread_sleeper(py)
+            .expect("an application thread has created the waiter");
         if self.polling.is_none() {
             self.polling = self.application_threads.take_polling();
         }
@@ -207,7 +209,8 @@ impl<'a, 'py> ThreadAccess<'a, 'py> {
             self.held = None;
         }
         let polling = self.polling.as_ref();
-        Ok(interpreter_exit::detach(py, || sleeper.block(polling, timeout)))
+        Ok(interpreter_exit::detach(py, || {
+            sleeper.block(polling, timeout)
+        }))
     }
 }
-

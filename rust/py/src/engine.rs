@@ -22,11 +22,11 @@ use pyo3::types::PyTuple;
 use ztransport_engine::{self as engine, EngineSettings, IdleStrategy};
 
 use crate::blocking::ThreadAccess;
+use crate::runtime::application_threads::ApplicationThreads;
 use crate::runtime::backend::Backend;
 use crate::runtime::core::{Engine, Waiter};
-use crate::runtime::application_threads::ApplicationThreads;
-use crate::runtime::loop_lock::LoopLock;
 use crate::runtime::interpreter_exit;
+use crate::runtime::loop_lock::LoopLock;
 use crate::{dispatch, errors};
 
 #[pymethods]
@@ -50,14 +50,18 @@ impl Engine {
         let made = engine::Engine::new(EngineSettings { idle });
         let made = made.map_err(|failure| errors::failure(py, &failure, None))?;
         if let Some(lock) = lock {
-            host.get().share_with(ApplicationThreads::new(lock, made.descriptor())?);
+            host.get()
+                .share_with(ApplicationThreads::new(lock, made.descriptor())?);
         }
         Ok(Engine::wrap(made, host))
     }
 
     /// Return the descriptor that is readable whenever `turn` has work.
     fn fileno(&self) -> RawFd {
-        let watched = self.backend().application_threads().map(ApplicationThreads::watched);
+        let watched = self
+            .backend()
+            .application_threads()
+            .map(ApplicationThreads::watched);
         watched.unwrap_or(self.descriptor.as_fd()).as_raw_fd()
     }
 

@@ -182,7 +182,11 @@ pub(crate) fn refusal(py: Python<'_>, refusal: &Refusal) -> PyErr {
         }
         Refusal::Limit(name) => {
             let text = format!("the peer's limit {name} is reached");
-            with_remedy(py, error(py, "LimitExceeded", &text, None), &limit_remedy(name))
+            with_remedy(
+                py,
+                error(py, "LimitExceeded", &text, None),
+                &limit_remedy(name),
+            )
         }
         Refusal::Draining => error(
             py,

@@ -41,13 +41,15 @@ mod stream;
 #[pyo3::pymodule(gil_used = false)]
 mod _ztransport {
     #[pymodule_export]
-    use crate::audit::tree::Tree;
-    #[pymodule_export]
     use crate::audit::fields::audit_fields;
+    #[pymodule_export]
+    use crate::audit::tree::Tree;
     #[pymodule_export]
     use crate::built::built_with;
     #[pymodule_export]
     use crate::cluster::Membership;
+    #[pymodule_export]
+    use crate::cluster::broker_info::decode_broker_info;
     #[pymodule_export]
     use crate::cluster::codec::gossip_decode;
     #[pymodule_export]
@@ -59,8 +61,6 @@ mod _ztransport {
     #[pymodule_export]
     use crate::cluster::zeebe_members::ZeebeMembers;
     #[pymodule_export]
-    use crate::cluster::broker_info::decode_broker_info;
-    #[pymodule_export]
     use crate::edge::TlsFilter;
     #[pymodule_export]
     use crate::faults::grpc_status;
@@ -69,9 +69,9 @@ mod _ztransport {
     #[pymodule_export]
     use crate::handlers::message::Message;
     #[pymodule_export]
-    use crate::handlers::reply::Reply;
-    #[pymodule_export]
     use crate::handlers::outcome::sole_error;
+    #[pymodule_export]
+    use crate::handlers::reply::Reply;
     #[pymodule_export]
     use crate::handlers::threads::CallQueue;
     #[pymodule_export]

@@ -198,7 +198,10 @@ impl NodeCore {
         let (dialled, known) = engine.get().with(py, |core| {
             let dialled = core.engine.connect(self.key, address, &options);
             let known = dialled.as_ref().ok().and_then(|peer| core.peer(*peer));
-            (dialled, known.and_then(|entry| entry.handle_ref.upgrade(py)))
+            (
+                dialled,
+                known.and_then(|entry| entry.handle_ref.upgrade(py)),
+            )
         })?;
         if let Some(peer_handle) = known {
             return Ok(peer_handle);

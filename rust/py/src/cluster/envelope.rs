@@ -22,7 +22,10 @@ const KINDS: [(&str, Kind); 3] = [
 /// Return a gossip datagram for ``receiver``: header, sealed body and authentication tag.
 #[pyfunction]
 #[pyo3(signature = (body, *, key, cluster, sender, counter, receiver, epoch, kind, cipher))]
-#[expect(clippy::too_many_arguments, reason = "they are keyword arguments in Python")]
+#[expect(
+    clippy::too_many_arguments,
+    reason = "they are keyword arguments in Python"
+)]
 #[expect(clippy::needless_pass_by_value, reason = "extracted from Python")]
 pub(crate) fn gossip_seal<'py>(
     py: Python<'py>,

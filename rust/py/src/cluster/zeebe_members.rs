@@ -250,7 +250,11 @@ fn state(record: &Record) -> &'static str {
     }
 }
 
-fn member_tuple<'py>(py: Python<'py>, record: &Record, state: &'static str) -> PyResult<MemberTuple<'py>> {
+fn member_tuple<'py>(
+    py: Python<'py>,
+    record: &Record,
+    state: &'static str,
+) -> PyResult<MemberTuple<'py>> {
     let properties = PyDict::new(py);
     for (key, value) in &record.properties {
         properties.set_item(key, PyBytes::new(py, value.as_bytes()))?;
@@ -269,4 +273,3 @@ fn member_tuple<'py>(py: Python<'py>, record: &Record, state: &'static str) -> P
         properties,
     ))
 }
-

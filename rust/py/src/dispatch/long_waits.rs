@@ -40,6 +40,11 @@ pub(crate) fn report(
     let Some((peer_handle, true)) = found else {
         return Ok(());
     };
-    let arguments = (subject, peer_handle.get().describe(), LONG_WAIT_MS, limit.to_string());
+    let arguments = (
+        subject,
+        peer_handle.get().describe(),
+        LONG_WAIT_MS,
+        limit.to_string(),
+    );
     engine.get().backend().log(py, "long_wait", arguments)
 }

@@ -6,8 +6,8 @@
 
 mod application_thread;
 mod long_waits;
-mod peer_events;
 mod oneway;
+mod peer_events;
 mod streams;
 mod subjects;
 mod turn;
@@ -160,7 +160,10 @@ impl Turn<'_, '_> {
             let former = core.learn_subjects(self.py, batch);
             core.read_at = (core.engine.now(), self.handler_began);
             let peer = core.peer(batch.peer);
-            (former, peer.and_then(|entry| entry.handle_ref.upgrade(self.py)))
+            (
+                former,
+                peer.and_then(|entry| entry.handle_ref.upgrade(self.py)),
+            )
         })?;
         self.peer_handle = peer_handle;
         Ok(())
@@ -240,9 +243,8 @@ impl Turn<'_, '_> {
                 peer_events::complete(self.engine, token, Err(errors::expired(self.py)))
             }
             Event::Cancelled { id } => pool::cancel(self.engine, (self.from, id)),
-            Event::GoAway { .. } => {
-                (self.peer_handle.as_ref()).map_or(Ok(()), |peer_handle| peer_handle.get().retire(self.py))
-            }
+            Event::GoAway { .. } => (self.peer_handle.as_ref())
+                .map_or(Ok(()), |peer_handle| peer_handle.get().retire(self.py)),
             Event::Room { subject } => self.engine.get().with(self.py, |core| {
                 let tokens = core.senders.release_subject(batch.peer, subject);
                 core.wake(tokens);

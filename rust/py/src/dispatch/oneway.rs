@@ -95,12 +95,12 @@ impl<'py> Turn<'_, 'py> {
     pub(crate) fn deliver_early(&mut self, messages: Vec<Early>) -> PyResult<()> {
         for early in messages {
             let name = early.subject.bind(self.py).to_str()?;
-            let route = self
-                .engine
-                .get()
-                .with_node(self.py, early.peer_handle.get().node, |node| {
-                    node.routes.resolve(name, early.subject.clone_ref(self.py))
-                })?;
+            let route =
+                self.engine
+                    .get()
+                    .with_node(self.py, early.peer_handle.get().node, |node| {
+                        node.routes.resolve(name, early.subject.clone_ref(self.py))
+                    })?;
             let Some(route) = route else { continue };
             (self.from, self.peer_handle) = (early.envelope.from, Some(early.peer_handle));
             self.deliver(&route, early.envelope, &early.payload)?;
@@ -132,7 +132,10 @@ impl<'py> Turn<'_, 'py> {
         if route.is_unroutable_logged.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
-        let sender = self.peer_handle.as_ref().and_then(|peer_handle| peer_handle.get().describe());
+        let sender = self
+            .peer_handle
+            .as_ref()
+            .and_then(|peer_handle| peer_handle.get().describe());
         let backend = self.engine.get().backend();
         backend.log(self.py, "untaken", (&route.subject, sender))
     }

@@ -88,10 +88,11 @@ pub(crate) fn handle(engine: &Bound<'_, Engine>, batch: &Batch, event: Event) ->
             None => Ok(()),
         },
         Event::StreamEnd { id } => with(engine, (connection, id), |stream| stream.end_received(py)),
-        Event::StreamRoom { id } => with(engine, (connection, id), |stream| stream.wake_senders(py)),
-        Event::StreamAcknowledged { id, count } => {
-            find(engine, (connection, id))?.map_or(Ok(()), |stream| acknowledge(stream.bind(py), count))
+        Event::StreamRoom { id } => {
+            with(engine, (connection, id), |stream| stream.wake_senders(py))
         }
+        Event::StreamAcknowledged { id, count } => find(engine, (connection, id))?
+            .map_or(Ok(()), |stream| acknowledge(stream.bind(py), count)),
         Event::StreamReset { id, code, text } => {
             let why = StreamError::Reset(code, convert::text(batch.bytes(&text)));
             forget(engine, (connection, id))?.map_or(Ok(()), |stream| stream.get().fail(py, why))
@@ -137,9 +138,11 @@ fn acknowledge(stream: &Bound<'_, StreamCore>, count: u64) -> PyResult<()> {
         return Ok(());
     };
     match callback.call1((count,)) {
-        Err(error) if error.is_instance_of::<PyException>(py) => {
-            report_failure(own.peer_handle(), own.name(py), error.into_value(py).bind(py))
-        }
+        Err(error) if error.is_instance_of::<PyException>(py) => report_failure(
+            own.peer_handle(),
+            own.name(py),
+            error.into_value(py).bind(py),
+        ),
         called => called.map(drop),
     }
 }

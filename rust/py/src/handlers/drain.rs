@@ -17,7 +17,9 @@ impl Core {
     #[inline]
     pub(crate) fn count_queued(&mut self, message: &Message) {
         if message.envelope.request.is_none() {
-            self.update_drain(message.peer_handle.get().node, |node| node.counters.handling += 1);
+            self.update_drain(message.peer_handle.get().node, |node| {
+                node.counters.handling += 1
+            });
         }
     }
 

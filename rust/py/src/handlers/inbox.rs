@@ -138,7 +138,9 @@ impl Inbox {
         Engine::park(engine, |_, token| self.state.lock().reader = Some(token)).map(Py::into_any)
     }
 
-    /// End the subscription; unread messages are dropped and counted as ``unroutable``.
+    /// End the subscription, and all iteration over it.
+    ///
+    /// Unread messages are dropped and counted as ``unroutable``.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         let subject = self.subject.bind(py).to_str()?;
         let (_unread, _route, due) = self.engine.get().with(py, |core| {

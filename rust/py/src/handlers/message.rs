@@ -230,7 +230,11 @@ impl Message {
             self.peer_handle.get(),
             self.request_key().ok_or_else(|| one_way(py))?,
         );
-        Ok(Response { py, peer_handle, key })
+        Ok(Response {
+            py,
+            peer_handle,
+            key,
+        })
     }
 
     fn metadata_block(&self) -> &[u8] {
@@ -272,7 +276,13 @@ impl Message {
         ))
     }
 
-    fn relay(&self, py: Python<'_>, to: &PeerHandle, subject: &str, body: Body<'_>) -> PyResult<()> {
+    fn relay(
+        &self,
+        py: Python<'_>,
+        to: &PeerHandle,
+        subject: &str,
+        body: Body<'_>,
+    ) -> PyResult<()> {
         let block = &match to.is_grpc_server() {
             true => self.metadata_block().into(),
             false => ztransport_grpc::joined(self.metadata_block()),
@@ -320,7 +330,8 @@ impl Message {
     pub(crate) fn reply_with_error(&self, py: Python<'_>, error: PyErr) -> PyResult<()> {
         let value = error.value(py).as_any();
         if let Some(key) = self.claim_request() {
-            let chosen = faults::to_handler_fault(value, self.peer_handle.get().exposes_errors(py)?)?;
+            let chosen =
+                faults::to_handler_fault(value, self.peer_handle.get().exposes_errors(py)?)?;
             fault(py, self.peer_handle.get(), key, &chosen)?;
         }
         // A one-way message has no reply to carry the error, so even an intended one is logged.
@@ -356,7 +367,9 @@ pub(crate) fn report_failure(
     error: &Bound<'_, PyAny>,
 ) -> PyResult<()> {
     let (py, engine) = (error.py(), peer_handle.engine.get());
-    engine.with_node(py, peer_handle.node, |node| node.counters.handler_failures += 1)?;
+    engine.with_node(py, peer_handle.node, |node| {
+        node.counters.handler_failures += 1
+    })?;
     engine.backend().log(py, "failed", (subject, error))
 }
 

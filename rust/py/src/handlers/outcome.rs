@@ -54,7 +54,8 @@ pub(crate) fn reply_in(
         return message.get().reply_with(result);
     }
     let py = context.py();
-    let reply_with = REPLY_WITH.get_or_try_init(py, || wrap_pyfunction!(reply_with, py).map(Bound::unbind))?;
+    let reply_with =
+        REPLY_WITH.get_or_try_init(py, || wrap_pyfunction!(reply_with, py).map(Bound::unbind))?;
     (context.call_method1(intern!(py, "run"), (reply_with, message, result))).map(drop)
 }
 
@@ -66,7 +67,9 @@ pub(crate) fn reply_error_in(
     error: PyErr,
 ) -> PyResult<()> {
     let py = context.py();
-    let reply_with_error = REPLY_WITH_ERROR.get_or_try_init(py, || wrap_pyfunction!(reply_with_error, py).map(Bound::unbind))?;
+    let reply_with_error = REPLY_WITH_ERROR.get_or_try_init(py, || {
+        wrap_pyfunction!(reply_with_error, py).map(Bound::unbind)
+    })?;
     let arguments = (reply_with_error, message, error.into_value(py));
     (context.call_method1(intern!(py, "run"), arguments)).map(drop)
 }

@@ -399,9 +399,17 @@ impl Core {
 
     /// Wakes an idle task or prepares a new one for a job, which the caller must then add to
     /// `assigned`. Returns `None` if no task is idle and none may be created in this turn.
-    fn find_task(&mut self, engine: &Bound<'_, Engine>, pending: &PendingJob) -> PyResult<Option<Step>> {
+    fn find_task(
+        &mut self,
+        engine: &Bound<'_, Engine>,
+        pending: &PendingJob,
+    ) -> PyResult<Option<Step>> {
         let (py, node) = (engine.py(), pending.job.node());
-        let context = || pending.task_context(engine.get()).map(|of| of.clone_ref(py));
+        let context = || {
+            pending
+                .task_context(engine.get())
+                .map(|of| of.clone_ref(py))
+        };
         let expected = Expected { context: context() };
         let step = if expected.context.is_none()
             && let Some(worker) = self.wake_idle(node)
@@ -469,7 +477,10 @@ fn start_next(engine: &Bound<'_, Engine>) -> PyResult<bool> {
         let Some(pending) = next.flatten() else {
             return Ok(Step::Wait);
         };
-        if pending.key.is_some_and(|key| !workers.wanted.contains(&key)) {
+        if pending
+            .key
+            .is_some_and(|key| !workers.wanted.contains(&key))
+        {
             return Ok(Step::Refuse(pending, cancelled_fault()));
         }
         let Some(step) = core.find_task(engine, &pending)? else {

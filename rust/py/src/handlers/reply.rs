@@ -70,7 +70,12 @@ impl Drop for Reply {
 
 /// Sends a reply. It is no error if the caller has gone; a reply that is too large becomes a fault.
 #[inline]
-pub(crate) fn reply(py: Python<'_>, peer_handle: &PeerHandle, key: Key, body: Body<'_>) -> PyResult<()> {
+pub(crate) fn reply(
+    py: Python<'_>,
+    peer_handle: &PeerHandle,
+    key: Key,
+    body: Body<'_>,
+) -> PyResult<()> {
     let sent = peer_handle
         .engine
         .get()
@@ -87,8 +92,16 @@ pub(crate) fn reply(py: Python<'_>, peer_handle: &PeerHandle, key: Key, body: Bo
     )
 }
 
-pub(crate) fn fault(py: Python<'_>, peer_handle: &PeerHandle, key: Key, chosen: &Fault) -> PyResult<()> {
-    peer_handle.engine.get().with(py, |core| core.fault(key, chosen))
+pub(crate) fn fault(
+    py: Python<'_>,
+    peer_handle: &PeerHandle,
+    key: Key,
+    chosen: &Fault,
+) -> PyResult<()> {
+    peer_handle
+        .engine
+        .get()
+        .with(py, |core| core.fault(key, chosen))
 }
 
 pub(crate) fn already_answered(py: Python<'_>) -> PyErr {

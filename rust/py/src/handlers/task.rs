@@ -57,7 +57,6 @@ impl Worker {
     }
 
     /// Return the next job, or a waiter after which to call `woken`, or `None` to end the task.
-    ///
     fn next(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let (py, own) = (slf.py(), slf.get());
         let engine = own.engine.get();

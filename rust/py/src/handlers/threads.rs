@@ -7,9 +7,9 @@ use pyo3::prelude::*;
 
 use crate::handlers::message::Message;
 use crate::handlers::workers::JobKey;
+use crate::runtime::application_threads::Sleeper;
 use crate::runtime::core::{Core, Engine, Waiter};
 use crate::runtime::guarded::Guarded;
-use crate::runtime::application_threads::Sleeper;
 use crate::runtime::notifier::Notifier;
 
 pub(crate) struct Call {
@@ -88,7 +88,8 @@ impl InThread {
             core.workers().for_threads.extend(call.key());
             core.count_queued(message.get());
             state.calls.push_back(call);
-            let is_own = |idle: &Py<Waiter>| idle.get().thread_sleeper(py).is_some_and(Sleeper::is_own);
+            let is_own =
+                |idle: &Py<Waiter>| idle.get().thread_sleeper(py).is_some_and(Sleeper::is_own);
             let thread = match state.idle.iter().rposition(is_own) {
                 Some(own) => Some(state.idle.remove(own)),
                 None => state.idle.pop(),

@@ -42,7 +42,9 @@ pub(crate) fn close_if_unused(engine: &Bound<'_, Engine>, peer: PeerKey) -> PyRe
             .filter(|entry| entry.has_left_cluster && !is_awaited)?;
         entry.handle_ref.upgrade(py)
     })?;
-    let Some(peer_handle) = peer_handle else { return Ok(()) };
+    let Some(peer_handle) = peer_handle else {
+        return Ok(());
+    };
     // Swap our strong reference for a weak one: if the handle survives, the application still holds
     // it.
     let weak = HandleRef::Weak(PyWeakrefReference::new(peer_handle.bind(py))?.unbind());

@@ -23,7 +23,9 @@ pub(crate) enum HandleRef {
 impl HandleRef {
     pub(crate) fn weak(peer_handle: &Bound<'_, PeerHandle>) -> PyResult<HandleRef> {
         peer_handle.get().set_close_on_drop();
-        Ok(HandleRef::Weak(PyWeakrefReference::new(peer_handle)?.unbind()))
+        Ok(HandleRef::Weak(
+            PyWeakrefReference::new(peer_handle)?.unbind(),
+        ))
     }
 
     /// Returns the peer's handle, unless the application has dropped it. The result must be dropped
@@ -31,7 +33,9 @@ impl HandleRef {
     pub(crate) fn upgrade(&self, py: Python<'_>) -> Option<Py<PeerHandle>> {
         match self {
             HandleRef::Strong(peer_handle) => Some(peer_handle.clone_ref(py)),
-            HandleRef::Weak(peer_handle) => peer_handle.bind(py).upgrade_as().ok()?.map(Bound::unbind),
+            HandleRef::Weak(peer_handle) => {
+                peer_handle.bind(py).upgrade_as().ok()?.map(Bound::unbind)
+            }
         }
     }
 }
@@ -93,7 +97,11 @@ pub(crate) fn new_peer_handle(
         node,
         name: None,
     };
-    Ok(class.bind(py).call1((peer_ref,))?.cast_into::<PeerHandle>()?.unbind())
+    Ok(class
+        .bind(py)
+        .call1((peer_ref,))?
+        .cast_into::<PeerHandle>()?
+        .unbind())
 }
 
 impl Core {

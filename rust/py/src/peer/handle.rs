@@ -10,7 +10,7 @@ use ztransport_engine::{Failure, NodeKey, PeerInfo, PeerKey, Refusal};
 use ztransport_proto::fault::Retry;
 
 use crate::peer::reply;
-use crate::runtime::core::{Engine, Dropped, in_destructor};
+use crate::runtime::core::{Dropped, Engine, in_destructor};
 use crate::runtime::guarded::Guarded;
 use crate::{convert, errors};
 
@@ -72,7 +72,13 @@ struct Details {
 }
 
 /// The handle of one peer, and the native base class of `Peer`.
-#[pyclass(frozen, subclass, weakref, module = "ztransport._ztransport", name = "Link")]
+#[pyclass(
+    frozen,
+    subclass,
+    weakref,
+    module = "ztransport._ztransport",
+    name = "Link"
+)]
 pub(crate) struct PeerHandle {
     pub(crate) engine: Py<Engine>,
     peer: PeerKey,
@@ -196,7 +202,10 @@ impl PeerHandle {
 
     fn repr_with(&self, info: Option<&PeerInfo>) -> String {
         let description = info.map(|info| self.describe_with(info));
-        format!("<Peer {}>", description.as_deref().unwrap_or("being dialled"))
+        format!(
+            "<Peer {}>",
+            description.as_deref().unwrap_or("being dialled")
+        )
     }
 
     pub(crate) fn info<T>(&self, read: impl FnOnce(&PeerInfo) -> T) -> Option<T> {
@@ -250,7 +259,11 @@ impl PeerHandle {
     /// Marks the peer's connection as ended. With `is_replacing`, the next one is already being
     /// dialled.
     pub(crate) fn set_down(&self, is_replacing: bool) {
-        self.set_state(if is_replacing { REPLACING } else { DISCONNECTED });
+        self.set_state(if is_replacing {
+            REPLACING
+        } else {
+            DISCONNECTED
+        });
     }
 
     /// Records a failed dial: a peer in the state `REPLACING` becomes `DISCONNECTED`. One whose old
@@ -300,7 +313,13 @@ impl PeerHandle {
     }
 
     /// Adds this peer and the failed call's kind and subject to an exception.
-    pub(crate) fn annotate(&self, py: Python<'_>, error: PyErr, kind: &str, subject: &str) -> PyErr {
+    pub(crate) fn annotate(
+        &self,
+        py: Python<'_>,
+        error: PyErr,
+        kind: &str,
+        subject: &str,
+    ) -> PyErr {
         let (repr, peer_name) = self.names(py);
         match annotate_error(error.value(py), peer_name, (kind, subject, repr)) {
             Ok(()) => error,

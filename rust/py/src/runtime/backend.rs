@@ -10,8 +10,8 @@ use pyo3::intern;
 use pyo3::prelude::*;
 
 use crate::errors;
-use crate::runtime::guarded::Guarded;
 use crate::runtime::application_threads::{ApplicationThreads, Sleeper};
+use crate::runtime::guarded::Guarded;
 
 /// Extra time that a call's timeout gets beyond the deadline of its Trio cancel scope, here and at
 /// the peer. Despite clock rounding, the scope then expires first, and the caller sees `Cancelled`
@@ -154,13 +154,17 @@ impl Backend {
     /// loop lock. Such a thread must not call into the event loop.
     #[inline]
     pub(crate) fn as_application_thread(&self) -> Option<&ApplicationThreads> {
-        self.application_threads().filter(|application_threads| application_threads.lock().is_application_thread())
+        self.application_threads()
+            .filter(|application_threads| application_threads.lock().is_application_thread())
     }
 
     /// Completes the futures whose waiters were resumed by application threads. Only the event
     /// loop's thread may do so.
     pub(crate) fn resume_deferred(&self, py: Python<'_>) -> PyResult<()> {
-        let mut futures = self.application_threads().into_iter().flat_map(ApplicationThreads::take_deferred);
+        let mut futures = self
+            .application_threads()
+            .into_iter()
+            .flat_map(ApplicationThreads::take_deferred);
         futures.try_for_each(|future| wake(future.bind(py)))
     }
 
@@ -327,7 +331,9 @@ impl Backend {
                 };
                 match sleeper.cast_exact::<Sleeper>() {
                     Ok(thread) => thread.get().resume(application_threads),
-                    Err(_) if application_threads.lock().is_application_thread() => application_threads.defer(sleeper.clone().unbind()),
+                    Err(_) if application_threads.lock().is_application_thread() => {
+                        application_threads.defer(sleeper.clone().unbind())
+                    }
                     Err(_) => wake(sleeper)?,
                 }
                 Ok(())

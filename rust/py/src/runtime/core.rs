@@ -21,13 +21,13 @@ use crate::errors;
 use crate::faults::Fault;
 use crate::routing::node::NodeEntry;
 use crate::runtime::Key;
+use crate::runtime::application_threads::Sleeper;
 use crate::runtime::backend::Backend;
 use crate::runtime::guarded::Guarded;
-use crate::runtime::application_threads::Sleeper;
+use crate::runtime::interpreter_exit::{self, Busy};
 use crate::runtime::long_waits::Waits;
 use crate::runtime::pacer::Pacer;
 use crate::runtime::senders::{Flow, Senders};
-use crate::runtime::interpreter_exit::{self, Busy};
 use crate::runtime::time_slice::{SLICE_NANOS, TRIO_SEND_SLICE_NANOS, TimeSlice};
 use crate::runtime::waiters::{Entry, Waiters};
 
@@ -119,7 +119,10 @@ impl Engine {
         };
         Engine {
             core: TryLock::new(core),
-            thread: backend.get().application_threads().map_or_else(this_thread, |_| 0),
+            thread: backend
+                .get()
+                .application_threads()
+                .map_or_else(this_thread, |_| 0),
             backend,
             forks: FORKS.load(Ordering::Relaxed),
             descriptor,
@@ -272,7 +275,11 @@ impl Engine {
 
     #[inline]
     pub(crate) fn is_own_thread(&self) -> bool {
-        let holds_lock = || self.backend().application_threads().is_some_and(|of| of.lock().is_held());
+        let holds_lock = || {
+            self.backend()
+                .application_threads()
+                .is_some_and(|of| of.lock().is_held())
+        };
         self.thread == this_thread() || holds_lock()
     }
 
@@ -340,7 +347,10 @@ impl Engine {
         // Programs rely on the order in which asyncio runs its tasks, as in `gather(*sends)`. So a
         // task pauses only before the first message of a call, and only if it has used a whole
         // slice itself.
-        if !is_first || self.backend().as_application_thread().is_some() || self.slice.admits(bytes, SLICE_NANOS) {
+        if !is_first
+            || self.backend().as_application_thread().is_some()
+            || self.slice.admits(bytes, SLICE_NANOS)
+        {
             return Ok(true);
         }
         Ok(self.slice.pass_to(self.backend().task_id(py)?))

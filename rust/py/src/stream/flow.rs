@@ -315,7 +315,10 @@ impl StreamJob for Py<StreamCore> {
         if peer_handle.is_annotated(error, "stream", own.name(py).to_str()?)? {
             return own.reset(py, &faults::to_fault(error, false));
         }
-        own.reset(py, &faults::to_handler_fault(error, peer_handle.exposes_errors(py)?)?)?;
+        own.reset(
+            py,
+            &faults::to_handler_fault(error, peer_handle.exposes_errors(py)?)?,
+        )?;
         match faults::is_regular(error)? {
             true => Ok(()),
             false => report_failure(peer_handle, own.name(py), error),

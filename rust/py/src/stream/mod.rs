@@ -171,7 +171,9 @@ impl StreamCore {
         let (connection, id) = self.key(py)?;
         self.engine().with(py, |core| {
             // A refusal is harmless: the option matters only for a gRPC client that still waits.
-            let _ = core.engine.set_call_option(connection, id, CallOption::Resumable);
+            let _ = core
+                .engine
+                .set_call_option(connection, id, CallOption::Resumable);
         })
     }
 
@@ -466,6 +468,10 @@ impl StreamCore {
 
     fn response<'py>(&self, py: Python<'py>) -> PyResult<Response<'_, 'py>> {
         let (peer_handle, key) = (self.peer_handle(), self.key(py)?);
-        Ok(Response { py, peer_handle, key })
+        Ok(Response {
+            py,
+            peer_handle,
+            key,
+        })
     }
 }

@@ -77,7 +77,8 @@ impl StreamCore {
         let outbound = state.outbound.as_mut().ok_or(Refusal::Unknown)?;
         let (engine, deadline) = (&mut core.engine, self.deadline.get().copied());
         let none = Body::Borrowed(&[]);
-        let (connection, id) = engine.open_stream_until(peer, subject, none, deadline, &self.metadata)?;
+        let (connection, id) =
+            engine.open_stream_until(peer, subject, none, deadline, &self.metadata)?;
         let kept = outbound.replay.as_deref().unwrap_or_default();
         for message in kept {
             // Refusals other than `Oversize` mean that the connection has ended, which an event

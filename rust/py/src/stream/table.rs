@@ -46,7 +46,10 @@ impl QueuedHandler {
 }
 
 /// Starts the queued handlers of a connection, as far as `handler_bytes_max` allows.
-pub(crate) fn start_handlers(engine: &Bound<'_, Engine>, connection: ConnectionKey) -> PyResult<()> {
+pub(crate) fn start_handlers(
+    engine: &Bound<'_, Engine>,
+    connection: ConnectionKey,
+) -> PyResult<()> {
     loop {
         let next = engine
             .get()
