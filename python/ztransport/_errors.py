@@ -128,7 +128,7 @@ class Error(Exception):
         return "unknown" if self.retry_safe and not is_vouched_for else self.retry
 
     def _has_escaped(self) -> bool:
-        """Whether this error came from a handler's nested call, and was not propagated on purpose."""
+        """Whether this came from a handler's nested call, and was not propagated on purpose."""
         is_of_a_call = self._call[0] != "forward" if self._call else self.peer is not None
         return is_of_a_call and not self._is_passed_on
 
@@ -292,9 +292,7 @@ class ConfigurationError(Error, ValueError):
         super().__init__(redacted(str(text)), retry)
 
     def _has_escaped(self) -> bool:
-        """Hide it from callers unless propagated on purpose: its text names local addresses and
-        files.
-        """
+        """Always hide the text, which names local files and addresses, unless `passed_on`."""
         return not self._is_passed_on
 
 

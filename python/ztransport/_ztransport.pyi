@@ -322,9 +322,7 @@ class Membership:
     def close(self) -> None:
         """Stop without notifying the other members. Unless it has left, they declare it dead."""
     def is_converged(self) -> bool:
-        """Return whether this member has joined, and the views it receives have stayed like its
-        own.
-        """
+        """Return whether this member has joined, and its view has matched others' long enough."""
     def rotation(self) -> tuple[int, bool, int, int, int, tuple[str, ...]] | None:
         """Return the progress of key rotation, or `None` if gossip is not sealed.
 
@@ -374,7 +372,7 @@ class Worker:
     def fail(self, error: BaseException) -> None:
         """Complete the current job with its handler's exception."""
     def next(self) -> tuple[Any, Any, Context | None] | Waiter | None:
-        """Return the next job, or a waiter after which to call `woken`, or `None` to end the task."""
+        """Return the next job, a waiter after which to call `woken`, or `None` to end the task."""
     def has_one_way(self, node: NodeCore) -> bool:
         """Whether the task is handling a one-way message of this node."""
     def end(self) -> None:

@@ -180,7 +180,7 @@ class Broker:
 
     @contextmanager
     def _subscribed(self, stream: zt.Stream, partition: Partition) -> Iterator[Subscription]:
-        """Subscribe, and keep the subscriber's place afterwards unless it closed the stream itself."""
+        """Subscribe, and keep the place afterwards unless the subscriber closed the stream."""
         relayed = stream.metadata.get(SUBSCRIBER_KEY, b"").decode(errors="replace")
         name = relayed or stream.peer.node_id
         with partition.subscribe(name, self._subscriber_grace) as subscription:
@@ -202,9 +202,7 @@ class Broker:
                     await stream.wait_room()
 
     async def _watch(self, stream: zt.Stream, partition: Partition, place: Subscription) -> None:
-        """Cut off a subscriber that keeps the queue full by not acknowledging, despite having
-        credit.
-        """
+        """Cut off a subscriber that has credit, but keeps the queue full by not acknowledging."""
         while True:
             await partition.wait_full()
             if place.offset == partition.begin < partition.end:

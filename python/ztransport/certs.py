@@ -174,7 +174,7 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
 
 
 def _write_private(path: Path, content: bytes) -> None:
-    """Write a key to a new file with mode 0600. An existing file could be open in another process."""
+    """Write a key to a new file with mode 0600; others could have an existing file open."""
     with tempfile.TemporaryDirectory(dir=path.parent, prefix=".key-") as folder:
         new = Path(folder, path.name)
         new.touch(mode=0o600)

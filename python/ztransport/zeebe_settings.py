@@ -111,7 +111,7 @@ def zeebe_security(
     """Make the TLS settings of a Zeebe broker, or of a standalone gateway, for this package.
 
     Reads ``zeebe.broker.network.security`` or ``zeebe.gateway.cluster.security`` from the YAML
-    file at ``path`` (`None`: the environment alone), and the variables named after the keys, such as
+    file at ``path``, unless that is `None`, and the variables named after the keys, such as
     ``ZEEBE_BROKER_NETWORK_SECURITY_CERTIFICATECHAINPATH``, which win. Relative paths are below
     ``base_dir``, by default the working directory. The section may also hold fields of
     `TLSConfig` in camel case: ``privateKeyPassword``, ``trust``, ``clientAuth``,
@@ -135,7 +135,7 @@ def zeebe_membership(
     """Make the settings of a membership that a Zeebe broker, or a standalone gateway, would use.
 
     Reads ``zeebe.broker.cluster.membership`` or ``zeebe.gateway.cluster.membership`` from the YAML
-    file at ``path`` (`None`: the environment alone), and the variables named after the keys, such as
+    file at ``path``, unless that is `None`, and the variables named after the keys, such as
     ``ZEEBE_BROKER_CLUSTER_MEMBERSHIP_PROBETIMEOUT``, which win. Durations are Spring's: ``250ms``,
     ``10s``, ``PT10S``, or a number of milliseconds. What is not set has Zeebe's default.
 

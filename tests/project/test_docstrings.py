@@ -139,7 +139,17 @@ def test_every_public_field_has_a_docstring_in_the_source(name):
 
 @pytest.mark.parametrize(
     "name",
-    ["Cluster", "Group", "KeyRotation", "Message", "Node", "Peer", "Reply", "Stream", "Subscription"],
+    [
+        "Cluster",
+        "Group",
+        "KeyRotation",
+        "Message",
+        "Node",
+        "Peer",
+        "Reply",
+        "Stream",
+        "Subscription",
+    ],
 )
 def test_blocking_api_has_the_docstrings_of_the_async_api(name):
     """A docstring that mentions async concepts is adapted, but keeps a neutral first sentence."""

@@ -298,7 +298,7 @@ class Loop:
         self._turn()
 
     def _spin(self) -> None:
-        """Busy-poll for the next message, now that the tasks which the last turn resumed have run."""
+        """Busy-poll for the next message, now that the tasks resumed by the last turn have run."""
         # Do not delay other ready callbacks. Only the standard library's loop exposes `_ready`.
         if self.users == 0 or getattr(self._loop, "_ready", None):
             return

@@ -54,7 +54,7 @@ sleep = trio.sleep
 
 
 def is_real_time() -> bool:
-    """Whether Trio runs on its system clock: a class of Trio's that, unlike MockClock, can't jump."""
+    """Whether Trio runs on its system clock: its only clock class without a ``jump`` method."""
     kind = type(current_clock())
     return kind.__module__.partition(".")[0] == "trio" and not hasattr(kind, "jump")
 
@@ -388,7 +388,7 @@ class Loop:
         self._nursery.start_soon(self._guard, self._work, worker, name="ztransport.handler")
 
     async def _work(self, worker: Worker) -> None:
-        """Run handlers in one pooled task, until it cannot be reused or its request is cancelled."""
+        """Run handlers in one pooled task, until it cannot be reused or is cancelled."""
         try:
             self._workers[current_task()] = worker
             with trio.CancelScope() as scope:

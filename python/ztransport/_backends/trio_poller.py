@@ -77,7 +77,7 @@ async def drive(
 
 
 async def _is_called(stand_in: SimpleNamespace) -> bool:
-    """Whether one Trio loop iteration calls both hooks, in order and with the expected arguments."""
+    """Whether one Trio loop iteration calls both hooks, in order and with the right arguments."""
     calls: list[tuple[str, object]] = []
 
     def watched(name: str, method: Any) -> Callable[..., Any]:

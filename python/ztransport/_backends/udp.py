@@ -51,7 +51,7 @@ class Datagrams:
             yield data
 
     def send(self, host: str, port: int, data: bytes) -> None:
-        """Send a datagram. If the host name is not cached, it is resolved in the background first."""
+        """Send a datagram, after resolving its host name in the background if necessary."""
         if (to := self._destination(host, port)) is not None:
             self._send_to(to, data)
         elif self._lookups < LOOKUPS_MAX:

@@ -56,7 +56,7 @@ def prepare_handler(handler: Handler) -> tuple[Handler, bool]:
 
 
 def _decorates_async(handler: object) -> bool:
-    """Whether ``handler`` is a synchronous decorator around an async function (`functools.wraps`)."""
+    """Whether ``handler`` is a synchronous `functools.wraps` wrapper of an async function."""
     return inspect.isroutine(handler) and _is_async(inspect.unwrap(handler, stop=_is_async))
 
 

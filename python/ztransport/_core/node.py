@@ -337,7 +337,7 @@ class Node(Rotating):
         return registered if handler is _LATER else registered(handler)
 
     def _expect_handlers(self, seconds: float) -> None:
-        """Let calls wait ``seconds`` more for their handlers, but only in the node's first second."""
+        """Let calls wait ``seconds`` more for their handlers, within the node's first second."""
         now = self._driver.now()
         self._handlers_due = min(now + seconds, self._opened_at + FIRST_HANDLER_SECONDS)
         self._set_grace(max(0.0, self._handlers_due - now))
@@ -366,7 +366,7 @@ class Node(Rotating):
             self._begin(keep_while_handlers_come)
 
     async def _handle_when_registered(self, call: Message | Stream) -> Any:
-        """Hold a call until its handler is registered: a starting program may need time for that."""
+        """Hold a call until its handler is registered, which a starting program may do late."""
         is_stream = isinstance(call, Stream)
         while (handler := self._handler(call.subject, is_stream)) is None:
             if not await self._wait_for_handlers():

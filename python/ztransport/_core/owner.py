@@ -39,7 +39,7 @@ class Owner(Generic[Held]):
             await self._released.wait()
 
     async def entered(self) -> Held:
-        """Wait until the block is entered and return its value, or raise the error from entering."""
+        """Wait until the block is entered; return its value, or raise the error from entering."""
         either: list[asyncio.Future[Any]] = [self._entered, self._task]
         try:
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)

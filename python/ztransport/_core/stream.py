@@ -94,7 +94,7 @@ class Stream(StreamCore):
         return self
 
     def _on_refused(self, error: Error) -> None:
-        """Schedule a retry. The extension calls this when a gRPC server has not processed the call."""
+        """Schedule a retry. The extension calls this if a gRPC server has refused the call."""
         self.peer._begin(functools.partial(self._reopen, error))
 
     async def _reopen(self, error: Error) -> None:

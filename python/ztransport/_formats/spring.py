@@ -43,7 +43,7 @@ class _Source:
     is_supported: bool = True
 
     def spellings(self, name: str) -> set[str]:
-        """Return the keys for a name: a variable may spell ``clientAuth`` as ``CLIENT_AUTH`` too."""
+        """Return a name's keys: a variable may also spell ``clientAuth`` as ``CLIENT_AUTH``."""
         if not self.is_environment:
             return {canonical(name)}
         return {canonical(name), re.sub(r"(?<=[a-z])(?=[A-Z])|[-_]", ".", name).lower()}

@@ -106,16 +106,14 @@ class Balancer(Generic[Item]):
         return chosen
 
     def succeeded(self, endpoint: Item) -> None:
-        """Record a reply. A late one, to a call from before an ejection, does not end the ejection."""
+        """Record a reply. A late one, to a call from before an ejection, does not end that."""
         if not endpoint.is_ejected:
             endpoint.failures = 0
         elif endpoint.is_on_trial:
             self._restore(endpoint)
 
     def failed(self, endpoint: Item, now: float, *, is_timeout: bool = False) -> bool:
-        """Record a failure. Returns whether that has ejected the endpoint, which then needs a
-        probe.
-        """
+        """Record a failure. Returns whether the endpoint was ejected, and so needs a probe."""
         endpoint.failures += 1
         if endpoint.is_on_trial:
             _begin_ejection(endpoint, now, 2 * endpoint.ejection_seconds)

@@ -74,6 +74,6 @@ class Broadcast:
         try:
             result = self._results[replica.name] = await at_replica(call, replica, attempt)
             self._replies += isinstance(result, bytes)
-        except Exception as mistake:  # The caller passed an invalid subject or metadata.
+        except Exception as error:  # The caller passed an invalid subject or metadata.
             self._caller_error = error
         self._progress.ring()

@@ -145,7 +145,7 @@ class Call:
         return is_paid
 
     def final(self, error: Error) -> Error:
-        """Make an error the result of the whole call: it is retry-safe only if all attempts were."""
+        """Make an error the whole call's result: it is retry-safe only if all attempts were."""
         if self.has_run and error.retry_safe:
             error.retry = "unknown"
         error._call = error._call or ("call", self.subject, f"<Group {self.pool.name}>")

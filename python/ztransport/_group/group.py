@@ -220,7 +220,7 @@ class Group:
     def _send_to_any(
         self, first: Replica, subject: str, payload: Payload, metadata: Metadata | None
     ) -> bool:
-        """Send to the first peer that has credit. Errors are left to the blocking attempt after it."""
+        """Send to the first peer with credit. Errors are left to the waiting attempt after it."""
         for replica in (first, *self._pool.balancer.healthy):
             with suppress(Error):
                 if self._pool.usable(replica)._send(subject, payload, metadata):

@@ -135,7 +135,9 @@ class _Race:
             if not rejection.retry_safe:
                 self._supersede(copy.copy(rejection))
         except (Error, Superseded, TypeError):
-            return  # The original attempt decides the outcome. `TypeError` means that its metadata was mutated.
+            # The original attempt decides the outcome. A `TypeError` means that the caller has
+            # mutated its metadata meanwhile.
+            return
 
     def _supersede(self, outcome: bytes | Rejected) -> None:
         """Wake the caller's task with a backup's outcome, and count its attempt as timed out."""

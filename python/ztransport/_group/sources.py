@@ -171,7 +171,7 @@ class Members:
         pool.update({each.name: Target(each.address, None, each.generation) for each in selected})
 
     def _selects(self, member: Member) -> bool:
-        """Apply ``where``. If it raises, log that once and exclude the member instead of failing."""
+        """Apply ``where``. If it raises, log that once and exclude the member."""
         try:
             return bool(self._where(member))
         except Exception:

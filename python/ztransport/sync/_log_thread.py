@@ -39,9 +39,7 @@ class LogThread:
             logging.getLogger(name).filters.insert(0, self._divert)
 
     def flush(self) -> None:
-        """Wait until the queued records are handled, with a timeout: the caller may hold their
-        lock.
-        """
+        """Wait for the queued records, but briefly: the caller may hold a log handler's lock."""
         if threading.current_thread() is not self._source:
             handled = threading.Event()
             self._calls.put(handled.set)

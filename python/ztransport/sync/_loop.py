@@ -218,7 +218,7 @@ class BackgroundLoop:
             self.log.flush()
 
     def _is_inside(self) -> bool:
-        """Whether the current thread is the loop's or holds its lock, and so must not wait for it."""
+        """Whether this thread is the loop's or holds its lock, and so must not wait for it."""
         return threading.current_thread() is self._thread or self.lock.is_guest()
 
     def _serve(self) -> None:
@@ -308,7 +308,7 @@ async def _do_or_log(called: Callable[[], Any]) -> None:
 
 
 def _copy(argument: Any) -> Any:
-    """Copy the mutable parts of an argument, which the caller may change before a queued call runs."""
+    """Copy an argument's mutable parts, which the caller may change before a queued call runs."""
     if isinstance(argument, list):
         return [_copy(item) for item in argument]
     if isinstance(argument, dict):

@@ -46,9 +46,7 @@ if TYPE_CHECKING:
 
 
 class _Default(int):
-    """Marks a default value, so that it can be distinguished from the same number passed
-    explicitly.
-    """
+    """A default value, distinguishable from the same number passed explicitly."""
 
 
 HANDLER_THREADS: Final[int] = _Default(16)

@@ -54,7 +54,7 @@ class CallThreads:
         return message is not None and self.queue.is_one_way(message)
 
     async def _supervise(self) -> None:
-        """Start a thread for each call that finds none idle, and log long waits once at the limit."""
+        """Start a thread for each call that finds none idle; at the limit, log long waits."""
         while True:
             count, waited = self.queue.backlog()
             if self._start(count):

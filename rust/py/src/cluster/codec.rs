@@ -39,7 +39,10 @@ pub(crate) fn gossip_encode<'py>(
     }
     let bytes_max = DATAGRAM_BYTES_CEILING - ENVELOPE_BYTES;
     if out.len() > bytes_max {
-        let text = format!("a body has at most {room} bytes, this one {}", out.len());
+        let text = format!(
+            "a body has at most {bytes_max} bytes, this one {}",
+            out.len()
+        );
         return Err(errors::error(py, "LimitExceeded", &text, None));
     }
     validate(&out).map_err(|error| errors::configuration(py, error.0))?;

@@ -125,8 +125,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Return whether this member has joined, and the views it receives have stayed like its
-    /// own.
+    /// Return whether this member has joined, and its view has matched others' long enough.
     fn is_converged(&self, py: Python<'_>) -> PyResult<bool> {
         let (status, _) = self.status(py)?;
         Ok(status.converged)

@@ -18,7 +18,7 @@ impl Core {
     pub(crate) fn count_queued(&mut self, message: &Message) {
         if message.envelope.request.is_none() {
             self.update_drain(message.peer_handle.get().node, |node| {
-                node.counters.handling += 1
+                node.counters.handling += 1;
             });
         }
     }

@@ -368,7 +368,7 @@ pub(crate) fn report_failure(
 ) -> PyResult<()> {
     let (py, engine) = (error.py(), peer_handle.engine.get());
     engine.with_node(py, peer_handle.node, |node| {
-        node.counters.handler_failures += 1
+        node.counters.handler_failures += 1;
     })?;
     engine.backend().log(py, "failed", (subject, error))
 }

@@ -56,7 +56,7 @@ impl Worker {
         }
     }
 
-    /// Return the next job, or a waiter after which to call `woken`, or `None` to end the task.
+    /// Return the next job, a waiter after which to call `woken`, or `None` to end the task.
     fn next(slf: &Bound<'_, Self>) -> PyResult<Option<Py<PyAny>>> {
         let (py, own) = (slf.py(), slf.get());
         let engine = own.engine.get();
@@ -127,8 +127,7 @@ impl Worker {
 }
 
 impl Worker {
-    /// Makes `pending` this worker's current job. Returns the tuple (handler, argument, context) for
-    /// Python.
+    /// Makes `pending` the worker's job, and returns it to Python as (handler, argument, context).
     #[inline]
     fn accept<'py>(
         &self,

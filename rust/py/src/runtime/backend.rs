@@ -332,7 +332,7 @@ impl Backend {
                 match sleeper.cast_exact::<Sleeper>() {
                     Ok(thread) => thread.get().resume(application_threads),
                     Err(_) if application_threads.lock().is_application_thread() => {
-                        application_threads.defer(sleeper.clone().unbind())
+                        application_threads.defer(sleeper.clone().unbind());
                     }
                     Err(_) => wake(sleeper)?,
                 }
@@ -341,7 +341,8 @@ impl Backend {
         }
     }
 
-    /// Schedules a flush under asyncio. Under Trio the flusher is a parked task, which the engine wakes.
+    /// Schedules a flush of the output under asyncio. Under Trio, the engine wakes a parked task
+    /// for that instead.
     pub(crate) fn wake_flusher(&self, py: Python<'_>) -> PyResult<()> {
         match &self.kind {
             Kind::Asyncio { wake_flusher, .. } if self.as_application_thread().is_none() => {
