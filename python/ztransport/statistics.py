@@ -112,7 +112,7 @@ class PeerStatistics(_Counters):
     """The peer's requests that had expired before they were started."""
 
     rtt_ms: float = 0.0
-    """The smoothed round-trip time in milliseconds; 0 before the first ping is answered."""
+    """The smoothed round-trip time in milliseconds; 0 before the first reply to a ping."""
 
 
 @dataclass(frozen=True, repr=False)

@@ -22,7 +22,7 @@ from ztransport import _ztransport
 
 PUBLIC_MODULES = ["", ".sync", ".broker", ".certs", ".gateway", ".gossip", ".statistics", ".topics"]
 
-RUSTDOC_MARKUP = re.compile(r"^\s*# \w|\[`|```|\w::\w", re.MULTILINE)
+RUSTDOC_MARKUP = re.compile(r"^\s*# \w|\[`|```", re.MULTILINE)
 
 ASYNC_TERMS = re.compile(r"cancel|await|async|task|event loop|trio", re.IGNORECASE)
 """Words that mark a docstring as specific to the async API, so that `sync` needs its own."""

@@ -216,7 +216,7 @@ class Pool:
         return Closed("this side closed the group or its node")
 
     async def wait(self, bell: Bell, seconds: float) -> bool:
-        """Wait for at most ``seconds``, and return whether the bell has rung."""
+        """Wait for at most ``seconds``, and return whether ``bell`` was notified."""
         return await self.node._driver.wait_bounded(bell.wait(), seconds, shield=False)
 
     async def sleep(self, seconds: float) -> None:

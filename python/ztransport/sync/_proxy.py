@@ -96,6 +96,7 @@ class Iterating(Generic[Item]):
         self._loop = loop
         self._items = items
         self.turn = turn or asyncio.Lock()
+        """The lock that lets one thread at a time wait for an item."""
 
     def __iter__(self) -> Self:
         """Iterate over the items."""
