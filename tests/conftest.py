@@ -1,4 +1,4 @@
-"""What every test file shares: `async def` tests run under Trio, and a development CA."""
+"""Runs `async def` tests under Trio, registers the tests' plugins, and provides a CA."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from ztransport import certs
 
 TEST_TIMEOUT_S = 60.0
 
-# A program that was started in the background ignores these, and so would all that the tests start.
+# A shell starts background jobs with these signals ignored. Child processes would inherit that, and
+# tests that signal them would hang.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGQUIT, signal.SIG_DFL)
 
@@ -25,13 +26,13 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(tools)
     if without_grpcio.APPLIES:
         config.pluginmanager.register(without_grpcio)
-    if not hasattr(config, "workerinput"):  # pytest-xdist's controller watches for its workers
+    if not hasattr(config, "workerinput"):  # only in pytest-xdist's controller, or without xdist
         config.pluginmanager.register(leftovers.Watch())
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
-    """Run a coroutine test in a Trio loop of its own; a hang ends as a failure, not as a stall."""
+    """Run a coroutine test in a new Trio loop, with a timeout that turns a hang into a failure."""
     if not inspect.iscoroutinefunction(pyfuncitem.obj):
         return None
     names = inspect.signature(pyfuncitem.obj).parameters
@@ -48,5 +49,5 @@ async def _bounded(test: Callable[[], Awaitable[object]]) -> None:
 
 @pytest.fixture(scope="session")
 def authority() -> certs.Authority:
-    """One development authority for the whole run; keys are made here and never stored."""
+    """A CA for the whole test run, with a freshly generated key."""
     return certs.create_authority("ztransport tests")

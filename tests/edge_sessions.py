@@ -45,22 +45,22 @@ STEPS = {
     "polling worker": "completed",
     "job stream": "completed",
 }
-"""What a session does, and how each step must end."""
+"""The steps of a client's session, and the result that its program must print for each."""
 
 
 EdgeOpener: TypeAlias = Callable[[IdentityProvider], AbstractAsyncContextManager[tuple[str, Any]]]
-"""Opens an edge for one client: its address, and the broker behind it."""
+"""Opens an edge for one client, and yields the edge's address and the broker behind it."""
 
 
 @dataclass(frozen=True)
 class Client:
-    """A real client of Zeebe, and the program that uses it."""
+    """A real Zeebe client library, and the command that runs its session program."""
 
     command: tuple[str, ...]
     name: str = "deployer"
-    """Its name at the identity provider."""
+    """The client's OAuth client id at the identity provider."""
     cannot: tuple[str, ...] = ("health",)
-    """Steps that it has no calls for."""
+    """The steps that this library has no API for."""
 
 
 JAVA = ("java", "-XX:TieredStopAtLevel=1", "-cp", "target/classes:{jars}", "Session")
@@ -75,18 +75,18 @@ CLIENTS = {
 
 @dataclass(frozen=True)
 class Outcome:
-    """What came of a session."""
+    """The result of one client's session."""
 
     steps: dict[str, str]
-    """How each step ended."""
+    """The result that the client printed for each step."""
     printed: str
     open_jobs: int
-    """Jobs that workers took and did not complete."""
+    """The number of jobs that were activated but not completed."""
 
 
 @asynccontextmanager
 async def secured_edge(idp: IdentityProvider) -> AsyncIterator[tuple[str, Any]]:
-    """The address of an edge that takes only clients with tokens, and the broker behind it."""
+    """Open a TLS edge that requires the provider's tokens. Yield its address and its job broker."""
     authority = idp.authority
     tls = config(authority.issue(LOOPBACK), trust=(authority.certificate_pem,))
     async with roles.broker(tls=tls) as broker:
@@ -104,7 +104,7 @@ async def secured_edge(idp: IdentityProvider) -> AsyncIterator[tuple[str, Any]]:
 
 
 def settings(address: str, idp: IdentityProvider, name: str, folder: Path) -> dict[str, str]:
-    """The environment that tells each client where the edge is and how to log in."""
+    """Return the environment that points each client at the edge and the token endpoint."""
     trust, token_url = str(idp.trust), f"{idp.issuer}/token"
     return {
         "ZEEBE_ADDRESS": address,  # pyzeebe and zbctl
@@ -115,11 +115,11 @@ def settings(address: str, idp: IdentityProvider, name: str, folder: Path) -> di
         "ZEEBE_TOKEN_AUDIENCE": AUDIENCE,
         "ZEEBE_AUTHORIZATION_SERVER_URL": token_url,
         "CAMUNDA_OAUTH_URL": token_url,  # Node
-        "ZEEBE_CLIENT_CONFIG_PATH": str(folder / "tokens"),  # where Java and zbctl keep them
+        "ZEEBE_CLIENT_CONFIG_PATH": str(folder / "tokens"),  # Java's and zbctl's token cache
         "CAMUNDA_TOKEN_DISK_CACHE_DISABLE": "true",  # Node
-        # The authority of the edge, and that of the identity provider.
+        # One CA has issued the certificates of both the edge and the identity provider.
         "ZEEBE_CA_CERTIFICATE_PATH": trust,  # Java and zbctl
-        "CAMUNDA_CUSTOM_ROOT_CERT_PATH": trust,  # Node, for both
+        "CAMUNDA_CUSTOM_ROOT_CERT_PATH": trust,  # Node
         "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH": trust,  # pyzeebe
         "REQUESTS_CA_BUNDLE": trust,  # pyzeebe
         "SSL_CERT_FILE": trust,  # zbctl
@@ -129,7 +129,7 @@ def settings(address: str, idp: IdentityProvider, name: str, folder: Path) -> di
 
 
 def _trust_store(idp: IdentityProvider, folder: Path) -> Path:
-    """The authority's certificate as Java reads it."""
+    """Write the CA certificate into a PKCS#12 trust store for Java."""
     certificate = x509.load_pem_x509_certificate(idp.authority.certificate_pem)
     store = pkcs12.serialize_java_truststore(
         [pkcs12.PKCS12Certificate(certificate, b"authority")],
@@ -142,7 +142,7 @@ def _trust_store(idp: IdentityProvider, folder: Path) -> Path:
 async def session(
     name: str, idp: IdentityProvider, folder: Path, opened: EdgeOpener | None = None
 ) -> Outcome:
-    """Let a client work through an edge of its own."""
+    """Run one client's session program against a new edge, and collect its results."""
     client, home = CLIENTS[name], built(name)
     jars = home / "jars"
     known = {"jars": jars.read_text().strip() if jars.exists() else ""}
@@ -163,7 +163,7 @@ async def session(
 
 
 def expected(name: str) -> dict[str, str]:
-    """How a client's steps must end."""
+    """Return the result that each step supported by this client must have."""
     return {step: end for step, end in STEPS.items() if step not in CLIENTS[name].cannot}
 
 

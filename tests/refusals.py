@@ -1,7 +1,4 @@
-"""Every way in which a connection is refused, over real sockets, and what each side saw of it.
-
-`python -m tests.refusals` prints the table of docs/reference/tls.md.
-"""
+"""Provokes connection refusals over real sockets, and records the error that each side sees."""
 
 from __future__ import annotations
 
@@ -30,12 +27,12 @@ DAY = datetime.timedelta(days=1)
 PREFACE = b"ZT/1\r\n\x1a\n"
 HELLO, FAULT = 1, 5
 HEADER = struct.Struct("<IBBHQ")
-SOON = zt.Limits(handshake_timeout_ms=50, hello_timeout_ms=50)
+SHORT_TIMEOUTS = zt.Limits(handshake_timeout_ms=50, hello_timeout_ms=50)
 
 
 @dataclass(frozen=True)
 class Saw:
-    """What one side found: the exception of a node, or the words of another library."""
+    """One side's view of a refusal: a node's exception, or a foreign peer's description of it."""
 
     error: zt.Error | None = None
     words: str = ""
@@ -46,7 +43,10 @@ class Saw:
 
 @dataclass(frozen=True)
 class Row:
-    """One refusal: who meets whom, and what each must see."""
+    """One row of the refusal table: the fault, the side that detects it, and each side's error.
+
+    `meet` makes the connection, with the settings or functions in `listening` and `dialling`.
+    """
 
     name: str
     decides: str
@@ -58,21 +58,20 @@ class Row:
 
 
 class Collector(logging.Handler):
-    """Keeps what the logger tells of refused peers."""
+    """Collects the exceptions that listeners attach to their log records about refused peers."""
 
     def __init__(self) -> None:
         super().__init__()
         self.errors: list[zt.Error] = []
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Keep the exception."""
         if isinstance(error := getattr(record, "error", None), zt.Error):
             self.errors.append(error)
 
 
 @contextmanager
 def refused_peers() -> Iterator[list[zt.Error]]:
-    """What listeners log of peers they refuse, as long as this is open."""
+    """Yield a list that collects the errors of refused peers for the length of the block."""
     collector, logger = Collector(), logging.getLogger("ztransport")
     logger.addHandler(collector)
     try:
@@ -82,14 +81,14 @@ def refused_peers() -> Iterator[list[zt.Error]]:
 
 
 async def first(face: Face, errors: list[zt.Error]) -> zt.Error:
-    """The first refusal that is logged; the face bounds the wait."""
+    """Wait for the first logged refusal. The backend's hang timeout bounds the wait."""
     while not errors:
         await face.checkpoint()
     return errors[0]
 
 
 def two_nodes(face: Face, row: Row) -> tuple[Saw, Saw]:
-    """A node dials a node."""
+    """Let one node dial another. Return the dialer's error and the listener's."""
     saw: list[Saw] = []
 
     async def main() -> None:
@@ -110,18 +109,18 @@ def two_nodes(face: Face, row: Row) -> tuple[Saw, Saw]:
     return saw[0], saw[1]
 
 
-def held_back(face: Face, row: Row) -> tuple[Saw, Saw]:
-    """A node dials a node, and what it says does not arrive before the listener has given up."""
+def behind_one_way_relay(face: Face, row: Row) -> tuple[Saw, Saw]:
+    """Let one node dial another through a relay that drops the dialer's bytes, so both time out."""
     saw: list[Saw] = []
 
     async def main() -> None:
-        with refused_peers() as refused, socket.create_server(("127.0.0.1", 0)) as way:
-            address = f"127.0.0.1:{way.getsockname()[1]}"
+        with refused_peers() as refused, socket.create_server(("127.0.0.1", 0)) as relay:
+            address = f"127.0.0.1:{relay.getsockname()[1]}"
             async with (
                 open_node(face, **{"node_id": "listener", **row.listening}) as server,
                 open_node(face, None, **{"node_id": "dialer", **row.dialling}) as client,
             ):
-                between = threading.Thread(target=pass_last_words, args=(way, server.address))
+                between = threading.Thread(target=forward_listener_only, args=(relay, server.address))
                 between.start()
                 try:
                     await client.connect(address, pooled=False)
@@ -134,57 +133,57 @@ def held_back(face: Face, row: Row) -> tuple[Saw, Saw]:
     return saw[0], saw[1]
 
 
-def pass_last_words(way: socket.socket, address: str) -> None:
-    """Let a dialer hear all that the listener says to it, and the listener nothing."""
-    with way.accept()[0] as dialling, dialled(address) as listening:
-        said = b""
+def forward_listener_only(relay: socket.socket, address: str) -> None:
+    """Forward the listener's bytes to the dialer once the listener has closed, and none back."""
+    with relay.accept()[0] as dialling, dialled(address) as listening:
+        received = b""
         while chunk := listening.recv(4096):
-            said += chunk
-        dialling.sendall(said)
-        heard(dialling)
+            received += chunk
+        dialling.sendall(received)
+        read_fault(dialling)
 
 
-def strange_dialer(face: Face, row: Row) -> tuple[Saw, Saw]:
-    """Another library dials a node."""
+def foreign_dialer(face: Face, row: Row) -> tuple[Saw, Saw]:
+    """Let a raw socket or Python's `ssl` dial a node. Return the dialer's view and the node's."""
     saw: dict[str, Saw] = {}
 
     async def main() -> None:
         with refused_peers() as refused:
             async with open_node(face, **{"node_id": "listener", **row.listening}) as server:
-                stranger = threading.Thread(
+                foreign = threading.Thread(
                     target=lambda: saw.update(dialer=row.dialling(server.address))
                 )
-                stranger.start()
+                foreign.start()
                 saw["listener"] = Saw(await first(face, refused))
-                while stranger.is_alive():
+                while foreign.is_alive():
                     await face.checkpoint()
 
     face.run(main)
     return saw["dialer"], saw["listener"]
 
 
-def strange_listener(face: Face, row: Row) -> tuple[Saw, Saw]:
-    """A node dials another library."""
+def foreign_listener(face: Face, row: Row) -> tuple[Saw, Saw]:
+    """Let a node dial a raw socket or Python's `ssl`. Return the node's view and the listener's."""
     saw: dict[str, Saw] = {}
 
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as listener:
             address = f"127.0.0.1:{listener.getsockname()[1]}"
-            stranger = threading.Thread(target=lambda: saw.update(listener=row.listening(listener)))
-            stranger.start()
+            foreign = threading.Thread(target=lambda: saw.update(listener=row.listening(listener)))
+            foreign.start()
             async with open_node(face, None, **{"node_id": "dialer", **row.dialling}) as client:
                 try:
                     await client.connect(address, pooled=False)
                 except zt.Error as error:
                     saw["dialer"] = Saw(error)
-            stranger.join()
+            foreign.join()
 
     face.run(main)
     return saw["dialer"], saw["listener"]
 
 
-def heard(connection: socket.socket) -> Saw:
-    """What a stranger reads in plaintext: the code of a fault, or the end."""
+def read_fault(connection: socket.socket) -> Saw:
+    """Read a plaintext connection to its end, and report the ZT/1 fault in it, if any."""
     data = b""
     with contextlib.suppress(OSError):
         while chunk := connection.recv(4096):
@@ -193,7 +192,7 @@ def heard(connection: socket.socket) -> Saw:
 
 
 def fault_in(data: bytes) -> str:
-    """The code of the fault that ends a connection of ZT/1, if one does."""
+    """Return "fault CODE" for the first FAULT frame in a ZT/1 byte stream, or else "end"."""
     at = len(PREFACE) if data.startswith(PREFACE) else 0
     while len(data) >= at + HEADER.size:
         length, kind, *_ = HEADER.unpack_from(data, at)
@@ -204,26 +203,26 @@ def fault_in(data: bytes) -> str:
 
 
 def over_tls(connection: socket.socket, context: ssl.SSLContext, **side: Any) -> Saw:
-    """The words of OpenSSL for how the handshake, or the first read behind it, ended."""
+    """Do a TLS handshake and one read, and report the alert or fault that ended them."""
     try:
         with context.wrap_socket(connection, **side) as secure:
-            return heard_in(secure)
+            return read_tls_fault(secure)
     except ssl.SSLError as error:
-        return Saw(words=said(error))
+        return Saw(words=alert_text(error))
     except OSError:
         return Saw(words="end")
 
 
-def heard_in(secure: ssl.SSLSocket) -> Saw:
+def read_tls_fault(secure: ssl.SSLSocket) -> Saw:
     try:
         data = secure.recv(4096)
     except ssl.SSLError as error:
-        return Saw(words=said(error))
+        return Saw(words=alert_text(error))
     return Saw(words=fault_in(data))
 
 
-def said(error: ssl.SSLError) -> str:
-    """`alert certificate expired`, whatever the library puts around it; or its own finding."""
+def alert_text(error: ssl.SSLError) -> str:
+    """Reduce an OpenSSL error to its reason, such as `alert certificate expired`."""
     words = str(error).rpartition("] ")[2].partition(" (_ssl")[0].lower()
     if "eof" in words:
         return "end"
@@ -231,7 +230,7 @@ def said(error: ssl.SSLError) -> str:
 
 
 def context_of(leaf: Leaf | None, *, server: bool, alpn: str | None = "zt/1") -> ssl.SSLContext:
-    """A context of Python's library that trusts anybody and shows what it is given."""
+    """Return an `ssl` context that presents ``leaf`` and does not verify its peer."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
     if not server:
         context.check_hostname = False
@@ -240,12 +239,12 @@ def context_of(leaf: Leaf | None, *, server: bool, alpn: str | None = "zt/1") ->
         context.set_alpn_protocols([alpn])
     if leaf is not None:
         with tempfile.TemporaryDirectory() as folder:
-            context.load_cert_chain(*leaf.write(Path(folder), "stranger"))
+            context.load_cert_chain(*leaf.write(Path(folder), "foreign"))
     return context
 
 
 def dialer(context: ssl.SSLContext) -> Callable[[str], Saw]:
-    """A stranger that dials with TLS."""
+    """Return a foreign dialer that connects with this TLS context."""
 
     def dial(address: str) -> Saw:
         return over_tls(dialled(address), context, server_hostname="127.0.0.1")
@@ -254,7 +253,7 @@ def dialer(context: ssl.SSLContext) -> Callable[[str], Saw]:
 
 
 def listener(context: ssl.SSLContext) -> Callable[[socket.socket], Saw]:
-    """A stranger that is dialled with TLS."""
+    """Return a foreign listener that accepts one connection with this TLS context."""
 
     def listen(accepting: socket.socket) -> Saw:
         return over_tls(accepting.accept()[0], context, server_side=True)
@@ -267,43 +266,43 @@ def dialled(address: str) -> socket.socket:
     return socket.create_connection((host, int(port)))
 
 
-def says(words: bytes) -> Callable[[str], Saw]:
-    """A stranger that dials in plaintext, says this and listens."""
+def sends(words: bytes) -> Callable[[str], Saw]:
+    """Return a foreign dialer that sends these bytes in plaintext and reads to the end."""
 
     def dial(address: str) -> Saw:
         with dialled(address) as connection:
             connection.sendall(words)
-            return heard(connection)
+            return read_fault(connection)
 
     return dial
 
 
 def silent(accepting: socket.socket) -> Saw:
-    """A stranger that is dialled and says nothing."""
+    """Accept one connection, send nothing, and read to the end."""
     with accepting.accept()[0] as connection:
-        return heard(connection)
+        return read_fault(connection)
 
 
-def answers(words: bytes) -> Callable[[socket.socket], Saw]:
-    """A stranger that is dialled in plaintext, says this and listens."""
+def replies_with(words: bytes) -> Callable[[socket.socket], Saw]:
+    """Return a foreign listener that sends these bytes in plaintext and reads to the end."""
 
     def listen(accepting: socket.socket) -> Saw:
         with accepting.accept()[0] as connection:
             connection.sendall(words)
-            return heard(connection)
+            return read_fault(connection)
 
     return listen
 
 
 def hello(version: int) -> bytes:
-    """A HELLO that speaks one version alone."""
-    fields = [(1, struct.pack("<HH", version, version)), (2, b"tests"), (3, b"stranger")]
+    """Encode a HELLO that offers only this protocol version."""
+    fields = [(1, struct.pack("<HH", version, version)), (2, b"tests"), (3, b"foreign")]
     body = b"".join(struct.pack("<HH", tag, len(value)) + value for tag, value in fields)
     return HEADER.pack(len(body), HELLO, 0, 0, 0) + body
 
 
 class Certificates:
-    """What the rows need: authorities, good leaves and each kind of bad one."""
+    """A CA with a valid leaf certificate, and one leaf for each kind of defect."""
 
     def __init__(self, folder: Path) -> None:
         now = datetime.datetime.now(datetime.UTC)
@@ -322,21 +321,23 @@ class Certificates:
         self.crl.write_bytes(self.authority.revoke([self.revoked]))
 
     def config(self, leaf: Leaf | None = None, **choices: Any) -> zt.TLSConfig:
-        """A node's settings; it trusts the authority and nobody else."""
+        """Return TLS settings that present ``leaf``, by default the valid one, and trust only the
+        CA.
+        """
         own = leaf or self.good
         chosen: dict[str, Any] = {"trust": (self.authority.certificate_pem,), **choices}
         return zt.TLSConfig(certificate_chain=own.chain_pem, private_key=own.key_pem, **chosen)
 
     def required(self, **choices: Any) -> zt.TLSConfig:
-        """The settings of a listener that insists on a certificate."""
+        """Return the TLS settings of a listener that requires a client certificate."""
         return self.config(client_auth="required", **choices)
 
     def anonymous(self) -> zt.TLSConfig:
-        """The settings of a dialer without a certificate."""
+        """Return the TLS settings of a dialer without a certificate."""
         return zt.TLSConfig(trust=(self.authority.certificate_pem,))
 
     def version_1(self) -> zt.TLSConfig:
-        """The settings of a node whose certificate is of X.509 version 1."""
+        """Return the TLS settings of a node with an X.509 version 1 certificate."""
         _, authority_key = self.authority.write(self.folder)
         return zt.TLSConfig(
             certificate_chain=version_1(self.good.chain_pem, authority_key.read_bytes()),
@@ -347,7 +348,7 @@ class Certificates:
 
 
 def table(face: Face, rows: list[Row]) -> str:
-    """Meet every row and write down what each side saw."""
+    """Provoke each row's refusal, and return the Markdown table of docs/reference/tls.md."""
     lines = ["| Fault | Detected by | Dialer | Listener |", "|---|---|---|---|"]
     for row in rows:
         dialer, listener = row.meet(face, row)

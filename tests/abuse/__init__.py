@@ -1,4 +1,5 @@
-"""The wall-clock abuse cases: hostile and broken peers against a real server, with bars.
+"""Attacks on a real server by hostile and broken peers, and the raw clients that make them.
 
-Run by `make abuse`. The server has core 0; whoever attacks it has core 1.
+The `test_*` files here are quick and run with `make test`. The attacks that need real time run from
+`tests/stress/test_abuse.py`, with the server on core 0 and the attackers on core 1.
 """

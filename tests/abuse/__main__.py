@@ -31,7 +31,7 @@ from tests.abuse import (
 )
 from tests.abuse.cases import Row
 from tests.abuse.stage import ATTACKER_CORE, Stage
-from tests.abuse.standing import watched
+from tests.abuse.invariants import watched
 from ztransport_bench.analysis import record
 from ztransport_bench.host.processes import BenchError, Progress
 
@@ -51,13 +51,13 @@ FAMILIES = (
     secrecy,
     gossip,
 )
-HEADERS = ["id", "what", "measured", "bar", "met"]
+HEADERS = ["id", "what", "measured", "limit", "met"]
 NOTE = """\
 The server (Trio face, TLS, ECDSA) has core 0, the attackers core 1. The control client is a process
 of its own on core 0, so that it feels the server and not the attackers; it calls 200 times a second
 (T4: 16 calls at a time without a pause, and is the established client). Quiet figures are of the
 second before each case. Memory rises from before the first connection, and is settled when it is
-back at what it was after a first crowd of 2,000 begun handshakes, whose reserve an allocator keeps.
+back at what it was after a first sockets of 2,000 begun handshakes, whose reserve an allocator keeps.
 The members of rows U have core 0 too; what a drop costs them holds the kernel's part.
 Rows with z are at doors that take Zeebe's protocol too, behind TLS and in plaintext. S3 takes the
 median of three quiet and three stuck windows of 0.5 s at 1,000 calls a second for each kind. Rows
@@ -70,7 +70,7 @@ class Result:
 
     id: str
     what: str
-    bar: str
+    limit: str
     met: bool | None
     """None: not run here but covered by `make test`."""
     measured: list[str]
@@ -125,16 +125,16 @@ def _measure(row: Row, stage: Stage, seed: int) -> tuple[list[str], list[str]]:
     try:
         with watched(stage, row, seed) as case:
             row.run(case)
-    except Exception as error:  # an attack that cannot go on is a bar that was not kept
+    except Exception as error:  # an attack that cannot go on is a limit that was not kept
         failed = f"ended by {type(error).__name__}: {error}"
         return [failed], [failed]
-    return case.bars.measured, case.bars.missed
+    return case.checks.measured, case.checks.missed
 
 
 def _result(
     row: Row, met: bool | None, measured: list[str], missed: list[str], seconds: float
 ) -> Result:
-    return Result(row.id, row.what, row.bar, met, measured, missed, row.covered_by, seconds)
+    return Result(row.id, row.what, row.limit, met, measured, missed, row.covered_by, seconds)
 
 
 def _run_all(rows: list[Row], seed: int) -> list[Result]:
@@ -154,7 +154,7 @@ def _print(results: list[Result]) -> None:
     shown = {True: "yes", False: "NO", None: "–"}
     print(" | ".join(HEADERS) + "\n" + " | ".join("---" for _ in HEADERS))
     for r in results:  # not padded: what was measured is long
-        print(" | ".join([r.id, r.what, "; ".join(r.measured), r.bar, shown[r.met]]))
+        print(" | ".join([r.id, r.what, "; ".join(r.measured), r.limit, shown[r.met]]))
     print("\n" + NOTE)
     for result in results:
         if result.missed:
@@ -173,7 +173,7 @@ def _prepare() -> None:
 
 
 def main(given: list[str]) -> int:
-    """Run, print, record; 1 when a bar was missed, 2 when the run could not be done."""
+    """Run, print, record; 1 when a limit was missed, 2 when the run could not be done."""
     options = _arguments(given)
     seed = options.seed if options.seed is not None else secrets.randbits(32)
     rows = [row for row in ROWS if options.only is None or row.id in options.only]

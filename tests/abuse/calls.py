@@ -1,4 +1,4 @@
-"""Abuse of requests and replies: forged answers, answers never read, and storms of cancels."""
+"""Attacks with requests and replies: forged replies, unread replies and floods of cancels."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import time
 
 from tests.abuse import wire
 from tests.abuse.cases import Case, Row
-from tests.abuse.raw import Ended, Raw, Target, connected, greeted
+from tests.abuse.raw import Ended, Raw, Target, connected, after_hello
 from tests.abuse.stage import cpu_s
 from ztransport_bench.host import environment
 
@@ -26,47 +26,47 @@ CANCELS = 1_000_000
 CANCELS_S_MAX = 45.0
 CANCELS_AT_ONCE = 512
 RUNNING_EVERY = 4
-"""Of so many batches one is cancelled only when its handlers run."""
+"""One batch in this many is cancelled only after its handlers have started."""
 
 
 def forged(case: Case) -> None:
-    """T23: the server calls a victim; forgers answer that call on connections of their own."""
-    truth = b"the victim's own answer"
-    opening = wire.PREFACE + wire.hello(case.tls.cluster) + wire.subject(1, "ask-back")
+    """Replies forged on other connections never complete the server's call to a victim."""
+    genuine = b"the victim's own reply"
+    opening = wire.PREFACE + wire.hello(case.tls.cluster) + wire.subject(1, "call-back")
     with connected(case.tls) as victim:
         victim.send(opening + wire.request(1, wire.request_id(1, 0)))
-        asked = victim.expect(wire.REQUEST)
+        request = victim.expect(wire.REQUEST)
         replies = b"".join(
             wire.frame(wire.REPLY, b"forged", flags=wire.LAST, id=forged_id)
-            for forged_id in range(asked.id, asked.id + FORGED_EACH + 1)
+            for forged_id in range(request.id, request.id + FORGED_EACH + 1)
         )
         for _ in range(FORGERS):
             _forge(case.plain, replies)
-        victim.send(wire.frame(wire.REPLY, truth, flags=wire.LAST, id=asked.id))
-        answer = victim.expect(wire.REPLY).body
+        victim.send(wire.frame(wire.REPLY, genuine, flags=wire.LAST, id=request.id))
+        reply = victim.expect(wire.REPLY).body
         victim.say_goodbye()
         victim.end()
-    case.bars.note(f"{FORGERS * (FORGED_EACH + 1):,} forged")
-    case.bars.exactly("wrong completions", int(answer != truth), 0)
-    case.bars.counted(case.closed(), unknown_ids=FORGERS)
+    case.checks.note(f"{FORGERS * (FORGED_EACH + 1):,} forged")
+    case.checks.exactly("wrong completions", int(reply != genuine), 0)
+    case.checks.counted(case.closed(), unknown_ids=FORGERS)
 
 
 def _forge(target: Target, replies: bytes) -> None:
-    with greeted(target) as raw:
+    with after_hello(target) as raw:
         try:
             raw.send(replies)
             raw.end()
         except Ended:
-            pass  # it was ended before all was sent
+            pass  # the server closed the connection before all forgeries were sent
 
 
 def never_reading(case: Case) -> None:
-    """T24: requests as fast as they are taken, and no answer is read."""
+    """A peer that never reads its replies is reset after 10 s, and pins at most one window."""
     before = environment.resident_bytes(case.server.pid)
-    raws = [greeted(case.tls, "echo") for _ in range(NEVER_READING)]
-    taken_at = [0.0] * NEVER_READING
+    raws = [after_hello(case.tls, "echo") for _ in range(NEVER_READING)]
+    sent_at = [0.0] * NEVER_READING
     threads = [
-        threading.Thread(target=_ask_on, args=(raw, taken_at, number))
+        threading.Thread(target=_send_requests, args=(raw, sent_at, number))
         for number, raw in enumerate(raws)
     ]
     for thread in threads:
@@ -76,49 +76,49 @@ def never_reading(case: Case) -> None:
     waited, peak = 0.0, before
     while case.closed()["slow_consumer"] < NEVER_READING and waited < 2 * STALL_S:
         peak = max(peak, environment.resident_bytes(case.server.pid))
-        waited = time.monotonic() - min(taken_at)
+        waited = time.monotonic() - min(sent_at)
         time.sleep(SAMPLE_S)
     reset = sum(raw.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0 for raw in raws)
     for raw in raws:
         raw.sock.close()
-    case.bars.exactly("reset", reset, NEVER_READING)
-    case.bars.at_most("cut off after", waited, STALL_S + STALL_SLACK_S, "s")
+    case.checks.exactly("reset", reset, NEVER_READING)
+    case.checks.at_most("cut off after", waited, STALL_S + STALL_SLACK_S, "s")
     rise = (peak - before) / 2**20
-    case.bars.at_most("held", rise, (WINDOW_MIB + WATERMARK_MIB) * NEVER_READING, "MiB")
-    case.bars.counted(case.closed(), slow_consumer=NEVER_READING)
+    case.checks.at_most("held", rise, (WINDOW_MIB + WATERMARK_MIB) * NEVER_READING, "MiB")
+    case.checks.counted(case.closed(), slow_consumer=NEVER_READING)
 
 
-def _ask_on(raw: Raw, taken_at: list[float], number: int) -> None:
-    """Fill the window, as far as the server takes it."""
+def _send_requests(raw: Raw, sent_at: list[float], number: int) -> None:
+    """Send requests until the request window is full or the server stops reading."""
     payload = bytes(ECHO_BYTES)
-    # A small receive buffer: what is not read stays with the server.
+    # A small receive buffer makes the unread replies pile up in the server.
     raw.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     with contextlib.suppress(Ended, OSError):
         for slot in range(wire.REQUEST_WINDOW - 1):
             raw.send(wire.request(1, wire.request_id(slot + 1, slot), payload))
-            taken_at[number] = time.monotonic()
+            sent_at[number] = time.monotonic()
 
 
 def cancel_storm(case: Case) -> None:
-    """T25: open and cancel at once, reading the answers so that slots come free again."""
+    """A million cancelled requests never run more handlers at once than the request window."""
     began, cpu_began, done = time.monotonic(), cpu_s(case.server), 0
-    with greeted(case.plain, "sleep") as raw:
+    with after_hello(case.plain, "sleep") as raw:
         while done < CANCELS and time.monotonic() - began < CANCELS_S_MAX:
             at_once = done // CANCELS_AT_ONCE % RUNNING_EVERY != 0
             _open_and_cancel(raw, done, at_once=at_once)
             done += CANCELS_AT_ONCE
         raw.say_goodbye()
         raw.end()
-    facts = case.server.facts()
+    status = case.server.status()
     spent = cpu_s(case.server) - cpu_began
-    case.bars.note(f"{done:,} cancels, {spent / done * 1e6:.0f} CPU-µs each")
-    case.bars.at_most("live at once", facts["live_max"], wire.REQUEST_WINDOW, "handlers")
-    case.bars.exactly("left", facts["live"], 0)
+    case.checks.note(f"{done:,} cancels, {spent / done * 1e6:.0f} CPU-µs each")
+    case.checks.at_most("live at once", status["live_max"], wire.REQUEST_WINDOW, "handlers")
+    case.checks.exactly("left", status["live"], 0)
     _over_the_window(case)
 
 
 def _open_and_cancel(raw: Raw, done: int, *, at_once: bool) -> None:
-    """Cancel requests in the breath that opens them, or when their handlers run."""
+    """Cancel a batch of requests, in the same write with ``at_once`` or else once they run."""
     ids = [wire.request_id(done + slot + 1, slot) for slot in range(CANCELS_AT_ONCE)]
     opens = [wire.request(1, id_) for id_ in ids]
     cancels = [wire.frame(wire.CANCEL, id=id_) for id_ in ids]
@@ -133,18 +133,18 @@ def _open_and_cancel(raw: Raw, done: int, *, at_once: bool) -> None:
 
 
 def _over_the_window(case: Case) -> None:
-    """The same without waiting for answers: slots that are not free are not to be had."""
-    with greeted(case.plain, "sleep") as raw:
+    """Reuse request slots before their replies have freed them, which must close the connection."""
+    with after_hello(case.plain, "sleep") as raw:
         count = 2 * wire.REQUEST_WINDOW
         ids = [wire.request_id(n + 1, n % wire.REQUEST_WINDOW) for n in range(count)]
         try:
             raw.send(b"".join(wire.request(1, id_) for id_ in ids))
-            case.bars.note(f"without waiting: {raw.end()}")
+            case.checks.note(f"without waiting: {raw.end()}")
         except Ended as ended:
-            case.bars.note(f"without waiting: {ended}")
-    live_max = case.server.facts()["live_max"]
-    case.bars.at_most("live at once", live_max, wire.REQUEST_WINDOW, "handlers")
-    case.bars.counted(case.closed(), over_window=1)
+            case.checks.note(f"without waiting: {ended}")
+    live_max = case.server.status()["live_max"]
+    case.checks.at_most("live at once", live_max, wire.REQUEST_WINDOW, "handlers")
+    case.checks.counted(case.closed(), over_window=1)
 
 
 ROWS = (

@@ -1,4 +1,4 @@
-"""What a case is: something done to a server, the bars it must keep, and what it finds."""
+"""The context that each attack gets: the server, its control client and the checks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ P99_FACTOR_MAX = 3
 P99_MS_FLOOR = 50.0
 
 
-class Bars:
+class Checks:
     """What was measured beside what was asked, and whether all of it was kept."""
 
     def __init__(self) -> None:
@@ -21,17 +21,17 @@ class Bars:
         self.missed: list[str] = []
 
     def check(self, text: str, met: bool) -> None:
-        """Note a measurement and whether it keeps its bar."""
+        """Note a measurement and whether it keeps its limit."""
         self.measured.append(text)
         if not met:
             self.missed.append(text)
 
     def note(self, text: str) -> None:
-        """Note a measurement without a bar."""
+        """Note a measurement without a limit."""
         self.measured.append(text)
 
     def at_most(self, what: str, value: float, limit: float, unit: str) -> None:
-        """A value that may not exceed its bar."""
+        """A value that may not exceed its limit."""
         self.check(f"{what} {value:,.4g} {unit}", value <= limit)
 
     def exactly(self, what: str, value: object, expected: object) -> None:
@@ -51,45 +51,45 @@ class Bars:
 
 @dataclass(slots=True)
 class Case:
-    """A running server with its control client, and the bars to be noted."""
+    """A running server under attack, with a well-behaved control client that keeps calling it."""
 
     stage: Stage
     server: Server
     control: Child
-    bars: Bars
+    checks: Checks
     closed_before: Counter[str]
     quiet: dict[str, float]
     resident_cold: int
-    """Bytes of memory the server had before its first connection."""
+    """The server's resident memory in bytes before its first connection."""
     seed: int
 
     @property
     def tls(self) -> Target:
-        """The server's TLS node."""
+        """The server's node that requires TLS."""
         return self.server.tls
 
     @property
     def plain(self) -> Target:
-        """The server's plaintext node, there for tests only."""
+        """The server's plaintext node."""
         return self.server.plain
 
     @property
     def zeebe(self) -> Target:
-        """The server's TLS node that takes Zeebe's protocol too."""
+        """The server's TLS node that also accepts Zeebe's protocol."""
         return self.server.zeebe
 
     @property
     def zeebe_plain(self) -> Target:
-        """The same in plaintext, there for tests only."""
+        """The server's plaintext node that also accepts Zeebe's protocol."""
         return self.server.zeebe_plain
 
     @property
     def p99_limit_ms(self) -> float:
-        """What the control client's p99 may be."""
+        """The highest p99 latency that the control client may see during the attack."""
         return max(P99_FACTOR_MAX * self.quiet["p99_ms"], P99_MS_FLOOR)
 
     def closed(self) -> Counter[str]:
-        """Connections ended since the case began, by reason."""
+        """Count the connections that the server has closed since the attack began, by reason."""
         now = self.server.closed()
         now.subtract(self.closed_before)
         return +now
@@ -101,13 +101,13 @@ class Row:
 
     id: str
     what: str
-    bar: str
+    limit: str
     run: Callable[[Case], None] | None
     covered_by: tuple[str, ...] = ()
     """Deterministic tests of `make test` that cover the row, or its part that is not run here."""
     stalls_control: bool = False
-    """Whether the case itself keeps the control client waiting, so that its p99 has no bar."""
+    """Whether the case itself keeps the control client waiting, so that its p99 has no limit."""
     control: Control = field(default_factory=Control)
     descriptors_max: int | None = None
     hello_timeout_ms: int | None = None
-    """How long the server waits for a greeting, if not as long as by default."""
+    """How long the server waits for a opening, if not as long as by default."""

@@ -1,4 +1,4 @@
-"""Certificates that are made to be slow to judge, shown to our listener and to our dialer."""
+"""Certificates that are expensive to verify, presented to our listener and to our dialer."""
 
 from __future__ import annotations
 
@@ -31,50 +31,50 @@ NAMES_MS_MAX = 50.0
 REFUSAL_CPU_MS_MAX = 100.0
 TRIES = 10
 LONG_CHAIN_BYTES = 100_000
-MAZE = 150
-"""As many certificates as fit into a handshake message, 64 KiB."""
+MAZE_CERTIFICATES = 150
+"""About as many certificates as fit into a handshake message of 64 KiB."""
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
-    """PEM files of a chain and of its key."""
+class ChainFiles:
+    """The PEM files of a certificate chain and of its private key."""
 
     chain: Path
     key: Path
 
 
 def names(case: Case) -> None:
-    """C6: 10,000 names, of which the last fits, or none."""
+    """A certificate with 10,000 names is checked within 50 ms, by both listener and dialer."""
     short = ("".join(four) for four in itertools.product(string.ascii_lowercase, repeat=4))
     many = list(itertools.islice(short, NAMES))
     listed = _issue(case, "names", many)
-    shown = [_show_to_listener(case, listed, refused=False) for _ in range(TRIES)]
-    wall, cpu = (statistics.median(one[place] for one in shown) for place in (0, 1))
-    case.bars.at_most("listener", wall, NAMES_MS_MAX, "ms")
-    case.bars.at_most("its CPU", cpu, NAMES_MS_MAX, "ms")
+    files = [_present_to_listener(case, listed, refused=False) for _ in range(TRIES)]
+    wall, cpu = (statistics.median(one[place] for one in files) for place in (0, 1))
+    case.checks.at_most("listener", wall, NAMES_MS_MAX, "ms")
+    case.checks.at_most("its CPU", cpu, NAMES_MS_MAX, "ms")
     _dial(case, "names", listed, zt.NameMismatch, NAMES_MS_MAX)
 
 
 def chains(case: Case) -> None:
-    """C7: a chain longer than a handshake message, and one with paths without number."""
-    stranger = case.stage.leaf.chain_pem
-    der_bytes = len(ssl.PEM_cert_to_DER_cert(stranger[: stranger.index(b"-----END") + 25].decode()))
+    """An oversized chain, or one with countless candidate paths, is refused in 100 CPU-ms."""
+    filler = case.stage.leaf.chain_pem
+    der_bytes = len(ssl.PEM_cert_to_DER_cert(filler[: filler.index(b"-----END") + 25].decode()))
     long = _issue(case, "long", [HOST])
     with long.chain.open("ab") as chain:
-        chain.write(stranger * (LONG_CHAIN_BYTES // der_bytes))
-    for name, shown, error in (
+        chain.write(filler * (LONG_CHAIN_BYTES // der_bytes))
+    for name, files, error in (
         ("100 kB", long, zt.TLSError),
         ("maze", _maze(case, anchor_name="maze"), zt.TLSError),
         ("maze below the authority's name", _maze(case, _subject(case)), zt.TLSError),
     ):
-        cpu = [_show_to_listener(case, shown, refused=True)[1] for _ in range(TRIES)]
-        case.bars.at_most(f"{name}: listener", max(cpu), REFUSAL_CPU_MS_MAX, "CPU-ms")
-        _dial(case, name, shown, error, REFUSAL_CPU_MS_MAX)
+        cpu = [_present_to_listener(case, files, refused=True)[1] for _ in range(TRIES)]
+        case.checks.at_most(f"{name}: listener", max(cpu), REFUSAL_CPU_MS_MAX, "CPU-ms")
+        _dial(case, name, files, error, REFUSAL_CPU_MS_MAX)
 
 
-def _issue(case: Case, name: str, names: list[str]) -> Shown:
+def _issue(case: Case, name: str, names: list[str]) -> ChainFiles:
     chain, key = case.stage.authority.issue(names).write(case.stage.directory, name)
-    return Shown(chain, key)
+    return ChainFiles(chain, key)
 
 
 def _subject(case: Case) -> str:
@@ -83,28 +83,28 @@ def _subject(case: Case) -> str:
     return str(name.value)
 
 
-def _maze(case: Case, anchor_name: str) -> Shown:
-    """Authorities of one name, so that each could have issued each, and nobody is trusted."""
+def _maze(case: Case, anchor_name: str) -> ChainFiles:
+    """Build a chain of untrusted CAs with one name, so each could have issued any other."""
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, anchor_name)])
-    keys = [ec.generate_private_key(ec.SECP256R1()) for _ in range(MAZE)]
-    members = [_member(name, key, signer) for key, signer in itertools.pairwise(keys)]
+    keys = [ec.generate_private_key(ec.SECP256R1()) for _ in range(MAZE_CERTIFICATES)]
+    issuers = [_certificate(name, key, signer) for key, signer in itertools.pairwise(keys)]
     leaf_key = ec.generate_private_key(ec.SECP256R1())
-    leaf = _member(name, leaf_key, keys[-1], x509.Name([]))
+    leaf = _certificate(name, leaf_key, keys[-1], x509.Name([]))
     folder = case.stage.directory
-    shown = Shown(folder / "maze.chain.pem", folder / "maze.key.pem")
-    pem = (one.public_bytes(serialization.Encoding.PEM) for one in [leaf, *members])
-    shown.chain.write_bytes(b"".join(pem))
-    shown.key.write_bytes(
+    files = ChainFiles(folder / "maze.chain.pem", folder / "maze.key.pem")
+    pem = (one.public_bytes(serialization.Encoding.PEM) for one in [leaf, *issuers])
+    files.chain.write_bytes(b"".join(pem))
+    files.key.write_bytes(
         leaf_key.private_bytes(
             serialization.Encoding.PEM,
             serialization.PrivateFormat.PKCS8,
             serialization.NoEncryption(),
         )
     )
-    return shown
+    return files
 
 
-def _member(
+def _certificate(
     issuer: x509.Name,
     key: ec.EllipticCurvePrivateKey,
     signer: ec.EllipticCurvePrivateKey,
@@ -112,52 +112,52 @@ def _member(
 ) -> x509.Certificate:
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
     serial = x509.random_serial_number()
-    mine = issuer if subject is None else subject
-    builder = x509.CertificateBuilder(issuer, mine, key.public_key(), serial, now - day, now + day)
+    own_subject = issuer if subject is None else subject
+    builder = x509.CertificateBuilder(issuer, own_subject, key.public_key(), serial, now - day, now + day)
     constraints = x509.BasicConstraints(ca=subject is None, path_length=None)
     return builder.add_extension(constraints, critical=True).sign(signer, hashes.SHA256())
 
 
-def _show_to_listener(case: Case, shown: Shown, *, refused: bool) -> tuple[float, float]:
-    """Wall ms until our listener has judged, and the CPU ms that took its process."""
+def _present_to_listener(case: Case, files: ChainFiles, *, refused: bool) -> tuple[float, float]:
+    """Connect with this client certificate. Return wall time and server CPU time in ms."""
     context = case.server.mutual.context()
-    assert context is not None  # this target has TLS
-    context.load_cert_chain(shown.chain, shown.key)
+    assert context is not None
+    context.load_cert_chain(files.chain, files.key)
     cpu_before, begin = cpu_s(case.server), time.perf_counter()
     with Raw(dial(case.server.mutual), context) as raw:
         try:
             raw.handshake()
-            raw.greet(case.server.mutual.cluster)
+            raw.exchange_hello(case.server.mutual.cluster)
             was_refused = False
         except (Ended, ConnectionError):
             was_refused = True
     wall = time.perf_counter() - begin
     if was_refused != refused:
-        case.bars.check(f"{shown.chain.name} refused: {was_refused}", met=False)
+        case.checks.check(f"{files.chain.name} refused: {was_refused}", met=False)
     return wall * 1e3, (cpu_s(case.server) - cpu_before) * 1e3
 
 
-def _dial(case: Case, name: str, shown: Shown, expected: type[zt.Error], bar_ms: float) -> None:
-    """What our dialer, whose thread is this one, makes of a listener that shows this."""
-    with _listening(shown) as address:
+def _dial(case: Case, name: str, files: ChainFiles, expected: type[zt.Error], cpu_ms_max: float) -> None:
+    """Dial a listener that presents this chain, and check our dialer's error and CPU time."""
+    with _listening(files) as address:
         trust, cpu = zt.TLSConfig(trust=(case.tls.trust or "",)), []
         for _ in range(TRIES):
             begin = time.thread_time()
             error = trio.run(dial_error, trust, address)
             cpu.append((time.thread_time() - begin) * 1e3)
     is_expected = issubclass(error, expected)
-    case.bars.check(f"{name}: dialer raises {error.__name__}", is_expected)
-    case.bars.at_most(f"{name}: dialer", statistics.median(cpu), bar_ms, "CPU-ms")
+    case.checks.check(f"{name}: dialer raises {error.__name__}", is_expected)
+    case.checks.at_most(f"{name}: dialer", statistics.median(cpu), cpu_ms_max, "CPU-ms")
 
 
 @contextlib.contextmanager
-def _listening(shown: Shown) -> Iterator[str]:
-    """Handshake with whoever comes, and end the connection."""
+def _listening(files: ChainFiles) -> Iterator[str]:
+    """Yield the address of a TLS server that presents this chain and then hangs up."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(shown.chain, shown.key)
+    context.load_cert_chain(files.chain, files.key)
     context.set_alpn_protocols([ALPN])
     with socket.create_server((HOST, 0)) as listener:
-        thread = threading.Thread(target=_shake_all, args=(listener, context))
+        thread = threading.Thread(target=_handshake_with_all, args=(listener, context))
         thread.start()
         try:
             yield f"{HOST}:{listener.getsockname()[1]}"
@@ -166,7 +166,7 @@ def _listening(shown: Shown) -> Iterator[str]:
             thread.join()
 
 
-def _shake_all(listener: socket.socket, context: ssl.SSLContext) -> None:
+def _handshake_with_all(listener: socket.socket, context: ssl.SSLContext) -> None:
     while True:
         try:
             sock, _ = listener.accept()

@@ -1,6 +1,7 @@
-"""Honest clients in processes of their own: the control client and the one that churns connections.
+"""Well-behaved client processes, driven by JSON lines on standard input.
 
-The control client calls on and on, and tells on request how that went since it was last asked.
+The `control` client calls continuously, and reports its latencies and errors since the previous
+command. The `churn` client opens and closes as many connections as each command names.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import Any
 import trio
 
 import ztransport as zt
-from tests.abuse.server import asked, say
+from tests.abuse.server import commands, print_json
 
 PAYLOAD = bytes(128)
 CALL_TIMEOUT_S = 10.0
@@ -26,9 +27,10 @@ STEP_NS = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """Whom to call and how.
+    """The server that a client process calls, and its load.
 
-    With `interval_s` calls begin at that pace; without, each of `callers` calls without a pause.
+    With `interval_s`, each of the `callers` starts a call at that interval. Without it, each calls
+    back to back.
     """
 
     address: str
@@ -42,16 +44,16 @@ class Setup:
 
 @dataclass(slots=True)
 class Window:
-    """What happened since the last question."""
+    """The latencies and errors of the control client since its previous report."""
 
     began_ns: int
     latencies: Counter[int] = field(default_factory=Counter)
-    """In steps of `STEP_NS`: sorting every single one would stop the calls."""
+    """A histogram in buckets of `STEP_NS`: sorting every latency would hold up the calls."""
     errors: Counter[str] = field(default_factory=Counter)
     slowest_error_ns: int = 0
 
     def add(self, elapsed_ns: int, interval_s: float | None) -> None:
-        """Count an answer, and the calls that it kept from beginning at their time."""
+        """Record a reply, and the paced calls that it delayed (coordinated omission)."""
         self.latencies[elapsed_ns // STEP_NS] += 1
         if interval_s is not None:
             pace_ns = int(interval_s * 1e9)
@@ -59,12 +61,12 @@ class Window:
                 self.latencies[late_ns // STEP_NS] += 1
 
     def fail(self, error: Exception, elapsed_ns: int) -> None:
-        """Count a call that ended without an answer."""
+        """Record a call that failed."""
         self.errors[type(error).__name__] += 1
         self.slowest_error_ns = max(self.slowest_error_ns, elapsed_ns)
 
     def summary(self, outstanding: int) -> dict[str, object]:
-        """The figures of this window."""
+        """Return the call count, p99 latency and errors of this window, ready for JSON."""
         calls = self.latencies.total()
         return {
             "calls": calls,
@@ -84,7 +86,7 @@ class Window:
 
 
 class Caller:
-    """Calls until cancelled."""
+    """The control client's load: echo requests, recorded in the current measurement window."""
 
     def __init__(self, setup: Setup) -> None:
         self._setup = setup
@@ -92,12 +94,12 @@ class Caller:
         self.window = Window(time.perf_counter_ns())
 
     def take(self) -> dict[str, object]:
-        """The figures since this was last asked."""
+        """Return the summary of the current measurement window, and start a new one."""
         window, self.window = self.window, Window(time.perf_counter_ns())
         return window.summary(self._outstanding)
 
     async def run(self, peer: Any) -> None:
-        """Call in order, at the set pace or without a pause."""
+        """Make one call after another until cancelled, at the configured pace if there is one."""
         while True:
             begin = time.perf_counter_ns()
             await self._call(peer, begin)
@@ -109,7 +111,7 @@ class Caller:
         self._outstanding += 1
         try:
             await peer.request("echo", PAYLOAD, timeout=self._setup.timeout_s)
-        except Exception as error:  # every type is a figure here: a wrong one must show
+        except Exception as error:  # count every exception type, so that an unexpected one shows
             self.window.fail(error, time.perf_counter_ns() - begin)
             await trio.sleep(PAUSE_AFTER_ERROR_S)
         else:
@@ -124,22 +126,22 @@ async def _control(setup: Setup, node: Any) -> None:
     async with trio.open_nursery() as nursery:
         for _ in range(setup.callers):
             nursery.start_soon(caller.run, peer)
-        say("ready")
-        async for _ in asked():
-            say(caller.take())
+        print_json("ready")
+        async for _ in commands():
+            print_json(caller.take())
         nursery.cancel_scope.cancel()
 
 
 async def _churn(setup: Setup, node: Any) -> None:
-    say("ready")
-    async for count in asked():
+    print_json("ready")
+    async for count in commands():
         left = list(range(count))
         begin = time.perf_counter()
         async with trio.open_nursery() as nursery:
             for _ in range(setup.callers):
                 nursery.start_soon(_open_and_close, node, setup.address, left)
         tasks = trio.lowlevel.current_statistics().tasks_living
-        say({"seconds": time.perf_counter() - begin, "tasks": tasks})
+        print_json({"seconds": time.perf_counter() - begin, "tasks": tasks})
 
 
 async def _open_and_close(node: Any, address: str, left: list[int]) -> None:
@@ -157,7 +159,7 @@ async def _open(role: str, setup: Setup) -> None:
 
 
 def main(role: str, setup: Setup) -> None:
-    """Play `control` or `churn` until standard input ends."""
+    """Run the `control` or the `churn` client until standard input ends."""
     os.sched_setaffinity(0, {setup.core})
     trio.run(_open, role, setup)
 

@@ -1,4 +1,4 @@
-"""Abuse of sockets: silent ones, too many of them, and connections that break."""
+"""Attacks with sockets: silent ones, too many of them, and connections that break."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ import trio
 import ztransport as zt
 from tests.abuse import wire
 from tests.abuse.cases import Case, Row
-from tests.abuse.crowd import Crowd, source
-from tests.abuse.raw import HOST, Ended, Raw, Target, dial, greeted
+from tests.abuse.socket_group import SocketGroup, source
+from tests.abuse.raw import HOST, Ended, Raw, Target, dial, after_hello
 from tests.abuse.server import CLUSTER
 
 SILENT = 2_000
 SILENT_PER_SOURCE = 1_000
-HANDSHAKE_BAR_S = 5.5
+HANDSHAKE_S_MAX = 5.5
 HALF_OPEN = 5_000
 HALF_OPEN_PER_HONEST = 50
 HONEST_MS_MAX = 250.0
@@ -41,25 +41,25 @@ POLL_S = 0.1
 
 
 def silent(case: Case) -> None:
-    """T1."""
-    silent_at(case, [case.tls])
+    """Sockets that connect and send nothing are all closed at the handshake timeout."""
+    hold_silent_sockets(case, [case.tls])
 
 
-def silent_at(case: Case, targets: Sequence[Target]) -> None:
-    """Silent sockets at one door, or shared by several."""
-    crowd = Crowd()
+def hold_silent_sockets(case: Case, targets: Sequence[Target]) -> None:
+    """Open silent sockets, spread over the listeners, and check that the server closes them."""
+    sockets = SocketGroup()
     for number in range(SILENT):
-        crowd.add(dial(targets[number % len(targets)], source(number // SILENT_PER_SOURCE)))
-    crowd.wait(HANDSHAKE_BAR_S * 2)
-    case.bars.exactly("gone", len(crowd.ages_s), SILENT)
-    case.bars.at_most("last after", max(crowd.ages_s, default=0), HANDSHAKE_BAR_S, "s")
-    case.bars.counted(case.closed(), handshake_timeout=SILENT)
-    crowd.close()
+        sockets.add(dial(targets[number % len(targets)], source(number // SILENT_PER_SOURCE)))
+    sockets.wait(HANDSHAKE_S_MAX * 2)
+    case.checks.exactly("gone", len(sockets.ages_s), SILENT)
+    case.checks.at_most("last after", max(sockets.ages_s, default=0), HANDSHAKE_S_MAX, "s")
+    case.checks.counted(case.closed(), handshake_timeout=SILENT)
+    sockets.close()
 
 
 def _honest_ms(target: Target, from_address: str) -> float:
     begin = time.perf_counter()
-    with greeted(target, "echo", source=from_address) as raw:
+    with after_hello(target, "echo", source=from_address) as raw:
         raw.send(wire.request(1, wire.request_id(1, 0), b"honest"))
         assert raw.expect(wire.REPLY).body == b"honest"
         elapsed = (time.perf_counter() - begin) * 1e3
@@ -69,42 +69,44 @@ def _honest_ms(target: Target, from_address: str) -> float:
 
 
 def half_open(case: Case) -> None:
-    """T5: an honest newcomer comes after every so many half-open ones of one address."""
-    crowd, waits = Crowd(), []
+    """Honest clients connect promptly while another address floods the listener with silent
+    sockets.
+    """
+    sockets, waits = SocketGroup(), []
     for number in range(HALF_OPEN):
-        crowd.add(dial(case.tls, source(0)))
+        sockets.add(dial(case.tls, source(0)))
         if number % HALF_OPEN_PER_HONEST == 0:
             waits.append(_honest_ms(case.tls, source(1)))
-    handshaking = case.server.facts()["handshaking"]
+    handshaking = case.server.status()["handshaking"]
     limit = zt.Limits().handshakes_max
-    case.bars.check(f"{handshaking} pending of {HALF_OPEN}", handshaking <= limit)
+    case.checks.check(f"{handshaking} pending of {HALF_OPEN}", handshaking <= limit)
     p99 = statistics.quantiles(waits, n=100)[-1]
-    case.bars.at_most(f"{len(waits)} honest newcomers p99", p99, HONEST_MS_MAX, "ms")
-    crowd.close()
+    case.checks.at_most(f"{len(waits)} honest newcomers p99", p99, HONEST_MS_MAX, "ms")
+    sockets.close()
     closed = case.closed()
     refused = closed["handshakes_max"] + closed["handshakes_per_source_max"]
-    case.bars.check(f"{refused} turned away", refused >= HALF_OPEN - limit)
+    case.checks.check(f"{refused} turned away", refused >= HALF_OPEN - limit)
 
 
 def descriptors(case: Case) -> None:
-    """T6."""
-    crowd = Crowd()
+    """A server that ran out of file descriptors accepts again within 1 s of freeing some."""
+    sockets = SocketGroup()
     for number in range(TOO_MANY):
-        crowd.add(dial(case.tls, source(number)))
+        sockets.add(dial(case.tls, source(number)))
     begin = time.monotonic()
     while not case.closed()["accept_paused"] and time.monotonic() - begin < EXHAUST_S_MAX:
         time.sleep(POLL_S)
     held = case.server.descriptors()
-    case.bars.check(f"{held} of {DESCRIPTORS_MAX} descriptors", held >= DESCRIPTORS_MAX - 2)
-    crowd.close()
+    case.checks.check(f"{held} of {DESCRIPTORS_MAX} descriptors", held >= DESCRIPTORS_MAX - 2)
+    sockets.close()
     begin = time.monotonic()
     _honest_ms(case.tls, source(0))
-    case.bars.at_most("accepts again after", time.monotonic() - begin, RESUME_S_MAX, "s")
-    case.bars.counted(case.closed(), accept_paused=1)
+    case.checks.at_most("accepts again after", time.monotonic() - begin, RESUME_S_MAX, "s")
+    case.checks.counted(case.closed(), accept_paused=1)
 
 
 def resets(case: Case) -> None:
-    """T16: dialers that reset in the middle of a frame, and a listener that does."""
+    """TCP resets in the middle of a frame, from either side, leave no handler or call hanging."""
     half = wire.request(1, wire.request_id(2, 1), bytes(100))[:50]
     begun = wire.request(1, wire.request_id(1, 0)) + half
     opening = wire.PREFACE + wire.hello(CLUSTER) + wire.subject(1, "sleep")
@@ -112,19 +114,19 @@ def resets(case: Case) -> None:
         raw = Raw(dial(case.plain), None)
         raw.send(opening + begun)
         if number % 2:
-            raw.expect(wire.HELLO)  # the handler runs by now
+            raw.expect(wire.HELLO)  # wait until the server has read the request
         raw.reset()
-    case.bars.note(f"{RESETS} resets")
+    case.checks.note(f"{RESETS} resets")
     lost, longest = trio.run(_calls_that_are_reset)
-    case.bars.exactly(f"of {RESETS_BY_LISTENER} calls ConnectionLost", lost, RESETS_BY_LISTENER)
-    case.bars.at_most("slowest", longest, 1.0, "s")
-    live = _until_zero(case)
-    case.bars.exactly("handlers left", live, 0)
+    case.checks.exactly(f"of {RESETS_BY_LISTENER} calls ConnectionLost", lost, RESETS_BY_LISTENER)
+    case.checks.at_most("slowest", longest, 1.0, "s")
+    live = _handlers_left(case)
+    case.checks.exactly("handlers left", live, 0)
 
 
-def _until_zero(case: Case) -> int:
+def _handlers_left(case: Case) -> int:
     begin = time.monotonic()
-    while (live := int(case.server.facts()["live"])) and time.monotonic() - begin < EXHAUST_S_MAX:
+    while (live := int(case.server.status()["live"])) and time.monotonic() - begin < EXHAUST_S_MAX:
         time.sleep(POLL_S)
     return live
 
@@ -148,13 +150,13 @@ async def _calls_that_are_reset() -> tuple[int, float]:
 
 
 def _reset_all(listener: socket.socket) -> None:
-    """Greet whoever dials and reset in the middle of the reply to the first request."""
+    """Act as a server that resets each connection in the middle of its first reply."""
     while True:
         try:
             sock, _ = listener.accept()
         except OSError:
             return
-        with contextlib.suppress(Ended):  # the last dial is given up by its dialer
+        with contextlib.suppress(Ended):  # the node's last redial is abandoned at its exit
             _reset_in_reply(Raw(sock, None))
 
 
@@ -162,50 +164,50 @@ def _reset_in_reply(raw: Raw) -> None:
     preface = raw.sock.recv(len(wire.PREFACE), socket.MSG_WAITALL)
     assert preface in (wire.PREFACE, b"")
     raw.send(wire.hello(CLUSTER))
-    asked = raw.expect(wire.REQUEST)
-    raw.send(wire.frame(wire.REPLY, bytes(100), flags=wire.LAST, id=asked.id)[:50])
+    request = raw.expect(wire.REQUEST)
+    raw.send(wire.frame(wire.REPLY, bytes(100), flags=wire.LAST, id=request.id)[:50])
     raw.reset()
 
 
 def frozen(case: Case) -> None:
-    """T17: a client that stands still, and a server that does while it is called."""
+    """Keepalive detects a frozen client, and calls to a frozen server end at their deadline."""
     victim = case.stage.server()
     setup = replace(case.stage.client_setup(victim), timeout_s=OWN_DEADLINE_S, interval_s=0.1)
     caller = case.stage.client("control", setup)
-    still = case.stage.client("control", case.stage.client_setup(case.server))
-    caller.ask("mark")
-    still.send(signal.SIGSTOP)
+    frozen_client = case.stage.client("control", case.stage.client_setup(case.server))
+    caller.take_window()
+    frozen_client.send(signal.SIGSTOP)
     victim.send(signal.SIGSTOP)
     begin = time.monotonic()
     limit = SILENCE_S_MAX + SILENCE_SLACK_S
     while not case.closed()["peer_silent"] and time.monotonic() - begin < limit:
         time.sleep(POLL_S)
-    case.bars.at_most("silence found after", time.monotonic() - begin, limit, "s")
-    case.bars.counted(case.closed(), peer_silent=1)
-    failed = caller.ask("mark")
+    case.checks.at_most("silence found after", time.monotonic() - begin, limit, "s")
+    case.checks.counted(case.closed(), peer_silent=1)
+    failed = caller.take_window()
     typed = set(failed["errors"]) <= {"DeadlineExceeded", "ConnectionLost"}
-    case.bars.check(f"calls to the frozen server: {failed['errors']}", typed and failed["errors"])
-    bar = OWN_DEADLINE_S + OWN_DEADLINE_SLACK_S
-    case.bars.at_most("their slowest", failed["slowest_error_s"], bar, "s")
+    case.checks.check(f"calls to the frozen server: {failed['errors']}", typed and failed["errors"])
+    limit = OWN_DEADLINE_S + OWN_DEADLINE_SLACK_S
+    case.checks.at_most("their slowest", failed["slowest_error_s"], limit, "s")
 
 
 def half_closed(case: Case) -> None:
-    """T18: replies are outstanding when our side ends."""
-    asked = b"".join(
+    """A client that closes its write half still receives all outstanding replies."""
+    request = b"".join(
         wire.request(1, wire.request_id(number + 1, number), b"late") for number in range(REPLIES)
     )
     for name, target, clean in (
         ("TLS", case.tls, "close_notify"),
         ("plain", case.plain, "end of stream"),
     ):
-        with greeted(target, "nap") as raw:
-            raw.send(asked)
+        with after_hello(target, "nap") as raw:
+            raw.send(request)
             raw.say_goodbye()
             replies = sum(raw.expect(wire.REPLY).body == b"late" for _ in range(REPLIES))
             end = raw.end()
-        case.bars.exactly(f"{name} replies", replies, REPLIES)
-        case.bars.exactly("then", end, clean)
-    case.bars.counted(case.closed(), closed_in_order=2)
+        case.checks.exactly(f"{name} replies", replies, REPLIES)
+        case.checks.exactly("then", end, clean)
+    case.checks.counted(case.closed(), closed_in_order=2)
 
 
 ROWS = (

@@ -1,4 +1,4 @@
-"""A client that does full TLS handshakes one after the other, flat out, for a while."""
+"""A client process that floods a server with full TLS handshakes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.abuse.raw import Ended, Raw, Target, dial
 
 
 def flood(target: Target, seconds: float) -> dict[str, int]:
-    """Handshake and reset until the time is over; how many were completed and how many not."""
+    """Handshake and reset in a loop for ``seconds``. Return the completed and refused counts."""
     context, end = target.context(), time.monotonic() + seconds
     done = {"completed": 0, "refused": 0}
     while time.monotonic() < end:
@@ -27,7 +27,7 @@ def flood(target: Target, seconds: float) -> dict[str, int]:
 
 
 def main(address: str, cluster: str, trust: str, core: str, seconds: str) -> None:
-    """Flood and print the counts as one JSON line."""
+    """Flood the server from one core, and print the counts as one JSON line."""
     os.sched_setaffinity(0, {int(core)})
     print(json.dumps(flood(Target(address, cluster, Path(trust)), float(seconds))))
 

@@ -1,4 +1,4 @@
-"""Abuse of frames: cut short, too long, too slow, without content, unknown, never finished."""
+"""Attacks with frames that are truncated, oversized, slow, useless, unknown or never finished."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from itertools import accumulate
 
 from tests.abuse import wire
 from tests.abuse.cases import Case, Row
-from tests.abuse.crowd import Crowd
-from tests.abuse.raw import Ended, Raw, Target, greeted
+from tests.abuse.socket_group import SocketGroup
+from tests.abuse.raw import Ended, Raw, Target, after_hello
 from tests.abuse.stage import cpu_s
 from ztransport_bench.host import environment
 
@@ -24,8 +24,8 @@ HEADER_RISE_KIB_MAX = 64
 DRIPPING = 32
 GRACE_S = 10.0
 GRACE_SLACK_S = 2.0
-NOTHING_FRAMES = 1_000_000
-NOTHING_BATCH = 10_000
+NO_OP_COUNT = 1_000_000
+NO_OP_BATCH = 10_000
 CPU_S_MAX = 1.0
 UNFINISHED = 60
 UNFINISHED_TOTAL_BYTES = 256 * 1024
@@ -35,29 +35,29 @@ RESERVED_FLAG = 0x80
 
 
 def cut_short(case: Case) -> None:
-    """T15: a FIN without close_notify at every byte of three records, each a frame."""
+    """A TCP FIN without TLS close_notify, at any byte, never counts as a graceful close."""
     requests = [wire.request(1, wire.request_id(n, n), b"cut") for n in (1, 2, 3)]
-    never_clean(case, partial(greeted, case.tls, "tally"), requests)
+    truncate_tls(case, partial(after_hello, case.tls, "tally"), requests)
 
 
-def never_clean(case: Case, connect: Callable[[], Raw], requests: list[bytes]) -> int:
-    """Cut connections with TLS at every byte of some requests: none may look as if it were over.
+def truncate_tls(case: Case, connect: Callable[[], Raw], requests: list[bytes]) -> int:
+    """Truncate TLS connections at every byte of the requests; each must count as a lost connection.
 
-    Returns how many cuts that were.
+    Returns the number of connections.
     """
-    cuts = cut_at(case, connect, requests)
+    cuts = truncate_everywhere(case, connect, requests)
     closed = case.closed()
-    case.bars.exactly(f"of {cuts} TLS cuts clean", closed["closed_in_order"], 0)
-    case.bars.counted(closed, connection_lost=cuts)
+    case.checks.exactly(f"of {cuts} TLS cuts clean", closed["closed_in_order"], 0)
+    case.checks.counted(closed, connection_lost=cuts)
     return cuts
 
 
-def cut_at(case: Case, connect: Callable[[], Raw], requests: list[bytes]) -> int:
-    """End after every count of bytes of some requests for the tally; how many ends that were.
+def truncate_everywhere(case: Case, connect: Callable[[], Raw], requests: list[bytes]) -> int:
+    """Send every prefix of the requests on its own connection; return the number of connections.
 
-    Whatever was whole must have reached the handler, and nothing else.
+    Exactly the requests that were sent completely must reach the `tally` handler.
     """
-    tally_before, cut, complete, length = case.server.facts()["tally"], 0, 0, 0
+    tally_before, cut, complete, length = case.server.status()["tally"], 0, 0, 0
     while cut <= length:
         with connect() as raw:
             records = [raw.seal(request) for request in requests]
@@ -67,8 +67,8 @@ def cut_at(case: Case, connect: Callable[[], Raw], requests: list[bytes]) -> int
             raw.end()
         complete += sum(end <= cut for end in accumulate(map(len, records)))
         cut += 1
-    delivered = case.server.facts()["tally"] - tally_before
-    case.bars.exactly("delivered", delivered, complete)
+    delivered = case.server.status()["tally"] - tally_before
+    case.checks.exactly("delivered", delivered, complete)
     return cut
 
 
@@ -89,50 +89,50 @@ LENGTHS = {
 
 
 def lengths(case: Case) -> None:
-    """T19: only a header is sent, so what is refused is refused on it alone."""
-    for name, said in LENGTHS.items():
-        raws = [greeted(case.tls, "sink") for _ in range(ATTEMPTS)]
+    """An illegal length is refused from the header alone, without allocating memory for it."""
+    for name, data in LENGTHS.items():
+        raws = [after_hello(case.tls, "sink") for _ in range(ATTEMPTS)]
         before = environment.resident_bytes(case.server.pid)
         for raw in raws:
-            raw.send(said)
+            raw.send(data)
         ends = Counter(raw.end() for raw in raws)
         rise = (environment.resident_bytes(case.server.pid) - before) / 1024 / ATTEMPTS
         for raw in raws:
             raw.sock.close()
-        told = ", ".join(ends)
-        case.bars.check(f"{name}: {told}", all(end.startswith("fault") for end in ends))
-        case.bars.check(f"{rise:+.0f} KiB", rise <= HEADER_RISE_KIB_MAX)
-    case.bars.check("limit accepted", _accepts_limits(case.tls))
+        reasons = ", ".join(ends)
+        case.checks.check(f"{name}: {reasons}", all(end.startswith("fault") for end in ends))
+        case.checks.check(f"{rise:+.0f} KiB", rise <= HEADER_RISE_KIB_MAX)
+    case.checks.check("limit accepted", _accepts_limits(case.tls))
 
 
 def _accepts_limits(target: Target) -> bool:
-    """A message of exactly the longest length, and a fragment of exactly the longest."""
+    """Return whether a message of the maximum size, in fragments of the maximum size, is served."""
     payload = bytes(wire.MESSAGE_BYTES_MAX)
     step, id_ = wire.FRAGMENT_BYTES_MAX, wire.request_id(1, 0)
-    with greeted(target, "sink") as raw:
+    with after_hello(target, "sink") as raw:
         raw.send(wire.first_fragment(1, id_, len(payload), payload[:step]))
         for at in range(step, len(payload), step):
             last = wire.LAST if at + step >= len(payload) else 0
             flags = wire.CONTINUED | last
             raw.send(wire.frame(wire.REQUEST, payload[at : at + step], flags=flags, id=id_))
-        answered = raw.expect(wire.REPLY).id == id_
+        has_replied = raw.expect(wire.REPLY).id == id_
         raw.say_goodbye()
         raw.end()
-    return answered
+    return has_replied
 
 
 def dripping(case: Case) -> None:
-    """T20: half drip the bytes of one frame, half those of a message of 4 MiB."""
-    crowd, raws = Crowd(), []
+    """Peers that send one byte a second of a frame or a 4 MiB message are closed within 12 s."""
+    sockets, raws = SocketGroup(), []
     for number in range(DRIPPING):
-        raw = greeted(case.tls, "sink")
+        raw = after_hello(case.tls, "sink")
         raw.send(
             wire.HEADER.pack(64 * 1024, wire.REQUEST, wire.LAST, 1, wire.request_id(1, 0))
             if number % 2
             else wire.first_fragment(1, wire.request_id(1, 0), wire.MESSAGE_BYTES_MAX, bytes(4096))
         )
         raws.append(raw)
-        crowd.add(raw.sock)
+        sockets.add(raw.sock)
     before = environment.resident_bytes(case.server.pid)
 
     def drip(_: int) -> None:
@@ -142,17 +142,17 @@ def dripping(case: Case) -> None:
             except (Ended, OSError):
                 continue
 
-    crowd.wait(2 * GRACE_S, drip)
+    sockets.wait(2 * GRACE_S, drip)
     rise = (environment.resident_bytes(case.server.pid) - before) / 1024 / DRIPPING
-    bar = GRACE_S + GRACE_SLACK_S
-    case.bars.exactly("gone", len(crowd.ages_s), DRIPPING)
-    case.bars.at_most("last after", max(crowd.ages_s, default=0), bar, "s")
-    case.bars.at_most("held", rise, HEADER_RISE_KIB_MAX, "KiB each")
-    case.bars.counted(case.closed(), slow_frame=DRIPPING)
-    crowd.close()
+    limit = GRACE_S + GRACE_SLACK_S
+    case.checks.exactly("gone", len(sockets.ages_s), DRIPPING)
+    case.checks.at_most("last after", max(sockets.ages_s, default=0), limit, "s")
+    case.checks.at_most("held", rise, HEADER_RISE_KIB_MAX, "KiB each")
+    case.checks.counted(case.closed(), slow_frame=DRIPPING)
+    sockets.close()
 
 
-NOTHINGS: dict[str, bytes] = {
+NO_OP_FRAMES: dict[str, bytes] = {
     "skippable": wire.frame(wire.SKIPPABLE_MIN),
     "PING": wire.frame(wire.PING, bytes(8)),
     "PONG": wire.frame(wire.PONG, bytes(8)),
@@ -163,22 +163,22 @@ NOTHINGS: dict[str, bytes] = {
 
 
 def nothings(case: Case) -> None:
-    """T21: each kind a million times, or until the server ends it."""
+    """A flood of frames that achieve nothing closes its connection and costs little CPU time."""
     begin, taken = cpu_s(case.server), []
-    for name, said in NOTHINGS.items():
-        with greeted(case.plain, "sink") as raw:
+    for name, data in NO_OP_FRAMES.items():
+        with after_hello(case.plain, "sink") as raw:
             raw.sock.settimeout(GRACE_S)
-            sent = _send_all(raw, said * NOTHING_BATCH, NOTHING_FRAMES // NOTHING_BATCH)
+            sent = _send_all(raw, data * NO_OP_BATCH, NO_OP_COUNT // NO_OP_BATCH)
             taken.append(f"{name} {_end_of(raw)}")
-        case.bars.check(f"{name} stopped", sent < NOTHING_FRAMES // NOTHING_BATCH)
+        case.checks.check(f"{name} stopped", sent < NO_OP_COUNT // NO_OP_BATCH)
     closed = case.closed()
     stopped = closed["flood"] + closed["unknown_ids"]
-    case.bars.exactly(f"{dict(closed)}", stopped, len(NOTHINGS))
-    case.bars.at_most("server", cpu_s(case.server) - begin, CPU_S_MAX, "CPU-s")
+    case.checks.exactly(f"{dict(closed)}", stopped, len(NO_OP_FRAMES))
+    case.checks.at_most("server", cpu_s(case.server) - begin, CPU_S_MAX, "CPU-s")
 
 
 def _send_all(raw: Raw, batch: bytes, times: int) -> int:
-    """Send a batch again and again; how often before the server stopped taking it."""
+    """Send a batch up to ``times`` times. Return how many the server let through."""
     for done in range(times):
         try:
             raw.send(batch)
@@ -204,7 +204,7 @@ ALLOWED_FLAGS = {
 
 
 def _headers() -> Iterator[tuple[int, int]]:
-    """Every type without flags, and every type that is defined with every flag byte."""
+    """Yield every frame type without flags, and every defined type with every flag byte."""
     yield from ((kind, 0) for kind in range(256))
     yield from (
         (kind, flags) for kind in range(wire.HELLO, wire.GOAWAY + 1) for flags in range(256)
@@ -212,7 +212,7 @@ def _headers() -> Iterator[tuple[int, int]]:
 
 
 def _must_end(kind: int, flags: int) -> bool:
-    """The error that W-6 specifies for an empty frame with this type and these flags."""
+    """Return whether clause W-6 makes an empty frame with this type and these flags fatal."""
     if kind >= wire.SKIPPABLE_MIN:
         return False
     if kind == 0 or kind > wire.GOAWAY or kind == wire.HELLO:
@@ -221,10 +221,10 @@ def _must_end(kind: int, flags: int) -> bool:
 
 
 def headers(case: Case) -> None:
-    """T22: one frame with subject and id 0 and no body, then a ping."""
+    """Skippable frame types are ignored; other unknown types and undefined flags are fatal."""
     wrong, tried = [], 0
     for kind, flags in _headers():
-        with greeted(case.plain) as raw:
+        with after_hello(case.plain) as raw:
             raw.send(wire.frame(kind, flags=flags) + wire.frame(wire.PING, bytes(8)))
             try:
                 raw.expect(wire.PONG)
@@ -235,69 +235,69 @@ def headers(case: Case) -> None:
         tried += 1
         if (_must_end(kind, flags) and not ended) or (kind >= wire.SKIPPABLE_MIN and ended):
             wrong.append((kind, flags))
-    case.bars.exactly(f"of {tried:,} headers wrong", len(wrong), 0)
+    case.checks.exactly(f"of {tried:,} headers wrong", len(wrong), 0)
     if wrong:
-        case.bars.note(f"first {wrong[0]}")
+        case.checks.note(f"first {wrong[0]}")
 
 
 def unfinished(case: Case) -> None:
-    """T27: one connection begins all it may and stops; one announces too much; one has a gap."""
-    with greeted(case.tls, "sink") as raw, greeted(case.tls, "sink") as greedy:
+    """Fragmented messages that stall, announce too much or lack a first fragment are cut off."""
+    with after_hello(case.tls, "sink") as raw, after_hello(case.tls, "sink") as greedy:
         before, began = environment.resident_bytes(case.server.pid), time.monotonic()
-        raw.send(_begun(UNFINISHED, UNFINISHED_TOTAL_BYTES))
+        raw.send(_first_fragments(UNFINISHED, UNFINISHED_TOTAL_BYTES))
         raw.send(
             wire.frame(wire.REQUEST, bytes(4096), flags=wire.CONTINUED, id=wire.request_id(1, 0))
         )
-        with contextlib.suppress(Ended):  # refused before all of it was sent
-            greedy.send(_begun(wire.REQUEST_WINDOW, wire.MESSAGE_BYTES_MAX))
-        case.bars.note(f"too much: {greedy.end()}")
+        with contextlib.suppress(Ended):  # the server may refuse before all of it is sent
+            greedy.send(_first_fragments(wire.REQUEST_WINDOW, wire.MESSAGE_BYTES_MAX))
+        case.checks.note(f"too much: {greedy.end()}")
         end = raw.end()
-        case.bars.at_most(f"{end} after", time.monotonic() - began, GRACE_S + GRACE_SLACK_S, "s")
+        case.checks.at_most(f"{end} after", time.monotonic() - began, GRACE_S + GRACE_SLACK_S, "s")
         rise = environment.resident_bytes(case.server.pid) - before
-    bar = UNFINISHED * UNFINISHED_TOTAL_BYTES / 2**20
-    case.bars.at_most("held", rise / 2**20, bar, "MiB")
-    with greeted(case.tls, "sink") as gap:
+    limit = UNFINISHED * UNFINISHED_TOTAL_BYTES / 2**20
+    case.checks.at_most("held", rise / 2**20, limit, "MiB")
+    with after_hello(case.tls, "sink") as gap:
         gap.send(wire.frame(wire.SEND, bytes(4096), flags=wire.CONTINUED, subject=1))
-        case.bars.note(f"a gap: {gap.end()}")
+        case.checks.note(f"a gap: {gap.end()}")
     closed = case.closed()
     capped = closed["assembly_full"] + closed["over_window"]
-    case.bars.exactly("capped", capped, 1)
-    case.bars.counted(closed, slow_frame=1, bad_frame=1)
+    case.checks.exactly("capped", capped, 1)
+    case.checks.counted(closed, slow_frame=1, bad_frame=1)
 
 
-def _begun(count: int, total: int) -> bytes:
+def _first_fragments(count: int, total: int) -> bytes:
     ids = (wire.request_id(number + 1, number) for number in range(count))
     return b"".join(wire.first_fragment(1, id_, total, bytes(4096)) for id_ in ids)
 
 
 def garbage(case: Case) -> None:
-    """T28: random bytes and mangled frames of a member."""
-    chance = random.Random(case.seed)
+    """Random bytes and malformed frames after a valid HELLO do not harm the server."""
+    rng = random.Random(case.seed)
     makers: tuple[Callable[[random.Random], bytes], ...] = (
-        lambda chance: chance.randbytes(GARBAGE_BYTES),
+        lambda rng: rng.randbytes(GARBAGE_BYTES),
         _mangled,
     )
     ends: Counter[str] = Counter()
     for number in range(GARBAGE):
-        with greeted(case.tls, "echo") as raw:
-            raw.send(makers[number % len(makers)](chance))
-            raw.sock.shutdown(socket.SHUT_WR)  # it may look unfinished: then this ends it
+        with after_hello(case.tls, "echo") as raw:
+            raw.send(makers[number % len(makers)](rng))
+            raw.sock.shutdown(socket.SHUT_WR)  # garbage may look like an unfinished frame
             ends[_end_of(raw)] += 1
-    case.bars.note(f"{GARBAGE} members, seed {case.seed}: {dict(ends)}")
+    case.checks.note(f"{GARBAGE} members, seed {case.seed}: {dict(ends)}")
 
 
-def _mangled(chance: random.Random) -> bytes:
-    """Frames with plausible headers and random fields."""
+def _mangled(rng: random.Random) -> bytes:
+    """Return frames with a correct length, and a random type, flags, subject, id and body."""
     return b"".join(
         struct.pack(
             "<IBBHQ",
-            (length := chance.randrange(64)),
-            chance.randrange(1, 16),
-            chance.choice((0, wire.LAST, wire.METADATA, wire.CONTINUED, RESERVED_FLAG)),
-            chance.randrange(3),
-            chance.randrange(1 << 20),
+            (length := rng.randrange(64)),
+            rng.randrange(1, 16),
+            rng.choice((0, wire.LAST, wire.METADATA, wire.CONTINUED, RESERVED_FLAG)),
+            rng.randrange(3),
+            rng.randrange(1 << 20),
         )
-        + chance.randbytes(length)
+        + rng.randbytes(length)
         for _ in range(64)
     )
 

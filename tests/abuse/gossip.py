@@ -1,4 +1,4 @@
-"""Rows about membership: random bytes, forgeries at line rate, and members that stand still."""
+"""Attacks on cluster membership: random datagrams, a flood of forgeries, and frozen members."""
 
 from __future__ import annotations
 
@@ -18,39 +18,40 @@ from ztransport import gossip
 HOST = "127.0.0.1"
 LENGTHS_MAX = 65_507
 FLOOD_S = 30.0
-STILL_S = 10.0
+FREEZE_S = 10.0
 SEEN_S_MAX = 60.0
 POLL_S = 0.1
 FORGERIES = 4_096
 DATAGRAM_BYTES = 1_200
-# Enough for a receive buffer of 300 MiB.
+# Rounds of datagrams to send at most: enough to overflow a receive buffer of 300 MiB.
 OVERFLOW_ROUNDS_MAX = 64
-# What a whole drop may cost the process, the kernel's part of receiving included.
+# The CPU time that dropping a datagram may cost, including the kernel's receive path.
 DROP_US_MAX = 10.0
 HEADER_BYTES = 18
 
 
 class Members:
-    """Three members that know each other, and a socket that a first greeting was sent to."""
+    """A cluster of three member processes, and the attacker's UDP socket."""
 
     def __init__(self, case: Case) -> None:
         self.attacker = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.attacker.bind((HOST, 0))
-        trap = f"{HOST}:{self.attacker.getsockname()[1]}"
-        self.children = [case.stage.member("a", [trap])]
-        # Its id stands in the clear: whoever hears the network knows it.
+        seed = f"{HOST}:{self.attacker.getsockname()[1]}"
+        self.children = [case.stage.member("a", [seed])]
+        # The attacker is the first member's seed. The sender id in its HELLO is not encrypted, so
+        # any eavesdropper could learn it this way.
         self.sid = int.from_bytes(self.attacker.recv(2_048)[4:12], "little")
         for name in ("b", "c"):
             self.children.append(case.stage.member(name, [self.children[0].address]))
-        wait(lambda: all(len(facts(child)["members"]) == 3 for child in self.children))
+        wait(lambda: all(len(status(child)["members"]) == 3 for child in self.children))
 
     def target(self, index: int) -> tuple[str, int]:
-        """Where a member takes datagrams."""
+        """Return the UDP address of a member."""
         host, _, port = self.children[index].address.rpartition(":")
         return host, int(port)
 
-    def answers(self) -> int:
-        """Datagrams that came back to the attacker, greetings of the first member left out."""
+    def replies(self) -> int:
+        """Count the datagrams sent to the attacker, except the first member's join attempts."""
         self.attacker.setblocking(False)
         count = 0
         while True:
@@ -61,67 +62,67 @@ class Members:
             count += kind != 1
 
 
-def facts(child: Child) -> dict[str, Any]:
-    """What a member says now."""
-    said: dict[str, Any] = child.ask("facts")
-    return said
+def status(child: Child) -> dict[str, Any]:
+    """Return a member's current view of the cluster and its counters."""
+    reported: dict[str, Any] = child.ask("status")
+    return reported
 
 
-def wait(true: Callable[[], bool]) -> float:
-    """Wait until something is so, at most a minute; the seconds it took."""
+def wait(condition: Callable[[], bool]) -> float:
+    """Poll for up to a minute until the condition holds, and return the seconds that it took."""
     begin = time.monotonic()
-    while not true():
+    while not condition():
         if time.monotonic() - begin > SEEN_S_MAX:
             raise TimeoutError(f"not within {SEEN_S_MAX:.0f} s")
         time.sleep(POLL_S)
     return time.monotonic() - begin
 
 
-def ended(child: Child) -> dict[str, int]:
-    """Members that this one took for dead or gone."""
-    seen: dict[str, int] = facts(child)["seen"]
+def removed(child: Child) -> dict[str, int]:
+    """Return the `failed` and `left` events that a member has seen, with their counts."""
+    seen: dict[str, int] = status(child)["seen"]
     return {what: n for what, n in seen.items() if what.startswith(("failed", "left"))}
 
 
 def random_bytes(case: Case) -> None:
-    """U1: random bytes of every length, as far as UDP has them."""
-    members, chance = Members(case), random.Random(case.seed)
-    victim, before = members.children[1], facts(members.children[1])
-    noise, cpu = chance.randbytes(LENGTHS_MAX + FORGERIES), cpu_s(victim)
+    """Random datagrams of every UDP length are dropped cheaply, with no reply or false death."""
+    members, rng = Members(case), random.Random(case.seed)
+    victim, before = members.children[1], status(members.children[1])
+    noise, cpu = rng.randbytes(LENGTHS_MAX + FORGERIES), cpu_s(victim)
     for length in range(LENGTHS_MAX + 1):
-        start = chance.randrange(FORGERIES)
+        start = rng.randrange(FORGERIES)
         members.attacker.sendto(noise[start : start + length], members.target(1))
-    spent, after = cpu_s(victim) - cpu, facts(victim)
+    spent, after = cpu_s(victim) - cpu, status(victim)
     count = sum(after["dropped"].values()) - sum(before["dropped"].values())
-    case.bars.note(f"{count:,} of {LENGTHS_MAX + 1:,} reached the socket and were dropped")
-    case.bars.at_most("a drop with its receive", 1e6 * spent / max(count, 1), DROP_US_MAX, "µs CPU")
-    _unharmed(case, members)
+    case.checks.note(f"{count:,} of {LENGTHS_MAX + 1:,} reached the socket and were dropped")
+    case.checks.at_most("per dropped datagram", 1e6 * spent / max(count, 1), DROP_US_MAX, "µs CPU")
+    _check_unharmed(case, members)
 
 
 def forgeries(case: Case) -> None:
-    """U2: well-formed datagrams in a member's name under another key, as fast as one core sends.
+    """A flood of well-formed datagrams under the wrong key causes no reply and no false death.
 
-    Every other one also has another member's address as its source.
+    Most claim a member's id. With CAP_NET_RAW, half also spoof another member's source address.
     """
-    members, chance = Members(case), random.Random(case.seed)
+    members, rng = Members(case), random.Random(case.seed)
     victim, owner = members.children[1:]
-    before, owned = facts(victim), facts(owner)
-    made = [_forgery(members.sid, number, chance) for number in range(FORGERIES)]
+    before, owned = status(victim), status(owner)
+    made = [_forgery(members.sid, number, rng) for number in range(FORGERIES)]
     cpu = cpu_s(victim)
     sent = _flood(case, members, made)
-    spent, after = cpu_s(victim) - cpu, facts(victim)
+    spent, after = cpu_s(victim) - cpu, status(victim)
     forged = after["dropped"].get("forged", 0) - before["dropped"].get("forged", 0)
-    case.bars.note(f"{sent / FLOOD_S:,.0f} sent per s, {forged / FLOOD_S:,.0f} dropped")
-    case.bars.check(f"{forged:,} forged in a member's name", forged > 0)
+    case.checks.note(f"{sent / FLOOD_S:,.0f} sent per s, {forged / FLOOD_S:,.0f} dropped")
+    case.checks.check(f"{forged:,} forged in a member's name", forged > 0)
     cost = 1e6 * spent / max(forged, 1)
-    case.bars.at_most("a drop with its receive", cost, DROP_US_MAX, "µs CPU")
-    answered = sum(facts(owner)["dropped"].values()) - sum(owned["dropped"].values())
-    case.bars.exactly("strange datagrams at the member whose address was taken", answered, 0)
-    _unharmed(case, members)
+    case.checks.at_most("per dropped datagram", cost, DROP_US_MAX, "µs CPU")
+    reflected = sum(status(owner)["dropped"].values()) - sum(owned["dropped"].values())
+    case.checks.exactly("datagrams reflected to the spoofed member", reflected, 0)
+    _check_unharmed(case, members)
 
 
 def _flood(case: Case, members: Members, made: list[bytes]) -> int:
-    """Send them again and again for a while; how many that were."""
+    """Send the datagrams repeatedly for `FLOOD_S`, and return the number sent."""
     victim = members.target(1)
     sends: list[tuple[Callable[[bytes], object], list[bytes]]] = [
         (lambda datagram: members.attacker.sendto(datagram, victim), made)
@@ -130,7 +131,7 @@ def _flood(case: Case, members: Members, made: list[bytes]) -> int:
         spoofer = Spoofer(members.target(2), victim)
         sends.append((spoofer.send, [spoofer.packet(datagram) for datagram in made]))
     except PermissionError:
-        case.bars.note("no raw socket without CAP_NET_RAW: from the attacker's address alone")
+        case.checks.note("no raw socket without CAP_NET_RAW: from the attacker's address alone")
     end, sent = time.monotonic() + FLOOD_S, 0
     while time.monotonic() < end:
         for send, packets in sends:
@@ -140,56 +141,57 @@ def _flood(case: Case, members: Members, made: list[bytes]) -> int:
     return sent
 
 
-def _forgery(sid: int, number: int, chance: random.Random) -> bytes:
-    """A death of the member itself or of another, three in four in the member's name."""
-    body = gossip.encode([gossip.Dead(sid, 1, sid), gossip.Left(chance.randrange(1, 2**64), 0)])
+def _forgery(sid: int, number: int, rng: random.Random) -> bytes:
+    """Forge a datagram that declares member ``sid`` dead; three in four claim to come from it."""
+    body = gossip.encode([gossip.Dead(sid, 1, sid), gossip.Left(rng.randrange(1, 2**64), 0)])
     return gossip.seal(
         body,
-        key=chance.randbytes(32),
+        key=rng.randbytes(32),
         cluster=CLUSTER,
-        sender=sid if number % 4 else chance.randrange(1, 2**64),
+        sender=sid if number % 4 else rng.randrange(1, 2**64),
         counter=2**40 + number,
-        receiver=chance.randrange(2**64),
+        receiver=rng.randrange(2**64),
     )
 
 
-def _unharmed(case: Case, members: Members) -> None:
-    """Everybody is there, nobody was taken for dead, and nothing was answered."""
-    case.bars.exactly("replies", members.answers(), 0)
+def _check_unharmed(case: Case, members: Members) -> None:
+    """Check that the attacker got no reply, and that no member has lost another."""
+    case.checks.exactly("replies", members.replies(), 0)
     for child in members.children:
-        case.bars.check(f"{child.title} lost {ended(child) or 0}", not ended(child))
-    wait(lambda: all(len(facts(child)["members"]) == 3 for child in members.children))
-    case.bars.note("3 members in every view")
+        case.checks.check(f"{child.title} lost {removed(child) or 0}", not removed(child))
+    wait(lambda: all(len(status(child)["members"]) == 3 for child in members.children))
+    case.checks.note("3 members in every view")
 
 
 def standing_still(case: Case) -> None:
-    """U7: one process is stopped, then the loop of another stands still, 10 s each.
+    """Freezing one member, and then blocking another's event loop, causes no false death.
 
-    The stopped one's socket is filled until the kernel has no room for more.
+    Each lasts 10 s. The frozen member may be declared dead but must rejoin, although its socket
+    buffer overflowed meanwhile. The blocked one must only report poor health.
     """
     members = Members(case)
     a, b, c = members.children
     b.send(signal.SIGSTOP)
     dropped = _overflow(members)
-    case.bars.check(f"{dropped:,} datagrams to the stopped one found no room", dropped > 0)
-    time.sleep(STILL_S)
+    case.checks.check(f"{dropped:,} datagrams to the stopped one were dropped", dropped > 0)
+    time.sleep(FREEZE_S)
     b.send(signal.SIGCONT)
-    back = wait(lambda: all(len(facts(child)["members"]) == 3 for child in (a, b, c)))
-    case.bars.at_most("all views whole again after SIGCONT", back, STILL_S, "s")
+    back = wait(lambda: all(len(status(child)["members"]) == 3 for child in (a, b, c)))
+    case.checks.at_most("all views complete again after SIGCONT", back, FREEZE_S, "s")
     for child in (a, c):
-        others = {what: n for what, n in ended(child).items() if what != "failed b"}
-        case.bars.check(f"{child.title} lost beside the stopped one {others or 0}", not others)
-    case.bars.check(f"the stopped one lost {ended(b) or 0}", not ended(b))
-    case.bars.note(f"it refuted {facts(b)['refutations']} times")
-    lost = [dict(ended(child)) for child in (a, b)]
-    stalled = c.ask({"stall": STILL_S})
-    case.bars.check(f"health after a stalled loop {stalled['health']}", stalled["health"] > 0)
-    case.bars.check("nobody lost the stalled one", [ended(a), ended(b)] == lost)
-    case.bars.check(f"it lost {ended(c) or 0}", "failed a" not in ended(c))
+        others = {what: n for what, n in removed(child).items() if what != "failed b"}
+        case.checks.check(f"{child.title} also lost {others or 0}", not others)
+    case.checks.check(f"the stopped one lost {removed(b) or 0}", not removed(b))
+    case.checks.note(f"it refuted {status(b)['refutations']} times")
+    lost = [dict(removed(child)) for child in (a, b)]
+    stalled = c.ask({"stall": FREEZE_S})
+    case.checks.check(f"health after a stalled loop {stalled['health']}", stalled["health"] > 0)
+    case.checks.check("nobody lost the stalled one", [removed(a), removed(b)] == lost)
+    case.checks.check(f"it lost {removed(c) or 0}", "failed a" not in removed(c))
 
 
 def _overflow(members: Members) -> int:
-    """Fill the second member's socket; datagrams that found no room."""
+    """Overflow the second member's receive buffer; return how many datagrams the kernel dropped."""
     port, noise = members.target(1)[1], bytes(DATAGRAM_BYTES)
     for _ in range(OVERFLOW_ROUNDS_MAX):
         for _ in range(FORGERIES):

@@ -1,4 +1,4 @@
-"""Abuse of the way in: slow, unfinished, foreign and too many TLS handshakes."""
+"""Attacks on the handshake: slow, unfinished or foreign ones, and floods of them."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ import trio
 import ztransport as zt
 from tests.abuse import wire
 from tests.abuse.cases import Case, Row
-from tests.abuse.connections import HANDSHAKE_BAR_S, SILENT, SILENT_PER_SOURCE
-from tests.abuse.crowd import Crowd, source
+from tests.abuse.connections import HANDSHAKE_S_MAX, SILENT, SILENT_PER_SOURCE
+from tests.abuse.socket_group import SocketGroup, source
 from tests.abuse.raw import ALPN, READ_BYTES, Ended, Raw, Target, connected, dial
 from tests.abuse.server import CLUSTER
 from tests.abuse.stage import Control
@@ -25,8 +25,8 @@ from ztransport_bench.host import environment
 
 HELD_KIB_MAX = 32
 DRIP_MEASURED_AT_S = 4
-UNGREETED = 300
-GREETING_BAR_S = 2.5
+WITHOUT_HELLO = 300
+HELLO_S_MAX = 2.5
 FLOOD_S = 30.0
 FLOODERS = 4
 ESTABLISHED_CALLERS = 16
@@ -35,7 +35,7 @@ ANSWER_MS_MAX = 50.0
 MISMATCH_S_MAX = 1.0
 REFUSALS = 50
 NOT_TLS_ALERT = bytes((21, 3, 3, 0, 2, 2, 10))
-STRANGERS = {
+FOREIGN_PROTOCOLS = {
     "HTTP": b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
     "SSH": b"SSH-2.0-OpenSSH_9.2\r\n",
     "0xff": bytes([0xFF]) * 64,
@@ -43,8 +43,8 @@ STRANGERS = {
 }
 
 
-def hello_of(target: Target) -> bytes:
-    """A ClientHello as Python's TLS makes it."""
+def client_hello(target: Target) -> bytes:
+    """Return a ClientHello record from Python's `ssl`."""
     return _flight(target.context())
 
 
@@ -54,86 +54,86 @@ def _flight(context: ssl.SSLContext | None) -> bytes:
 
 
 def dripping(case: Case) -> None:
-    """T2: every socket sends its ClientHello by one byte a second."""
-    drip_at(case, case.tls, hello_of(case.tls))
+    """Sockets that send their ClientHello at one byte a second time out, and hold little memory."""
+    drip_bytes(case, case.tls, client_hello(case.tls))
 
 
-def drip_at(case: Case, target: Target, said: bytes) -> None:
-    """Sockets that each say something by one byte a second."""
-    crowd, held = Crowd(), [0.0]
+def drip_bytes(case: Case, target: Target, data: bytes) -> None:
+    """Send ``data`` at one byte a second on many sockets, and check that the server closes them."""
+    sockets, held = SocketGroup(), [0.0]
     for number in range(SILENT):
-        crowd.add(dial(target, source(number // SILENT_PER_SOURCE)))
+        sockets.add(dial(target, source(number // SILENT_PER_SOURCE)))
 
     def drip(second: int) -> None:
-        for sock in crowd.sockets():
-            with contextlib.suppress(ConnectionError):  # ended, and not read yet
-                sock.send(said[second - 1 : second])
+        for sock in sockets.sockets():
+            with contextlib.suppress(ConnectionError):  # closed by the server, not yet noticed
+                sock.send(data[second - 1 : second])
         if second == DRIP_MEASURED_AT_S:
             rise = environment.resident_bytes(case.server.pid) - case.resident_cold
             held[0] = rise / 1024 / SILENT
 
-    crowd.wait(HANDSHAKE_BAR_S * 2, drip)
-    case.bars.exactly("gone", len(crowd.ages_s), SILENT)
-    case.bars.at_most("last after", max(crowd.ages_s, default=0), HANDSHAKE_BAR_S, "s")
-    case.bars.at_most("held", held[0], HELD_KIB_MAX, "KiB/socket")
-    case.bars.counted(case.closed(), handshake_timeout=SILENT)
-    crowd.close()
+    sockets.wait(HANDSHAKE_S_MAX * 2, drip)
+    case.checks.exactly("gone", len(sockets.ages_s), SILENT)
+    case.checks.at_most("last after", max(sockets.ages_s, default=0), HANDSHAKE_S_MAX, "s")
+    case.checks.at_most("held", held[0], HELD_KIB_MAX, "KiB/socket")
+    case.checks.counted(case.closed(), handshake_timeout=SILENT)
+    sockets.close()
 
 
 def ungreeted(case: Case) -> None:
-    """T3."""
-    ungreeted_at(case, lambda: connected(case.tls))
+    """Connections that finish TLS but never send HELLO are closed at the HELLO timeout."""
+    withhold_hello(case, lambda: connected(case.tls))
 
 
-def ungreeted_at(case: Case, connect: Callable[[], Raw]) -> None:
-    """Connections that are silent once TLS is done, or soon after."""
-    crowd = Crowd()
-    for _ in range(UNGREETED):
-        crowd.add(connect().sock)
-    crowd.wait(GREETING_BAR_S * 2)
-    case.bars.exactly("gone", len(crowd.ages_s), UNGREETED)
-    case.bars.at_most("last after", max(crowd.ages_s, default=0), GREETING_BAR_S, "s")
-    case.bars.counted(case.closed(), handshake_timeout=UNGREETED)
-    crowd.close()
+def withhold_hello(case: Case, connect: Callable[[], Raw]) -> None:
+    """Open connections that stall before the protocol handshake, and check that they are closed."""
+    sockets = SocketGroup()
+    for _ in range(WITHOUT_HELLO):
+        sockets.add(connect().sock)
+    sockets.wait(HELLO_S_MAX * 2)
+    case.checks.exactly("gone", len(sockets.ages_s), WITHOUT_HELLO)
+    case.checks.at_most("last after", max(sockets.ages_s, default=0), HELLO_S_MAX, "s")
+    case.checks.counted(case.closed(), handshake_timeout=WITHOUT_HELLO)
+    sockets.close()
 
 
 def flooded(case: Case) -> None:
-    """T4: the control client is the established one, and calls without a pause."""
+    """An established client keeps half its call rate during a flood of full TLS handshakes."""
     quiet = case.quiet["calls"] / case.quiet["seconds"]
-    case.control.ask("mark")
+    case.control.take_window()
     floods = [case.stage.flood(case.tls, FLOOD_S) for _ in range(FLOODERS)]
-    done = [flood.answer() for flood in floods]
-    during = case.control.ask("mark")
+    done = [flood.reply() for flood in floods]
+    during = case.control.take_window()
     kept = during["calls"] / during["seconds"] / quiet
     completed = sum(one["completed"] for one in done) / FLOOD_S
-    case.bars.check(f"keeps {kept:.0%} of {quiet:,.0f} calls/s", kept >= RATE_SHARE_MIN)
-    case.bars.note(f"beside {completed:,.0f} handshakes/s")
-    case.bars.exactly("refused", sum(one["refused"] for one in done), 0)
-    case.bars.at_most("p99 in the flood", during["p99_ms"], case.p99_limit_ms, "ms")
+    case.checks.check(f"keeps {kept:.0%} of {quiet:,.0f} calls/s", kept >= RATE_SHARE_MIN)
+    case.checks.note(f"alongside {completed:,.0f} handshakes/s")
+    case.checks.exactly("refused", sum(one["refused"] for one in done), 0)
+    case.checks.at_most("p99 in the flood", during["p99_ms"], case.p99_limit_ms, "ms")
 
 
 def strangers(case: Case) -> None:
-    """T8."""
-    strangers_at(case, case.tls)
-    case.bars.counted(case.closed(), not_tls=len(STRANGERS), bad_version=1)
+    """HTTP, SSH, garbage, plaintext ZT/1 and TLS 1.2 are refused at once with one alert."""
+    send_foreign_protocols(case, case.tls)
+    case.checks.counted(case.closed(), not_tls=len(FOREIGN_PROTOCOLS), bad_version=1)
 
 
-def strangers_at(case: Case, target: Target) -> None:
-    """What is no TLS 1.3, at a TLS door."""
+def send_foreign_protocols(case: Case, target: Target) -> None:
+    """Send other protocols than TLS 1.3 to a TLS listener, and check its alerts."""
     waits = []
-    for name, said in STRANGERS.items():
+    for name, data in FOREIGN_PROTOCOLS.items():
         begin = time.perf_counter()
         with Raw(dial(target), None) as raw:
-            raw.send(said)
-            answer = raw.sock.recv(READ_BYTES)
+            raw.send(data)
+            reply = raw.sock.recv(READ_BYTES)
             waits.append((time.perf_counter() - begin) * 1e3)
-            case.bars.check(f"{name}: one alert", answer == NOT_TLS_ALERT and not _more(raw))
+            case.checks.check(f"{name}: one alert", reply == NOT_TLS_ALERT and not _more(raw))
     old = target.context()
-    assert old is not None  # this target has TLS
+    assert old is not None
     old.maximum_version = ssl.TLSVersion.TLSv1_2
     refusal, wait = refusal_of(target, old)
-    case.bars.check(f"TLS 1.2: {refusal}", "protocol version" in refusal)
-    case.bars.at_most("slowest", max([*waits, wait]), ANSWER_MS_MAX, "ms")
+    case.checks.check(f"TLS 1.2: {refusal}", "protocol version" in refusal)
+    case.checks.at_most("slowest", max([*waits, wait]), ANSWER_MS_MAX, "ms")
 
 
 def _more(raw: Raw) -> bytes:
@@ -144,7 +144,7 @@ def _more(raw: Raw) -> bytes:
 
 
 def refusal_of(target: Target, context: ssl.SSLContext | None) -> tuple[str, float]:
-    """How a handshake is refused, and after how many ms."""
+    """Attempt a TLS handshake. Return the server's alert, and the milliseconds until it came."""
     begin = time.perf_counter()
     with Raw(dial(target), context) as raw:
         try:
@@ -155,7 +155,7 @@ def refusal_of(target: Target, context: ssl.SSLContext | None) -> tuple[str, flo
 
 
 def mismatched(case: Case) -> None:
-    """T9: each of both sides thinks the other does as it does."""
+    """Dialling a plaintext port with TLS, or the reverse, raises a typed error within a second."""
     trust = zt.TLSConfig(trust=(case.tls.trust or "",))
     for tls, target, expected in (
         (trust, case.plain, zt.PlaintextPeer),
@@ -163,66 +163,66 @@ def mismatched(case: Case) -> None:
     ):
         begin = time.monotonic()
         found = trio.run(dial_error, tls, target.address)
-        case.bars.exactly("raises", found.__name__, expected.__name__)
-        case.bars.at_most("after", time.monotonic() - begin, MISMATCH_S_MAX, "s")
-    case.bars.counted(case.closed(), tls_peer=1, not_tls=1)
+        case.checks.exactly("raises", found.__name__, expected.__name__)
+        case.checks.at_most("after", time.monotonic() - begin, MISMATCH_S_MAX, "s")
+    case.checks.counted(case.closed(), tls_peer=1, not_tls=1)
 
 
 async def dial_error(tls: Any, address: str, protocol: Any = "zt/1") -> type[BaseException]:
-    """The type of what a dialer of ours raises; NoneType for nothing."""
+    """Dial with a new node, and return the type of its error, or `NoneType` if it connects."""
     async with zt.open_node(None, cluster=CLUSTER, node_id="mismatched", tls=tls) as node:
         try:
             await node.connect(address, protocol=protocol)
         except zt.Error as error:
             return type(error)
-    return type(None)  # type: ignore[return-value]  # shown as what was raised: nothing
+    return type(None)  # type: ignore[return-value]  # type: ignore[return-value]
 
 
 def without_alpn(case: Case) -> None:
-    """T10."""
+    """A ClientHello without ALPN, or with another protocol's, is always refused."""
     for name, alpn in (("no ALPN", ()), ("h2", ("h2",))):
         found = [refusal_of(case.tls, case.tls.context(alpn))[0] for _ in range(REFUSALS)]
         refused = sum("no application protocol" in one for one in found)
-        case.bars.exactly(f"{name} refused", refused, REFUSALS)
-    case.bars.counted(case.closed(), alpn_refused=2 * REFUSALS)
+        case.checks.exactly(f"{name} refused", refused, REFUSALS)
+    case.checks.counted(case.closed(), alpn_refused=2 * REFUSALS)
 
 
 def split_hellos(case: Case) -> None:
-    """T11: three kinds of hello cut at every byte, in tiny records, and with all at once."""
+    """The handshake succeeds wherever the ClientHello is split into segments or records."""
     opening = wire.PREFACE + wire.hello(case.tls.cluster) + wire.subject(1, "echo")
-    asked = wire.request(1, wire.request_id(1, 0), b"same")
+    request = wire.request(1, wire.request_id(1, 0), b"same")
 
-    def is_answered(raw: Raw) -> bool:
+    def gets_reply(raw: Raw) -> bool:
         return raw.expect(wire.REPLY).body == b"same"
 
-    split_at(case, case.tls, Greeting((ALPN,), opening + asked, is_answered))
+    split_client_hellos(case, case.tls, Opening((ALPN,), opening + request, gets_reply))
 
 
 @dataclass(frozen=True, slots=True)
-class Greeting:
-    """All that a dialer says at once, and how it knows that this was understood."""
+class Opening:
+    """A dialer's handshake and first request as one write, and the check for the reply."""
 
     alpn: tuple[str, ...]
-    said: bytes
-    is_answered: Callable[[Raw], bool]
+    data: bytes
+    gets_reply: Callable[[Raw], bool]
 
 
-def split_at(case: Case, target: Target, greeting: Greeting) -> None:
-    """Hellos cut anyhow, each followed at once by greeting and first request."""
+def split_client_hellos(case: Case, target: Target, opening: Opening) -> None:
+    """Split ClientHellos at every byte and into one-byte records; each must be served."""
     failed, done = 0, 0
     for groups in ("prime256v1", "X25519", None):
-        context = target.context(greeting.alpn)
-        assert context is not None  # this target has TLS
+        context = target.context(opening.alpn)
+        assert context is not None
         if groups is not None:
             context.set_ecdh_curve(groups)
         for cut in range(1, len(_flight(context))):
             done += 1
-            failed += not _same_outcome(target, context, greeting, partial(_in_two, cut))
-    context = target.context(greeting.alpn)
+            failed += not _same_outcome(target, context, opening, partial(_in_two, cut))
+    context = target.context(opening.alpn)
     for pieces in (_in_tiny_records, _byte_by_byte):
         done += 1
-        failed += not _same_outcome(target, context, greeting, pieces)
-    case.bars.exactly(f"of {done} different", failed, 0)
+        failed += not _same_outcome(target, context, opening, pieces)
+    case.checks.exactly(f"of {done} different", failed, 0)
 
 
 def _in_two(cut: int, hello: bytes) -> list[bytes]:
@@ -241,27 +241,27 @@ def _in_tiny_records(hello: bytes) -> list[bytes]:
 def _same_outcome(
     target: Target,
     context: ssl.SSLContext | None,
-    greeting: Greeting,
+    opening: Opening,
     pieces: Callable[[bytes], list[bytes]],
 ) -> bool:
-    """Whether the handshake succeeds; its last flight carries greeting and first request too."""
+    """Return whether a split ClientHello leads to a reply to the request sent with `Finished`."""
     with Raw(dial(target), context) as raw:
         try:
             for piece in pieces(raw.flight()):
                 raw.sock.sendall(piece)
             last = raw.finish_handshake()
-            raw.sock.sendall(last + raw.seal(greeting.said))
-            answered = greeting.is_answered(raw)
+            raw.sock.sendall(last + raw.seal(opening.data))
+            has_replied = opening.gets_reply(raw)
             raw.say_goodbye()
             raw.end()
         except Ended:
             return False
-    return answered
+    return has_replied
 
 
 ROWS = (
     Row("T2", "ClientHello by one byte a second", "gone ≤ 5.5 s, ≤ 32 KiB each", dripping),
-    Row("T3", f"TLS and no greeting: {UNGREETED} sockets", "all gone ≤ 2.5 s", ungreeted),
+    Row("T3", f"TLS and no opening: {WITHOUT_HELLO} sockets", "all gone ≤ 2.5 s", ungreeted),
     Row(
         "T4",
         f"{FLOODERS} clients flood with full handshakes for {FLOOD_S:.0f} s",

@@ -17,9 +17,9 @@ def keys(case: Case) -> None:
     for name, outcome in found:
         is_encrypted = name.startswith(ENCRYPTED)
         slowest[is_encrypted] = max(slowest[is_encrypted], outcome.seconds * 1e3)
-    case.bars.note(f"{len(found)} key files")
-    case.bars.at_most("slowest", slowest[False], LOAD_MS_MAX, "ms")
-    case.bars.at_most("slowest encrypted", slowest[True], OPEN_MS_MAX, "ms")
+    case.checks.note(f"{len(found)} key files")
+    case.checks.at_most("slowest", slowest[False], LOAD_MS_MAX, "ms")
+    case.checks.at_most("slowest encrypted", slowest[True], OPEN_MS_MAX, "ms")
 
 
 ROWS = (Row("K1", "every cell of the key matrix", "≤ 50 ms, encrypted ≤ 1 s", keys),)

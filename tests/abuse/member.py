@@ -1,4 +1,4 @@
-"""A member of a cluster in a process of its own: it tells on request what it has seen."""
+"""A cluster member process, which reports its view for each JSON line on standard input."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 import trio
 
 import ztransport as zt
-from tests.abuse.server import asked, say
+from tests.abuse.server import commands, print_json
 
 CLUSTER = "abuse"
 KEY = bytes(range(32))
@@ -21,15 +21,15 @@ KEY = bytes(range(32))
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """What a member is started with."""
+    """The arguments of a member process."""
 
     name: str
     seeds: list[str]
     core: int
 
 
-def facts(cluster: zt.Cluster, seen: Counter[str]) -> dict[str, Any]:
-    """Who is there, what has happened to whom, and the counters."""
+def status(cluster: zt.Cluster, seen: Counter[str]) -> dict[str, Any]:
+    """Return the current members, the counts of membership events, and the gossip counters."""
     counted = cluster.statistics()
     return {
         "members": [member.name for member in cluster.members],
@@ -57,11 +57,11 @@ async def _serve(setup: Setup) -> None:
         trio.open_nursery() as nursery,
     ):
         nursery.start_soon(_watch, cluster, seen)
-        say({"address": node.address})
-        async for question in asked():
-            if question != "facts":
-                time.sleep(question["stall"])  # noqa: ASYNC251 - the loop is to stand still
-            say(facts(cluster, seen))
+        print_json({"address": node.address})
+        async for command in commands():
+            if command != "status":
+                time.sleep(command["stall"])  # noqa: ASYNC251 - blocks the loop on purpose
+            print_json(status(cluster, seen))
         nursery.cancel_scope.cancel()
 
 

@@ -1,4 +1,4 @@
-"""A connection of an attacker: a blocking socket, TLS in memory, and every byte in its hands."""
+"""A raw client connection: a blocking socket with TLS in memory, so a test controls every byte."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
 class Ended(Exception):
-    """The server has ended the connection; the text says how it looked from here."""
+    """The server has ended the connection. The message describes how: an alert, a reset or EOF."""
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where to dial and, for TLS, whom to trust."""
+    """A listener's address and cluster name, and its CA file if it uses TLS."""
 
     address: str
     cluster: str
@@ -34,12 +34,12 @@ class Target:
 
     @property
     def endpoint(self) -> tuple[str, int]:
-        """Host and port."""
+        """The address as the host and port that `socket` expects."""
         host, port = self.address.rsplit(":", 1)
         return host, int(port)
 
     def context(self, alpn: tuple[str, ...] = (ALPN,)) -> ssl.SSLContext | None:
-        """What Python's TLS needs to dial this; None for plaintext."""
+        """Return a client TLS context for this listener, or None if it is plaintext."""
         if self.trust is None:
             return None
         context = ssl.create_default_context(cafile=str(self.trust))
@@ -48,21 +48,21 @@ class Target:
         return context
 
 
-def _said(error: ssl.SSLError) -> str:
-    """OpenSSL's words for an alert; Python does not know all by name."""
+def _alert_text(error: ssl.SSLError) -> str:
+    """Return OpenSSL's text for an alert, since Python has no name for some of them."""
     text = str(error.args[-1])
     return text.removeprefix("[SSL").partition("] ")[2].partition(" (_ssl")[0]
 
 
 def dial(target: Target, source: str = HOST) -> socket.socket:
-    """Open a TCP connection from an address of this machine's loopback."""
+    """Open a TCP connection from the given loopback address."""
     sock = socket.create_connection(target.endpoint, timeout=WAIT_S_MAX, source_address=(source, 0))
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return sock
 
 
 class Raw:
-    """A connection whose bytes, ends and resets are chosen by an attacker."""
+    """A ZT/1 connection on which the test decides what is sent, and how the connection ends."""
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext | None) -> None:
         self.sock = sock
@@ -81,14 +81,14 @@ class Raw:
         self.sock.close()
 
     def flight(self) -> bytes:
-        """The next flight of the TLS handshake; empty for plaintext."""
+        """Return the next flight of the TLS handshake without sending it; empty for plaintext."""
         if self._tls is not None:
             with contextlib.suppress(ssl.SSLWantReadError):
                 self._tls.do_handshake()
         return self._outgoing.read()
 
     def receive(self) -> bytes:
-        """Take one read of the socket. Raises Ended, or TimeoutError after `WAIT_S_MAX`."""
+        """Read the socket once. Raises Ended, or TimeoutError after `WAIT_S_MAX`."""
         if self._ended is not None:
             raise self._ended
         try:
@@ -111,11 +111,11 @@ class Raw:
             except ssl.SSLWantReadError:
                 continue
             except ssl.SSLError as error:
-                raise Ended(_said(error)) from error
+                raise Ended(_alert_text(error)) from error
             return self._outgoing.read()
 
     def handshake(self) -> None:
-        """Do the TLS handshake, if there is TLS."""
+        """Complete the TLS handshake; does nothing on a plaintext connection."""
         if self._tls is not None:
             self.sock.sendall(self.flight())
             self.sock.sendall(self.finish_handshake())
@@ -127,43 +127,43 @@ class Raw:
         return chosen[0] if chosen else ""
 
     def seal(self, plain: bytes) -> bytes:
-        """The bytes that carry `plain`: as they are, or as TLS records."""
+        """Return the wire bytes for `plain`: TLS records, or `plain` itself without TLS."""
         if self._tls is None:
             return plain
         self._tls.write(plain)
         return self._outgoing.read()
 
     def send(self, plain: bytes) -> None:
-        """Send. Raises Ended when the server does not take it."""
+        """Seal and send the bytes. Raises Ended if the server has closed the connection."""
         try:
             self.sock.sendall(self.seal(plain))
         except ConnectionError as error:
             raise Ended(type(error).__name__) from error
 
-    def greet(self, cluster: str, *subjects: str) -> None:
+    def exchange_hello(self, cluster: str, *subjects: str) -> None:
         """Send preface, HELLO and subjects, and wait for the server's HELLO."""
         names = (wire.subject(number, name) for number, name in enumerate(subjects, 1))
         self.send(wire.PREFACE + wire.hello(cluster) + b"".join(names))
         self.expect(wire.HELLO)
 
     def read_plain(self) -> bytes:
-        """The plaintext of one more read. Raises Ended at the end of the connection."""
+        """Read the socket once and return the plaintext. Raises Ended if the server has closed."""
         self.receive()
         return self._open()
 
     def next_frame(self) -> wire.Frame:
-        """The next frame. Raises Ended at the end of the connection."""
+        """Read until a frame is complete, and return it. Raises Ended if the server has closed."""
         while not self._frames:
             self.receive()
             self.open_received()
         return self._frames.popleft()
 
     def open_received(self) -> None:
-        """Open and cut what was received. Raises Ended at an alert or close_notify."""
+        """Decrypt the received bytes and queue their frames. Raises Ended at a TLS alert."""
         self._frames.extend(self._decoder.take(self._open()))
 
     def pop(self, kind: int) -> wire.Frame | None:
-        """Take the first frame of a type that has arrived, and drop what came before it."""
+        """Return the first queued frame of a type, if any, and discard the frames before it."""
         while self._frames:
             if (found := self._frames.popleft()).kind == kind:
                 return found
@@ -179,14 +179,14 @@ class Raw:
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
-            said = "close_notify" if isinstance(error, ssl.SSLZeroReturnError) else _said(error)
-            self._ended = Ended(said)
+            reason = "close_notify" if isinstance(error, ssl.SSLZeroReturnError) else _alert_text(error)
+            self._ended = Ended(reason)
             if not opened:
                 raise self._ended from error
         return bytes(opened)
 
     def expect(self, kind: int) -> wire.Frame:
-        """The next frame of a type; others are skipped. Raises Ended for a connection's fault."""
+        """Skip to the next frame of a type. Raises Ended if a FAULT ends the connection first."""
         while True:
             found = self.next_frame()
             if found.kind == kind:
@@ -195,18 +195,18 @@ class Raw:
                 raise Ended(f"fault {wire.fault_code(found)}")
 
     def end(self) -> str:
-        """Read until the server ends the connection; how it ended, the first reason told."""
-        told = ""
+        """Read until the connection ends. Return the server's fault code, or else how it closed."""
+        reason = ""
         try:
             while True:
                 found = self.next_frame()
                 if found.kind == wire.FAULT and found.id == 0:
-                    told = told or f"fault {wire.fault_code(found)}"
+                    reason = reason or f"fault {wire.fault_code(found)}"
         except Ended as ended:
-            return told or str(ended)
+            return reason or str(ended)
 
     def say_goodbye(self) -> None:
-        """Send close_notify and end our side in order."""
+        """Close the write half gracefully: TLS close_notify, then FIN."""
         if self._tls is not None:
             with contextlib.suppress(ssl.SSLWantReadError):
                 self._tls.unwrap()
@@ -220,14 +220,14 @@ class Raw:
 
 
 def connected(target: Target, source: str = HOST, alpn: tuple[str, ...] = (ALPN,)) -> Raw:
-    """A connection with TLS done and nothing greeted."""
+    """Open a connection and complete TLS, without sending HELLO."""
     raw = Raw(dial(target, source), target.context(alpn))
     raw.handshake()
     return raw
 
 
-def greeted(target: Target, *subjects: str, source: str = HOST) -> Raw:
-    """A connection that is ready for messages on `subjects`, numbered from 1."""
+def after_hello(target: Target, *subjects: str, source: str = HOST) -> Raw:
+    """Open a connection, exchange HELLOs, and announce `subjects` under numbers from 1."""
     raw = connected(target, source)
-    raw.greet(target.cluster, *subjects)
+    raw.exchange_hello(target.cluster, *subjects)
     return raw

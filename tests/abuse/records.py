@@ -1,7 +1,7 @@
-"""TLS 1.3 records made by hand, so that they can say what no library lets them say.
+"""Builds TLS 1.3 records directly, including illegal ones that no TLS library would send.
 
-Python's `ssl` does the handshake and writes its traffic secret to a key log in a private folder;
-from there on everything this side sends is sealed here (RFC 8446 sections 5.2, 5.3 and 7.2).
+Python's `ssl` does the handshake and writes its traffic secret to a key log in a private folder.
+From then on, this module seals everything that the client sends (RFC 8446 sections 5.2, 5.3, 7.2).
 """
 
 from __future__ import annotations
@@ -21,21 +21,21 @@ KEY_UPDATE = 24
 IV_BYTES = 12
 SECRET_LABEL = "CLIENT_TRAFFIC_SECRET_0"
 KEY_UPDATE_RECORD_BYTES = 5 + 1 + 16
-"""Body of a record with nothing but a KeyUpdate: message, content type and tag."""
+"""The body length of a record that holds only a KeyUpdate: message, content type and AEAD tag."""
 
 
-def clear(content: int, body: bytes) -> bytes:
-    """A record in the clear."""
+def unencrypted(content: int, body: bytes) -> bytes:
+    """Encode an unencrypted TLS record."""
     return struct.pack(">BHH", content, 0x0303, len(body)) + body
 
 
 def message(kind: int, body: bytes) -> bytes:
-    """A handshake message."""
+    """Encode a TLS handshake message."""
     return bytes([kind]) + len(body).to_bytes(3, "big") + body
 
 
 class Sealer:
-    """Seals records with keys that follow from one traffic secret."""
+    """Encrypts TLS records with the keys derived from a traffic secret."""
 
     def __init__(self, secret: bytes, cipher_suite: str) -> None:
         self._hash = hashes.SHA384() if cipher_suite.endswith("SHA384") else hashes.SHA256()
@@ -55,7 +55,7 @@ class Sealer:
         return HKDFExpand(self._hash, length, info).derive(self._secret)
 
     def seal(self, content: int, body: bytes) -> bytes:
-        """One record."""
+        """Encrypt one record of this content type, and advance the sequence number."""
         counter = int.from_bytes(self._iv, "big") ^ self._sequence
         header = struct.pack(">BHH", APPLICATION_DATA, 0x0303, len(body) + 1 + 16)
         nonce = counter.to_bytes(IV_BYTES, "big")
@@ -63,16 +63,16 @@ class Sealer:
         return header + self._aead.encrypt(nonce, body + bytes([content]), header)
 
     def key_update(self, *, requested: bool) -> bytes:
-        """One KeyUpdate; what follows is sealed with the next key."""
+        """Return a KeyUpdate record, and switch to the next key for the records after it."""
         record = self.seal(HANDSHAKE, message(KEY_UPDATE, bytes([requested])))
         self._use(self._expand(b"traffic upd", self._hash.digest_size))
         return record
 
 
 def established(target: Target) -> tuple[Raw, Sealer]:
-    """A connection with its handshake done, and what seals its records from now on."""
+    """Complete a TLS handshake. Return the connection, and the sealer of its further records."""
     context = target.context()
-    assert context is not None  # only TLS has records
+    assert context is not None
     with tempfile.TemporaryDirectory(prefix="ztransport-abuse-") as folder:
         context.keylog_filename = str(Path(folder) / "keys")
         raw = Raw(dial(target), context)
@@ -83,7 +83,7 @@ def established(target: Target) -> tuple[Raw, Sealer]:
 
 
 def count_key_updates(received: bytes) -> int:
-    """How many records of what a server sent are as long as a lone KeyUpdate."""
+    """Count the server's KeyUpdate records. They are encrypted, so their length identifies them."""
     found, at = 0, 0
     while at + 5 <= len(received):
         length = int.from_bytes(received[at + 3 : at + 5], "big")

@@ -1,6 +1,6 @@
-"""The server that is abused: nodes of the Trio face in one process, each with its own way in.
+"""The server process under attack: one Trio node for each kind of listener.
 
-It answers questions about itself on its standard output, one JSON line each.
+It prints its addresses as a JSON line, and then its status for each line on standard input.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ NAP_S = 0.3
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """What a server is started with; paths are of PEM files and of the log."""
+    """The arguments of a server process. `chain`, `key` and `log` are file paths."""
 
     chain: str
     key: str
@@ -40,20 +40,19 @@ class Setup:
 
 
 @dataclass(slots=True)
-class Work:
-    """What the handlers have done."""
+class HandlerCounts:
+    """Handlers that count: `tally` is the number of calls, `live` the number now running."""
 
     tally: int = 0
     live: int = 0
     live_max: int = 0
 
     def count(self, _: Any) -> bytes:
-        """Count a call."""
         self.tally += 1
         return b""
 
     async def sleep(self, _: Any) -> bytes:
-        """Run until cancelled."""
+        """Wait until cancelled, and count as a live handler meanwhile."""
         self.live += 1
         self.live_max = max(self.live_max, self.live)
         try:
@@ -76,24 +75,24 @@ def _block(message: Any) -> bytes:
     return b""
 
 
-async def _ask_back(message: Any) -> bytes:
+async def _call_back(message: Any) -> bytes:
     return bytes(await message.peer.request("ask", b"", timeout=20.0))
 
 
-def _register(node: Any, work: Work) -> None:
+def _register(node: Any, counts: HandlerCounts) -> None:
     node.handle("echo", lambda message: message.payload)
     node.handle("sink", lambda _: b"")
-    node.handle("tally", work.count)
-    node.handle("sleep", work.sleep)
+    node.handle("tally", counts.count)
+    node.handle("sleep", counts.sleep)
     node.handle("nap", _nap)
     node.handle("raise", _raise)
     node.handle("block", _block)
     node.handle("wrong", lambda _: object())
     node.handle("huge", lambda _: bytes(zt.Limits().message_bytes_max + 1))
-    node.handle("ask-back", _ask_back)
+    node.handle("call-back", _call_back)
 
 
-def _facts(nodes: dict[str, Any], work: Work) -> dict[str, object]:
+def _status(nodes: dict[str, Any], counts: HandlerCounts) -> dict[str, object]:
     counted = [node.statistics() for node in nodes.values()]
     slow = {
         subject: {"count": found.count, "max_ms": found.max_ms}
@@ -107,18 +106,18 @@ def _facts(nodes: dict[str, Any], work: Work) -> dict[str, object]:
         "handler_failures": sum(one.handler_failures for one in counted),
         "slow_handlers": slow,
         "tasks": trio.lowlevel.current_statistics().tasks_living,
-        **asdict(work),
+        **asdict(counts),
     }
 
 
-def say(message: object) -> None:
-    """Print one JSON line."""
+def print_json(message: object) -> None:
+    """Write one JSON line to the parent process."""
     sys.stdout.write(json.dumps(message) + "\n")
     sys.stdout.flush()
 
 
-async def asked() -> AsyncIterator[Any]:
-    """What is asked on standard input, one JSON line each, until it ends."""
+async def commands() -> AsyncIterator[Any]:
+    """Yield each JSON line of standard input, until it ends."""
     rest = b""
     async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as stdin:
         async for chunk in stdin:
@@ -127,8 +126,8 @@ async def asked() -> AsyncIterator[Any]:
                 yield json.loads(line)
 
 
-def _ways_in(setup: Setup) -> dict[str, dict[str, Any]]:
-    """By name, how each node is opened; `plain` and `zeebe_plain` are there for tests only."""
+def _node_settings(setup: Setup) -> dict[str, dict[str, Any]]:
+    """Return the `open_node` arguments of each of the server's nodes, by name."""
     tls = zt.TLSConfig(certificate_chain_path=setup.chain, private_key_path=setup.key)
     both = ("zt/1", "zeebe")
     return {
@@ -148,22 +147,22 @@ def _limits(setup: Setup) -> zt.Limits:
 
 
 async def _serve(setup: Setup) -> None:
-    work, nodes = Work(), {}
+    counts, nodes = HandlerCounts(), {}
     async with AsyncExitStack() as stack:
-        for name, way in _ways_in(setup).items():
-            chosen = {"address": f"{HOST}:0", "node_id": f"server-{name}", **way}
+        for name, settings in _node_settings(setup).items():
+            chosen = {"address": f"{HOST}:0", "node_id": f"server-{name}", **settings}
             opened = zt.open_node(cluster=CLUSTER, limits=_limits(setup), **chosen)
             nodes[name] = await stack.enter_async_context(opened)
-            _register(nodes[name], work)
-        say({name: node.address for name, node in nodes.items()})
-        async for message in asked():
+            _register(nodes[name], counts)
+        print_json({name: node.address for name, node in nodes.items()})
+        async for message in commands():
             if message == "stop":
                 break
-            say(_facts(nodes, work))
+            print_json(_status(nodes, counts))
 
 
 def main(setup: Setup) -> None:
-    """Serve until told to stop, or until standard input ends."""
+    """Serve until the command "stop", or until standard input ends."""
     os.sched_setaffinity(0, {setup.core})
     logging.basicConfig(filename=setup.log, level=logging.DEBUG)
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -1,4 +1,4 @@
-"""Shutting down in the middle of an attack."""
+"""Stops a server in the middle of each of several attacks."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from tests.abuse import wire
 from tests.abuse.cases import Case, Row
-from tests.abuse.raw import Ended, connected, dial, greeted
+from tests.abuse.raw import Ended, connected, dial, after_hello
 from tests.abuse.stage import Server, Stage
 
 SHUTDOWN_S_MAX = 6.0
@@ -19,7 +19,7 @@ Attack = Callable[[Stage, Server, ExitStack], object]
 
 
 def _nothing(_stage: Stage, _server: Server, _held: ExitStack) -> None:
-    """Nobody is there."""
+    """Leave the server idle, as the baseline."""
 
 
 def _silent(_stage: Stage, server: Server, held: ExitStack) -> None:
@@ -27,15 +27,15 @@ def _silent(_stage: Stage, server: Server, held: ExitStack) -> None:
         held.enter_context(dial(server.tls))
 
 
-def _ungreeted(_stage: Stage, server: Server, held: ExitStack) -> None:
+def _without_hello(_stage: Stage, server: Server, held: ExitStack) -> None:
     for _ in range(EACH):
         held.enter_context(connected(server.tls))
 
 
-def _deaf(_stage: Stage, server: Server, held: ExitStack) -> None:
-    """Peers that ask much and read nothing, not even the GOAWAY."""
+def _never_reading(_stage: Stage, server: Server, held: ExitStack) -> None:
+    """Connect peers that send many requests and read nothing, not even the GOAWAY."""
     for _ in range(4):
-        raw = held.enter_context(greeted(server.tls, "echo"))
+        raw = held.enter_context(after_hello(server.tls, "echo"))
         raw.sock.settimeout(0.2)
         try:
             for number in range(wire.REQUEST_WINDOW - 1):
@@ -45,16 +45,16 @@ def _deaf(_stage: Stage, server: Server, held: ExitStack) -> None:
 
 
 def _running(_stage: Stage, server: Server, held: ExitStack) -> None:
-    """Handlers that never return."""
+    """Start handlers that never return."""
     for _ in range(EACH):
-        held.enter_context(greeted(server.tls, "sleep")).send(
+        held.enter_context(after_hello(server.tls, "sleep")).send(
             wire.request(1, wire.request_id(1, 0))
         )
 
 
 def _unfinished(_stage: Stage, server: Server, held: ExitStack) -> None:
     for _ in range(EACH):
-        raw = held.enter_context(greeted(server.tls, "sink"))
+        raw = held.enter_context(after_hello(server.tls, "sink"))
         raw.send(wire.first_fragment(1, wire.request_id(1, 0), wire.MESSAGE_BYTES_MAX, bytes(4096)))
 
 
@@ -69,8 +69,8 @@ def _calling(stage: Stage, server: Server, _held: ExitStack) -> None:
 ATTACKS: dict[str, Attack] = {
     "idle": _nothing,
     "silent sockets": _silent,
-    "no greeting": _ungreeted,
-    "peers that never read": _deaf,
+    "no opening": _without_hello,
+    "peers that never read": _never_reading,
     "handlers that never return": _running,
     "unfinished messages": _unfinished,
     "handshake flood": _flooding,
@@ -79,16 +79,16 @@ ATTACKS: dict[str, Attack] = {
 
 
 def shut_down(case: Case) -> None:
-    """T30: a server for each attack, told to stop in the middle of it."""
+    """A server that is stopped during an attack exits with status 0 within 6 s, and silently."""
     for name, attack in ATTACKS.items():
         server = case.stage.server()
         with ExitStack() as held:
             attack(case.stage, server, held)
             seconds, code = server.stop()
         met = code == 0 and seconds <= SHUTDOWN_S_MAX
-        case.bars.check(f"{name}: {seconds:.1f} s, exit {code}", met)
-        said = server.said().strip()
-        case.bars.check(f"stderr {said.splitlines()[-1][:80]}" if said else "quiet", not said)
+        case.checks.check(f"{name}: {seconds:.1f} s, exit {code}", met)
+        stderr = server.stderr().strip()
+        case.checks.check(f"stderr {stderr.splitlines()[-1][:80]}" if stderr else "quiet", not stderr)
 
 
 ROWS = (Row("T30", f"shutdown during {len(ATTACKS)} attacks", "exit 0 in ≤ 6 s", shut_down),)

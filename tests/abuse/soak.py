@@ -1,4 +1,4 @@
-"""Growth over many connections, and a server that is killed under load."""
+"""Checks for leaks over many connections, and for recovery from a killed server."""
 
 from __future__ import annotations
 
@@ -25,28 +25,28 @@ LINGER_S = 0.5
 
 
 def churn(case: Case) -> None:
-    """S1: connections opened and closed, each with one call."""
+    """Opening and closing 10,000 TLS connections leaks no memory, descriptors or tasks."""
     setup = replace(case.stage.client_setup(case.server), callers=DIALLING)
     churner = case.stage.client("churn", setup)
     churner.ask(WARM_UP)
     before = [_footprint(child) for child in (case.server, churner)]
-    tasks = case.server.facts()["tasks"], churner.ask(0)["tasks"]
-    told = churner.ask(CONNECTIONS)
-    case.bars.note(f"{CONNECTIONS / told['seconds']:,.0f} connections/s")
+    tasks = case.server.status()["tasks"], churner.ask(0)["tasks"]
+    churned = churner.ask(CONNECTIONS)
+    case.checks.note(f"{CONNECTIONS / churned['seconds']:,.0f} connections/s")
     after = [_footprint(child) for child in (case.server, churner)]
     for name, (was_bytes, was_open), (is_bytes, is_open) in zip(
         ("server", "client"), before, after, strict=True
     ):
         allowed = was_bytes * GROWTH_SHARE_MAX + GROWTH_FLOOR_BYTES
         grown = (is_bytes - was_bytes) / 2**20
-        case.bars.check(f"{name} {grown:+.1f} MiB", is_bytes <= allowed)
-        case.bars.exactly(f"{name} descriptors", is_open - was_open, 0)
-    case.bars.exactly("tasks", (case.server.facts()["tasks"], told["tasks"]), tasks)
-    case.bars.counted(case.closed(), closed_in_order=CONNECTIONS + WARM_UP)
+        case.checks.check(f"{name} {grown:+.1f} MiB", is_bytes <= allowed)
+        case.checks.exactly(f"{name} descriptors", is_open - was_open, 0)
+    case.checks.exactly("tasks", (case.server.status()["tasks"], churned["tasks"]), tasks)
+    case.checks.counted(case.closed(), closed_in_order=CONNECTIONS + WARM_UP)
 
 
 def _footprint(child: Child) -> tuple[int, int]:
-    """Memory and descriptors, once the last connections have closed."""
+    """Return a process's resident bytes and descriptor count, once that count is stable."""
     now, before = child.descriptors(), -1
     while now != before:
         time.sleep(LINGER_S)
@@ -55,33 +55,33 @@ def _footprint(child: Child) -> tuple[int, int]:
 
 
 def killed(case: Case) -> None:
-    """S2: kill -9 under load, then a restart on the same port."""
+    """Calls to a killed server fail by their deadline, and succeed again after its restart."""
     victim = case.stage.server()
     setup = replace(case.stage.client_setup(victim), callers=CALLERS, timeout_s=DEADLINE_S)
     caller = case.stage.client("control", setup)
     time.sleep(LOAD_S)
-    caller.ask("mark")
+    caller.take_window()
     victim.send(signal.SIGKILL)
     time.sleep(DEADLINE_S * 2)
-    failed = caller.ask("mark")
+    failed = caller.take_window()
     typed = set(failed["errors"]) <= {"ConnectionLost", "DeadlineExceeded"}
     enough = sum(failed["errors"].values()) >= CALLERS
-    case.bars.check(f"{failed['errors']}", typed and enough)
-    bar = DEADLINE_S + DEADLINE_SLACK_S
-    case.bars.at_most("slowest to fail", failed["slowest_error_s"], bar, "s")
-    case.bars.check(f"{failed['outstanding']} outstanding", failed["outstanding"] <= CALLERS)
+    case.checks.check(f"{failed['errors']}", typed and enough)
+    limit = DEADLINE_S + DEADLINE_SLACK_S
+    case.checks.at_most("slowest to fail", failed["slowest_error_s"], limit, "s")
+    case.checks.check(f"{failed['outstanding']} outstanding", failed["outstanding"] <= CALLERS)
     _restart(case, caller, victim.tls)
 
 
 def _restart(case: Case, caller: Child, was: Target) -> None:
     begin = time.monotonic()
     case.stage.server(port=was.endpoint[1])
-    caller.ask("mark")
+    caller.take_window()
     answered: int = 0
     while not answered and time.monotonic() - begin < RESTART_S_MAX:
         time.sleep(DEADLINE_SLACK_S)
-        answered = caller.ask("mark")["calls"]
-    case.bars.check(f"{answered} calls after the restart", answered > 0)
+        answered = caller.take_window()["calls"]
+    case.checks.check(f"{answered} calls after the restart", answered > 0)
 
 
 ROWS = (

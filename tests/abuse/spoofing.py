@@ -1,4 +1,4 @@
-"""Datagrams that seem to come from somebody else, and what the kernel did with datagrams."""
+"""Sends UDP datagrams with a spoofed source address, and reads the kernel's drop counter."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ IP_HEADER_BYTES, UDP_HEADER_BYTES, HOPS = 20, 8, 64
 
 
 class Spoofer:
-    """Sends UDP to one place with the source address of another, by a raw socket.
+    """Sends UDP datagrams from a forged source address through a raw socket.
 
     Raises PermissionError without CAP_NET_RAW.
     """
@@ -24,7 +24,7 @@ class Spoofer:
         self._raw = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
 
     def packet(self, payload: bytes) -> bytes:
-        """Put the headers of IPv4 (RFC 791) and UDP (RFC 768, without a checksum) before it."""
+        """Prefix the payload with IPv4 (RFC 791) and UDP (RFC 768, no checksum) headers."""
         (host, port), (to_host, to_port) = self._source, self._to
         length = UDP_HEADER_BYTES + len(payload)
         addresses = socket.inet_aton(host) + socket.inet_aton(to_host)
@@ -35,12 +35,12 @@ class Spoofer:
         return head + addresses + struct.pack("!HHHH", port, to_port, length, 0) + payload
 
     def send(self, packet: bytes) -> None:
-        """Send what `packet` has made."""
+        """Send a packet that `packet` has built."""
         self._raw.sendto(packet, (self._to[0], 0))
 
 
 def dropped_by_kernel(port: int) -> int:
-    """Datagrams to a UDP port of this machine for which its socket had no room, so far."""
+    """Return how many datagrams the kernel has dropped because this UDP port's buffer was full."""
     for line in Path("/proc/net/udp").read_text().splitlines()[1:]:
         fields = line.split()
         if int(fields[1].rpartition(":")[2], 16) == port:

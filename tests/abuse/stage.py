@@ -1,4 +1,4 @@
-"""The processes of a case: the server, its control client and whoever else a case needs."""
+"""Starts and stops the processes of an attack: servers, clients, flooders and cluster members."""
 
 from __future__ import annotations
 
@@ -21,34 +21,33 @@ from ztransport_bench.host.processes import Role
 
 SERVER_CORE = 0
 ATTACKER_CORE = 1
-# The control client is not to be starved by the attackers: what it feels is the server.
+# The control client shares the server's core, so that its latency shows the server's delays and not
+# competition with the attackers.
 CONTROL_CORE = SERVER_CORE
 CONTROL_INTERVAL_S = 0.005
 END_S_MAX = 10.0
 
 
 class Child(Role):
-    """A role that can also be frozen, killed and waited for."""
+    """A child process that speaks JSON lines, and that a test can signal and inspect."""
 
     def send(self, number: signal.Signals) -> None:
-        """Send a signal to this process."""
         self._process.send_signal(number)
 
     def is_alive(self) -> bool:
-        """Whether it runs."""
         return self._process.poll() is None
 
     def descriptors(self) -> int:
-        """How many descriptors it has open."""
+        """Count the file descriptors that the process has open."""
         return psutil.Process(self.pid).num_fds()
 
-    def said(self) -> str:
-        """All it has written to standard error."""
+    def stderr(self) -> str:
+        """Return everything that the process has written to standard error."""
         return self._errors.read_text()
 
 
 class MemberChild(Child):
-    """A member of a cluster."""
+    """A cluster member process, with the address that it listens on."""
 
     def __init__(self, name: str, command: list[str], errors: Path) -> None:
         super().__init__(name, command, errors)
@@ -59,7 +58,7 @@ AnyChild = TypeVar("AnyChild", bound=Child)
 
 
 class Server(Child):
-    """The server's process."""
+    """The server process, with a `Target` for each of its listeners."""
 
     def __init__(self, command: list[str], errors: Path, trust: Path) -> None:
         super().__init__("server", command, errors)
@@ -72,16 +71,16 @@ class Server(Child):
             for name in ("plain", "zeebe_plain", "permissive")
         )
 
-    def facts(self) -> Any:
-        """What it says of itself now."""
-        return self.ask("facts")
+    def status(self) -> Any:
+        """Return the server's current connection, handler and task counts."""
+        return self.ask("status")
 
     def closed(self) -> Counter[str]:
-        """Ended connections by reason."""
-        return Counter(self.facts()["closed"])
+        """Count the connections that the server has closed, by reason."""
+        return Counter(self.status()["closed"])
 
     def stop(self) -> tuple[float, int | None]:
-        """Ask it to leave its block; the seconds that took, and the exit code."""
+        """Shut the server down gracefully. Return the seconds that it took, and its exit code."""
         begin = time.monotonic()
         self.tell("stop")
         code = self.wait(END_S_MAX)
@@ -90,14 +89,14 @@ class Server(Child):
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """How the control client calls."""
+    """The control client's load: concurrent callers, and the interval between each one's calls."""
 
     callers: int = 1
     interval_s: float | None = CONTROL_INTERVAL_S
 
 
 class Stage:
-    """Starts processes and ends all of them when it is left."""
+    """Starts child processes with certificates of one CA, and stops them when its block ends."""
 
     def __init__(self, directory: Path) -> None:
         self._children: list[Child] = []
@@ -116,14 +115,14 @@ class Stage:
         self.end_children()
 
     def end_children(self) -> None:
-        """End every process that still runs."""
+        """Stop every child process that still runs."""
         while self._children:
             child = self._children.pop()
-            child.send(signal.SIGCONT)  # a frozen process cannot end
+            child.send(signal.SIGCONT)  # a frozen process cannot exit
             child.close()
 
     def outputs(self) -> dict[str, bytes]:
-        """All that any process wrote to its standard error or its log, by file name."""
+        """Return the standard error and log of every process started so far, by file name."""
         kept = (*self.directory.glob("*.err"), *self.directory.glob("*.log"))
         return {path.name: path.read_bytes() for path in kept}
 
@@ -133,7 +132,7 @@ class Stage:
         port: int = 0,
         hello_timeout_ms: int | None = None,
     ) -> Server:
-        """Start a server."""
+        """Start a server process and wait until it listens."""
         setup = server.Setup(
             chain=str(self._chain),
             key=str(self._key),
@@ -147,18 +146,18 @@ class Stage:
         return self._keep(Server(command, self._new_file("server", ".err"), self.trust))
 
     def control(self, of: Server, how: Control, core: int = CONTROL_CORE) -> Child:
-        """Start a control client."""
+        """Start a control client that calls the server ``of``."""
         setup = self.client_setup(of, core)
         return self.client(
             "control", replace(setup, callers=how.callers, interval_s=how.interval_s)
         )
 
     def client_setup(self, of: Server, core: int = ATTACKER_CORE) -> client.Setup:
-        """What an honest client of a server's TLS node is started with."""
+        """Return the arguments for a well-behaved client of a server's TLS node."""
         return client.Setup(of.tls.address, of.tls.cluster, str(of.tls.trust), core)
 
     def client(self, role: str, setup: client.Setup) -> Child:
-        """Start an honest client and wait until it is connected."""
+        """Start a `control` or `churn` client and wait until it is ready."""
         command = [sys.executable, "-m", "tests.abuse.client", role, json.dumps(asdict(setup))]
         child = self._keep(Child(role, command, self._new_file(role, ".err")))
         child.answer()
@@ -171,7 +170,7 @@ class Stage:
         return self._keep(MemberChild(name, command, self._new_file("member", ".err")))
 
     def flood(self, target: Target, seconds: float) -> Child:
-        """Start a client that floods with handshakes; its answer is its counts."""
+        """Start a client that floods with handshakes, and prints its counts when it is done."""
         arguments = [target.address, target.cluster, str(target.trust)]
         command = [sys.executable, "-m", "tests.abuse.flood", *arguments]
         command += [str(ATTACKER_CORE), str(seconds)]
@@ -189,5 +188,5 @@ class Stage:
 
 
 def cpu_s(child: Child) -> float:
-    """CPU seconds a process has used."""
+    """Return the CPU seconds that a process has used."""
     return environment.cpu_ns(child.pid) / 1e9

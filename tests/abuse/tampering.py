@@ -1,4 +1,4 @@
-"""Abuse within TLS: key updates without end, and records that TLS 1.3 does not know."""
+"""Attacks inside TLS: floods of key updates, and records that TLS 1.3 forbids."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 from tests.abuse import wire
 from tests.abuse.cases import Case, Row
-from tests.abuse.connections import HANDSHAKE_BAR_S
-from tests.abuse.handshakes import hello_of
+from tests.abuse.connections import HANDSHAKE_S_MAX
+from tests.abuse.handshakes import client_hello
 from tests.abuse.raw import Raw, Target, dial
 from tests.abuse.records import (
     ALERT,
@@ -18,7 +18,7 @@ from tests.abuse.records import (
     HANDSHAKE,
     HEARTBEAT,
     Sealer,
-    clear,
+    unencrypted,
     count_key_updates,
     established,
     message,
@@ -36,16 +36,16 @@ EARLY_DATA = bytes((0, 42, 0, 0))
 PING = wire.frame(wire.PING, bytes(8))
 
 
-def _greeted(target: Target) -> tuple[Raw, Sealer]:
+def _after_hello(target: Target) -> tuple[Raw, Sealer]:
     raw, sealer = established(target)
-    greeting = wire.PREFACE + wire.hello(CLUSTER)
-    raw.sock.sendall(sealer.seal(APPLICATION_DATA, greeting))
+    opening = wire.PREFACE + wire.hello(CLUSTER)
+    raw.sock.sendall(sealer.seal(APPLICATION_DATA, opening))
     raw.expect(wire.HELLO)
     return raw, sealer
 
 
 def _until_pong(raw: Raw) -> bytes:
-    """The ciphertext up to the answer of a ping."""
+    """Return the ciphertext that the server sends up to its PONG."""
     received = bytearray()
     while True:
         received += raw.receive()
@@ -55,21 +55,21 @@ def _until_pong(raw: Raw) -> bytes:
 
 
 def key_updates(case: Case) -> None:
-    """T12: as many as allowed, then one more, with and without asking for an answer."""
+    """32 consecutive KeyUpdates get at most one reply, a 33rd is fatal, and floods are cheap."""
     for requested in (False, True):
-        raw, sealer = _greeted(case.tls)
+        raw, sealer = _after_hello(case.tls)
         updates = b"".join(sealer.key_update(requested=requested) for _ in range(CONSECUTIVE_MAX))
         raw.sock.sendall(updates + sealer.seal(APPLICATION_DATA, PING))
-        answers = count_key_updates(_until_pong(raw))
+        replies = count_key_updates(_until_pong(raw))
         what = "with request" if requested else "without"
-        case.bars.check(f"{what} {CONSECUTIVE_MAX} pass, {answers} answers", answers <= requested)
+        case.checks.check(f"{what} {CONSECUTIVE_MAX} pass, {replies} replies", replies <= requested)
         more = (sealer.key_update(requested=requested) for _ in range(CONSECUTIVE_MAX + 1))
         raw.sock.sendall(b"".join(more))
-        # The reason is counted at the server: rustls has no public call to send an alert.
-        case.bars.note(f"one more: {raw.end()}")
+        # Only the server's counter shows the reason: rustls has no public call to send an alert.
+        case.checks.note(f"one more: {raw.end()}")
         raw.sock.close()
     _flood(case)
-    case.bars.counted(case.closed(), tls_protocol=FLOODS + 2)
+    case.checks.counted(case.closed(), tls_protocol=FLOODS + 2)
 
 
 def _flood(case: Case) -> None:
@@ -78,28 +78,28 @@ def _flood(case: Case) -> None:
         raw, sealer = established(case.tls)
         requested = bool(number % 2)
         updates = (sealer.key_update(requested=requested) for _ in range(FLOOD_UPDATES))
-        with contextlib.suppress(ConnectionError):  # that the server reads no more is the point
+        with contextlib.suppress(ConnectionError):  # the server is expected to hang up
             raw.sock.sendall(b"".join(updates))
         raw.end()
         raw.sock.close()
-    case.bars.at_most(
+    case.checks.at_most(
         f"{FLOODS} floods of {FLOOD_UPDATES:,}", cpu_s(case.server) - begin, CPU_S_MAX, "CPU-s"
     )
 
 
 def _sealed(content: int, body: bytes) -> Callable[[Target], Raw]:
     def attack(target: Target) -> Raw:
-        raw, sealer = _greeted(target)
+        raw, sealer = _after_hello(target)
         raw.sock.sendall(sealer.seal(content, body))
         return raw
 
     return attack
 
 
-def _clear(*, established_first: bool, said: bytes) -> Callable[[Target], Raw]:
+def _unencrypted(*, established_first: bool, data: bytes) -> Callable[[Target], Raw]:
     def attack(target: Target) -> Raw:
-        raw = _greeted(target)[0] if established_first else Raw(dial(target), None)
-        raw.sock.sendall(said)
+        raw = _after_hello(target)[0] if established_first else Raw(dial(target), None)
+        raw.sock.sendall(data)
         return raw
 
     return attack
@@ -107,22 +107,22 @@ def _clear(*, established_first: bool, said: bytes) -> Callable[[Target], Raw]:
 
 def _spam_in_handshake(target: Target) -> Raw:
     raw = Raw(dial(target), target.context())
-    raw.sock.sendall(raw.flight() + clear(CHANGE_CIPHER_SPEC, b"\1") * 100)
+    raw.sock.sendall(raw.flight() + unencrypted(CHANGE_CIPHER_SPEC, b"\1") * 100)
     return raw
 
 
 def _early_data(target: Target) -> Raw:
-    """A hello that claims early data, and the data."""
-    record = bytearray(hello_of(target))
+    """Send a ClientHello that announces 0-RTT data, followed by such data."""
+    record = bytearray(client_hello(target))
     added = len(EARLY_DATA)
     extensions_at = _extensions_at(record)
-    lengths = ((3, 2), (6, 3), (extensions_at, 2))  # record, message, extensions
+    lengths = ((3, 2), (6, 3), (extensions_at, 2))  # the length fields to patch
     for at, size in lengths:
         length = int.from_bytes(record[at : at + size], "big") + added
         record[at : at + size] = length.to_bytes(size, "big")
     record[extensions_at + 2 : extensions_at + 2] = EARLY_DATA
     raw = Raw(dial(target), None)
-    raw.sock.sendall(bytes(record) + clear(APPLICATION_DATA, bytes(64)) * 2)
+    raw.sock.sendall(bytes(record) + unencrypted(APPLICATION_DATA, bytes(64)) * 2)
     return raw
 
 
@@ -133,7 +133,7 @@ def _extensions_at(record: bytearray) -> int:
     return at + 1 + record[at]
 
 
-ODDITIES: dict[str, Callable[[Target], Raw]] = {
+ILLEGAL_RECORDS: dict[str, Callable[[Target], Raw]] = {
     "renegotiation": _sealed(HANDSHAKE, message(CLIENT_HELLO, bytes(40))),
     "client's ticket": _sealed(HANDSHAKE, message(NEW_SESSION_TICKET, bytes(40))),
     "late certificate": _sealed(HANDSHAKE, message(CERTIFICATE, bytes(4))),
@@ -142,35 +142,35 @@ ODDITIES: dict[str, Callable[[Target], Raw]] = {
     "heartbeat": _sealed(HEARTBEAT, b"\1\0\4ping" + bytes(16)),
     "sealed CCS": _sealed(CHANGE_CIPHER_SPEC, b"\1"),
     "unknown alert": _sealed(ALERT, b"\2\xfd"),
-    "alert in the clear": _clear(established_first=True, said=clear(ALERT, b"\2\x28")),
-    "CCS afterwards": _clear(established_first=True, said=clear(CHANGE_CIPHER_SPEC, b"\1")),
-    "heartbeat first": _clear(established_first=False, said=clear(HEARTBEAT, bytes(19))),
-    "CCS first": _clear(established_first=False, said=clear(CHANGE_CIPHER_SPEC, b"\1") * 100),
+    "alert in the unencrypted": _unencrypted(established_first=True, data=unencrypted(ALERT, b"\2\x28")),
+    "CCS afterwards": _unencrypted(established_first=True, data=unencrypted(CHANGE_CIPHER_SPEC, b"\1")),
+    "heartbeat first": _unencrypted(established_first=False, data=unencrypted(HEARTBEAT, bytes(19))),
+    "CCS first": _unencrypted(established_first=False, data=unencrypted(CHANGE_CIPHER_SPEC, b"\1") * 100),
     "100 CCS in the handshake": _spam_in_handshake,
 }
 
 
 def oddities(case: Case) -> None:
-    """T13."""
+    """Renegotiation, heartbeats, 0-RTT data and other illegal records each end the connection."""
     late = []
-    for name, attack in ODDITIES.items():
+    for name, attack in ILLEGAL_RECORDS.items():
         begin = time.monotonic()
         with attack(case.tls) as raw:
             raw.end()
         if time.monotonic() - begin > ENDED_S_MAX:
             late.append(name)
-    refused = len(ODDITIES) - len(late)
+    refused = len(ILLEGAL_RECORDS) - len(late)
     if late:
-        case.bars.note(f"late: {', '.join(late)}")
-    case.bars.exactly(f"of {len(ODDITIES)} oddities refused", refused, len(ODDITIES))
-    # Early data is skipped (RFC 8446 section 4.2.10), and no handshake can follow it here.
+        case.checks.note(f"late: {', '.join(late)}")
+    case.checks.exactly(f"of {len(ILLEGAL_RECORDS)} illegal records refused", refused, len(ILLEGAL_RECORDS))
+    # The server skips early data (RFC 8446 section 4.2.10), so this ends at the handshake timeout.
     begin = time.monotonic()
     with _early_data(case.tls) as raw:
         raw.end()
-    case.bars.at_most("0-RTT gone after", time.monotonic() - begin, HANDSHAKE_BAR_S, "s")
+    case.checks.at_most("0-RTT gone after", time.monotonic() - begin, HANDSHAKE_S_MAX, "s")
     closed = case.closed()
-    case.bars.check(f"{dict(closed)}", "closed_in_order" not in closed)
-    case.bars.exactly("typed", closed.total(), len(ODDITIES) + 1)
+    case.checks.check(f"{dict(closed)}", "closed_in_order" not in closed)
+    case.checks.exactly("typed", closed.total(), len(ILLEGAL_RECORDS) + 1)
 
 
 ROWS = (

@@ -1,4 +1,4 @@
-"""gRPC clients that flood: each loses its connection, and another client's calls go on."""
+"""A gRPC client that floods the server loses its connection, while another's calls succeed."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from tests.support.h2 import (
 
 CANCEL = struct.pack(">I", 8)
 FLOOD_BYTES = 64 << 20
-"""More than any flood needs to be noticed."""
+"""An attacker that gets this many bytes through has not been stopped."""
 
 Flood = Iterator[bytes]
 
@@ -50,36 +50,36 @@ def rapid_reset() -> Flood:
 
 
 def continuations() -> Flood:
-    """CVE-2024-27316: a header block without end."""
+    """CVE-2024-27316: a header block that never ends."""
     yield frame(HEADERS, 0, 1, CALL)
     yield from itertools.repeat(frame(CONTINUATION, 0, 1, literal(b"x", b"y" * 100)) * 100)
 
 
 def settings() -> Flood:
-    """Settings that must each be acknowledged (CVE-2019-9515)."""
+    """CVE-2019-9515: SETTINGS frames, each of which demands an acknowledgement."""
     return itertools.repeat(frame(SETTINGS, 0, 0) * 100)
 
 
 def pings() -> Flood:
-    """Pings that must each be answered (CVE-2019-9512)."""
+    """CVE-2019-9512: PING frames, each of which demands an acknowledgement."""
     return itertools.repeat(frame(PING, 0, 0, bytes(8)) * 100)
 
 
 def empty_frames() -> Flood:
-    """Messages of no bytes that never end (CVE-2019-9518)."""
+    """CVE-2019-9518: empty DATA frames on a stream that never ends."""
     yield frame(HEADERS, END_HEADERS, 1, CALL)
     yield from itertools.repeat(frame(DATA, 0, 1) * 100)
 
 
 def header_bomb() -> Flood:
-    """One long header, and thousands of references to it that take a byte each."""
+    """An HPACK bomb: one long header, and thousands of one-byte references to it."""
     block = CALL + literal(b"x", b"y" * 3_900, keep=True) + b"\xbe" * 12_000
     for stream in itertools.count(1, 2):
         yield frame(HEADERS, END_HEADERS | END_STREAM, stream, block)
 
 
 def gzip_bombs() -> Flood:
-    """Messages that are a thousand times as long when they are unpacked."""
+    """Messages that grow a thousandfold when they are decompressed."""
     packed = gzip.compress(bytes(4 << 20))
     message = b"\x01" + struct.pack(">I", len(packed)) + packed
     call = CALL + literal(b"grpc-encoding", b"gzip")
@@ -88,12 +88,12 @@ def gzip_bombs() -> Flood:
 
 
 def priorities() -> Flood:
-    """Changes of an order that nobody keeps (CVE-2019-9513)."""
+    """CVE-2019-9513: PRIORITY frames, which the server has to parse but ignores."""
     return itertools.repeat(frame(PRIORITY, 0, 1, bytes([0, 0, 0, 3, 7])) * 100)
 
 
 def attack(address: str, flood: Flood, *, reads: bool) -> int:
-    """Flood until the connection ends; return how many bytes that took."""
+    """Send the flood until the server closes the connection, and return the bytes sent."""
     host, port = address.rsplit(":", 1)
     with socket.create_connection((host, int(port)), TIMEOUT_S) as attacker:
         attacker.sendall(PREFACE + frame(SETTINGS, 0, 0))
@@ -116,7 +116,7 @@ def drain(attacker: socket.socket) -> None:
         pass
 
 
-@pytest.mark.parametrize("reads", [True, False], ids=["reads", "reads_not"])
+@pytest.mark.parametrize("reads", [True, False], ids=["reads", "never_reads"])
 @pytest.mark.parametrize(
     "flood",
     [
@@ -130,7 +130,7 @@ def drain(attacker: socket.socket) -> None:
         priorities,
     ],
 )
-async def test_a_flood_ends_its_connection(flood: Callable[[], Flood], reads: bool) -> None:
+async def test_an_http2_flood_closes_only_the_attackers_connection(flood: Callable[[], Flood], reads: bool) -> None:
     async with zt.open_node(
         "127.0.0.1:0", cluster="c", node_id="n", tls=None, protocols=BOTH
     ) as node:

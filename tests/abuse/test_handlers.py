@@ -1,4 +1,4 @@
-"""T29: handlers that raise, block, return no bytes or too many harm nobody but their callers."""
+"""A handler that raises, blocks or returns an invalid reply harms only its own caller."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _open(address: str | None, node_id: str, **options: Any) -> Any:
 
 
 def _block(_: Any) -> bytes:
-    # Not a sleep: a handler that computes and never gives the loop a turn.
+    # Stands for a CPU-bound handler that never yields to the event loop.
     end = time.monotonic() + BLOCK_S
     while time.monotonic() < end:
         pass
@@ -40,40 +40,41 @@ def _raise(_: Any) -> bytes:
     raise RuntimeError("what the caller must not read")
 
 
-async def _answer(peer: Any, subject: str, answers: list[bytes]) -> None:
-    answers.append(await peer.request(subject, b"x", timeout=None))
+async def _request_into(peer: Any, subject: str, replies: list[bytes]) -> None:
+    replies.append(await peer.request(subject, b"x", timeout=None))
 
 
 @pytest.mark.slow
-async def test_t29_a_blocking_handler_is_named_and_disconnects_nobody() -> None:
+async def test_a_blocking_handler_is_reported_as_slow_and_causes_no_disconnect() -> None:
     async with (
         _open("127.0.0.1:0", "server", handler_budget_ms=BUDGET_MS) as server,
         _open(None, "caller") as caller,
         _open(None, "bystander") as bystander,
     ):
-        turns: dict[str, int] = {}
+        iterations: dict[str, int] = {}
 
         def echo(message: Any) -> bytes:
-            turns["echo"] = server.statistics().turns
+            iterations["echo"] = server.statistics().turns
             return bytes(message.payload)
 
         def block(message: Any) -> bytes:
             _block(message)
-            turns["block"] = server.statistics().turns
+            iterations["block"] = server.statistics().turns
             return b""
 
         server.handle("echo", echo)
         server.handle("block", block)
         blocked = await caller.connect(server.address)
         others = [await bystander.connect(server.address, pooled=False) for _ in range(2)]
-        answers: list[bytes] = []
+        replies: list[bytes] = []
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_answer, blocked, "block", answers)
+            nursery.start_soon(_request_into, blocked, "block", replies)
             for number in range(CALLS):
-                nursery.start_soon(_answer, others[number % 2], "echo", answers)
-        assert sorted(answers) == [b""] + [b"x"] * CALLS
-        # They have all come by then. A turn ends after 2 ms, so a busy machine may need some.
-        assert turns["echo"] - turns["block"] <= CALLS // 8
+                nursery.start_soon(_request_into, others[number % 2], "echo", replies)
+        assert sorted(replies) == [b""] + [b"x"] * CALLS
+        # All echo requests have arrived during the block, so they are served right after it. A loop
+        # iteration ends after 2 ms, so a busy machine may need a few.
+        assert iterations["echo"] - iterations["block"] <= CALLS // 8
         counted = server.statistics()
         assert counted.slow_handlers["block"].count == 1
         assert counted.slow_handlers["block"].max_ms >= BLOCK_S * 1e3
@@ -90,7 +91,7 @@ async def test_t29_a_blocking_handler_is_named_and_disconnects_nobody() -> None:
         (lambda _: bytes(LIMITS.message_bytes_max + 1), zt.LimitExceeded),
     ],
 )
-async def test_t29_only_the_caller_learns_of_a_handlers_mistake(
+async def test_a_faulty_handler_fails_only_its_own_call(
     handler: Any, expected: type[zt.Error]
 ) -> None:
     async with _open("127.0.0.1:0", "server") as server, _open(None, "caller") as caller:

@@ -1,4 +1,4 @@
-"""T32: no secret in reprs, tracebacks and logs."""
+"""Private keys and payloads never appear in reprs, tracebacks or logs."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from ztransport import certs
 CLUSTER = "tests"
 
 
-def _leaks(said: str, key_pem: bytes) -> list[bytes]:
-    return [piece for piece in fragments(key_pem) if piece in said.encode()]
+def _leaks(text: str, key_pem: bytes) -> list[bytes]:
+    return [piece for piece in fragments(key_pem) if piece in text.encode()]
 
 
 def _wrong_configs(leaf: certs.Leaf, folder: Path) -> list[zt.TLSConfig]:
-    """Every way to hand over a key that cannot work, or that shows what is no secret beside it."""
+    """Return invalid configurations whose error messages might be tempted to quote the key."""
     chain, key = leaf.chain_pem, leaf.key_pem
     path = folder / "key.pem"
     path.write_bytes(key[: len(key) // 2])
@@ -37,13 +37,13 @@ def _wrong_configs(leaf: certs.Leaf, folder: Path) -> list[zt.TLSConfig]:
     ]
 
 
-def test_t32_a_planted_key_is_found(authority: certs.Authority) -> None:
+def test_the_leak_search_finds_a_key_but_not_a_certificate(authority: certs.Authority) -> None:
     leaf = authority.issue(["127.0.0.1"])
-    assert _leaks(f"said: {leaf.key_pem!r}", leaf.key_pem)
+    assert _leaks(f"text: {leaf.key_pem!r}", leaf.key_pem)
     assert not _leaks(leaf.chain_pem.decode(), leaf.key_pem)
 
 
-def test_t32_reprs_hold_no_key(authority: certs.Authority) -> None:
+def test_reprs_do_not_contain_the_private_key(authority: certs.Authority) -> None:
     leaf = authority.issue(["127.0.0.1"])
     config = zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
     shown = [config, config.load(), leaf, authority]
@@ -52,7 +52,7 @@ def test_t32_reprs_hold_no_key(authority: certs.Authority) -> None:
 
 
 @pytest.mark.parametrize("number", range(8))
-async def test_t32_errors_and_their_tracebacks_hold_no_key(
+async def test_configuration_errors_do_not_contain_the_private_key(
     authority: certs.Authority, tmp_path: Path, number: int
 ) -> None:
     leaf = authority.issue(["127.0.0.1"])
@@ -60,11 +60,11 @@ async def test_t32_errors_and_their_tracebacks_hold_no_key(
     with pytest.raises(zt.ConfigurationError) as raised:
         async with zt.open_node("127.0.0.1:0", cluster=CLUSTER, node_id="leaky", tls=config):
             pass
-    said = "".join(traceback.format_exception(raised.value)) + repr(config) + repr(raised.value)
-    assert not _leaks(said, leaf.key_pem)
+    text = "".join(traceback.format_exception(raised.value)) + repr(config) + repr(raised.value)
+    assert not _leaks(text, leaf.key_pem)
 
 
-async def test_t32_nothing_of_a_key_or_payload_is_logged(
+async def test_logs_contain_neither_the_private_key_nor_payloads(
     authority: certs.Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
@@ -83,6 +83,6 @@ async def test_t32_nothing_of_a_key_or_payload_is_logged(
         with pytest.raises(zt.HandlerFailure) as raised:
             await peer.request("fail", secret.encode())
         shown = repr([server, caller, peer, peer.tls, peer.statistics(), raised.value])
-    said = caplog.text + shown
-    assert secret not in said
-    assert not _leaks(said, leaf.key_pem)
+    text = caplog.text + shown
+    assert secret not in text
+    assert not _leaks(text, leaf.key_pem)

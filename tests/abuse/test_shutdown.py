@@ -1,4 +1,4 @@
-"""T30: a node can be left whatever its peers and handlers do."""
+"""A node shuts down whatever its peers and handlers do."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _dial(address: str) -> socket.socket:
 
 
 @pytest.mark.parametrize(
-    "said",
+    "data",
     [
         b"",
         wire.PREFACE[:3],
@@ -34,14 +34,14 @@ def _dial(address: str) -> socket.socket:
         + wire.subject(1, "echo")
         + wire.first_fragment(1, wire.request_id(1, 0), 1 << 20, bytes(4096)),
     ],
-    ids=["silent", "half a preface", "half a greeting", "an unfinished message"],
+    ids=["silent", "half a preface", "half a opening", "an unfinished message"],
 )
-async def test_t30_an_unfinished_peer_does_not_hold_a_node_up(said: bytes) -> None:
-    # The grace is over at once: what counts is that the block ends, not when.
+async def test_shutdown_closes_the_connection_of_a_stalled_peer(data: bytes) -> None:
+    # No grace period: the test is that shutdown ends and closes the socket, not how soon.
     async with _open("127.0.0.1:0", "server", drain_timeout=0) as server:
         server.handle("echo", lambda message: message.payload)
         sock = await trio.to_thread.run_sync(_dial, server.address)
-        sock.sendall(said)
+        sock.sendall(data)
         while not server.statistics().accepted:
             await trio.lowlevel.checkpoint()
     with sock:
@@ -58,7 +58,7 @@ def _read_to_end(sock: socket.socket) -> bytes:
     return found
 
 
-async def test_t30_handlers_that_never_return_are_cancelled_and_their_callers_told() -> None:
+async def test_shutdown_cancels_stuck_handlers_and_fails_their_calls() -> None:
     began, cancelled = trio.Event(), trio.Event()
 
     async def never(_: Any) -> bytes:

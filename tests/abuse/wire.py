@@ -1,6 +1,6 @@
 """A small encoder and decoder of ZT/1 frames, independent of the library's own.
 
-It writes what a peer may write and, just as easily, what no peer may.
+It validates nothing, so it can also write frames that violate the protocol.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ FAULT_PROTOCOL, FAULT_LIMIT = 7, 10
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """One frame as it came."""
+    """A decoded frame: its header fields and its body."""
 
     kind: int
     flags: int
@@ -44,19 +44,19 @@ def frame(kind: int, body: bytes = b"", *, flags: int = 0, subject: int = 0, id:
 
 
 def hello(cluster: str, node_id: str = "attacker") -> bytes:
-    """Encode a HELLO with the fields that must be there; all limits keep their initial values."""
+    """Encode a HELLO with only the mandatory fields, so all limits keep their initial values."""
     fields = ((1, struct.pack("<HH", 1, 1)), (2, cluster.encode()), (3, node_id.encode()))
     body = b"".join(struct.pack("<HH", tag, len(value)) + value for tag, value in fields)
     return frame(HELLO, body)
 
 
 def subject(number: int, name: str) -> bytes:
-    """Announce a subject; numbers begin at 1 and leave no gap."""
+    """Encode a SUBJECT frame. A connection numbers its subjects consecutively from 1."""
     return frame(SUBJECT, name.encode(), subject=number)
 
 
 def request_id(count: int, slot: int) -> int:
-    """The id of the `count`-th request, from 1, in a slot of the window."""
+    """Return the id of the `count`-th request (from 1), in this slot of the request window."""
     return count << SLOT_BITS | slot
 
 
@@ -73,12 +73,12 @@ def first_fragment(number: int, id: int, total: int, payload: bytes) -> bytes:  
 
 
 def fault_code(fault: Frame) -> int:
-    """The code in a FAULT."""
+    """Return the error code of a FAULT frame."""
     return int.from_bytes(fault.body[:2], "little")
 
 
 class Decoder:
-    """Cuts bytes into frames."""
+    """Splits a byte stream into frames, and buffers an incomplete one."""
 
     def __init__(self) -> None:
         self._rest = b""

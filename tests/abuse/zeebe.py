@@ -1,4 +1,4 @@
-"""The rows of sockets, handshakes and ends once more, at doors that take Zeebe's protocol too."""
+"""The socket and handshake attacks again, against listeners that also accept Zeebe's protocol."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ import trio
 import ztransport as zt
 from tests.abuse import wire, zeebe_wire
 from tests.abuse.cases import Case, Row
-from tests.abuse.connections import silent_at
-from tests.abuse.frames import cut_at, never_clean
+from tests.abuse.connections import hold_silent_sockets
+from tests.abuse.frames import truncate_everywhere, truncate_tls
 from tests.abuse.handshakes import (
     MISMATCH_S_MAX,
     REFUSALS,
-    STRANGERS,
-    UNGREETED,
-    Greeting,
+    FOREIGN_PROTOCOLS,
+    WITHOUT_HELLO,
+    Opening,
     dial_error,
-    drip_at,
-    hello_of,
+    drip_bytes,
+    client_hello,
     refusal_of,
-    split_at,
-    strangers_at,
-    ungreeted_at,
+    split_client_hellos,
+    send_foreign_protocols,
+    withhold_hello,
 )
 from tests.abuse.raw import Ended, Raw, Target, connected, dial
 from tests.abuse.server import CLUSTER
@@ -36,19 +36,19 @@ OPENING = HANDSHAKE + zeebe_wire.ADDRESS + zeebe_wire.request(1, "echo", PAYLOAD
 
 
 def silent(case: Case) -> None:
-    """T1 at both doors."""
-    silent_at(case, [case.zeebe, case.zeebe_plain])
+    """Silent sockets are closed at the handshake timeout, with and without TLS."""
+    hold_silent_sockets(case, [case.zeebe, case.zeebe_plain])
 
 
 def dripping(case: Case) -> None:
-    """T2: a ClientHello, and in plaintext six bytes in as many seconds."""
-    drip_at(case, case.zeebe, hello_of(case.zeebe))
-    drip_at(case, case.zeebe_plain, HANDSHAKE)
+    """A ClientHello or a plaintext Zeebe handshake sent at one byte a second times out."""
+    drip_bytes(case, case.zeebe, client_hello(case.zeebe))
+    drip_bytes(case, case.zeebe_plain, HANDSHAKE)
 
 
 def ungreeted(case: Case) -> None:
-    """T3: nothing behind TLS, or half a handshake."""
-    halves = iter(range(UNGREETED))
+    """TLS connections that send no Zeebe handshake, or half of one, time out."""
+    halves = iter(range(WITHOUT_HELLO))
 
     def connect() -> Raw:
         raw = connected(case.zeebe, alpn=())
@@ -56,24 +56,24 @@ def ungreeted(case: Case) -> None:
             raw.send(HANDSHAKE[:3])
         return raw
 
-    ungreeted_at(case, connect)
+    withhold_hello(case, connect)
 
 
 def strangers(case: Case) -> None:
-    """T8 at both doors; in plaintext there is no alert, so nothing at all is said."""
-    strangers_at(case, case.zeebe)
-    foreign = {name: said for name, said in STRANGERS.items() if not said.startswith(wire.PREFACE)}
+    """Foreign protocols get a TLS alert, or on the plaintext listener just a closed connection."""
+    send_foreign_protocols(case, case.zeebe)
+    foreign = {name: data for name, data in FOREIGN_PROTOCOLS.items() if not data.startswith(wire.PREFACE)}
     foreign["another cluster"] = zeebe_wire.handshake("another")
-    for name, said in foreign.items():
+    for name, data in foreign.items():
         with Raw(dial(case.zeebe_plain), None) as raw:
-            raw.send(said)
-            case.bars.check(f"{name} in plaintext: {(end := raw.end())}", bool(end))
+            raw.send(data)
+            case.checks.check(f"{name} in plaintext: {(end := raw.end())}", bool(end))
     closed = case.closed()
-    case.bars.counted(closed, not_tls=len(STRANGERS), bad_version=1, bad_preface=len(foreign))
+    case.checks.counted(closed, not_tls=len(FOREIGN_PROTOCOLS), bad_version=1, bad_preface=len(foreign))
 
 
 def mismatched(case: Case) -> None:
-    """T9: our dialer of Zeebe's protocol and the door do not agree on TLS."""
+    """A Zeebe dialer that disagrees with the listener about TLS promptly raises a typed error."""
     trust = zt.TLSConfig(trust=(case.tls.trust or "",))
     for tls, target, expected in (
         (trust, case.zeebe_plain, zt.PlaintextPeer),
@@ -81,66 +81,66 @@ def mismatched(case: Case) -> None:
     ):
         begin = time.monotonic()
         found = trio.run(dial_error, tls, target.address, "zeebe")
-        case.bars.exactly("raises", found.__name__, expected.__name__)
-        case.bars.at_most("after", time.monotonic() - begin, MISMATCH_S_MAX, "s")
+        case.checks.exactly("raises", found.__name__, expected.__name__)
+        case.checks.at_most("after", time.monotonic() - begin, MISMATCH_S_MAX, "s")
 
 
 def crossed(case: Case) -> None:
-    """T10: ALPN decides which protocol may follow, and its absence that only Zeebe's may."""
+    """ZT/1 is served only with its ALPN id, Zeebe's protocol only without one, and h2 never."""
     found = [refusal_of(case.zeebe, case.zeebe.context(("h2",)))[0] for _ in range(REFUSALS)]
     refused = sum("no application protocol" in one for one in found)
-    case.bars.exactly("h2 refused", refused, REFUSALS)
+    case.checks.exactly("h2 refused", refused, REFUSALS)
     native = wire.PREFACE + wire.hello(CLUSTER)
-    for name, alpn, said in (("ZT/1 without ALPN", (), native), ("Zeebe as zt/1", None, OPENING)):
-        answered = sum(_is_served(case.zeebe, alpn, said) for _ in range(REFUSALS))
-        case.bars.exactly(f"{name} served", answered, 0)
+    for name, alpn, data in (("ZT/1 without ALPN", (), native), ("Zeebe as zt/1", None, OPENING)):
+        served = sum(_is_served(case.zeebe, alpn, data) for _ in range(REFUSALS))
+        case.checks.exactly(f"{name} served", served, 0)
 
 
-def _is_served(target: Target, alpn: tuple[str, ...] | None, said: bytes) -> bool:
-    """Whether a door says anything that its protocol says only to those it lets in."""
+def _is_served(target: Target, alpn: tuple[str, ...] | None, data: bytes) -> bool:
+    """Send ``data``, and return whether the listener completes either protocol's handshake."""
     with connected(target) if alpn is None else connected(target, alpn=alpn) as raw:
-        raw.send(said)
-        answer = b""
+        raw.send(data)
+        received = b""
         try:
             while True:
-                answer += raw.read_plain()
+                received += raw.read_plain()
         except Ended:
-            return HANDSHAKE in answer or any(
-                frame.kind == wire.HELLO for frame in wire.Decoder().take(answer)
+            return HANDSHAKE in received or any(
+                frame.kind == wire.HELLO for frame in wire.Decoder().take(received)
             )
 
 
-def _is_answered(raw: Raw) -> bool:
-    """Whether the reply comes behind the handshake and the listener's address."""
-    expected, answer = zeebe_wire.reply(1, PAYLOAD), b""
-    while not answer.endswith(expected):
-        answer += raw.read_plain()
-    return answer.startswith(HANDSHAKE)
+def _gets_reply(raw: Raw) -> bool:
+    """Read until the echo reply, and return whether the listener's handshake preceded it."""
+    expected, received = zeebe_wire.reply(1, PAYLOAD), b""
+    while not received.endswith(expected):
+        received += raw.read_plain()
+    return received.startswith(HANDSHAKE)
 
 
 def split(case: Case) -> None:
-    """T11: hellos cut anyhow; then handshake and first request, cut at every byte."""
-    split_at(case, case.zeebe, Greeting((), OPENING, _is_answered))
+    """A request is served wherever the ClientHello or the Zeebe handshake is split."""
+    split_client_hellos(case, case.zeebe, Opening((), OPENING, _gets_reply))
     failed = 0
     for cut in range(1, len(OPENING)):
         with connected(case.zeebe_plain) as raw:
             raw.sock.sendall(OPENING[:cut])
             raw.sock.sendall(OPENING[cut:])
-            failed += not _is_answered(raw)
+            failed += not _gets_reply(raw)
             raw.sock.shutdown(socket.SHUT_WR)
             raw.end()
-    case.bars.exactly(f"of {len(OPENING) - 1} handshakes different", failed, 0)
+    case.checks.exactly(f"of {len(OPENING) - 1} handshakes different", failed, 0)
 
 
 def cut_short(case: Case) -> None:
-    """T15: an end at every byte of three requests; only plaintext has clean ones, between them."""
+    """A FIN counts as a graceful close only in plaintext, and only between two Zeebe requests."""
     requests = [zeebe_wire.request(number, "tally", b"cut") for number in (1, 2, 3)]
-    cuts = never_clean(case, partial(zeebe_wire.shaken, case.zeebe), requests)
-    plain_cuts = cut_at(case, partial(zeebe_wire.shaken, case.zeebe_plain), requests)
+    cuts = truncate_tls(case, partial(zeebe_wire.after_handshake, case.zeebe), requests)
+    plain_cuts = truncate_everywhere(case, partial(zeebe_wire.after_handshake, case.zeebe_plain), requests)
     closed = case.closed()
     between = len(requests) + 1
-    case.bars.exactly(f"of {plain_cuts} plain cuts clean", closed["closed_in_order"], between)
-    case.bars.counted(closed, connection_lost=cuts + plain_cuts - between)
+    case.checks.exactly(f"of {plain_cuts} plain cuts clean", closed["closed_in_order"], between)
+    case.checks.counted(closed, connection_lost=cuts + plain_cuts - between)
 
 
 ROWS = (

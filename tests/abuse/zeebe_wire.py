@@ -1,4 +1,4 @@
-"""Zeebe's messaging as a peer may write it, independent of our own codec (W-70)."""
+"""A small encoder of Zeebe's messaging protocol (clause W-70), independent of the library's."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ REQUEST, REPLY = 1, 2
 OK = 0
 HANDSHAKE_BYTES = 6
 ADDRESS = struct.pack(">h", 8) + b"attacker" + struct.pack(">i", 1)
-"""What a dialer says of itself, once, before its first request."""
+"""The dialer's own host and port, which it sends once before its first request."""
 
 
 def handshake(cluster: str) -> bytes:
-    """The hash of the cluster's name, as Java makes it, and the version."""
+    """Encode the handshake: Java's `String.hashCode` of the cluster name, and the version."""
     hashed = 0
-    for unit in cluster.encode("utf-16-be")[1::2]:  # clusters here have ASCII names
+    for unit in cluster.encode("utf-16-be")[1::2]:  # correct only for ASCII names
         hashed = (31 * hashed + unit) & 0xFFFF_FFFF
     return struct.pack(">Ih", hashed, VERSION)
 
@@ -29,12 +29,12 @@ def request(number: int, subject: str, payload: bytes = b"") -> bytes:
 
 
 def reply(number: int, payload: bytes) -> bytes:
-    """Encode a reply of the same bounds."""
+    """Encode a successful reply; number and length must be below 128."""
     return bytes((REPLY, number, len(payload))) + payload + bytes([OK])
 
 
-def shaken(target: Target) -> Raw:
-    """A connection that is ready for requests."""
+def after_handshake(target: Target) -> Raw:
+    """Open a connection and complete Zeebe's handshake, so that requests can follow."""
     raw = connected(target, alpn=())
     raw.send(handshake(target.cluster))
     answer = b""

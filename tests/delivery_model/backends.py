@@ -14,13 +14,13 @@ import ztransport
 import ztransport.sync
 
 HANG_SECONDS = 10
-"""A wait that the model says must end is a finding after this long."""
+"""A call that the model expects to return counts as hung after this many seconds."""
 
 BRIEFLY = 0.002
-"""Seconds after which an impatient caller cancels."""
+"""Seconds after which the steps that test cancellation cancel their call."""
 
 END = object()
-"""What `next` returns at the end of an iterator."""
+"""The sentinel that the backends' `next` returns for an exhausted iterator."""
 
 
 class Waiting(Exception):
@@ -28,7 +28,7 @@ class Waiting(Exception):
 
 
 class WorkerFailed(Exception):
-    """What the application raises."""
+    """The exception with which the simulated application leaves a stream's block."""
 
 
 def in_thread(function, *arguments, **named):
@@ -65,7 +65,7 @@ class Sync:
         return block
 
     def stream_handler(self, accepted):
-        """Make a handler that puts its stream, and a function that ends it, into a queue."""
+        """Return a stream handler that queues its stream, with a function that ends the handler."""
 
         def handler(stream):
             ending = Future()
@@ -80,7 +80,7 @@ class Sync:
 
 
 class _Loop:
-    """The same for an event loop, which runs in a thread of its own."""
+    """The blocking interface of `Sync`, for an event loop that runs in a background thread."""
 
     zt = ztransport
 
@@ -107,12 +107,12 @@ class _Loop:
 
     @contextmanager
     def entered(self, block):
-        """Enter and leave an ``async with`` block in one task."""
+        """Hold an ``async with`` block open from blocking code; one task enters and exits it."""
         entered = Future()
 
         async def hold():
             async with block as value:
-                await self._stay(value, entered.set_result)
+                await self._hold_open(value, entered.set_result)
 
         left = in_thread(self.call, hold, within=None)
         left.add_done_callback(lambda _: entered.done() or entered.set_exception(left.exception()))
@@ -127,7 +127,7 @@ class _Loop:
             left.result(HANG_SECONDS)
 
     def stream_handler(self, accepted):
-        return lambda stream: self._stay(stream, accepted.put)
+        return lambda stream: self._hold_open(stream, accepted.put)
 
     def handler(self, function):
         async def handler(message):
@@ -136,7 +136,7 @@ class _Loop:
 
         return handler
 
-    async def _stay(self, value, hand_out):
+    async def _hold_open(self, value, hand_out):
         left, errors = self.async_library.Event(), []
 
         def leave(error):

@@ -1,4 +1,4 @@
-"""The model: what was sent, taken, finished and acknowledged, checked against the real objects."""
+"""The model: tracks sent, received and acknowledged messages, and checks the nodes against it."""
 
 import functools
 import itertools
@@ -20,21 +20,21 @@ _serials = itertools.count()
 
 
 @contextmanager
-def must_end(finding):
+def must_end(failure):
     try:
         yield
     except Waiting:
-        raise AssertionError(finding) from None
+        raise AssertionError(failure) from None
 
 
 def payload_of(name, size):
-    """Bytes that no other message has, and that begin with the name of their flow."""
+    """Return a unique payload of about ``size`` bytes that starts with the name of its flow."""
     label = b"%s/%d/" % (name, next(_serials))
     return label * max(1, size // len(label))
 
 
 class Flow:
-    """The messages of one sender, which must arrive once each and in order."""
+    """The messages of one sender, which must arrive exactly once and in order."""
 
     def __init__(self, backend, name, send, send_many):
         self.backend = backend
@@ -48,13 +48,13 @@ class Flow:
         return self._sending is not None and not self._sending.done()
 
     def send(self, count, size):
-        """Send in the background, behind what is being sent already."""
+        """Send messages in a background thread, after this flow's earlier sends have finished."""
         payloads = [payload_of(self._name, size) for _ in range(count)]
         self.expected.extend(payloads)
         self._then(self._send_many, payloads)
 
-    def send_impatiently(self, count, size):
-        """Send until a call has to wait, and cancel that one: it must have sent nothing."""
+    def send_until_blocked(self, count, size):
+        """Send until a call blocks, and cancel that call. It must have sent nothing."""
         if self.is_sending:
             return
         with suppress(Waiting):
@@ -84,7 +84,7 @@ class Flow:
 
 
 class Topic:
-    """One subscription and its senders."""
+    """One subscription on the server, with a flow of messages from each client."""
 
     def __init__(self, backend, subscription, peers):
         self._backend, self._subscription = backend, subscription
@@ -102,15 +102,15 @@ class Topic:
     def outstanding(self):
         return sum(len(flow.expected) for flow in self.flows)
 
-    def take(self, count, in_batches):
+    def receive(self, count, in_batches):
         left = max(0, self.outstanding - count)
         source = self._subscription.batches() if in_batches else self._subscription
         while self.outstanding > left:
             with must_end("a one-way message never arrived"):
-                taken = self._backend.next(source)
-            self._arrived(taken if in_batches else [taken])
+                received = self._backend.next(source)
+            self._arrived(received if in_batches else [received])
 
-    def take_impatiently(self):
+    def receive_or_cancel(self):
         with suppress(Waiting):
             self._arrived([self._backend.next(self._subscription, within=BRIEFLY)])
 
@@ -129,38 +129,38 @@ class Direction(Flow):
         self._source = reader if reading == "singly" else reader.batches(hold=self._holds)
         self._window_count = window_count
         self.is_finished = False
-        self.taken = 0
+        self.received = 0
         self.done = 0
-        """Messages that the reader has finished: the sender must learn of them."""
+        """The number of messages that the reader has processed, which must be acknowledged."""
         self.perhaps_done = 0
-        """A reader that leaves without an exception may also have finished what it took last."""
+        """An upper bound for acknowledgements: a clean exit may also acknowledge the last read."""
 
     def finish(self):
         if not self.is_finished:
             self.is_finished = True
             self._then(self._writer.finish)
 
-    def take(self, count):
-        goal = self.taken + min(count, len(self.expected))
-        while self.taken < goal:
-            if self.taken - self.done >= self._window_count:
+    def receive(self, count):
+        goal = self.received + min(count, len(self.expected))
+        while self.received < goal:
+            if self.received - self.done >= self._window_count:
                 self.acknowledge()
             with must_end("a stream that is being read made no progress"):
                 self._read()
 
-    def take_impatiently(self):
+    def receive_or_cancel(self):
         with suppress(Waiting):
             self._read(within=BRIEFLY)
 
-    def take_to_end(self):
-        self.take(len(self.expected))
+    def receive_to_end(self):
+        self.receive(len(self.expected))
         self.acknowledge()
         with must_end("the end of a stream never arrived"):
             self._read()
 
     def acknowledge(self, but=0):
         if self._holds:
-            self.done = max(self.done, self.taken - but)
+            self.done = max(self.done, self.received - but)
             self.backend.call(self._reader.acknowledge, self.done)
 
     def check_count(self):
@@ -176,7 +176,7 @@ class Direction(Flow):
 
     def reader_left(self, has_failed):
         if not (has_failed or self._holds):
-            self.perhaps_done = self.taken
+            self.perhaps_done = self.received
         self.wait_for_count()
 
     def wait_for_reset(self):
@@ -187,30 +187,30 @@ class Direction(Flow):
         self.check_count()
 
     def writer_left(self, has_failed, had_finished):
-        """The reader gets all that was sent and the end, or else a prefix and an error."""
+        """Check that the reader gets every message and a clean end, or a prefix and an error."""
         errors = () if had_finished and not has_failed else (zt.Error,)
         with suppress(zt.Error):
             self.wait_for_sender()
         if not has_failed:
             self.is_finished = True
-            while self.taken + len(self.expected) > self._writer.sent_count:
+            while self.received + len(self.expected) > self._writer.sent_count:
                 self.expected.pop()
         with must_end("a reader never learned that its sender left"), suppress(*errors):
             while self._read():
                 self.acknowledge()
 
     def _read(self, within=HANG_SECONDS):
-        """Ask for more, and return whether the stream goes on."""
+        """Read the next message or batch, and return False at the end of the stream."""
         if not self._holds:
-            self.done = self.taken
-        taken = self.backend.next(self._source, within)
-        if taken is END:
+            self.done = self.received
+        received = self.backend.next(self._source, within)
+        if received is END:
             is_complete = self.is_finished and not self.expected
             assert is_complete, "an incomplete stream ended without an error"
             return False
-        for payload in [taken] if self._source is self._reader else taken:
+        for payload in [received] if self._source is self._reader else received:
             self.arrived(payload)
-            self.taken += 1
+            self.received += 1
         return True
 
 
@@ -230,7 +230,7 @@ class Stream:
     def complete(self):
         for direction in self.directions:
             direction.finish()
-            direction.take_to_end()
+            direction.receive_to_end()
             direction.wait_for_sender()
             direction.wait_for_count()
         self.close()
@@ -240,7 +240,7 @@ class Stream:
         had_finished = written.is_finished and not written.is_sending
         self._exits.pop(side)(WorkerFailed() if has_failed else None)
         read.reader_left(has_failed)
-        # At a gateway the reset waits behind the messages of a side that has finished.
+        # Behind a gateway, the reset may queue behind unread messages, so it is awaited only later.
         if is_direct:
             read.wait_for_reset()
         written.writer_left(has_failed, had_finished)

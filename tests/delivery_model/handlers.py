@@ -1,4 +1,4 @@
-"""One-way messages for a handler: they start in order, and a graceful shutdown finishes them."""
+"""The model of one-way handlers: they start in order, and a graceful shutdown finishes them."""
 
 import functools
 import threading
@@ -11,7 +11,7 @@ SUBJECT = "handled"
 
 
 class Handled:
-    """A server's handler that suspends, and its senders."""
+    """A one-way message handler on the server that can be held up, and the clients that feed it."""
 
     def __init__(self, backend, server, peers):
         self._backend, self._server = backend, server
@@ -31,7 +31,7 @@ class Handled:
             self._sent += count
 
     def hold(self, count):
-        """Let all handlers so far finish, and then send messages whose handlers do not."""
+        """Wait for earlier handlers, then send ``count`` messages whose handlers stay blocked."""
         self._wait_for_senders()
         self._wait_until(lambda: len(self._finished) == self._sent, "a handler never ran")
         self._may_finish.clear()
@@ -39,7 +39,7 @@ class Handled:
         self._wait_for_senders()
 
     def shut_down(self):
-        """Drain the server after its clients: first in vain, and then with the handlers freed."""
+        """Check that a drain times out while handlers are blocked, and then succeeds."""
         call, server = self._backend.call, self._server
         held = self._sent - len(self._finished)
         self._wait_until(lambda: call(server.statistics).unfinished == held, "a wrong count")
@@ -53,7 +53,7 @@ class Handled:
         self._may_finish.set()
 
     def _check_order(self):
-        if not self._has_tasks:  # Threads take their messages in order, but then race.
+        if not self._has_tasks:  # Threads dequeue in order, but then race to record it.
             self._started.sort(key=lambda payload: int(payload.split(b"/")[1]))
         for payload in self._started:
             self._flows[int(payload.partition(b"/")[0])].arrived(payload)
@@ -75,8 +75,8 @@ class Handled:
             flow.wait_for_sender()
 
     @staticmethod
-    def _wait_until(condition, finding):
+    def _wait_until(condition, failure):
         end = time.monotonic() + HANG_SECONDS
         while not condition():
-            assert time.monotonic() < end, finding
+            assert time.monotonic() < end, failure
             time.sleep(BRIEFLY)

@@ -1,4 +1,4 @@
-"""What applications do, in any order: the rules of the state machine."""
+"""The Hypothesis state machine. Each rule is something that an application may do at any time."""
 
 import itertools
 import queue
@@ -32,7 +32,7 @@ LIMITS = {
 }
 BURST_BYTES_MAX = 2 << 20
 STREAMS_MAX = 4
-"""With many more unread streams on a connection, the others may have to wait."""
+"""With many more unread streams on one connection, flow control may rightly block the others."""
 
 counts = st.sampled_from([1, 3, 20, 100, 300])
 sizes = st.sampled_from([10, 1_000, 20_000, 60_000])
@@ -81,7 +81,7 @@ class Delivery(RuleBasedStateMachine):
             subscription = call(server.subscribe, subject, buffer_bytes_max=0)
             self.topics.append(Topic(self.backend, subscription, self.peers))
         if not gateway:
-            # The server calls its first client too, over the same connection.
+            # Add the reverse direction: the server as a caller of its first client.
             callers = []
             call(server.handle, "hello", lambda message: callers.append(message.peer))
             call(self.peers[0].request, "hello", b"")
@@ -97,7 +97,7 @@ class Delivery(RuleBasedStateMachine):
         return node
 
     def _book(self, message):
-        """Refuse an order a few times, then do its work and end as the order says."""
+        """Reject an order as often as its payload specifies, then book it and reply or fail."""
         _, refusals, ending = message.payload.split()
         self.attempts[message.payload] += 1
         if self.attempts[message.payload] <= int(refusals):
@@ -125,7 +125,7 @@ class Delivery(RuleBasedStateMachine):
         for stream in self.streams:
             stream.complete()
         for topic in self.topics:
-            topic.take(topic.outstanding, in_batches=True)
+            topic.receive(topic.outstanding, in_batches=True)
             for flow in topic.flows:
                 flow.wait_for_sender()
         self.handled.hold(count=40)
@@ -137,8 +137,8 @@ class Delivery(RuleBasedStateMachine):
     @rule(peer=indexes, count=st.sampled_from([1, 20, 200]), size=sizes)
     def request(self, peer, count, size):
         requests = [b"%d %d" % (number, size) for number in range(count)]
-        ask = pick(self.peers, peer).request_many
-        replies = self.backend.call(ask, "get", requests, timeout=HANG_SECONDS, within=None)
+        request_many = pick(self.peers, peer).request_many
+        replies = self.backend.call(request_many, "get", requests, timeout=HANG_SECONDS, within=None)
         for request, reply in zip(requests, replies, strict=True):
             assert reply == reply_to(request), f"a request got no reply: {reply!r:.200}"
 
@@ -149,9 +149,9 @@ class Delivery(RuleBasedStateMachine):
     )
     def retry_while_safe(self, peer, refusals, ending):
         order = b"%d %d %s" % (next(self.orders), refusals, ending)
-        ask = pick(self.peers, peer).request_many
+        request_many = pick(self.peers, peer).request_many
         for _ in range(refusals + 2):
-            [reply] = self.backend.call(ask, "book", [order], timeout=HANG_SECONDS, within=None)
+            [reply] = self.backend.call(request_many, "book", [order], timeout=HANG_SECONDS, within=None)
             if not (isinstance(reply, zt.Error) and reply.retry_safe):
                 break
         assert self.booked[order] == 1, f"safe retries ran the work {self.booked[order]} times"
@@ -169,13 +169,13 @@ class Delivery(RuleBasedStateMachine):
 
     @rule(topic=sides, sender=indexes, count=counts, size=sizes)
     def publish_and_cancel(self, topic, sender, count, size):
-        pick(self.topics[topic].flows, sender).send_impatiently(count, size)
+        pick(self.topics[topic].flows, sender).send_until_blocked(count, size)
 
     @rule(topic=sides, count=counts, in_batches=st.booleans(), then_cancel=st.booleans())
     def consume(self, topic, count, in_batches, then_cancel):
-        self.topics[topic].take(count, in_batches)
+        self.topics[topic].receive(count, in_batches)
         if then_cancel:
-            self.topics[topic].take_impatiently()
+            self.topics[topic].receive_or_cancel()
 
     # Streams.
 
@@ -208,7 +208,7 @@ class Delivery(RuleBasedStateMachine):
     def send(self, stream, side, count, size, cancel, finish):
         direction = pick(self.streams, stream).directions[side]
         if not direction.is_finished:
-            (direction.send_impatiently if cancel else direction.send)(count, size)
+            (direction.send_until_blocked if cancel else direction.send)(count, size)
         if finish:
             direction.finish()
 
@@ -216,9 +216,9 @@ class Delivery(RuleBasedStateMachine):
     @rule(stream=indexes, side=sides, count=counts, then_cancel=st.booleans())
     def read(self, stream, side, count, then_cancel):
         direction = pick(self.streams, stream).directions[1 - side]
-        direction.take(count)
+        direction.receive(count)
         if then_cancel:
-            direction.take_impatiently()
+            direction.receive_or_cancel()
 
     @with_streams
     @rule(stream=indexes, side=sides, but=st.integers(0, 2))
@@ -241,9 +241,9 @@ class Delivery(RuleBasedStateMachine):
 
 
 def run(backend, seed, examples):
-    """Raise the first finding, with the steps that led to it.
+    """Run the state machine, and raise its first failure with the steps that led to it.
 
-    The seed fixes the steps but not the timing of real sockets, so a finding is not shrunk.
+    The seed fixes the steps but not the timing of real sockets, so failures are not shrunk.
     """
     settings = hypothesis.settings(
         max_examples=examples,

@@ -1,1 +1,1 @@
-"""The command `ztransport edge --upstream` between real clients and real servers."""
+"""Runs `ztransport edge --upstream` between real gRPC clients and servers."""

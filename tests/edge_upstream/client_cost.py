@@ -17,7 +17,7 @@ from tests.edge_upstream.stage import Stage
 
 METHOD = "grpc.testing.TestService/UnaryCall"
 REQUEST = b"\x10\x40\x1a\x42\x12\x40" + bytes(64)
-"""A SimpleRequest with 64 bytes that asks for 64 bytes."""
+"""An encoded `SimpleRequest` with a payload of 64 bytes, which requests a reply of 64 bytes."""
 IN_FLIGHT, CALLS_EACH, ROUNDS = 64, 40, 15
 SHARE_MAX = 0.25
 
@@ -51,7 +51,7 @@ async def _measure(address: str) -> dict[str, list[float]]:
 
 
 def run(folder: Path) -> tuple[str, list[str]]:
-    """Return a report, and what is wrong."""
+    """Measure the clients. Return a report, and a list of the limits that were missed."""
     with Stage(folder) as stage:
         windows = asyncio.run(_measure(stage.grpc_go()))
     report, problems = [], []

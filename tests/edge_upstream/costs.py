@@ -1,8 +1,8 @@
-"""CPU per call and rate of the edge, of nginx's grpc_pass and of a bare grpc.aio server.
+"""Measures CPU per call and rate of the edge, of nginx's grpc_pass and of a bare grpc.aio server.
 
-h2load sends small CreateProcessInstance calls over TLS. The process that is measured has one core;
-the load and the upstream share the other. Proxies forward in plaintext, once to a grpc.aio server
-and once to a ztransport node, which is fast enough to saturate them.
+h2load sends small CreateProcessInstance calls over TLS. The measured process has one core; the load
+and the upstream share the other. Proxies forward in plaintext, once to a grpc.aio server and once
+to a ztransport node, which is fast enough to saturate them.
 """
 
 from __future__ import annotations
@@ -58,8 +58,8 @@ BARE = "grpc.aio, bare"
 
 
 @dataclass
-class Subject:
-    """A process that answers calls at an address."""
+class Contender:
+    """A server or proxy process whose CPU time is measured, and the method to call on it."""
 
     name: str
     pid: int
@@ -108,20 +108,20 @@ def _nginx(stage: Stage, upstream: str) -> tuple[int, str]:
     return process.pid, f"127.0.0.1:{port}"
 
 
-def _subjects(stage: Stage) -> tuple[list[Subject], str]:
-    subjects = [Subject(BARE, *server(stage, "aio", stage.key, stage.chain))]
+def _contenders(stage: Stage) -> tuple[list[Contender], str]:
+    contenders = [Contender(BARE, *server(stage, "aio", stage.key, stage.chain))]
     for name, kind in ("grpc.aio", "aio"), ("a ztransport node", "node"):
         _, upstream = server(stage, kind)
         process, edge = stage.secured_edge(upstream, rules=RULES, audit=kind)
-        subjects.append(Subject(f"nginx before {name}", *_nginx(stage, upstream)))
-        subjects.append(Subject(f"edge before {name}", process.pid, edge["address"]))
-    subjects.append(Subject("the same, another service", process.pid, edge["address"], OTHER))
-    return subjects, stage.authorization(edge["token_url"])
+        contenders.append(Contender(f"nginx before {name}", *_nginx(stage, upstream)))
+        contenders.append(Contender(f"edge before {name}", process.pid, edge["address"]))
+    contenders.append(Contender("the same, another service", process.pid, edge["address"], OTHER))
+    return contenders, stage.authorization(edge["token_url"])
 
 
 @contextmanager
 def staged(folder: Path) -> Iterator[tuple[Stage, int]]:
-    """A stage whose processes start on one core, and the other core."""
+    """Yield a stage whose processes start on the last core, and the core for the measured ones."""
     cores = os.sched_getaffinity(0)
     with Stage(folder) as stage:
         stage.callback(os.sched_setaffinity, 0, cores)
@@ -129,20 +129,20 @@ def staged(folder: Path) -> Iterator[tuple[Stage, int]]:
         yield stage, min(cores)
 
 
-def loads(subjects: list[Subject], token: str, core: int) -> dict[h2load.Cell, h2load.Load]:
-    """Move the subjects to their core, and describe their calls."""
-    for subject in subjects:
-        pin(subject.pid, core)
+def loads(contenders: list[Contender], token: str, core: int) -> dict[h2load.Cell, h2load.Load]:
+    """Pin the measured processes to ``core``, and return the h2load settings for each."""
+    for contender in contenders:
+        pin(contender.pid, core)
     return {
-        h2load.Cell("64 in flight", subject.name): h2load.Load(
-            f"https://{subject.address}/{subject.method}",
-            [subject.pid],
+        h2load.Cell("64 in flight", contender.name): h2load.Load(
+            f"https://{contender.address}/{contender.method}",
+            [contender.pid],
             MESSAGE.SerializeToString(),
             len(REPLY),
             authorization=token,
             cores=sorted(os.sched_getaffinity(0)),
         )
-        for subject in subjects
+        for contender in contenders
     }
 
 
@@ -153,17 +153,17 @@ def harness_in(folder: Path) -> h2load.Harness:
 
 
 def recorded(harness: h2load.Harness, part: str) -> str:
-    """Write the record of a part of `make edge`, and return its table."""
+    """Write the measurements to results/edge-PART.json, and return them as a table."""
     found = harness.record(["make", "edge", f"EDGE_ARGS={part}"])
     record.write(path := ROOT / "results" / f"edge-{part}.json", found)
     return f"{h2load.table(found)}\nThe record is {path}."
 
 
 def run(folder: Path) -> str:
-    """Measure all with 64 calls in flight and with one, and return the table."""
+    """Measure every process with 64 calls in flight and with one, and return the table."""
     harness = harness_in(folder)
     with staged(folder) as (stage, core):
-        many = loads(*_subjects(stage), core)
+        many = loads(*_contenders(stage), core)
         single = {
             replace(cell, work="1 in flight"): replace(load, connections=1, in_flight=1)
             for cell, load in many.items()

@@ -1,8 +1,8 @@
-"""CPU per call of the edge and of Envoy, each with a provider's token, a rule and a log.
+"""Compares the CPU per call of the edge and Envoy. Both check a JWT and a rule, and log the call.
 
-Envoy has jwt_authn with its cache, RBAC on the token's client and the path, and a JSON access log,
-which it buffers. The edge also reads the request and the reply, and writes two signed lines. Load
-and placement are those of `costs`.
+Envoy has jwt_authn with its cache, RBAC on the token's client and the path, and a buffered JSON
+access log. The edge also parses the request and the reply, and writes two signed audit lines. Load
+and core placement are those of the module `costs`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from joserfc import jwt
 from joserfc.jwk import RSAKey
 
 from tests.edge_upstream import costs
-from tests.edge_upstream.costs import METHOD, RULES, Subject
+from tests.edge_upstream.costs import METHOD, RULES, Contender
 from tests.edge_upstream.stage import Stage, free_port, wait_for_port
 from ztransport.edge.signed_log import VerifierKey, verify
 from ztransport_bench.proxies import envoy
@@ -87,7 +87,7 @@ def _listener(stage: Stage, address: str) -> dict:
     return {"address": _socket(address), "filter_chains": [chain]}
 
 
-def _envoy(stage: Stage, upstream: str) -> Subject:
+def _envoy(stage: Stage, upstream: str) -> Contender:
     address, kind = f"127.0.0.1:{(port := free_port())}", "upstreams.http.v3.HttpProtocolOptions"
     http2 = _typed(kind, explicit_http_config={"http2_protocol_options": {}})
     endpoints = [{"lb_endpoints": [{"endpoint": {"address": _socket(upstream)}}]}]
@@ -101,14 +101,14 @@ def _envoy(stage: Stage, upstream: str) -> Subject:
     options = "-c", "envoy.json", "--concurrency", 1, "--disable-hot-restart", "-l", "warning"
     process = stage.start("envoy", envoy.find().path, *options)
     wait_for_port(port, process)
-    return Subject("Envoy", process.pid, address)
+    return Contender("Envoy", process.pid, address)
 
 
-def _edge(stage: Stage, name: str, upstream: str, *more: str) -> Subject:
+def _edge(stage: Stage, name: str, upstream: str, *more: str) -> Contender:
     provider = f"--issuer={ISSUER}", f"--audience={AUDIENCE}", "--jwks-url=file:jwks.json"
     options = *stage.tls, f"--upstream={upstream}", "--dial=plaintext", *provider, *more
     process, edge = stage.edge(*options, rules=RULES)
-    return Subject(name, process.pid, edge["address"])
+    return Contender(name, process.pid, edge["address"])
 
 
 def _token(folder: Path) -> str:
@@ -120,18 +120,18 @@ def _token(folder: Path) -> str:
 
 
 def run(folder: Path) -> str:
-    """Measure all, and return the table."""
+    """Measure Envoy and the edge, the latter with and without its audit log; return the table."""
     harness, token = costs.harness_in(folder), _token(folder)
     with costs.staged(folder) as (stage, core):
         stage.run("audit", "key", "audit.key")
         _, upstream = costs.server(stage, "node")
-        subjects = [
+        contenders = [
             _envoy(stage, upstream),
             _edge(stage, "edge", upstream, "--audit=audit", "--audit-key=audit.key"),
             _edge(stage, "edge without audit log", upstream),
         ]
-        harness.compare(costs.loads(subjects, token, core))
-    # Both have logged the calls that they are charged for.
+        harness.compare(costs.loads(contenders, token, core))
+    # The comparison is fair only if both have really logged every measured call.
     proxied, audited, _ = (sum(one.count for one in cell) for cell in harness.samples.values())
     assert (folder / "access.log").read_bytes().count(b"deployer") >= proxied
     assert verify(folder / "audit", VerifierKey.load(folder / "audit.key")).signed >= 2 * audited

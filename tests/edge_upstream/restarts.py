@@ -1,4 +1,4 @@
-"""Two upstreams restart in turn under load, by SIGTERM and by SIGKILL."""
+"""Restarts two grpcio upstreams alternately under load, by SIGTERM and by SIGKILL."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ GROWTH_MIB_MAX = 3
 
 
 class Load:
-    """Calls with keys of their own, which the gateway echoes, and job streams that reopen."""
+    """The load on the edge: job streams, and unary calls with unique keys to be echoed."""
 
     def __init__(self, channel: grpc.aio.Channel, authorization: str) -> None:
         self.channel, self.headers = channel, (("authorization", authorization),)
@@ -74,7 +74,7 @@ async def _roll(stage: Stage, rounds: int) -> tuple[Load, list[float]]:
 
 
 def run(folder: Path, rounds: int = 16) -> tuple[str, list[str]]:
-    """Return a report, and what is wrong."""
+    """Restart the upstreams under load. Return a report, and a list of the violated guarantees."""
     with Stage(folder) as stage:
         load, memory = asyncio.run(_roll(stage, rounds))
         verified = stage.run("audit", "verify", "audit", "--key", "audit.key").strip()

@@ -21,11 +21,11 @@ METHODS = (f"/{zeebe.SERVICE}/CreateProcessInstance", "/shop.Orders/Place")
 """The edge forwards the first as a unary call, and the second as a stream."""
 CONNECTION_AGE_SECONDS = 1
 PAUSE_SECONDS = 2
-"""Between two restarts. The edge redials a restarted upstream within a second."""
+"""The time between two restarts. The edge redials a restarted upstream within a second."""
 
 
 async def _load(address: str, restart, rounds: int) -> dict[bytes, str]:
-    """Return how each call has ended, by its message."""
+    """Call the edge while the upstreams restart. Return each call's outcome by its request."""
     ends, keys, is_over = {}, itertools.count(1), asyncio.Event()
 
     async def call(method):
@@ -50,7 +50,10 @@ async def _load(address: str, restart, rounds: int) -> dict[bytes, str]:
 
 
 def with_java(folder: Path, rounds: int = 12) -> tuple[str, list[str]]:
-    """Return a report, and what is wrong. The servers also retire each connection after 1 s."""
+    """Restart two grpc-java servers, which also send GOAWAY on each connection after a second.
+
+    Returns a report, and a list of the violated guarantees.
+    """
     ports, servers = [free_port(), free_port()], {}
 
     def restart(number: int) -> None:
@@ -76,7 +79,7 @@ def with_java(folder: Path, rounds: int = 12) -> tuple[str, list[str]]:
 
 
 class Etcd:
-    """Three members. The third keeps the quorum, and takes the writes."""
+    """An etcd cluster of three. The third member never restarts, and receives the test's writes."""
 
     def __init__(self, stage: Stage) -> None:
         self._stage, self._programs = stage, built("etcd") / "usr/bin"
@@ -115,7 +118,10 @@ class Etcd:
 
 
 def with_etcd(folder: Path, rounds: int = 6) -> tuple[str, list[str]]:
-    """Restart the upstreams in turn and then the edge, with a change after each restart."""
+    """Restart two etcd members and then the edge, while one watch must see every write.
+
+    Returns a report, and a list of the violated guarantees.
+    """
     with Stage(folder) as stage:
         etcd, address = Etcd(stage), f"127.0.0.1:{free_port()}"
         options = ["--plaintext", f"--listen={address}", "--drain-timeout=1"]

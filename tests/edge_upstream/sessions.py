@@ -1,4 +1,4 @@
-"""Zeebe's clients get tokens, and complete jobs through an edge at a grpcio gateway."""
+"""Runs real Zeebe clients, which fetch tokens and complete jobs, through an edge to a gateway."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ KEYCLOAK_SECONDS_MAX = 240
 
 
 def _session(stage: Stage, name: str, address: str, token_url: str) -> str:
-    """Run a client's session; return what is wrong, if anything."""
+    """Run a client's session. Return a description of what failed, or an empty string."""
     issuer = token_url.removesuffix("/token")
     provider = SimpleNamespace(issuer=issuer, trust=stage.trust, authority=stage.authority)
     opened = nullcontext((address.replace("127.0.0.1", "localhost"), SimpleNamespace(active=())))
@@ -56,7 +56,7 @@ def with_token_endpoint(name: str, folder: Path) -> str:
 
 
 def with_keycloak(folder: Path) -> str:
-    """pyzeebe with a realm and a client that have only defaults, and the guide's recipe."""
+    """Run pyzeebe with tokens from a default Keycloak realm, and the edge options of the guide."""
     with Stage(folder) as stage:
         issuer = _start_keycloak(stage)
         token_url = f"{issuer}/protocol/openid-connect/token"
@@ -85,7 +85,7 @@ def _start_keycloak(stage: Stage) -> str:
     )
     wait_for_port(port, process, KEYCLOAK_SECONDS_MAX)
     issuer = f"https://localhost:{port}/realms/shop"
-    for _ in range(KEYCLOAK_SECONDS_MAX):  # it listens before it is ready
+    for _ in range(KEYCLOAK_SECONDS_MAX):  # Keycloak listens before it can issue tokens
         try:
             stage.authorization(f"{issuer}/protocol/openid-connect/token", "worker")
         except OSError:

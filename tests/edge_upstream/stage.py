@@ -1,4 +1,4 @@
-"""The processes of an installation, in one folder."""
+"""Starts the processes of an edge deployment, with their files in one folder."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def wait_for_port(port: int, process: subprocess.Popen, seconds: float = SECONDS
 
 
 class Stage(ExitStack):
-    """Starts processes and ends them with its block. Their errors go to NAME.log."""
+    """Starts processes and terminates them when its block ends. Their stderr goes to NAME.log."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
@@ -66,10 +66,10 @@ class Stage(ExitStack):
         self.callback(process.terminate)
         return process
 
-    def run(self, *arguments: object, typed: str = "") -> str:
+    def run(self, *arguments: object, stdin: str = "") -> str:
         command = [*COMMAND, *map(str, arguments)]
         options = {"cwd": self.folder, "text": True, "timeout": SECONDS_MAX}
-        return subprocess.check_output(command, input=typed, **options)
+        return subprocess.check_output(command, input=stdin, **options)
 
     def gateway(self, address: str = "127.0.0.1:0") -> tuple[subprocess.Popen, str]:
         command = sys.executable, GATEWAY, address, "calls"
@@ -77,7 +77,7 @@ class Stage(ExitStack):
         return process, process.stdout.readline().strip()
 
     def java(self, *arguments: object) -> subprocess.Popen:
-        """grpc-java as a server or a client; Upstream.java has the arguments."""
+        """Start a grpc-java server or client; Upstream.java describes the arguments."""
         home = built("grpc-java")
         jars = f"{home}/target/classes:{(home / 'jars').read_text().strip()}"
         return self.start(
@@ -85,18 +85,18 @@ class Stage(ExitStack):
         )
 
     def grpc_go(self) -> str:
-        """grpc-go's interop server, and its address."""
+        """Start grpc-go's interop server, and return its address."""
         port, server = free_port(), built("grpc-go-interop") / "server"
         wait_for_port(port, self.start("interop", server, f"127.0.0.1:{port}"))
         return f"127.0.0.1:{port}"
 
     def gateway_calls(self) -> Counter[tuple[str, int]]:
-        """What the gateways saw, as names and keys."""
+        """Count the calls that the upstream gateways have logged, by method name and key."""
         lines = (self.folder / "calls").read_text().splitlines()
         return Counter((name, int(key)) for name, key in map(str.split, lines))
 
     def edge(self, *options: object, rules: str = OPEN_RULES) -> tuple[subprocess.Popen, dict]:
-        """An edge, and its first line of output."""
+        """Start an edge. Return its process, and the JSON line in which it prints its addresses."""
         (self.folder / "access.toml").write_text(rules)
         process = self.start("edge", *COMMAND, "edge", "--access", "access.toml", *options)
         line = process.stdout.readline()
@@ -106,11 +106,11 @@ class Stage(ExitStack):
     def secured_edge(
         self, *upstreams: str, rules: str, audit: str = "audit"
     ) -> tuple[subprocess.Popen, dict]:
-        """An edge as the guide starts it: TLS, its own tokens, rules and an audit log."""
+        """Start an edge as in the guide: with TLS, a token endpoint, rules and an audit log."""
         if not (self.folder / "users").exists():
             self.run("audit", "key", "audit.key")
             for name in ("worker", "deployer"):
-                self.run("users", "set", "users", name, typed=f"{name}-secret\n")
+                self.run("users", "set", "users", name, stdin=f"{name}-secret\n")
         options = [f"--upstream={one}" for one in upstreams]
         options += ["--dial=plaintext", "--users=users", "--token-endpoint=127.0.0.1:0"]
         return self.edge(
@@ -120,8 +120,8 @@ class Stage(ExitStack):
     def post(self, url: str, **fields: str) -> dict:
         context = ssl.create_default_context(cafile=self.trust)
         body = urlencode(fields).encode()
-        with urllib.request.urlopen(url, body, SECONDS_MAX, context=context) as answer:
-            return json.load(answer)
+        with urllib.request.urlopen(url, body, SECONDS_MAX, context=context) as response:
+            return json.load(response)
 
     def authorization(self, token_url: str, name: str = "deployer") -> str:
         client = {"client_id": name, "client_secret": f"{name}-secret"}

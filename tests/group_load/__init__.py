@@ -1,1 +1,1 @@
-"""Measurements of groups and parts: ``make replicas``."""
+"""Load tests of replica groups, and of large arrays sent as parts: ``make replicas``."""

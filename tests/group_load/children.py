@@ -1,4 +1,4 @@
-"""Server processes that end with an exit stack."""
+"""Starts server processes that are killed when an exit stack closes."""
 
 import multiprocessing
 
@@ -6,7 +6,7 @@ START_SECONDS = 60
 
 
 def start(stack, serve, *arguments):
-    """Run ``serve(pipe, …)`` in a process. Return that, the pipe, and what it sends first."""
+    """Run ``serve(pipe, …)`` in a new process. Return it, the pipe and its first message."""
     context = multiprocessing.get_context("spawn")
     pipe, other_end = context.Pipe()
     process = context.Process(target=serve, args=(other_end, *arguments), daemon=True)

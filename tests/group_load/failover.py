@@ -64,14 +64,14 @@ async def serve_grpc(stack, address, work):
 async def serve_nats(stack, address, work):
     bus, running = await importlib.import_module("nats").connect(address), set()
 
-    async def answer(message):
+    async def reply(message):
         await message.respond(await work(message.data))
 
-    async def take(message):
-        running.add(task := asyncio.create_task(answer(message)))
+    async def on_message(message):
+        running.add(task := asyncio.create_task(reply(message)))
         task.add_done_callback(running.discard)
 
-    subscription = await bus.subscribe("store.*", queue="store", cb=take)
+    subscription = await bus.subscribe("store.*", queue="store", cb=on_message)
     await bus.flush()
     stack.push_async_callback(bus.drain)
     stack.push_async_callback(lambda: asyncio.gather(*running))
@@ -79,7 +79,7 @@ async def serve_nats(stack, address, work):
 
 
 def serve(pipe, name, addresses, journal):
-    """A replica. It writes each call that is not idempotent to the journal before its work."""
+    """Run one replica. It journals each non-idempotent call, so that a repeated one is detected."""
     descriptor = os.open(journal, os.O_WRONLY | os.O_APPEND)
 
     async def work(payload):
@@ -108,7 +108,7 @@ def serve(pipe, name, addresses, journal):
 
 
 async def open_clients(stack, replicas):
-    """Return functions that take a method and a payload, by the name of their client."""
+    """Open each kind of client. Return its ``call(method, payload)`` function by its name."""
     enter = stack.enter_async_context
     node = await enter(zt.open_node(None, node_id="client", **SETTINGS))
     plain, keyed = [await enter(zt.open_group(node, [r["zt"] for r in replicas])) for _ in "12"]
@@ -141,7 +141,7 @@ async def open_clients(stack, replicas):
 
 
 class Load:
-    """An open loop: calls begin on schedule, whatever has become of the earlier ones."""
+    """An open-loop load: calls start on schedule, whether or not earlier ones have finished."""
 
     def __init__(self, clients):
         self.clients = clients
@@ -203,7 +203,7 @@ def start_nats(stack):
 
 
 def imbalance(counted):
-    """Return the largest relative distance of a replica from an equal share."""
+    """Return the largest relative deviation of a replica's share of the calls from one third."""
     shares = [counted[b"r%d" % number] for number in range(3)]
     return max(abs(3 * share / sum(shares) - 1) for share in shares)
 

@@ -1,4 +1,4 @@
-"""How far each side's peak memory grows while 1 GB of arrays moves as parts."""
+"""Measures each side's peak memory while 1 GB of arrays is sent with `send_parts`."""
 
 import asyncio
 import re

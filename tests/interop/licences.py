@@ -1,9 +1,9 @@
 """Keep only open-source parts in the interop build, and list them with their licences.
 
-`licences.py OUT` runs between Maven and javac (scripts/interop.sh). It takes what may be used out
-of `OUT/maven` and writes the list to `OUT/licences.md`. Of Zeebe's sources it takes the files whose
-header names the Apache License 2.0, and reads no more than the header of the others. A library
-needs an open-source licence in its POM.
+`licences.py OUT` runs between Maven and javac (scripts/interop.sh). It moves the usable parts out
+of `OUT/maven` and lists them in `OUT/licences.md`. Of Zeebe's sources it extracts the files whose
+header names the Apache License 2.0, and reads only the header of the others. A library needs an
+open-source licence in its POM.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 HEADER_BYTES_MAX = 4096
 APACHE = b"Licensed under the Apache License, Version 2.0"
 VENDOR = "io/camunda"
-"""Zeebe's group. Its POMs name the Apache License even where some files have another one."""
+"""Zeebe's Maven group. Its POMs name the Apache License even where some files have another."""
 SPDX = {
     "3-Clause BSD License": "BSD-3-Clause",
     "Apache 2.0": "Apache-2.0",
@@ -27,13 +27,13 @@ SPDX = {
     "The Apache Software License, Version 2.0": "Apache-2.0",
     "The MIT License": "MIT",
 }
-"""The licences that a library may have, by the names that POMs give them."""
+"""The allowed licences: their names in POMs, and their SPDX identifiers."""
 
 Row = tuple[str, str, str]
 
 
 class NotAllowedError(Exception):
-    """A library may not be used."""
+    """A library's licence is missing or not allowed."""
 
 
 def is_apache(start: bytes) -> bool:
@@ -43,7 +43,7 @@ def is_apache(start: bytes) -> bool:
 
 
 def unpack(jar: Path, folder: Path) -> Row:
-    """Write the files that may be used to a folder."""
+    """Extract a source jar's Apache-licensed files, and return its row for the licence list."""
     usable = []
     with zipfile.ZipFile(jar) as archive:
         names = [name for name in archive.namelist() if name.endswith(".java")]
@@ -52,8 +52,8 @@ def unpack(jar: Path, folder: Path) -> Row:
                 if is_apache(file.read(HEADER_BYTES_MAX)):
                     usable.append(name)
         archive.extractall(folder, usable)
-    told = f"the header of each of {len(usable)} files; {len(names) - len(usable)} are left out"
-    return f"sources of {folder.name}", "Apache-2.0", told
+    evidence = f"the header of each of {len(usable)} files; {len(names) - len(usable)} are left out"
+    return f"sources of {folder.name}", "Apache-2.0", evidence
 
 
 def licences(pom: Path, repository: Path) -> list[str]:
@@ -69,8 +69,8 @@ def licences(pom: Path, repository: Path) -> list[str]:
     return licences(folder / f"{artifact}-{version}.pom", repository)
 
 
-def judge(jar: Path, repository: Path) -> Row:
-    """Say what a library's licence is. Raises NotAllowedError if it may not be used."""
+def check_library(jar: Path, repository: Path) -> Row:
+    """Return a library's row for the licence list. Raises NotAllowedError if it may not be used."""
     (origin,) = (found.parent for found in repository.rglob(jar.name))
     if origin.is_relative_to(repository / VENDOR):
         raise NotAllowedError(f"{jar.name}: not all of it is open source. Take its sources.")
@@ -82,26 +82,26 @@ def judge(jar: Path, repository: Path) -> Row:
 
 
 def collect(out: Path) -> list[Row]:
-    """Take what may be used out of `OUT/maven`, and return a row for each part."""
+    """Move the usable libraries and sources out of `OUT/maven`, and return a row for each."""
     rows = [("programs and stand-ins in tests/interop", "Apache-2.0", "LICENSE")]
     (out / "jars").mkdir()
     for jar in sorted((out / "maven" / "jars").iterdir()):
         if jar.name.endswith("-sources.jar"):
             rows.append(unpack(jar, out / "sources" / jar.name.removesuffix("-sources.jar")))
         else:
-            rows.append(judge(jar, out / "maven" / "repository"))
+            rows.append(check_library(jar, out / "maven" / "repository"))
             jar.rename(out / "jars" / jar.name)
     return rows
 
 
 def main() -> None:
-    """Write the list, or end with the reason why there is none."""
+    """Write licences.md, or exit with an error if a library is not allowed."""
     out = Path(sys.argv[1])
     try:
         rows = collect(out)
     except NotAllowedError as error:
         sys.exit(f"interop: {error}")
-    lines = ["| what runs | licence | told by |", "|---|---|---|"]
+    lines = ["| what runs | licence | evidence by |", "|---|---|---|"]
     lines += [f"| {' | '.join(row)} |" for row in rows]
     (out / "licences.md").write_text("\n".join(lines) + "\n", encoding="utf-8")
 

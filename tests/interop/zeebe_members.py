@@ -1,8 +1,7 @@
-"""One cluster of real Zeebe members and ours: who sees what, and how long after it happened.
+"""A mixed cluster of real Zeebe members and ztransport members, with a log of what each sees.
 
-``python -m tests.interop.zeebe_members`` starts two members of Zeebe 8.5.8 (built by
-``make interop``) and two of ours with Zeebe's default parameters, over plaintext and over TLS, and
-prints a table.
+``python -m tests.interop.zeebe_members`` prints how soon each membership change is seen, with two
+members of Zeebe 8.5.8 (built by ``make interop``), two of ours, and Zeebe's default settings.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ trio.run(main, sys.argv[1], sys.argv[2], sys.argv[3:])
 
 
 def missing() -> str | None:
-    """Why there is no real Zeebe here; none if there is."""
+    """Return why the Zeebe member cannot run here, or None if it is built."""
     if (BUILT / "java").exists() and (BUILT / "classes" / "ZeebeMember.class").exists():
         return None
     reason = BUILT / "missing"
@@ -75,28 +74,28 @@ def free_port() -> int:
 
 @dataclass
 class Log:
-    """What somebody saw, with the time; whoever waits for something is woken."""
+    """The timestamped membership events that one member has seen. Tasks can wait for one."""
 
     seen: list[tuple[float, dict[str, Any]]] = field(default_factory=list)
     grown: trio.Event = field(default_factory=trio.Event)
 
-    def add(self, sight: dict[str, Any]) -> None:
-        """Note a sight now."""
-        self.seen.append((time.monotonic(), sight))
+    def add(self, event: dict[str, Any]) -> None:
+        """Append an event with the current time, and wake the waiting tasks."""
+        self.seen.append((time.monotonic(), event))
         self.grown.set()
         self.grown = trio.Event()
 
     async def wait(self, since: float = 0.0, **wanted: Any) -> tuple[float, dict[str, Any]]:
-        """Return the first sight since then that has what is wanted, and when it was."""
+        """Wait for the first event from ``since`` on with these fields; return its time and it."""
         while True:
-            for at, sight in self.seen:
-                if at >= since and wanted.items() <= sight.items():
-                    return at, sight
+            for at, event in self.seen:
+                if at >= since and wanted.items() <= event.items():
+                    return at, event
             await self.grown.wait()
 
 
 class RealMember:
-    """A process with a member of the real Zeebe."""
+    """A Java process that runs Zeebe's own SWIM implementation."""
 
     def __init__(self, number: int, port: int, contacts: str, errors: Path) -> None:
         self.number, self.port, self.log = number, port, Log()
@@ -106,7 +105,7 @@ class RealMember:
     async def start(
         self, nursery: trio.Nursery, settings: zt.ClusterSettings, files: list[str]
     ) -> None:
-        """Start it and wait until it listens."""
+        """Start the process and wait until it listens."""
         java = (BUILT / "java").read_text().strip()
         times = [
             settings.probe_interval_ms,
@@ -144,20 +143,20 @@ class RealMember:
                 await process.wait()
 
     async def say(self, *words: object) -> None:
-        """Let it do something."""
+        """Send a command line to the Java process."""
         assert self.process is not None
         assert self.process.stdin is not None
         await self.process.stdin.send_all(" ".join(map(str, words)).encode() + b"\n")
 
     def kill(self) -> None:
-        """End it as kill -9 does."""
+        """End the process with SIGKILL."""
         if self.process is not None:
             self.process.kill()
 
 
 @dataclass
 class Cast:
-    """Two real members and one of ours."""
+    """A running cluster of two Zeebe members and one of ours."""
 
     real: list[RealMember]
     ours: zt.Cluster
@@ -168,11 +167,11 @@ class Cast:
 
     @property
     def contacts(self) -> str:
-        """Where the real members are."""
+        """The comma-separated addresses of the Zeebe members."""
         return ",".join(f"127.0.0.1:{member.port}" for member in self.real)
 
     def start_victim(self) -> subprocess.Popen[bytes]:
-        """Start another member of ours in a process of its own."""
+        """Start a second ztransport member as a process, which a test can kill."""
         settings = json.dumps({name: getattr(self.settings, name) for name in CHANGED})
         command = [sys.executable, "-c", VICTIM, self.contacts, settings, *self.files]
         return subprocess.Popen(command)
@@ -187,22 +186,22 @@ CHANGED: Final = (
 )
 
 
-def sight(event: zt.MemberEvent) -> dict[str, Any]:
-    """An event of ours as the real members print theirs."""
+def as_dict(event: zt.MemberEvent) -> dict[str, Any]:
+    """Convert one of our membership events to the dictionary form that Zeebe members print."""
     return {"event": event.kind, "id": event.member.name, "member": event.member}
 
 
-async def note(cluster: zt.Cluster, log: Log) -> None:
-    """Note what ours sees."""
+async def record_events(cluster: zt.Cluster, log: Log) -> None:
+    """Copy our member's events into the log."""
     async for event in cluster.events():
-        log.add(sight(event))
+        log.add(as_dict(event))
 
 
 @asynccontextmanager
 async def cast(
     folder: Path, settings: zt.ClusterSettings, files: list[str], properties: dict[str, str]
 ) -> AsyncIterator[Cast]:
-    """Start two real members and one of ours; end them all."""
+    """Run a cluster of two Zeebe members and one of ours for the length of the block."""
     ports = [free_port(), free_port()]
     contacts = ",".join(f"127.0.0.1:{port}" for port in ports)
     real = [RealMember(n, port, contacts, folder / f"{n}.log") for n, port in enumerate(ports)]
@@ -233,7 +232,7 @@ async def cast(
             )
             async with joining as ours:
                 log = Log()
-                nursery.start_soon(note, ours, log)
+                nursery.start_soon(record_events, ours, log)
                 yield Cast(real, ours, log, nursery, settings, files)
             nursery.cancel_scope.cancel()
     finally:
@@ -241,8 +240,8 @@ async def cast(
             member.kill()
 
 
-async def measure(folder: Path, files: list[str], tell: Callable[[str, str, float], None]) -> None:
-    """Go through it all with Zeebe's defaults; tell what was seen by whom, after how long."""
+async def measure(folder: Path, files: list[str], report: Callable[[str, str, float], None]) -> None:
+    """Change, kill and restart members; call ``report(change, observer, seconds)`` for each."""
     began = time.monotonic()
     async with cast(folder, DEFAULTS, files, {"from": "ours"}) as stage:
         first, second = stage.real
@@ -252,7 +251,7 @@ async def measure(folder: Path, files: list[str], tell: Callable[[str, str, floa
             for name in by:
                 words = wanted["ours"] if name == "ours" else wanted["real"]
                 at, _ = await all_logs[name].wait(since, event=words, id=wanted["id"])
-                tell(what, name, at - since)
+                report(what, name, at - since)
 
         real, added = ["real 0", "real 1"], {"real": "MEMBER_ADDED", "ours": "joined"}
         removed = {"real": "MEMBER_REMOVED", "ours": "failed"}
@@ -260,11 +259,11 @@ async def measure(folder: Path, files: list[str], tell: Callable[[str, str, floa
         opened = time.monotonic()
         for name, number in (("real 0", "1"), ("real 1", "0"), *((n, "2") for n in real)):
             at, _ = await all_logs[name].wait(began, event="MEMBER_ADDED", id=number)
-            tell(f"member {number} joined", name, max(0.0, at - opened))
+            report(f"member {number} joined", name, max(0.0, at - opened))
         for number in ("0", "1"):
             await seen(f"member {number} joined", opened, ["ours"], id=number, **added)
         await stage.ours.converged()
-        tell("views agree", "ours", time.monotonic() - opened)
+        report("views agree", "ours", time.monotonic() - opened)
 
         changed = {"real": "METADATA_CHANGED", "ours": "updated"}
         since = time.monotonic()
@@ -297,7 +296,7 @@ async def measure(folder: Path, files: list[str], tell: Callable[[str, str, floa
             victim.wait()
         since = time.monotonic()
         await stage.ours.leave()
-        tell("our leave returned", "ours", time.monotonic() - since)
+        report("our leave returned", "ours", time.monotonic() - since)
         await seen("our leave: removed", since, real, id="2", **removed)
 
 

@@ -1,1 +1,1 @@
-"""Every form in which a private key may come, and what becomes of each."""
+"""Private key files in every format, and whether each must load or be refused."""

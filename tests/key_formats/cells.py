@@ -1,4 +1,4 @@
-"""The cells of the matrix: how a key file is made, how it is loaded, and what must come of it."""
+"""The key file matrix. Each cell describes a file, its settings, and the expected outcome."""
 
 from __future__ import annotations
 
@@ -24,24 +24,24 @@ LARGE_BYTES = 100 << 20
 ROUNDS_MAX = 10_000_000
 SECRET_CHARACTERS_MIN = 40
 SWAPS = 100
-"""Loads while the file is being replaced."""
+"""How often the key file is loaded while another thread replaces it."""
 
 
 @cache
 def p256() -> Pair:
-    """The pair most cells are about."""
+    """The default key pair of the cells."""
     return forms.pair(ec.generate_private_key(ec.SECP256R1()))
 
 
 @cache
 def rsa2048() -> Pair:
-    """For what only RSA has."""
+    """An RSA key pair, for the formats that exist only for RSA."""
     return forms.pair(rsa.generate_private_key(65537, 2048))
 
 
 @cache
 def other(kind: str) -> Pair:
-    """Pairs of the further kinds."""
+    """A key pair for "Ed25519", "P-384" or "P-521"."""
     if kind == "Ed25519":
         return forms.pair(ed25519.Ed25519PrivateKey.generate())
     curve = ec.SECP384R1() if kind == "P-384" else ec.SECP521R1()
@@ -49,8 +49,8 @@ def other(kind: str) -> Pair:
 
 
 @cache
-def useless(kind: str) -> Pair:
-    """Keys of a kind that TLS 1.3 does not have, or that we do not take, beside any certificate."""
+def unsupported(kind: str) -> Pair:
+    """An "Ed448" or "DSA" key, which we do not support, paired with an unrelated certificate."""
     key: Any = (
         ed448.Ed448PrivateKey.generate() if kind == "Ed448" else dsa.generate_private_key(2048)
     )
@@ -58,7 +58,7 @@ def useless(kind: str) -> Pair:
 
 
 def write(folder: Path, content: bytes, mode: int = 0o600) -> None:
-    """The key file with its rights."""
+    """Write the key file with these permissions."""
     path = folder / FILE
     path.write_bytes(content)
     path.chmod(mode)
@@ -66,7 +66,7 @@ def write(folder: Path, content: bytes, mode: int = 0o600) -> None:
 
 @dataclass(frozen=True)
 class Cell:
-    """One cell; `expected` is `LOADS` or words of the reason."""
+    """One kind of key file. `expected` is `LOADS`, or text that the error message must contain."""
 
     name: str
     expected: str
@@ -76,10 +76,10 @@ class Cell:
     mode: int = 0o600
     profile: str = "standard"
     place: Callable[[Path], None] | None = field(default=None)
-    """Puts something else than a file with `content` there."""
+    """Creates something other than a plain file at the key's path, such as a link or a FIFO."""
 
     def prepare(self, folder: Path) -> zt.TLSConfig:
-        """Make the file, and the configuration that names it."""
+        """Create the key file, and return a TLS configuration that uses it."""
         if self.content is not None:
             write(folder, self.content(), self.mode)
         if self.place is not None:
@@ -96,14 +96,14 @@ class Cell:
 
 @dataclass(frozen=True)
 class Outcome:
-    """What came of a cell: `LOADS` or the error's text, with the folder left out."""
+    """The result of loading a cell: `LOADS` or the error text after the path, and the duration."""
 
     text: str
     seconds: float
 
 
 def outcome(cell: Cell, folder: Path) -> Outcome:
-    """Load a cell. Raises AssertionError when an error has no path or quotes the key."""
+    """Load a cell's key. Raises AssertionError if an error omits the path or quotes a secret."""
     config = cell.prepare(folder)
     begin = time.perf_counter()
     try:
@@ -115,15 +115,15 @@ def outcome(cell: Cell, folder: Path) -> Outcome:
 
 
 def _reason(error: zt.ConfigurationError, path: Path) -> str:
-    """What an error says behind the path. Raises AssertionError when it says too little or much."""
-    said = str(error)
-    assert said.startswith(f"{path}: "), said
-    assert not any(secret in said + repr(error) for secret in _secrets(path))
-    return said.removeprefix(f"{path}: ")
+    """Return the error text after the path, checking that it has the path and no secret."""
+    text = str(error)
+    assert text.startswith(f"{path}: "), text
+    assert not any(secret in text + repr(error) for secret in _secrets(path))
+    return text.removeprefix(f"{path}: ")
 
 
 def _secrets(path: Path) -> list[str]:
-    """The passphrase, and the lines of the file that are long enough to be of a key."""
+    """Return the passphrase, and the file's lines that are long enough to be key material."""
     is_key = path.is_file() and path.stat().st_size < LARGE_BYTES
     lines = path.read_bytes().decode("latin-1").splitlines() if is_key else []
     return [PASSWORD.decode(), *(line for line in lines if len(line) >= SECRET_CHARACTERS_MIN)]
@@ -150,7 +150,7 @@ def _large(folder: Path) -> None:
 
 @contextmanager
 def replacing(folder: Path, replace: Callable[[Path, bytes], None]) -> Iterator[None]:
-    """Replace the file again and again, by either of two forms of one key."""
+    """Keep replacing the key file in a thread, alternating between two encodings of one key."""
     over = threading.Event()
     contents = (p256().pem(), p256().pem(TRADITIONAL))
 
@@ -169,7 +169,7 @@ def replacing(folder: Path, replace: Callable[[Path, bytes], None]) -> Iterator[
 
 
 def by_rename(folder: Path, content: bytes) -> None:
-    """As careful programs replace a file."""
+    """Replace the key file atomically."""
     new = folder / "new"
     new.touch(mode=0o600)
     new.write_bytes(content)
@@ -177,19 +177,19 @@ def by_rename(folder: Path, content: bytes) -> None:
 
 
 def in_place(folder: Path, content: bytes) -> None:
-    """As careless ones do: whoever reads meanwhile may see a part."""
+    """Truncate and rewrite the key file, so that a concurrent reader may see a part of it."""
     (folder / FILE).write_bytes(content)
 
 
 def replaced(folder: Path, replace: Callable[[Path, bytes], None]) -> set[str]:
-    """All outcomes of loading a file that is being replaced."""
+    """Load the key repeatedly while its file is being replaced; return the distinct outcomes."""
     write(folder, p256().pem())
     cell = Cell("", LOADS, None)
     with replacing(folder, replace):
         return {outcome(cell, folder).text for _ in range(SWAPS)}
 
 
-def _sound() -> list[Cell]:
+def _supported() -> list[Cell]:
     kinds: dict[str, Callable[[], Pair]] = {"P-256": p256, "RSA 2048": rsa2048}
     kinds |= {kind: partial(other, kind) for kind in ("P-384", "P-521", "Ed25519")}
     return [cell for kind, own in kinds.items() for cell in _both(kind, own)]
@@ -271,21 +271,21 @@ def _stores() -> list[Cell]:
     ]
 
 
-def _useless() -> list[Cell]:
-    stranger = forms.pair(ec.generate_private_key(ec.SECP256R1()))
+def _unsupported() -> list[Cell]:
+    unrelated = forms.pair(ec.generate_private_key(ec.SECP256R1()))
     return [
-        Cell("DSA, PKCS#8", "is a DSA key", lambda: useless("DSA").pem()),
-        Cell("DSA, traditional", "is a DSA key", lambda: useless("DSA").pem(TRADITIONAL)),
+        Cell("DSA, PKCS#8", "is a DSA key", lambda: unsupported("DSA").pem()),
+        Cell("DSA, traditional", "is a DSA key", lambda: unsupported("DSA").pem(TRADITIONAL)),
         Cell("RSASSA-PSS", "is an RSASSA-PSS key", lambda: forms.for_pss(rsa2048().der())),
-        Cell("Ed448", "neither an RSA", lambda: useless("Ed448").pem()),
+        Cell("Ed448", "neither an RSA", lambda: unsupported("Ed448").pem()),
         Cell("OpenSSH", "is an OpenSSH key", lambda: p256().pem(OPENSSH)),
-        Cell("the key of another certificate", "is not the key of the first", stranger.pem),
+        Cell("the key of another certificate", "is not the key of the first", unrelated.pem),
         Cell("the key of another kind", "is not the key of the first", lambda: rsa2048().pem()),
         Cell("two keys", "more than one", lambda: p256().pem() + rsa2048().pem()),
     ]
 
 
-def _dressed() -> list[Cell]:
+def _with_extra_bytes() -> list[Cell]:
     return [
         Cell("CRLF", LOADS, lambda: p256().pem().replace(b"\n", b"\r\n")),
         Cell("BOM", LOADS, lambda: b"\xef\xbb\xbf" + p256().pem()),
@@ -299,19 +299,19 @@ def _files() -> list[Cell]:
     def pem() -> bytes:
         return p256().pem()
 
-    def others(mode: int, profile: str, expected: str) -> Cell:
+    def with_mode(mode: int, profile: str, expected: str) -> Cell:
         return Cell(
             f"mode {mode:04o}, profile {profile}", expected, pem, mode=mode, profile=profile
         )
 
     return [
-        others(0o640, "standard", LOADS),
-        others(0o640, "strict", "its group"),
-        others(0o644, "standard", LOADS),
-        others(0o444, "standard", LOADS),
-        others(0o644, "strict", "chmod 600"),
-        others(0o646, "standard", "chmod 600"),
-        others(0o646, "zeebe", LOADS),
+        with_mode(0o640, "standard", LOADS),
+        with_mode(0o640, "strict", "its group"),
+        with_mode(0o644, "standard", LOADS),
+        with_mode(0o444, "standard", LOADS),
+        with_mode(0o644, "strict", "chmod 600"),
+        with_mode(0o646, "standard", "chmod 600"),
+        with_mode(0o646, "zeebe", LOADS),
         Cell("symbolic link", LOADS, None, place=_symlink),
         Cell("dangling link", "No such file", None, place=_dangling),
         Cell("FIFO", "not a regular file", None, place=_pipe),
@@ -322,13 +322,13 @@ def _files() -> list[Cell]:
 
 
 def cells() -> list[Cell]:
-    """Every cell but those of files that are replaced while they are read."""
+    """Return every cell of the key file matrix."""
     return [
-        *_sound(),
+        *_supported(),
         *_traditional(),
         *_encrypted(),
         *_stores(),
-        *_useless(),
-        *_dressed(),
+        *_unsupported(),
+        *_with_extra_bytes(),
         *_files(),
     ]

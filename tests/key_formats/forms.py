@@ -1,4 +1,4 @@
-"""A certificate and its key in every encoding, those included that no library writes any more."""
+"""Encodes a certificate and its key in every format, including obsolete ones."""
 
 from __future__ import annotations
 
@@ -43,27 +43,27 @@ class Pair:
 
     @property
     def chain(self) -> bytes:
-        """The certificate as PEM."""
+        """The certificate, encoded as PEM."""
         return self.certificate.public_bytes(Encoding.PEM)
 
     def pem(self, form: PrivateFormat = PKCS8, password: bytes | None = None) -> bytes:
-        """The key as PEM."""
+        """Encode the private key as PEM."""
         return self.encode(Encoding.PEM, form, password)
 
     def der(self, form: PrivateFormat = PKCS8, password: bytes | None = None) -> bytes:
-        """The key as DER."""
+        """Encode the private key as DER."""
         return self.encode(Encoding.DER, form, password)
 
     def encode(
         self, encoding: Encoding, form: PrivateFormat, password: bytes | None = None
     ) -> bytes:
-        """The key in any encoding; a password seals it in the way that is common now."""
+        """Encode the private key. With a password, use `cryptography`'s default encryption."""
         seal = NoEncryption() if password is None else BestAvailableEncryption(password)
         encoded: bytes = self.key.private_bytes(encoding, form, seal)
         return encoded
 
     def store(self, password: bytes | None, *, old: bool = False) -> bytes:
-        """Key and certificate as PKCS#12; `old` seals it as programs did until about 2020."""
+        """Encode key and certificate as PKCS#12; `old` uses the legacy encryption with 3DES."""
         seal: Any = NoEncryption() if password is None else BestAvailableEncryption(password)
         if old and password is not None:
             builder = PrivateFormat.PKCS12.encryption_builder()
@@ -74,12 +74,12 @@ class Pair:
         )
 
     def secrets(self) -> list[str]:
-        """Lines of the key that nobody may quote."""
+        """Return the base64 lines of the key, which must never appear in an error or a log."""
         return self.pem().decode().splitlines()[1:-1]
 
 
 def pair(key: Any, **dates: datetime.datetime) -> Pair:
-    """A key with a certificate for localhost, valid from yesterday until tomorrow."""
+    """Pair a key with a self-signed certificate for localhost, valid from yesterday to tomorrow."""
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "node")])
     builder = (
@@ -93,7 +93,7 @@ def pair(key: Any, **dates: datetime.datetime) -> Pair:
 
 
 def element(tag: int, *parts: bytes) -> bytes:
-    """One DER element."""
+    """Encode a DER element: tag, length and the concatenated parts."""
     body = b"".join(parts)
     if (count := len(body)) < 0x80:
         return bytes([tag, count]) + body
@@ -102,19 +102,19 @@ def element(tag: int, *parts: bytes) -> bytes:
 
 
 def for_pss(key: bytes) -> bytes:
-    """An RSA key in PKCS#8 that says it is for RSASSA-PSS alone, as `openssl genpkey` makes."""
+    """Change the algorithm of a PKCS#8 RSA key to RSASSA-PSS, as `openssl genpkey` can write it."""
     return key.replace(RSA_ENCRYPTION, RSASSA_PSS, 1)
 
 
 def sealed_by_pbes1() -> bytes:
-    """An encrypted key (PBES1 with SHA-1 and 3DES, RFC 7292 appendix C) around nothing."""
+    """Build a PBES1 key file (SHA-1 and 3DES, RFC 7292 appendix C) with dummy ciphertext."""
     numbers = element(SEQUENCE, element(OCTETS, bytes(8)), element(INTEGER, b"\x08\x00"))
     scheme = element(SEQUENCE, element(OBJECT, PBES1_SHA1_3DES), numbers)
     return element(SEQUENCE, scheme, element(OCTETS, bytes(16)))
 
 
 def sealed_by_pbes2(rounds: int, cipher: bytes = AES_256_CBC, iv_bytes: int = 16) -> bytes:
-    """An encrypted key (PBES2 with PBKDF2, RFC 8018) around nothing."""
+    """Build a PBES2 key file (PBKDF2, RFC 8018) with dummy ciphertext."""
     count = element(INTEGER, rounds.to_bytes(4))
     digest = element(SEQUENCE, element(OBJECT, HMAC_SHA256), element(NULL))
     numbers = element(SEQUENCE, element(OCTETS, bytes(8)), count, digest)

@@ -1,1 +1,1 @@
-"""Experiments with known answers: whether the suite says what is so, and refuses what it must."""
+"""The benchmark's self-test: experiments whose correct result is known in advance."""

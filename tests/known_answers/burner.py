@@ -1,8 +1,7 @@
-"""A broker that burns a known amount of CPU for each request: something the suite must find.
+"""An echo broker that wastes a known CPU time per request, for the benchmark to detect.
 
-How much is in the environment variable BURN_NS, in ns for each request. It is burned apart from the
-requests, every few milliseconds for all of them: what delays an answer lets answers go together,
-which saves the generator about as much as was burned.
+The environment variable BURN_NS gives the time. It is spent every few milliseconds, outside the
+handler: delayed replies would be batched, which saves the generator about as much as was wasted.
 """
 
 from __future__ import annotations
@@ -24,26 +23,25 @@ PERIOD_S = 0.005
 
 
 class Burner:
-    """Echoes, and owes so many ns for every request until they are burned."""
+    """An echo handler that counts its requests, and later spins for ``ns`` for each of them."""
 
     def __init__(self, ns: float) -> None:
         self._ns = ns
         self._count = 0
 
     def __call__(self, message: zt.Message) -> bytes:
-        """Answer with what was asked."""
         self._count += 1
         return message.payload
 
     def burn(self) -> None:
-        """Spend what is owed, of this thread's CPU time."""
+        """Spin for the CPU time that the requests since the last call have accrued."""
         end = time.thread_time_ns() + int(self._count * self._ns)
         self._count = 0
         while time.thread_time_ns() < end:
             pass
 
     async def burn_steadily(self) -> None:
-        """Burn every few milliseconds until cancelled."""
+        """Call `burn` every few milliseconds until cancelled."""
         while True:
             await trio.sleep(PERIOD_S)
             self.burn()
@@ -67,7 +65,7 @@ async def _serve(arguments: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    """Be a broker whose `echo` burns, until it is told to end."""
+    """Run the burning broker with the command-line options of a normal one."""
     serving.run(_serve, serving.options("burner", "Answer requests, and burn."), None)
 
 

@@ -1,4 +1,4 @@
-"""Resolution: a planted 5 % of CPU is found, and a twin that is the same is not called other."""
+"""The benchmark must detect 5 % of extra CPU time, and find no difference in an A/A control."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ COMPARED = [PLAIN, *(variants.VARIANTS[name] for name in variants.TWINS), BURNED
 
 
 def burned(tell: Told) -> list[Finding]:
-    """Measure plain, its twins and a broker that burns 5 % more, and judge many short runs of it.
+    """Measure plaintext, its A/A controls and a broker that burns 5 % more CPU time.
 
-    A repeat is 12 blocks: four starts of all processes, drawn from those
-    measured, with three blocks each.
+    Many short runs are resampled from the windows. Each has 12 blocks: three from each of four
+    generations, where a generation is one start of all processes.
     """
     os.environ[burner.VARIABLE] = "0"
     with Session(COMPARED, {"broker"}) as session:
@@ -56,7 +56,7 @@ def burned(tell: Told) -> list[Finding]:
         for name in (variants.TWINS[1], BURNED.name)
     )
     if any(one.verdict == TOO_FEW for one in twin) or min(len(twin), len(burn)) < REPEATS:
-        raise InvalidMeasurement(f"too few valid windows, such as: {_spoilt(windows)}")
+        raise InvalidMeasurement(f"too few valid windows, such as: {_invalid_reasons(windows)}")
     called = sum(one.is_resolved for one in twin)
     found = sum(one.is_resolved for one in burn)
     share = median(one.ratio.median for one in burn) - 1
@@ -76,7 +76,7 @@ def burned(tell: Told) -> list[Finding]:
             figures,
         ),
         Finding(
-            "second twin of plain: called different",
+            "A/A control: reported as different",
             f"{called} of {REPEATS}",
             f"at most {CALLED_DIFFERENT_MAX}",
             called <= CALLED_DIFFERENT_MAX,
@@ -85,7 +85,7 @@ def burned(tell: Told) -> list[Finding]:
 
 
 def _calibrate(session: Session, tell: Told) -> float:
-    """The open loop's rate; sets how much is burned of what a message costs at that rate."""
+    """Choose and return the open-loop rate, and set the burn to 5 % of a message's cost at it."""
     tell("calibrating the burn")
     session.restart(0)
     peak = measured(session.measure(Asked(PLAIN, WORK, None, CALIBRATION_S, WARM_UP_S))).said
@@ -113,7 +113,7 @@ def _windows(session: Session, rate: float, tell: Told) -> Iterator[Record]:
 
 
 def _until_valid(session: Session, place: Place, asked: Asked) -> Iterator[Record]:
-    """A window, and again while only the machine spoils it: as the suite does, all are kept."""
+    """Yield a window, and repeat it while machine noise invalidates it, as a real run does."""
     for _ in range(1 + runner.REPEATS_MAX):
         found = runner.window(place, asked, timestamp(), session.measure(asked))
         yield found
@@ -122,7 +122,7 @@ def _until_valid(session: Session, place: Place, asked: Asked) -> Iterator[Recor
 
 
 def repeats(windows: list[Record], rate: float) -> Iterator[Run]:
-    """Short runs, each of generations drawn without repetition; their blocks are numbered anew."""
+    """Yield short runs, each from a random sample of generations, with renumbered blocks."""
     generations = [list(own) for _, own in groupby(windows, lambda one: one["generation"])]
     drawing = random.Random(SEED)
     for number in range(REPEATS):
@@ -141,11 +141,11 @@ def repeats(windows: list[Record], rate: float) -> Iterator[Run]:
 
 
 def ratio(summary: statistics.Summary, name: str) -> statistics.Comparison | None:
-    """How a variant's CPU per message compares with plain's; None where nothing was valid."""
-    (scene,) = summary.scenes
-    every = [one for one in scene.comparisons if one.metric == statistics.CPU]
+    """Compare a variant's CPU per message with plaintext's; None without valid windows."""
+    (scenario,) = summary.scenes
+    every = [one for one in scenario.comparisons if one.metric == statistics.CPU]
     return next((one for one in every if (one.over, one.base) == (name, PLAIN.name)), None)
 
 
-def _spoilt(windows: list[Record]) -> str:
+def _invalid_reasons(windows: list[Record]) -> str:
     return "; ".join(next((one["reasons"] for one in windows if not one["valid"]), []))

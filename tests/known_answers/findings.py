@@ -1,4 +1,4 @@
-"""What an experiment came to."""
+"""Reads rate, CPU time and latency out of the benchmark's measurement windows."""
 
 from __future__ import annotations
 
@@ -19,23 +19,23 @@ Experiment = Callable[[Told], list[Finding]]
 
 
 def measured(outcome: Outcome) -> Measured:
-    """What a window measured. Raises BenchError when it came to nothing."""
+    """Return a window's measurements. Raises BenchError if the window failed."""
     if outcome.measured is None:
-        raise BenchError(f"a window came to nothing: {'; '.join(outcome.mishaps)}")
+        raise BenchError(f"a window failed: {'; '.join(outcome.mishaps)}")
     return outcome.measured
 
 
 def rate(one: Measured) -> float:
-    """Messages a second."""
+    """Return a window's completed messages per second."""
     return float(one.said["completed"] / one.said["seconds"])
 
 
 def cpu_us(one: Measured) -> float:
-    """CPU of all roles in µs per message."""
+    """Return the CPU time of all processes in µs per message."""
     return sum(used or 0.0 for used in one.spent.cpu_us_per(one.said["completed"]).values())
 
 
 def quantile_us(one: Measured, kind: str, share: float) -> float:
-    """A quantile in µs of the response or service times of a window."""
+    """Return a quantile, in µs, of a window's "response" or "service" times."""
     histogram = decoded(dict(one.said), kind)
     return histogram.value_at(share) / 1e3 if histogram else 0.0

@@ -1,4 +1,4 @@
-"""Costs planted inside the user's handler: runs must find them, invent none, and gate on them."""
+"""Plants a known cost in a user's handler, for `bench run` and `bench compare` to detect."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ SMALL, LARGE = 0.03, 0.15
 RUNS, FOUND_MIN, INVENTED_MAX = 5, 4, 1
 BLOCKS, STEPS = 8, 2_000
 VARIABLE = "PLANTED"
-"""Holds VARIANT=SHARE."""
+"""This environment variable holds VARIANT=SHARE: that variant's handler does SHARE more work."""
 PLANTED, _, SHARE = os.environ.get(VARIABLE, "=0").partition("=")
 WORK = range(round(STEPS * (1 + float(SHARE) * (os.environ.get(VARIANT_VARIABLE) == PLANTED))))
 
 
 def handle(message):
-    """Compute for some 50 µs. It counts steps, so its speed drifts with the machine's."""
+    """Compute for about 50 µs. It counts steps, so its duration drifts with the machine's speed."""
     for step in WORK:
         step * step
     return message.payload
 
 
 def _run(variants: tuple[str, ...], planted: str, share: float) -> Run:
-    """The closed loop of a run that has two thirds of the default blocks."""
+    """Benchmark the handler in closed loop, with ``share`` more work in the variant ``planted``."""
     os.environ[VARIABLE] = f"{planted}={share}"
     profile = profile_of(Settings(handler=f"{__name__}:handle", variant=variants, blocks=BLOCKS))
     with scratch_folder("planted") as folder:
@@ -43,12 +43,12 @@ def _run(variants: tuple[str, ...], planted: str, share: float) -> Run:
 
 
 def planted(tell: Told) -> list[Finding]:
-    """Plant 3 % in the second control in five runs, and nothing in ten."""
+    """Plant 3 % in the second A/A control of some runs, and nothing in twice as many others."""
     found: dict[float, list[statistics.Comparison]] = {SMALL: [], 0.0: []}
     for number, share in enumerate([SMALL, 0.0, 0.0] * RUNS):
         tell(f"planted: run {number + 1}/{3 * RUNS}")
-        (scene,) = statistics.summarise(_run((PLAIN, *TWINS), TWINS[1], share)).scenes
-        found[share].append(last := scene.between(TWINS[1], PLAIN, statistics.THROUGHPUT))
+        (scenario,) = statistics.summarise(_run((PLAIN, *TWINS), TWINS[1], share)).scenes
+        found[share].append(last := scenario.between(TWINS[1], PLAIN, statistics.THROUGHPUT))
         low, high = last.ratio.low - 1, last.ratio.high - 1
         tell(f"planted: {share:.0%} shows as {low:+.1%} to {high:+.1%}, {last.finding}")
     return [_finding(share, own) for share, own in found.items()]

@@ -1,4 +1,4 @@
-"""Reach: what generator, gateway and publishing come to, for they bound what is measured."""
+"""Checks that the load generator, the gateway and publishing are fast enough to benchmark with."""
 
 from __future__ import annotations
 
@@ -31,33 +31,33 @@ VALID_MIN = 6
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """What is dialled, and the processes whose CPU time is its own."""
+    """A server's port, and the processes whose CPU time counts as the server's."""
 
     port: int
     pids: list[int]
 
     def stand_in(self, session: Session) -> None:
-        """Be the broker of the next windows."""
+        """Make the session measure this server in place of its broker."""
         stack = session.stack(PLAIN)
         stack.entries["broker"], stack.pids["broker"] = self.port, self.pids
 
 
 def generator(tell: Told) -> list[Finding]:
-    """Measure the Python broker, and a server that only turns requests round, in turns.
+    """Drive the Python broker and a null server, which only echoes, in alternating windows.
 
-    In closed loop with the same window the generator has to do three times what it measures. In
-    open loop it has to keep a schedule of three times the suite's rate, and still not be what is
-    measured.
+    In closed loop, the generator must reach three times the broker's rate at the null server. In
+    open loop, it must keep a schedule of three times the benchmark's rate without being the
+    bottleneck.
     """
     with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
         stack = session.stack(PLAIN)
         broker = Server(stack.entries["broker"], stack.pids["broker"])
         with _null_server(session.placement["broker"]) as null:
-            tell("the generator's reach, closed loop")
+            tell("the generator's maximum rate, closed loop")
             rates = _closed_rates(session, {"broker": broker, "null": null})
             null.stand_in(session)
-            tell("the generator's reach, open loop")
+            tell("the generator's maximum rate, open loop")
             sent = GENERATOR_TIMES_MIN * MANY.rate_share * median(rates["broker"])
             asked = Asked(PLAIN, MANY, sent, OPEN_S, WARM_UP_S)
             found = [measured(session.measure(asked)) for _ in range(WINDOWS)]
@@ -65,7 +65,7 @@ def generator(tell: Told) -> list[Finding]:
 
 
 def _closed_rates(session: Session, servers: dict[str, Server]) -> dict[str, list[float]]:
-    """Messages a second in closed loop, by server."""
+    """Return the closed-loop messages per second of each window, by server."""
     rates: dict[str, list[float]] = {name: [] for name in servers}
     for _ in range(WINDOWS):
         for name, server in servers.items():
@@ -81,7 +81,7 @@ def _closed_finding(rates: dict[str, list[float]]) -> Finding:
     shown = (
         f"{times:.1f} × ({median(rates['null']):,.0f} of {median(rates['broker']):,.0f} a second)"
     )
-    what = "generator against a server that only turns requests round, closed loop × 64"
+    what = "generator's rate at a null server over that at the broker, closed loop × 64"
     met = times >= GENERATOR_TIMES_MIN
     return Finding(what, shown, f"at least {GENERATOR_TIMES_MIN:g} ×", met, {"rates": rates})
 
@@ -93,7 +93,7 @@ def _open_finding(asked: Asked, found: list[Measured]) -> Finding:
     shown = f"{valid} of {WINDOWS} windows valid at {median(map(rate, found)):,.0f} a second"
     figures: dict[str, object] = {"rate": asked.rate, "busy_share": busy, "faults": faults}
     return Finding(
-        "the same, open loop at 3 × the rate of the suite",
+        "generator at a null server, open loop at 3 × the benchmark's rate",
         "; ".join([f"{shown}, its core {busy:.0%} busy", *reasons[:1]]),
         f"at least {VALID_MIN} valid",
         valid >= VALID_MIN,
@@ -116,7 +116,7 @@ def _null_server(core: int) -> Iterator[Server]:
 
 
 def gateway(tell: Told) -> list[Finding]:
-    """Measure calls straight to the broker and through the gateway, in turns."""
+    """Compare the CPU time of calls through the gateway with that of direct calls to the broker."""
     direct, through = MANY, workloads.workload("gateway-128-x64")
     findings = []
     with Session([PLAIN, TLS], {"broker", "gateway"}) as session:
@@ -135,7 +135,7 @@ def gateway(tell: Told) -> list[Finding]:
 
 
 def _costs(session: Session, variant: Variant, works: list[Workload]) -> dict[str, list[float]]:
-    """CPU in µs per message by workload."""
+    """Return the CPU µs per message of each window, by workload."""
     costs: dict[str, list[float]] = {work.name: [] for work in works}
     for _ in range(WINDOWS):
         for work in works:
@@ -145,7 +145,7 @@ def _costs(session: Session, variant: Variant, works: list[Workload]) -> dict[st
 
 
 def publishing(tell: Told) -> list[Finding]:
-    """Publish through the broker to one subscriber with TLS, as fast as it takes it."""
+    """Measure the maximum rate of publishing through the broker to one subscriber, with TLS."""
     work, found = workloads.workload("publish-128-to-1"), list[float]()
     with Session([TLS], {"broker"}) as session:
         session.restart(0)

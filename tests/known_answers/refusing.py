@@ -1,4 +1,4 @@
-"""Refusal: a starved generator, a mismatched cipher, and processes that are killed."""
+"""Spoils measurements on purpose: a starved generator, a wrong cipher suite, killed processes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from unittest import mock
 
-from tests.known_answers.beside import HOG, beside
+from tests.known_answers.background import HOG, in_background
 from tests.known_answers.findings import Finding, Told, measured
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.host.processes import BenchError, scratch_folder
@@ -35,7 +35,7 @@ SEED = 7
 
 
 def starved(tell: Told) -> list[Finding]:
-    """Let other programs run on the generator's core."""
+    """Measure with and without CPU hogs on the generator's core; only with them is it invalid."""
     tell("the generator is starved")
     with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
@@ -43,28 +43,28 @@ def starved(tell: Told) -> list[Finding]:
         rate = MANY.rate_share * peak["completed"] / peak["seconds"]
         asked = Asked(PLAIN, MANY, rate, WINDOW_S, 0.1)
         before = _generator_bound(asked, measured(session.measure(asked)))
-        with beside(HOG, [session.placement["generator"]] * HOGS):
-            told = _generator_bound(asked, measured(session.measure(asked)))
-    shown = f"{told or 'called valid'} (without them: {before or 'valid'})"
-    met = bool(told) and not before
+        with in_background(HOG, [session.placement["generator"]] * HOGS):
+            starved_reason = _generator_bound(asked, measured(session.measure(asked)))
+    shown = f"{starved_reason or 'called valid'} (without them: {before or 'valid'})"
+    met = bool(starved_reason) and not before
     return [Finding("generator starved by 4 programs", shown, "INVALID, and only then", met)]
 
 
 def _generator_bound(asked: Asked, one: Measured) -> str:
-    """Why the generator itself was what was measured; empty when it was not."""
+    """Return the window's "generator-bound" fault, or an empty string if it has none."""
     reasons = runner.faults(asked, one)
     return next((reason for reason in reasons if reason.startswith("generator-bound")), "")
 
 
 def mismatched(tell: Told) -> list[Finding]:
-    """Let nginx negotiate another suite, with the generator and with a second nginx."""
+    """Configure nginx with another cipher suite, which the benchmark must refuse to measure."""
     tell("a cipher mismatch")
     if "nginx" not in found()[0]:
         return []
-    said = {name: _refused(name) for name in ("proxy-tls:nginx", "proxy-mesh:nginx")}
+    outcomes = {name: _refused(name) for name in ("proxy-tls:nginx", "proxy-mesh:nginx")}
     return [
         Finding(f"{name} is set to AES-256", text, "refused", text != COMPARABLE)
-        for name, text in said.items()
+        for name, text in outcomes.items()
     ]
 
 
@@ -85,22 +85,22 @@ def _refused(name: str) -> str:
 
 @dataclass(slots=True)
 class Killer:
-    """Kills one process of a run while the window of a block's first cell is measured."""
+    """Kills a process of a benchmark run during the first window of chosen blocks."""
 
     victims: dict[int, str]
-    """By block: a word of the command of the process to kill."""
+    """For each block number, a word in the command line of the process to kill."""
     killed: list[str] = field(default_factory=list)
 
     def tell(self, line: str) -> None:
-        """Hear of the next window; at the first of a block with a victim, strike soon after."""
+        """Follow the run's progress lines, and schedule the kill when a victim's block starts."""
         if not line.startswith("block "):
             return
         block = int(line.removeprefix("block ").partition("/")[0]) - 1
         word = self.victims.pop(block, None)
         if word is not None:
-            threading.Timer(KILL_AFTER_S, self._strike, (word,)).start()
+            threading.Timer(KILL_AFTER_S, self._kill, (word,)).start()
 
-    def _strike(self, word: str) -> None:
+    def _kill(self, word: str) -> None:
         pid = next(pid for pid, command in _own_children() if word in command)
         os.kill(pid, signal.SIGKILL)
         self.killed.append(word)
@@ -136,8 +136,8 @@ def _reasons(windows: list[Record]) -> list[list[str]]:
 
 
 def _both(*hear: Callable[[str], None]) -> Callable[[str], None]:
-    def told(line: str) -> None:
+    def starved_reason(line: str) -> None:
         for one in hear:
             one(line)
 
-    return told
+    return starved_reason

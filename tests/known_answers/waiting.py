@@ -1,4 +1,4 @@
-"""Time: a server that stops, and one that is slower by a known amount."""
+"""Checks the benchmark's latencies against a frozen server and a known network delay."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import time
 from collections.abc import Collection, Mapping
 from unittest import mock
 
-from tests.known_answers.beside import IDLER, beside
+from tests.known_answers.background import IDLER, in_background
 from tests.known_answers.findings import Finding, Told, measured, quantile_us
 from ztransport_bench.host import cpu
 from ztransport_bench.host.tls_settings import Files
@@ -34,7 +34,7 @@ SLOWED_WINDOWS, SLOWED_WINDOW_S = 9, 0.5
 
 
 class Stop:
-    """Stops a process once, a while after the window has begun, and tells for how long."""
+    """Freezes a process once during a measurement window, and records for how long."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
@@ -43,7 +43,7 @@ class Stop:
         self._read = cpu.read
 
     def read(self, pids: Mapping[str, Collection[int]], cores: Collection[int]) -> cpu.Reading:
-        """Read the clocks; the first time, at the window's beginning, the stop is set going."""
+        """Wrap `cpu.read`, whose first call marks the window's start, to schedule the freeze."""
         if self._thread.ident is None:
             self._thread.start()
         else:
@@ -62,10 +62,10 @@ class Stop:
 
 
 def stopped(tell: Told) -> list[Finding]:
-    """Stop the echo server in open loop.
+    """Freeze the echo server under an open-loop load, to expose coordinated omission.
 
-    Few are allowed in flight, as of a client that waits for answers: their service time is all
-    that a closed loop sees.
+    Only a few requests may be in flight. So the service time, which is all that a closed loop sees,
+    hides the freeze. The response time counts from the scheduled send, and must show it.
     """
     tell("the server is stopped for 1.4 s in open loop")
     asked = Asked(PLAIN, PING, RATE, WINDOW_S, 0.2, seed=7, in_flight_max=FEW_IN_FLIGHT)
@@ -88,7 +88,7 @@ def stopped(tell: Told) -> list[Finding]:
             {"response_p99_ms": response_ms, "theory_ms": expected_ms, "stopped_s": stop.lasted_s},
         ),
         Finding(
-            "the same: p99 of the service time, which hides it",
+            "server stopped for 1.4 s: p99 of the service time, which hides the stop",
             f"{service_ms:.2f} ms",
             f"at most {SERVICE_P99_MS_MAX:.0f} ms",
             service_ms <= SERVICE_P99_MS_MAX,
@@ -98,19 +98,19 @@ def stopped(tell: Told) -> list[Finding]:
 
 
 def theory_ms(stopped_s: float) -> float:
-    """The p99 of the response time in ms.
+    """Return the p99 response time, in ms, that a freeze of ``stopped_s`` must cause.
 
-    Of the sends of a window of T seconds those within the S seconds of the stop wait for the rest
-    of it, so a share p of all waits longer than S - pT.
+    In a window of T seconds, a request that is due during a freeze of S seconds waits for the rest
+    of the freeze. So a share p of all requests waits longer than S - pT.
     """
     return (stopped_s - WINDOW_S / 100) * 1e3
 
 
 def slowed(tell: Told) -> list[Finding]:
-    """Put the relay before the server, once as it is and once with a delay, in turns.
+    """Measure through the relay, alternately with and without a known delay.
 
-    The cores are kept from sleeping: where a host takes an idle core away, waking takes the longer
-    the longer it slept, so that a delay would cost more than itself.
+    The cores are kept busy: on a virtual machine, a core wakes more slowly the longer it has slept,
+    which would add to the delay.
     """
     with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
@@ -122,7 +122,7 @@ def slowed(tell: Told) -> list[Finding]:
         with (
             _relay(0, legs[0], session.hosts.broker.files, core),
             _relay(DELAY_US, legs[DELAY_US], session.hosts.broker.files, core),
-            beside(IDLER, sorted(set(session.placement.values()))),
+            in_background(IDLER, sorted(set(session.placement.values()))),
         ):
             for number in range(SLOWED_WINDOWS):
                 tell(f"a server slowed by {DELAY_US} µs: window {number + 1}/{SLOWED_WINDOWS}")
@@ -145,5 +145,5 @@ def slowed(tell: Told) -> list[Finding]:
 
 
 def _relay(delay_us: int, leg: Leg, files: Files, core: int) -> Proxy:
-    """Our relay with a delay on the way to the broker."""
+    """Start the benchmark's relay, with a delay in the direction of the broker."""
     return Proxy(relay.delaying(delay_us / 1e6), relay.find(), [leg], files, core)

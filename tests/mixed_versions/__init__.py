@@ -1,1 +1,1 @@
-"""The released build and this one, talking to each other under back-pressure."""
+"""Runs released builds and the current one against each other, under back-pressure."""

@@ -1,4 +1,4 @@
-"""One server, gateway or client. Either build runs this file, so it uses only the released API."""
+"""A server, gateway or client process. Every build runs this file, so it uses only released API."""
 
 import json
 import logging
@@ -26,14 +26,14 @@ async def write(send, count, size):
 
 
 async def read_slowly(source, count, size):
-    """Check each message, after a pause in which the sender uses up its credit."""
+    """Pause until the sender has used up its flow-control credit, then check each message."""
     await trio.sleep(0.1)
     for expected in payloads(count, size):
-        taken = await anext(source)
-        assert getattr(taken, "payload", taken) == expected, "a message is lost or changed"
+        received = await anext(source)
+        assert getattr(received, "payload", received) == expected, "a message is lost or changed"
 
 
-async def side_by_side(*tasks):
+async def concurrently(*tasks):
     async with trio.open_nursery() as nursery:
         for task in tasks:
             nursery.start_soon(task)
@@ -68,10 +68,10 @@ async def serve_stream(stream):
         await read_slowly(stream, count, size)
         assert await anext(stream, None) is None
     elif kind == "hold":
-        taken = 0
+        received = 0
         async for batch in stream.batches(hold=True):
             await trio.sleep(0.005)
-            stream.acknowledge(taken := taken + len(batch))
+            stream.acknowledge(received := received + len(batch))
     else:
         async for payload in stream:
             await stream.send(payload)
@@ -89,7 +89,7 @@ async def requests(count, size, peer):
 
 async def one_way(count, size, peer):
     collect = partial(peer.request, "collect", b"[%d, %d]" % (count, size), timeout=None)
-    await side_by_side(collect, partial(write, partial(peer.send, "events"), count, size))
+    await concurrently(collect, partial(write, partial(peer.send, "events"), count, size))
 
 
 async def transfer(kind, count, size, peer):
@@ -105,14 +105,14 @@ async def transfer(kind, count, size, peer):
         assert await anext(stream, None) is None
 
     async with open_stream(peer, kind, count, size) as stream:
-        await side_by_side(send, receive)
+        await concurrently(send, receive)
 
 
 async def many(copies, kind, count, size, peer):
-    await side_by_side(*copies * [partial(transfer, kind, count, size, peer)])
+    await concurrently(*copies * [partial(transfer, kind, count, size, peer)])
 
 
-async def beside_unread(peer):
+async def alongside_unread(peer):
     async with AsyncExitStack() as unread:
         for _ in range(50):
             await unread.enter_async_context(open_stream(peer, "download", 1_000, 64 * KIB))
@@ -127,7 +127,7 @@ async def leaving_early(peer):
 
 
 async def first_results(peer):
-    """Leave more streams unread than the burst of resets that 0.1.0 tolerates, which is 2,024."""
+    """Abandon more streams than the 2,024 resets that 0.1.0 tolerates in a burst."""
     for _ in range(5_000):
         async with open_stream(peer, "results", 3, 10) as stream:
             stream.finish()
@@ -146,7 +146,7 @@ SCENARIOS = {
     },
     "200 uploads": partial(many, 200, "upload", 4, 64 * KIB),
     "20 echoes": partial(many, 20, "echo", 3, MIB),
-    "a download beside 50 unread": beside_unread,
+    "a download beside 50 unread": alongside_unread,
     "readers that leave early": leaving_early,
     "readers of the first result": first_results,
 }
@@ -169,7 +169,7 @@ async def until_input_ends(node):
 
 
 async def client(address, *callers):
-    """Print the error of each scenario, or null. The ``callers`` are "client" and "server"."""
+    """Run every scenario from each of the ``callers``, and print its error or null as JSON."""
     errors = {
         f"{name}, from the {caller}": await attempt(address, name, caller)
         for name in SCENARIOS

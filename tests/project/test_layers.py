@@ -9,7 +9,7 @@ from tests.support import tree
 
 
 def imports(crate, depth):
-    """Which modules each module names by `crate::`, down to `depth` levels."""
+    """Map each module of a crate, down to `depth` levels, to those that it imports by `crate::`."""
     sources = {}
     for path in (folder := tree.ROOT / "rust" / crate / "src").rglob("*.rs"):
         parts = [part for part in path.relative_to(folder).with_suffix("").parts if part != "mod"]
@@ -27,7 +27,7 @@ def imports(crate, depth):
 
 
 @pytest.mark.parametrize(("crate", "depth"), [("engine", 1), ("py", 1), ("py", 9)])
-def test_modules_import_no_cycle(crate, depth):
+def test_rust_modules_have_no_import_cycle(crate, depth):
     graph = imports(crate, depth)
     assert any(graph.values())
     graphlib.TopologicalSorter(graph).prepare()

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support import tree
 
-# Written in pieces so that this file does not match itself.
+# The patterns are written in pieces so that this file does not match them.
 FORBIDDEN = {
     r"/wor" + r"k/|/roo" + r"t/|/home/\w|\.\./shar" + "ed": "a path of one machine",
     r"pypi\.or" + r"g|pythonhosted\.or" + r"g|(index|static)\.crates\.i" + "o": "a registry host",
@@ -26,7 +26,7 @@ def test_no_file_holds_a_local_path_a_registry_host_or_a_private_key():
 
 
 @pytest.mark.parametrize("lock", sorted(tree.ROOT.glob("requirements/*.txt")), ids=lambda p: p.name)
-def test_locks_have_hashes_and_no_address(lock):
+def test_locked_requirements_have_hashes_and_no_index_url(lock):
     text = lock.read_text()
     assert not re.search(r"https?:|--(extra-)?index|--find-links|\s@\s", text)
     entries = re.findall(r"^[\w.-]+==.*?(?=^\S|\Z)", text, re.MULTILINE | re.DOTALL)

@@ -1,1 +1,1 @@
-"""A cluster of three that is changed under load: certificates, authorities, plaintext to TLS."""
+"""Changes a cluster under load: new certificates and CAs, revocation, TLS rollout, redeployment."""

@@ -1,4 +1,4 @@
-"""Three members in three processes, and what is asked of them."""
+"""Starts, queries and stops the three member processes of a cluster that calls itself."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ CALLS_PER_SECOND = 1_000
 END_S_MAX = 30.0
 
 Mode = tuple[str | None, str | None]
-"""What a member accepts and how it dials."""
+"""A member's `accept` and `dial` settings."""
 
 
 def _free_ports(count: int) -> list[int]:
@@ -33,12 +33,12 @@ def _free_ports(count: int) -> list[int]:
 
 @dataclass
 class Cluster:
-    """The members that run, and what those came to that have ended."""
+    """The running member processes. `ended` collects the final counts of stopped ones."""
 
     folder: Path
     age_ms: int
     callers: int
-    """Members that make up the load between them: all, or those that are up during a restart."""
+    """How many members share the load: all of them, or those that stay up during a restart."""
     ended: list[dict[str, Any]] = field(default_factory=list)
     addresses: dict[str, str] = field(init=False)
     mounts: dict[str, Mount] = field(init=False)
@@ -71,15 +71,16 @@ class Cluster:
             self._running[name].answer()
 
     def statistics(self, name: str) -> dict[str, Any]:
-        """What a member has counted so far."""
+        """Return a running member's connection and TLS reload counters."""
         self._running[name].say("statistics")
-        said: dict[str, Any] = self._running[name].answer()
-        return said
+        counts: dict[str, Any] = self._running[name].answer()
+        return counts
 
     def stop(self, *names: str) -> None:
-        """End members in order: they call no more and wait for their answers, then they drain.
+        """Shut members down gracefully, and keep their final counts.
 
-        Each serves until all of them have their answers.
+        All stop calling and wait for their replies before any of them closes. Otherwise calls to a
+        member that has left for good would fail.
         """
         for name in names:
             self._running[name].say("stop")
@@ -91,10 +92,10 @@ class Cluster:
             self._running.pop(name).close()
 
     def stop_all(self) -> None:
-        """End the members that run."""
+        """Shut all running members down gracefully."""
         self.stop(*self._running)
 
     def kill(self) -> None:
-        """End what still runs, whatever it does."""
+        """Terminate the remaining members without waiting for their calls."""
         while self._running:
             self._running.popitem()[1].close()

@@ -1,4 +1,4 @@
-"""A broker is deployed anew again and again, and clients ask it through a gateway."""
+"""Redeploys a broker continuously while clients call it through a gateway."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ SECONDS = 300
 CALLERS = 400
 DEPLOY_EVERY_S = 1.5
 WORK_S_MAX = 0.3
-PATIENCE_S = (0.15, 5.0)
-"""How long a caller waits: half of them give up about every other time."""
-ANSWERS_MIN = 300_000
+TIMEOUTS_S = (0.15, 5.0)
+"""Each call picks one of these timeouts. The short one cancels about half of its calls."""
+REPLIES_MIN = 300_000
 
 
 class Service:
@@ -37,7 +37,7 @@ class Service:
         self._newest = 0
 
     async def deploy(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Start a broker, lead to it, and let the one before leave; then begin again."""
+        """Repeatedly start a broker, route new connections to it, and shut down its predecessor."""
         leave = trio.Event()
         async with trio.open_nursery() as nursery:
             while True:
@@ -71,7 +71,7 @@ class Service:
 
 async def _work(message: ztransport.Message) -> bytes:
     await trio.sleep(random.random() * WORK_S_MAX)
-    return b"answer to " + message.payload
+    return b"reply to " + message.payload
 
 
 async def _copy(source: trio.SocketStream, sink: trio.SocketStream) -> None:
@@ -81,19 +81,19 @@ async def _copy(source: trio.SocketStream, sink: trio.SocketStream) -> None:
         await sink.send_eof()
 
 
-async def _ask(peer: Any, name: bytes, end: float, found: collections.Counter[str]) -> None:
-    """Ask until the end, give up at random, and compare each answer with its question."""
+async def _call_until(peer: Any, name: bytes, end: float, found: collections.Counter[str]) -> None:
+    """Call until ``end`` with random timeouts, and count whether each reply matches its request."""
     for number in itertools.count():
         if trio.current_time() > end:
             return
-        question = b"%s, question %d" % (name, number)
-        with trio.move_on_after(random.choice(PATIENCE_S)) as patience:
+        request = b"%s, request %d" % (name, number)
+        with trio.move_on_after(random.choice(TIMEOUTS_S)) as scope:
             try:
-                answer = await peer.request("work", question, timeout=None)
-                found["right" if answer == b"answer to " + question else "wrong"] += 1
+                reply = await peer.request("work", request, timeout=None)
+                found["right" if reply == b"reply to " + request else "wrong"] += 1
             except ztransport.Error as error:
                 found[type(error).__name__] += 1
-        found["given up"] += patience.cancelled_caught
+        found["given up"] += scope.cancelled_caught
 
 
 async def _serve(
@@ -108,15 +108,15 @@ async def _serve(
         async with (
             open_gateway(
                 "127.0.0.1:0", brokers=[address], node_id="gateway", tls=tls, **node
-            ) as way,
+            ) as gateway,
             ztransport.open_node(None, cluster=CLUSTER, node_id="plain", tls=None) as plain,
             ztransport.open_node(None, cluster=CLUSTER, node_id="tls", tls=tls) as encrypted,
             trio.open_nursery() as callers,
         ):
-            peers = [await client.connect(way.node.address) for client in (plain, encrypted)]
+            peers = [await client.connect(gateway.node.address) for client in (plain, encrypted)]
             end = trio.current_time() + SECONDS
             for number in range(CALLERS):
-                callers.start_soon(_ask, peers[number % 2], b"caller %d" % number, end, found)
+                callers.start_soon(_call_until, peers[number % 2], b"caller %d" % number, end, found)
             for second in range(0, SECONDS, 10):
                 tell(f"{second} of {SECONDS} s: {found['right']} right, {found['wrong']} wrong")
                 await trio.sleep(10)
@@ -125,7 +125,7 @@ async def _serve(
 
 
 def deployment(tell: Callable[[str], None], _folder: Path) -> list[Finding]:
-    """Compare every answer with its question while brokers come and go."""
+    """Check that every reply matches its request while brokers are replaced."""
     leaf = certs.create_authority(CLUSTER).issue(["127.0.0.1"])
     tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
     found: collections.Counter[str] = collections.Counter()
@@ -135,6 +135,6 @@ def deployment(tell: Callable[[str], None], _folder: Path) -> list[Finding]:
     figures: dict[str, object] = dict(found)
     others = {name: count for name, count in found.items() if name not in ("right", "wrong")}
     return [
-        Finding(f"{what}: right answers", str(right), f"{ANSWERS_MIN}", right >= ANSWERS_MIN),
-        Finding(f"{what}: wrong answers", f"{wrong} ({others})", "0", wrong == 0, figures),
+        Finding(f"{what}: correct replies", str(right), f"{REPLIES_MIN}", right >= REPLIES_MIN),
+        Finding(f"{what}: wrong replies", f"{wrong} ({others})", "0", wrong == 0, figures),
     ]

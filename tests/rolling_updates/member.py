@@ -1,8 +1,7 @@
-"""`python -m tests.rolling_updates.member`: one node that calls the others in open loop.
+"""A member process, which calls the other members in open loop. Its argument is its JSON settings.
 
-It is given its settings as JSON. On standard input `statistics` and `stop`, a line each, are
-answered with one line of JSON. After `stop` it calls no more but serves until `close`: calls to a
-node that has left for good would fail, and no cluster can help that.
+It replies to the lines `statistics` and `stop` on standard input with one JSON line each. After
+`stop` it makes no more calls, but serves until `close`, so that the others' calls can finish.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ FAILURES_KEPT_MAX = 20
 
 
 class Caller:
-    """Calls the others in turn when a call is due, whatever became of the ones before."""
+    """Calls the other members round-robin on a fixed schedule, without waiting for replies."""
 
     def __init__(self, peers: list[Any], rate: float) -> None:
         self._peers, self._pause_s = peers, 1 / rate
@@ -34,7 +33,7 @@ class Caller:
         self.late_ms: list[float] = []
 
     async def run(self, is_over: trio.Event) -> None:
-        """Call until it is over, then wait for every answer."""
+        """Start calls until ``is_over`` is set, then wait for their replies."""
         async with trio.open_nursery() as nursery:
             due = trio.current_time()
             while not is_over.is_set():
@@ -45,16 +44,16 @@ class Caller:
 
     async def _call(self, peer: Any, due: float) -> None:
         try:
-            answer = await peer.request("echo", PAYLOAD, timeout=CALL_TIMEOUT_S)
+            reply = await peer.request("echo", PAYLOAD, timeout=CALL_TIMEOUT_S)
         except ztransport.Error as error:
             if len(self.failures) < FAILURES_KEPT_MAX:
                 self.failures[f"{type(error).__name__}: {error}"] += 1
         else:
-            self.completed += answer == PAYLOAD
+            self.completed += reply == PAYLOAD
             self.late_ms.append((trio.current_time() - due) * 1e3)
 
     def result(self) -> dict[str, Any]:
-        """What became of the calls so far."""
+        """Return the counts, failures and latencies of the calls so far."""
         times = sorted(self.late_ms)
         return {
             "sent": self.sent,
@@ -67,7 +66,7 @@ class Caller:
 
 
 async def _reach(node: Any, address: str) -> Any:
-    """Dial a node that may not have come up yet."""
+    """Dial a member, and retry until it has started."""
     while True:
         try:
             return await node.connect(address)
@@ -75,7 +74,7 @@ async def _reach(node: Any, address: str) -> Any:
             await trio.sleep(CONNECT_PAUSE_S)
 
 
-def _facts(node: Any) -> dict[str, Any]:
+def _statistics(node: Any) -> dict[str, Any]:
     counted = node.statistics()
     return {
         "accepted": counted.accepted,
@@ -88,19 +87,19 @@ def _facts(node: Any) -> dict[str, Any]:
     }
 
 
-def _say(facts: dict[str, Any]) -> None:
-    sys.stdout.write(json.dumps(facts) + "\n")
+def _print_json(message: dict[str, Any]) -> None:
+    sys.stdout.write(json.dumps(message) + "\n")
     sys.stdout.flush()
 
 
-async def _told() -> str:
+async def _next_command() -> str:
     line: str = await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True)
     return line.strip()
 
 
-async def _obey(node: Any, over: trio.Event) -> None:
-    while await _told() == "statistics":
-        _say(_facts(node))
+async def _serve_commands(node: Any, over: trio.Event) -> None:
+    while await _next_command() == "statistics":
+        _print_json(_statistics(node))
     over.set()
 
 
@@ -117,14 +116,14 @@ async def _serve(settings: dict[str, Any]) -> None:
         dial=settings["dial"],
     ) as node:
         node.handle("echo", lambda message: message.payload)
-        _say({"up": settings["name"]})
+        _print_json({"up": settings["name"]})
         peers = [await _reach(node, address) for address in settings["others"]]
         caller = Caller(peers, settings["rate"])
         async with trio.open_nursery() as nursery:
             nursery.start_soon(caller.run, over)
-            await _obey(node, over)
-        _say({**_facts(node), **caller.result()})
-        await _told()
+            await _serve_commands(node, over)
+        _print_json({**_statistics(node), **caller.result()})
+        await _next_command()
 
 
 if __name__ == "__main__":

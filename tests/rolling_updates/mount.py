@@ -1,4 +1,4 @@
-"""A node's files as Kubernetes mounts a secret: whole generations, switched by one link."""
+"""A node's TLS files, updated as Kubernetes updates a secret: by switching one symbolic link."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ FIRST_END = datetime.datetime(2040, 1, 1, tzinfo=datetime.UTC)
 
 
 def issue(authority: Authority, number: int) -> tuple[Leaf, datetime.datetime]:
-    """A leaf that is told from all others by the minute it ends in, and that minute."""
+    """Issue a leaf that its expiry time identifies, and return the leaf and that time."""
     end = FIRST_END + datetime.timedelta(minutes=number)
     return authority.issue(LOOPBACK, not_after=end), end
 
 
 def revoke(authority: Authority, leaves: Sequence[Leaf]) -> bytes:
-    """The authority's list of what it has revoked, good from yesterday to tomorrow."""
+    """Return the CA's revocation list for these leaves, valid from yesterday to tomorrow."""
     issuer = x509.load_pem_x509_certificate(authority.certificate_pem)
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
     builder = x509.CertificateRevocationListBuilder().issuer_name(issuer.subject)
@@ -43,7 +43,7 @@ def revoke(authority: Authority, leaves: Sequence[Leaf]) -> bytes:
 
 
 class Mount:
-    """The files of one node."""
+    """The folder with one node's certificate, key, CA file and revocation lists."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -51,7 +51,7 @@ class Mount:
         root.mkdir(exist_ok=True)
 
     def put(self, leaf: Leaf, trust: bytes, lists: bytes | None = None) -> None:
-        """Put all files in place at once."""
+        """Replace all files atomically."""
         self._generation += 1
         folder = self.root / f"..{self._generation}"
         folder.mkdir()
@@ -64,7 +64,7 @@ class Mount:
         fresh.replace(self.root / "..data")
 
     def tls(self, **choices: Any) -> ztransport.TLSConfig:
-        """What a node is given that uses the files."""
+        """Return TLS settings that read these files."""
         data = self.root / "..data"
         return ztransport.TLSConfig(
             certificate_chain_path=data / "node.chain.pem",

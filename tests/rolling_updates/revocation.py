@@ -1,4 +1,4 @@
-"""Certificates are revoked while their owners are connected."""
+"""Revokes certificates while their owners are connected."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ CLOSED_S_MAX = 5.0
 
 
 def revocation(tell: Callable[[str], None], folder: Path) -> list[Finding]:
-    """Revoke one certificate after the other by a new list on disk."""
-    waited_s, is_honest_served = trio.run(_measure, tell, folder)
+    """Revoke certificates one by one in the CRL file, and time the closing of their connections."""
+    waited_s, is_other_served = trio.run(_measure, tell, folder)
     slowest = max(waited_s)
     return [
         Finding(
@@ -34,9 +34,9 @@ def revocation(tell: Callable[[str], None], folder: Path) -> list[Finding]:
         ),
         Finding(
             "a connection of another certificate",
-            "kept" if is_honest_served else "lost",
+            "kept" if is_other_served else "lost",
             "kept",
-            is_honest_served,
+            is_other_served,
         ),
     ]
 
@@ -51,15 +51,15 @@ async def _measure(tell: Callable[[str], None], folder: Path) -> tuple[list[floa
     waited_s = []
     async with (
         ztransport.open_node("127.0.0.1:0", cluster="rolling", node_id="node", tls=tls) as node,
-        _dialler(authority, REVOKED + 1)[1] as honest,
+        _dialer(authority, REVOKED + 1)[1] as other,
     ):
         node.handle("echo", lambda message: message.payload)
-        kept = await honest.connect(str(node.address), pooled=False)
-        for turn in range(REVOKED):
-            tell(f"certificate {turn + 1} of {REVOKED}")
-            leaf, dialling = _dialler(authority, turn + 1)
-            async with dialling as dialler:
-                peer = await dialler.connect(str(node.address), pooled=False)
+        kept = await other.connect(str(node.address), pooled=False)
+        for number in range(REVOKED):
+            tell(f"certificate {number + 1} of {REVOKED}")
+            leaf, dialling = _dialer(authority, number + 1)
+            async with dialling as dialer:
+                peer = await dialer.connect(str(node.address), pooled=False)
                 revoked.append(leaf)
                 since = time.monotonic()
                 mount.put(own, authority.certificate_pem, revoke(authority, revoked))
@@ -68,8 +68,8 @@ async def _measure(tell: Callable[[str], None], folder: Path) -> tuple[list[floa
         return waited_s, kept.is_up and await kept.request("echo", b"x") == b"x"
 
 
-def _dialler(authority: Authority, number: int) -> tuple[Leaf, Any]:
+def _dialer(authority: Authority, number: int) -> tuple[Leaf, Any]:
     leaf, _ = issue(authority, number)
     tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
-    opened = ztransport.open_node(None, cluster="rolling", node_id=f"dialler-{number}", tls=tls)
+    opened = ztransport.open_node(None, cluster="rolling", node_id=f"dialer-{number}", tls=tls)
     return leaf, opened

@@ -1,4 +1,4 @@
-"""A cluster that goes from plaintext to TLS and back, node by node, while all call each other."""
+"""Migrates a cluster from plaintext to TLS and back, node by node, under load."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ __all__ = ["rollout"]
 PLAINTEXT: Mode = ("plaintext", "plaintext")
 STEPS: list[Mode] = [("permissive", "plaintext"), ("permissive", "tls"), ("tls", "tls")]
 STEP_S = 0.5
-"""Time between two nodes, in which the one before carries its share."""
+"""The pause after each restart, in which the restarted node takes up its share of the load."""
 
 
 def rollout(tell: Callable[[str], None], folder: Path) -> list[Finding]:
-    """Restart every node with the settings of every step, forth and back."""
+    """Restart every node once for each migration step, forwards and then backwards."""
     cluster = Cluster(folder, age_ms=0, callers=len(MEMBERS) - 1)
     authority = create_authority("rollout")
     for number, name in enumerate(MEMBERS):

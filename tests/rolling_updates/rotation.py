@@ -1,4 +1,4 @@
-"""Certificates are swapped, authorities come and go, and all nodes call each other."""
+"""Rotates certificates and CAs while the nodes call each other."""
 
 from __future__ import annotations
 
@@ -21,23 +21,23 @@ __all__ = ["rotation"]
 SWAPS = 100
 AUTHORITIES = 3
 AGE_MS = 500
-"""Connections are replaced all the time, so that calls depend on handshakes of every step."""
+"""Connections are replaced this often, so that calls depend on new handshakes at every step."""
 IN_FORCE_S_MAX = 1.0
-GIVEN_UP_S = 10.0
-LOOK_S = 0.02
+GIVE_UP_S = 10.0
+POLL_S = 0.02
 WARM_UP_S = 1.0
 
 
 class Observer:
-    """Dials afresh to see which certificate a member shows."""
+    """Opens new connections to see which certificate a member presents."""
 
     def __init__(self, node: ztransport.Node, cluster: Cluster) -> None:
         self._node, self._cluster = node, cluster
         self.waited_s: list[float] = []
 
     async def wait_for(self, name: str, end: datetime.datetime, since: float) -> None:
-        """Dial a member until it shows the certificate that ends then."""
-        while time.monotonic() - since < GIVEN_UP_S:
+        """Dial a member until its certificate expires at ``end``, and record how long that took."""
+        while time.monotonic() - since < GIVE_UP_S:
             began = time.monotonic()
             peer = await self._node.connect(self._cluster.addresses[name], pooled=False)
             shown = peer.certificate_not_after
@@ -45,12 +45,12 @@ class Observer:
             if shown == end:
                 self.waited_s.append(began - since)
                 return
-            await trio.sleep(LOOK_S)
-        self.waited_s.append(GIVEN_UP_S)
+            await trio.sleep(POLL_S)
+        self.waited_s.append(GIVE_UP_S)
 
 
 class Rotation:
-    """The present authority and the numbers of the leaves it issued."""
+    """The cluster's current CA, trust bundle and leaf certificates."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -62,18 +62,18 @@ class Rotation:
             self.swap(name)
 
     def swap(self, name: str) -> datetime.datetime:
-        """Give a member a certificate nobody had before; return when it ends."""
+        """Give a member a new certificate, and return its unique expiry time."""
         self.number += 1
         self.leaves[name], end = issue(self.authority, self.number)
         self.place(name)
         return end
 
     def place(self, name: str) -> None:
-        """Put a member's certificate and whom it trusts in place."""
+        """Write a member's current certificate and the trust bundle to its files."""
         self.cluster.mounts[name].put(self.leaves[name], self.trust)
 
     def trust_all(self, *authorities: Authority) -> None:
-        """Let every member trust these, and wait until each does."""
+        """Make every member trust exactly these CAs, and wait until each has reloaded its files."""
         self.trust = b"".join(one.certificate_pem for one in authorities)
         before = {name: self._reloads(name) for name in MEMBERS}
         for name in MEMBERS:
@@ -88,7 +88,7 @@ class Rotation:
 
 
 def rotation(tell: Callable[[str], None], folder: Path) -> list[Finding]:
-    """Swap certificates and authorities under load."""
+    """Rotate certificates and CAs under load, and time how soon each new one is presented."""
     cluster = Cluster(folder, AGE_MS, callers=len(MEMBERS))
     state = Rotation(cluster)
     with ExitStack() as stack:
@@ -111,14 +111,14 @@ async def _observe(state: Rotation, tell: Callable[[str], None]) -> list[float]:
     async with ztransport.open_node(None, cluster="rolling", node_id="observer", tls=tls) as node:
         observer = Observer(node, state.cluster)
         await trio.sleep(WARM_UP_S)
-        for turn in range(SWAPS):
-            tell(f"swap {turn + 1} of {SWAPS}")
-            name = MEMBERS[turn % len(MEMBERS)]
+        for index in range(SWAPS):
+            tell(f"swap {index + 1} of {SWAPS}")
+            name = MEMBERS[index % len(MEMBERS)]
             since = time.monotonic()
             await observer.wait_for(name, state.swap(name), since)
-        for turn in range(AUTHORITIES):
-            tell(f"authority {turn + 1} of {AUTHORITIES}")
-            await _next_authority(state, turn + 1, node, observer, held)
+        for index in range(AUTHORITIES):
+            tell(f"CA {index + 1} of {AUTHORITIES}")
+            await _next_authority(state, index + 1, node, observer, held)
         return observer.waited_s
 
 
@@ -129,7 +129,7 @@ async def _next_authority(
     observer: Observer,
     held: dict[str, Leaf],
 ) -> None:
-    """Trust both, switch the leaves, trust the new one alone."""
+    """Rotate the CA: trust the old and the new one, reissue the leaves, then drop the old one."""
     old, new = state.authority, create_authority(f"rolling {number}")
     await trio.to_thread.run_sync(state.trust_all, old, new)
     await node.reload_tls()
@@ -146,12 +146,12 @@ def _findings(cluster: Cluster, waited_s: list[float], seconds: float) -> list[F
     slowest = max(waited_s)
     dialled = sum(one["dialled"] for one in cluster.ended)
     refused = sum(one["tls_reload_failures"] for one in cluster.ended)
-    what = f"{SWAPS} swaps, {AUTHORITIES} authorities"
+    what = f"{SWAPS} swaps, {AUTHORITIES} CAs"
     figures: dict[str, object] = {"waited_s": waited_s}
     return [
         *calls(what, cluster.ended, seconds),
         Finding(
-            f"{len(waited_s)} new chains: shown by new handshakes",
+            f"{len(waited_s)} new chains: presented in new handshakes",
             f"after {slowest:.2f} s at most",
             f"within {IN_FORCE_S_MAX:.0f} s",
             slowest <= IN_FORCE_S_MAX,

@@ -59,7 +59,7 @@ def call_of(peer: zt.Peer, name: str = "CompleteJob", **more: Any) -> Call:
 
 
 async def write(folder: Path, count: int, **choices: Any) -> None:
-    """Write a log of so many calls, in two lives of an edge."""
+    """Write an audit log of ``count`` calls, reopening it halfway as a restarted edge does."""
     async with a_peer() as peer:
         for part in (count // 2, count - count // 2):
             async with opened(folder, **choices) as log:
@@ -77,7 +77,7 @@ def lines_of(folder: Path) -> list[dict[str, Any]]:
 
 
 def run(*arguments: object) -> str:
-    """Run the command; what it prints, or the error."""
+    """Run `ztransport audit` in this process and return its output, or raise its exception."""
     result = CliRunner().invoke(cli.app, ["audit", *map(str, arguments)])
     if result.exception is not None:
         raise result.exception

@@ -1,4 +1,4 @@
-"""The three event loops that tests run on, and connected nodes on each."""
+"""Runs one test body on Trio, asyncio and uvloop, and opens connected nodes on each."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Main = Callable[[], Awaitable[None]]
 
 
 class TrioFace:
-    """Trio."""
+    """Runs a test on Trio."""
 
     name = "trio"
     zt: Any = ztransport
@@ -34,7 +34,7 @@ class TrioFace:
     sleep_forever = staticmethod(trio.sleep_forever)
 
     def run(self, main: Main) -> None:
-        # Not `fail_after`: its deadline would travel with every request.
+        # Not `fail_after`: its deadline would be propagated with every request.
         async def watch(scope: trio.CancelScope) -> None:
             await trio.sleep(HANG_SECONDS)
             scope.cancel()
@@ -43,7 +43,7 @@ class TrioFace:
             with trio.CancelScope() as scope:
                 trio.lowlevel.spawn_system_task(watch, scope)
                 await main()
-            assert not scope.cancelled_caught, "the test hangs"
+            assert not scope.cancelled_caught, f"the test did not end within {HANG_SECONDS} s"
 
         trio.run(bounded)
 
@@ -58,7 +58,7 @@ class TrioTasks:
         self._nursery = nursery
 
     def start(self, main: Main) -> Callable[[], None]:
-        """Start a task and return what cancels it."""
+        """Start a task, and return a function that cancels it."""
         scope = trio.CancelScope()
 
         async def scoped() -> None:
@@ -70,7 +70,7 @@ class TrioTasks:
 
 
 class AsyncioFace:
-    """The loop of the standard library."""
+    """Runs a test on asyncio's default event loop."""
 
     name = "asyncio"
     zt: Any = ztransport
@@ -103,7 +103,7 @@ class AsyncioTasks:
         self._group = group
 
     def start(self, main: Main) -> Callable[[], object]:
-        """Start a task and return what cancels it."""
+        """Start a task, and return a function that cancels it."""
 
         async def run() -> None:
             await main()
@@ -112,7 +112,7 @@ class AsyncioTasks:
 
 
 class UvloopFace(AsyncioFace):
-    """uvloop."""
+    """Runs a test on asyncio with uvloop."""
 
     name = "uvloop"
     loop_factory = uvloop.new_event_loop
@@ -128,19 +128,19 @@ every_face = pytest.mark.parametrize("face", FACES, ids=[face.name for face in F
 def open_node(
     face: Face, address: str | None = "127.0.0.1:0", **settings: Any
 ) -> AbstractAsyncContextManager[Any]:
-    """A plaintext node of the tests' cluster."""
+    """Open a node, by default in plaintext on a free loopback port."""
     chosen: dict[str, Any] = {"cluster": CLUSTER, "node_id": "n", "tls": None, **settings}
     return face.zt.open_node(address, **chosen)  # type: ignore[no-any-return]
 
 
 @asynccontextmanager
 async def pair(face: Face, **settings: Any) -> AsyncIterator[tuple[Any, Any]]:
-    """A listening node, and the peer another node has dialled it as."""
+    """Yield a server node, and a client node's peer handle for it."""
     client_node = open_node(face, None, node_id="client")
     async with open_node(face, node_id="server", **settings) as server, client_node as client:
         yield server, await client.connect(server.address)
 
 
 def seeded_bytes(count: int) -> bytes:
-    """Bytes that are the same in every run."""
+    """Return pseudo-random bytes that depend only on their count."""
     return random.Random(count).randbytes(count)

@@ -1,4 +1,4 @@
-"""Runs with known answers, drawn from a seed: what the statistics and the reports are tested on."""
+"""Synthetic benchmark records with known costs, for testing the statistics and the reports."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from ztransport_bench.analysis.record import KIND, SCHEMA_VERSION, Record, RunDi
 
 NEGOTIATED = {"version": "TLSv1.3", "cipher_suite": "TLS_AES_128_GCM_SHA256", "group": "X25519"}
 PROXIES = ("nginx", "haproxy")
-# CPU in µs per message by role: what each variant costs before noise.
+# The true CPU time in µs per message, by variant and process role, before noise is added.
 COSTS: dict[str, dict[str, float]] = {
     "plain": {"generator": 1.0, "broker": 3.0},
     "plain-twin-1": {"generator": 1.0, "broker": 3.0},
@@ -38,12 +38,12 @@ WORKLOADS = ("request-128-x1", "request-128-x64")
 
 
 def encoded(values_ns: Iterable[int]) -> str:
-    """A histogram of nanoseconds as a record has it."""
+    """Encode latencies as the base64 histogram that a record stores."""
     return base64.b64encode(packed(values_ns)).decode()
 
 
 def packed(values_ns: Iterable[int]) -> bytes:
-    """HdrHistogram's V2 encoding, compressed; written with loops, while numpy reads it."""
+    """Encode a compressed HdrHistogram (V2), independently of the numpy decoder under test."""
     counts = Counter(map(_slot, values_ns))
     numbers, end = bytearray(), 0
     for slot in sorted(counts):
@@ -62,7 +62,7 @@ def _slot(value: int) -> int:
 
 
 def _varint(number: int) -> bytes:
-    """Seven bits a byte, the lowest first, the sign in the lowest bit of all."""
+    """Encode a number as ZigZag LEB128: seven bits a byte, with the sign in the lowest bit."""
     rest = 2 * number if number >= 0 else -2 * number - 1
     found = bytearray()
     while rest > 0x7F:
@@ -78,7 +78,7 @@ def manifest(
     blocks: int = 12,
     seed: int = 7,
 ) -> Record:
-    """A manifest as a run writes it at its begin."""
+    """Return the manifest of a run that has just started."""
     return {
         "schema_version": SCHEMA_VERSION,
         "kind": KIND,
@@ -118,7 +118,7 @@ def window(
     latencies_ns: Iterable[int] = (),
     reasons: Iterable[str] = (),
 ) -> Record:
-    """One window; it is valid unless it has reasons."""
+    """Return the record of one measurement window. It is invalid if ``reasons`` are given."""
     by_role = COSTS.get(variant, {}) if costs is None else costs
     response = encoded(latencies_ns)
     return {
@@ -156,7 +156,7 @@ def write_run(
     workloads: Iterable[str] = WORKLOADS,
     samples: int = 0,
 ) -> Path:
-    """A complete run: each block has its own speed, each window its own noise (both log-normal)."""
+    """Write a complete run, with log-normal noise for each block and for each window."""
     source = random.Random(seed)
     run = RunDirectory.create(path, manifest(costs, workloads, blocks=blocks, seed=seed))
     for block in range(blocks):
@@ -206,7 +206,7 @@ def swept(
     asked: Iterable[int] = (),
     **facts: object,
 ) -> Path:
-    """A run with a sweep. `costs` are the server's µs; the latency in ns is cost × rate."""
+    """Write a run with a rate sweep. `costs` are server µs; latency in ns is cost × rate."""
     begun = manifest(costs, WORKLOADS[1:], blocks=blocks) | facts
     begun["scenario"] |= {"rates_asked": list(asked), "open_s": 1.0}
     run, noise = RunDirectory.create(path, begun), random.Random(1)

@@ -15,7 +15,7 @@ def run(*arguments: str | Path) -> Result:
 
 
 def problems(result: Result) -> dict[str, set[str]]:
-    """Severities by problem, out of the JSON."""
+    """Parse a command's JSON diagnostics, and return its problems grouped by severity."""
     found: dict[str, set[str]] = {}
     for one in json.loads(result.stdout):
         assert set(one) == {"severity", "subject", "problem", "remedy"}

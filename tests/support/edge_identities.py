@@ -1,4 +1,4 @@
-"""What the edge's tests prove callers with: a real identity provider, and a node to call."""
+"""Helpers for authentication tests: a real identity provider, and a node that checks callers."""
 
 from __future__ import annotations
 
@@ -42,17 +42,17 @@ def signing_key(name: str) -> dict[str, Any]:
 
 @dataclass
 class IdentityProvider:
-    """A certified OpenID provider in a process of its own."""
+    """A certified OpenID provider, run as a Node.js process."""
 
     folder: Path
     authority: Authority
     keys: list[dict[str, Any]] = field(default_factory=lambda: [signing_key("first")])
     port: int = 0
     asked: list[str] = field(default_factory=list)
-    """The paths that it was asked for since it started."""
+    """The URL paths that the provider has served since it started."""
 
     def start(self) -> None:
-        """Start it, or start it again at the same port."""
+        """Start the provider; after a stop, on the same port as before."""
         chain, key = self.authority.issue(LOOPBACK).write(self.folder, "idp")
         (self.folder / "ca.pem").write_bytes(self.authority.certificate_pem)
         paths = {"chain": str(chain), "key": str(key), "ca": str(self.trust)}
@@ -79,13 +79,13 @@ class IdentityProvider:
             self.asked.extend(line.strip() for line in lines)
 
     def stop(self) -> None:
-        """Stop it; all that it was asked for is known then."""
+        """Stop the provider. Only then is its list of requested paths complete."""
         self.process.kill()
         self.process.wait()
         self._reader.join()
 
     def restart(self, *keys: dict[str, Any]) -> None:
-        """Let it sign with the first of other keys."""
+        """Restart the provider with new keys, of which the first signs tokens."""
         self.stop()
         self.keys = list(keys)
         self.start()
@@ -101,7 +101,7 @@ class IdentityProvider:
     def token(
         self, client: str = "worker", audience: str = AUDIENCE, leaf: Leaf | None = None
     ) -> str:
-        """Request a token as that client's program does."""
+        """Request an access token with the client-credentials grant."""
         body = {"grant_type": "client_credentials", "resource": f"urn:{audience}"}
         headers = {}
         if client == "worker":
@@ -112,15 +112,15 @@ class IdentityProvider:
         if leaf is not None:
             context.load_cert_chain(*leaf.write(self.folder, "client"))
         request = urllib.request.Request(f"{self.issuer}/token", urlencode(body).encode(), headers)
-        with urllib.request.urlopen(request, context=context, timeout=START_SECONDS_MAX) as answer:
-            return str(json.load(answer)["access_token"])
+        with urllib.request.urlopen(request, context=context, timeout=START_SECONDS_MAX) as reply:
+            return str(json.load(reply)["access_token"])
 
 
 @pytest.fixture(scope="module")
 def shared_idp(
     tmp_path_factory: pytest.TempPathFactory, authority: Authority
 ) -> Iterator[IdentityProvider]:
-    """The provider that the tests of a file share."""
+    """An identity provider that the tests of one module share."""
     provider = IdentityProvider(tmp_path_factory.mktemp("idp"), authority)
     provider.start()
     yield provider
@@ -129,19 +129,19 @@ def shared_idp(
 
 @pytest.fixture
 def idp(shared_idp: IdentityProvider) -> IdentityProvider:
-    """The provider; it runs, whatever the test before has done to it."""
+    """The shared identity provider, restarted if an earlier test has stopped it."""
     if shared_idp.process.poll() is not None:
         shared_idp.start()
     return shared_idp
 
 
 def basic(name: str, password: str) -> str:
-    """The header of HTTP Basic."""
+    """Return the `Authorization` value for HTTP Basic authentication."""
     return f"Basic {base64.b64encode(f'{name}:{password}'.encode()).decode()}"
 
 
 class Client:
-    """Calls the node with grpcio, and says who it was taken for."""
+    """A grpcio client of the test node, whose replies name the authenticated caller."""
 
     def __init__(self, address: str, authority: Authority | None, leaf: Leaf | None) -> None:
         if authority is None:
@@ -156,8 +156,8 @@ class Client:
         self.channel = grpc.secure_channel(address, credentials)
 
     async def caller(self, authorization: str = "", **headers: str) -> str:
-        """Return ``NAME KIND PROOF``, and the names of headers that came through."""
-        answer: bytes = await trio.to_thread.run_sync(
+        """Call the node. Return ``NAME KIND PROOF`` and the names of the headers it received."""
+        reply: bytes = await trio.to_thread.run_sync(
             lambda: self.channel.unary_unary(f"/{METHOD}")(
                 b"",
                 metadata=_metadata(authorization, headers),
@@ -165,16 +165,16 @@ class Client:
                 wait_for_ready=True,
             )
         )
-        return answer.decode()
+        return reply.decode()
 
     async def refusal(self, authorization: str = "", **headers: str) -> tuple[str, str]:
-        """Return the name of the status that the call ends with, and its text."""
+        """Make a call that must fail, and return the name and the message of its status."""
         with pytest.raises(grpc.RpcError) as raised:
             await self.caller(authorization, **headers)
         return raised.value.code().name, raised.value.details() or ""
 
     def watch(self, authorization: str) -> tuple[str, str]:
-        """Keep a stream open until it ends; return how."""
+        """Hold a stream open until the server ends it, and return its status name and message."""
         stream = self.channel.unary_stream(f"/{WATCH}")(
             b"", metadata=_metadata(authorization, {}), timeout=START_SECONDS_MAX
         )
@@ -190,7 +190,7 @@ def _metadata(authorization: str, headers: dict[str, str]) -> list[tuple[str, st
 
 @dataclass
 class Dial:
-    """Makes clients of a node, with and without a certificate."""
+    """Creates clients of the test node, with or without a certificate, for `edge` to close."""
 
     address: str
     authority: Authority | None
@@ -207,20 +207,20 @@ async def edge(
     authority: Authority | None = None,
     address: str = "127.0.0.1:0",
 ) -> AsyncIterator[Dial]:
-    """A node whose calls go through the interceptor; ``dial(leaf)`` makes a client of it."""
+    """Open a gRPC node behind this authentication interceptor, and yield a client factory."""
     tls = None
     if authority is not None:
         trust = (authority.certificate_pem,)
         tls = config(authority.issue(LOOPBACK), trust=trust, client_auth="optional")
 
-    async def answer(call: Call) -> bytes:
+    async def reply(call: Call) -> bytes:
         caller = call.caller
         headers = sorted(call.metadata.keys() - {"user-agent"})
         return " ".join([caller.name, caller.kind, caller.proof, *headers]).encode()
 
     async def place(message: zt.Message) -> bytes:
         call = Call(METHOD, message.payload, message.metadata, message.peer)
-        return await authentication(call, answer)
+        return await authentication(call, reply)
 
     async def wait(call: Call) -> bytes:
         await trio.sleep_forever()

@@ -1,4 +1,4 @@
-"""What the tests of the edge share: the example's broker, an edge before it, and gRPC's calls."""
+"""Helpers for the edge's tests: the example job broker, an edge in front of it, and a client."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ JobBroker = _example().JobBroker
 
 
 class ZeebeClient(Client):
-    """Calls of Zeebe's gateway protocol."""
+    """A grpcio client of Zeebe's gateway protocol."""
 
     def ask(self, name: str, request: Any = None, **choices: Any) -> bytes:
         message = request.SerializeToString() if request else b""
@@ -54,7 +54,7 @@ class ZeebeClient(Client):
     def polling(
         self, wait_ms: int, most: int = 1, job_type: str = "pay", caller: str = "nobody"
     ) -> Any:
-        """An `ActivateJobs` that was begun."""
+        """Start an `ActivateJobs` long poll, and return the call."""
         request = zeebe.ActivateJobsRequest(
             type=job_type, timeout=60_000, maxJobsToActivate=most, requestTimeout=wait_ms
         )
@@ -62,21 +62,21 @@ class ZeebeClient(Client):
         return method(request.SerializeToString(), timeout=20, metadata=(("name", caller),))
 
     def streaming(self, job_type: str = "pay") -> Any:
-        """A job stream that was begun."""
+        """Start a `StreamActivatedJobs` stream, and return the call."""
         request = zeebe.StreamActivatedJobsRequest(type=job_type, timeout=60_000)
         method = self.channel.unary_stream(f"/{zeebe.SERVICE}/StreamActivatedJobs")
         return method(request.SerializeToString(), timeout=20)
 
 
 def jobs_of(poll: Any) -> list[Any]:
-    """The jobs that a poll ends with."""
-    answers = [zeebe.ActivateJobsResponse.FromString(answer) for answer in poll]
-    return [zeebe.ActivatedJob.FromString(job) for answer in answers for job in answer.jobs]
+    """Read a long poll to its end, and return its jobs."""
+    replies = [zeebe.ActivateJobsResponse.FromString(reply) for reply in poll]
+    return [zeebe.ActivatedJob.FromString(job) for reply in replies for job in reply.jobs]
 
 
 @asynccontextmanager
 async def edge(*brokers: str, **settings: Any) -> AsyncIterator[tuple[Edge, ZeebeClient]]:
-    """An edge in plaintext, and one of its clients."""
+    """Yield a plaintext edge in front of these brokers, and a client of it."""
     chosen: dict[str, Any] = {"cluster": roles.CLUSTER, "node_id": "edge", "tls": None}
     chosen |= {"access": EVERYTHING, **settings}
     clients: list[ZeebeClient] = []
@@ -91,7 +91,7 @@ async def edge(*brokers: str, **settings: Any) -> AsyncIterator[tuple[Edge, Zeeb
 
 @asynccontextmanager
 async def cluster(**settings: Any) -> AsyncIterator[tuple[Any, Edge, ZeebeClient]]:
-    """The example's broker behind an edge, with a process that has one task of the type `pay`."""
+    """Yield the example job broker, an edge and a client, with a one-task process deployed."""
     async with roles.broker() as broker:
         jobs = JobBroker(broker.node)
         async with edge(broker.node.address, **settings) as (opened, client):
@@ -107,12 +107,12 @@ class _Deployment:
 
 
 async def in_thread(function: Any, *arguments: Any) -> Any:
-    """Run a blocking client beside the loop of the edge."""
+    """Run a blocking client call in a thread, so that the edge's event loop keeps running."""
     return await trio.to_thread.run_sync(function, *arguments)
 
 
 def failing(call: Iterator[bytes]) -> grpc.StatusCode:
-    """How a stream ends that fails."""
+    """Read a streaming call to its end, and return its status code."""
     try:
         for _ in call:
             pass

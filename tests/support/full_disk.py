@@ -1,4 +1,4 @@
-"""A disk that is full for one process."""
+"""Simulates a full disk for this process."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from pathlib import Path
 
 @contextmanager
 def full_disk(path: Path, more_bytes: int) -> Iterator[None]:
-    """Let the kernel refuse to grow any file beyond a file's size and so many bytes more.
+    """Let no file grow beyond the size of ``path`` plus ``more_bytes``.
 
-    It takes what fits and then says no, as a full disk does.
+    The kernel writes the part that fits and then fails the write, as on a full disk.
     """
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (path.stat().st_size + more_bytes, before[1]))

@@ -1,4 +1,4 @@
-"""A grpcio client that async tests can call."""
+"""A blocking grpcio client for tests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ TIMEOUT_S = 10.0
 
 
 class Client:
-    """A channel whose calls take and give bytes."""
+    """A grpcio channel whose calls send and return raw bytes."""
 
     def __init__(self, address: str, credentials: grpc.ChannelCredentials | None = None) -> None:
         options = [("grpc.max_receive_message_length", 8 << 20)]
@@ -27,18 +27,18 @@ class Client:
 
     def call(self, method: str, message: bytes = b"", **choices: Any) -> bytes:
         choices.setdefault("timeout", TIMEOUT_S)
-        answer: bytes = self.channel.unary_unary(f"/{method}")(message, **choices)
-        return answer
+        reply: bytes = self.channel.unary_unary(f"/{method}")(message, **choices)
+        return reply
 
     def refusal(
         self, method: str, message: bytes = b"", **choices: Any
     ) -> tuple[grpc.StatusCode, str]:
-        """How a call fails."""
+        """Make a call that must fail, and return its status code and message."""
         with pytest.raises(grpc.RpcError) as raised:
             self.call(method, message, **choices)
         return raised.value.code(), raised.value.details() or ""
 
     def converse(self, method: str, *messages: bytes) -> list[bytes]:
-        """Send messages on a stream and return those that come back."""
+        """Send messages on a bidirectional stream, and return the server's messages."""
         call = self.channel.stream_stream(f"/{method}")
         return list(call(iter(messages), timeout=TIMEOUT_S))

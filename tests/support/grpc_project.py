@@ -13,7 +13,7 @@ COMMAND = (Path(sys.executable).with_name("ztransport"), "bench", "run")
 
 
 def write(folder):
-    """Write the files, and compile the protocol with its descriptor set."""
+    """Write the guides' example files to ``folder``, and compile shop.proto there."""
     for page in ("grpc.md", "benchmark-grpc.md"):
         for _, name, text in BLOCK.findall((ROOT / "docs/guide" / page).read_text()):
             if name.endswith((".py", ".proto", ".json", ".toml")):

@@ -1,4 +1,4 @@
-"""Raw HTTP/2 frames, for clients that do what no gRPC library would."""
+"""Raw HTTP/2 frames, for test clients that misbehave as no gRPC library would."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 
 
 def text(value: bytes) -> bytes:
-    """Bytes behind their length, which has 7 bits in its first byte (RFC 7541 section 5.1)."""
+    """Encode an HPACK string, whose length has a 7-bit prefix (RFC 7541 section 5.1)."""
     if len(value) < 127:
         return bytes([len(value)]) + value
     rest = len(value) - 127
@@ -28,7 +28,7 @@ def text(value: bytes) -> bytes:
 
 
 def literal(name: bytes, value: bytes, *, keep: bool = False) -> bytes:
-    """A header that is not in any table; with ``keep`` it is from now on (RFC 7541 section 6.2)."""
+    """Encode a literal header; ``keep`` adds it to the dynamic table (RFC 7541 section 6.2)."""
     return bytes([0x40 if keep else 0]) + text(name) + text(value)
 
 
@@ -41,6 +41,6 @@ CALL = b"\x83\x86" + b"".join(
         (b"te", b"trailers"),
     ]
 )
-"""POST and http, and the rest of a call's headers."""
+"""The header block of a gRPC call. The first two bytes are HPACK's POST and http."""
 
 MESSAGE = bytes(5)

@@ -1,4 +1,4 @@
-"""Whether this machine has IPv6: Docker's default network, for example, has none."""
+"""Skips tests that need IPv6 where there is none, as in Docker's default network."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 
 def missing() -> bool:
-    """Whether nobody can listen on IPv6's loopback address."""
+    """Return whether listening on the IPv6 loopback address fails."""
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:

@@ -38,7 +38,7 @@ class Slapd:
             f"TLSCertificateKeyFile {key}\n"
             f"modulepath {unpacked}/usr/lib/ldap\n"
             "moduleload back_mdb\n"
-            "allow bind_anon_cred bind_anon_dn\n"  # as directories that take empty passwords
+            "allow bind_anon_cred bind_anon_dn\n"  # like directories that accept empty passwords
             f"database mdb\nsuffix {DOMAIN}\ndirectory {folder}\nrootdn {DOMAIN}\nrootpw admin\n"
         )
         people = (
@@ -55,7 +55,7 @@ class Slapd:
         self.ports = [_free_port() for _ in range(2)]
         self.start()
 
-    def _run(self, name: str, typed: str) -> None:
+    def _run(self, name: str, stdin: str) -> None:
         command = [
             self.program,
             "-T",
@@ -63,7 +63,7 @@ class Slapd:
             "-f",
             str(self.folder / "slapd.conf"),
         ]
-        subprocess.run(command, input=typed, text=True, env=self.environment, check=True)
+        subprocess.run(command, input=stdin, text=True, env=self.environment, check=True)
 
     def start(self) -> None:
         plain, secure = self.ports

@@ -1,4 +1,4 @@
-"""A pytest plugin that fails the run if a process that the tests started is still there."""
+"""A pytest plugin that fails the run if a process started by a test is still running at its end."""
 
 import contextlib
 import os
@@ -12,14 +12,14 @@ EXIT_SECONDS = 10
 
 
 class Watch:
-    """Finds processes by a variable that they inherit, so that orphans are found too."""
+    """Finds the tests' processes by an inherited environment variable, so orphans are found too."""
 
     def __init__(self):
         self.run = os.environ[VARIABLE] = uuid.uuid4().hex
 
     def started(self):
         for process in psutil.process_iter(["environ", "cmdline"]):
-            # The benchmark's cleanup process ends with its parent.
+            # The benchmark's reaper and multiprocessing's tracker exit only after pytest does.
             is_reaper = " ".join(process.info["cmdline"] or ()).endswith("reaper.py")
             if (process.info["environ"] or {}).get(VARIABLE) == self.run and not is_reaper:
                 yield process

@@ -1,10 +1,10 @@
-"""An nginx configuration as any build can run it from a test's folder."""
+"""Adapts an nginx configuration so that any nginx build can run it from a test's folder."""
 
 import re
 
 
 def portable(text, tool):
-    """Enable HTTP/2 as every version understands it, and keep all files under the prefix."""
+    """Use the HTTP/2 syntax that every version accepts, and keep all files under the prefix."""
     text = re.sub(r" ssl;\s+http2 on;", " ssl http2;", text)
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     built = (kind for kind in kinds if f"--without-http_{kind}_module" not in tool.build)

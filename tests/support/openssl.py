@@ -1,4 +1,4 @@
-"""The openssl command, where there is one: what other people's tools make must work with ours."""
+"""Runs the openssl command, to test against keys and certificates that we did not generate."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ needs_openssl = pytest.mark.skipif(
 
 
 def openssl(*arguments: str) -> bytes:
-    """Run the command and return what it prints."""
+    """Run openssl, which must succeed, and return its standard output."""
     assert OPENSSL is not None
     command = [OPENSSL, *arguments]
     done = subprocess.run(command, capture_output=True, timeout=TIMEOUT_S, check=False)
@@ -27,7 +27,7 @@ def openssl(*arguments: str) -> bytes:
 
 
 def shell(script: str, folder: Path) -> None:
-    """Run lines of bash in a folder, answering every question with enter."""
+    """Run a bash script in a folder, and accept the default at every prompt."""
     assert BASH is not None
     done = subprocess.run(
         [BASH, "-euo", "pipefail", "-c", f"exec < <(yes '')\n{script}"],

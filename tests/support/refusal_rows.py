@@ -1,4 +1,4 @@
-"""The rows of the table of refusals: who meets whom, and what each side must see."""
+"""The rows of the refusal table in docs/reference/tls.md, with the error each side must see."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Pair = tuple[type[zt.Error], type[zt.Error]]
 
 
 def rows(made: Certificates) -> list[Row]:
-    """Every row, in the order of the documentation."""
+    """Return every row, in the order of the documentation."""
     return [
         *bad_certificates(made),
         *bad_dates(made),
@@ -27,24 +27,24 @@ def rows(made: Certificates) -> list[Row]:
 
 
 def nodes(name: str, decides: str, saw: Pair, listening: Any, dialling: Any) -> Row:
-    """Two nodes; `saw` is what dialer and listener raise and log."""
+    """Return a row for two nodes. `saw` has the dialer's exception type, then the listener's."""
     sides = [one if isinstance(one, dict) else {"tls": one} for one in (listening, dialling)]
     dialer, listener = (kind.__name__ for kind in saw)
     return Row(name, decides, dialer, listener, r.two_nodes, *sides)
 
 
 def both(
-    name: str, kind: type[zt.Error], made: Certificates, leaf: Any, **judging: Any
+    name: str, kind: type[zt.Error], made: Certificates, leaf: Any, **verifying: Any
 ) -> Iterator[Row]:
-    """A bad certificate that a listener shows, and then one that a dialer shows."""
+    """Yield two rows: the bad certificate is presented by the listener, then by the dialer."""
     bad = made.config(leaf)
     saw = (kind, kind)
-    yield nodes(name, DIALER, saw, bad, made.config(**judging))
-    yield nodes(name, LISTENER, saw, made.required(**judging), bad)
+    yield nodes(name, DIALER, saw, bad, made.config(**verifying))
+    yield nodes(name, LISTENER, saw, made.required(**verifying), bad)
 
 
 def bad_certificates(made: Certificates) -> Iterator[Row]:
-    """What is wrong with a certificate, apart from its dates and version."""
+    """Yield the rows for an untrusted, misnamed, revoked, misused or missing certificate."""
     yield from both("untrusted issuer", zt.UntrustedIssuer, made, made.other)
     both_saw = (zt.NameMismatch, zt.TLSError)
     yield nodes("name mismatch", DIALER, both_saw, made.config(made.misnamed), made.config())
@@ -58,29 +58,29 @@ def bad_certificates(made: Certificates) -> Iterator[Row]:
 
 
 def bad_dates(made: Certificates) -> Iterator[Row]:
-    """No node opens with a chain that is not valid now, so another library shows it."""
-    told = "alert certificate expired"
+    """Yield the rows for validity dates. No node starts with such a chain, so `ssl` presents it."""
+    alert = "alert certificate expired"
     for name, leaf, kind in (
         ("expired", made.expired, "CertificateExpired"),
         ("not yet valid", made.early, "CertificateNotYetValid"),
     ):
-        stranger = r.listener(r.context_of(leaf, server=True))
+        foreign = r.listener(r.context_of(leaf, server=True))
         own = {"tls": made.config()}
-        yield Row(name, DIALER, kind, told, r.strange_listener, stranger, own)
-        stranger_dialling = r.dialer(r.context_of(leaf, server=False))
-        asking = {"tls": made.required()}
-        yield Row(name, LISTENER, told, kind, r.strange_dialer, asking, stranger_dialling)
+        yield Row(name, DIALER, kind, alert, r.foreign_listener, foreign, own)
+        foreign_dialling = r.dialer(r.context_of(leaf, server=False))
+        requiring = {"tls": made.required()}
+        yield Row(name, LISTENER, alert, kind, r.foreign_dialer, requiring, foreign_dialling)
 
 
 def old_certificates(made: Certificates) -> Iterator[Row]:
-    """X.509 version 1."""
+    """Yield the rows for X.509 version 1 certificates."""
     old, named = made.version_1(), "certificate version 1"
     yield nodes(named, DIALER, (zt.CertificateVersion, zt.TLSError), old, made.config())
     yield nodes(named, LISTENER, (zt.TLSError, zt.CertificateVersion), made.required(), old)
 
 
 def identities(made: Certificates) -> Iterator[Row]:
-    """A sound certificate of somebody who may not be here, or not under this name."""
+    """Yield the rows for a valid certificate with the wrong identity, node id or role."""
     kind = zt.IdentityNotAllowed
     only = ("spiffe://cluster/gateway/*",)
     yield from both("identity not allowed", kind, made, None, allowed_identities=only)
@@ -97,7 +97,7 @@ def identities(made: Certificates) -> Iterator[Row]:
 
 
 def protocols(made: Certificates) -> Iterator[Row]:
-    """The two sides do not speak the same."""
+    """Yield the rows in which the sides disagree about TLS, a version, ALPN or the cluster."""
     saw: Pair = (zt.TLSPeer, zt.PlaintextPeer)
     yield nodes("plaintext peer on a TLS port", LISTENER, saw, made.config(), None)
     saw = (zt.PlaintextPeer, zt.TLSPeer)
@@ -105,34 +105,34 @@ def protocols(made: Certificates) -> Iterator[Row]:
     old = r.context_of(None, server=False)
     old.maximum_version = ssl.TLSVersion.TLSv1_2
     name, kind, own = "wrong TLS version", "ProtocolVersionRefused", {"tls": made.config()}
-    told = "alert protocol version"
-    yield Row(name, LISTENER, told, kind, r.strange_dialer, own, r.dialer(old))
+    alert = "alert protocol version"
+    yield Row(name, LISTENER, alert, kind, r.foreign_dialer, own, r.dialer(old))
     old = r.context_of(made.good, server=True)
     old.maximum_version = ssl.TLSVersion.TLSv1_2
     listening = r.listener(old)
-    saw_it = "unsupported protocol"
-    yield Row(name, LISTENER, kind, saw_it, r.strange_listener, listening, own)
+    openssl_error = "unsupported protocol"
+    yield Row(name, LISTENER, kind, openssl_error, r.foreign_listener, listening, own)
     name, plain = "wrong protocol version", {"tls": None}
-    newer = r.says(r.PREFACE + r.hello(2))
-    yield Row(name, LISTENER, "fault 12", kind, r.strange_dialer, plain, newer)
-    answer = r.answers(r.hello(2))
-    yield Row(name, DIALER, kind, "fault 12", r.strange_listener, answer, plain)
+    newer = r.sends(r.PREFACE + r.hello(2))
+    yield Row(name, LISTENER, "fault 12", kind, r.foreign_dialer, plain, newer)
+    reply = r.replies_with(r.hello(2))
+    yield Row(name, DIALER, kind, "fault 12", r.foreign_listener, reply, plain)
     name, kind = "wrong ALPN", "ALPNRefused"
     other = r.dialer(r.context_of(None, server=False, alpn="h2"))
-    told = "alert no application protocol"
-    yield Row(name, LISTENER, told, kind, r.strange_dialer, own, other)
+    alert = "alert no application protocol"
+    yield Row(name, LISTENER, alert, kind, r.foreign_dialer, own, other)
     without = r.listener(r.context_of(made.good, server=True, alpn=None))
-    yield Row(name, DIALER, kind, "end", r.strange_listener, without, own)
+    yield Row(name, DIALER, kind, "end", r.foreign_listener, without, own)
     saw = (zt.WrongCluster, zt.WrongCluster)
     there = {"tls": made.config(), "cluster": "another"}
     yield nodes("wrong cluster", LISTENER, saw, made.config(), there)
 
 
 def timeouts(made: Certificates) -> Iterator[Row]:
-    """One side falls silent before it has greeted."""
+    """Yield the rows in which one side stays silent during the TLS handshake or HELLO."""
     name, kind = "handshake timeout", "HandshakeTimeout"
-    own = {"tls": made.config(), "limits": r.SOON}
-    yield Row(name, DIALER, kind, "end", r.strange_listener, r.silent, own)
-    yield Row(name, LISTENER, kind, kind, r.held_back, own, {"tls": made.config()})
-    name, plain = "HELLO timeout", {"tls": None, "limits": r.SOON}
-    yield Row(name, LISTENER, kind, kind, r.held_back, plain, {"tls": None})
+    own = {"tls": made.config(), "limits": r.SHORT_TIMEOUTS}
+    yield Row(name, DIALER, kind, "end", r.foreign_listener, r.silent, own)
+    yield Row(name, LISTENER, kind, kind, r.behind_one_way_relay, own, {"tls": made.config()})
+    name, plain = "HELLO timeout", {"tls": None, "limits": r.SHORT_TIMEOUTS}
+    yield Row(name, LISTENER, kind, kind, r.behind_one_way_relay, plain, {"tls": None})

@@ -8,14 +8,14 @@ from ztransport._backends.base import running
 
 
 def named(node):
-    """Let a node reply to ``who`` with its name."""
+    """Make a node reply to the subject ``who`` with its id."""
     node.handle("who", lambda _: node.node_id.encode())
     return node
 
 
 @asynccontextmanager
 async def replicas(face, names="abc", **settings):
-    """Yield a group and its nodes."""
+    """Open a node for each name, and yield a group that is connected to all, then the nodes."""
     settings = {"drain_timeout": 0, **settings}
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
@@ -33,12 +33,12 @@ async def until(condition):
 
 
 async def who(group, count=12, **options):
-    """Return the names of the nodes that reply to so many requests."""
+    """Send ``count`` requests through the group, and return the ids of the nodes that replied."""
     return {(await group.request("who", b"", **options)).decode() for _ in range(count)}
 
 
 async def key_of(group, node):
-    """Return a key that a node owns."""
+    """Return a key that the group routes to this node."""
     for number in range(200):
         if await who(group, 1, key=str(number)) == {node.node_id}:
             return str(number)

@@ -1,4 +1,4 @@
-"""An HTTP/2 server whose answers a test writes frame by frame, for what real ones do rarely."""
+"""An HTTP/2 server whose response frames a test scripts, to provoke rare server behaviour."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def headers(stream: int, pairs: dict[bytes, bytes], flags: int = 0) -> bytes:
 
 @dataclass
 class Request:
-    """A call whose client has finished sending."""
+    """A complete request, with methods that build the frames of possible responses."""
 
     connection: int
     stream: int
@@ -66,12 +66,14 @@ class Request:
 
 
 Answer = Callable[[Request], bytes | None]
-"""Returns the frames for a request, or `None` to close the connection."""
+"""A script: returns the response frames for a request, or `None` to close the connection."""
 
 
 @contextmanager
 def scripted(answer: Answer, settings: bytes = b"") -> Iterator[tuple[str, list[Request]]]:
-    """Yield the address and the requests. Health checks, which are empty, are echoed."""
+    """Yield the server's address and its list of requests. Empty ones, as health checks, are
+    echoed.
+    """
     requests: list[Request] = []
     connections: list[object] = []
 

@@ -1,4 +1,4 @@
-"""Server commands, started or refused."""
+"""Runs the broker and gateway commands, both with valid and with invalid options."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ MAIN = {"broker": broker.main, "gateway": gateway.main}
 async def talking(
     role: str, *arguments: str, stderr: int | None = None
 ) -> AsyncIterator[tuple[trio.Process, dict[str, Any]]]:
-    """The same, with all it says when it serves."""
+    """Start a broker or gateway process. Yield it, and the JSON line that it prints when ready."""
     command = [sys.executable, "-m", f"ztransport.{role}", *arguments]
     process = await trio.lowlevel.open_process(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr
     )
     try:
         with trio.fail_after(START_SECONDS):
-            said = await _ready(process)
-        yield process, said
+            announced = await _ready(process)
+        yield process, announced
     finally:
         process.kill()
         await process.wait()
@@ -47,8 +47,8 @@ async def _ready(process: trio.Process) -> dict[str, Any]:
         part = await process.stdout.receive_some()
         assert part, "the program ended before it was ready"
         line += part
-    said: dict[str, Any] = json.loads(line)
-    return said
+    announced: dict[str, Any] = json.loads(line)
+    return announced
 
 
 Refused = Callable[..., str]
@@ -56,7 +56,7 @@ Refused = Callable[..., str]
 
 @pytest.fixture
 def refused(capsys: pytest.CaptureFixture[str]) -> Refused:
-    """Run a program that cannot start and return what it says."""
+    """A function that runs a server command with invalid options, and returns its error output."""
 
     def run(role: str, *arguments: str) -> str:
         broker_of_gateway = ("--broker", "127.0.0.1:1") if role == "gateway" else ()

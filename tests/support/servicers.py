@@ -1,4 +1,4 @@
-"""Servicers on grpcio's two servers, on our stand-ins, and on a node under Trio."""
+"""Runs a gRPC servicer on grpcio's two servers, on our two replacements, or on a Trio node."""
 
 import asyncio
 import threading
@@ -20,7 +20,7 @@ KINDS = (*ASYNC_KINDS, *SYNC_SERVERS)
 
 
 def service(**methods):
-    """The service `t.T`, of bytes. A method is a handler, or the function of a unary one."""
+    """Build the raw-bytes service `t.T`. A method is an RPC handler, or a unary function."""
     return grpc.method_handlers_generic_handler(
         "t.T",
         {
@@ -31,18 +31,18 @@ def service(**methods):
 
 
 def offering(kind, method, **arguments):
-    """Like `serving`, for a service whose only method is `M`."""
+    """Like `serving`, for a service `t.T` whose only method is `M`."""
     return serving(kind, lambda to: to.add_generic_rpc_handlers([service(M=method)]), **arguments)
 
 
 def unary(channel, request=b"", timeout=TIMEOUT_S):
-    """Begin a call of `M`."""
+    """Start a unary call of `t.T/M`, and return its future."""
     return channel.unary_unary("/t.T/M").future(request, timeout=timeout)
 
 
 @contextmanager
 def serving(kind, add, **arguments):
-    """Yield a channel to a server on which ``add(server)`` was called, in its loop if any."""
+    """Start a server of this kind, set it up with ``add(server)``, and yield a channel to it."""
     run = _blocking if kind in SYNC_SERVERS else _in_a_loop
     unlimited = [("grpc.max_receive_message_length", -1)]
     with (

@@ -1,4 +1,4 @@
-"""TLS settings for test nodes, and how their connections end."""
+"""TLS settings for test nodes, and a wait for a connection to close."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def config(leaf: Leaf, **choices: Any) -> ztransport.TLSConfig:
 
 
 async def ended(node: zt.Node) -> dict[str, int]:
-    """Why connections of a node ended, as soon as one has; the test's own limit bounds this."""
+    """Wait until a connection of the node has closed, and return the counts by close reason."""
     while not node.statistics().closed:
         await trio.lowlevel.checkpoint()
     return node.statistics().closed

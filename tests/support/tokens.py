@@ -24,7 +24,7 @@ def encoded(part: bytes) -> str:
 
 
 def forged(idp: IdentityProvider, key: ECKey, **claims: object) -> str:
-    """A token that the provider has not issued."""
+    """Return a bearer token with valid claims, signed by ``key`` instead of the provider."""
     now = int(time.time())
     body = {"iss": idp.issuer, "aud": AUDIENCE, "client_id": "worker", "iat": now, "exp": now + 60}
     header = {"alg": "ES256", "kid": str(key.kid), "typ": "at+jwt"}

@@ -29,7 +29,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def built(name: str) -> Path:
-    """The folder of a program that scripts/grpc_clients.py has built."""
+    """Return the folder of a program from scripts/grpc_clients.py; skip the test if missing."""
     for item in _running:
         assert item.get_closest_marker("tools"), f"this test runs {name}: mark it `tools`"
     missing = BUILT / name / "missing"

@@ -25,9 +25,9 @@ def echo(requests: Iterator[bytes], context: Any) -> Iterator[bytes]:
 
 
 class Upstream(grpc.GenericRpcHandler):
-    """Serves every method as a bidirectional stream, which on the wire covers all four kinds.
+    """A grpcio server that treats every method as a bidirectional stream, which covers all kinds.
 
-    Methods echo unless `methods` has their name. Polls and job streams take from `jobs`.
+    A method echoes unless `methods` has an entry for it. Polls and job streams read from `jobs`.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class Upstream(grpc.GenericRpcHandler):
         }
         self.calls: list[tuple[str, list[tuple[str, Any]]]] = []
         self.health: bytes | str | None = None
-        """The reply to health checks, "refuse", or `None` for no such service."""
+        """The reply to health checks; "refuse" denies them, and `None` has no health service."""
         self.jobs: queue.Queue[bytes | None] = queue.Queue()
         self.cancelled = threading.Event()
         self.address = address
@@ -54,7 +54,7 @@ class Upstream(grpc.GenericRpcHandler):
         self.start()
 
     def start(self) -> None:
-        """Start it, or start it again at the same port."""
+        """Start the server; after a stop, on the same port as before."""
         self._threads = futures.ThreadPoolExecutor(32)
         self.server = grpc.server(self._threads, [self], options=self._options)
         if self._credentials:
@@ -95,7 +95,7 @@ class Upstream(grpc.GenericRpcHandler):
         self.jobs.put(job.SerializeToString())
 
     def hang(self, _: Iterator[bytes], context: Any) -> Iterator[bytes]:
-        """A method that sends its headers, and then waits to be cancelled."""
+        """Serve a call by sending the response headers, and then waiting to be cancelled."""
         ended = threading.Event()
         if context.add_callback(ended.set):
             context.send_initial_metadata(())
@@ -125,7 +125,7 @@ def upstream() -> Iterator[Upstream]:
 
 @asynccontextmanager
 async def edge(*upstreams: str, **settings: Any) -> AsyncIterator[tuple[UpstreamEdge, ZeebeClient]]:
-    """An edge in plaintext, and one of its clients."""
+    """Yield a plaintext edge in front of these upstreams, and a client of it."""
     chosen = {
         "tls": None,
         "upstream_tls": None,
@@ -139,6 +139,6 @@ async def edge(*upstreams: str, **settings: Any) -> AsyncIterator[tuple[Upstream
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Wait for something that happens in another thread or process."""
+    """Poll until a condition that another thread or process brings about holds."""
     while not condition():  # noqa: ASYNC110
         await trio.sleep(0.01)

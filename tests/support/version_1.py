@@ -1,4 +1,4 @@
-"""Certificates of X.509 version 1, made by hand. From release 3.5 on openssl makes version 3."""
+"""Builds X.509 version 1 certificates, which openssl no longer issues from release 3.5 on."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ RSA_WITH_SHA256 = bytes.fromhex("2a864886f70d01010b")
 
 
 def version_1(leaf: bytes, issuer_key: bytes) -> bytes:
-    """Issue a leaf once more, as PEM of version 1: the same names, dates and key."""
+    """Reissue a PEM leaf as version 1, with the same subject, issuer, dates and key."""
     model = x509.load_pem_x509_certificate(leaf)
     algorithm, sign = scheme(load_pem_private_key(issuer_key, None))
     body = element(
@@ -42,7 +42,7 @@ def version_1(leaf: bytes, issuer_key: bytes) -> bytes:
 
 
 def scheme(key: Any) -> tuple[bytes, Callable[[bytes], bytes]]:
-    """How an authority signs: the identifier in the certificate, and the signing itself."""
+    """Return the DER signature algorithm for a CA's key, and a function that signs with it."""
     if isinstance(key, ec.EllipticCurvePrivateKey):
         identifier = element(SEQUENCE, element(OBJECT, ECDSA_WITH_SHA256))
         return identifier, lambda body: key.sign(body, ec.ECDSA(hashes.SHA256()))
@@ -51,5 +51,5 @@ def scheme(key: Any) -> tuple[bytes, Callable[[bytes], bytes]]:
 
 
 def time(moment: datetime.datetime) -> bytes:
-    """A date of this century, as certificates have it until 2049."""
+    """Encode a time as a DER UTCTime, which covers the years up to 2049."""
     return element(UTC_TIME, moment.strftime("%y%m%d%H%M%SZ").encode())

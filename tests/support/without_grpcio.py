@@ -1,7 +1,7 @@
-"""Skips what fails for lack of grpcio, on a free-threaded Python: there it has no wheel.
+"""A pytest plugin that skips tests needing grpcio on free-threaded Python, where it has no wheel.
 
-A module that imports grpcio is skipped whole, so one that is about something else imports it in
-the test that needs it. On any other Python, a missing grpcio is a failure.
+A module that imports grpcio is skipped whole. So a module that mostly tests something else should
+import it inside the test that needs it. On any other Python, a missing grpcio is a failure.
 """
 
 import re

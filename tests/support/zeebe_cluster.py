@@ -33,7 +33,7 @@ async def member(
 
 
 async def until(cluster: Any, kind: str, name: str) -> Any:
-    """The first event of this kind about this member."""
+    """Wait for the first event of this kind about the named member, and return that member."""
     async for event in cluster.events():
         if (event.kind, event.member.name) == (kind, name):
             return event.member

@@ -23,7 +23,7 @@ ANSWER_SECONDS_MAX: Final = 55.0
 
 
 class ZeebePeer:
-    """The Java process: one line in, one line out."""
+    """The Java process, which replies to each command line with one line."""
 
     def __init__(self, arguments: list[str], errors: Path) -> None:
         java = (BUILT / "java").read_text().strip()
@@ -62,7 +62,7 @@ class ZeebePeer:
         return self._line()
 
     async def do(self, *words: object) -> str:
-        """Let the peer do something while this loop goes on."""
+        """Send a command to the Java process and return its reply, without blocking the loop."""
         return await trio.to_thread.run_sync(self.ask, " ".join(map(str, words)))
 
     def end(self) -> None:
@@ -74,7 +74,7 @@ class ZeebePeer:
 
 @dataclass
 class Pair:
-    """A Zeebe peer, and how to open nodes that match it."""
+    """A running Zeebe peer, and the settings for nodes that can talk to it."""
 
     zeebe: ZeebePeer
     compression: Any

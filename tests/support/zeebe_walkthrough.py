@@ -60,7 +60,7 @@ SHARED = (
 
 
 def walk(folder: Path, certificates: str) -> list[zt.TLSConfig]:
-    """Do what the page says in ``folder``; the settings of the three nodes."""
+    """Run the page's openssl commands in ``folder``, and return the three nodes' TLS settings."""
     shell(AUTHORITY + REQUESTS + certificates + CHAINS, folder)
     return [settings(folder, node) for node in NODES]
 

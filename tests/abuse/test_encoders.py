@@ -1,4 +1,4 @@
-"""The abuse run itself: every row is there, and what it leaves to other tests exists."""
+"""Checks the attacks' own encoders, which are independent of the library's."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from tests.abuse import records, wire
 from tests.abuse.__main__ import ROWS
-from tests.abuse.cases import Bars
+from tests.abuse.cases import Checks
 from tests.support import tree
 
 LISTED = {*range(1, 31), 32}
@@ -35,25 +35,25 @@ def test_a_row_that_is_not_run_names_its_tests() -> None:
 
 
 def test_a_missed_bar_is_kept_and_told() -> None:
-    bars = Bars()
-    bars.at_most("kept", 1, 1, "s")
-    bars.at_most("missed", 2, 1, "s")
-    bars.exactly("count", 3, 4)
-    assert bars.measured == ["kept 1 s", "missed 2 s", "count 3 instead of 4"]
-    assert bars.missed == ["missed 2 s", "count 3 instead of 4"]
+    checks = Checks()
+    checks.at_most("kept", 1, 1, "s")
+    checks.at_most("missed", 2, 1, "s")
+    checks.exactly("count", 3, 4)
+    assert checks.measured == ["kept 1 s", "missed 2 s", "count 3 instead of 4"]
+    assert checks.missed == ["missed 2 s", "count 3 instead of 4"]
 
 
-def test_frames_are_cut_wherever_their_bytes_are() -> None:
-    said = wire.hello("c") + wire.request(1, wire.request_id(1, 0), b"x") + wire.frame(wire.PING)
-    whole = wire.Decoder().take(said)
+def test_the_decoder_yields_the_same_frames_wherever_its_input_is_split() -> None:
+    data = wire.hello("c") + wire.request(1, wire.request_id(1, 0), b"x") + wire.frame(wire.PING)
+    whole = wire.Decoder().take(data)
     assert [one.kind for one in whole] == [wire.HELLO, wire.REQUEST, wire.PING]
-    for cut in range(len(said) + 1):
+    for cut in range(len(data) + 1):
         decoder = wire.Decoder()
-        assert decoder.take(said[:cut]) + decoder.take(said[cut:]) == whole
+        assert decoder.take(data[:cut]) + decoder.take(data[cut:]) == whole
 
 
 def test_records_are_sealed_as_in_rfc_8448() -> None:
-    """The client's application data of RFC 8448 section 3."""
+    """The vector is the client's application data in section 3 of the RFC."""
     secret = bytes.fromhex("9e40646ce79a7f9dc05af8889bce6552875afa0b06df0087f792ebb7c17504a5")
     sealer = records.Sealer(secret, "TLS_AES_128_GCM_SHA256")
     record = sealer.seal(records.APPLICATION_DATA, bytes(range(50)))

@@ -1,4 +1,4 @@
-"""Many sockets at once that wait for the server to end them."""
+"""Watches many sockets at once, and records how soon the server closes each."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ READ_BYTES = 4096
 
 
 def source(number: int) -> str:
-    """An address of 127/8 that nobody else dials from."""
+    """Return the loopback source address with this number; it is never 127.0.0.1."""
     return f"127.0.{1 + number // 250}.{1 + number % 250}"
 
 
-class Crowd:
-    """Open sockets with the time each was added, and the age each had when the server ended it."""
+class SocketGroup:
+    """Open sockets. `ages_s` collects how long each had been watched when the server closed it."""
 
     def __init__(self) -> None:
         self._selector = selectors.DefaultSelector()
@@ -24,17 +24,16 @@ class Crowd:
         self.answered = 0
 
     def add(self, sock: socket.socket) -> None:
-        """Watch a socket from now on."""
         sock.setblocking(False)
         self._selector.register(sock, selectors.EVENT_READ, time.monotonic())
 
     def sockets(self) -> list[socket.socket]:
-        """Those that are still open."""
+        """Return the sockets that the server has not closed yet."""
         found = [key.fileobj for key in self._selector.get_map().values()]
         return [sock for sock in found if isinstance(sock, socket.socket)]
 
     def wait(self, seconds: float, tick: Callable[[int], None] | None = None) -> None:
-        """Wait until all are gone, at most so long; `tick` is called once a second from 1."""
+        """Wait up to ``seconds`` until all sockets are closed; call ``tick(n)`` at second n."""
         begin, ticks = time.monotonic(), 0
         while self._selector.get_map() and time.monotonic() - begin < seconds:
             due = begin + ticks + 1 - time.monotonic()
@@ -48,7 +47,7 @@ class Crowd:
 
     def _read(self, key: selectors.SelectorKey) -> None:
         sock = key.fileobj
-        assert isinstance(sock, socket.socket)  # only sockets are added
+        assert isinstance(sock, socket.socket)
         try:
             data = sock.recv(READ_BYTES)
         except OSError:
@@ -60,7 +59,7 @@ class Crowd:
             sock.close()
 
     def close(self) -> None:
-        """Close all that are left."""
+        """Close the sockets that the server has not closed."""
         for sock in self.sockets():
             self._selector.unregister(sock)
             sock.close()
