@@ -1,5 +1,5 @@
-# Every target makes what it needs first: .venv with the locked requirements, then the extension
-# built into it. Stamps lie inside .venv, so deleting .venv is a clean start.
+# Every target first builds its prerequisites: .venv with the locked requirements, then the extension
+# in it. The stamp files are inside .venv, so deleting .venv gives a clean start.
 .DEFAULT_GOAL := help
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -20,6 +20,7 @@ SIM_ARGS ?=
 WHEELS_ARGS ?=
 STORM_ARGS ?= --minutes=1
 ENDURANCE_ARGS ?= --minutes 5
+STRESS_ARGS ?=
 PYTEST_ARGS ?=
 # Tests wait for sockets and child processes much of the time, so a core serves two workers.
 PYTEST_WORKERS ?= $(shell cores=$$(nproc); echo $$((cores < 4 ? 2 * cores : 8)))
@@ -30,7 +31,7 @@ BIN := $(VENV)/bin
 VENV_STAMP := $(VENV)/.stamp-requirements
 # The part of the requirements that building and `make bench` need.
 RUNTIME_STAMP := $(VENV)/.stamp-runtime
-# .venv holds one build. The first stamp says that it is current, the second that it is optimised too.
+# .venv holds one build. The first stamp marks it as up to date, the second as also optimised.
 CURRENT_STAMP := $(VENV)/.stamp-current
 BUILD_STAMP := $(VENV)/.stamp-extension
 TOOLS := target/tools
@@ -66,10 +67,10 @@ BUILD_SOURCES := Cargo.toml Cargo.lock pyproject.toml bench/pyproject.toml $(RUS
 FUZZ_TARGETS = $(patsubst rust/fuzz/fuzz_targets/%.rs,%,$(wildcard rust/fuzz/fuzz_targets/*.rs))
 
 .PHONY: help prerequisites build develop test test-tools test-all lint lint-tools audit docs rustdoc
-.PHONY: bench notebook contenders zeebe membership sim stress abuse rolling honesty storm edge endurance fuzz
+.PHONY: bench notebook contenders zeebe membership sim stress other-stress abuse rolling honesty storm edge endurance fuzz
 .PHONY: replicas interop licences scanner grpc-clients wheels lock clean
 
-# "##" puts a target into the list, and "#+" into its last line.
+# `make help` describes the targets marked "##", and only names those marked "#+".
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' Makefile
 	@awk -F : '/^[a-z-]+:.*#\+/ { more = more " " $$1 } END { print "\nSee the Makefile for:" more }' Makefile
@@ -111,13 +112,13 @@ develop: $(VENV_STAMP) $(CURRENT_STAMP)
 test: develop ## run the tests that need only Python and Rust
 	$(CARGO_TEST) --no-run
 	$(CARGO_TEST) --quiet
-	$(PYTEST) --dist=worksteal -m "not tools" --ignore=tests/bench --ignore=tests/interop $(PYTEST_ARGS)
+	$(PYTEST) --dist=worksteal -m "not tools" --ignore=tests/bench --ignore=tests/interop --ignore=tests/stress $(PYTEST_ARGS)
 	ZTRANSPORT_SAFE_MODE=1 $(PYTEST) --dist=worksteal -m "not tools" tests/core $(PYTEST_ARGS)
 
 test-all: test test-tools ## also test the benchmark, and against Java, Go and Node peers
 
 # A toolchain that is not installed skips its tests; one that is installed and fails is an error.
-test-tools: develop interop scanner grpc-clients #+ what test-all adds to test
+test-tools: develop interop scanner grpc-clients #+ the tests that `make test-all` runs beyond `make test`
 	@$(BIN)/python scripts/proxies.py
 	$(PYTEST) --dist=loadfile -m tools $(PYTEST_ARGS)
 
@@ -157,17 +158,26 @@ contenders: build $(CONTENDERS)/bin/nats-server #+ compare ztransport with pyzmq
 zeebe: build interop #+ compare ztransport with Zeebe's messaging (4 minutes)
 	$(BIN)/python -m ztransport_bench.comparisons.zeebe $(ZEEBE_ARGS)
 
-# One after another, also under `make -j`: they measure times.
-stress: ## run the long tests: abuse, rolling updates, simulation, fuzzing, endurance
-	$(MAKE) --jobs=1 abuse rolling honesty storm edge fuzz endurance
+# They run one after another, also under `make -j`, because they measure times.
+stress: ## run all long tests: `pytest -m stress`, the simulation and the fuzzers
+	$(MAKE) --jobs=1 --keep-going abuse rolling honesty edge replicas endurance other-stress storm fuzz
+
+# These files of tests/stress are run by the targets below, which build their tools and pass their *_ARGS.
+STRESS_WITH_TARGET := abuse rolling_updates known_answers edge_sessions edge_upstream group_load endurance
+
+other-stress: build interop #+ the stress tests that have no target of their own
+	$(BIN)/python -m pytest -m stress --capture=no --verbose --record=results/stress.json \
+	    $(STRESS_WITH_TARGET:%=--ignore=tests/stress/test_%.py) $(STRESS_ARGS)
 
 edge: build #+ real clients, Keycloak and restarting upstreams at an edge, and its costs (10 minutes)
 	@$(BIN)/python scripts/grpc_clients.py $(GRPC_CLIENTS) --all
+	@$(BIN)/python scripts/proxies.py
 	$(BIN)/python -m pytest tests/interop/test_grpc_client.py tests/interop/test_edge_upstreams.py
 	$(BIN)/python -m tests.edge_sessions
 	$(BIN)/python -m tests.edge_upstream $(EDGE_ARGS)
 
 honesty: build #+ the benchmark's self-test: experiments with known answers
+	@$(BIN)/python scripts/proxies.py
 	$(BIN)/python -m tests.known_answers $(HONESTY_ARGS)
 
 replicas: build $(CONTENDERS)/bin/nats-server #+ failover of a group compared with gRPC and NATS, its cost, and 1 GB as parts
@@ -176,7 +186,7 @@ replicas: build $(CONTENDERS)/bin/nats-server #+ failover of a group compared wi
 rolling: build #+ rotate certificates and move from plaintext to TLS in a cluster under load
 	$(BIN)/python -m tests.rolling_updates $(ROLLING_ARGS)
 
-abuse: build #+ run the abuse cases that need real time, and print their table
+abuse: build #+ attack a server with hostile and broken peers; ABUSE_ARGS=NAME selects an attack
 	$(BIN)/python -m tests.abuse $(ABUSE_ARGS)
 
 endurance: build #+ check that a busy node's memory and descriptors do not grow
@@ -206,7 +216,7 @@ grpc-clients: $(VENV_STAMP)
 
 scanner: $(SCANNER)/.installed
 
-# Tools with environments of their own: their requirements conflict with ours, or few need them.
+# Tools with environments of their own: their requirements conflict with ours or are rarely needed.
 $(SCANNER)/.installed: requirements/scanner.txt
 $(WHEEL_TOOLS)/.installed: requirements/wheels.txt
 $(AUDIT_TOOLS)/.installed: requirements/audit.txt
@@ -216,7 +226,7 @@ $(SCANNER)/.installed $(WHEEL_TOOLS)/.installed $(AUDIT_TOOLS)/.installed $(CONT
 	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $^
 	touch $@
 
-# The installed server, or else the distribution's, unpacked without root. Without one, NATS is left out.
+# Links the installed nats-server, or else unpacks the distribution's. Without either, NATS is skipped.
 $(CONTENDERS)/bin/nats-server: | $(CONTENDERS)/.installed
 	-if found=$$(command -v nats-server); then ln -sf "$$found" $@; else \
 	    cd $(CONTENDERS) && apt-get -qq download nats-server && dpkg-deb --extract nats-server_*.deb nats \
@@ -236,7 +246,7 @@ rustdoc: prerequisites #+ build the documentation of the Rust crates
 $(TOOLS)/bin/cargo-fuzz:
 	cargo install --quiet --locked --root $(TOOLS) --version $(CARGO_FUZZ_VERSION) cargo-fuzz
 
-# New inputs go below target; the stored corpus only seeds the fuzzer.
+# New inputs are saved in target/fuzz; the stored corpus only seeds the fuzzer.
 fuzz: prerequisites $(TOOLS)/bin/cargo-fuzz #+ run each fuzz target for FUZZ_SECONDS (default 60); needs a C++ compiler
 	@test -n "$(FUZZ_TARGETS)" || { echo "no fuzz target in rust/fuzz/fuzz_targets" >&2; exit 2; }
 	@for target in $(FUZZ_TARGETS); do \

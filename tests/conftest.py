@@ -11,7 +11,7 @@ from typing import cast
 import pytest
 import trio
 
-from tests.support import leftovers, tools, without_grpcio
+from tests.support import leftovers, stress, tools, without_grpcio
 from ztransport import certs
 
 TEST_TIMEOUT_S = 60.0
@@ -22,7 +22,12 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGQUIT, signal.SIG_DFL)
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    stress.add_options(parser)
+
+
 def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(stress)
     config.pluginmanager.register(tools)
     if without_grpcio.APPLIES:
         config.pluginmanager.register(without_grpcio)

@@ -9,8 +9,8 @@ import threading
 import time
 
 from tests.abuse import wire
-from tests.abuse.cases import Case, Row
-from tests.abuse.raw import Ended, Raw, Target, connected, after_hello
+from tests.abuse.cases import Case
+from tests.abuse.raw import Ended, Raw, Target, after_hello, connected
 from tests.abuse.stage import cpu_s
 from ztransport_bench.host import environment
 
@@ -29,7 +29,7 @@ RUNNING_EVERY = 4
 """One batch in this many is cancelled only after its handlers have started."""
 
 
-def forged(case: Case) -> None:
+def forged_replies(case: Case) -> None:
     """Replies forged on other connections never complete the server's call to a victim."""
     genuine = b"the victim's own reply"
     opening = wire.PREFACE + wire.hello(case.tls.cluster) + wire.subject(1, "call-back")
@@ -60,7 +60,7 @@ def _forge(target: Target, replies: bytes) -> None:
             pass  # the server closed the connection before all forgeries were sent
 
 
-def never_reading(case: Case) -> None:
+def unread_replies(case: Case) -> None:
     """A peer that never reads its replies is reset after 10 s, and pins at most one window."""
     before = environment.resident_bytes(case.server.pid)
     raws = [after_hello(case.tls, "echo") for _ in range(NEVER_READING)]
@@ -99,7 +99,7 @@ def _send_requests(raw: Raw, sent_at: list[float], number: int) -> None:
             sent_at[number] = time.monotonic()
 
 
-def cancel_storm(case: Case) -> None:
+def cancel_flood(case: Case) -> None:
     """A million cancelled requests never run more handlers at once than the request window."""
     began, cpu_began, done = time.monotonic(), cpu_s(case.server), 0
     with after_hello(case.plain, "sleep") as raw:
@@ -145,23 +145,3 @@ def _over_the_window(case: Case) -> None:
     live_max = case.server.status()["live_max"]
     case.checks.at_most("live at once", live_max, wire.REQUEST_WINDOW, "handlers")
     case.checks.counted(case.closed(), over_window=1)
-
-
-ROWS = (
-    Row(
-        "T23",
-        "10^6 forged replies on other connections",
-        "0 wrong completions, closed after 1,000",
-        forged,
-    ),
-    Row(
-        "T24", "requests whose replies are never read", "held ≤ window, cut at 10 s", never_reading
-    ),
-    Row(
-        "T25",
-        "storm of open and cancel",
-        "≤ window handlers live",
-        cancel_storm,
-        ("a_million_cancels_that_are_reaped_are_no_offence",),
-    ),
-)

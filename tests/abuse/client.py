@@ -65,7 +65,7 @@ class Window:
         self.errors[type(error).__name__] += 1
         self.slowest_error_ns = max(self.slowest_error_ns, elapsed_ns)
 
-    def summary(self, outstanding: int) -> dict[str, object]:
+    def summary(self) -> dict[str, object]:
         """Return the call count, p99 latency and errors of this window, ready for JSON."""
         calls = self.latencies.total()
         return {
@@ -74,7 +74,6 @@ class Window:
             "p99_ms": self._quantile_ms(calls * 99 // 100) if calls else None,
             "errors": self.errors,
             "slowest_error_s": self.slowest_error_ns / 1e9,
-            "outstanding": outstanding,
         }
 
     def _quantile_ms(self, rank: int) -> float:
@@ -90,13 +89,12 @@ class Caller:
 
     def __init__(self, setup: Setup) -> None:
         self._setup = setup
-        self._outstanding = 0
         self.window = Window(time.perf_counter_ns())
 
     def take(self) -> dict[str, object]:
         """Return the summary of the current measurement window, and start a new one."""
         window, self.window = self.window, Window(time.perf_counter_ns())
-        return window.summary(self._outstanding)
+        return window.summary()
 
     async def run(self, peer: Any) -> None:
         """Make one call after another until cancelled, at the configured pace if there is one."""
@@ -108,7 +106,6 @@ class Caller:
                 await trio.sleep(max(0.0, self._setup.interval_s - spent))
 
     async def _call(self, peer: Any, begin: int) -> None:
-        self._outstanding += 1
         try:
             await peer.request("echo", PAYLOAD, timeout=self._setup.timeout_s)
         except Exception as error:  # count every exception type, so that an unexpected one shows
@@ -116,8 +113,6 @@ class Caller:
             await trio.sleep(PAUSE_AFTER_ERROR_S)
         else:
             self.window.add(time.perf_counter_ns() - begin, self._setup.interval_s)
-        finally:
-            self._outstanding -= 1
 
 
 async def _control(setup: Setup, node: Any) -> None:

@@ -15,10 +15,10 @@ import trio
 
 import ztransport as zt
 from tests.abuse import wire
-from tests.abuse.cases import Case, Row
-from tests.abuse.socket_group import SocketGroup, source
-from tests.abuse.raw import HOST, Ended, Raw, Target, dial, after_hello
+from tests.abuse.cases import Case
+from tests.abuse.raw import HOST, Ended, Raw, Target, after_hello, dial
 from tests.abuse.server import CLUSTER
+from tests.abuse.socket_group import SocketGroup, source
 
 SILENT = 2_000
 SILENT_PER_SOURCE = 1_000
@@ -40,7 +40,7 @@ REPLIES = 200
 POLL_S = 0.1
 
 
-def silent(case: Case) -> None:
+def silent_sockets(case: Case) -> None:
     """Sockets that connect and send nothing are all closed at the handshake timeout."""
     hold_silent_sockets(case, [case.tls])
 
@@ -68,7 +68,7 @@ def _honest_ms(target: Target, from_address: str) -> float:
     return elapsed
 
 
-def half_open(case: Case) -> None:
+def half_open_flood(case: Case) -> None:
     """Honest clients connect promptly while another address floods the listener with silent
     sockets.
     """
@@ -88,7 +88,7 @@ def half_open(case: Case) -> None:
     case.checks.check(f"{refused} turned away", refused >= HALF_OPEN - limit)
 
 
-def descriptors(case: Case) -> None:
+def descriptor_exhaustion(case: Case) -> None:
     """A server that ran out of file descriptors accepts again within 1 s of freeing some."""
     sockets = SocketGroup()
     for number in range(TOO_MANY):
@@ -105,7 +105,7 @@ def descriptors(case: Case) -> None:
     case.checks.counted(case.closed(), accept_paused=1)
 
 
-def resets(case: Case) -> None:
+def mid_frame_resets(case: Case) -> None:
     """TCP resets in the middle of a frame, from either side, leave no handler or call hanging."""
     half = wire.request(1, wire.request_id(2, 1), bytes(100))[:50]
     begun = wire.request(1, wire.request_id(1, 0)) + half
@@ -169,7 +169,7 @@ def _reset_in_reply(raw: Raw) -> None:
     raw.reset()
 
 
-def frozen(case: Case) -> None:
+def frozen_peers(case: Case) -> None:
     """Keepalive detects a frozen client, and calls to a frozen server end at their deadline."""
     victim = case.stage.server()
     setup = replace(case.stage.client_setup(victim), timeout_s=OWN_DEADLINE_S, interval_s=0.1)
@@ -191,7 +191,7 @@ def frozen(case: Case) -> None:
     case.checks.at_most("their slowest", failed["slowest_error_s"], limit, "s")
 
 
-def half_closed(case: Case) -> None:
+def half_close(case: Case) -> None:
     """A client that closes its write half still receives all outstanding replies."""
     request = b"".join(
         wire.request(1, wire.request_id(number + 1, number), b"late") for number in range(REPLIES)
@@ -208,25 +208,3 @@ def half_closed(case: Case) -> None:
         case.checks.exactly(f"{name} replies", replies, REPLIES)
         case.checks.exactly("then", end, clean)
     case.checks.counted(case.closed(), closed_in_order=2)
-
-
-ROWS = (
-    Row("T1", f"connect, send nothing: {SILENT:,} sockets", "all gone ≤ 5.5 s", silent),
-    Row(
-        "T5",
-        f"{HALF_OPEN:,} half-open from one address",
-        "honest newcomer p99 ≤ 250 ms",
-        half_open,
-    ),
-    Row(
-        "T6",
-        f"descriptors exhausted (limit {DESCRIPTORS_MAX})",
-        "accepts again ≤ 1 s",
-        descriptors,
-        descriptors_max=DESCRIPTORS_MAX,
-    ),
-    Row("T7", "10,000 injected accept errors", "0 exits", None, ("no_errno_ends_a_listener",)),
-    Row("T16", f"{RESETS:,} resets in mid-frame, both directions", "0 hung calls", resets),
-    Row("T17", "frozen peer, both directions", "found ≤ 15 s, 1 s to notice", frozen),
-    Row("T18", "half-close with replies outstanding", "0 lost replies", half_closed),
-)

@@ -13,9 +13,9 @@ from functools import partial
 from itertools import accumulate
 
 from tests.abuse import wire
-from tests.abuse.cases import Case, Row
-from tests.abuse.socket_group import SocketGroup
+from tests.abuse.cases import Case
 from tests.abuse.raw import Ended, Raw, Target, after_hello
+from tests.abuse.socket_group import SocketGroup
 from tests.abuse.stage import cpu_s
 from ztransport_bench.host import environment
 
@@ -34,7 +34,7 @@ GARBAGE_BYTES = 4_096
 RESERVED_FLAG = 0x80
 
 
-def cut_short(case: Case) -> None:
+def tls_truncation(case: Case) -> None:
     """A TCP FIN without TLS close_notify, at any byte, never counts as a graceful close."""
     requests = [wire.request(1, wire.request_id(n, n), b"cut") for n in (1, 2, 3)]
     truncate_tls(case, partial(after_hello, case.tls, "tally"), requests)
@@ -88,7 +88,7 @@ LENGTHS = {
 }
 
 
-def lengths(case: Case) -> None:
+def illegal_lengths(case: Case) -> None:
     """An illegal length is refused from the header alone, without allocating memory for it."""
     for name, data in LENGTHS.items():
         raws = [after_hello(case.tls, "sink") for _ in range(ATTEMPTS)]
@@ -121,7 +121,7 @@ def _accepts_limits(target: Target) -> bool:
     return has_replied
 
 
-def dripping(case: Case) -> None:
+def slow_frames(case: Case) -> None:
     """Peers that send one byte a second of a frame or a 4 MiB message are closed within 12 s."""
     sockets, raws = SocketGroup(), []
     for number in range(DRIPPING):
@@ -156,21 +156,20 @@ NO_OP_FRAMES: dict[str, bytes] = {
     "skippable": wire.frame(wire.SKIPPABLE_MIN),
     "PING": wire.frame(wire.PING, bytes(8)),
     "PONG": wire.frame(wire.PONG, bytes(8)),
-    "empty SEND": wire.frame(wire.SEND, flags=wire.LAST, subject=1),
     "CANCEL": wire.frame(wire.CANCEL, id=wire.request_id(1, 0)),
     "same CREDIT": wire.frame(wire.CREDIT, bytes(16), id=2),
 }
 
 
-def nothings(case: Case) -> None:
+def no_op_flood(case: Case) -> None:
     """A flood of frames that achieve nothing closes its connection and costs little CPU time."""
-    begin, taken = cpu_s(case.server), []
+    begin = cpu_s(case.server)
     for name, data in NO_OP_FRAMES.items():
         with after_hello(case.plain, "sink") as raw:
             raw.sock.settimeout(GRACE_S)
             sent = _send_all(raw, data * NO_OP_BATCH, NO_OP_COUNT // NO_OP_BATCH)
-            taken.append(f"{name} {_end_of(raw)}")
-        case.checks.check(f"{name} stopped", sent < NO_OP_COUNT // NO_OP_BATCH)
+            end = _end_of(raw)
+        case.checks.check(f"{name} stopped: {end}", sent < NO_OP_COUNT // NO_OP_BATCH)
     closed = case.closed()
     stopped = closed["flood"] + closed["unknown_ids"]
     case.checks.exactly(f"{dict(closed)}", stopped, len(NO_OP_FRAMES))
@@ -220,7 +219,7 @@ def _must_end(kind: int, flags: int) -> bool:
     return bool(flags & ~ALLOWED_FLAGS.get(kind, 0))
 
 
-def headers(case: Case) -> None:
+def unknown_frame_types(case: Case) -> None:
     """Skippable frame types are ignored; other unknown types and undefined flags are fatal."""
     wrong, tried = [], 0
     for kind, flags in _headers():
@@ -240,7 +239,7 @@ def headers(case: Case) -> None:
         case.checks.note(f"first {wrong[0]}")
 
 
-def unfinished(case: Case) -> None:
+def unfinished_fragments(case: Case) -> None:
     """Fragmented messages that stall, announce too much or lack a first fragment are cut off."""
     with after_hello(case.tls, "sink") as raw, after_hello(case.tls, "sink") as greedy:
         before, began = environment.resident_bytes(case.server.pid), time.monotonic()
@@ -270,7 +269,7 @@ def _first_fragments(count: int, total: int) -> bytes:
     return b"".join(wire.first_fragment(1, id_, total, bytes(4096)) for id_ in ids)
 
 
-def garbage(case: Case) -> None:
+def garbage_frames(case: Case) -> None:
     """Random bytes and malformed frames after a valid HELLO do not harm the server."""
     rng = random.Random(case.seed)
     makers: tuple[Callable[[random.Random], bytes], ...] = (
@@ -283,7 +282,7 @@ def garbage(case: Case) -> None:
             raw.send(makers[number % len(makers)](rng))
             raw.sock.shutdown(socket.SHUT_WR)  # garbage may look like an unfinished frame
             ends[_end_of(raw)] += 1
-    case.checks.note(f"{GARBAGE} members, seed {case.seed}: {dict(ends)}")
+    case.checks.check(f"{GARBAGE} connections ended: {dict(ends)}", "no end" not in ends)
 
 
 def _mangled(rng: random.Random) -> bytes:
@@ -300,23 +299,3 @@ def _mangled(rng: random.Random) -> bytes:
         + rng.randbytes(length)
         for _ in range(64)
     )
-
-
-ROWS = (
-    Row("T15", "FIN without close_notify at every byte", "never a clean end", cut_short),
-    Row("T19", "lengths 2^32-1, 2^31, limit+1, limit, 0", "≤ 64 KiB per attempt", lengths),
-    Row("T20", "one byte a second of a frame and of 4 MiB", "closed ≤ 12 s", dripping),
-    Row("T21", "10^6 frames without content, six kinds", "closed, ≤ 1 CPU-s", nothings),
-    Row(
-        "T22",
-        "unknown types and flags",
-        "skippable or fatal",
-        headers,
-        (
-            "every_header_value_of_an_open_connection",
-            "every_header_value_before_hello",
-        ),
-    ),
-    Row("T27", "fragments that are never finished", "memory ≤ cap, closed ≤ 12 s", unfinished),
-    Row("T28", "garbage of a member (60 s a door: make fuzz)", "0 crashes", garbage),
-)

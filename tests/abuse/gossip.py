@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from tests.abuse.cases import Case, Row
+from tests.abuse.cases import Case
 from tests.abuse.member import CLUSTER
 from tests.abuse.spoofing import Spoofer, dropped_by_kernel
 from tests.abuse.stage import Child, cpu_s
@@ -84,7 +84,7 @@ def removed(child: Child) -> dict[str, int]:
     return {what: n for what, n in seen.items() if what.startswith(("failed", "left"))}
 
 
-def random_bytes(case: Case) -> None:
+def random_datagrams(case: Case) -> None:
     """Random datagrams of every UDP length are dropped cheaply, with no reply or false death."""
     members, rng = Members(case), random.Random(case.seed)
     victim, before = members.children[1], status(members.children[1])
@@ -99,7 +99,7 @@ def random_bytes(case: Case) -> None:
     _check_unharmed(case, members)
 
 
-def forgeries(case: Case) -> None:
+def forged_datagrams(case: Case) -> None:
     """A flood of well-formed datagrams under the wrong key causes no reply and no false death.
 
     Most claim a member's id. With CAP_NET_RAW, half also spoof another member's source address.
@@ -163,7 +163,7 @@ def _check_unharmed(case: Case, members: Members) -> None:
     case.checks.note("3 members in every view")
 
 
-def standing_still(case: Case) -> None:
+def frozen_members(case: Case) -> None:
     """Freezing one member, and then blocking another's event loop, causes no false death.
 
     Each lasts 10 s. The frozen member may be declared dead but must rejoin, although its socket
@@ -199,61 +199,3 @@ def _overflow(members: Members) -> int:
         if dropped := dropped_by_kernel(port):
             return dropped
     return 0
-
-
-ROWS = (
-    Row(
-        "U1",
-        "random datagrams of every length, 0 to 65,507 bytes",
-        "all dropped, 0 replies, 0 members lost; <= 10 µs CPU each with the receive (the door alone"
-        " <= 150 ns: codec bench)",
-        random_bytes,
-        ("g_1_u1_random_bytes_of_every_length_are_dropped_without_a_reply",
-         "g_1_u1_no_random_datagram_of_any_length_is_answered"),
-    ),
-    Row(
-        "U2",
-        "well-formed forgeries in a member's name, half from another's address, at line rate, 30 s",
-        "0 replies, 0 false deaths; <= 10 µs CPU each with the receive (the door alone <= 3 µs: "
-        "codec bench)",
-        forgeries,
-        ("g_6_u2_a_forgery_changes_nothing_and_is_not_answered",
-         "g_8_u2_a_flood_of_forgeries_buries_nobody"),
-    ),
-    Row("U3", "replays to anybody, after restart, rotation and reap, to a late joiner",
-        "0 state changes", None,
-        ("g_6_u3_recorded_traffic_does_nothing_anywhere",
-         "g_7_u3_a_late_joiner_takes_nothing_that_was_recorded_before",
-         "g_9_u3_what_a_forgotten_member_said_stays_without_effect",
-         "g_60_u3_what_was_recorded_before_a_rotation_is_worthless")),
-    Row("U4", "reflection: replies before proof, and what a request to ping costs",
-        "<= 1.0 in bytes and packets", None,
-        ("g_56_u4_a_request_to_ping_costs_no_more_than_it",
-         "g_20_u4_a_greeting_costs_one_shorter_reply_at_most",
-         "g_20_u4_a_greeting_shorter_than_its_answer_gets_none")),
-    Row("U5", "oversize, cut and truncated datagrams, and the longest that is sent",
-        "dropped and counted; none sent above 1,200 bytes", None,
-        ("test_datagrams_that_are_too_long_are_counted",
-         "g_1_u5_cut_and_oversized_datagrams_are_dropped_and_counted",
-         "g_1_u5_whatever_there_is_to_tell_no_datagram_is_longer")),
-    Row("U6", "stolen key: forged deaths, the last incarnation, a taken name, a clock far ahead",
-        "refuted within one period", None,
-        ("g_32_u6_the_accused_refutes_with_the_next_incarnation",
-         "g_32_u6_a_death_that_was_forged_is_refuted_within_a_period",
-         "g_33_u6_a_stolen_name_with_a_clock_far_ahead_is_taken_back",
-         "g_36_u6_what_cannot_be_refuted_ends_one_life")),
-    Row(
-        "U7",
-        "SIGSTOP for 10 s with a full socket; a loop that stands still for 10 s",
-        "no false death of others; back within 10 s; a stalled loop is poor health and no death",
-        standing_still,
-        ("test_a_loop_that_stands_still_is_poor_health_and_no_death",
-         "g_55_u7_a_member_that_stood_still_buries_nobody",
-         "g_55_u7_a_long_sleeper_is_back_and_has_buried_nobody"),
-    ),
-    Row("U8", "rotation with a laggard", "named; never two members without a common key", None,
-        ("test_a_rotation_names_its_laggards_and_ends_when_all_hold_the_key",
-         "g_60_u8_a_rotation_ends_when_all_hold_the_key",
-         "g_61_u8_a_laggard_is_named_and_not_cut_off",
-         "g_60_u8_never_are_two_members_without_a_common_key")),
-)  # fmt: skip

@@ -8,7 +8,7 @@ from typing import Any
 import trio
 
 import ztransport as zt
-from tests.abuse.cases import Case, Row
+from tests.abuse.cases import Case
 from tests.abuse.server import CLUSTER
 
 BLOCK_S = 5.0
@@ -19,13 +19,12 @@ GRACEFUL = {"closed_in_order", "shutting_down"}  # the callers' own disconnects
 EXPECTED = {"raise": "HandlerFailure", "wrong": "HandlerFailure", "huge": "LimitExceeded"}
 
 
-def misbehaving(case: Case) -> None:
+def faulty_handlers(case: Case) -> None:
     """Faulty handlers fail only their own call; one that blocks for 5 s is reported by name."""
-    found, blocked_s, recovered_s = trio.run(_call_all, case)
+    found, recovered_s = trio.run(_call_all, case)
     for subject, error in EXPECTED.items():
         case.checks.exactly(subject, found[subject], error)
     case.checks.exactly(f"of {CALLERS} callers answered", found["answered"], CALLERS)
-    case.checks.note(f"blocked {blocked_s:.1f} s")
     case.checks.at_most("all recovered after", recovered_s, RECOVERY_S_MAX, "s")
     slow = case.server.status()["slow_handlers"].get("block", {"count": 0, "max_ms": 0.0})
     named = slow["count"] == 1 and slow["max_ms"] >= BLOCK_S * 1e3
@@ -35,7 +34,7 @@ def misbehaving(case: Case) -> None:
     case.checks.check(f"disconnected {lost or 0}", not lost)
 
 
-async def _call_all(case: Case) -> tuple[dict[str, Any], float, float]:
+async def _call_all(case: Case) -> tuple[dict[str, Any], float]:
     tls = zt.TLSConfig(trust=(case.tls.trust or "",))
     found: dict[str, Any] = {"answered": 0}
     async with zt.open_node(None, cluster=CLUSTER, node_id="caller", tls=tls) as node:
@@ -49,7 +48,7 @@ async def _call_all(case: Case) -> tuple[dict[str, Any], float, float]:
             for _ in range(CALLERS):
                 nursery.start_soon(_echo, node, case.tls.address, found)
         spent = time.monotonic() - begin
-    return found, BLOCK_S, spent - BLOCK_S
+    return found, spent - BLOCK_S
 
 
 async def _error_of(peer: Any, subject: str) -> str:
@@ -68,14 +67,3 @@ async def _echo(node: Any, address: str, found: dict[str, Any]) -> None:
     peer = await node.connect(address)
     if await peer.request("echo", b"x", timeout=REPLY_S) == b"x":
         found["answered"] += 1
-
-
-ROWS = (
-    Row(
-        "T29",
-        "handler raises, blocks 5 s, returns no bytes or 4 MiB + 1",
-        "typed errors; none disconnected; named; recovered at once",
-        misbehaving,
-        stalls_control=True,
-    ),
-)

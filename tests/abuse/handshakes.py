@@ -15,12 +15,11 @@ import trio
 
 import ztransport as zt
 from tests.abuse import wire
-from tests.abuse.cases import Case, Row
+from tests.abuse.cases import Case
 from tests.abuse.connections import HANDSHAKE_S_MAX, SILENT, SILENT_PER_SOURCE
-from tests.abuse.socket_group import SocketGroup, source
 from tests.abuse.raw import ALPN, READ_BYTES, Ended, Raw, Target, connected, dial
 from tests.abuse.server import CLUSTER
-from tests.abuse.stage import Control
+from tests.abuse.socket_group import SocketGroup, source
 from ztransport_bench.host import environment
 
 HELD_KIB_MAX = 32
@@ -53,7 +52,7 @@ def _flight(context: ssl.SSLContext | None) -> bytes:
         return raw.flight()
 
 
-def dripping(case: Case) -> None:
+def slow_client_hello(case: Case) -> None:
     """Sockets that send their ClientHello at one byte a second time out, and hold little memory."""
     drip_bytes(case, case.tls, client_hello(case.tls))
 
@@ -80,7 +79,7 @@ def drip_bytes(case: Case, target: Target, data: bytes) -> None:
     sockets.close()
 
 
-def ungreeted(case: Case) -> None:
+def missing_hello(case: Case) -> None:
     """Connections that finish TLS but never send HELLO are closed at the HELLO timeout."""
     withhold_hello(case, lambda: connected(case.tls))
 
@@ -97,7 +96,7 @@ def withhold_hello(case: Case, connect: Callable[[], Raw]) -> None:
     sockets.close()
 
 
-def flooded(case: Case) -> None:
+def handshake_flood(case: Case) -> None:
     """An established client keeps half its call rate during a flood of full TLS handshakes."""
     quiet = case.quiet["calls"] / case.quiet["seconds"]
     case.control.take_window()
@@ -112,7 +111,7 @@ def flooded(case: Case) -> None:
     case.checks.at_most("p99 in the flood", during["p99_ms"], case.p99_limit_ms, "ms")
 
 
-def strangers(case: Case) -> None:
+def foreign_protocols(case: Case) -> None:
     """HTTP, SSH, garbage, plaintext ZT/1 and TLS 1.2 are refused at once with one alert."""
     send_foreign_protocols(case, case.tls)
     case.checks.counted(case.closed(), not_tls=len(FOREIGN_PROTOCOLS), bad_version=1)
@@ -154,7 +153,7 @@ def refusal_of(target: Target, context: ssl.SSLContext | None) -> tuple[str, flo
     return "accepted", 0.0
 
 
-def mismatched(case: Case) -> None:
+def tls_plaintext_mismatch(case: Case) -> None:
     """Dialling a plaintext port with TLS, or the reverse, raises a typed error within a second."""
     trust = zt.TLSConfig(trust=(case.tls.trust or "",))
     for tls, target, expected in (
@@ -178,7 +177,7 @@ async def dial_error(tls: Any, address: str, protocol: Any = "zt/1") -> type[Bas
     return type(None)  # type: ignore[return-value]  # type: ignore[return-value]
 
 
-def without_alpn(case: Case) -> None:
+def wrong_alpn(case: Case) -> None:
     """A ClientHello without ALPN, or with another protocol's, is always refused."""
     for name, alpn in (("no ALPN", ()), ("h2", ("h2",))):
         found = [refusal_of(case.tls, case.tls.context(alpn))[0] for _ in range(REFUSALS)]
@@ -187,7 +186,7 @@ def without_alpn(case: Case) -> None:
     case.checks.counted(case.closed(), alpn_refused=2 * REFUSALS)
 
 
-def split_hellos(case: Case) -> None:
+def split_client_hello(case: Case) -> None:
     """The handshake succeeds wherever the ClientHello is split into segments or records."""
     opening = wire.PREFACE + wire.hello(case.tls.cluster) + wire.subject(1, "echo")
     request = wire.request(1, wire.request_id(1, 0), b"same")
@@ -257,20 +256,3 @@ def _same_outcome(
         except Ended:
             return False
     return has_replied
-
-
-ROWS = (
-    Row("T2", "ClientHello by one byte a second", "gone ≤ 5.5 s, ≤ 32 KiB each", dripping),
-    Row("T3", f"TLS and no opening: {WITHOUT_HELLO} sockets", "all gone ≤ 2.5 s", ungreeted),
-    Row(
-        "T4",
-        f"{FLOODERS} clients flood with full handshakes for {FLOOD_S:.0f} s",
-        "established client keeps ≥ 50 %",
-        flooded,
-        control=Control(callers=ESTABLISHED_CALLERS, interval_s=None),
-    ),
-    Row("T8", "HTTP, SSH, garbage, ZT/1 in the clear, TLS 1.2", "one alert, ≤ 1 RTT", strangers),
-    Row("T9", "TLS to a plaintext port and back", "typed error ≤ 1 s", mismatched),
-    Row("T10", "wrong and no ALPN", "100 % refused", without_alpn),
-    Row("T11", "hello split at every byte, tiny records, coalesced", "0 differ", split_hellos),
-)

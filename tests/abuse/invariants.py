@@ -14,10 +14,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Self
 
-from tests.abuse.cases import Checks, Case, Row
-from tests.abuse.socket_group import SocketGroup, source
+from tests.abuse.cases import Case, Conditions
 from tests.abuse.raw import dial
+from tests.abuse.socket_group import SocketGroup, source
 from tests.abuse.stage import Server, Stage
+from tests.support.checks import Checks
 from ztransport_bench.host import environment
 
 QUIET_S = 1.0
@@ -87,22 +88,22 @@ class Baseline:
 
 
 @contextmanager
-def monitored(stage: Stage, row: Row, seed: int) -> Iterator[Case]:
+def monitored(stage: Stage, conditions: Conditions, checks: Checks, seed: int) -> Iterator[Case]:
     """Start a server and its control client for an attack, and check the invariants after it."""
-    server = stage.server(row.descriptors_max, hello_timeout_ms=row.hello_timeout_ms)
+    server = stage.server(conditions.descriptors_max, hello_timeout_ms=conditions.hello_timeout_ms)
     cold = environment.resident_bytes(server.pid)
-    if row.descriptors_max is None:
+    if conditions.descriptors_max is None:
         _warm_up(server)
-    control = stage.control(server, row.control)
+    control = stage.control(server, conditions.control)
     time.sleep(QUIET_S / 4)
     control.take_window()
     time.sleep(QUIET_S)
     quiet = control.take_window()
     baseline = _baseline(server, cold)
-    case = Case(stage, server, control, Checks(), server.closed(), quiet, cold, seed)
+    case = Case(stage, server, control, checks, server.closed(), quiet, cold, seed)
     with MemoryWatch(server.pid) as watch:
         yield case
-    _check_control(case, row)
+    _check_control(case, conditions)
     _check_memory(case.checks, watch.peak_bytes - baseline.resident_cold)
     _check_settled(case, baseline)
     _check_errors(case.checks, server)
@@ -114,14 +115,14 @@ def _baseline(server: Server, cold: int) -> Baseline:
     return Baseline(cold, resident, server.descriptors(), status["tasks"], status["connections"])
 
 
-def _check_control(case: Case, row: Row) -> None:
+def _check_control(case: Case, conditions: Conditions) -> None:
     during: dict[str, Any] = case.control.take_window()
     case.checks.check(f"control errors {during['errors'] or 0}", not during["errors"])
     if during["p99_ms"] is None or case.quiet["p99_ms"] is None:
         case.checks.check("the control client got no reply", met=False)
         return
     text = f"control p99 {during['p99_ms']:.1f} ms (quiet {case.quiet['p99_ms']:.1f})"
-    met = during["p99_ms"] <= case.p99_limit_ms or row.stalls_control
+    met = during["p99_ms"] <= case.p99_limit_ms or conditions.stalls_control
     case.checks.check(text, met)
 
 
@@ -158,4 +159,6 @@ def _unsettled(server: Server, baseline: Baseline) -> str:
 
 def _check_errors(checks: Checks, server: Server) -> None:
     stderr = server.stderr().strip()
-    checks.check("no panic" if not stderr else f"stderr: {stderr.splitlines()[-1][:120]}", not stderr)
+    checks.check(
+        "no panic" if not stderr else f"stderr: {stderr.splitlines()[-1][:120]}", not stderr
+    )

@@ -10,7 +10,7 @@ from pathlib import Path
 import trio
 
 import ztransport as zt
-from tests.abuse.cases import Case, Row
+from tests.abuse.cases import Case
 from tests.abuse.server import CLUSTER
 from tests.abuse.stage import Stage
 
@@ -28,7 +28,7 @@ def fragments(key_pem: bytes) -> Iterator[bytes]:
     yield from (secret, secret.hex().encode(), repr(secret)[2:-1].encode())
 
 
-def secrets(case: Case) -> None:
+def key_leaks(case: Case) -> None:
     """The private key appears in no log or stderr of this run, and in no repr or error."""
     key_pem, outputs = case.stage.leaf.key_pem, case.stage.outputs()
     outputs["provoked"] = "\n".join(trio.run(_provoke, case.stage, key_pem)).encode()
@@ -63,6 +63,3 @@ async def _failure(config: zt.TLSConfig) -> str:
     except zt.Error:
         text += traceback.format_exc()
     return text
-
-
-ROWS = (Row("T32", "planted key in logs, reprs, tracebacks", "0 found", secrets),)

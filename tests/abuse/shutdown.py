@@ -7,8 +7,8 @@ from contextlib import ExitStack
 from dataclasses import replace
 
 from tests.abuse import wire
-from tests.abuse.cases import Case, Row
-from tests.abuse.raw import Ended, connected, dial, after_hello
+from tests.abuse.cases import Case
+from tests.abuse.raw import Ended, after_hello, connected, dial
 from tests.abuse.stage import Server, Stage
 
 SHUTDOWN_S_MAX = 6.0
@@ -69,7 +69,7 @@ def _calling(stage: Stage, server: Server, _held: ExitStack) -> None:
 ATTACKS: dict[str, Attack] = {
     "idle": _nothing,
     "silent sockets": _silent,
-    "no opening": _without_hello,
+    "no HELLO": _without_hello,
     "peers that never read": _never_reading,
     "handlers that never return": _running,
     "unfinished messages": _unfinished,
@@ -78,7 +78,7 @@ ATTACKS: dict[str, Attack] = {
 }
 
 
-def shut_down(case: Case) -> None:
+def shutdown_under_attack(case: Case) -> None:
     """A server that is stopped during an attack exits with status 0 within 6 s, and silently."""
     for name, attack in ATTACKS.items():
         server = case.stage.server()
@@ -88,7 +88,6 @@ def shut_down(case: Case) -> None:
         met = code == 0 and seconds <= SHUTDOWN_S_MAX
         case.checks.check(f"{name}: {seconds:.1f} s, exit {code}", met)
         stderr = server.stderr().strip()
-        case.checks.check(f"stderr {stderr.splitlines()[-1][:80]}" if stderr else "quiet", not stderr)
-
-
-ROWS = (Row("T30", f"shutdown during {len(ATTACKS)} attacks", "exit 0 in ≤ 6 s", shut_down),)
+        case.checks.check(
+            f"stderr {stderr.splitlines()[-1][:80]}" if stderr else "quiet", not stderr
+        )

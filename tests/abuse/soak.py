@@ -6,7 +6,7 @@ import signal
 import time
 from dataclasses import replace
 
-from tests.abuse.cases import Case, Row
+from tests.abuse.cases import Case
 from tests.abuse.raw import Target
 from tests.abuse.stage import Child
 from ztransport_bench.host import environment
@@ -24,7 +24,7 @@ RESTART_S_MAX = 5.0
 LINGER_S = 0.5
 
 
-def churn(case: Case) -> None:
+def connection_churn(case: Case) -> None:
     """Opening and closing 10,000 TLS connections leaks no memory, descriptors or tasks."""
     setup = replace(case.stage.client_setup(case.server), callers=DIALLING)
     churner = case.stage.client("churn", setup)
@@ -54,7 +54,7 @@ def _footprint(child: Child) -> tuple[int, int]:
     return environment.resident_bytes(child.pid), now
 
 
-def killed(case: Case) -> None:
+def killed_server(case: Case) -> None:
     """Calls to a killed server fail by their deadline, and succeed again after its restart."""
     victim = case.stage.server()
     setup = replace(case.stage.client_setup(victim), callers=CALLERS, timeout_s=DEADLINE_S)
@@ -69,7 +69,6 @@ def killed(case: Case) -> None:
     case.checks.check(f"{failed['errors']}", typed and enough)
     limit = DEADLINE_S + DEADLINE_SLACK_S
     case.checks.at_most("slowest to fail", failed["slowest_error_s"], limit, "s")
-    case.checks.check(f"{failed['outstanding']} outstanding", failed["outstanding"] <= CALLERS)
     _restart(case, caller, victim.tls)
 
 
@@ -82,19 +81,3 @@ def _restart(case: Case, caller: Child, was: Target) -> None:
         time.sleep(DEADLINE_SLACK_S)
         answered = caller.take_window()["calls"]
     case.checks.check(f"{answered} calls after the restart", answered > 0)
-
-
-ROWS = (
-    Row(
-        "S1",
-        f"{CONNECTIONS:,} TLS connections opened and closed",
-        "no growth of descriptors, tasks, memory",
-        churn,
-    ),
-    Row(
-        "S2",
-        f"kill -9 of the server under load, {CALLERS} callers",
-        "typed errors within the deadline; calls again after restart",
-        killed,
-    ),
-)

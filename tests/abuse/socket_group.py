@@ -21,7 +21,6 @@ class SocketGroup:
     def __init__(self) -> None:
         self._selector = selectors.DefaultSelector()
         self.ages_s: list[float] = []
-        self.answered = 0
 
     def add(self, sock: socket.socket) -> None:
         sock.setblocking(False)
@@ -52,7 +51,6 @@ class SocketGroup:
             data = sock.recv(READ_BYTES)
         except OSError:
             data = b""
-        self.answered += bool(data)
         if not data:
             self.ages_s.append(time.monotonic() - key.data)
             self._selector.unregister(sock)

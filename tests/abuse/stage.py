@@ -34,6 +34,10 @@ class Child(Role):
     def send(self, number: signal.Signals) -> None:
         self._process.send_signal(number)
 
+    def take_window(self) -> Any:
+        """Return a control client's calls, latency and errors since this was last called."""
+        return self.ask("window")
+
     def is_alive(self) -> bool:
         return self._process.poll() is None
 

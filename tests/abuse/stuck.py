@@ -9,11 +9,10 @@ import time
 from collections.abc import Callable
 
 from tests.abuse import wire, zeebe_wire
-from tests.abuse.cases import P99_FACTOR_MAX, Case, Row
-from tests.abuse.socket_group import SocketGroup
+from tests.abuse.cases import P99_FACTOR_MAX, Case
 from tests.abuse.handshakes import client_hello
 from tests.abuse.raw import Raw, Target, dial
-from tests.abuse.stage import Control
+from tests.abuse.socket_group import SocketGroup
 
 STUCK = 500
 WINDOW_S = 0.5
@@ -58,7 +57,7 @@ def _half_behind_tls(case: Case, context: ssl.SSLContext | None, preamble: bytes
     return raw.sock
 
 
-def stuck(case: Case) -> None:
+def stuck_handshakes(case: Case) -> None:
     """500 stuck handshakes of any kind at most triple an established client's p99 latency."""
     for name, begin in _kinds(case).items():
         quiet, during = [], []
@@ -88,15 +87,3 @@ def _p99_while_stuck(case: Case, begin: Callable[[], socket.socket]) -> float:
     while case.server.status()["handshaking"]:
         time.sleep(POLL_S)
     return found
-
-
-ROWS = (
-    Row(
-        "S3",
-        f"{STUCK} stuck handshakes of each of seven kinds",
-        "established client's p99 ≤ 3 × quiet",
-        stuck,
-        control=Control(interval_s=CALLS_EVERY_S),
-        hello_timeout_ms=HELLO_TIMEOUT_MS,
-    ),
-)

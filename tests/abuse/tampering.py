@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 
 from tests.abuse import wire
-from tests.abuse.cases import Case, Row
+from tests.abuse.cases import Case
 from tests.abuse.connections import HANDSHAKE_S_MAX
 from tests.abuse.handshakes import client_hello
 from tests.abuse.raw import Raw, Target, dial
@@ -18,10 +18,10 @@ from tests.abuse.records import (
     HANDSHAKE,
     HEARTBEAT,
     Sealer,
-    unencrypted,
     count_key_updates,
     established,
     message,
+    unencrypted,
 )
 from tests.abuse.server import CLUSTER
 from tests.abuse.stage import cpu_s
@@ -54,7 +54,7 @@ def _until_pong(raw: Raw) -> bytes:
             return bytes(received)
 
 
-def key_updates(case: Case) -> None:
+def key_update_flood(case: Case) -> None:
     """32 consecutive KeyUpdates get at most one reply, a 33rd is fatal, and floods are cheap."""
     for requested in (False, True):
         raw, sealer = _after_hello(case.tls)
@@ -142,15 +142,23 @@ ILLEGAL_RECORDS: dict[str, Callable[[Target], Raw]] = {
     "heartbeat": _sealed(HEARTBEAT, b"\1\0\4ping" + bytes(16)),
     "sealed CCS": _sealed(CHANGE_CIPHER_SPEC, b"\1"),
     "unknown alert": _sealed(ALERT, b"\2\xfd"),
-    "alert in the unencrypted": _unencrypted(established_first=True, data=unencrypted(ALERT, b"\2\x28")),
-    "CCS afterwards": _unencrypted(established_first=True, data=unencrypted(CHANGE_CIPHER_SPEC, b"\1")),
-    "heartbeat first": _unencrypted(established_first=False, data=unencrypted(HEARTBEAT, bytes(19))),
-    "CCS first": _unencrypted(established_first=False, data=unencrypted(CHANGE_CIPHER_SPEC, b"\1") * 100),
+    "alert in the unencrypted": _unencrypted(
+        established_first=True, data=unencrypted(ALERT, b"\2\x28")
+    ),
+    "CCS afterwards": _unencrypted(
+        established_first=True, data=unencrypted(CHANGE_CIPHER_SPEC, b"\1")
+    ),
+    "heartbeat first": _unencrypted(
+        established_first=False, data=unencrypted(HEARTBEAT, bytes(19))
+    ),
+    "CCS first": _unencrypted(
+        established_first=False, data=unencrypted(CHANGE_CIPHER_SPEC, b"\1") * 100
+    ),
     "100 CCS in the handshake": _spam_in_handshake,
 }
 
 
-def oddities(case: Case) -> None:
+def illegal_tls_records(case: Case) -> None:
     """Renegotiation, heartbeats, 0-RTT data and other illegal records each end the connection."""
     late = []
     for name, attack in ILLEGAL_RECORDS.items():
@@ -162,7 +170,9 @@ def oddities(case: Case) -> None:
     refused = len(ILLEGAL_RECORDS) - len(late)
     if late:
         case.checks.note(f"late: {', '.join(late)}")
-    case.checks.exactly(f"of {len(ILLEGAL_RECORDS)} illegal records refused", refused, len(ILLEGAL_RECORDS))
+    case.checks.exactly(
+        f"of {len(ILLEGAL_RECORDS)} illegal records refused", refused, len(ILLEGAL_RECORDS)
+    )
     # The server skips early data (RFC 8446 section 4.2.10), so this ends at the handshake timeout.
     begin = time.monotonic()
     with _early_data(case.tls) as raw:
@@ -171,22 +181,3 @@ def oddities(case: Case) -> None:
     closed = case.closed()
     case.checks.check(f"{dict(closed)}", "closed_in_order" not in closed)
     case.checks.exactly("typed", closed.total(), len(ILLEGAL_RECORDS) + 1)
-
-
-ROWS = (
-    Row(
-        "T12",
-        "KeyUpdate flood, with and without request",
-        "32 in a row pass, one more is fatal; 1 answer a flush; ≤ 1 CPU-s",
-        key_updates,
-        ("key_updates_are_answered_once_per_flush",),
-    ),
-    Row("T13", "renegotiation, heartbeats, 0-RTT and the like", "all refused", oddities),
-    Row(
-        "T14",
-        "key life forced to 1,000 records",
-        "0 lost",
-        None,
-        ("a_hundred_thousand_small_messages_over_a_hundred_keys_lose_nothing",),
-    ),
-)

@@ -130,7 +130,9 @@ def drain(attacker: socket.socket) -> None:
         priorities,
     ],
 )
-async def test_an_http2_flood_closes_only_the_attackers_connection(flood: Callable[[], Flood], reads: bool) -> None:
+async def test_an_http2_flood_closes_only_the_attackers_connection(
+    flood: Callable[[], Flood], reads: bool
+) -> None:
     async with zt.open_node(
         "127.0.0.1:0", cluster="c", node_id="n", tls=None, protocols=BOTH
     ) as node:

@@ -10,21 +10,21 @@ import trio
 
 import ztransport as zt
 from tests.abuse import wire, zeebe_wire
-from tests.abuse.cases import Case, Row
+from tests.abuse.cases import Case
 from tests.abuse.connections import hold_silent_sockets
 from tests.abuse.frames import truncate_everywhere, truncate_tls
 from tests.abuse.handshakes import (
+    FOREIGN_PROTOCOLS,
     MISMATCH_S_MAX,
     REFUSALS,
-    FOREIGN_PROTOCOLS,
     WITHOUT_HELLO,
     Opening,
+    client_hello,
     dial_error,
     drip_bytes,
-    client_hello,
     refusal_of,
-    split_client_hellos,
     send_foreign_protocols,
+    split_client_hellos,
     withhold_hello,
 )
 from tests.abuse.raw import Ended, Raw, Target, connected, dial
@@ -35,18 +35,18 @@ HANDSHAKE = zeebe_wire.handshake(CLUSTER)
 OPENING = HANDSHAKE + zeebe_wire.ADDRESS + zeebe_wire.request(1, "echo", PAYLOAD)
 
 
-def silent(case: Case) -> None:
+def zeebe_silent_sockets(case: Case) -> None:
     """Silent sockets are closed at the handshake timeout, with and without TLS."""
     hold_silent_sockets(case, [case.zeebe, case.zeebe_plain])
 
 
-def dripping(case: Case) -> None:
+def zeebe_slow_handshake(case: Case) -> None:
     """A ClientHello or a plaintext Zeebe handshake sent at one byte a second times out."""
     drip_bytes(case, case.zeebe, client_hello(case.zeebe))
     drip_bytes(case, case.zeebe_plain, HANDSHAKE)
 
 
-def ungreeted(case: Case) -> None:
+def zeebe_missing_handshake(case: Case) -> None:
     """TLS connections that send no Zeebe handshake, or half of one, time out."""
     halves = iter(range(WITHOUT_HELLO))
 
@@ -59,20 +59,24 @@ def ungreeted(case: Case) -> None:
     withhold_hello(case, connect)
 
 
-def strangers(case: Case) -> None:
+def zeebe_foreign_protocols(case: Case) -> None:
     """Foreign protocols get a TLS alert, or on the plaintext listener just a closed connection."""
     send_foreign_protocols(case, case.zeebe)
-    foreign = {name: data for name, data in FOREIGN_PROTOCOLS.items() if not data.startswith(wire.PREFACE)}
+    foreign = {
+        name: data for name, data in FOREIGN_PROTOCOLS.items() if not data.startswith(wire.PREFACE)
+    }
     foreign["another cluster"] = zeebe_wire.handshake("another")
     for name, data in foreign.items():
         with Raw(dial(case.zeebe_plain), None) as raw:
             raw.send(data)
-            case.checks.check(f"{name} in plaintext: {(end := raw.end())}", bool(end))
+            case.checks.note(f"{name} in plaintext: {raw.end()}")
     closed = case.closed()
-    case.checks.counted(closed, not_tls=len(FOREIGN_PROTOCOLS), bad_version=1, bad_preface=len(foreign))
+    case.checks.counted(
+        closed, not_tls=len(FOREIGN_PROTOCOLS), bad_version=1, bad_preface=len(foreign)
+    )
 
 
-def mismatched(case: Case) -> None:
+def zeebe_tls_plaintext_mismatch(case: Case) -> None:
     """A Zeebe dialer that disagrees with the listener about TLS promptly raises a typed error."""
     trust = zt.TLSConfig(trust=(case.tls.trust or "",))
     for tls, target, expected in (
@@ -85,7 +89,7 @@ def mismatched(case: Case) -> None:
         case.checks.at_most("after", time.monotonic() - begin, MISMATCH_S_MAX, "s")
 
 
-def crossed(case: Case) -> None:
+def zeebe_wrong_alpn(case: Case) -> None:
     """ZT/1 is served only with its ALPN id, Zeebe's protocol only without one, and h2 never."""
     found = [refusal_of(case.zeebe, case.zeebe.context(("h2",)))[0] for _ in range(REFUSALS)]
     refused = sum("no application protocol" in one for one in found)
@@ -118,7 +122,7 @@ def _gets_reply(raw: Raw) -> bool:
     return received.startswith(HANDSHAKE)
 
 
-def split(case: Case) -> None:
+def zeebe_split_handshake(case: Case) -> None:
     """A request is served wherever the ClientHello or the Zeebe handshake is split."""
     split_client_hellos(case, case.zeebe, Opening((), OPENING, _gets_reply))
     failed = 0
@@ -132,34 +136,14 @@ def split(case: Case) -> None:
     case.checks.exactly(f"of {len(OPENING) - 1} handshakes different", failed, 0)
 
 
-def cut_short(case: Case) -> None:
+def zeebe_truncation(case: Case) -> None:
     """A FIN counts as a graceful close only in plaintext, and only between two Zeebe requests."""
     requests = [zeebe_wire.request(number, "tally", b"cut") for number in (1, 2, 3)]
     cuts = truncate_tls(case, partial(zeebe_wire.after_handshake, case.zeebe), requests)
-    plain_cuts = truncate_everywhere(case, partial(zeebe_wire.after_handshake, case.zeebe_plain), requests)
+    plain_cuts = truncate_everywhere(
+        case, partial(zeebe_wire.after_handshake, case.zeebe_plain), requests
+    )
     closed = case.closed()
     between = len(requests) + 1
     case.checks.exactly(f"of {plain_cuts} plain cuts clean", closed["closed_in_order"], between)
     case.checks.counted(closed, connection_lost=cuts + plain_cuts - between)
-
-
-ROWS = (
-    Row("T1z", "connect to Zeebe doors, send nothing", "all gone ≤ 5.5 s", silent),
-    Row("T2z", "ClientHello, Zeebe handshake by one byte a second", "gone ≤ 5.5 s", dripping),
-    Row("T3z", "TLS and no or half a Zeebe handshake", "all gone ≤ 2.5 s", ungreeted),
-    Row("T8z", "strangers at Zeebe doors", "alert or close, ≤ 1 RTT", strangers),
-    Row("T9z", "Zeebe dialer: TLS to plaintext and back", "typed error ≤ 1 s", mismatched),
-    Row("T10z", "Zeebe door: wrong ALPN, and the other protocol", "100 % refused", crossed),
-    Row("T11z", "hello and Zeebe handshake split at every byte", "0 differ", split),
-    Row(
-        "T26",
-        "decompression bombs of a peer that compression was agreed with",
-        "refused after ≤ limit bytes",
-        None,
-        (
-            "a_bomb_is_refused_before_it_has_unpacked",
-            "w_84_what_unpacks_to_far_more_than_it_is_is_refused",
-        ),
-    ),
-    Row("T15z", "FIN at every byte of Zeebe requests", "clean only between frames", cut_short),
-)

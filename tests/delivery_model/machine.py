@@ -138,7 +138,9 @@ class Delivery(RuleBasedStateMachine):
     def request(self, peer, count, size):
         requests = [b"%d %d" % (number, size) for number in range(count)]
         request_many = pick(self.peers, peer).request_many
-        replies = self.backend.call(request_many, "get", requests, timeout=HANG_SECONDS, within=None)
+        replies = self.backend.call(
+            request_many, "get", requests, timeout=HANG_SECONDS, within=None
+        )
         for request, reply in zip(requests, replies, strict=True):
             assert reply == reply_to(request), f"a request got no reply: {reply!r:.200}"
 
@@ -151,7 +153,9 @@ class Delivery(RuleBasedStateMachine):
         order = b"%d %d %s" % (next(self.orders), refusals, ending)
         request_many = pick(self.peers, peer).request_many
         for _ in range(refusals + 2):
-            [reply] = self.backend.call(request_many, "book", [order], timeout=HANG_SECONDS, within=None)
+            [reply] = self.backend.call(
+                request_many, "book", [order], timeout=HANG_SECONDS, within=None
+            )
             if not (isinstance(reply, zt.Error) and reply.retry_safe):
                 break
         assert self.booked[order] == 1, f"safe retries ran the work {self.booked[order]} times"

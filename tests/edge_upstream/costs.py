@@ -19,7 +19,8 @@ import grpc
 import trio
 
 import ztransport as zt
-from tests.edge_upstream.stage import Stage, free_port, wait_for_port
+from tests.edge_upstream.stage import Stage, wait_for_port
+from tests.support.addresses import free_port
 from tests.support.nginx import portable
 from tests.support.tools import ROOT, built
 from ztransport.edge import zeebe

@@ -16,7 +16,8 @@ from joserfc.jwk import RSAKey
 
 from tests.edge_upstream import costs
 from tests.edge_upstream.costs import METHOD, RULES, Contender
-from tests.edge_upstream.stage import Stage, free_port, wait_for_port
+from tests.edge_upstream.stage import Stage, wait_for_port
+from tests.support.addresses import free_port
 from ztransport.edge.signed_log import VerifierKey, verify
 from ztransport_bench.proxies import envoy
 

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import grpc
 
-from tests.edge_upstream.stage import SECONDS_MAX, Stage, free_port
+from tests.edge_upstream.stage import SECONDS_MAX, Stage
+from tests.support.addresses import free_port
 from tests.support.tools import built
 from ztransport.edge import zeebe
 

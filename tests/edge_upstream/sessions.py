@@ -12,8 +12,9 @@ import grpc
 import pytest
 import trio
 
-from tests import edge_sessions
-from tests.edge_upstream.stage import Stage, free_port, wait_for_port
+from tests.edge_upstream.stage import Stage, wait_for_port
+from tests.support import edge_sessions
+from tests.support.addresses import free_port
 from tests.support.edges import ZeebeClient
 from tests.support.tools import built
 

@@ -15,6 +15,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import urlencode
 
+from tests.support.addresses import free_port
 from tests.support.tools import ROOT, built
 from ztransport import certs
 
@@ -22,11 +23,6 @@ COMMAND = (sys.executable, "-m", "ztransport.cli")
 GATEWAY = ROOT / "tests/interop/peers/edge_clients/gateway.py"
 SECONDS_MAX = 60
 OPEN_RULES = '[[allow]]\ncallers = ["*", "anonymous"]\ncalls = "*/*"\n'
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
 
 
 def wait_for_port(port: int, process: subprocess.Popen, seconds: float = SECONDS_MAX) -> None:

@@ -6,8 +6,7 @@ import time
 from contextlib import ExitStack
 
 import ztransport as zt
-from tests.group_load import children
-from tests.support.backends import FACES
+from tests.support import children
 
 IN_FLIGHT, CALLS_EACH, ROUNDS = 64, 40, 60
 RATIO_MAX = 1.5
@@ -66,18 +65,15 @@ def measure(face, addresses):
     return seconds
 
 
-def run():
+def check(face, checks):
     with ExitStack() as stack:
-        addresses = [children.start(stack, serve)[2] for _ in range(3)]
-        for face in FACES:
-            seconds = measure(face, addresses)
-            direct = seconds.pop("peer")
-            ratios = {
-                name: statistics.median(a / b for a, b in zip(windows, direct, strict=True))
-                for name, windows in seconds.items()
-            }
-            each = statistics.median(direct) / IN_FLIGHT / CALLS_EACH * 1e6
-            shown = ", ".join(f"{name} {ratio:.2f}" for name, ratio in ratios.items())
-            print(f"{face.name}: peer.request {each:.2f} µs; {shown}")
-            if ratios["group"] > RATIO_MAX:
-                yield f"a group costs {ratios['group']:.2f} times a peer under {face.name}"
+        seconds = measure(face, [children.start(stack, serve)[2] for _ in range(3)])
+    direct = seconds.pop("peer")
+    ratios = {
+        name: statistics.median(a / b for a, b in zip(windows, direct, strict=True))
+        for name, windows in seconds.items()
+    }
+    checks.note(f"peer.request: {statistics.median(direct) / IN_FLIGHT / CALLS_EACH * 1e6:.2f} µs")
+    checks.at_most("group", ratios.pop("group"), RATIO_MAX, "times that")
+    for name, ratio in ratios.items():
+        checks.note(f"group, {name}: {ratio:.2f} times that")

@@ -10,7 +10,6 @@ import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
 from collections import Counter, defaultdict
@@ -20,7 +19,8 @@ from pathlib import Path
 import grpc
 
 import ztransport as zt
-from tests.group_load import children
+from tests.support import children
+from tests.support.addresses import free_port
 
 CALLS_PER_SECOND, TIMEOUT, WORK_SECONDS = 200, 1.0, 0.01
 STEADY_SECONDS, OUTAGE_SECONDS, RECOVERY_SECONDS = 3, 6, 3
@@ -46,8 +46,7 @@ GRPC_CONFIG = {
 
 
 def free_address():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"127.0.0.1:{listener.getsockname()[1]}"
+    return f"127.0.0.1:{free_port()}"
 
 
 async def serve_grpc(stack, address, work):
@@ -208,21 +207,24 @@ def imbalance(counted):
     return max(abs(3 * share / sum(shares) - 1) for share in shares)
 
 
-def report(name, outcomes, journal):
+def report(name, outcomes, journal, checks):
     calls = sum(counted.total() for (client, _), counted in outcomes.items() if client == name)
     phases = ("start", "steady", *FAULTS, "recovered")
     failed = {phase: outcomes[name, phase]["failed"] for phase in phases}
     twice = sum(count > 1 for line, count in journal.items() if line.split("/")[1] == name)
     uneven = max(imbalance(outcomes[name, phase]) for phase in ("steady", "recovered"))
     share = sum(failed.values()) / calls
-    print(f"{name}: {calls} calls, {share:.2%} failed {failed}, {twice} ran twice, ±{uneven:.0%}")
-    if name.startswith("group") and (twice or failed["restart"]):
-        yield f"{name}: a call ran twice, or failed in the graceful restart"
-    if name == "group" and (share >= FAILED_SHARE_MAX or uneven > IMBALANCE_MAX):
-        yield f"{name}: too many calls failed, or the load is uneven"
+    checks.note(f"{name}: {calls} calls, {share:.2%} failed {failed}")
+    checks.note(f"{name}: {twice} ran twice, load within ±{uneven:.0%}")
+    if name.startswith("group"):
+        checks.exactly(f"{name}: calls that ran twice", twice, 0)
+        checks.exactly(f"{name}: calls that failed in the graceful restart", failed["restart"], 0)
+    if name == "group":
+        checks.at_most(f"{name}: failed calls", 100 * share, 100 * FAILED_SHARE_MAX, "%")
+        checks.at_most(f"{name}: imbalance", 100 * uneven, 100 * IMBALANCE_MAX, "%")
 
 
-def run():
+def check(checks):
     with ExitStack() as stack:
         journal = Path(stack.enter_context(tempfile.NamedTemporaryFile()).name)
         nats = start_nats(stack)
@@ -230,4 +232,4 @@ def run():
         load = asyncio.run(disturb(stack, replicas, journal))
         lines = Counter(journal.read_text().splitlines())
     for name in load.clients:
-        yield from report(name, load.outcomes, lines)
+        report(name, load.outcomes, lines, checks)

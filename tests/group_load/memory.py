@@ -9,7 +9,7 @@ from pathlib import Path
 import numpy as np
 
 import ztransport as zt
-from tests.group_load import children
+from tests.support import children
 
 ARRAYS, ITEMS = 10, 12_500_000
 DATA_BYTES = 8 * ARRAYS * ITEMS
@@ -52,9 +52,7 @@ async def send(address):
     return {"sender": resident_bytes("VmHWM") - before, "receiver": receiver}
 
 
-def run():
+def check(checks):
     with ExitStack() as stack:
         for side, grown in asyncio.run(send(children.start(stack, receive)[2])).items():
-            print(f"the {side} grew by {grown / (1 << 20):.1f} MiB beyond the data")
-            if grown >= GROWTH_MIB_MAX << 20:
-                yield f"the {side} grew by {GROWTH_MIB_MAX} MiB or more"
+            checks.at_most(f"{side}'s growth beyond the data", grown / 2**20, GROWTH_MIB_MAX, "MiB")

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.edge_sessions import expected, session
 from tests.support.edge_identities import IdentityProvider, idp, shared_idp
+from tests.support.edge_sessions import expected, session
 
 __all__ = ["idp", "shared_idp"]
 

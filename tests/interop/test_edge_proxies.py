@@ -14,8 +14,8 @@ import grpc
 import pytest
 import trio
 
-from tests.edge_sessions import expected, session
 from tests.support.edge_identities import AUDIENCE, Client, IdentityProvider, edge, idp, shared_idp
+from tests.support.edge_sessions import expected, session
 from tests.support.edges import cluster
 from tests.support.nginx import portable
 from tests.support.tls import LOOPBACK

@@ -10,7 +10,8 @@ import grpc
 import pytest
 
 from tests.edge_upstream import rolling, sessions
-from tests.edge_upstream.stage import SECONDS_MAX, Stage, free_port, wait_for_port
+from tests.edge_upstream.stage import SECONDS_MAX, Stage, wait_for_port
+from tests.support.addresses import free_port
 from tests.support.tools import built
 from tests.support.upstreams import Upstream
 

@@ -6,12 +6,10 @@ members of Zeebe 8.5.8 (built by ``make interop``), two of ours, and Zeebe's def
 
 from __future__ import annotations
 
-import argparse
 import json
 import socket
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -22,7 +20,7 @@ from typing import Any, Final
 import trio
 
 import ztransport as zt
-from ztransport import certs
+from tests.support import stress
 
 BUILT: Final = Path(__file__).parents[2] / "target" / "interop"
 CLUSTER: Final = "zeebe-cluster"
@@ -240,7 +238,9 @@ async def cast(
             member.kill()
 
 
-async def measure(folder: Path, files: list[str], report: Callable[[str, str, float], None]) -> None:
+async def measure(
+    folder: Path, files: list[str], report: Callable[[str, str, float], None]
+) -> None:
     """Change, kill and restart members; call ``report(change, observer, seconds)`` for each."""
     began = time.monotonic()
     async with cast(folder, DEFAULTS, files, {"from": "ours"}) as stage:
@@ -300,25 +300,5 @@ async def measure(folder: Path, files: list[str], report: Callable[[str, str, fl
         await seen("our leave: removed", since, real, id="2", **removed)
 
 
-def main() -> None:
-    """Print the table."""
-    parser = argparse.ArgumentParser(
-        prog="python -m tests.interop.zeebe_members", description=__doc__
-    )
-    parser.parse_args()
-    if (reason := missing()) is not None:
-        sys.exit(f"no real Zeebe: {reason}")
-    print("| security | what happened | seen by | seconds later |\n|---|---|---|---|")
-    with tempfile.TemporaryDirectory() as folder:
-        leaf = certs.create_authority("bench").issue(["127.0.0.1", "localhost"])
-        files = [str(file) for file in leaf.write(Path(folder), "node")]
-        for security, used in (("plaintext", []), ("TLS", files)):
-
-            def tell(what: str, who: str, seconds: float, security: str = security) -> None:
-                print(f"| {security} | {what} | {who} | {seconds:.3f} |", flush=True)
-
-            trio.run(measure, Path(folder), used, tell)
-
-
 if __name__ == "__main__":
-    main()
+    stress.main("zeebe_members")

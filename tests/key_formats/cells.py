@@ -94,6 +94,11 @@ class Cell:
         )
 
 
+def is_expected(expected: str, text: str) -> bool:
+    """Return whether the text of an outcome matches a cell's `expected`."""
+    return text == LOADS if expected == LOADS else text != LOADS and expected in text
+
+
 @dataclass(frozen=True)
 class Outcome:
     """The result of loading a cell: `LOADS` or the error text after the path, and the duration."""

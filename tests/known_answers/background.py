@@ -20,6 +20,8 @@ def in_background(code: str, cores: Sequence[int]) -> Iterator[None]:
     """Run a copy of the Python code on each of the cores for the length of the block."""
     with scratch_folder("in_background") as folder, ExitStack() as running:
         for core in cores:
-            program = Program("in_background", [sys.executable, "-c", code], folder / "errors", core=core)
+            program = Program(
+                "in_background", [sys.executable, "-c", code], folder / "errors", core=core
+            )
             running.callback(program.close)
         yield

@@ -12,7 +12,8 @@ from pathlib import Path
 from statistics import median
 
 from tests.known_answers import burner
-from tests.known_answers.findings import Finding, Told, cpu_us, measured
+from tests.known_answers.windows import cpu_us, measured
+from tests.support.checks import Finding
 from ztransport_bench.analysis import statistics, validity
 from ztransport_bench.analysis.intervals import TOO_FEW
 from ztransport_bench.analysis.record import Record, Run, timestamp
@@ -39,7 +40,7 @@ BURNED = replace(PLAIN, name="burned", broker="tests.known_answers.burner")
 COMPARED = [PLAIN, *(variants.VARIANTS[name] for name in variants.TWINS), BURNED]
 
 
-def burned(tell: Told) -> list[Finding]:
+def burned() -> list[Finding]:
     """Measure plaintext, its A/A controls and a broker that burns 5 % more CPU time.
 
     Many short runs are resampled from the windows. Each has 12 blocks: three from each of four
@@ -47,9 +48,9 @@ def burned(tell: Told) -> list[Finding]:
     """
     os.environ[burner.VARIABLE] = "0"
     with Session(COMPARED, {"broker"}) as session:
-        rate = _calibrate(session, tell)
-        windows = list(_windows(session, rate, tell))
-    tell(f"judging {REPEATS} repeats")
+        rate = _calibrate(session)
+        windows = list(_windows(session, rate))
+    print(f"judging {REPEATS} repeats")
     summaries = [statistics.summarise(run) for run in repeats(windows, rate)]
     twin, burn = (
         [one for one in (ratio(summary, name) for summary in summaries) if one is not None]
@@ -84,9 +85,9 @@ def burned(tell: Told) -> list[Finding]:
     ]
 
 
-def _calibrate(session: Session, tell: Told) -> float:
+def _calibrate(session: Session) -> float:
     """Choose and return the open-loop rate, and set the burn to 5 % of a message's cost at it."""
-    tell("calibrating the burn")
+    print("calibrating the burn")
     session.restart(0)
     peak = measured(session.measure(Asked(PLAIN, WORK, None, CALIBRATION_S, WARM_UP_S))).said
     rate = round(WORK.rate_share * peak["completed"] / peak["seconds"])
@@ -96,7 +97,7 @@ def _calibrate(session: Session, tell: Told) -> float:
     return float(rate)
 
 
-def _windows(session: Session, rate: float, tell: Told) -> Iterator[Record]:
+def _windows(session: Session, rate: float) -> Iterator[Record]:
     begin = time.monotonic()
     by_name = {variant.name: variant for variant in COMPARED}
     blocks = GENERATIONS * BLOCKS_PER_GENERATION
@@ -104,9 +105,9 @@ def _windows(session: Session, rate: float, tell: Told) -> Iterator[Record]:
         generation = place.block // BLOCKS_PER_GENERATION
         if generation != session.generation:
             session.restart(generation)
-        if place.order == 0 and place.block:
+        if place.order == 0 and place.block and place.block % 10 == 0:
             left = (time.monotonic() - begin) / place.block * (blocks - place.block)
-            tell(f"burning: block {place.block + 1}/{blocks}, {left:.0f} s left")
+            print(f"burning: block {place.block + 1}/{blocks}, {left:.0f} s left")
         seed = schedule_seed(place, SEED)
         asked = Asked(by_name[place.cell.variant], WORK, rate, WINDOW_S, WARM_UP_S, seed)
         yield from _until_valid(session, place, asked)

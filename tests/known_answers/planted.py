@@ -6,7 +6,7 @@ import os
 from dataclasses import replace
 from statistics import median
 
-from tests.known_answers.findings import Finding, Told
+from tests.support.checks import Finding
 from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.host.processes import scratch_folder
@@ -42,15 +42,15 @@ def _run(variants: tuple[str, ...], planted: str, share: float) -> Run:
         return open_run(folder / "run")
 
 
-def planted(tell: Told) -> list[Finding]:
+def planted() -> list[Finding]:
     """Plant 3 % in the second A/A control of some runs, and nothing in twice as many others."""
     found: dict[float, list[statistics.Comparison]] = {SMALL: [], 0.0: []}
     for number, share in enumerate([SMALL, 0.0, 0.0] * RUNS):
-        tell(f"planted: run {number + 1}/{3 * RUNS}")
+        print(f"planted: run {number + 1}/{3 * RUNS}")
         (scenario,) = statistics.summarise(_run((PLAIN, *TWINS), TWINS[1], share)).scenes
         found[share].append(last := scenario.between(TWINS[1], PLAIN, statistics.THROUGHPUT))
         low, high = last.ratio.low - 1, last.ratio.high - 1
-        tell(f"planted: {share:.0%} shows as {low:+.1%} to {high:+.1%}, {last.finding}")
+        print(f"planted: {share:.0%} shows as {low:+.1%} to {high:+.1%}, {last.finding}")
     return [_finding(share, own) for share, own in found.items()]
 
 
@@ -66,11 +66,11 @@ def _finding(share: float, found: list[statistics.Comparison]) -> Finding:
     )
 
 
-def gated(tell: Told) -> list[Finding]:
+def gated() -> list[Finding]:
     """Compare a run with another of the same code, and with one whose handler costs 15 % more."""
     runs = []
     for share in (0.0, 0.0, LARGE):
-        tell(f"gated: run {len(runs) + 1}/3")
+        print(f"gated: run {len(runs) + 1}/3")
         runs.append(_run((PLAIN,), PLAIN, share))
     findings = []
     for run, share in zip(runs[1:], (0.0, LARGE), strict=True):

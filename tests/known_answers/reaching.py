@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-from tests.known_answers.findings import Finding, Told, cpu_us, measured, rate
+from tests.known_answers.windows import cpu_us, measured, rate
+from tests.support.checks import Finding
 from ztransport_bench.analysis.validity import SATURATED_SHARE
 from ztransport_bench.host.generator import program
 from ztransport_bench.host.processes import Role, port_of
@@ -42,7 +43,7 @@ class Server:
         stack.entries["broker"], stack.pids["broker"] = self.port, self.pids
 
 
-def generator(tell: Told) -> list[Finding]:
+def generator() -> list[Finding]:
     """Drive the Python broker and a null server, which only echoes, in alternating windows.
 
     In closed loop, the generator must reach three times the broker's rate at the null server. In
@@ -54,10 +55,10 @@ def generator(tell: Told) -> list[Finding]:
         stack = session.stack(PLAIN)
         broker = Server(stack.entries["broker"], stack.pids["broker"])
         with _null_server(session.placement["broker"]) as null:
-            tell("the generator's maximum rate, closed loop")
+            print("the generator's maximum rate, closed loop")
             rates = _closed_rates(session, {"broker": broker, "null": null})
             null.stand_in(session)
-            tell("the generator's maximum rate, open loop")
+            print("the generator's maximum rate, open loop")
             sent = GENERATOR_TIMES_MIN * MANY.rate_share * median(rates["broker"])
             asked = Asked(PLAIN, MANY, sent, OPEN_S, WARM_UP_S)
             found = [measured(session.measure(asked)) for _ in range(WINDOWS)]
@@ -115,14 +116,14 @@ def _null_server(core: int) -> Iterator[Server]:
         role.close()
 
 
-def gateway(tell: Told) -> list[Finding]:
+def gateway() -> list[Finding]:
     """Compare the CPU time of calls through the gateway with that of direct calls to the broker."""
     direct, through = MANY, workloads.workload("gateway-128-x64")
     findings = []
     with Session([PLAIN, TLS], {"broker", "gateway"}) as session:
         session.restart(0)
         for variant in (PLAIN, TLS):
-            tell(f"the gateway, {variant.name}")
+            print(f"the gateway, {variant.name}")
             costs = _costs(session, variant, [direct, through])
             times = median(b / a for a, b in zip(*costs.values(), strict=True))
             shown = (
@@ -144,13 +145,13 @@ def _costs(session: Session, variant: Variant, works: list[Workload]) -> dict[st
     return costs
 
 
-def publishing(tell: Told) -> list[Finding]:
+def publishing() -> list[Finding]:
     """Measure the maximum rate of publishing through the broker to one subscriber, with TLS."""
     work, found = workloads.workload("publish-128-to-1"), list[float]()
     with Session([TLS], {"broker"}) as session:
         session.restart(0)
         for number in range(WINDOWS):
-            tell(f"publishing: window {number + 1}/{WINDOWS}")
+            print(f"publishing: window {number + 1}/{WINDOWS}")
             asked = Asked(TLS, work, None, WINDOW_S, WARM_UP_S, seed=number)
             found.append(rate(measured(session.measure(asked))))
     shown = f"{median(found):,.0f} a second"

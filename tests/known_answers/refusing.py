@@ -6,13 +6,16 @@ import dataclasses
 import os
 import signal
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from unittest import mock
 
+import pytest
+
 from tests.known_answers.background import HOG, in_background
-from tests.known_answers.findings import Finding, Told, measured
+from tests.known_answers.windows import measured
+from tests.support.checks import Finding
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.host.processes import BenchError, scratch_folder
 from ztransport_bench.host.tls_settings import Files
@@ -34,9 +37,9 @@ KILL_AFTER_S = 0.15
 SEED = 7
 
 
-def starved(tell: Told) -> list[Finding]:
+def starved() -> list[Finding]:
     """Measure with and without CPU hogs on the generator's core; only with them is it invalid."""
-    tell("the generator is starved")
+    print("the generator is starved")
     with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
         peak = measured(session.measure(Asked(PLAIN, MANY, None, WINDOW_S, 0.1))).said
@@ -56,11 +59,11 @@ def _generator_bound(asked: Asked, one: Measured) -> str:
     return next((reason for reason in reasons if reason.startswith("generator-bound")), "")
 
 
-def mismatched(tell: Told) -> list[Finding]:
+def mismatched() -> list[Finding]:
     """Configure nginx with another cipher suite, which the benchmark must refuse to measure."""
-    tell("a cipher mismatch")
+    print("a cipher mismatch")
     if "nginx" not in found()[0]:
-        return []
+        pytest.skip("needs nginx, which scripts/proxies.py fetches")
     outcomes = {name: _refused(name) for name in ("proxy-tls:nginx", "proxy-mesh:nginx")}
     return [
         Finding(f"{name} is set to AES-256", text, "refused", text != COMPARABLE)
@@ -111,7 +114,7 @@ def _own_children() -> Iterator[tuple[int, str]]:
         yield int(pid), Path(f"/proc/{pid}/cmdline").read_text().replace("\0", " ")
 
 
-def killed(tell: Told) -> list[Finding]:
+def killed() -> list[Finding]:
     """Kill broker, gateway and proxy with SIGKILL during a run."""
     proxy = "nginx" if "nginx" in found()[0] else "relay"
     name = f"proxy-tls:{proxy}"
@@ -120,7 +123,7 @@ def killed(tell: Told) -> list[Finding]:
     )
     killer = Killer({1: "ztransport.broker", 2: "ztransport.gateway", 3: proxy})
     with scratch_folder("killed") as folder:
-        run = runner.run(profile, folder / "run", _both(tell, killer.tell), seed=SEED, command="-")
+        run = runner.run(profile, folder / "run", killer.tell, seed=SEED, command="-")
         windows, is_complete = run.windows, run.manifest["complete"]
     ended = [one for one in windows if any("SIGKILL" in reason for reason in one["reasons"])]
     kept = [one for one in windows if one not in ended]
@@ -133,11 +136,3 @@ def killed(tell: Told) -> list[Finding]:
 
 def _reasons(windows: list[Record]) -> list[list[str]]:
     return [one["reasons"] for one in windows]
-
-
-def _both(*hear: Callable[[str], None]) -> Callable[[str], None]:
-    def starved_reason(line: str) -> None:
-        for one in hear:
-            one(line)
-
-    return starved_reason

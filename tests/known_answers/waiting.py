@@ -11,7 +11,8 @@ from collections.abc import Collection, Mapping
 from unittest import mock
 
 from tests.known_answers.background import IDLER, in_background
-from tests.known_answers.findings import Finding, Told, measured, quantile_us
+from tests.known_answers.windows import measured, quantile_us
+from tests.support.checks import Finding
 from ztransport_bench.host import cpu
 from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.plan import variants, workloads
@@ -61,13 +62,13 @@ class Stop:
         self.lasted_s = time.monotonic() - begin
 
 
-def stopped(tell: Told) -> list[Finding]:
+def stopped() -> list[Finding]:
     """Freeze the echo server under an open-loop load, to expose coordinated omission.
 
     Only a few requests may be in flight. So the service time, which is all that a closed loop sees,
     hides the freeze. The response time counts from the scheduled send, and must show it.
     """
-    tell("the server is stopped for 1.4 s in open loop")
+    print("the server is stopped for 1.4 s in open loop")
     asked = Asked(PLAIN, PING, RATE, WINDOW_S, 0.2, seed=7, in_flight_max=FEW_IN_FLIGHT)
     with Session([PLAIN], {"broker"}) as session:
         session.restart(0)
@@ -106,7 +107,7 @@ def theory_ms(stopped_s: float) -> float:
     return (stopped_s - WINDOW_S / 100) * 1e3
 
 
-def slowed(tell: Told) -> list[Finding]:
+def slowed() -> list[Finding]:
     """Measure through the relay, alternately with and without a known delay.
 
     The cores are kept busy: on a virtual machine, a core wakes more slowly the longer it has slept,
@@ -125,7 +126,7 @@ def slowed(tell: Told) -> list[Finding]:
             in_background(IDLER, sorted(set(session.placement.values()))),
         ):
             for number in range(SLOWED_WINDOWS):
-                tell(f"a server slowed by {DELAY_US} µs: window {number + 1}/{SLOWED_WINDOWS}")
+                print(f"a server slowed by {DELAY_US} µs: window {number + 1}/{SLOWED_WINDOWS}")
                 for delay, leg in legs.items():
                     stack.entries["broker"] = leg.port
                     asked = Asked(PLAIN, PING, RATE, SLOWED_WINDOW_S, 0.1, seed=number)

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import collections
-import contextlib
 import itertools
 import random
-from collections.abc import Callable, Mapping
-from pathlib import Path
+from collections.abc import Mapping
 from typing import Any
 
 import trio
 
 import ztransport
-from tests.rolling_updates.findings import Finding
+from tests.support.addresses import endpoint
+from tests.support.checks import Finding
 from ztransport import certs
 from ztransport.gateway import open_gateway
+from ztransport_bench.host.tcp_relay import TcpRelay
 
 __all__ = ["deployment"]
 
@@ -32,9 +32,9 @@ REPLIES_MIN = 300_000
 class Service:
     """One address that leads to the newest broker, as a Kubernetes Service does."""
 
-    def __init__(self) -> None:
+    def __init__(self, relay: TcpRelay) -> None:
         self.deployed = 0
-        self._newest = 0
+        self._relay = relay
 
     async def deploy(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Repeatedly start a broker, route new connections to it, and shut down its predecessor."""
@@ -55,30 +55,15 @@ class Service:
             "127.0.0.1:0", cluster=CLUSTER, node_id="broker", tls=None
         ) as node:
             node.handle("work", _work)
-            self._newest = int(node.address.rsplit(":", 1)[1])
+            self._relay.upstream = endpoint(node.address)
             self.deployed += 1
             task_status.started()
             await leave.wait()
-
-    async def relay(self, client: trio.SocketStream) -> None:
-        """Carry the bytes of one connection to the newest broker and back."""
-        with contextlib.suppress(OSError):
-            behind = await trio.open_tcp_stream("127.0.0.1", self._newest)
-            async with client, behind, trio.open_nursery() as nursery:
-                nursery.start_soon(_copy, client, behind)
-                nursery.start_soon(_copy, behind, client)
 
 
 async def _work(message: ztransport.Message) -> bytes:
     await trio.sleep(random.random() * WORK_S_MAX)
     return b"reply to " + message.payload
-
-
-async def _copy(source: trio.SocketStream, sink: trio.SocketStream) -> None:
-    with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-        async for data in source:
-            await sink.send_all(data)
-        await sink.send_eof()
 
 
 async def _call_until(peer: Any, name: bytes, end: float, found: collections.Counter[str]) -> None:
@@ -97,17 +82,15 @@ async def _call_until(peer: Any, name: bytes, end: float, found: collections.Cou
 
 
 async def _serve(
-    found: collections.Counter[str], tls: ztransport.TLSConfig, tell: Callable[[str], None]
+    found: collections.Counter[str], tls: ztransport.TLSConfig, relay: TcpRelay
 ) -> int:
-    service = Service()
+    service = Service(relay)
     async with trio.open_nursery() as nursery:
         await nursery.start(service.deploy)
-        listener = (await nursery.start(trio.serve_tcp, service.relay, 0))[0]
-        address = f"127.0.0.1:{listener.socket.getsockname()[1]}"
         node: Mapping[str, Any] = {"cluster": CLUSTER, "accept": "permissive", "dial": "plaintext"}
         async with (
             open_gateway(
-                "127.0.0.1:0", brokers=[address], node_id="gateway", tls=tls, **node
+                "127.0.0.1:0", brokers=[relay.address], node_id="gateway", tls=tls, **node
             ) as gateway,
             ztransport.open_node(None, cluster=CLUSTER, node_id="plain", tls=None) as plain,
             ztransport.open_node(None, cluster=CLUSTER, node_id="tls", tls=tls) as encrypted,
@@ -116,25 +99,30 @@ async def _serve(
             peers = [await client.connect(gateway.node.address) for client in (plain, encrypted)]
             end = trio.current_time() + SECONDS
             for number in range(CALLERS):
-                callers.start_soon(_call_until, peers[number % 2], b"caller %d" % number, end, found)
+                callers.start_soon(
+                    _call_until, peers[number % 2], b"caller %d" % number, end, found
+                )
             for second in range(0, SECONDS, 10):
-                tell(f"{second} of {SECONDS} s: {found['right']} right, {found['wrong']} wrong")
+                print(f"{second} of {SECONDS} s: {found['right']} right, {found['wrong']} wrong")
                 await trio.sleep(10)
         nursery.cancel_scope.cancel()
     return service.deployed
 
 
-def deployment(tell: Callable[[str], None], _folder: Path) -> list[Finding]:
+def deployment() -> list[Finding]:
     """Check that every reply matches its request while brokers are replaced."""
     leaf = certs.create_authority(CLUSTER).issue(["127.0.0.1"])
     tls = ztransport.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
     found: collections.Counter[str] = collections.Counter()
-    deployed = trio.run(_serve, found, tls, tell)
+    with TcpRelay(("127.0.0.1", 0)) as relay:  # the first deployment sets the upstream
+        deployed = trio.run(_serve, found, tls, relay)
     what = f"{deployed} deployments behind a gateway, {CALLERS} callers"
     right, wrong = found["right"], found["wrong"]
     figures: dict[str, object] = dict(found)
     others = {name: count for name, count in found.items() if name not in ("right", "wrong")}
     return [
-        Finding(f"{what}: correct replies", str(right), f"{REPLIES_MIN}", right >= REPLIES_MIN),
+        Finding(
+            f"{what}: correct replies", str(right), f"at least {REPLIES_MIN}", right >= REPLIES_MIN
+        ),
         Finding(f"{what}: wrong replies", f"{wrong} ({others})", "0", wrong == 0, figures),
     ]

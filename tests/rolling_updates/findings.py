@@ -6,9 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from tests.rolling_updates.cluster import CALLS_PER_SECOND
-from tests.support.findings import Finding
-
-__all__ = ["Finding", "calls"]
+from tests.support.checks import Finding
 
 RATE_SHARE_MIN = 0.9
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import trio
 
 import ztransport
-from tests.rolling_updates.findings import Finding
 from tests.rolling_updates.mount import Mount, issue, revoke
+from tests.support.checks import Finding
 from ztransport.certs import Authority, Leaf, create_authority
 
 __all__ = ["revocation"]
@@ -20,9 +19,9 @@ REVOKED = 10
 CLOSED_S_MAX = 5.0
 
 
-def revocation(tell: Callable[[str], None], folder: Path) -> list[Finding]:
+def revocation(folder: Path) -> list[Finding]:
     """Revoke certificates one by one in the CRL file, and time the closing of their connections."""
-    waited_s, is_other_served = trio.run(_measure, tell, folder)
+    waited_s, is_other_served = trio.run(_measure, folder)
     slowest = max(waited_s)
     return [
         Finding(
@@ -41,7 +40,7 @@ def revocation(tell: Callable[[str], None], folder: Path) -> list[Finding]:
     ]
 
 
-async def _measure(tell: Callable[[str], None], folder: Path) -> tuple[list[float], bool]:
+async def _measure(folder: Path) -> tuple[list[float], bool]:
     authority, mount = create_authority("revoking"), Mount(folder / "node")
     own, _ = issue(authority, 0)
     mount.put(own, authority.certificate_pem, revoke(authority, []))
@@ -56,14 +55,14 @@ async def _measure(tell: Callable[[str], None], folder: Path) -> tuple[list[floa
         node.handle("echo", lambda message: message.payload)
         kept = await other.connect(str(node.address), pooled=False)
         for number in range(REVOKED):
-            tell(f"certificate {number + 1} of {REVOKED}")
             leaf, dialling = _dialer(authority, number + 1)
             async with dialling as dialer:
                 peer = await dialer.connect(str(node.address), pooled=False)
                 revoked.append(leaf)
                 since = time.monotonic()
                 mount.put(own, authority.certificate_pem, revoke(authority, revoked))
-                await peer.wait_closed()
+                with trio.move_on_after(2 * CLOSED_S_MAX):
+                    await peer.wait_closed()
                 waited_s.append(time.monotonic() - since)
         return waited_s, kept.is_up and await kept.request("echo", b"x") == b"x"
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
 from tests.rolling_updates.cluster import MEMBERS, Cluster, Mode
-from tests.rolling_updates.findings import Finding, calls
+from tests.rolling_updates.findings import calls
 from tests.rolling_updates.mount import issue
+from tests.support.checks import Finding
 from ztransport.certs import create_authority
 
 __all__ = ["rollout"]
@@ -20,7 +20,7 @@ STEP_S = 0.5
 """The pause after each restart, in which the restarted node takes up its share of the load."""
 
 
-def rollout(tell: Callable[[str], None], folder: Path) -> list[Finding]:
+def rollout(folder: Path) -> list[Finding]:
     """Restart every node once for each migration step, forwards and then backwards."""
     cluster = Cluster(folder, age_ms=0, callers=len(MEMBERS) - 1)
     authority = create_authority("rollout")
@@ -33,16 +33,16 @@ def rollout(tell: Callable[[str], None], folder: Path) -> list[Finding]:
         began = time.monotonic()
         time.sleep(STEP_S)
         for mode in [*STEPS, *reversed(STEPS[:-1]), PLAINTEXT]:
-            _restart_all(cluster, mode, tell)
+            _restart_all(cluster, mode)
             left.setdefault("/".join(str(one) for one in mode), []).append(_plaintext(cluster))
         cluster.stop_all()
         seconds = time.monotonic() - began
     return _findings(cluster, left, seconds)
 
 
-def _restart_all(cluster: Cluster, mode: Mode, tell: Callable[[str], None]) -> None:
+def _restart_all(cluster: Cluster, mode: Mode) -> None:
     for name in MEMBERS:
-        tell(f"node {name}: accept {mode[0]}, dial {mode[1]}")
+        print(f"node {name}: accept {mode[0]}, dial {mode[1]}")
         cluster.stop(name)
         cluster.start([name], mode)
         time.sleep(STEP_S)

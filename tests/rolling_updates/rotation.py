@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import datetime
 import time
-from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -12,8 +11,9 @@ import trio
 
 import ztransport
 from tests.rolling_updates.cluster import MEMBERS, Cluster
-from tests.rolling_updates.findings import Finding, calls
+from tests.rolling_updates.findings import calls
 from tests.rolling_updates.mount import issue
+from tests.support.checks import Finding
 from ztransport.certs import Authority, Leaf, create_authority
 
 __all__ = ["rotation"]
@@ -87,7 +87,7 @@ class Rotation:
         return reloads
 
 
-def rotation(tell: Callable[[str], None], folder: Path) -> list[Finding]:
+def rotation(folder: Path) -> list[Finding]:
     """Rotate certificates and CAs under load, and time how soon each new one is presented."""
     cluster = Cluster(folder, AGE_MS, callers=len(MEMBERS))
     state = Rotation(cluster)
@@ -95,13 +95,13 @@ def rotation(tell: Callable[[str], None], folder: Path) -> list[Finding]:
         stack.callback(cluster.kill)
         cluster.start(MEMBERS, (None, None))
         began = time.monotonic()
-        observed = trio.run(_observe, state, tell)
+        observed = trio.run(_observe, state)
         cluster.stop_all()
         seconds = time.monotonic() - began
     return _findings(cluster, observed, seconds)
 
 
-async def _observe(state: Rotation, tell: Callable[[str], None]) -> list[float]:
+async def _observe(state: Rotation) -> list[float]:
     held: dict[str, Leaf] = {"leaf": state.leaves["a"]}
     tls = ztransport.TLSConfig(
         certificate_chain=lambda: held["leaf"].chain_pem,
@@ -112,12 +112,10 @@ async def _observe(state: Rotation, tell: Callable[[str], None]) -> list[float]:
         observer = Observer(node, state.cluster)
         await trio.sleep(WARM_UP_S)
         for index in range(SWAPS):
-            tell(f"swap {index + 1} of {SWAPS}")
             name = MEMBERS[index % len(MEMBERS)]
             since = time.monotonic()
             await observer.wait_for(name, state.swap(name), since)
         for index in range(AUTHORITIES):
-            tell(f"CA {index + 1} of {AUTHORITIES}")
             await _next_authority(state, index + 1, node, observer, held)
         return observer.waited_s
 

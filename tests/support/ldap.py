@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.addresses import free_port
 from tests.support.tls import LOOPBACK
 from tests.support.tools import built
 from ztransport.certs import Authority
@@ -52,7 +53,7 @@ class Slapd:
             f"member: cn=Grace (H),ou=far,{DOMAIN}\n"
         )
         self._run("slapadd", people)
-        self.ports = [_free_port() for _ in range(2)]
+        self.ports = [free_port() for _ in range(2)]
         self.start()
 
     def _run(self, name: str, stdin: str) -> None:
@@ -85,13 +86,6 @@ def _is_open(port: int) -> bool:
     except ConnectionRefusedError:
         return False
     return True
-
-
-def _free_port() -> int:
-    with socket.socket() as one:
-        one.bind(("127.0.0.1", 0))
-        port: int = one.getsockname()[1]
-        return port
 
 
 @pytest.fixture(scope="module")

@@ -20,8 +20,9 @@ class Watch:
     def started(self):
         for process in psutil.process_iter(["environ", "cmdline"]):
             # The benchmark's reaper and multiprocessing's tracker exit only after pytest does.
-            is_reaper = " ".join(process.info["cmdline"] or ()).endswith("reaper.py")
-            if (process.info["environ"] or {}).get(VARIABLE) == self.run and not is_reaper:
+            command = " ".join(process.info["cmdline"] or ())
+            is_helper = command.endswith("reaper.py") or "resource_tracker" in command
+            if (process.info["environ"] or {}).get(VARIABLE) == self.run and not is_helper:
                 yield process
 
     @pytest.hookimpl(trylast=True)

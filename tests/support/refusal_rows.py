@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from typing import Any
 
 import ztransport as zt
-from tests import refusals as r
-from tests.refusals import Certificates, Row
+from tests.support import refusals as r
+from tests.support.refusals import Certificates, Row
 
 DIALER, LISTENER = "dialer", "listener"
 Pair = tuple[type[zt.Error], type[zt.Error]]
@@ -133,6 +133,6 @@ def timeouts(made: Certificates) -> Iterator[Row]:
     name, kind = "handshake timeout", "HandshakeTimeout"
     own = {"tls": made.config(), "limits": r.SHORT_TIMEOUTS}
     yield Row(name, DIALER, kind, "end", r.foreign_listener, r.silent, own)
-    yield Row(name, LISTENER, kind, kind, r.behind_one_way_relay, own, {"tls": made.config()})
+    yield Row(name, LISTENER, kind, kind, r.behind_paused_relay, own, {"tls": made.config()})
     name, plain = "HELLO timeout", {"tls": None, "limits": r.SHORT_TIMEOUTS}
-    yield Row(name, LISTENER, kind, kind, r.behind_one_way_relay, plain, {"tls": None})
+    yield Row(name, LISTENER, kind, kind, r.behind_paused_relay, plain, {"tls": None})

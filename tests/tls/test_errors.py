@@ -9,10 +9,10 @@ from contextlib import contextmanager
 import pytest
 
 import ztransport as zt
-from tests.refusals import Certificates, Row, Saw, refused_peers, table
 from tests.support import tree
 from tests.support.backends import FACES, Face, every_face
 from tests.support.refusal_rows import rows
+from tests.support.refusals import Certificates, Row, Saw, refused_peers, table
 from ztransport._log import Log
 
 

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.key_formats import __main__ as matrix
 from tests.key_formats import cells
 from tests.key_formats.cells import LOADS, Cell
 
@@ -14,7 +13,7 @@ from tests.key_formats.cells import LOADS, Cell
 @pytest.mark.parametrize("cell", cells.cells(), ids=lambda cell: cell.name)
 def test_each_form_loads_or_is_refused(cell: Cell, tmp_path: Path) -> None:
     outcome = cells.outcome(cell, tmp_path)
-    assert matrix.is_expected(cell.expected, outcome.text), outcome.text
+    assert cells.is_expected(cell.expected, outcome.text), outcome.text
 
 
 def test_a_file_replaced_by_rename_is_read_whole(tmp_path: Path) -> None:

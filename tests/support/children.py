@@ -11,6 +11,7 @@ def start(stack, serve, *arguments):
     pipe, other_end = context.Pipe()
     process = context.Process(target=serve, args=(other_end, *arguments), daemon=True)
     process.start()
+    stack.enter_context(pipe)
     stack.callback(process.join)
     stack.callback(process.kill)
     assert pipe.poll(START_SECONDS), "the server does not start"

@@ -2,20 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from tests.support.findings import Finding
 from ztransport_bench.analysis.histograms import decoded
 from ztransport_bench.host.processes import BenchError
 from ztransport_bench.run.driver import Measured
 from ztransport_bench.run.session import Outcome
-
-__all__ = ["Experiment", "Finding", "Told", "cpu_us", "measured", "quantile_us", "rate"]
-
-Told = Callable[[str], None]
-
-
-Experiment = Callable[[Told], list[Finding]]
 
 
 def measured(outcome: Outcome) -> Measured:

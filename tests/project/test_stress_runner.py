@@ -1,0 +1,60 @@
+"""The runner of the stress tests selects them only on request, and fails a missed bound."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.tree import ROOT
+
+pytestmark = pytest.mark.slow
+
+EXAMPLE = """
+import pytest
+
+def test_quick(): pass
+
+@pytest.mark.stress
+@pytest.mark.part("met")
+def test_met(checks): checks.at_most("delay", 1, 1, "s")
+
+@pytest.mark.stress
+@pytest.mark.part("missed")
+def test_missed(checks): checks.at_most("delay", 2, 1, "s"), checks.note("the end")
+"""
+
+
+@pytest.fixture
+def run(tmp_path):
+    """A function that runs pytest on the example, and returns its exit status and its record."""
+    (tmp_path / "test_example.py").write_text(EXAMPLE)
+    record = tmp_path / "record.json"
+
+    def run(*flags):
+        command = [sys.executable, "-m", "pytest", "-c", "pyproject.toml", "-p", "tests.conftest"]
+        command += ["--disable-plugin-autoload", f"--confcutdir={tmp_path}"]
+        command += [f"--rootdir={tmp_path}", tmp_path, f"--record={record}", *flags]
+        status = subprocess.run(command, cwd=ROOT, check=False, timeout=60).returncode
+        tests = json.loads(record.read_text())["tests"] if record.exists() else []
+        return status, {test["test"].rpartition("::")[2]: test for test in tests}
+
+    return run
+
+
+def test_stress_tests_do_not_run_unless_the_marker_is_named(run):
+    status, tests = run("-m", "not tools")
+    assert (status, list(tests)) == (0, ["test_quick"])
+
+
+def test_a_missed_bound_fails_its_test_after_the_remaining_measurements(run):
+    status, tests = run("-m", "stress")
+    assert status == pytest.ExitCode.TESTS_FAILED
+    assert [test["outcome"] for test in tests.values()] == ["passed", "failed"]
+    assert [finding["met"] for finding in tests["test_missed"]["findings"]] == [False, True]
+
+
+def test_the_only_option_selects_by_short_name_and_rejects_an_unknown_one(run):
+    assert run("-m", "stress", "--only=typo") == (pytest.ExitCode.USAGE_ERROR, {})
+    status, tests = run("-m", "stress", "--only=met")
+    assert (status, list(tests)) == (0, ["test_met"])

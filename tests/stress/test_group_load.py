@@ -1,0 +1,32 @@
+"""Replica groups fail over and cost little CPU time, and large arrays are sent without a copy."""
+
+import os
+import sys
+
+import pytest
+
+from tests.group_load import cost, failover, memory
+from tests.support.backends import every_face
+
+pytestmark = pytest.mark.stress
+
+
+@pytest.mark.part("failover")
+@pytest.mark.usefixtures("without_logging")
+def test_a_group_rides_out_killed_restarted_and_frozen_replicas(checks, option, monkeypatch):
+    if contenders := option("contenders", None):
+        packages = next(contenders.resolve().glob("lib/python*/site-packages"))
+        monkeypatch.setattr("sys.path", [*sys.path, str(packages)])
+        monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{contenders.resolve()}/bin")
+    failover.check(checks)
+
+
+@pytest.mark.part("cost")
+@every_face
+def test_a_request_through_a_group_costs_at_most_1_5_times_a_direct_one(face, checks):
+    cost.check(face, checks)
+
+
+@pytest.mark.part("memory")
+def test_sending_1_gb_as_parts_needs_little_memory_beyond_the_data(checks):
+    memory.check(checks)

@@ -1,0 +1,111 @@
+"""CPU time grows linearly with the load, so no hot path is quadratic."""
+
+import asyncio
+import gc
+import statistics
+import time
+from functools import partial
+
+import pytest
+import trio
+
+import ztransport as zt
+
+pytestmark = pytest.mark.stress
+
+RATIO_MAX = 15
+KIB = 1 << 10
+LIMITS = zt.Limits(streams_max=16_384)
+
+
+async def concurrently(tasks):
+    if not trio.lowlevel.in_trio_run():
+        await asyncio.gather(*(task() for task in tasks))
+        return
+    async with trio.open_nursery() as nursery:
+        for task in tasks:
+            nursery.start_soon(task)
+
+
+async def waiting_senders(server, peer, count):
+    """Send 64 KiB from each of ``count`` tasks on one subject, so that most wait for credit."""
+    events, send = server.subscribe("events"), partial(peer.send, "events", bytes(64 * KIB))
+
+    async def read():
+        for _ in range(count):
+            await anext(events)
+
+    await concurrently([*count * [send], read])
+
+
+async def busy_streams(server, peer, count):
+    """Download four messages of 16 KiB on each of ``count`` streams of one connection."""
+    payloads = 4 * [bytes(16 * KIB)]
+    server.handle_stream("download", lambda stream: stream.send_many(payloads))
+
+    async def download():
+        async with peer.open_stream("download") as stream:
+            assert [payload async for payload in stream] == payloads
+
+    await concurrently(count * [download])
+
+
+async def prefix_handlers(server, peer, count):
+    """Register ``count`` prefix handlers, and call each once."""
+    for number in range(count):
+        server.handle_prefix(f"tenant-{number}.", lambda _: b"")
+    for number in range(count):
+        await peer.request(f"tenant-{number}.get", b"")
+
+
+async def arriving_peers(server, peer, count):
+    """Open ``count`` connections one by one, while a task reads ``peers`` at every change."""
+
+    async def wait():
+        while len(server.peers) <= 2 * count:
+            await server.peers_changed()
+
+    async def connect():
+        for number in range(count):
+            await server.connect(server.address, pool=str(number))
+
+    await concurrently([wait, connect])
+
+
+LOADS = {arriving_peers: 400, waiting_senders: 1_000, busy_streams: 1_000, prefix_handlers: 2_000}
+LOOPS = {"asyncio": lambda main: asyncio.run(main()), "trio": trio.run}
+
+
+async def cpu_seconds(load, count):
+    """Run a load between two nodes in this process, and return the CPU seconds of both."""
+    open_node = partial(zt.open_node, cluster="scaling", tls=None, limits=LIMITS, drain_timeout=0)
+    async with (
+        open_node("127.0.0.1:0", node_id="server") as server,
+        open_node(None, node_id="client") as client,
+    ):
+        peer = await client.connect(server.address)
+        gc.collect()
+        began = time.process_time()
+        await load(server, peer, count)
+        return time.process_time() - began
+
+
+def ratio(run, load, count):
+    """Return the CPU time of ten times the load, relative to that of the load.
+
+    The small load runs ten times. That takes as long as the large one, so machine noise affects
+    both alike.
+    """
+    few = statistics.mean(run(partial(cpu_seconds, load, count)) for _ in range(10))
+    return run(partial(cpu_seconds, load, 10 * count)) / few
+
+
+@pytest.mark.usefixtures("many_descriptors", "without_logging")
+@pytest.mark.parametrize("loop", LOOPS)
+@pytest.mark.parametrize(
+    "load", [pytest.param(one, marks=pytest.mark.part(one.__name__)) for one in LOADS]
+)
+def test_ten_times_the_load_costs_at_most_fifteen_times_the_cpu(load, loop, checks, option):
+    count = LOADS[load]
+    times = statistics.median(ratio(LOOPS[loop], load, count) for _ in range(option("rounds", 3)))
+    checks.at_most(f"from {count} to {10 * count}", times, RATIO_MAX, "times the CPU")

@@ -1,0 +1,29 @@
+"""Times how soon real Zeebe members and ours see each other's changes, with default settings."""
+
+import pytest
+import trio
+
+from tests.interop import zeebe_members
+
+pytestmark = [pytest.mark.stress, pytest.mark.tools]
+
+SECONDS_MAX = 300
+
+
+@pytest.mark.parametrize("security", ["plaintext", "tls"])
+def test_zeebe_members_and_ours_see_every_join_update_crash_and_leave(
+    security, authority, tmp_path, checks
+):
+    if reason := zeebe_members.missing():
+        pytest.skip(f"no real Zeebe: {reason}")
+    leaf = authority.issue(["127.0.0.1", "localhost"])
+    files = [str(file) for file in leaf.write(tmp_path, "node")] if security == "tls" else []
+
+    def report(change, observer, seconds):
+        checks.note(f"{change}: seen by {observer} after {seconds:.3f} s")
+
+    async def main():
+        with trio.fail_after(SECONDS_MAX):  # `measure` waits for each expected event
+            await zeebe_members.measure(tmp_path, files, report)
+
+    trio.run(main)

@@ -1,0 +1,15 @@
+"""Loopback addresses for servers that tests start."""
+
+import socket
+
+
+def endpoint(address: str) -> tuple[str, int]:
+    """Split ``HOST:PORT`` into the pair that `socket` expects."""
+    host, _, port = address.rpartition(":")
+    return host, int(port)
+
+
+def free_port() -> int:
+    """Return a loopback TCP port that is free now, for a server that cannot choose its own."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]

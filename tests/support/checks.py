@@ -1,0 +1,52 @@
+"""Soft assertions for stress tests, which measure several things before they pass or fail."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """A measurement, its bound, and whether it met the bound. `figures` go only to the record."""
+
+    what: str
+    measured: str = ""
+    bound: str = ""
+    met: bool = True
+    figures: dict[str, object] = field(default_factory=dict)
+
+    def __str__(self) -> str:
+        measured = f": {self.measured}" if self.measured else ""
+        bound = f" (required: {self.bound})" if self.bound else ""
+        return self.what + measured + bound
+
+
+class Checks:
+    """Collects and prints findings. A test with the fixture `checks` fails if one is not met."""
+
+    def __init__(self) -> None:
+        self.findings: list[Finding] = []
+
+    def add(self, *findings: Finding) -> None:
+        for finding in findings:
+            print(f"  {finding}" if finding.met else f"  MISSED: {finding}", flush=True)
+            self.findings.append(finding)
+
+    def note(self, text: str) -> None:
+        """Report a measurement that has no bound."""
+        self.add(Finding(text))
+
+    def check(self, text: str, met: object) -> None:
+        self.add(Finding(text, met=bool(met)))
+
+    def at_most(self, what: str, value: float, limit: float, unit: str) -> None:
+        self.add(Finding(what, f"{value:,.4g} {unit}", f"at most {limit:,.4g}", value <= limit))
+
+    def exactly(self, what: str, value: object, expected: object) -> None:
+        self.add(Finding(what, str(value), str(expected), value == expected))
+
+    def counted(self, counts: Counter[str], **minimums: int) -> None:
+        """Check that each named counter has reached its minimum."""
+        for name, least in minimums.items():
+            self.add(Finding(name, str(counts[name]), f"at least {least}", counts[name] >= least))

@@ -1,0 +1,348 @@
+"""Provokes connection refusals over real sockets, and records the error that each side sees."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import logging
+import socket
+import ssl
+import struct
+import tempfile
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import ztransport as zt
+from tests.support.addresses import endpoint
+from tests.support.backends import Face, open_node
+from tests.support.version_1 import version_1
+from ztransport.certs import Authority, Leaf, create_authority
+from ztransport_bench.host.tcp_relay import TcpRelay
+
+LOOPBACK = ["127.0.0.1", "localhost"]
+DAY = datetime.timedelta(days=1)
+PREFACE = b"ZT/1\r\n\x1a\n"
+HELLO, FAULT = 1, 5
+HEADER = struct.Struct("<IBBHQ")
+SHORT_TIMEOUTS = zt.Limits(handshake_timeout_ms=50, hello_timeout_ms=50)
+
+
+@dataclass(frozen=True)
+class Saw:
+    """One side's view of a refusal: a node's exception, or a foreign peer's description of it."""
+
+    error: zt.Error | None = None
+    words: str = ""
+
+    def __str__(self) -> str:
+        return f"`{type(self.error).__name__}`" if self.error else f'"{self.words}"'
+
+
+@dataclass(frozen=True)
+class Row:
+    """One row of the refusal table: the fault, the side that detects it, and each side's error.
+
+    `meet` makes the connection, with the settings or functions in `listening` and `dialling`.
+    """
+
+    name: str
+    decides: str
+    dialer: str
+    listener: str
+    meet: Callable[[Face, Row], tuple[Saw, Saw]] = field(repr=False)
+    listening: Any = field(default=None, repr=False)
+    dialling: Any = field(default=None, repr=False)
+
+
+class Collector(logging.Handler):
+    """Collects the exceptions that listeners attach to their log records about refused peers."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.errors: list[zt.Error] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if isinstance(error := getattr(record, "error", None), zt.Error):
+            self.errors.append(error)
+
+
+@contextmanager
+def refused_peers() -> Iterator[list[zt.Error]]:
+    """Yield a list that collects the errors of refused peers for the length of the block."""
+    collector, logger = Collector(), logging.getLogger("ztransport")
+    logger.addHandler(collector)
+    try:
+        yield collector.errors
+    finally:
+        logger.removeHandler(collector)
+
+
+async def first(face: Face, errors: list[zt.Error]) -> zt.Error:
+    """Wait for the first logged refusal. The backend's hang timeout bounds the wait."""
+    while not errors:
+        await face.checkpoint()
+    return errors[0]
+
+
+def two_nodes(face: Face, row: Row) -> tuple[Saw, Saw]:
+    """Let one node dial another. Return the dialer's error and the listener's."""
+    saw: list[Saw] = []
+
+    async def main() -> None:
+        listening = {"node_id": "listener", **row.listening}
+        dialling = {"node_id": "dialer", **row.dialling}
+        with refused_peers() as refused:
+            async with (
+                open_node(face, **listening) as server,
+                open_node(face, None, **dialling) as client,
+            ):
+                try:
+                    await client.connect(server.address, pooled=False)
+                except zt.Error as error:
+                    saw.append(Saw(error))
+                saw.append(Saw(await first(face, refused)))
+
+    face.run(main)
+    return saw[0], saw[1]
+
+
+def behind_paused_relay(face: Face, row: Row) -> tuple[Saw, Saw]:
+    """Let one node dial another through a relay that is paused until the listener times out."""
+    saw: dict[str, Saw] = {}
+
+    async def main() -> None:
+        async def dial() -> None:
+            try:
+                await client.connect(relay.address, pooled=False)
+            except zt.Error as error:
+                saw["dialer"] = Saw(error)
+
+        async with (
+            open_node(face, **{"node_id": "listener", **row.listening}) as server,
+            open_node(face, None, **{"node_id": "dialer", **row.dialling}) as client,
+        ):
+            with refused_peers() as refused, TcpRelay(endpoint(server.address)) as relay:
+                relay.pause()
+                async with face.tasks() as tasks:
+                    tasks.start(dial)
+                    saw["listener"] = Saw(await first(face, refused))
+                    relay.resume()
+
+    face.run(main)
+    return saw["dialer"], saw["listener"]
+
+
+def foreign_dialer(face: Face, row: Row) -> tuple[Saw, Saw]:
+    """Let a raw socket or Python's `ssl` dial a node. Return the dialer's view and the node's."""
+    saw: dict[str, Saw] = {}
+
+    async def main() -> None:
+        with refused_peers() as refused:
+            async with open_node(face, **{"node_id": "listener", **row.listening}) as server:
+                foreign = threading.Thread(
+                    target=lambda: saw.update(dialer=row.dialling(server.address))
+                )
+                foreign.start()
+                saw["listener"] = Saw(await first(face, refused))
+                while foreign.is_alive():
+                    await face.checkpoint()
+
+    face.run(main)
+    return saw["dialer"], saw["listener"]
+
+
+def foreign_listener(face: Face, row: Row) -> tuple[Saw, Saw]:
+    """Let a node dial a raw socket or Python's `ssl`. Return the node's view and the listener's."""
+    saw: dict[str, Saw] = {}
+
+    async def main() -> None:
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            address = f"127.0.0.1:{listener.getsockname()[1]}"
+            foreign = threading.Thread(target=lambda: saw.update(listener=row.listening(listener)))
+            foreign.start()
+            async with open_node(face, None, **{"node_id": "dialer", **row.dialling}) as client:
+                try:
+                    await client.connect(address, pooled=False)
+                except zt.Error as error:
+                    saw["dialer"] = Saw(error)
+            foreign.join()
+
+    face.run(main)
+    return saw["dialer"], saw["listener"]
+
+
+def read_fault(connection: socket.socket) -> Saw:
+    """Read a plaintext connection to its end, and report the ZT/1 fault in it, if any."""
+    data = b""
+    with contextlib.suppress(OSError):
+        while chunk := connection.recv(4096):
+            data += chunk
+    return Saw(words=fault_in(data))
+
+
+def fault_in(data: bytes) -> str:
+    """Return "fault CODE" for the first FAULT frame in a ZT/1 byte stream, or else "end"."""
+    at = len(PREFACE) if data.startswith(PREFACE) else 0
+    while len(data) >= at + HEADER.size:
+        length, kind, *_ = HEADER.unpack_from(data, at)
+        if kind == FAULT:
+            return f"fault {int.from_bytes(data[at + 16 : at + 18], 'little')}"
+        at += HEADER.size + length
+    return "end"
+
+
+def over_tls(connection: socket.socket, context: ssl.SSLContext, **side: Any) -> Saw:
+    """Do a TLS handshake and one read, and report the alert or fault that ended them."""
+    try:
+        with context.wrap_socket(connection, **side) as secure:
+            return read_tls_fault(secure)
+    except ssl.SSLError as error:
+        return Saw(words=alert_text(error))
+    except OSError:
+        return Saw(words="end")
+
+
+def read_tls_fault(secure: ssl.SSLSocket) -> Saw:
+    try:
+        data = secure.recv(4096)
+    except ssl.SSLError as error:
+        return Saw(words=alert_text(error))
+    return Saw(words=fault_in(data))
+
+
+def alert_text(error: ssl.SSLError) -> str:
+    """Reduce an OpenSSL error to its reason, such as `alert certificate expired`."""
+    words = str(error).rpartition("] ")[2].partition(" (_ssl")[0].lower()
+    if "eof" in words:
+        return "end"
+    return words[words.find("alert") :] if "alert" in words else words
+
+
+def context_of(leaf: Leaf | None, *, server: bool, alpn: str | None = "zt/1") -> ssl.SSLContext:
+    """Return an `ssl` context that presents ``leaf`` and does not verify its peer."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
+    if not server:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    if alpn is not None:
+        context.set_alpn_protocols([alpn])
+    if leaf is not None:
+        with tempfile.TemporaryDirectory() as folder:
+            context.load_cert_chain(*leaf.write(Path(folder), "foreign"))
+    return context
+
+
+def dialer(context: ssl.SSLContext) -> Callable[[str], Saw]:
+    """Return a foreign dialer that connects with this TLS context."""
+
+    def dial(address: str) -> Saw:
+        return over_tls(dialled(address), context, server_hostname="127.0.0.1")
+
+    return dial
+
+
+def listener(context: ssl.SSLContext) -> Callable[[socket.socket], Saw]:
+    """Return a foreign listener that accepts one connection with this TLS context."""
+
+    def listen(accepting: socket.socket) -> Saw:
+        return over_tls(accepting.accept()[0], context, server_side=True)
+
+    return listen
+
+
+def dialled(address: str) -> socket.socket:
+    return socket.create_connection(endpoint(address))
+
+
+def sends(words: bytes) -> Callable[[str], Saw]:
+    """Return a foreign dialer that sends these bytes in plaintext and reads to the end."""
+
+    def dial(address: str) -> Saw:
+        with dialled(address) as connection:
+            connection.sendall(words)
+            return read_fault(connection)
+
+    return dial
+
+
+def silent(accepting: socket.socket) -> Saw:
+    """Accept one connection, send nothing, and read to the end."""
+    with accepting.accept()[0] as connection:
+        return read_fault(connection)
+
+
+def replies_with(words: bytes) -> Callable[[socket.socket], Saw]:
+    """Return a foreign listener that sends these bytes in plaintext and reads to the end."""
+
+    def listen(accepting: socket.socket) -> Saw:
+        with accepting.accept()[0] as connection:
+            connection.sendall(words)
+            return read_fault(connection)
+
+    return listen
+
+
+def hello(version: int) -> bytes:
+    """Encode a HELLO that offers only this protocol version."""
+    fields = [(1, struct.pack("<HH", version, version)), (2, b"tests"), (3, b"foreign")]
+    body = b"".join(struct.pack("<HH", tag, len(value)) + value for tag, value in fields)
+    return HEADER.pack(len(body), HELLO, 0, 0, 0) + body
+
+
+class Certificates:
+    """A CA with a valid leaf certificate, and one leaf for each kind of defect."""
+
+    def __init__(self, folder: Path) -> None:
+        now = datetime.datetime.now(datetime.UTC)
+        self.authority: Authority = create_authority("refusals")
+        self.folder = folder
+        issue = self.authority.issue
+        self.good = issue(LOOPBACK)
+        self.other = create_authority("another").issue(LOOPBACK)
+        self.expired = issue(LOOPBACK, not_before=now - 2 * DAY, not_after=now - DAY)
+        self.early = issue(LOOPBACK, not_before=now + DAY, not_after=now + 2 * DAY)
+        self.misnamed = issue(["elsewhere.example"])
+        self.revoked = issue(LOOPBACK)
+        self.for_dialling = issue(LOOPBACK, usages=["client"])
+        self.for_listening = issue(LOOPBACK, usages=["server"])
+        self.crl = folder / "ca.crl"
+        self.crl.write_bytes(self.authority.revoke([self.revoked]))
+
+    def config(self, leaf: Leaf | None = None, **choices: Any) -> zt.TLSConfig:
+        """Return TLS settings that present ``leaf``, by default the valid one, and trust only the
+        CA.
+        """
+        own = leaf or self.good
+        chosen: dict[str, Any] = {"trust": (self.authority.certificate_pem,), **choices}
+        return zt.TLSConfig(certificate_chain=own.chain_pem, private_key=own.key_pem, **chosen)
+
+    def required(self, **choices: Any) -> zt.TLSConfig:
+        """Return the TLS settings of a listener that requires a client certificate."""
+        return self.config(client_auth="required", **choices)
+
+    def anonymous(self) -> zt.TLSConfig:
+        """Return the TLS settings of a dialer without a certificate."""
+        return zt.TLSConfig(trust=(self.authority.certificate_pem,))
+
+    def version_1(self) -> zt.TLSConfig:
+        """Return the TLS settings of a node with an X.509 version 1 certificate."""
+        _, authority_key = self.authority.write(self.folder)
+        return zt.TLSConfig(
+            certificate_chain=version_1(self.good.chain_pem, authority_key.read_bytes()),
+            private_key=self.good.key_pem,
+            trust=(self.authority.certificate_pem,),
+            profile="zeebe",
+        )
+
+
+def table(face: Face, rows: list[Row]) -> str:
+    """Provoke each row's refusal, and return the Markdown table of docs/reference/tls.md."""
+    lines = ["| Fault | Detected by | Dialer | Listener |", "|---|---|---|---|"]
+    for row in rows:
+        dialer, listener = row.meet(face, row)
+        lines.append(f"| {row.name} | {row.decides} | {dialer} | {listener} |")
+    return "\n".join(lines)

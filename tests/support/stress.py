@@ -1,0 +1,171 @@
+"""The runner of the long tests in tests/stress: a pytest plugin, and `main` for their commands.
+
+Tests marked `stress` are deselected unless the `-m` expression names that marker. The marker `part`
+gives a test a short name, by which `--only` and ``python -m tests.PROGRAM NAME`` select it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import logging
+import resource
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, NoReturn
+
+import pytest
+
+from tests.support.checks import Checks
+from tests.support.tree import ROOT
+
+OPTIONS: dict[str, dict[str, Any]] = {
+    "only": {"metavar": "NAME,...", "help": "run only the tests with these short names"},
+    "record": {"type": Path, "help": "write the outcomes and measurements to this JSON file"},
+    "minutes": {"type": float, "help": "duration of the delivery model and the endurance test"},
+    "seed": {"type": int, "help": "first seed of the delivery model; seed of the attacks' garbage"},
+    "rounds": {"type": int, "help": "repetitions of the scaling and refusal tests"},
+    "rate": {"type": int, "help": "requests per second in the endurance test"},
+    "clients": {"type": int, "help": "number of clients that redial a restarted server"},
+    "old": {"action": "append", "metavar": "PYTHON", "help": "interpreter with a released build"},
+    "contenders": {"type": Path, "help": "environment with nats-py and nats-server"},
+}
+"""The stress tests' options. Their defaults are in the tests, which read them through `option`."""
+
+_RESULTS = pytest.StashKey[list[dict[str, object]]]()
+
+
+def main(
+    program: str,
+    *options: str,
+    arguments: Sequence[str] | None = None,
+    aliases: Mapping[str, str] | None = None,
+) -> NoReturn:
+    """Run tests/stress/test_PROGRAM.py with its output shown, and exit with pytest's status.
+
+    ``options`` are the keys of `OPTIONS` that the program uses. Other flags go to pytest.
+    """
+    path = ROOT / f"tests/stress/test_{program}.py"
+    parser = argparse.ArgumentParser(
+        f"python -m {sys.modules['__main__'].__spec__.name.removesuffix('.__main__')}",
+        description=f"Runs `pytest -m stress {path.relative_to(ROOT)}`. Other flags go to pytest.",
+    )
+    parser.add_argument("names", nargs="*", metavar="NAME", help="the same as --only")
+    for name in ("only", "record", *options):
+        parser.add_argument(f"--{name}", **OPTIONS[name])
+    parser.set_defaults(only="", record=ROOT / f"results/{program}.json")
+    parsed, flags = parser.parse_known_args(arguments)
+    values = vars(parsed)
+    names = filter(None, [*values.pop("names"), *parsed.only.split(",")])
+    values["only"] = ",".join((aliases or {}).get(name.upper(), name) for name in names)
+    for name, value in values.items():
+        repeated = value if isinstance(value, list) else [value]
+        flags += [f"--{name}={one}" for one in repeated if one is not None]
+    sys.exit(pytest.main([str(path), "-m", "stress", "--capture=no", "--verbose", *flags]))
+
+
+def add_options(parser: pytest.Parser) -> None:
+    group = parser.getgroup("stress", "stress tests (pytest -m stress)")
+    for name, settings in OPTIONS.items():
+        group.addoption(f"--{name}", **settings)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if "stress" not in config.getoption("markexpr"):
+        _deselect(config, items, {item for item in items if item.get_closest_marker("stress")})
+    if only := config.getoption("only"):
+        wanted, known = only.split(","), dict.fromkeys(filter(None, map(_part, items)))
+        if unknown := [name for name in wanted if name not in known]:
+            choices = f"choose from {', '.join(known)}" if known else "these tests have none"
+            raise pytest.UsageError(f"no test has the short name {unknown[0]}: {choices}")
+        _deselect(config, items, {item for item in items if _part(item) not in wanted})
+    for item in items:
+        if item.get_closest_marker("stress"):
+            # Attacks and killed processes abandon sockets and pipes.
+            item.add_marker(pytest.mark.filterwarnings("ignore::ResourceWarning"))
+
+
+def _part(item: pytest.Item) -> str | None:
+    marker = item.get_closest_marker("part")
+    return marker.args[0] if marker else None
+
+
+def _deselect(config: pytest.Config, items: list[pytest.Item], unwanted: set[pytest.Item]) -> None:
+    if unwanted:
+        config.hook.pytest_deselected(items=list(unwanted))
+        items[:] = [item for item in items if item not in unwanted]
+
+
+def _findings(item: pytest.Item) -> list[Any]:
+    found = getattr(item, "funcargs", {}).get("checks")
+    return found.findings if isinstance(found, Checks) else []
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
+    """Fail a stress test that has run to its end but missed a bound."""
+    if not item.get_closest_marker("stress"):
+        return (yield)
+    print()  # ends the line with the test's name
+    result = yield
+    gc.collect()  # while the test's warning filter still applies
+    if missed := [str(finding) for finding in _findings(item) if not finding.met]:
+        pytest.fail("\n".join(missed), pytrace=False)
+    return result
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
+    report = yield
+    if item.config.getoption("record") and (report.when == "call" or not report.passed):
+        result = {"test": item.nodeid, "outcome": report.outcome, "seconds": report.duration}
+        result["findings"] = [asdict(finding) for finding in _findings(item)]
+        item.config.stash.setdefault(_RESULTS, []).append(result)
+    return report
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    if results := config.stash.get(_RESULTS, None):
+        # Imported late, since the library's own tests must run without the benchmark package.
+        from ztransport_bench.analysis import record
+
+        command, path = ["pytest", *config.invocation_params.args], config.getoption("record")
+        seed = config.getoption("seed") or 0
+        record.write(path, record.create("stress", command, seed, {"tests": results}))
+        terminalreporter.write_line(f"The record is {path}.")
+
+
+@pytest.fixture
+def checks() -> Checks:
+    return Checks()
+
+
+@pytest.fixture(scope="session")
+def option(pytestconfig: pytest.Config) -> Any:
+    """A function that returns the value of one of `OPTIONS`, or the given default."""
+
+    def value(name: str, default: Any) -> Any:
+        given = pytestconfig.getoption(name)
+        return default if given is None else given
+
+    return value
+
+
+@pytest.fixture
+def without_logging() -> Iterator[None]:
+    """Turn logging off, so that warnings about provoked faults cost neither time nor memory."""
+    logging.disable()
+    yield
+    logging.disable(logging.NOTSET)
+
+
+@pytest.fixture
+def many_descriptors() -> Iterator[None]:
+    """Raise the limit of open files to the hard limit, for this process and its new children."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    yield
+    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
