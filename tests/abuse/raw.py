@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Self
 
 from tests.abuse import wire
+from tests.support.addresses import endpoint
 
 ALPN = "zt/1"
 HOST = "127.0.0.1"
@@ -35,8 +36,7 @@ class Target:
     @property
     def endpoint(self) -> tuple[str, int]:
         """The address as the host and port that `socket` expects."""
-        host, port = self.address.rsplit(":", 1)
-        return host, int(port)
+        return endpoint(self.address)
 
     def context(self, alpn: tuple[str, ...] = (ALPN,)) -> ssl.SSLContext | None:
         """Return a client TLS context for this listener, or None if it is plaintext."""
@@ -51,7 +51,7 @@ class Target:
 def _alert_text(error: ssl.SSLError) -> str:
     """Return OpenSSL's text for an alert, since Python has no name for some of them."""
     text = str(error.args[-1])
-    return text.removeprefix("[SSL").partition("] ")[2].partition(" (_ssl")[0]
+    return text.removeprefix("[SSL").partition("] ")[2].partition(" (_ssl")[0] or text
 
 
 def dial(target: Target, source: str = HOST) -> socket.socket:
@@ -109,6 +109,9 @@ class Raw:
             try:
                 self._tls.do_handshake()
             except ssl.SSLWantReadError:
+                # A second ClientHello, if the server has sent a HelloRetryRequest. It does that if
+                # the system's OpenSSL configuration prefers a group that it does not support.
+                self.sock.sendall(self._outgoing.read())
                 continue
             except ssl.SSLError as error:
                 raise Ended(_alert_text(error)) from error
@@ -179,7 +182,9 @@ class Raw:
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
-            reason = "close_notify" if isinstance(error, ssl.SSLZeroReturnError) else _alert_text(error)
+            reason = (
+                "close_notify" if isinstance(error, ssl.SSLZeroReturnError) else _alert_text(error)
+            )
             self._ended = Ended(reason)
             if not opened:
                 raise self._ended from error
