@@ -10,6 +10,7 @@ import pytest
 import trio
 
 import ztransport as zt
+from tests.support.addresses import endpoint
 from tests.support.edges import EVERYTHING, failing, in_thread
 from tests.support.scripted_http2 import Request, headers, scripted
 from tests.support.tls import LOOPBACK
@@ -18,6 +19,7 @@ from ztransport import certs
 from ztransport._group import health
 from ztransport.edge import Caller, open_upstream_edge, zeebe
 from ztransport.edge.authentication import Authentication, Proxy
+from ztransport_bench.host.tcp_relay import TcpRelay
 
 __all__ = ["upstream"]
 
@@ -257,34 +259,6 @@ async def test_connections_that_reach_their_age_are_replaced_unnoticed():
     assert len(server.calls) == count
 
 
-class Cable:
-    """Relays TCP to an upstream, and can be cut or frozen."""
-
-    def __init__(self, target):
-        self.target, self.scope, self.flows = target, trio.CancelScope(), trio.Event()
-        self.flows.set()
-
-    async def run(self, task_status):
-        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        task_status.started(f"127.0.0.1:{listeners[0].socket.getsockname()[1]}")
-        with self.scope:
-            await trio.serve_listeners(self._relay, listeners)
-
-    async def _relay(self, near):
-        host, _, port = self.target.rpartition(":")
-        async with await trio.open_tcp_stream(host, int(port)) as far, trio.open_nursery() as both:
-            both.start_soon(self._copy, near, far)
-            both.start_soon(self._copy, far, near)
-
-    async def _copy(self, source, sink):
-        try:
-            async for data in source:
-                await self.flows.wait()
-                await sink.send_all(data)
-        except trio.BrokenResourceError:
-            return
-
-
 async def test_after_a_lost_connection_only_repeatable_calls_are_unavailable(upstream):
     upstream.methods["CompleteJob"] = upstream.methods["Hang"] = upstream.hang
     expected = {
@@ -293,27 +267,24 @@ async def test_after_a_lost_connection_only_repeatable_calls_are_unavailable(ups
         zeebe.ACTIVATE: Code.UNAVAILABLE,
         zeebe.STREAM: Code.UNAVAILABLE,
     }
-    async with trio.open_nursery() as tasks:
-        cable = Cable(upstream.address)
-        async with edge(await tasks.start(cable.run)) as (_, client):
+    with TcpRelay(endpoint(upstream.address)) as relay:
+        async with edge(relay.address) as (_, client):
             calls = {name: client.channel.unary_stream(f"/{name}")(b"") for name in expected}
             await until(lambda: len(upstream.calls) == len(calls))
-            cable.scope.cancel()
+            relay.close()
             assert {name: await in_thread(failing, calls[name]) for name in calls} == expected
 
 
 async def test_a_frozen_upstream_is_skipped_until_it_answers(upstream, monkeypatch):
     monkeypatch.setattr(health, "CHECK_SECONDS", 0.05)
     monkeypatch.setattr(health, "REPLY_SECONDS", 0.3)
-    async with trio.open_nursery() as tasks:
-        cable = Cable(upstream.address)
-        async with edge(await tasks.start(cable.run)) as (opened, _):
-            cable.flows = trio.Event()
+    with TcpRelay(endpoint(upstream.address)) as relay:
+        async with edge(relay.address) as (opened, _):
+            relay.pause()
             await until(lambda: "does not respond" in opened.upstreams()[0].get("down", ""))
             assert not opened.is_healthy
-            cable.flows.set()
+            relay.resume()
             await until(lambda: opened.is_healthy)
-        cable.scope.cancel()
 
 
 @KNOWN_AND_UNKNOWN
@@ -374,10 +345,9 @@ async def test_a_stream_with_a_reply_is_unavailable_when_it_is_cut(upstream, los
 
     upstream.methods |= {"Watch": watch, "Hang": upstream.hang}
     is_over = threading.Event()
-    async with trio.open_nursery() as tasks:
-        cable = Cable(upstream.address)
+    with TcpRelay(endpoint(upstream.address)) as relay:
         settings = {"tls": None, "upstream_tls": None, "access": EVERYTHING, "drain_timeout": 0.1}
-        upstreams = [await tasks.start(cable.run)]
+        upstreams = [relay.address]
         async with open_upstream_edge("127.0.0.1:0", upstreams=upstreams, **settings) as opened:
             channel = grpc.insecure_channel(opened.node.address)
             calls = [
@@ -388,9 +358,8 @@ async def test_a_stream_with_a_reply_is_unavailable_when_it_is_cut(upstream, los
             assert [await in_thread(next, call) for call in calls[:2]] == [b"first"] * 2
             await in_thread(calls[2].initial_metadata)
             if lost == "upstream":
-                cable.scope.cancel()
+                relay.close()
                 await until(lambda: all(call.done() for call in calls))
-        cable.scope.cancel()
     with channel:
         codes = [await in_thread(call.code) for call in calls]
         is_over.set()
