@@ -43,12 +43,12 @@ def test_the_leak_search_finds_a_key_but_not_a_certificate(authority: certs.Auth
     assert not _leaks(leaf.chain_pem.decode(), leaf.key_pem)
 
 
-def test_reprs_do_not_contain_the_private_key(authority: certs.Authority) -> None:
+def test_reprs_do_not_contain_the_private_key(authority: certs.Authority, tmp_path: Path) -> None:
     leaf = authority.issue(["127.0.0.1"])
     config = zt.TLSConfig(certificate_chain=leaf.chain_pem, private_key=leaf.key_pem)
-    shown = [config, config.load(), leaf, authority]
-    for way in (repr, str, lambda one: f"{one!r} {vars(type(one)).get('__doc__')}"):
-        assert not _leaks(" ".join(map(way, shown)), leaf.key_pem)
+    for shown in (config, config.load(), leaf):
+        assert not _leaks(f"{shown!r} {shown}", leaf.key_pem)
+    assert not _leaks(f"{authority!r} {authority}", authority.write(tmp_path)[1].read_bytes())
 
 
 @pytest.mark.parametrize("number", range(8))

@@ -10,6 +10,7 @@ import trio
 
 import ztransport as zt
 from tests.abuse import wire
+from tests.support.backends import HANG_SECONDS
 
 CLUSTER = "tests"
 
@@ -34,7 +35,7 @@ def _dial(address: str) -> socket.socket:
         + wire.subject(1, "echo")
         + wire.first_fragment(1, wire.request_id(1, 0), 1 << 20, bytes(4096)),
     ],
-    ids=["silent", "half a preface", "half a opening", "an unfinished message"],
+    ids=["silent", "half a preface", "half a HELLO", "an unfinished message"],
 )
 async def test_shutdown_closes_the_connection_of_a_stalled_peer(data: bytes) -> None:
     # No grace period: the test is that shutdown ends and closes the socket, not how soon.
@@ -45,17 +46,19 @@ async def test_shutdown_closes_the_connection_of_a_stalled_peer(data: bytes) -> 
         while not server.statistics().accepted:
             await trio.lowlevel.checkpoint()
     with sock:
-        assert await trio.to_thread.run_sync(_read_to_end, sock) is not None
+        assert await trio.to_thread.run_sync(_is_closed_by_peer, sock)
 
 
-def _read_to_end(sock: socket.socket) -> bytes:
-    found = b""
+def _is_closed_by_peer(sock: socket.socket) -> bool:
+    sock.settimeout(HANG_SECONDS)
     try:
-        while chunk := sock.recv(4096):
-            found += chunk
+        while sock.recv(4096):
+            pass
+    except TimeoutError:
+        return False
     except ConnectionResetError:
         pass
-    return found
+    return True
 
 
 async def test_shutdown_cancels_stuck_handlers_and_fails_their_calls() -> None:

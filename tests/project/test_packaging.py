@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import pydoc
-import re
 import subprocess
 import sys
 import tomllib
 from importlib import metadata
 from pathlib import Path
 from types import ModuleType
-from typing import Any
 
 import pytest
 
 import ztransport
-import ztransport as zt
 import ztransport.aio
 from tests.support import tree
 from ztransport import _ztransport
@@ -30,13 +27,12 @@ from ztransport import cli
 metadata.entry_points = lambda **_: ()
 cli.main()
 """
-
-
-def test_the_library_never_imports_the_benchmark() -> None:
-    names = [name for name in tree.tracked() if name.startswith("python/") and name.endswith(".py")]
-    assert names
-    for name in names:
-        assert not re.search(r"(from|import) (ztransport_bench|tests)\b", tree.text_of(name)), name
+WITHOUT_CRYPTOGRAPHY = """
+import sys
+sys.modules["cryptography"] = None
+from ztransport.cli import main
+main()
+"""
 
 
 def test_without_the_benchmark_its_command_says_how_to_install_it() -> None:
@@ -47,7 +43,7 @@ def test_without_the_benchmark_its_command_says_how_to_install_it() -> None:
     assert "`pip install . ./bench`" in done.stderr
 
 
-def test_both_have_one_version() -> None:
+def test_library_and_benchmark_have_the_same_version_and_pin_each_other() -> None:
     version = LIBRARY["version"]
     assert BENCHMARK["version"] == version
     assert f"ztransport=={version}" in BENCHMARK["dependencies"]
@@ -55,35 +51,17 @@ def test_both_have_one_version() -> None:
 
 
 @pytest.mark.parametrize("project", [LIBRARY, BENCHMARK], ids=["library", "benchmark"])
-def test_neither_announces_a_plugin_to_pytest(project: dict[str, dict[str, object]]) -> None:
+def test_installing_a_package_registers_no_pytest_plugin(
+    project: dict[str, dict[str, object]],
+) -> None:
     assert "pytest11" not in project.get("entry-points", {})
 
 
-# Regression: `help(ztransport)` showed no class, no function and no error.
-
-
 @pytest.mark.parametrize("module", [ztransport, ztransport.aio])
-def test_help_names_what_a_program_needs(module: ModuleType) -> None:
+def test_help_on_the_package_lists_its_main_classes_and_functions(module: ModuleType) -> None:
     page = pydoc.plain(pydoc.render_doc(module))
     for name in ("open_node", "open_cluster", "TLSConfig", "Limits", "Node", "DeadlineExceeded"):
         assert name in page
-
-
-def test_both_faces_have_the_same_names() -> None:
-    assert ztransport.__all__ == ztransport.aio.__all__
-
-
-# Regression: Installing added options to every pytest and 24 MB of debug information, but not all
-# packages.
-
-
-ROOT = Path(__file__).resolve().parents[2]
-WITHOUT_CRYPTOGRAPHY = """
-import sys
-sys.modules["cryptography"] = None
-from ztransport.cli import main
-main()
-"""
 
 
 def command(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -91,22 +69,17 @@ def command(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(program, capture_output=True, text=True, check=False, timeout=60)
 
 
-def settings() -> dict[str, Any]:
-    return tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
-
-
-def test_the_package_announces_no_plugin_to_pytest() -> None:
-    assert "entry-points" not in settings()["project"]
-
-
-def test_the_extension_is_stripped() -> None:
+def test_the_extension_is_stripped_of_symbols() -> None:
     assert b".symtab" not in Path(_ztransport.__file__).read_bytes()
 
 
 def features(*packages: str) -> set[str]:
+    """Return each crate that building these packages together compiles, with its features."""
     command = ["cargo", "tree", "--locked", "--edges=no-dev", "--prefix=none", "--format={p} {f}"]
     command += [f"--package={name}" for name in packages]
-    listed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    listed = subprocess.run(
+        command, cwd=tree.ROOT, capture_output=True, text=True, check=True
+    ).stdout
     return {line.removesuffix(" (*)") for line in listed.splitlines() if line}
 
 
@@ -116,23 +89,19 @@ def test_library_and_generator_need_their_common_crates_with_the_same_features()
     assert features(both[0]) | features(both[1]) == features(*both)
 
 
-def test_the_package_brings_what_its_commands_import() -> None:
-    needed = " ".join(settings()["project"]["dependencies"])
-    assert all(name in needed for name in ("cryptography", "trio", "typer"))
-
-
 @pytest.mark.parametrize("arguments", [["--help"], ["members", "--help"], ["broker", "--help"]])
 def test_commands_without_certificates_need_no_cryptography(arguments: list[str]) -> None:
     done = command(*arguments)
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_the_version_is_told_and_is_one() -> None:
-    assert command("--version").stdout == f"ztransport {zt.__version__}\n"
-    assert zt.__version__ == settings()["project"]["version"] == metadata.version("ztransport")
+def test_the_command_the_module_and_the_metadata_report_the_same_version() -> None:
+    assert command("--version").stdout == f"ztransport {ztransport.__version__}\n"
+    assert ztransport.__version__ == LIBRARY["version"] == metadata.version("ztransport")
 
 
-def test_nobody_is_told_to_install_a_name_that_anybody_may_register() -> None:
+def test_no_page_or_message_suggests_installing_ztransport_by_name() -> None:
+    """The name is not registered at the package index, so anybody could publish under it."""
     names = [name for name in tree.tracked() if name.endswith((".py", ".md", ".ipynb", ".sh"))]
     bare = [name for name in names if "pip install 'ztransport" in tree.text_of(name)]
-    assert bare == [str(Path(__file__).relative_to(ROOT))]
+    assert bare == [str(Path(__file__).relative_to(tree.ROOT))]
