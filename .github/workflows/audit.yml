@@ -1,6 +1,6 @@
 name: Audit
 
-# Also on a schedule: advisories appear without any change here.
+# Runs daily as well as in CI, because new advisories appear without any change to this repository.
 on:
   schedule:
     - cron: "17 4 * * *"

@@ -1,0 +1,73 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "43 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  stress:
+    name: Stress tests, simulation and fuzzers
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the test of mixed versions builds earlier releases
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "21"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: "22"
+      - uses: Swatinem/rust-cache@v2
+      - run: make stress FUZZ_SECONDS=180 # includes `make fuzz`
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: stress-results
+          path: |
+            results/*.json
+            rust/fuzz/artifacts
+
+  # The job above skips this test, because its Python has the GIL.
+  thread-scaling:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14t"
+      - uses: Swatinem/rust-cache@v2
+      - run: make build
+      - run: .venv/bin/python -m tests.thread_scaling
+
+  # The Trio backend relies on Trio's internals, so the locked version is not enough to test with.
+  newest-trio:
+    strategy:
+      fail-fast: false
+      matrix:
+        trio: [trio, "trio @ git+https://github.com/python-trio/trio"]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - uses: Swatinem/rust-cache@v2
+      - run: make develop
+      - run: .venv/bin/python -m pip install --upgrade "${{ matrix.trio }}"
+      - run: .venv/bin/python -m pytest --numprocesses=auto -m "not tools" tests/core
