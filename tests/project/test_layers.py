@@ -7,6 +7,9 @@ import pytest
 
 from tests.support import tree
 
+CRATES = ("py", "tls", "grpc", "load", "gossip", "sim")
+"""The crates whose nested modules are checked too, and not only their top-level ones."""
+
 
 def imports(crate, depth):
     """Map each module of a crate, down to `depth` levels, to those that it imports by `crate::`."""
@@ -26,7 +29,9 @@ def imports(crate, depth):
     return graph
 
 
-@pytest.mark.parametrize(("crate", "depth"), [("engine", 1), ("py", 1), ("py", 9)])
+@pytest.mark.parametrize(
+    ("crate", "depth"), [("engine", 1), ("py", 1), *((crate, 9) for crate in CRATES)]
+)
 def test_rust_modules_have_no_import_cycle(crate, depth):
     graph = imports(crate, depth)
     assert any(graph.values())
