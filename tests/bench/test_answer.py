@@ -14,7 +14,7 @@ from ztransport_bench.analysis import statistics
 from ztransport_bench.analysis.record import Run, open_run
 from ztransport_bench.comparisons import update_docs
 from ztransport_bench.plan import variants, workloads
-from ztransport_bench.report import answer, budget, export
+from ztransport_bench.report import answer, budget, export, words
 
 
 @pytest.fixture(scope="module")
@@ -35,8 +35,8 @@ def of_windows(windows, **facts):
     return answer.of(statistics.summarise(Run(Path("made"), made, windows)))
 
 
-def bench(*words, **options):
-    command = [Path(sys.executable).with_name("ztransport"), "bench", *words]
+def bench(*arguments, **options):
+    command = [Path(sys.executable).with_name("ztransport"), "bench", *arguments]
     return subprocess.run(command, capture_output=True, check=False, **options)
 
 
@@ -197,6 +197,15 @@ def test_a_summary_shortened_to_fit_the_screen_keeps_the_grpc_row(notes):
     assert re.search(
         r"\ngRPC 128 B .* edge ", str(of_windows(windows, scenario=scenario, skipped=skipped))
     )
+
+
+@pytest.mark.parametrize("cell", ["-4 % ±23? s", "-14 % ±23? sp"])
+def test_wide_grpc_cells_do_not_truncate_the_default_workloads_names(cell):
+    titles = [workloads.workload(name).title for name in workloads.profile("quick").workloads]
+    rows = [[title, "653,000 f", cell, cell, "-82 % ±5 sp", "edge -93 % ±2 p"] for title in titles]
+    lines = words.aligned(words.Grid(["workload", "plaintext", *"abcd"], rows))
+    assert [line[: len(title)] for line, title in zip(lines[1:], titles, strict=True)] == titles
+    assert max(map(len, lines)) <= 100
 
 
 def test_a_report_prints_on_an_ascii_only_terminal(record):

@@ -57,14 +57,30 @@ class Grid(NamedTuple):
 
 
 def aligned(grid: Grid) -> list[str]:
-    """The lines of a table without rules: the first column to the left, the others to the right."""
+    """Format a table without rules: the first column left-aligned, the others right-aligned.
+
+    A table wider than `WIDTH` loses the spaces before its percent signs, and then one space between
+    columns. If even that is not enough, it keeps both and its first column is truncated.
+    """
     lines = [[printable(cell) for cell in line] for line in (grid.headers, *grid.rows)]
-    first, *others = (max(map(len, column)) for column in zip(*lines, strict=True))
-    first = max(8, min(first, WIDTH - sum(width + 2 for width in others)))
-    return [
-        "  ".join([shortened(name, first).ljust(first), *map(str.rjust, cells, others)]).rstrip()
+    tight = [[name, *(cell.replace(" %", "%") for cell in cells)] for name, *cells in lines]
+    layouts = [(lines, 2), (tight, 2), (tight, 1)]
+    lines, gap = next((one for one in layouts if _width(*one) <= WIDTH), layouts[0])
+    first, *others = _column_widths(lines)
+    first = max(8, min(first, WIDTH - sum(width + gap for width in others)))
+    padded = (
+        [shortened(name, first).ljust(first), *map(str.rjust, cells, others)]
         for name, *cells in lines
-    ]
+    )
+    return [(" " * gap).join(cells).rstrip() for cells in padded]
+
+
+def _column_widths(lines: Sequence[Sequence[str]]) -> list[int]:
+    return [max(map(len, column)) for column in zip(*lines, strict=True)]
+
+
+def _width(lines: Sequence[Sequence[str]], gap: int) -> int:
+    return sum(width + gap for width in _column_widths(lines)) - gap
 
 
 def narrowed(grid: Grid, optional: Sequence[str]) -> Grid:
