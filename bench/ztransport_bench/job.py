@@ -44,6 +44,7 @@ class Job:
                 command=self._command,
                 hosts=hosts,
                 provisional=provisional,
+                planned=new,
             )
 
     def _hosts(self) -> AbstractContextManager[Hosts]:

@@ -47,16 +47,19 @@ def run(
     command: str,
     hosts: Hosts | None = None,
     provisional: Shown = lambda _: None,
+    planned: Record | None = None,
 ) -> RunDirectory:
     """Measure a profile into a directory, or resume what an earlier run left there.
 
     Without a seed one is drawn, or the earlier run's is kept. `tell` gets a line of progress before
     each step, and `provisional` gets the record once, as soon as it has a first result. Raises
     BenchError; windows measured until then are kept, as they are on KeyboardInterrupt.
+
+    `planned` is the result of `manifest.planned` for these arguments, if the caller has it already.
     """
     hosts = hosts or Hosts.local()
     profile = hosts.checked(profile)
-    new = manifest.planned(profile, hosts, seed, command)
+    new = planned or manifest.planned(profile, hosts, seed, command)
     profile = profile.resolved(hosts.tools()).skipping(new["skipped"])
     session = Session(
         profile.all_variants,
