@@ -13,7 +13,7 @@ import importlib
 import importlib.util
 import sys
 import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -24,6 +24,7 @@ from google.protobuf.wrappers_pb2 import BytesValue
 from ztransport_bench.comparisons import h2load
 from ztransport_bench.host.placement import placement
 from ztransport_bench.host.processes import Role
+from ztransport_bench.host.tcp_relay import TcpRelay
 
 OURS = "ztransport.grpc"
 SERVERS = (OURS, "grpc.aio", "pygrpc_native.aio")
@@ -94,25 +95,14 @@ def load(port: int, pids: list[int], method: str, shape: tuple[int, int, int]) -
 
 async def upload_round_trips(port: int) -> float:
     """Time the first upload on a new connection, through a relay that delays all bytes."""
-    loop = asyncio.get_running_loop()
-
-    async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while data := await reader.read(1 << 20):
-            loop.call_later(ROUND_TRIP_SECONDS / 2, writer.write, data)
-
-    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port, limit=1 << 20)
-        with suppress(OSError, asyncio.CancelledError):
-            await asyncio.gather(carry(reader, far_writer), carry(far_reader, writer))
-
-    far = await asyncio.start_server(relay, "127.0.0.1", 0, limit=1 << 20)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{far.sockets[0].getsockname()[1]}") as channel:
-        drop: Any = channel.unary_unary(f"/{SERVICE}/Drop")
-        await drop(b"")
-        message, began = BytesValue(value=bytes(UPLOAD_BYTES)).SerializeToString(), loop.time()
-        await drop(message)
-        far.close()
-        return (loop.time() - began) / ROUND_TRIP_SECONDS
+    message = BytesValue(value=bytes(UPLOAD_BYTES)).SerializeToString()
+    with TcpRelay(("127.0.0.1", port), delay_s=ROUND_TRIP_SECONDS / 2) as relay:
+        async with grpc.aio.insecure_channel(relay.address) as channel:
+            drop: Any = channel.unary_unary(f"/{SERVICE}/Drop")
+            await drop(b"")
+            began = time.monotonic()
+            await drop(message)
+            return (time.monotonic() - began) / ROUND_TRIP_SECONDS
 
 
 def compare(harness: h2load.Harness) -> None:

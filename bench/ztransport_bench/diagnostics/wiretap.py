@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -20,6 +20,7 @@ import ztransport as zt
 from ztransport_bench import report
 from ztransport_bench.host import processes, tls_settings
 from ztransport_bench.host.processes import scratch_folder
+from ztransport_bench.host.tcp_relay import TcpRelay
 from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.variants import TLS, Variant
@@ -29,7 +30,6 @@ __all__ = ["HEADERS", "Tap", "possible", "prove", "table"]
 
 HEADERS = ["variant", "hop", "expected", "bytes", "begins with", "marker in clear", "as expected"]
 HANDSHAKE_RECORD = b"\x16\x03"
-READ_BYTES_MAX = 65_536
 LOOPBACK, CLUSTER, SUBJECT = "127.0.0.1:0", "wiretap", "echo"
 BEGIN_BYTES = 4
 
@@ -94,15 +94,12 @@ def _row(tap: Tap, marker: bytes) -> list[str]:
 
 async def _prove(chosen: Sequence[Variant], files: Files, marker: bytes) -> list[Tap]:
     taps: list[Tap] = []
-    async with trio.open_nursery() as nursery:
-        for variant in chosen:
-            start = partial(_start_tap, nursery, taps, variant)
-            async with (
-                _echo(variant, files) as port,
-                _tapped_path(variant, files, port, start) as entry,
-            ):
+    for variant in chosen:
+        async with _echo(variant, files) as port:
+            with ExitStack() as running:
+                start = partial(_start_tap, running, taps, variant)
+                entry = _start_path(running, variant, files, port, start)
                 await _send(variant, files, entry, marker)
-        nursery.cancel_scope.cancel()
     return taps
 
 
@@ -115,27 +112,26 @@ async def _echo(variant: Variant, files: Files) -> AsyncIterator[int]:
         yield processes.port_of(node.address)
 
 
-@asynccontextmanager
-async def _tapped_path(
-    variant: Variant, files: Files, port: int, start: Callable[[str, str, int], Awaitable[int]]
-) -> AsyncIterator[int]:
-    """Start a variant's proxies with a tap on each hop, and yield the port to dial."""
+def _start_path(
+    running: ExitStack,
+    variant: Variant,
+    files: Files,
+    port: int,
+    start_tap: Callable[[str, str, int], int],
+) -> int:
+    """Start a variant's proxies with a tap on each hop, and return the port to dial."""
     if variant.proxy is None:
-        yield await start("client – broker", variant.dialled, port)
-        return
+        return start_tap("client – broker", variant.dialled, port)
     kind, ports = KINDS[variant.proxy], Ports()
     tool = kind.find()
-    with ExitStack() as running:
-        behind = await start("proxy – broker", variant.listened, port)
-        leg = Leg(
-            ports.take(), behind, accepts_tls=variant.shape != "plain", mutual=variant.is_mutual
-        )
+    behind = start_tap("proxy – broker", variant.listened, port)
+    leg = Leg(ports.take(), behind, accepts_tls=variant.shape != "plain", mutual=variant.is_mutual)
+    running.enter_context(Proxy(kind, tool, [leg], files))
+    if variant.encrypts_between_proxies:
+        between = start_tap("proxy – proxy", TLS, leg.port)
+        leg = Leg(ports.take(), between, dials_tls=True, mutual=variant.is_mutual)
         running.enter_context(Proxy(kind, tool, [leg], files))
-        if variant.encrypts_between_proxies:
-            between = await start("proxy – proxy", TLS, leg.port)
-            leg = Leg(ports.take(), between, dials_tls=True, mutual=variant.is_mutual)
-            running.enter_context(Proxy(kind, tool, [leg], files))
-        yield await start("client – proxy", variant.dialled, leg.port)
+    return start_tap("client – proxy", variant.dialled, leg.port)
 
 
 async def _send(variant: Variant, files: Files, port: int, marker: bytes) -> None:
@@ -147,35 +143,12 @@ async def _send(variant: Variant, files: Files, port: int, marker: bytes) -> Non
         await peer.request(SUBJECT, marker)
 
 
-async def _start_tap(
-    nursery: trio.Nursery,
-    taps: list[Tap],
-    variant: Variant,
-    hop: str,
-    expected: str,
-    upstream_port: int,
+def _start_tap(
+    relays: ExitStack, taps: list[Tap], variant: Variant, hop: str, expected: str, upstream: int
 ) -> int:
-    """Start relaying a new port to another, listening in; returns the new port."""
-    tap = Tap(variant.name, hop, expected)
-    taps.append(tap)
-    listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    nursery.start_soon(trio.serve_listeners, partial(_relay, tap, upstream_port), listeners)
-    port: int = listeners[0].socket.getsockname()[1]
-    return port
-
-
-async def _relay(tap: Tap, upstream_port: int, accepted: trio.SocketStream) -> None:
-    upstream = await trio.open_tcp_stream("127.0.0.1", upstream_port)
-    async with accepted, upstream, trio.open_nursery() as nursery:
-        nursery.start_soon(_copy, accepted, upstream, tap.towards)
-        nursery.start_soon(_copy, upstream, accepted, tap.back)
-
-
-async def _copy(source: trio.SocketStream, sink: trio.SocketStream, heard: bytearray) -> None:
-    try:
-        while data := await source.receive_some(READ_BYTES_MAX):
-            heard += data
-            await sink.send_all(data)
-        await sink.send_eof()
-    except (trio.BrokenResourceError, trio.ClosedResourceError):
-        return  # one side ended first, which is how a connection ends
+    """Start a recording relay in front of the port `upstream`, and return its own port."""
+    taps.append(tap := Tap(variant.name, hop, expected))
+    recorders = tap.towards.extend, tap.back.extend
+    relay = TcpRelay((processes.LOOPBACK, upstream), recorders=lambda: recorders)
+    tap.port = relays.enter_context(relay).port
+    return tap.port

@@ -6,15 +6,12 @@ section 4.2.11). The header of every record has its length (section 5.2).
 
 from __future__ import annotations
 
-import selectors
-import socket
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from functools import partial
 
 from ztransport_bench.host.processes import LOOPBACK, InvalidMeasurement
+from ztransport_bench.host.tcp_relay import Recorder, TcpRelay
 from ztransport_bench.run.tap import handshake
 
 __all__ = ["Tap", "tapped"]
@@ -22,7 +19,6 @@ __all__ = ["Tap", "tapped"]
 HEADER_BYTES, APPLICATION_RECORD = 5, 23
 SEALING_BYTES = 17
 """The overhead of an encrypted record: the AEAD tag and the inner content type."""
-READ_BYTES_MAX = 65_536
 HELLO_BYTES_MAX = 4_096
 
 
@@ -61,18 +57,11 @@ class Records:
 
 @dataclass(slots=True)
 class Tap:
-    """A port that leads to another one, and what was heard on each connection in each direction."""
+    """A relay's listening port, and each connection's TLS records in both directions."""
 
-    listening: socket.socket
-    upstream: tuple[str, int]
+    port: int = 0
     towards: list[Records] = field(default_factory=list)
     back: list[Records] = field(default_factory=list)
-
-    @property
-    def port(self) -> int:
-        """Where to dial."""
-        port: int = self.listening.getsockname()[1]
-        return port
 
     def found(self) -> dict[str, object]:
         """Return the negotiated parameters, and the largest records' sizes in plaintext bytes.
@@ -94,58 +83,14 @@ class Tap:
 
 @contextmanager
 def tapped(upstream_port: int, port: int = 0, upstream_host: str = LOOPBACK) -> Iterator[Tap]:
-    """Relay a port to another and listen in until the context ends."""
-    with (
-        socket.create_server((LOOPBACK, port)) as listening,
-        selectors.DefaultSelector() as waiting,
-    ):
-        ended, ends = socket.socketpair()
-        tap = Tap(listening, (upstream_host, upstream_port))
-        waiting.register(listening, selectors.EVENT_READ, partial(_accept, tap, waiting))
-        waiting.register(ended, selectors.EVENT_READ, None)
-        thread = threading.Thread(target=_relay, args=(waiting,), name="tap")
-        thread.start()
-        try:
-            yield tap
-        finally:
-            ends.close()
-            thread.join()
-            for key in list(waiting.get_map().values()):
-                waiting.unregister(key.fileobj)
-                if isinstance(key.fileobj, socket.socket):
-                    key.fileobj.close()
+    """Relay a loopback port to an upstream, and capture the traffic until the context ends."""
+    tap = Tap()
 
+    def recorders() -> tuple[Recorder, Recorder]:
+        tap.towards.append(Records())
+        tap.back.append(Records())
+        return tap.towards[-1].hear, tap.back[-1].hear
 
-def _relay(waiting: selectors.BaseSelector) -> None:
-    while True:
-        for key, _ in waiting.select():
-            if key.data is None:
-                return
-            key.data()
-
-
-def _accept(tap: Tap, waiting: selectors.BaseSelector) -> None:
-    accepted, _ = tap.listening.accept()
-    upstream = socket.create_connection(tap.upstream)
-    for source, sink, kept in ((accepted, upstream, tap.towards), (upstream, accepted, tap.back)):
-        source.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        kept.append(Records())
-        heard = partial(_copy, waiting, source, sink, kept[-1])
-        waiting.register(source, selectors.EVENT_READ, heard)
-
-
-def _copy(
-    waiting: selectors.BaseSelector, source: socket.socket, sink: socket.socket, records: Records
-) -> None:
-    """Carry what is there; the end of one side ends both, as it does at a proxy."""
-    try:
-        data = source.recv(READ_BYTES_MAX)
-        sink.sendall(data)
-    except OSError:
-        data = b""
-    records.hear(data)
-    if not data:
-        for side in (source, sink):
-            if side.fileno() != -1:
-                waiting.unregister(side)
-                side.close()
+    with TcpRelay((upstream_host, upstream_port), port=port, recorders=recorders) as relay:
+        tap.port = relay.port
+        yield tap
