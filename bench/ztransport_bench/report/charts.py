@@ -13,7 +13,7 @@ from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLoca
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.statistics import Costs, Scene
-from ztransport_bench.report import figures, words
+from ztransport_bench.report import style, words
 from ztransport_bench.report.sweep import Sweep
 
 __all__ = ["cores", "cpu_per_call", "latency", "svg", "throughput"]
@@ -22,7 +22,7 @@ WIDTH_INCHES, ROW_INCHES, PLOT_INCHES = 4.6, 0.42, 2.7
 INK, GRID = "#777777", "#88888840"
 """Greys that are legible on both light and dark backgrounds, as in notebooks."""
 STYLE = {
-    **figures.STYLE,
+    **style.STYLE,
     "font.size": 10,
     "figure.facecolor": "none",
     "axes.facecolor": "none",
@@ -71,8 +71,8 @@ def cpu_per_call(scene: Scene) -> Figure:
     own = [one.role_cpu_us.get("broker", 0.0) for one in known]
     front = [one.role_cpu_us.get("server_proxy", 0.0) for one in known]
     with mpl.rc_context(STYLE):
-        style: dict[str, Any] = {"fill": False, "hatch": "////", "edgecolor": INK, "linewidth": 0}
-        figure.axes[0].barh(range(len(known)), front, 0.36, own, label="proxy or edge", **style)
+        hatch: dict[str, Any] = {"fill": False, "hatch": "////", "edgecolor": INK, "linewidth": 0}
+        figure.axes[0].barh(range(len(known)), front, 0.36, own, label="proxy or edge", **hatch)
         if any(front):
             figure.axes[0].legend(loc="upper right", frameon=False)
     return figure
@@ -120,7 +120,7 @@ def _cores(costs: Costs) -> Estimate | None:
 def svg(figure: Figure, name: str, described: str) -> str:
     """Render a chart as inline SVG whose labels take the page's text colour."""
     with mpl.rc_context(STYLE):
-        return figures.svg(figure, name, described).replace(INK, "currentColor")
+        return style.svg(figure, name, described).replace(INK, "currentColor")
 
 
 def _against_rate(sweep: Sweep, value: Callable[[Costs], float | None]) -> tuple[Figure, Axes]:
@@ -154,13 +154,13 @@ def _line(panel: Axes, variant: str, points: Sequence[tuple[float, float, str]])
     if not points:
         return
     xs, ys, marks = zip(*points, strict=True)
-    style = "--" if variant.startswith((st.MTLS, st.PROXY_MTLS, st.PROXY_MESH)) else "-"
-    marker = figures.marker(variant) or "D"
-    panel.plot(xs, ys, style, color=_colour(variant), marker=marker, ms=4, label=words.way(variant))
+    dashes = "--" if variant.startswith((st.MTLS, st.PROXY_MTLS, st.PROXY_MESH)) else "-"
+    marker = style.marker(variant) or "D"
+    panel.plot(xs, ys, dashes, color=_colour(variant), marker=marker, ms=4, label=words.way(variant))
     rings = [(x, y) for x, y, mark in zip(xs, ys, marks, strict=True) if mark]
     if rings:
         panel.plot(*zip(*rings, strict=True), "o", ms=11, mfc="none", mec=_colour(variant))
 
 
 def _colour(variant: str) -> str:
-    return figures.GREY if variant == st.PLAIN else figures.colour(variant)
+    return style.GREY if variant == st.PLAIN else style.colour(variant)

@@ -7,12 +7,12 @@ from dataclasses import replace
 
 from ztransport_bench.analysis import intervals
 from ztransport_bench.analysis import statistics as st
-from ztransport_bench.analysis.statistics import Comparison, Scene
+from ztransport_bench.analysis.statistics import Comparison, Scene, Summary
 from ztransport_bench.plan.variants import EDGE
 from ztransport_bench.report import words
-from ztransport_bench.report.sweep import Sweep
+from ztransport_bench.report.sweep import Sweep, main_sweep
 
-__all__ = ["of_grpc", "sentences"]
+__all__ = ["of_grpc", "sentence", "sentences"]
 
 UNCOMPARED = "This run does not compare encryption with plaintext."
 PHRASES = {
@@ -49,6 +49,11 @@ def sentences(sweep: Sweep, at_rate: Sequence[str] = (st.CPU, st.P50)) -> list[s
         if other and (text := "; ".join(_findings(sweep, own, other, metrics)))
     ]
     return found or [UNCOMPARED]
+
+
+def sentence(summary: Summary) -> str:
+    """Compare in-process TLS with plaintext and with the best proxy, in words."""
+    return " ".join(sentences(main_sweep(summary)))
 
 
 def _of_targets(sweep: Sweep, at_rate: Sequence[str]) -> list[str]:

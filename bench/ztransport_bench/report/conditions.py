@@ -6,13 +6,13 @@ import re
 import shlex
 from collections.abc import Iterator
 
-from ztransport_bench.analysis import intervals
+from ztransport_bench.analysis import coverage, intervals
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record
 from ztransport_bench.analysis.statistics import Summary
 from ztransport_bench.report import words
 
-__all__ = ["command", "is_emulated", "line", "notes", "processor"]
+__all__ = ["caveats", "command", "is_emulated", "line", "notes", "processor"]
 
 CIPHERS = {"TLS_AES_128_GCM_SHA256": "AES-GCM", "TLS_CHACHA20_POLY1305_SHA256": "ChaCha20"}
 DISTURBED_SHARE_MAX = 0.1
@@ -69,6 +69,16 @@ def command(manifest: Record) -> str:
 def notes(summary: Summary) -> list[str]:
     """List the caveats about the machine, proxies and blocks, the most important first."""
     return [*_of_machines(summary.manifest), *_of_proxies(summary.manifest), *_of_blocks(summary)]
+
+
+def caveats(summary: Summary) -> list[str]:
+    """List all caveats of a run, including damage to its record and invalid windows."""
+    found = [*filter(None, [summary.cut]), *notes(summary), *coverage.doubts(summary)]
+    if summary.invalid:
+        rough = any(scene.rough for scene in summary.scenes)
+        fate = "those without errors are used" if rough else "left out"
+        found.append(f"{summary.invalid} of {summary.windows} windows are invalid: {fate}.")
+    return found
 
 
 def _machines(manifest: Record) -> list[Record]:

@@ -5,12 +5,8 @@ The page uses `charts` instead. These functions are released API, as `ztransport
 
 from __future__ import annotations
 
-import html
-import io
-import re
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
-from typing import Any
 
 import matplotlib as mpl
 from matplotlib.axes import Axes
@@ -21,34 +17,16 @@ from ztransport_bench.analysis import histograms
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.record import Record, Run
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
-from ztransport_bench.report import verdict
+from ztransport_bench.report import words
 from ztransport_bench.report.grids import ROLE_TITLES
+from ztransport_bench.report.style import BLUE, GREEN, GREY, INK, ORANGE, SKY, STYLE, colour, marker, svg
 
 __all__ = ["blocks", "cost_by_role", "cost_parts", "latencies", "ratios", "svg"]
 
-GREY, BLACK, INK = "#999999", "#000000", "#333333"
-ORANGE, SKY, GREEN, YELLOW = "#e69f00", "#56b4e9", "#009e73", "#f0e442"
-BLUE, VERMILION, PURPLE = "#0072b2", "#d55e00", "#cc79a7"
 ROLE_COLOURS = dict(zip(st.ROLES, (GREY, SKY, ORANGE, GREEN, BLUE), strict=True))
 ROLE_HATCHES = dict(zip(st.ROLES, ("", "..", "//", "\\\\", ""), strict=True))
 PART_COLOURS = {"plaintext": GREY, "hop": ORANGE, "crypto": BLUE, "proxied crypto": SKY}
 PART_HATCHES = {"plaintext": "", "hop": "//", "crypto": "", "proxied crypto": ".."}
-WAY_COLOURS = {st.PLAIN: BLACK, st.TWIN_1: GREY, st.TWIN_2: GREY, st.TLS: BLUE, st.MTLS: SKY}
-PROXY_COLOURS = {
-    "nginx": GREEN,
-    "haproxy": VERMILION,
-    "envoy": PURPLE,
-    "stunnel": ORANGE,
-    "relay": YELLOW,
-}
-MARKERS = {
-    st.PROXY_PLAIN: "o",
-    st.PROXY_TLS: "^",
-    st.PROXY_MESH: "s",
-    st.PROXY_MTLS: "P",
-    st.TWIN_1: "v",
-    st.TWIN_2: "<",
-}
 CURVE_TICKS = {
     2.0: "50 %",
     10.0: "90 %",
@@ -60,16 +38,6 @@ CURVE_TICKS = {
 
 WIDTH_INCHES, ROW_INCHES, HEAD_INCHES, CURVE_INCHES = 9.0, 0.27, 1.1, 4.2
 PANELS_IN_ROW_MAX = 2
-STYLE: dict[Any, Any] = {
-    "font.size": 9,
-    "axes.spines.top": False,
-    "axes.spines.right": False,
-    "axes.titlesize": 10,
-    "axes.titlelocation": "left",
-    "hatch.linewidth": 0.6,
-    "svg.fonttype": "none",
-    "text.parse_math": False,
-}
 
 
 def ratios(summary: Summary) -> Figure:
@@ -100,7 +68,7 @@ def cost_by_role(scene: Scene) -> Figure:
         figure = Figure((WIDTH_INCHES, _height(len(known))), layout="constrained")
         panel = figure.subplots()
         _stack(panel, [one.variant for one in known], stacks, titles, ROLE_COLOURS, ROLE_HATCHES)
-        panel.set_title(f"CPU by role: {verdict.title(scene)}")
+        panel.set_title(f"CPU by role: {words.title(scene)}")
     return figure
 
 
@@ -114,7 +82,7 @@ def cost_parts(scene: Scene) -> Figure:
         figure = Figure((WIDTH_INCHES, _height(len(names))), layout="constrained")
         panel = figure.subplots()
         _stack(panel, names, stacks, titles, PART_COLOURS, PART_HATCHES)
-        panel.set_title(f"What the CPU goes into: {verdict.title(scene)}")
+        panel.set_title(f"What the CPU goes into: {words.title(scene)}")
     return figure
 
 
@@ -133,7 +101,7 @@ def latencies(run: Run, scene: Scene) -> Figure:
         panel.yaxis.set_major_formatter(FuncFormatter(lambda y, _: f"{y:g}"))
         panel.yaxis.set_minor_formatter(NullFormatter())
         panel.grid(visible=True, which="major", color="#e5e5e5")
-        panel.set_title(f"Latency: {verdict.title(scene)}")
+        panel.set_title(f"Latency: {words.title(scene)}")
         _legend(figure, panel)
     return figure
 
@@ -153,24 +121,9 @@ def blocks(run: Run, scene: Scene) -> Figure:
         panel.set(xlabel="window, in the order they ran", ylabel="CPU µs per message", yscale="log")
         panel.yaxis.set_major_formatter(FuncFormatter(lambda y, _: f"{y:g}"))
         panel.yaxis.set_minor_formatter(FuncFormatter(lambda y, _: f"{y:g}"))
-        panel.set_title(f"All windows: {verdict.title(scene)}")
+        panel.set_title(f"All windows: {words.title(scene)}")
         _legend(figure, panel)
     return figure
-
-
-def svg(figure: Figure, name: str, described: str) -> str:
-    """Render a figure as an SVG element that can be inlined with others in one page.
-
-    The output is deterministic. `name` prefixes the ids and must be unique in the page. `described`
-    is the label for screen readers.
-    """
-    text = io.StringIO()
-    with mpl.rc_context({**STYLE, "svg.hashsalt": name}):
-        figure.savefig(text, format="svg", metadata={"Date": None})
-    drawn = text.getvalue()
-    drawn = re.sub(r"<metadata>.*?</metadata>", "", drawn[drawn.index("<svg") :], flags=re.DOTALL)
-    drawn = re.sub(r'(\bid="|href="#|url\(#)', rf"\g<1>{name}-", drawn)
-    return drawn.replace("<svg ", f'<svg role="img" aria-label="{html.escape(described)}" ', 1)
 
 
 def _legend(figure: Figure, panel: Axes) -> None:
@@ -192,9 +145,9 @@ def _draw_ratios(panel: Axes, scene: Scene, names: Sequence[str]) -> None:
         panel.plot(middle, place, "o", markerfacecolor=fill, markeredgecolor=INK, markersize=5)
         _annotate(panel, f"{middle:.2f}", high, place)
     panel.axvline(1, color=INK, linewidth=0.8)
-    noise = verdict.noise(scene, st.CPU)
+    noise = words.noise(scene, st.CPU)
     panel.set(xscale="log", xlabel=f"CPU, times plaintext (grey: noise {noise})")
-    panel.set_title(verdict.title(scene).replace(" at ", "\nat ").replace(", closed", ",\nclosed"))
+    panel.set_title(words.title(scene).replace(" at ", "\nat ").replace(", closed", ",\nclosed"))
     ends = [end for one in compared for end in (one.ratio.low, one.ratio.high)]
     _plain_log_ticks(panel, min(ends, default=1), max(ends, default=1))
 
@@ -259,9 +212,7 @@ def _parts(scene: Scene) -> Iterator[tuple[str, dict[str, float]]]:
 
 
 def _draw_curves(panel: Axes, run: Run, scene: Scene, costs: Costs) -> None:
-    every = (one for one in _ordered(run, scene) if one["variant"] == costs.variant)
-    windows = [one for one in every if scene.counts(one)]
-    shape = marker(costs.variant)
+    windows, shape = scene.windows(run, costs.variant), marker(costs.variant)
     for kind, line in (("response", "-"), ("service", ":")):
         found = histograms.merged(histograms.decoded(one, kind) for one in windows)
         if found is None:
@@ -305,16 +256,6 @@ def _draw_dots(
 
 def _ordered(run: Run, scene: Scene) -> list[Record]:
     return sorted(scene.windows(run), key=lambda one: (one["block"], one["order"]))
-
-
-def colour(variant: str) -> str:
-    """The colour of a variant."""
-    return WAY_COLOURS.get(variant) or PROXY_COLOURS.get(variant.partition(":")[2], PURPLE)
-
-
-def marker(variant: str) -> str | None:
-    """The marker of a variant, if it has one."""
-    return next((own for start, own in MARKERS.items() if variant.startswith(start)), None)
 
 
 def _height(rows: int) -> float:

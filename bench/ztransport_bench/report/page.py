@@ -8,11 +8,10 @@ from typing import NamedTuple
 
 import jinja2
 
-from ztransport_bench import report
 from ztransport_bench.analysis.record import Record, Run, write_whole
 from ztransport_bench.analysis.statistics import Scene, Summary
 from ztransport_bench.host.processes import BenchError
-from ztransport_bench.report import answer, charts, claims, conditions, grids, words
+from ztransport_bench.report import answer, charts, claims, conditions, grids, verbose, words
 from ztransport_bench.report.compare import RunComparison
 from ztransport_bench.report.sweep import grpc_scene
 from ztransport_bench.report.words import Grid
@@ -119,8 +118,8 @@ def _grpc(summary: Summary) -> dict[str, object] | None:
 
 
 def _section(scene: Scene) -> Section:
-    tables = [report.cost_grid(scene), report.part_grid(scene)]
-    return Section(words.marked(words.title(scene), scene), tables, report.reasons(scene))
+    tables = [grids.costs(scene), grids.parts(scene)]
+    return Section(words.marked(words.title(scene), scene), tables, verbose.reasons(scene))
 
 
 def _facts(summary: Summary) -> Grid:

@@ -9,10 +9,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from ztransport_bench.analysis import coverage
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Scene, Summary
-from ztransport_bench.report import answer, conditions
+from ztransport_bench.report.claims import sentence
+from ztransport_bench.report.conditions import caveats
+from ztransport_bench.report.sweep import main_sweep
+from ztransport_bench.report.verbose import MEASURED_AS
 from ztransport_bench.report.words import marked, noise, percent, proxy, title, way
 
 __all__ = [
@@ -34,10 +36,6 @@ __all__ = [
     "way",
 ]
 
-MEASURED_AS = (
-    "In open loop messages are sent at an offered rate. In closed loop each reply is followed by "
-    "the next message. The CPU time of all processes on the path is added up."
-)
 FAVOURED = "nginx"  # `pairs` prefers this proxy if several were measured
 LOADS = ("open", "closed")
 COLUMNS = (
@@ -68,14 +66,9 @@ class Choice:
 
 def main_scene(summary: Summary, load: str = "open") -> Scene | None:
     """Return the main workload's results under a load, if they include plaintext and TLS."""
-    sweep = answer.main_sweep(summary)
+    sweep = main_sweep(summary)
     scene = sweep.stated if load == "open" else sweep.closed
     return scene if scene and scene.of(st.PLAIN) and scene.of(st.TLS) else None
-
-
-def sentence(summary: Summary) -> str:
-    """Compare in-process TLS with plaintext and with the best proxy, in words."""
-    return " ".join(answer.sentences(answer.main_sweep(summary)))
 
 
 def pairs(summary: Summary) -> list[tuple[str, str]]:
@@ -98,16 +91,6 @@ def columns(summary: Summary) -> list[Column]:
     scenes = {load: main_scene(summary, load) for load in LOADS}
     found = ((name, scenes[load], metric) for name, load, metric in COLUMNS)
     return [Column(name, scene, metric) for name, scene, metric in found if scene]
-
-
-def caveats(summary: Summary) -> list[str]:
-    """List all caveats of a run, including damage to its record and invalid windows."""
-    found = [*filter(None, [summary.cut]), *conditions.notes(summary), *coverage.doubts(summary)]
-    if summary.invalid:
-        rough = any(scene.rough for scene in summary.scenes)
-        fate = "those without errors are used" if rough else "left out"
-        found.append(f"{summary.invalid} of {summary.windows} windows are invalid: {fate}.")
-    return found
 
 
 def choices(scene: Scene, messages_per_second: float, cores_max: float) -> list[Choice]:

@@ -1,0 +1,67 @@
+"""Formats Markdown tables, and the numbers in the comparisons' tables."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from io import StringIO
+
+from rich import box
+from rich.console import Console
+from rich.table import Table
+
+from ztransport.cli._terminal import printable
+from ztransport_bench.report.words import Grid
+
+__all__ = ["grid_text", "quantity", "table", "whole"]
+
+NONE = "–"
+WIDTH_MAX = 10_000  # wide enough that no cell is truncated
+
+
+def grid_text(grid: Grid) -> str:
+    """A grid as a Markdown table."""
+    return table(grid.headers, grid.rows)
+
+
+def table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    """A Markdown table with aligned columns; the first column is left-aligned, the others right."""
+    grid = Table(box=box.MARKDOWN)
+    for number, header in enumerate(headers):
+        grid.add_column(header, justify="right" if number else "left", no_wrap=True)
+    for row in rows:
+        grid.add_row(*map(printable, row))
+    text = StringIO()
+    # Without force_jupyter=False, Rich would display the table in a notebook instead of writing it.
+    console = Console(
+        file=text,
+        width=WIDTH_MAX,
+        color_system=None,
+        force_jupyter=False,
+        markup=False,
+        emoji=False,
+    )
+    console.print(grid)
+    first, ruler, *rest = text.getvalue().strip().splitlines()
+    # Markdown aligns a column to the right where its rule ends with a colon.
+    left, *right = ruler.strip("|").split("|")
+    ruler = "|".join(["", left, *(f"{rule[:-1]}:" for rule in right), ""])
+    return "\n".join([first, ruler, *rest])
+
+
+def quantity(value: float | None, unit: str = "") -> str:
+    """Format a number with three digits and an SI prefix: 260400 becomes "260 k"."""
+    if value is None:
+        return NONE
+    for size, prefix in ((1e9, " G"), (1e6, " M"), (1e3, " k")):
+        if value >= size:
+            return f"{_three_digits(value / size)}{prefix}{unit}"
+    return f"{_three_digits(value)}{' ' if unit else ''}{unit}"
+
+
+def whole(value: float | None) -> str:
+    """A figure without decimals; a dash where it is unknown."""
+    return NONE if value is None else f"{value:.0f}"
+
+
+def _three_digits(value: float) -> str:
+    return f"{value:.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"

@@ -1,0 +1,46 @@
+"""The report of `--verbose`: the caveats, and every table of each workload and load."""
+
+from __future__ import annotations
+
+from ztransport.cli._terminal import printable
+from ztransport_bench.analysis.statistics import Scene, Summary
+from ztransport_bench.report import claims, conditions, grids, words
+from ztransport_bench.report.markdown import grid_text
+from ztransport_bench.report.sweep import grpc_scene
+
+__all__ = ["MEASURED_AS", "details", "reasons", "tables"]
+
+MEASURED_AS = (
+    "In open loop messages are sent at an offered rate. In closed loop each reply is followed by "
+    "the next message. The CPU time of all processes on the path is added up."
+)
+
+
+def tables(summary: Summary) -> str:
+    """Format the summary sentences followed by every table."""
+    return f"{claims.sentence(summary)}\n{details(summary)}"
+
+
+def details(summary: Summary) -> str:
+    """Format the `--verbose` report: the caveats, and two tables for each workload and load."""
+    parts = [MEASURED_AS, *(f"Note: {line}" for line in conditions.caveats(summary))]
+    if grpc := grpc_scene(summary):
+        parts += ["", printable(words.marked(grpc.title, grpc)), grid_text(grids.grpc(grpc))]
+        parts += filter(None, [claims.of_grpc(grpc)])
+    for scene in summary.scenes:
+        title = printable(words.marked(words.title(scene), scene))
+        parts += ["", title, grid_text(grids.costs(scene))]
+        parts += [f"invalid, {printable(line)}" for line in reasons(scene)]
+        if (apart := grids.parts(scene)).rows:
+            parts += ["", grid_text(apart)]
+    return "\n".join(parts)
+
+
+def reasons(scene: Scene) -> list[str]:
+    """Count invalid windows by reason, in one line for each variant that has any."""
+    return [
+        f"{words.way(one.variant)}: "
+        + ", ".join(f"{text} ({n})" for text, n in one.invalid.items())
+        for one in scene.costs
+        if one.invalid
+    ]
