@@ -39,7 +39,7 @@ def measure(config: Path | str | None = None, /, **settings: Any) -> Runs:
     `handler` and `servicer` may be functions, `payload` bytes or a function, and `metadata` a
     mapping. `target` may map each name to a URL, or to a mapping of `url` and its options.
     """
-    from ztransport_bench.host.processes import Progress
+    from ztransport_bench.host.progress import Progress
     from ztransport_bench.job import Job
     from ztransport_bench.plan.settings import Settings, read
     from ztransport_bench.report import export, page
@@ -73,7 +73,7 @@ def load(path: Path | str) -> Runs:
 def latest(*folders: Path | str) -> Path:
     """Return the newest record in the first of `folders` that has one (default: `results`)."""
     from ztransport_bench.analysis.record import WINDOWS
-    from ztransport_bench.host.processes import BenchError
+    from ztransport_bench.host.errors import BenchError
 
     for folder in folders or ("results",):
         if found := [one for one in Path(folder).glob(f"*/{WINDOWS}") if one.stat().st_size]:

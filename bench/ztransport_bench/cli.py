@@ -24,7 +24,8 @@ from ztransport.cli._help import GroupedCommand
 from ztransport_bench import proxies
 from ztransport_bench.analysis import coverage, record, statistics
 from ztransport_bench.diagnostics import doctor, wiretap
-from ztransport_bench.host import processes
+from ztransport_bench.host.errors import BenchError, InvalidMeasurement
+from ztransport_bench.host.progress import Progress
 from ztransport_bench.job import Job
 from ztransport_bench.plan import listing, targets
 from ztransport_bench.plan.settings import Settings, budget, read
@@ -290,15 +291,15 @@ def _command(arguments: Sequence[str]) -> str:
 def _run(job: Job, *, verbose: bool) -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        with processes.Progress() as progress:
+        with Progress() as progress:
             done = job.run(progress, lambda begun: progress.show(_provisional(begun)))
         report_command(done.path, csv=job.csv, verbose=verbose)
     except (KeyboardInterrupt, HostLost) as error:
-        with suppress(processes.BenchError):  # the run is unfinished, or has not begun
+        with suppress(BenchError):  # the run is unfinished, or has not begun
             if job.directory is not None and record.open_run(job.directory).windows:
                 report_command(job.directory, csv=job.csv, verbose=verbose)
         cause = str(error) or "interrupted"
-        raise processes.InvalidMeasurement(manifest.interrupted(job.directory, cause)) from None
+        raise InvalidMeasurement(manifest.interrupted(job.directory, cause)) from None
 
 
 def _provisional(begun: record.RunDirectory) -> str:
@@ -331,7 +332,7 @@ def report_command(
             typer.echo(f"\n{details(summary)}\n")
         typer.echo(f"Page: {page.build(run, summary)}")
     if fault := coverage.fault(summary):
-        raise processes.InvalidMeasurement(fault)
+        raise InvalidMeasurement(fault)
 
 
 @app.command("compare")
@@ -396,7 +397,7 @@ def wiretap_command() -> None:
     for reason in missing.values():
         typer.echo(f"left out: {reason}", err=True)
     if not all(tap.is_as_expected(marker) for tap in taps):
-        raise processes.BenchError("a hop is not what it should be: see the table")
+        raise BenchError("a hop is not what it should be: see the table")
 
 
 def _add_program(name: str, module: str, text: str) -> None:
@@ -422,9 +423,9 @@ def main(arguments: Sequence[str]) -> int:
         sys.stdout.reconfigure(errors="replace")
     try:
         code = app(list(arguments), prog_name="ztransport bench", standalone_mode=False)
-    except processes.BenchError as error:
+    except BenchError as error:
         typer.echo(f"ztransport: {error}", err=True)
-        return INVALID if isinstance(error, processes.InvalidMeasurement) else MISTAKE
+        return INVALID if isinstance(error, InvalidMeasurement) else MISTAKE
     except MemoryError:
         typer.echo("ztransport: out of memory; the record is too large for this machine", err=True)
         return MISTAKE

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
 from ztransport_bench.analysis.record import RunDirectory
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan import options
 from ztransport_bench.plan.settings import Settings, profile_of
 from ztransport_bench.report import export

@@ -252,7 +252,7 @@ def _settings(node: pytest.Item) -> dict[str, Any]:
 
 def _job(config: pytest.Config, own: dict[str, Any]) -> Job:
     """Build a job from the flag's settings, overridden by a marker's, plus presets named by -k."""
-    from ztransport_bench.host.processes import BenchError
+    from ztransport_bench.host.errors import BenchError
     from ztransport_bench.job import Job
     from ztransport_bench.plan import settings, workloads
 
@@ -308,7 +308,7 @@ def _register_with_pytest_benchmark(item: pytest.Item) -> None:
 
 
 def _measurement(session: pytest.Session, own: dict[str, Any]) -> Measurement:
-    from ztransport_bench.host.processes import BenchError
+    from ztransport_bench.host.errors import BenchError
 
     known, key = session.config.stash[MEASUREMENTS], repr(own)
     if key not in known:
@@ -339,7 +339,7 @@ def _selected(session: pytest.Session, own: dict[str, Any]) -> Job:
 
 def _measure(job: Job, progress: Callable[[str], None]) -> Measurement:
     from ztransport_bench.analysis import record, statistics
-    from ztransport_bench.host.processes import BenchError
+    from ztransport_bench.host.errors import BenchError
     from ztransport_bench.report import export, page
 
     run = record.open_run(job.run(progress).path)

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 
 __all__ = [
     "KINDS",

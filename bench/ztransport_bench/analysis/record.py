@@ -1,9 +1,9 @@
-"""Reads and writes records: what was measured, on which machine, and by which command.
+"""Reads and writes the record of `bench run`: what was measured, where, and by which command.
 
-The record of `bench run` is a directory. `manifest.json` describes the run, and `windows.jsonl`
-gets one line per window as soon as that is measured, so an interrupt, a kill or a full disk loses
-nothing earlier. Both are validated against the JSON Schemas in `schemas` when written and when
-read. The comparisons store single JSON files instead, with `create`, `write` and `read`.
+The record is a directory. `manifest.json` describes the run, and `windows.jsonl` gets one line per
+window as soon as that is measured, so an interrupt, a kill or a full disk loses nothing earlier.
+Both are validated against the JSON Schemas in `schemas` when written and when read. The functions
+of `record_file` are re-exported here.
 """
 
 from __future__ import annotations
@@ -12,17 +12,15 @@ import contextlib
 import functools
 import json
 import os
-import shlex
 import stat
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from importlib import resources
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from ztransport_bench.host import environment
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.analysis.record_file import SCHEMA_VERSION, Record, create, kept_today, newest, read, timestamp, write
+from ztransport_bench.host.errors import BenchError
 
 __all__ = [
     "KIND",
@@ -42,11 +40,8 @@ __all__ = [
     "write_whole",
 ]
 
-SCHEMA_VERSION = 1
 KIND = "ztransport bench"
 MANIFEST, WINDOWS = "manifest.json", "windows.jsonl"
-KEPT = Path("bench/records")
-"""The folder of the committed records that the documentation quotes."""
 BROKEN = "windows.broken"
 """The file to which a resumed run moves unreadable lines, so that nothing is discarded."""
 FAULT_CHARACTERS_MAX = 160
@@ -56,7 +51,6 @@ FILE_BYTES_MAX, OBJECT_BYTES_MAX = 512 << 20, 8 << 20
 BROKEN_LINES_MAX = 10_000
 NUMBER_MAX = 1e18
 
-Record = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,51 +192,6 @@ def _write_atomically(path: Path, content: bytes) -> None:
     except BaseException:
         new.unlink(missing_ok=True)
         raise
-
-
-def timestamp() -> str:
-    """The current time in UTC, as ISO 8601 to the second."""
-    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-
-
-def create(kind: str, command: list[str], seed: int, body: dict[str, object]) -> Record:
-    """Build a single-file record: `body` plus the command, seed, time and environment."""
-    return {
-        "schema_version": SCHEMA_VERSION,
-        "kind": kind,
-        "command": shlex.join(command),
-        "seed": seed,
-        "finished_at": timestamp(),
-        "environment": environment.collect(),
-        **body,
-    }
-
-
-def write(path: Path, record: Record) -> None:
-    """Write a record as indented JSON, creating its folder if needed. Raises OSError."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(json.dumps(record, indent=1) + "\n", encoding="utf-8")
-
-
-def kept_today(kind: str) -> Path:
-    """Return the path under `KEPT` for a record of this kind with today's date."""
-    return KEPT / time.strftime(f"{kind}-%Y-%m-%d.json", time.gmtime())
-
-
-def newest(kind: str) -> Path:
-    """Return the newest record of a kind under `KEPT`; exit with advice if there is none."""
-    kept = sorted(KEPT.glob(f"{kind}-*.json"))
-    if not kept:
-        raise SystemExit(f"there is no {kind}-*.json in {KEPT}: run with --run first")
-    return kept[-1]
-
-
-def read(path: Path) -> Record:
-    """Read a record. Raises OSError, or ValueError when the file is no record of this version."""
-    loaded = json.loads(path.read_text(encoding="utf-8"))
-    if not isinstance(loaded, dict) or loaded.get("schema_version") != SCHEMA_VERSION:
-        raise ValueError(f"{path} is not a record of schema version {SCHEMA_VERSION}")
-    return loaded
 
 
 def _manifest(path: Path) -> Record:

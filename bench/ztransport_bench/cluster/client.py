@@ -16,7 +16,7 @@ from distributed.comm import get_address_host
 from distributed.versions import VersionMismatchWarning
 
 from ztransport_bench.cluster import worker
-from ztransport_bench.host.processes import BenchError, HandlerError
+from ztransport_bench.host.errors import BenchError, HandlerError
 from ztransport_bench.plan.settings import Settings
 from ztransport_bench.run.agent import Agent
 from ztransport_bench.run.hosts import HostLost, Hosts

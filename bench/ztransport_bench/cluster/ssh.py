@@ -17,7 +17,7 @@ from distributed import Security, SpecCluster
 from distributed.deploy import ssh
 
 from ztransport_bench.cluster import ssh_session
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 
 __all__ = ["cluster"]
 

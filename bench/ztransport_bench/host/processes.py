@@ -22,13 +22,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from types import MappingProxyType
-from typing import IO, Any, Self, TextIO
-
-from rich.console import Console
-from rich.live import Live
-from rich.text import Text
+from typing import IO, Any
 
 from ztransport_bench.host import environment
+from ztransport_bench.host.errors import BenchError, HandlerError, InvalidMeasurement
+from ztransport_bench.host.progress import Progress
 
 __all__ = [
     "LOOPBACK",
@@ -54,55 +52,6 @@ READ_BYTES_MAX = 65_536
 FLAGS = 6  # index of the flags after the command name, see proc_pid_stat(5)
 PF_EXITING = 0x4  # linux/sched.h
 DISK_ERRORS = {errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EFBIG}
-
-
-class BenchError(Exception):
-    """An error that ends a run. Its message gives the cause and the remedy in one line."""
-
-
-class InvalidMeasurement(BenchError):
-    """A measurement is invalid or incomplete, or would be. The command then exits with 3."""
-
-
-class HandlerError(BenchError):
-    """The user's handler failed; the text is one line, and then its traceback."""
-
-
-class Progress:
-    """Shows a run's progress: in place on a terminal, otherwise one line per block or stage.
-
-    It has no refresh thread, so it takes no CPU time during a measurement.
-    """
-
-    def __init__(self, stream: TextIO | None = None) -> None:
-        self._console = Console(file=stream, stderr=True, highlight=False, markup=False)
-        self._shown = Live(
-            console=self._console, auto_refresh=False, transient=True, redirect_stdout=False
-        )
-        self._stage = ""
-
-    def __enter__(self) -> Self:
-        if self._console.is_terminal:
-            self._shown.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._shown.stop()
-
-    def __call__(self, line: str) -> None:
-        """Show one line in place of the last."""
-        stage = line.partition(",")[0]
-        if self._console.is_terminal:
-            self._shown.update(Text(line, no_wrap=True), refresh=True)
-        elif stage != self._stage:
-            self._console.print(
-                line.partition(": ")[0] if " left" in line else line, soft_wrap=True
-            )
-        self._stage = stage
-
-    def show(self, text: str) -> None:
-        """Print text permanently, above the progress line."""
-        self._console.print(text, soft_wrap=True, emoji=False)
 
 
 class Program:

@@ -14,7 +14,7 @@ from importlib.machinery import PathFinder
 from pathlib import Path
 from typing import Any
 
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 
 __all__ = ["LOOPS", "Handler", "named", "of_function"]
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import ztransport as zt
 from ztransport._formats import files as formats
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.payloads import Bodies
 
 __all__ = ["encoded", "method"]

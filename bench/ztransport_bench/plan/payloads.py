@@ -11,7 +11,7 @@ from typing import Any
 
 import ztransport as zt
 from ztransport._formats import files as formats
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan import handler as handlers
 from ztransport_bench.plan.handler import Handler
 

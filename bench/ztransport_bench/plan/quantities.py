@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from fractions import Fraction
 
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 
 __all__ = ["count", "rate", "seconds", "size"]
 

@@ -16,7 +16,7 @@ from typing import Any, cast
 
 import ztransport as zt
 from ztransport._formats import files as formats
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.tls_settings import CIPHERS
 from ztransport_bench.plan import handler as handlers
 from ztransport_bench.plan import (

@@ -14,7 +14,8 @@ from urllib.parse import unquote, urlsplit
 
 import ztransport as zt
 from ztransport._formats import files as formats
-from ztransport_bench.host.processes import BenchError, address
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.processes import address
 from ztransport_bench.plan import payloads
 from ztransport_bench.plan.payloads import Metadata
 

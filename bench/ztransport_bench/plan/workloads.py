@@ -10,7 +10,7 @@ from functools import cache
 from importlib import resources
 from typing import Any, Literal, TypeVar
 
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.tls_settings import CIPHER_SUITE
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.handler import Handler

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.proxies.envoy import ENVOY
 from ztransport_bench.proxies.haproxy import HAPROXY
 from ztransport_bench.proxies.model import Kind, Tool

@@ -8,7 +8,8 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Self
 
-from ztransport_bench.host.processes import BenchError, Program, scratch_folder
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.processes import Program, scratch_folder
 from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.proxies.model import Kind, Leg, Tool
 

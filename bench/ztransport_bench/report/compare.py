@@ -18,7 +18,7 @@ from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.intervals import Estimate
 from ztransport_bench.analysis.record import Run
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.variants import REFERENCE
 from ztransport_bench.report import conditions, sweep, words
 from ztransport_bench.report.words import Grid

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ztransport_bench.analysis import statistics as st
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 
 __all__ = ["writable", "write_csv"]
 

@@ -10,7 +10,7 @@ import jinja2
 
 from ztransport_bench.analysis.record import Record, Run, write_whole
 from ztransport_bench.analysis.statistics import Scene, Summary
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.report import answer, charts, claims, conditions, grids, verbose, words
 from ztransport_bench.report.compare import RunComparison
 from ztransport_bench.report.sweep import grpc_scene

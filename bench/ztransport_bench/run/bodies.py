@@ -7,7 +7,8 @@ import pickle
 import sys
 from pathlib import Path
 
-from ztransport_bench.host.processes import HandlerError, Role
+from ztransport_bench.host.errors import HandlerError
+from ztransport_bench.host.processes import Role
 from ztransport_bench.plan import payloads
 from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.run import body_maker

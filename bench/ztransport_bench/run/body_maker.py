@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan import payloads
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.settings import TIMESTAMP_BYTES

@@ -9,7 +9,7 @@ from statistics import geometric_mean
 
 from ztransport_bench.analysis import statuses
 from ztransport_bench.host import environment
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan import variants
 from ztransport_bench.plan.settings import CUSTOM, SERVERS
 from ztransport_bench.plan.targets import GRPC

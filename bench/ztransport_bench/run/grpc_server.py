@@ -103,7 +103,7 @@ async def _main(options: argparse.Namespace, job: Job | None, reply: Callable[..
     try:
         server, address = await _started(options, job.handler.load() if job else lambda _: None)
     except (Exception, SystemExit) as error:
-        from ztransport_bench.host.processes import BenchError
+        from ztransport_bench.host.errors import BenchError
 
         name = job.handler.title if job else "it"
         failure = f"{name} failed: {user_code.described(error).rstrip()}"

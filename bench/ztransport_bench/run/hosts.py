@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.variants import Variant
 from ztransport_bench.plan.workloads import Profile
 from ztransport_bench.proxies import Tool

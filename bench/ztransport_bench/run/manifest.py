@@ -22,7 +22,7 @@ from ztransport_bench.analysis.record import (
     timestamp,
 )
 from ztransport_bench.host import tls_settings
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.workloads import Profile, Workload
 from ztransport_bench.run.hosts import Hosts

@@ -9,13 +9,8 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
-from ztransport_bench.host.processes import (
-    BenchError,
-    HandlerError,
-    Role,
-    needing_room,
-    scratch_folder,
-)
+from ztransport_bench.host.errors import BenchError, HandlerError
+from ztransport_bench.host.processes import Role, needing_room, scratch_folder
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.plan.settings import TIMESTAMP_BYTES

@@ -27,7 +27,7 @@ import trio
 import ztransport as zt
 from ztransport import serving
 from ztransport.broker import Broker, open_broker
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.plan.handler import Handler
 from ztransport_bench.plan.settings import TIMESTAMP_BYTES
 from ztransport_bench.run import user_code

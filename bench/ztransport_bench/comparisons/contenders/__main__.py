@@ -19,7 +19,8 @@ from ztransport_bench.comparisons.contenders.processes import (
     open_stage,
 )
 from ztransport_bench.comparisons.contenders.protocol import ALL_WORKS
-from ztransport_bench.host.processes import BenchError, Progress
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.progress import Progress
 
 ENVIRONMENT = Path("target/contenders")
 

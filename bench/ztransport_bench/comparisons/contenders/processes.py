@@ -13,12 +13,12 @@ from pathlib import Path
 
 import psutil
 
-import ztransport_bench
 from ztransport import certs
 from ztransport_bench.comparisons.contenders.protocol import EVERY_WORK, Config, Sample, write_trust
 from ztransport_bench.host import environment
 from ztransport_bench.host.placement import placement
-from ztransport_bench.host.processes import BenchError, Role, port_of, scratch_folder, tree_of
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.processes import Role, port_of, scratch_folder, tree_of
 
 ROLE = "ztransport_bench.comparisons.contenders.role"
 FIFO_PRIORITY = 10
@@ -171,7 +171,7 @@ class Stage:
         link = self.folder / "harness" / "ztransport_bench"
         if not link.exists():
             link.parent.mkdir()
-            link.symlink_to(Path(ztransport_bench.__file__).parent)
+            link.symlink_to(Path(__file__).parents[2])
         return link.parent
 
 

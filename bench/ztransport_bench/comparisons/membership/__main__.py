@@ -19,7 +19,8 @@ from typing import Any
 from ztransport_bench.analysis import record
 from ztransport_bench.comparisons.membership import contenders, isolation, table
 from ztransport_bench.comparisons.membership.cell import Cell
-from ztransport_bench.host.processes import BenchError, Role
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.processes import Role
 
 SIZES, LOSSES = (20, 50), (0.0, 1.0, 10.0)
 TRIAL_SECONDS_MAX = 300

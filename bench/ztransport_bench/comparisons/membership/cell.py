@@ -14,7 +14,7 @@ from typing import Any
 
 from ztransport_bench.comparisons.membership import isolation, loss
 from ztransport_bench.comparisons.membership.group import SEEDS, Fact, Group, Process
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 
 # The intervals let the gossip about one departure (nearly) finish before the next.
 KILLS, KILL_EVERY_SECONDS = 10, 8.5

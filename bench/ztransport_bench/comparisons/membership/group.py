@@ -15,7 +15,8 @@ from types import TracebackType
 from typing import Self
 
 from ztransport_bench.comparisons.membership.talk import Spec
-from ztransport_bench.host.processes import BenchError, Role
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.processes import Role
 
 FIRST_PORT = 20_000
 SEEDS = 3

@@ -13,7 +13,7 @@ from typing import Any
 
 from ztransport_bench.analysis import record
 from ztransport_bench.comparisons.sim import curves, plan, table
-from ztransport_bench.host.processes import BenchError
+from ztransport_bench.host.errors import BenchError
 
 CELL_SECONDS_MAX = 7_200
 # These experiments measure real time, so other load affects them. The rest use virtual time.

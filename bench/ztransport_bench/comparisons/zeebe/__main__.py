@@ -18,7 +18,8 @@ from ztransport_bench.comparisons.contenders.protocol import Sample
 from ztransport_bench.comparisons.zeebe import table
 from ztransport_bench.comparisons.zeebe.pairs import WARM_UP_OF_ZEEBE_S, RealPair, java, works_of
 from ztransport_bench.comparisons.zeebe.plan import IDLE, REAL, SECURITIES, Cell, cells, scenes
-from ztransport_bench.host.processes import BenchError, Progress
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.progress import Progress
 
 PAGE = Path("docs/benchmarks/comparisons.md")
 Samples = dict[Cell, list[Sample]]

@@ -9,7 +9,8 @@ from ztransport_bench.comparisons.contenders.processes import TLS, Stage
 from ztransport_bench.comparisons.contenders.protocol import CONNECT, EVERY_WORK, Sample
 from ztransport_bench.comparisons.windows import WARM_UP_SHARE
 from ztransport_bench.comparisons.zeebe.plan import WORKS
-from ztransport_bench.host.processes import BenchError, Role
+from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.processes import Role
 
 INTEROP = Path("target/interop")
 CLUSTER = "zeebe-cluster"

@@ -1,0 +1,62 @@
+"""Reads and writes the single-file JSON records of the comparisons with other systems."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import time
+from pathlib import Path
+from typing import Any
+
+from ztransport_bench.host import environment
+
+SCHEMA_VERSION = 1
+KEPT = Path("bench/records")
+"""The folder of the committed records that the documentation quotes."""
+
+Record = dict[str, Any]
+
+
+def timestamp() -> str:
+    """The current time in UTC, as ISO 8601 to the second."""
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+
+
+def create(kind: str, command: list[str], seed: int, body: dict[str, object]) -> Record:
+    """Build a single-file record: `body` plus the command, seed, time and environment."""
+    return {
+        "schema_version": SCHEMA_VERSION,
+        "kind": kind,
+        "command": shlex.join(command),
+        "seed": seed,
+        "finished_at": timestamp(),
+        "environment": environment.collect(),
+        **body,
+    }
+
+
+def write(path: Path, record: Record) -> None:
+    """Write a record as indented JSON, creating its folder if needed. Raises OSError."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(json.dumps(record, indent=1) + "\n", encoding="utf-8")
+
+
+def kept_today(kind: str) -> Path:
+    """Return the path under `KEPT` for a record of this kind with today's date."""
+    return KEPT / time.strftime(f"{kind}-%Y-%m-%d.json", time.gmtime())
+
+
+def newest(kind: str) -> Path:
+    """Return the newest record of a kind under `KEPT`; exit with advice if there is none."""
+    kept = sorted(KEPT.glob(f"{kind}-*.json"))
+    if not kept:
+        raise SystemExit(f"there is no {kind}-*.json in {KEPT}: run with --run first")
+    return kept[-1]
+
+
+def read(path: Path) -> Record:
+    """Read a record. Raises OSError, or ValueError when the file is no record of this version."""
+    loaded = json.loads(path.read_text(encoding="utf-8"))
+    if not isinstance(loaded, dict) or loaded.get("schema_version") != SCHEMA_VERSION:
+        raise ValueError(f"{path} is not a record of schema version {SCHEMA_VERSION}")
+    return loaded

@@ -1,0 +1,17 @@
+"""The benchmark's exceptions."""
+
+from __future__ import annotations
+
+__all__ = ["BenchError", "HandlerError", "InvalidMeasurement"]
+
+
+class BenchError(Exception):
+    """An error that ends a run. Its message gives the cause and the remedy in one line."""
+
+
+class InvalidMeasurement(BenchError):
+    """A measurement is invalid or incomplete, or would be. The command then exits with 3."""
+
+
+class HandlerError(BenchError):
+    """The user's handler failed; the text is one line, and then its traceback."""

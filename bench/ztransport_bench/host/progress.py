@@ -1,0 +1,48 @@
+"""The progress line of a running measurement."""
+
+from __future__ import annotations
+
+from typing import Self, TextIO
+
+from rich.console import Console
+from rich.live import Live
+from rich.text import Text
+
+__all__ = ["Progress"]
+
+
+class Progress:
+    """Shows a run's progress: in place on a terminal, otherwise one line per block or stage.
+
+    It has no refresh thread, so it takes no CPU time during a measurement.
+    """
+
+    def __init__(self, stream: TextIO | None = None) -> None:
+        self._console = Console(file=stream, stderr=True, highlight=False, markup=False)
+        self._shown = Live(
+            console=self._console, auto_refresh=False, transient=True, redirect_stdout=False
+        )
+        self._stage = ""
+
+    def __enter__(self) -> Self:
+        if self._console.is_terminal:
+            self._shown.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._shown.stop()
+
+    def __call__(self, line: str) -> None:
+        """Show one line in place of the last."""
+        stage = line.partition(",")[0]
+        if self._console.is_terminal:
+            self._shown.update(Text(line, no_wrap=True), refresh=True)
+        elif stage != self._stage:
+            self._console.print(
+                line.partition(": ")[0] if " left" in line else line, soft_wrap=True
+            )
+        self._stage = stage
+
+    def show(self, text: str) -> None:
+        """Print text permanently, above the progress line."""
+        self._console.print(text, soft_wrap=True, emoji=False)
