@@ -22,6 +22,7 @@ from ztransport_bench import report
 from ztransport_bench.analysis import bootstrap, record
 from ztransport_bench.comparisons.contenders import rounds, tables
 from ztransport_bench.comparisons.contenders.protocol import LONG_WINDOW_S, Sample
+from ztransport_bench.comparisons.options import add_common
 from ztransport_bench.host import environment
 from ztransport_bench.host.placement import placement
 from ztransport_bench.host.processes import ANSWER_S_MAX, Role, scratch_folder
@@ -185,10 +186,7 @@ def table(found: record.Record) -> str:
 def parser(program: str, description: str | None) -> argparse.ArgumentParser:
     """The options that all gRPC comparisons have."""
     made = argparse.ArgumentParser(prog=program, description=description)
-    made.add_argument("--seconds", type=float, default=SECONDS, help="time of a cell in each round")
-    made.add_argument("--rounds", type=int, default=bootstrap.BLOCKS_MIN)
-    made.add_argument("--record", type=Path, help="where to write the JSON record")
-    made.add_argument("--show", type=Path, help="print the table of a record, measure nothing")
+    add_common(made, SECONDS)
     return made
 
 

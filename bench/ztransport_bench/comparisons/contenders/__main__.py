@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Collection
 from pathlib import Path
 
-from ztransport_bench.analysis import bootstrap, record
+from ztransport_bench.analysis import record
 from ztransport_bench.comparisons.contenders import plan, rounds, tables
 from ztransport_bench.comparisons.contenders.processes import (
     PLACEMENTS,
@@ -19,6 +19,7 @@ from ztransport_bench.comparisons.contenders.processes import (
     open_stage,
 )
 from ztransport_bench.comparisons.contenders.protocol import ALL_WORKS
+from ztransport_bench.comparisons.options import add_common
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.progress import Progress
 
@@ -27,8 +28,7 @@ ENVIRONMENT = Path("target/contenders")
 
 def _arguments(given: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="ztransport bench contenders", description=__doc__)
-    parser.add_argument("--seconds", type=float, default=0.3, help="time of a cell in each round")
-    parser.add_argument("--rounds", type=int, default=bootstrap.BLOCKS_MIN)
+    selection = parser.add_argument_group("what to compare")
     for flag, known, default in (
         ("--works", ALL_WORKS, plan.DEFAULT_WORKS),
         ("--only", plan.CONTENDERS, None),
@@ -36,22 +36,22 @@ def _arguments(given: list[str]) -> argparse.Namespace:
         ("--placements", PLACEMENTS, None),
     ):
         text = f"comma-separated, of {', '.join(known)}"
-        parser.add_argument(flag, type=_names(known), default=default, help=text)
-    parser.add_argument(
-        "--realtime", action="store_true", help="run the roles at SCHED_FIFO, before all others"
-    )
-    parser.add_argument(
+        selection.add_argument(flag, type=_names(known), default=default, metavar="A,B", help=text)
+    selection.add_argument(
         "--before", type=Path, metavar="CHECKOUT", help="compare with another, built checkout"
     )
-    parser.add_argument(
+    measurement, _ = add_common(parser, seconds=0.3)
+    measurement.add_argument("--seed", type=int, help="order of the windows (default: random)")
+    measurement.add_argument(
+        "--realtime", action="store_true", help="run the processes at SCHED_FIFO priority"
+    )
+    measurement.add_argument(
         "--environment",
         type=Path,
         default=ENVIRONMENT,
+        metavar="DIR",
         help="the virtual environment of the other systems, which `make contenders` creates",
     )
-    parser.add_argument("--seed", type=int, default=None, help="order of the cells")
-    parser.add_argument("--record", type=Path, default=None, help="where to write the JSON record")
-    parser.add_argument("--show", type=Path, help="print the tables of a record, measure nothing")
     return parser.parse_args(given)
 
 

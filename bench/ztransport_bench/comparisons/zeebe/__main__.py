@@ -17,7 +17,8 @@ from ztransport_bench.comparisons.contenders.processes import TLS, open_stage
 from ztransport_bench.comparisons.contenders.protocol import Sample
 from ztransport_bench.comparisons.zeebe import table
 from ztransport_bench.comparisons.zeebe.pairs import WARM_UP_OF_ZEEBE_S, RealPair, java, works_of
-from ztransport_bench.comparisons.zeebe.plan import IDLE, REAL, SECURITIES, Cell, cells, scenes
+from ztransport_bench.comparisons.zeebe.plan import IDLE, REAL, SECURITIES, WORKS, Cell, cells, scenes
+from ztransport_bench.comparisons.options import add_common
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.progress import Progress
 
@@ -27,18 +28,17 @@ Samples = dict[Cell, list[Sample]]
 
 def _arguments(given: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="ztransport bench zeebe", description=__doc__)
-    parser.add_argument("--seconds", type=float, default=0.5, help="time of a cell in each round")
-    parser.add_argument("--rounds", type=int, default=6)
-    parser.add_argument("--works", type=lambda text: text.split(","), default=None)
-    parser.add_argument("--security", choices=list(SECURITIES), default=None)
-    parser.add_argument("--seed", type=int, default=None, help="order of the cells")
-    parser.add_argument("--record", type=Path, default=None, help="where to write the JSON record")
-    parser.add_argument(
-        "--show", type=Path, default=None, help="print the tables of a record, measure nothing"
+    selection = parser.add_argument_group("what to compare")
+    selection.add_argument(
+        "--works",
+        type=lambda text: text.split(","),
+        metavar="A,B",
+        help=f"comma-separated, of {', '.join(WORKS)} (default: all)",
     )
-    parser.add_argument(
-        "--page", type=Path, default=None, help=f"also put the tables into a page, as {PAGE}"
-    )
+    selection.add_argument("--security", choices=list(SECURITIES), help="(default: both)")
+    measurement, records = add_common(parser, seconds=0.5)
+    measurement.add_argument("--seed", type=int, help="order of the windows (default: random)")
+    records.add_argument("--page", type=Path, help=f"also put the tables into a page, as {PAGE}")
     return parser.parse_args(given)
 
 
