@@ -47,12 +47,12 @@ CONTENDERS_TITLE = "Rates of ztransport and other Python transports in four work
 
 
 def summary_of(record: Path) -> Summary:
-    """What a record says. Raises BenchError when it cannot be read."""
+    """Load and summarise a run's record. Raises BenchError if it cannot be read."""
     return statistics.summarise(open_run(record))
 
 
 def section(record: Path, summary: Summary) -> str:
-    """The section of docs/benchmarks/results.md, marks included."""
+    """Build the generated section of docs/benchmarks/results.md, with its marker comments."""
     programs = summary.manifest["programs"].values()
     tools = (f"{one['version']} with {one['tls_library']}" for one in programs)
     found = answer.of(summary)
@@ -90,7 +90,7 @@ def grpc(record: Path, summary: Summary) -> str:
 
 
 def grpc_chart(summary: Summary) -> str | None:
-    """The chart that `grpc` links to, as SVG in a grey that reads on white and on black."""
+    """Draw the chart of the `grpc` section as SVG, legible on light and dark backgrounds."""
     from ztransport_bench.report import charts
 
     if (scene := grpc_scene(summary)) is None:
@@ -188,7 +188,7 @@ def _marked(name: str, record: Path, lines: list[str], separator: str = "\n") ->
 
 
 def named_record(text: str, name: str) -> Path:
-    """The record whose section of this name stands in a text. Raises SystemExit without one."""
+    """Return the record named in a page's marker comment `name`. Exits if there is none."""
     found = re.search(rf"<!-- {name}: (\S+) -->", text)
     if found is None:
         raise SystemExit(f"there is no mark '<!-- {name}: RECORD -->' to write behind")
@@ -204,7 +204,7 @@ def _write(page: Path, written: str) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Write what a record says into the pages."""
+    """Regenerate the documentation's sections and charts from a record."""
     parser = argparse.ArgumentParser("ztransport bench update-docs", description=__doc__)
     parser.add_argument("record", type=Path, help="a run's folder, or a comparison's JSON file")
     record = parser.parse_args(arguments).record

@@ -32,7 +32,7 @@ WIDTH_INCHES, HEAD_INCHES, ROW_INCHES = 8.6, 0.6, 0.27
 
 
 def rates(found: record.Record, work: str) -> dict[str, list[float]]:
-    """Rates by contender in the work's own unit, round by round."""
+    """Return each contender's rate per round, in messages or, for bulk workloads, bytes."""
     cells: Any = found["cells"]
     scale = ALL_WORKS[work].payload_bytes if ALL_WORKS[work].is_bulk else 1
     shown = {

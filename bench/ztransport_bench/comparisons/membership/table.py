@@ -1,4 +1,4 @@
-"""The comparison as a table: a row for each figure, a column for each contender."""
+"""Formats the membership comparison: a row for each metric, a column for each contender."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def overview(found: record.Record) -> str:
 
 
 def table(found: record.Record) -> str:
-    """Everything the record holds, in Markdown, and what it lacks."""
+    """Format a record as a Markdown table, followed by its missing measurements."""
     versions = ", ".join(f"{name} {version}" for name, version in found["versions"].items())
     lines = [versions, "", report.table(HEADERS, _rows(found["cells"]))]
     return "\n".join([*lines, *(f"missing: {cell}" for cell in found["missing"])])

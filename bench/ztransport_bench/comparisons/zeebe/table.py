@@ -1,4 +1,4 @@
-"""The tables of a record, as Markdown: who reaches what, and who is ahead of the real Zeebe."""
+"""Formats a record of the Zeebe comparison as Markdown tables of rates and ratios."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ztransport_bench.comparisons.zeebe.plan import OWN, REAL, SECURITIES, TITLE
 from ztransport_bench.report import quantity, table
 
 MARK = "bench/zeebe"
-"""Where a page keeps the tables: between two comments that begin with this."""
+"""The name in the two HTML comments between which a page keeps the generated tables."""
 NOTE = """\
 Each cell has the calls per second, and p50 / p99 in µs, as medians over the rounds. A row names the
 message size and the calls in flight; replies are as long as requests. Zeebe replies on its I/O
@@ -29,11 +29,11 @@ IDLE_NOTES = {
 The other rows use the default, `idle="adaptive"`, which busy-polls
 for up to 100 µs, and only during ping-pong traffic. """,
 }
-"""By what the rows had that do not say otherwise; the first records sleep."""
+"""The note on the record's default idle strategy. Records that name none used "sleep"."""
 
 
 def tables(record: Record) -> str:
-    """All tables and what to know of them."""
+    """Format all tables of a record, with the notes that explain them."""
     samples = rounds.loaded(record["cells"], Cell)
     idle = IDLE_NOTES[record.get("idle", "sleep")]
     parts = [_measured_as(record), NOTE.replace("{idle}", idle)]
@@ -44,7 +44,7 @@ def tables(record: Record) -> str:
 
 
 def page(text: str, shown: str) -> str:
-    """A page with its tables replaced. Raises ValueError when it has no place for them."""
+    """Replace the tables in a page's text. Raises ValueError if it lacks the `MARK` comments."""
     begin, end = f"<!-- {MARK} begin -->\n", f"<!-- {MARK} end -->"
     head, found, rest = text.partition(begin)
     _, closed, tail = rest.partition(end)
@@ -54,7 +54,7 @@ def page(text: str, shown: str) -> str:
 
 
 def behind(record: Record) -> list[str]:
-    """The TLS rows in which ztransport under Trio is not ahead in both figures."""
+    """List the TLS rows in which ztransport under Trio does not beat Zeebe in rate and p99."""
     samples = rounds.loaded(record["cells"], Cell)
     return [
         f"{WORKS[cell.work]}, {TITLES[cell.contender]}: {calls:.2f} × calls, {p99:.2f} × p99"
@@ -113,6 +113,6 @@ def _works(samples: dict[Cell, list[Sample]], security: str) -> list[tuple[str, 
 
 
 def _median(samples: list[Sample], name: str) -> str:
-    """A percentile needs a hundred calls to be known."""
+    """Format a percentile's median over the rounds; a dash if there were too few calls."""
     found = rounds.level(samples, attrgetter(name))
     return "–" if found is None else f"{found.median:,.0f}"
