@@ -36,13 +36,20 @@ def _use_stub() -> None:
     exec(compile(tree, stub, "exec", flags), sys.modules[name].__dict__)  # noqa: S102
 
 
-def _help_sections(*command: str) -> Iterator[nodes.section]:
-    """Yield the ``--help`` text of a command, or those of its subcommands."""
+def _output(*arguments: str) -> str:
+    """Run the ``ztransport`` command, and return its standard output."""
     from ztransport.cli import app
 
     with contextlib.redirect_stdout(io.StringIO()) as output:
-        app([*command, "--help"], prog_name="ztransport", standalone_mode=False)
-    text = output.getvalue()
+        app(arguments, prog_name="ztransport", standalone_mode=False)
+    return output.getvalue()
+
+
+def _help_sections(*command: str) -> Iterator[nodes.section]:
+    """Yield the full help of a command, or those of its subcommands."""
+    text = _output(*command, "--help")
+    if "--help-all" in text:
+        text = _output(*command, "--help-all")
     subcommands = re.findall(
         r"^  (\S+)", text.partition("\nCommands:")[2], re.MULTILINE
     )

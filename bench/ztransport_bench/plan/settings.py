@@ -108,7 +108,7 @@ class Settings:
         values = {key.replace("-", "_"): one for key, one in given.items() if one is not None}
         for name in values.keys() - known:
             close = difflib.get_close_matches(name, known, 1)
-            hint = f"did you mean {close[0]}?" if close else "see ztransport bench run --help"
+            hint = f"did you mean {close[0]}?" if close else "see ztransport bench run --help-all"
             raise BenchError(f"there is no setting {name}: {hint}")
         for name, value in values.items():
             if name == "capacity" and not isinstance(value, bool):
