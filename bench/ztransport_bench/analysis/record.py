@@ -19,7 +19,16 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from ztransport_bench.analysis.record_file import SCHEMA_VERSION, Record, create, kept_today, newest, read, timestamp, write
+from ztransport_bench.analysis.record_file import (
+    SCHEMA_VERSION,
+    Record,
+    create,
+    kept_today,
+    newest,
+    read,
+    timestamp,
+    write,
+)
 from ztransport_bench.host.errors import BenchError
 
 __all__ = [
@@ -50,7 +59,6 @@ FILE_BYTES_MAX, OBJECT_BYTES_MAX = 512 << 20, 8 << 20
 """Size limits for the windows file, and for one window or manifest. A default run has some MiB."""
 BROKEN_LINES_MAX = 10_000
 NUMBER_MAX = 1e18
-
 
 
 @dataclass(frozen=True, slots=True)

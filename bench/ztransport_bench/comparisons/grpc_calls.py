@@ -29,8 +29,8 @@ import trio
 import ztransport as zt
 from ztransport import certs
 from ztransport_bench.comparisons import h2load
-from ztransport_bench.host.placement import placement
 from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.placement import placement
 from ztransport_bench.host.processes import Role
 
 METHOD = "bench.Calls/Empty"

@@ -24,9 +24,9 @@ from ztransport_bench.comparisons.contenders import rounds, tables
 from ztransport_bench.comparisons.contenders.protocol import LONG_WINDOW_S, Sample
 from ztransport_bench.comparisons.options import add_common
 from ztransport_bench.host import environment
+from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.placement import placement
 from ztransport_bench.host.processes import ANSWER_S_MAX, Role, scratch_folder
-from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.progress import Progress
 
 KIND = "grpc"

@@ -14,8 +14,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from ztransport_bench.host import environment
-from ztransport_bench.host.processes import LOOPBACK, address
 from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.processes import LOOPBACK, address
 from ztransport_bench.host.tls_settings import ALPN, Files
 
 __all__ = [

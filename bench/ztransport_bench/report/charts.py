@@ -156,7 +156,9 @@ def _line(panel: Axes, variant: str, points: Sequence[tuple[float, float, str]])
     xs, ys, marks = zip(*points, strict=True)
     dashes = "--" if variant.startswith((st.MTLS, st.PROXY_MTLS, st.PROXY_MESH)) else "-"
     marker = style.marker(variant) or "D"
-    panel.plot(xs, ys, dashes, color=_colour(variant), marker=marker, ms=4, label=words.way(variant))
+    panel.plot(
+        xs, ys, dashes, color=_colour(variant), marker=marker, ms=4, label=words.way(variant)
+    )
     rings = [(x, y) for x, y, mark in zip(xs, ys, marks, strict=True) if mark]
     if rings:
         panel.plot(*zip(*rings, strict=True), "o", ms=11, mfc="none", mec=_colour(variant))

@@ -19,7 +19,18 @@ from ztransport_bench.analysis.record import Record, Run
 from ztransport_bench.analysis.statistics import Costs, Scene, Summary
 from ztransport_bench.report import words
 from ztransport_bench.report.grids import ROLE_TITLES
-from ztransport_bench.report.style import BLUE, GREEN, GREY, INK, ORANGE, SKY, STYLE, colour, marker, svg
+from ztransport_bench.report.style import (
+    BLUE,
+    GREEN,
+    GREY,
+    INK,
+    ORANGE,
+    SKY,
+    STYLE,
+    colour,
+    marker,
+    svg,
+)
 
 __all__ = ["blocks", "cost_by_role", "cost_parts", "latencies", "ratios", "svg"]
 

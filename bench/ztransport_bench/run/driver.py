@@ -12,8 +12,8 @@ from typing import Any
 from ztransport_bench.analysis import histograms
 from ztransport_bench.host import generator
 from ztransport_bench.host.cpu import Spent
-from ztransport_bench.host.processes import LOOPBACK, Role, address
 from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.processes import LOOPBACK, Role, address
 from ztransport_bench.host.tls_settings import NEGOTIATED, SERVER_NAME, Files
 from ztransport_bench.plan.targets import GRPC, Target
 from ztransport_bench.plan.variants import Variant

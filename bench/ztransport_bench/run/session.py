@@ -13,8 +13,8 @@ from typing import Any, Self
 
 from ztransport_bench.analysis import histograms, validity
 from ztransport_bench.host import cpu, tls_settings
-from ztransport_bench.host.placement import placement
 from ztransport_bench.host.errors import BenchError, HandlerError, InvalidMeasurement
+from ztransport_bench.host.placement import placement
 from ztransport_bench.plan.payloads import Bodies
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.variants import EDGE, REFERENCE, Variant

@@ -10,9 +10,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ztransport_bench.host import environment, tls_settings
-from ztransport_bench.host.placement import Placement
-from ztransport_bench.host.processes import LOOPBACK, Program, Role, address, port_of, scratch_folder, tree_of
 from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.placement import Placement
+from ztransport_bench.host.processes import (
+    LOOPBACK,
+    Program,
+    Role,
+    address,
+    port_of,
+    scratch_folder,
+    tree_of,
+)
 from ztransport_bench.host.tls_settings import Files
 from ztransport_bench.plan.targets import GRPC
 from ztransport_bench.plan.variants import MTLS, PLAIN, REFERENCE, TLS, Variant

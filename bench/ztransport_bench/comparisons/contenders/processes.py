@@ -16,8 +16,8 @@ import psutil
 from ztransport import certs
 from ztransport_bench.comparisons.contenders.protocol import EVERY_WORK, Config, Sample, write_trust
 from ztransport_bench.host import environment
-from ztransport_bench.host.placement import placement
 from ztransport_bench.host.errors import BenchError
+from ztransport_bench.host.placement import placement
 from ztransport_bench.host.processes import Role, port_of, scratch_folder, tree_of
 
 ROLE = "ztransport_bench.comparisons.contenders.role"

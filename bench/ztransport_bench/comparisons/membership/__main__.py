@@ -37,7 +37,9 @@ def _arguments(given: list[str]) -> argparse.Namespace:
         "--at-most", type=int, metavar="LOSSES", help="stop after this many loss rates; resumable"
     )
     parser.add_argument("--sizes", type=int, nargs="+", default=SIZES, help="members per group")
-    parser.add_argument("--losses", type=float, nargs="+", default=LOSSES, help="UDP loss in percent")
+    parser.add_argument(
+        "--losses", type=float, nargs="+", default=LOSSES, help="UDP loss in percent"
+    )
     parser.add_argument("--record", type=Path, help="the record to show (default: the newest)")
     return parser.parse_args(given)
 

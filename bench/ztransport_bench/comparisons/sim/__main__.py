@@ -32,10 +32,22 @@ def _arguments(given: list[str]) -> argparse.Namespace:
         "--at-most", type=int, metavar="CELLS", help="stop after this many simulations; resumable"
     )
     parser.add_argument("--again", default="", help="experiments to measure again")
-    parser.add_argument("--jobs", type=int, default=1, help="simulations to run in parallel (default: 1)")
+    parser.add_argument(
+        "--jobs", type=int, default=1, help="simulations to run in parallel (default: 1)"
+    )
     parser.add_argument("--record", type=Path, help="the record to show (default: the newest)")
-    parser.add_argument("--simulator", type=Path, default=Path("target/release/ztransport-sim"), help="the release build")
-    parser.add_argument("--unoptimized", type=Path, default=Path("target/debug/ztransport-sim"), help="the debug build, for the determinism check")
+    parser.add_argument(
+        "--simulator",
+        type=Path,
+        default=Path("target/release/ztransport-sim"),
+        help="the release build",
+    )
+    parser.add_argument(
+        "--unoptimized",
+        type=Path,
+        default=Path("target/debug/ztransport-sim"),
+        help="the debug build, for the determinism check",
+    )
     return parser.parse_args(given)
 
 

@@ -15,10 +15,18 @@ from ztransport_bench.analysis import record
 from ztransport_bench.comparisons.contenders import rounds
 from ztransport_bench.comparisons.contenders.processes import TLS, open_stage
 from ztransport_bench.comparisons.contenders.protocol import Sample
+from ztransport_bench.comparisons.options import add_common
 from ztransport_bench.comparisons.zeebe import table
 from ztransport_bench.comparisons.zeebe.pairs import WARM_UP_OF_ZEEBE_S, RealPair, java, works_of
-from ztransport_bench.comparisons.zeebe.plan import IDLE, REAL, SECURITIES, WORKS, Cell, cells, scenes
-from ztransport_bench.comparisons.options import add_common
+from ztransport_bench.comparisons.zeebe.plan import (
+    IDLE,
+    REAL,
+    SECURITIES,
+    WORKS,
+    Cell,
+    cells,
+    scenes,
+)
 from ztransport_bench.host.errors import BenchError
 from ztransport_bench.host.progress import Progress
 

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from ztransport_bench.host.processes import LOOPBACK
 from ztransport_bench.host.errors import InvalidMeasurement
+from ztransport_bench.host.processes import LOOPBACK
 from ztransport_bench.host.tcp_relay import Recorder, TcpRelay
 from ztransport_bench.run.tap import handshake
 
